@@ -7,13 +7,16 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// Instants after the start, spread over the demo's first steps.
 const INSTANTS_MS: [u64; 5] = [5, 400, 1_500, 3_000, 6_000];
 const PATIENCE: Duration = Duration::from_secs(30);
 
-#[test]
-fn sigint_ends_the_demo_and_all_that_it_started() {
+#[tokio::test]
+async fn sigint_ends_the_demo_and_all_that_it_started() {
+    // What a shell runs in the background ignores this signal, and so do its children; but not those of who handles it.
+    let _handled = signal(SignalKind::interrupt()).expect("a handler");
     for (round, after) in INSTANTS_MS.into_iter().enumerate() {
         let round = Round::start(&format!("int-{round}"));
         pause(after);

@@ -41,6 +41,13 @@ impl Drop for Marked {
     }
 }
 
+/// Whether it has become `sleep` and is at it. While a process takes on another program, its marks can't be read.
+fn sleeps(stat: &Stat) -> bool {
+    let name = std::fs::read_to_string(format!("/proc/{}/comm", stat.pid));
+    name.is_ok_and(|name| name == "sleep\n")
+        && Stat::read(stat.pid).is_some_and(|now| now.state == b'S')
+}
+
 fn until(is_so: impl Fn() -> bool) {
     let deadline = SystemClock.boot() + Duration::from_secs(10);
     while !is_so() {
@@ -75,12 +82,12 @@ fn a_child_that_left_its_session_and_carries_no_mark_is_frozen_thawed_and_killed
     let group = protected.group;
     let child = || {
         let family = Look::take().expect("readable").family(&group).expect("readable");
-        let is_it =
-            |stat: &Stat| stat.group != group.leader && !mark::is_of_service(stat.pid, SERVICE);
+        let is_it = |stat: &Stat| stat.group != group.leader && sleeps(stat);
         family.into_iter().find(is_it)
     };
     until(|| child().is_some());
     let child = child().expect("it runs");
+    assert!(!mark::is_of_service(child.pid, SERVICE));
     until(|| {
         HANDS.freeze(&group, &sight()).expect("stops");
         HANDS.moving(&[protected], folder.path()).is_empty()
@@ -105,7 +112,8 @@ fn an_orphan_that_runs_counts_as_moving_and_is_not_taken_for_anothers() {
     let orphan = || {
         let look = Look::take().expect("readable");
         let mut left = look.all().iter().filter(|stat| !family::is_of(stat.pid, &[group]));
-        left.find(|stat| mark::is_of_start(stat.pid, folder.path(), SERVICE, EPOCH)).copied()
+        left.find(|stat| sleeps(stat) && mark::is_of_start(stat.pid, folder.path(), SERVICE, EPOCH))
+            .copied()
     };
     until(|| orphan().is_some());
     let orphan = orphan().expect("it runs").pid;

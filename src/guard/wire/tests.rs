@@ -100,7 +100,7 @@ fn what_is_off_by_anything_is_refused() {
     let huge = u32::try_from(MOST_REQUEST_BYTES + 1).expect("fits").to_le_bytes();
     assert!(matches!(split_frame(&huge, MOST_REQUEST_BYTES), Err(WireError::TooLong(_))));
     assert_eq!(split_frame(&[5, 0, 0, 0, 1], 10), Ok(None));
-    let claims_many = [&[2, 3][..], &u32::MAX.to_le_bytes()].concat();
+    let claims_many = [&[VERSION, 3][..], &u32::MAX.to_le_bytes()].concat();
     assert_eq!(Request::from_payload(&claims_many), Err(WireError::Malformed));
 }
 
