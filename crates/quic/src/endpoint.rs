@@ -22,6 +22,7 @@ use crate::handshakes::Handshakes;
 use crate::identity::{Identity, server_name, store_of_certificate};
 use crate::join::JoinerConnection;
 use crate::refusals::{Refusal, Refusals};
+use crate::runtime::Batching;
 use crate::{probe, socket, tls};
 
 mod door;
@@ -119,7 +120,7 @@ impl Endpoint {
             protocol(config, identity)?,
             Some(server),
             socket,
-            Arc::new(quinn::TokioRuntime),
+            Arc::new(Batching),
         )
         .map_err(failed("run a QUIC endpoint on"))?;
         let local_addr = quic.local_addr().map_err(failed("read the address of"))?;

@@ -28,9 +28,11 @@ pub mod identity;
 pub mod join;
 pub mod peers;
 
+mod batch;
 mod handshakes;
 mod probe;
 mod refusals;
+mod runtime;
 mod socket;
 mod tls;
 
