@@ -384,6 +384,9 @@ pub trait Engine: Send + Sync {
     /// container. Without end for a service that does not run here.
     async fn until_still(&self, service: ServiceId);
 
+    /// Whether nothing of it can run at this moment, as of a service that does not run here.
+    fn is_still(&self, service: ServiceId) -> bool;
+
     /// Kills it. Returns when nothing of it is left.
     ///
     /// # Errors

@@ -71,6 +71,10 @@ impl Quiesce for Freezer {
         // One that has ended meanwhile is in nobody's hands.
         drop(self.engine.hand_over(self.service));
     }
+
+    fn is_idle(&self) -> bool {
+        self.engine.is_still(self.service)
+    }
 }
 
 /// What one look at the leases has to tell the guard.

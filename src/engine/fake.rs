@@ -215,6 +215,10 @@ impl Engine for FakeEngine {
         std::future::pending::<()>().await;
     }
 
+    fn is_still(&self, service: ServiceId) -> bool {
+        !self.state().services.contains_key(&service)
+    }
+
     async fn kill(&self, service: ServiceId) -> Result<Exit, EngineError> {
         self.check(Operation::Kill, service)?;
         self.end(service, Ended::Signal(9), true)

@@ -395,6 +395,10 @@ impl Engine for ProcessEngine {
         }
     }
 
+    fn is_still(&self, service: ServiceId) -> bool {
+        self.inner.running(service).map_or(true, |running| running.is_still())
+    }
+
     async fn kill(&self, service: ServiceId) -> Result<Exit, EngineError> {
         self.end(&*self.inner.running(service)?).await
     }

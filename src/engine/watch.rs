@@ -260,9 +260,10 @@ impl Running {
     /// Waits until no process of it is left. Cancel safe.
     pub(super) async fn until_still(&self) {
         let emptied = async {
-            let Some(container) = &self.container else { return std::future::pending().await };
-            // What cannot be read says nothing.
-            while !container.pids().is_ok_and(|pids| pids.is_empty()) {
+            if self.container.is_none() {
+                return std::future::pending().await;
+            }
+            while !self.is_still() {
                 tokio::time::sleep(STILL_LOOK).await;
             }
         };
@@ -270,6 +271,14 @@ impl Running {
             () = emptied => {}
             _exit = self.has_ended() => {}
         }
+    }
+
+    /// Whether nothing of it can run at this moment.
+    pub(super) fn is_still(&self) -> bool {
+        // What cannot be read says nothing.
+        let is_empty = |pids: Vec<_>| pids.is_empty();
+        self.exit.borrow().is_some()
+            || self.container.as_ref().is_some_and(|container| container.pids().is_ok_and(is_empty))
     }
 
     /// Cancel safe.

@@ -32,6 +32,11 @@ pub trait Quiesce: Send + Sync + Debug {
     fn freeze(&self) -> bool;
     /// Lets them go on. Called once for each [`Quiesce::freeze`] that returned `true`.
     fn thaw(&self);
+    /// Whether surely none of them runs at this moment, frozen or not. What was written before is then all there, and
+    /// need not be read twice.
+    fn is_idle(&self) -> bool {
+        false
+    }
 }
 
 /// Nothing writes, so nothing has to be stopped.
@@ -44,6 +49,10 @@ impl Quiesce for Still {
     }
 
     fn thaw(&self) {}
+
+    fn is_idle(&self) -> bool {
+        true
+    }
 }
 
 /// What a backend answers.
@@ -98,6 +107,15 @@ pub trait Backend: Send + Sync + Debug {
     /// What the storage said. Each volume is then asked for a snapshot, and says itself what is wrong.
     fn changed(&self, volumes: &[VolumeId]) -> Result<BTreeSet<VolumeId>> {
         Ok(volumes.iter().copied().collect())
+    }
+
+    /// The same of one volume whose service would be readied for the snapshot: to be spared that is worth as much
+    /// reading as the snapshot would take.
+    ///
+    /// # Errors
+    /// As [`Backend::changed`].
+    fn may_have_changed(&self, volume: VolumeId) -> Result<bool> {
+        Ok(!self.changed(&[volume])?.is_empty())
     }
 
     /// How long the last look took that found nothing new in this volume, if it went through all its files: the

@@ -267,9 +267,14 @@ impl Backend for DirBackend {
     fn changed(&self, volumes: &[VolumeId]) -> Result<BTreeSet<VolumeId>> {
         let may_have = |id: &&VolumeId| {
             // What is wrong with one volume is for its own snapshot to say.
-            self.volume(**id).and_then(|volume| volume.may_have_changed()).unwrap_or(true)
+            let volume = self.volume(**id);
+            volume.and_then(|volume| volume.may_have_changed(snapshot::LOOK_AGAIN)).unwrap_or(true)
         };
         Ok(volumes.iter().filter(may_have).copied().collect())
+    }
+
+    fn may_have_changed(&self, volume: VolumeId) -> Result<bool> {
+        self.volume(volume)?.may_have_changed(u64::MAX)
     }
 
     fn look_took(&self, volume: VolumeId) -> Duration {

@@ -138,11 +138,11 @@ impl StreamHeader {
 }
 
 /// Leaves no more of a line of descent than is told of it: the last of each epoch for longest, which stands for
-/// all before it.
+/// all before it. The newer half stays whole, however many epochs there were.
 pub(crate) fn thin(lineage: &mut Vec<Ancestor>) {
     while lineage.len() > MAX_LINEAGE {
         let goes_on = |pair: &[Ancestor]| pair[0].head.epoch == pair[1].head.epoch;
-        let spare = lineage.windows(2).position(goes_on).unwrap_or(0);
+        let spare = lineage[..MAX_LINEAGE / 2].windows(2).position(goes_on).unwrap_or(0);
         lineage.remove(spare);
     }
 }
@@ -276,6 +276,18 @@ mod tests {
             bytes: 0,
             files: 0,
         }
+    }
+
+    #[test]
+    fn after_many_epochs_the_newest_snapshots_are_still_told() {
+        let epochs = (1..=400).map(|epoch| info(epoch, epoch));
+        let mut lineage = Vec::new();
+        for held in epochs.chain((401..410).map(|seq| info(400, seq))) {
+            lineage.push(held.ancestor());
+            thin(&mut lineage);
+        }
+        let newest: Vec<u64> = lineage.iter().rev().take(3).map(|it| it.head.seq.0).collect();
+        assert_eq!((lineage.len(), newest), (MAX_LINEAGE, vec![409, 408, 407]));
     }
 
     #[test]

@@ -71,6 +71,8 @@ pub enum Reason {
     BadStream,
     /// The peer's own storage failed.
     Failed,
+    /// The peer's disk has no room for it, and what came of it was thrown away.
+    Full,
 }
 
 /// Why a session ended without its purpose.
@@ -135,6 +137,7 @@ impl SessionError {
             Self::Backend(BackendError::NoVolume(_) | BackendError::NoSnapshot { .. })
             | Self::Nothing(_) => Reason::NotHeld,
             Self::Backend(BackendError::BadStream { .. }) | Self::Protocol(_) => Reason::BadStream,
+            Self::Backend(BackendError::Full { .. }) => Reason::Full,
             Self::Fenced { .. } => Reason::LowerEpoch,
             Self::Refused { reason, .. } => *reason,
             _ => Reason::Failed,

@@ -18,13 +18,13 @@ use rustix::fs::{Mode, OFlags, SeekFrom, fstat, seek};
 
 use super::attributes;
 use super::beneath::Root;
-use super::capture::{Cached, Shared, older};
+use super::capture::{Cached, Shared, older, settled};
 use super::chunk::{ChunkHash, DATA_AVERAGE, DATA_MAX, DATA_MIN};
 use super::manifest::{self, ManifestError};
 use super::scan::{self, Seen, SeenKind, Signature, kind, signature, vanished};
 use super::store::Writer;
 use super::tree::{Content, Entry, Extent, FileTime, Kind, compare};
-use crate::backend::{BackendError, Result};
+use crate::backend::{BackendError, Quiesce, Result};
 use crate::cached;
 use crate::tree::Attribute;
 
@@ -56,6 +56,8 @@ pub(crate) struct Reading<'a> {
     /// When that was.
     pub(crate) marked: BootTime,
     pub(crate) clock: &'a dyn Clock,
+    /// Nothing ran that could write, at some moment since: no earlier write is under way.
+    pub(crate) was_idle: bool,
 }
 
 impl Signature {
@@ -82,7 +84,12 @@ impl<'a> Reading<'a> {
         clock: &'a dyn Clock,
     ) -> Result<Self> {
         let mark = scan::file_system_now(mark)?;
-        Ok(Self { root, writer, mark, marked: clock.boot(), clock })
+        Ok(Self { root, writer, mark, marked: clock.boot(), clock, was_idle: false })
+    }
+
+    /// The same, knowing whether these writers run.
+    pub(crate) fn beside(self, writers: &dyn Quiesce) -> Self {
+        Self { was_idle: writers.is_idle(), ..self }
     }
 
     /// The same from now on.
@@ -92,6 +99,9 @@ impl<'a> Reading<'a> {
 
     /// Whether all is there that was written to a file up to this change time.
     fn is_there(&self, ctime: FileTime) -> bool {
+        if self.was_idle {
+            return settled(ctime, self.mark);
+        }
         let passed = self.clock.boot().saturating_since(self.marked).as_nanos();
         older(ctime, self.mark, WRITTEN_NANOS - i128::try_from(passed).unwrap_or(0))
     }

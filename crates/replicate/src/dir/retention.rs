@@ -41,7 +41,7 @@ impl Volume {
     /// Gives back the room of chunks that no snapshot needs.
     pub(crate) fn reclaim(&self, work: &mut Work) -> Result<()> {
         let used = self.used(work)?;
-        work.store.compact(&used)
+        work.store.compact(&used, spare::room)
     }
 
     /// Gives up packs that hold nothing of this volume: a clone begins with all that its source has. The others

@@ -29,8 +29,8 @@ use crate::{reflink, spare};
 /// A folder with more files than this is walked by its own snapshot alone, so that a large one does
 /// not keep others waiting.
 const QUICK_WALK: usize = 10_000;
-/// Most bytes that are read again to find out whether there is anything new.
-const LOOK_AGAIN: u64 = 64 << 20;
+/// Most bytes that are read again to find out whether there is anything new, while other volumes wait.
+pub(super) const LOOK_AGAIN: u64 = 64 << 20;
 
 /// What a live folder was found to hold.
 pub(crate) struct Captured {
@@ -115,9 +115,9 @@ impl Volume {
         Duration::from_micros(self.walk_micros.load(Ordering::Relaxed))
     }
 
-    /// Whether the live folder may hold something else than the newest snapshot does. Little is read but what each
-    /// file's entry says, and nobody is waited for.
-    pub(crate) fn may_have_changed(&self) -> Result<bool> {
+    /// Whether the live folder may hold something else than the newest snapshot does. At most `most_bytes` are
+    /// read beside what each file's entry says, and nobody is waited for.
+    pub(crate) fn may_have_changed(&self, most_bytes: u64) -> Result<bool> {
         let Ok(mut work) = self.work.try_lock() else { return Ok(true) };
         let Work { store, cache, .. } = &mut *work;
         let known = cache.as_deref().filter(|known| known.len() <= QUICK_WALK);
@@ -131,7 +131,7 @@ impl Volume {
         // A service that is readied for each snapshot may write for it: what was read right after that is looked at
         // again, or it would be readied for ever.
         let doubtful: u64 = known.iter().filter(|known| !known.settled).map(size).sum();
-        if !looks_the_same(known, &seen) || doubtful > LOOK_AGAIN {
+        if !looks_the_same(known, &seen) || doubtful > most_bytes {
             return Ok(true);
         }
         let writer = store.writer();
@@ -192,7 +192,7 @@ impl Volume {
         let root = Root::open(&live).map_err(|e| BackendError::io("open", &live, e))?;
         let mark_path = self.path("mark");
         let writer = store.writer();
-        let reading = Reading::new(&root, &writer, &mark_path, &*self.clock)?;
+        let reading = Reading::new(&root, &writer, &mark_path, &*self.clock)?.beside(quiesce);
         let seen = scan::walk(&root)?;
         let before = known.zip(base);
         if before.is_some_and(|(known, _)| unchanged(known, &seen)) {
@@ -204,8 +204,11 @@ impl Volume {
         let shares =
             File::open(&mark_path).is_ok_and(|mark| reflink::aside(mark, &folder).is_some());
         let large = if shares { Large::Leave(&folder, LEFT_MOST) } else { Large::Read };
+        let found = seen.len();
         let first = Capture { reading, large, later: None }.pass(seen, known.unwrap_or(&[]))?;
-        if let Some((_, base)) = before.filter(|(known, _)| same(known, &first)) {
+        // What was left to the second pass is new, also if nothing was known of it.
+        let is_all = first.len() == found;
+        if let Some((_, base)) = before.filter(|(known, _)| is_all && same(known, &first)) {
             return Ok(Some((first, base, None)));
         }
         let taken = self.read_still(&reading, first, shares, quiesce)?;
@@ -235,7 +238,7 @@ impl Volume {
             let (mut shared, mut later) = (Vec::new(), Vec::new());
             let mut taken = {
                 let frozen = Frozen::new(quiesce);
-                let reading = reading.again(&self.path("mark"))?;
+                let reading = reading.again(&self.path("mark"))?.beside(quiesce);
                 let seen = scan::walk(reading.root)?;
                 let large = if shares { Large::Share(&folder, &mut shared) } else { Large::Read };
                 let later = (may_wait && frozen.0.is_some()).then_some(&mut later);

@@ -12,7 +12,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use super::chunk::{self, ChunkHash, FRAME_HEADER, FrameHeader, Packer};
 use super::pack::{self, PackWriter, Slot};
 use crate::backend::{BackendError, Result};
-use crate::{cached, spare};
+use crate::cached;
+use crate::spare::Room;
 
 /// Bytes of packs that are written anew at a time.
 const BATCH: u64 = 1 << 30;
@@ -195,7 +196,7 @@ impl ChunkStore {
     }
 
     /// Drops packs that hold no chunk in use, and rewrites those that hold mostly others.
-    pub(crate) fn compact(&mut self, used: &HashSet<ChunkHash>) -> Result<()> {
+    pub(crate) fn compact(&mut self, used: &HashSet<ChunkHash>, room: Room) -> Result<()> {
         // What nobody needs goes first: to write the rest anew takes room.
         let live = self.drop_dead(used)?;
         let is_sparse =
@@ -215,14 +216,14 @@ impl ChunkStore {
         for (pack, live) in
             rewrite.into_iter().map(|(pack, live)| (*pack, *live)).collect::<Vec<_>>()
         {
-            if bytes + live > BATCH && !batch.is_empty() {
-                self.rewrite_if_room(&std::mem::take(&mut batch), bytes, used)?;
+            if bytes + live > BATCH.min(room(&self.folder)?) && !batch.is_empty() {
+                self.rewrite_if_room(&std::mem::take(&mut batch), bytes, used, room)?;
                 bytes = 0;
             }
             batch.push(pack);
             bytes += live;
         }
-        self.rewrite_if_room(&batch, bytes, used)
+        self.rewrite_if_room(&batch, bytes, used, room)
     }
 
     /// Leaves packs as they are that the disk has no room to write anew: others may have.
@@ -231,8 +232,9 @@ impl ChunkStore {
         old: &[u64],
         bytes: u64,
         used: &HashSet<ChunkHash>,
+        room: Room,
     ) -> Result<()> {
-        if old.is_empty() || spare::has_room(&self.folder, bytes).is_err() {
+        if old.is_empty() || room(&self.folder)? < bytes {
             return Ok(());
         }
         self.rewrite(old, used)
@@ -430,10 +432,29 @@ pub(crate) const fn frame_len(stored: u32) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::dir::tests::noise;
 
     #[test]
     fn a_chunk_takes_little_memory() {
         assert_eq!(size_of::<(ChunkHash, Spot)>(), 56, "a volume of 100 GiB has three million");
+    }
+
+    #[test]
+    fn packs_are_written_anew_as_many_at_a_time_as_there_is_room_for() {
+        let folder = tempfile::tempdir().expect("folder");
+        let mut store = ChunkStore::open(folder.path()).expect("opens");
+        let mut used = HashSet::new();
+        for pack in 0..4 {
+            let writer = store.writer();
+            used.insert(writer.put(&noise(pack, 10_000)).expect("writes"));
+            writer.put(&noise(10 + pack, 30_000)).expect("writes");
+            let pack = writer.finish();
+            store.seal(pack).expect("seals");
+        }
+        store.compact(&used, |_| Ok(25_000)).expect("compacts");
+        assert_eq!(store.packs.len(), 2);
+        assert!(store.packs.values().sum::<u64>() < 41_000, "{:?}", store.packs);
+        assert!(used.iter().all(|hash| store.reader().read(hash).is_ok()));
     }
 
     #[test]

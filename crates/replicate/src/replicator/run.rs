@@ -14,7 +14,7 @@ use super::schedule::{Command, DutySpec, Event, Schedule, Undelivered};
 use super::{Duties, Inner, ReplicateError};
 use crate::model::Duty;
 use crate::retention::Scale;
-use crate::session::blocking;
+use crate::session::{Reason, SessionError, blocking};
 
 /// Longest sleep, so that a clock that jumps is noticed.
 const NAP: Duration = Duration::from_secs(1);
@@ -94,9 +94,25 @@ fn failed(command: &Command, why: &str) -> Event {
         Command::Look(_) => Event::Looked(Err(why)),
         Command::Snapshot(volume) => Event::Snapshotted(volume, Err(why)),
         Command::Send(volume, to) | Command::Relay(volume, to, _) => {
-            Event::Sent(volume, to, Err(Undelivered { why, reached: true }))
+            Event::Sent(volume, to, Err(Undelivered::because(why)))
         }
         Command::Prune(..) | Command::PruneCopies(_) | Command::LetGo(..) => Event::Tick,
+    }
+}
+
+/// What the schedule is to know of a stream that failed after so long.
+fn undelivered(error: ReplicateError, took: Duration) -> Undelivered {
+    // Whoever reads why knows of which volume and replica it is.
+    match error {
+        ReplicateError::Session { source, .. } => {
+            let is_full = matches!(source, SessionError::Refused { reason: Reason::Full, .. });
+            let in_vain = if is_full { took } else { Duration::ZERO };
+            Undelivered { in_vain, ..Undelivered::because(source.to_string()) }
+        }
+        ReplicateError::Unreachable { source, .. } => {
+            Undelivered { reached: false, ..Undelivered::because(source.to_string()) }
+        }
+        other => Undelivered::because(other.to_string()),
     }
 }
 
@@ -161,25 +177,19 @@ async fn perform(inner: Arc<Inner>, command: Command) -> Event {
                 Event::Snapshotted(volume, Err(error.to_string()))
             }
         },
-        Command::Send(volume, to) => match inner.send(volume, to).await {
-            Ok(delivered) => Event::Sent(volume, to, Ok(delivered)),
-            Err(error) => {
+        Command::Send(volume, to) => {
+            let began = inner.clock.boot();
+            let sent = inner.send(volume, to).await.map_err(|error| {
                 tracing::debug!(%volume, %to, %error, "a replica was not reached");
-                let reached = !matches!(error, ReplicateError::Unreachable { .. });
-                // Whoever reads it knows of which volume and replica it is.
-                let why = match error {
-                    ReplicateError::Session { source, .. } => source.to_string(),
-                    ReplicateError::Unreachable { source, .. } => source.to_string(),
-                    other => other.to_string(),
-                };
-                Event::Sent(volume, to, Err(Undelivered { why, reached }))
-            }
-        },
+                undelivered(error, inner.clock.boot() - began)
+            });
+            Event::Sent(volume, to, sent)
+        }
         Command::Relay(volume, to, relay) => match inner.relay(volume, to, relay).await {
             Ok(delivered) => Event::Sent(volume, to, Ok(delivered)),
             Err(error) => {
                 tracing::debug!(%volume, %to, %relay, %error, "a replica gets nothing from another");
-                Event::Sent(volume, to, Err(Undelivered { why: error.to_string(), reached: true }))
+                Event::Sent(volume, to, Err(Undelivered::because(error.to_string())))
             }
         },
         Command::Prune(volume, pinned) => {

@@ -28,7 +28,7 @@ mod outbox;
 mod pruning;
 mod relay;
 
-use master::{Master, Stage, Target, guid_of, spread};
+use master::{Master, Stage, Target, guid_of, rest_after, spread};
 use outbox::Outbox;
 use pruning::at_some_time;
 
@@ -77,6 +77,15 @@ pub(crate) struct Undelivered {
     pub(crate) why: String,
     /// Whether a stream to the peer could be opened at all.
     pub(crate) reached: bool,
+    /// For how long it was sent what it then threw away for want of room.
+    pub(crate) in_vain: Duration,
+}
+
+impl Undelivered {
+    /// Of a peer that was reached, and has lost nothing by it.
+    pub(crate) const fn because(why: String) -> Self {
+        Self { why, reached: true, in_vain: Duration::ZERO }
+    }
 }
 
 /// What happened.
@@ -418,7 +427,8 @@ impl Schedule {
             Err(_) if relayed => target.way.failed(now),
             Err(error) => {
                 target.failures += 1;
-                let at = now + config.back_off(target.failures, jitter);
+                let rest = rest_after(error.in_vain, target.failures);
+                let at = now + config.back_off(target.failures, jitter).max(rest);
                 target.retry_at = Some(at);
                 target.progress.error = Some(error.why);
                 self.retries.insert((at, volume, to));

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use super::error::into_backend;
 use super::schedule::Event;
 use super::{Inner, ReplicateError, Turn};
-use crate::backend::{Quiesce, Still};
+use crate::backend::Quiesce;
 use crate::hooks::Hooks;
 use crate::model::SnapshotInfo;
 use crate::session::blocking;
@@ -21,7 +21,7 @@ impl Inner {
     fn quiesce(&self, volume: VolumeId, epoch: Epoch) -> Arc<dyn Quiesce> {
         let duties = self.duties.borrow();
         let duty = duties.get(&volume).filter(|duty| duty.epoch == epoch);
-        duty.map_or_else(|| Arc::new(Still) as Arc<dyn Quiesce>, |duty| duty.quiesce.clone())
+        duty.map_or_else(|| Arc::new(Unknown) as Arc<dyn Quiesce>, |duty| duty.quiesce.clone())
     }
 
     fn hooks(&self, volume: VolumeId) -> Option<Arc<dyn Hooks>> {
@@ -67,9 +67,10 @@ impl Inner {
         if newest.is_none() {
             return Ok(None);
         }
-        let changed = blocking(&self.backend, move |backend| backend.changed(&[volume])).await;
+        let changed =
+            blocking(&self.backend, move |backend| backend.may_have_changed(volume)).await;
         // What cannot be told the snapshot itself finds out.
-        Ok(newest.filter(|_| changed.is_ok_and(|changed| changed.is_empty())))
+        Ok(newest.filter(|_| changed.is_ok_and(|changed| !changed)))
     }
 
     /// Takes a snapshot if anything changed, whatever the service is doing.
@@ -100,4 +101,16 @@ impl Inner {
         }
         Ok((taken, newest))
     }
+}
+
+/// The writers of a volume of which no duty tells: there may be some, and none can be stopped.
+#[derive(Debug)]
+struct Unknown;
+
+impl Quiesce for Unknown {
+    fn freeze(&self) -> bool {
+        false
+    }
+
+    fn thaw(&self) {}
 }

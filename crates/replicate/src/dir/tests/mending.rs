@@ -257,3 +257,20 @@ fn a_clone_keeps_no_room_but_that_of_its_snapshot() {
     master.backend.check(clone, [9; 16], &mut |_| Ok(())).expect("sound");
     master.backend.check(V, [1; 16], &mut |_| Ok(())).expect("its source is as it was");
 }
+
+#[test]
+fn a_large_file_that_was_changed_on_a_replica_is_kept_where_files_can_be_shared() {
+    let (master, live) = Fresh::master();
+    fs::write(live.join("large"), noise(1, 2 << 20)).expect("write");
+    master.take(1).expect("first");
+    let disk = Disk::new(256);
+    let replica = DirBackend::open(disk.path().join("dir")).expect("opens");
+    replica.create(V).expect("create");
+    let (header, bytes) = master.stream(None);
+    replica.receive(&header, 0, &mut bytes.as_slice()).expect("received");
+    fs::write(replica.path(V).join("live/large"), noise(2, 3 << 20)).expect("by hand");
+    let live = replica.promote(V).expect("promote");
+    assert!(fs::read(live.join("large")).expect("read") == noise(1, 2 << 20), "the true one");
+    let branches = replica.branches(V).expect("branches");
+    assert_eq!(branches.len(), 1, "what was written by hand");
+}

@@ -27,7 +27,8 @@ fn a_write_that_was_under_way_when_its_file_was_read_is_not_lost() {
         let seen = scan::walk(&root).expect("walk");
         let (seconds, nanos) = seen[1].signature.ctime;
         let (mark, marked) = ((seconds + after, nanos), clock.boot());
-        let reading = Reading { root: &root, writer: &writer, mark, marked, clock: &clock };
+        let reading =
+            Reading { root: &root, writer: &writer, mark, marked, clock: &clock, was_idle: false };
         Capture { reading, large: Large::Read, later: None }.pass(seen, cache).expect("reads")
     };
     fs::write(live.path().join("file"), "old").expect("write");
@@ -110,4 +111,24 @@ fn a_large_file_is_read_in_pieces_from_anywhere() {
         assert!(piece == content[from..content.len().min(from + 100_000)], "at {at}");
     }
     assert!(tree.read(b"large", 3, &mut io::sink()).is_ok_and(|read| read == (8 << 20) - 3));
+}
+
+#[test]
+fn what_was_just_written_is_sure_at_once_only_where_no_writer_runs() {
+    for is_idle in [true, false] {
+        let (master, live) = Fresh::master();
+        fs::write(live.join("file"), "x").expect("write");
+        let service = Service { live: live.clone(), stops: AtomicU32::new(0), writes: false };
+        let writers: &dyn Quiesce = if is_idle { &Still } else { &service };
+        let volume = master.backend.volume(V).expect("volume");
+        let (work, root) = (volume.work(), Root::open(&live).expect("root"));
+        let clock =
+            flocker_base::ManualClock::new(flocker_base::BootTime::ZERO, WallTime::default());
+        let (writer, seen) = (work.store.writer(), scan::walk(&root).expect("walk"));
+        let (seconds, nanos) = seen[1].signature.ctime;
+        let reading = Reading::new(&root, &writer, &volume.path("mark"), &clock).expect("marks");
+        let reading = Reading { mark: (seconds + 1, nanos), ..reading }.beside(writers);
+        let taken = Capture { reading, large: Large::Read, later: None }.pass(seen, &[]);
+        assert_eq!(taken.expect("reads")[1].settled, is_idle);
+    }
 }

@@ -220,6 +220,13 @@ impl ScheduleConfig {
     }
 }
 
+/// The wait after a stream that took so long to fill a replica's disk. Each attempt takes the path and fills the disk
+/// again, so they soon take no more than a tenth of the time.
+pub(super) fn rest_after(in_vain: Duration, failures: u32) -> Duration {
+    const LONGEST: Duration = Duration::from_secs(6 * 3600);
+    in_vain.saturating_mul(failures.saturating_sub(1).min(9)).min(LONGEST)
+}
+
 /// The interval, shorter by up to a twentieth by chance: volumes that became due together drift
 /// apart, and none is ever late for it.
 pub(super) fn spread(interval: Duration, jitter: u64) -> Duration {

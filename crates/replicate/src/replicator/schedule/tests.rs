@@ -50,7 +50,7 @@ fn sent(to: StoreId, number: u8) -> Event {
 }
 
 fn failed(to: StoreId, reached: bool) -> Event {
-    Event::Sent(V, to, Err(Undelivered { why: "gone".into(), reached }))
+    Event::Sent(V, to, Err(Undelivered { reached, ..Undelivered::because("gone".into()) }))
 }
 
 /// The query found that only these changed.
@@ -569,4 +569,21 @@ fn a_relay_that_is_slow_or_fails_is_passed_by() {
         commands.extend(core.step(at(later + second * 1000), EVEN, Event::Tick));
     }
     assert!(commands.contains(&Command::Send(V, B)), "nobody waits for one that is gone");
+}
+
+#[test]
+fn a_replica_that_fills_its_disk_again_and_again_is_tried_ever_more_seldom() {
+    let mut core = schedule();
+    core.step(at(0), EVEN, duty(1, &[A]));
+    assert_eq!(core.step(at(0), EVEN, taken(1)), [Command::Send(V, A)]);
+    let full =
+        Undelivered { in_vain: Duration::from_secs(100), ..Undelivered::because("full".into()) };
+    let mut now = 0;
+    for wait in [500, 100_000, 200_000] {
+        now += 100_000;
+        core.step(at(now), EVEN, Event::Sent(V, A, Err(full.clone())));
+        now += wait;
+        assert!(!core.step(at(now - 1), EVEN, Event::Tick).contains(&Command::Send(V, A)));
+        assert!(core.step(at(now), EVEN, Event::Tick).contains(&Command::Send(V, A)), "{wait}");
+    }
 }
