@@ -1,12 +1,18 @@
 //! What a mesh of real agents does about a copy that is lost: its vote and then its place go to others,
 //! and when its node comes back, what it still has is given back to the disk and nothing else.
 
+use std::fs::File;
+use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use flocker::api::{EventQuery, Status};
-use flocker_base::{Clock as _, SystemClock};
+use flocker::api::client::Client;
+use flocker::api::{
+    ApiError, Destination, EventQuery, FileRequest, MoveRequest, Status, VolumeChanged,
+    VolumeReply, VolumeRequest,
+};
+use flocker_base::{Clock as _, Name, SystemClock};
 use flocker_chaos::http::HttpClient;
 use flocker_chaos::mesh::{HOST, Mesh, PATIENCE, running_on, settled, since};
 use flocker_chaos::say;
@@ -67,8 +73,8 @@ async fn removed(mesh: &mut Mesh) -> Result<()> {
     mesh.stop().await
 }
 
-fn names(list: &[flocker_base::Name]) -> Vec<&str> {
-    list.iter().map(flocker_base::Name::as_str).collect()
+fn names(list: &[Name]) -> Vec<&str> {
+    list.iter().map(Name::as_str).collect()
 }
 
 fn votes(status: &Status, node: &str) -> bool {
@@ -146,4 +152,74 @@ fn whole(status: &Status) -> bool {
 
 fn copies_in(folder: &Path) -> Result<usize> {
     Ok(std::fs::read_dir(folder).context("no volumes")?.count())
+}
+
+/// A service whose volume has one copy: the next one begins with the newest snapshot.
+const ALONE: &str = "
+volumes:
+  data:
+    x-flocker: {replicas: 0, remote-replicas: 0, snapshot-every: 500ms, keep-all: 5m, keep-hourly: 0s, keep-daily: 0s}
+services:
+  tally:
+    command: ['BINARY', tally]
+    volumes: ['data:/data']
+    x-flocker: {engine: process, health: /healthz}
+";
+const NOTE: &str = "note";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_was_there_before_a_move_is_found_after_it() {
+    let options = ["--replace-after", REPLACE_AFTER];
+    let mut mesh = Mesh::start_with(&NODES[..3], &options).await.expect("a mesh");
+    if let Err(error) = moved(&mut mesh).await {
+        mesh.keep();
+        panic!("{error:#}\nlogs and state are in {}", mesh.folder().display());
+    }
+}
+
+async fn moved(mesh: &mut Mesh) -> Result<()> {
+    let binary = mesh.binary().display().to_string();
+    mesh.deploy_text(0, &ALONE.replace("BINARY", &binary)).await?;
+    let master = mesh.master(0).await?;
+    let (next, other) = ((master + 1) % 3, (master + 2) % 3);
+    let id = mesh.status(master).await?.volumes.first().context("the volume")?.id;
+    let folder = mesh.nodes()[master].state_dir().join("volumes/volumes").join(id.to_string());
+    let note = folder.join("live").join(NOTE);
+    File::create_new(&note)?.write_all(b"before")?;
+    let client = Client::new(mesh.nodes()[other].client().socket().to_owned(), PATIENCE);
+    let volume = Name::new("data")?;
+    let taken = client.volume(&VolumeRequest::Snapshot { volume: volume.clone() }, |_| {}).await?;
+    let VolumeReply::Changed(VolumeChanged { snapshot: Some(snapshot), .. }) = taken else {
+        anyhow::bail!("no snapshot: {taken:?}");
+    };
+    std::fs::remove_file(&note)?;
+    // A sixtieth of the time for which all are kept: the new copy's first one would else stand for it.
+    tokio::time::sleep(Duration::from_secs(7)).await;
+
+    let to = Destination::Node(Name::new(mesh.nodes()[next].name())?);
+    client.move_service(&MoveRequest { service: Name::new("tally")?, to }, |_| {}).await?;
+    let began = SystemClock.boot();
+    let unwanted = |s: &Status| !holds(s, mesh.nodes()[master].name());
+    mesh.until(next, PATIENCE, "the old copy is not wanted any more", unwanted).await?;
+    let former = mesh.nodes()[master].client();
+    while !former
+        .events(&EventQuery::default())
+        .await?
+        .events
+        .iter()
+        .any(|e| e.kind == "copy.archived")
+    {
+        ensure!(since(began) < flocker_chaos::millis(PATIENCE), "it is not kept for its past");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    let mut read = Vec::new();
+    let request = FileRequest { volume, snapshot, path: NOTE.as_bytes().to_vec().into() };
+    let reading = client.file(&request, |piece| {
+        read.extend_from_slice(&piece);
+        Ok::<_, ApiError>(())
+    });
+    reading.await?;
+    ensure!(read == b"before", "{read:?}");
+    mesh.judge_logs()?;
+    mesh.stop().await
 }

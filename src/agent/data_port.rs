@@ -98,6 +98,11 @@ impl DataDialer {
         Self { peers, admission, map, home: Handle::current() }
     }
 
+    /// Has the connection made over which requests will soon go to this node, so that none waits for it.
+    pub(super) fn expect_requests(&self, to: StoreId) {
+        self.peers.expect_requests(to);
+    }
+
     async fn open(&self, to: StoreId, for_what: Use) -> io::Result<DataStream> {
         if self.admission.is_removed(to) {
             return Err(io::Error::other("that node was removed from the cluster"));

@@ -163,6 +163,11 @@ async fn leave_one(parts: &Arc<Parts>, instance: &Instance, hand_over: bool) -> 
     // What still runs may write: then nobody else is to lead.
     if stop(parts, instance, &hand).await && hand_over {
         save_last(parts, instance.volume, &plans).await;
+        if parts.holds(instance.volume).is_none() {
+            // Those who wait here can be served by whoever leads now.
+            parts.refresh_routes();
+            parts.proxy.release(instance.service);
+        }
     }
     Some(hand)
 }

@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use super::executor;
 use super::handing;
 use super::hands::Hand;
+use super::leaving::LONGEST_GRACE;
 use super::parts::Parts;
 use super::rpc::{self, Reply, Request};
 use super::world::copies;
@@ -150,6 +151,7 @@ async fn prepare(
     [image_within, container_within]: [Duration; 2],
 ) -> Result<(), ApiError> {
     would_lead(parts, plan.target).await?;
+    parts.streams.expect_requests(plan.target);
     if let Some(container) = plan.service.engine.container() {
         let had = have_image(parts, plan, container.image.clone(), image_within);
         steps.run("image", "seeing that the container's image is there", had).await?;
@@ -244,7 +246,8 @@ async fn switch(
     parts.proxy.hold(plan.service.id);
     let drained = drain(parts, plan, steps.is_leaving);
     let ended = steps.run("drain", "letting the requests in flight finish", drained).await?;
-    *clearing = steps.run("stop", "stopping the service", stop(parts, plan)).await?;
+    *clearing =
+        steps.run("stop", "stopping the service", stop(parts, plan, steps.is_leaving)).await?;
     let sent = copy_while_held(parts, plan);
     steps.run("last-snapshot", "sending the last snapshot", sent).await?;
     steps
@@ -278,8 +281,9 @@ async fn drain(parts: &Parts, plan: &Move, is_leaving: bool) -> Result<usize, Ap
 }
 
 /// Returns once nothing of it can run: Docker then has much to do that no request need wait for.
-async fn stop(parts: &Parts, plan: &Move) -> Result<Option<Clearing>, ApiError> {
-    let (id, grace) = (plan.service.id, plan.service.stop_grace);
+async fn stop(parts: &Parts, plan: &Move, is_leaving: bool) -> Result<Option<Clearing>, ApiError> {
+    let longest = if is_leaving { LONGEST_GRACE } else { Duration::MAX };
+    let (id, grace) = (plan.service.id, plan.service.stop_grace.min(longest));
     parts.ready.forget(id);
     let engine = Arc::clone(&parts.engine);
     let mut stopping = async move { engine.stop(id, grace).await.map(drop) }.boxed();

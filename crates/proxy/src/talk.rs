@@ -205,7 +205,9 @@ impl State {
     fn hear(&mut self, speaker: Speaker, said: &[u8]) {
         let is_first = self.pieces == 0;
         self.pieces += 1;
-        self.spoke(speaker);
+        if !matches!(speaker, Speaker::Client if tongue::is_pong(said)) {
+            self.spoke(speaker);
+        }
         match speaker {
             Speaker::Client if tongue::hides(said) => {
                 (self.tongue, self.turn) = (None, Turn::Unknown);
@@ -272,6 +274,16 @@ mod tests {
         // What may have been none is not waited for without end.
         talk.note(Speaker::Client, b"\x17\x03\x03a word").expect("goes on");
         tokio::time::timeout(UNANSWERED + moment, talk.ended()).await.expect("after a while");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pong_is_no_question() {
+        let slot = TunnelSlot::default();
+        slot.asked.cancel();
+        let talk = Talk::new(&slot, None);
+        talk.note(Speaker::Service, b"\x89\x02hi").expect("goes on");
+        talk.note(Speaker::Client, b"\x8a\x82\0\0\0\0hi").expect("goes on");
+        tokio::time::timeout(SILENCE * 3, talk.ended()).await.expect("at the first silence");
     }
 
     #[tokio::test(start_paused = true)]

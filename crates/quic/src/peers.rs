@@ -79,8 +79,7 @@ impl Peers {
     }
 
     /// A live connection to this node for requests of others, who may read answers slowly or not at all: a stream
-    /// that is full keeps no other one waiting, nor what goes over [`Self::connection`]. Until there is one, the other
-    /// has to do. Cancel safe.
+    /// that is full keeps no other one waiting, nor what goes over [`Self::connection`]. Cancel safe.
     ///
     /// # Errors
     /// As [`Self::connection`].
@@ -89,16 +88,17 @@ impl Peers {
         to: StoreId,
         deadline: Duration,
     ) -> Result<Connection, QuicError> {
-        if let Some(connection) = self.requests.existing(to) {
-            return Ok(connection);
+        match self.requests.existing(to) {
+            Some(connection) => Ok(connection),
+            None => connect(&self.requests, to, deadline).await,
         }
-        let Some(other) = self.existing(to) else {
-            return connect(&self.requests, to, deadline).await;
-        };
+    }
+
+    /// Begins to make the connection of [`Self::connection_for_requests`], if there is none.
+    pub fn expect_requests(&self, to: StoreId) {
         if matches!(self.requests.want(to).decision, Wanted::Dial) {
             self.requests.start_dial(to);
         }
-        Ok(other)
     }
 
     /// The live connection to this node, if there is one. Dials nothing.

@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use super::fill;
@@ -38,7 +39,7 @@ pub(super) fn binds(
 
 /// Nothing of the service runs that could put a link there meanwhile.
 fn within(folder: &Path, below: &Path) -> io::Result<PathBuf> {
-    let mut at = folder.to_owned();
+    let (mut at, mut is_new) = (folder.to_owned(), false);
     for part in below.components() {
         let Component::Normal(part) = part else {
             return Err(io::Error::other("the path goes up"));
@@ -47,17 +48,27 @@ fn within(folder: &Path, below: &Path) -> io::Result<PathBuf> {
         match fs::symlink_metadata(&at) {
             Ok(found) if found.is_dir() => {}
             Ok(_) => return Err(io::Error::other(format!("{} is no folder", at.display()))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => fs::create_dir(&at)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                fs::create_dir(&at)?;
+                is_new = true;
+            }
             Err(error) => return Err(error),
         }
     }
     if let Some(parent) = at.parent()
-        && fs::read_dir(&at)?.next().is_none()
+        && (is_new || is_mount_point(&at)?)
     {
-        // Docker's own would have had the owner that the image says. This one may be a place that Docker made.
+        // The image says nothing of its owner.
         fill::make_like(&at, parent)?;
     }
     Ok(at)
+}
+
+/// Whether it looks like a place that Docker made to mount something at.
+fn is_mount_point(folder: &Path) -> io::Result<bool> {
+    let found = fs::metadata(folder)?;
+    let is_roots = (found.uid(), found.gid(), found.mode() & 0o7777) == (0, 0, 0o755);
+    Ok(is_roots && fs::read_dir(folder)?.next().is_none())
 }
 
 #[cfg(test)]
@@ -74,6 +85,10 @@ mod tests {
         assert_eq!(binds("/var/lib/pg").expect("found"), expected);
         assert!(data.is_dir());
         assert_eq!(binds("/elsewhere").expect("none"), []);
+        let of_the_image = std::os::unix::fs::PermissionsExt::from_mode(0o1770);
+        fs::set_permissions(&data, of_the_image).expect("set");
+        assert_eq!(binds("/var/lib/pg").expect("found"), expected);
+        assert_eq!(fs::metadata(&data).expect("there").mode() & 0o7777, 0o1770, "though empty");
         fs::remove_dir(&data).expect("removed");
         std::os::unix::fs::symlink("/", &data).expect("linked");
         let refused = binds("/var/lib/pg").expect_err("a link leads out");

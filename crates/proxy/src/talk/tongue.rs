@@ -121,6 +121,11 @@ pub(super) fn idles(said: &[u8]) -> bool {
     said.len().checked_sub(7).is_some_and(|from| said[from..].eq_ignore_ascii_case(b" IDLE\r\n"))
 }
 
+/// Whether this is a WebSocket client's answer to a ping, after which the server says nothing (RFC 6455, section 5.5.3).
+pub(super) fn is_pong(said: &[u8]) -> bool {
+    matches!(said, [0x8a, length @ 0x80..=0xfd, _, _, _, _, rest @ ..] if usize::from(length & 0x7f) == rest.len())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

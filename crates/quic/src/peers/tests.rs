@@ -125,6 +125,8 @@ async fn streams_that_nobody_reads_keep_no_request_waiting() {
         let (peers, to) = (from.peers.clone(), to.store());
         async move { peers.connection_for_requests(to, SOON).await.expect("connected") }
     };
+    let bulk = within(a.connected_to(&b)).await;
+    a.peers.expect_requests(b.store());
     let out = within(requests(&a, &b)).await;
     let back = within(requests(&b, &a)).await;
     assert_eq!(out.session(), back.session(), "one for both ways");
@@ -145,8 +147,7 @@ async fn streams_that_nobody_reads_keep_no_request_waiting() {
             b"ping"
         );
     }
-    let bulk = within(a.connected_to(&b)).await;
-    assert_ne!(bulk.session(), out.session());
+    assert_ne!(bulk.session(), out.session(), "not even while there is no other");
     a.peers.drop_peer(store(2));
     assert!(bulk.is_closed() && out.is_closed());
 }
