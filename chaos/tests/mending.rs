@@ -182,6 +182,7 @@ async fn moved(mesh: &mut Mesh) -> Result<()> {
     mesh.deploy_text(0, &ALONE.replace("BINARY", &binary)).await?;
     let master = mesh.master(0).await?;
     let (next, other) = ((master + 1) % 3, (master + 2) % 3);
+    ensure!(mesh.master(other).await? == master, "the node that is asked knows of it");
     let id = mesh.status(master).await?.volumes.first().context("the volume")?.id;
     let folder = mesh.nodes()[master].state_dir().join("volumes/volumes").join(id.to_string());
     let note = folder.join("live").join(NOTE);
