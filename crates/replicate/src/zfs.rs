@@ -36,6 +36,7 @@ mod gather;
 mod held;
 mod hold;
 mod incoming;
+mod inventory;
 mod key;
 #[cfg(feature = "libzfs")]
 mod library;
@@ -205,10 +206,8 @@ impl Backend for ZfsBackend {
     }
 
     fn volumes(&self) -> Result<Vec<VolumeId>> {
-        let args = ["list", "-H", "-r", "-d", "1", "-t", "filesystem", "-o", "name"];
-        let listing =
-            self.pool.programs.zfs("list", &[&args[..], &[&self.pool.dataset]].concat())?;
-        let names = listing.lines().filter_map(|name| name.rsplit('/').next());
+        let datasets = self.pool.inventory()?;
+        let names = datasets.iter().filter_map(|name| name.rsplit('/').next());
         let mut volumes: Vec<VolumeId> =
             names.filter(|name| is_volume(name)).filter_map(|name| name.parse().ok()).collect();
         volumes.sort_unstable();

@@ -28,15 +28,7 @@ impl Written {
     }
 
     fn list(pool: &Pool) -> Result<Self> {
-        let args = ["list", "-Hp", "-r", "-d", "2", "-t", "filesystem", "-o", "name,written"];
-        Ok(Self::read(&pool.programs.zfs("list", &[&args[..], &[&pool.dataset]].concat())?))
-    }
-
-    fn read(listing: &str) -> Self {
-        let lines = listing.lines().filter_map(|line| line.split_once('\t'));
-        Self(
-            lines.filter(|(_, written)| *written != "0").map(|(name, _)| name.to_owned()).collect(),
-        )
+        Ok(Self(pool.written_to()?.into_iter().collect()))
     }
 }
 
@@ -74,18 +66,5 @@ impl Volume {
 impl Dataset {
     fn has(&self, name: &OsStr) -> bool {
         self.snapshots.iter().any(|one| name == one.name.as_str())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_was_not_written_to_is_left_out() {
-        let written = Written::read("t/v\t24576\nt/v/0\t0\nt/v/1\t512\nodd\n");
-        let mut names: Vec<String> = written.0.into_iter().collect();
-        names.sort_unstable();
-        assert_eq!(names, ["t/v", "t/v/1"]);
     }
 }

@@ -1,7 +1,7 @@
 //! A stream going out: what `zfs send` makes of two snapshots, one of which descends from the
 //! other. Its length is known when it has been sent.
 
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 
 use super::program::{QUICK, Running};
 use super::stream::{self, RECORD};
@@ -76,8 +76,8 @@ impl Volume {
             return Ok(false);
         }
         let ends = self.ends(header)?;
-        let (to, from) = (self.number_of(&ends.to)?, ends.base.as_deref());
-        let from = from.map_or(Ok(0), |base| self.number_of(base))?;
+        let (to, from) = (self.number(&ends.to, "guid")?, ends.base.as_deref());
+        let from = from.map_or(Ok(0), |base| self.number(base, "guid"))?;
         let mut sending = self.pool.programs.sending(&["-t", token])?;
         let mut opening = [0; RECORD];
         // The note came from another node: it may name anything that lies here.
@@ -95,13 +95,6 @@ impl Volume {
         let told = out.write_all(&opening);
         told.map_err(|source| BackendError::Output { volume: self.id, source })?;
         self.pour_on(sending, &ends.to, 0, out).map(|()| true)
-    }
-
-    /// ZFS's own number of a snapshot.
-    fn number_of(&self, name: &str) -> Result<u64> {
-        let number = self.zfs("look at", &["get", "-Hp", "-o", "value", "guid", name])?;
-        let odd = |_cause| BackendError::io("look at", name, io::Error::other("odd 'guid'"));
-        number.trim().parse().map_err(odd)
     }
 
     /// The snapshots between which the stream leads, in one dataset.

@@ -185,11 +185,9 @@ impl Volume {
 
     pub(crate) fn usage(&self) -> Result<Usage> {
         let now = self.now()?;
-        let used = self.zfs("look at", &["get", "-Hp", "-o", "value", "used", &self.root])?;
-        let odd = |_cause| BackendError::io("look at", &self.root, io::Error::other("odd 'used'"));
         Ok(Usage {
             referenced_bytes: now.newest().map_or(0, |info| info.bytes),
-            stored_bytes: used.trim().parse().map_err(odd)?,
+            stored_bytes: self.number(&self.root, "used")?,
             snapshots: Held::all(&now.held).count() as u64,
             limit_bytes: now.record.limit_bytes,
         })

@@ -179,6 +179,11 @@ impl Volume {
         self.pool.programs.zfs(doing, args).inspect_err(|_| self.forget())
     }
 
+    /// The same for a property that is a number.
+    pub(crate) fn number(&self, name: &str, property: &'static str) -> Result<u64> {
+        self.pool.number(name, property).inspect_err(|_| self.forget())
+    }
+
     /// Replaces the record, durably.
     pub(crate) fn commit(&self, work: &mut Work<'_>, record: Record) -> Result<()> {
         record.save(&record_path(&self.pool, self.id))?;

@@ -1,5 +1,5 @@
 //! A roll-back of which any one command fails: the service that starts after it finds one of the two states whole,
-//! and what it writes is replicated.
+//! and what it writes is replicated. And what needs no command at all where there is a library.
 
 use std::env;
 use std::fs;
@@ -48,6 +48,35 @@ fn a_roll_back_that_fails_anywhere_leaves_a_volume_that_goes_on() {
         }
     }
     panic!("too many commands");
+}
+
+#[test]
+#[ignore = "run by user_space_zfs, as a process"]
+fn inventory_and_properties_are_the_same_from_the_library_and_take_no_command() {
+    let Some(left) = env::var_os(LEFT).map(PathBuf::from) else {
+        return again(
+            "inside::interrupted::inventory_and_properties_are_the_same_from_the_library_and_take_no_command",
+        );
+    };
+    let pool = Pool::new(128);
+    let (node, live) = Node::master(&pool, "m");
+    fs::write(live.join("a"), noise(1, 1 << 20)).expect("write");
+    node.take(1).expect("snapshot");
+    let other = VolumeId::from_bytes([8; 16]);
+    node.backend.create(other).expect("create");
+    run("zfs", &["create", &format!("{}/m/by-hand", pool.name)]);
+    fs::write(live.join("b"), "x").expect("write");
+    run("zfs", &["snapshot", &format!("{}/m/by-hand@all-is-written", pool.name)]);
+    let used = ["get", "-Hp", "-o", "value", "used", &format!("{}/m/{V}", pool.name)];
+    let told = || run("zfs", &used).trim().parse::<u64>().expect("a number");
+    let before = told();
+    fs::write(&left, "100\n").expect("write");
+    assert_eq!(node.backend.volumes().expect("volumes"), [V, other]);
+    assert_eq!(node.backend.changed(&[V]).expect("changed"), [V].into());
+    let used = node.backend.usage(V).expect("usage").stored_bytes;
+    let took_none = fs::read_to_string(&left).expect("read") == "100\n";
+    assert_eq!(took_none, cfg!(feature = "libzfs") && is_modern());
+    assert!(used > 1 << 20 && [before, told()].contains(&used), "{used} beside {before}");
 }
 
 /// Starts this test again, with the program above in the place of `zfs`.
