@@ -456,11 +456,13 @@ pub(super) fn quiesce(
                 // Late, it is frozen by the guard.
                 held.is_some_and(|held| !held.frozen && clock.boot() < held.until)
             };
+            let (hands, is_mounted) = (parts.hands.clone(), parts.plugin.watch_mounts(volume));
             Arc::new(Freezer {
                 engine: Arc::clone(&parts.engine),
                 snapshotting: Arc::clone(&parts.snapshotting),
                 service,
                 lease_stands: Box::new(lease_stands),
+                is_alone: Box::new(move || hands.grips(volume) && !is_mounted()),
             })
         }
         None => parts.plugin.users(parts, volume),

@@ -98,6 +98,12 @@ impl Plugin {
         self.mounts.count(volume) > 0
     }
 
+    /// The same, whenever it is asked.
+    pub(super) fn watch_mounts(&self, volume: VolumeId) -> impl Fn() -> bool + use<> {
+        let mounts = Arc::clone(&self.mounts);
+        move || mounts.count(volume) > 0
+    }
+
     /// Refuses what a volume is not for while Docker has it mounted here.
     pub(super) fn unused(&self, parts: &Parts, volume: &VolumeSpec) -> Result<(), ApiError> {
         if !self.has_mounted(volume.id) {

@@ -34,6 +34,8 @@ pub struct Freezer {
     pub service: ServiceId,
     /// Whether its volume's lease stands at this moment.
     pub lease_stands: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Whether it is sure at this moment that nothing else uses its volume, or is being started with it.
+    pub is_alone: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl std::fmt::Debug for Freezer {
@@ -73,7 +75,7 @@ impl Quiesce for Freezer {
     }
 
     fn is_idle(&self) -> bool {
-        self.engine.is_still(self.service)
+        (self.is_alone)() && self.engine.is_still(self.service)
     }
 }
 

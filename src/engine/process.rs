@@ -396,7 +396,11 @@ impl Engine for ProcessEngine {
     }
 
     fn is_still(&self, service: ServiceId) -> bool {
-        self.inner.running(service).map_or(true, |running| running.is_still())
+        match self.inner.running(service) {
+            Ok(running) => running.is_still(),
+            // One that is being started may run already.
+            Err(_) => !self.inner.slots().contains_key(&service),
+        }
     }
 
     async fn kill(&self, service: ServiceId) -> Result<Exit, EngineError> {

@@ -53,7 +53,9 @@ async fn starts_serves_and_stops(bench: &dyn Bench) {
     assert!(bench.is_home(instance.address.ip(), &launch), "{}", instance.address);
     engine.ready(launch.service, LIMIT).await.expect("ready");
     assert_eq!(shown(bench, launch.service).await, Some(instance.clone()));
+    assert!(!engine.is_still(launch.service));
     let exit = engine.stop(launch.service, LIMIT).await.expect("stops");
+    assert!(engine.is_still(launch.service));
     assert_eq!((exit.how, exit.asked, exit.pid), (Ended::Code(0), true, instance.pid));
     assert_eq!(exits.recv().await.expect("told"), exit);
     assert_eq!(shown(bench, launch.service).await, None);

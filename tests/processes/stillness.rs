@@ -93,6 +93,7 @@ fn freezer(agent: &Agent, group: &ProcessGroup, lease_stands: &Arc<AtomicBool>) 
         snapshotting: Arc::default(),
         service: group.service,
         lease_stands: Box::new(move || stands.load(Ordering::Relaxed)),
+        is_alone: Box::new(|| true),
     }
 }
 
