@@ -193,9 +193,10 @@ async fn moved(mesh: &mut Mesh) -> Result<()> {
     let VolumeReply::Changed(VolumeChanged { snapshot: Some(snapshot), .. }) = taken else {
         anyhow::bail!("no snapshot: {taken:?}");
     };
-    std::fs::remove_file(&note)?;
     // A sixtieth of the time for which all are kept: the new copy's first one would else stand for it.
     tokio::time::sleep(Duration::from_secs(7)).await;
+    std::fs::remove_file(&note)?;
+    client.volume(&VolumeRequest::Snapshot { volume: volume.clone() }, |_| {}).await?;
 
     let to = Destination::Node(Name::new(mesh.nodes()[next].name())?);
     client.move_service(&MoveRequest { service: Name::new("tally")?, to }, |_| {}).await?;

@@ -76,6 +76,7 @@ pub(super) async fn discard(
     why: Why,
 ) -> Result<(), StepError> {
     let id = volume.id;
+    let now = parts.replicator.proven_time().ok_or(StepError::TimeUnproven)?;
     let kept = |error: &dyn std::fmt::Display| StepError::Kept(error.to_string());
     let masters = history::holdings::snapshots(parts, master, id).await.map_err(|e| kept(&e))?;
     // Only who leads the volume answers this.
@@ -92,10 +93,6 @@ pub(super) async fn discard(
     if parts.replicator.is_read(id) {
         return Err(StepError::Kept("someone reads one of its snapshots".to_owned()));
     }
-    let Some(now) = parts.replicator.proven_time() else {
-        let text = "how old its snapshots are is not known: no other node has confirmed the time";
-        return Err(StepError::Kept(text.to_owned()));
-    };
     let newest = line.last().filter(|newest| {
         held.contains(&newest.guid)
             || parts.checks.archives.of(id) == Some(newest.guid)

@@ -62,6 +62,8 @@ pub(super) enum StepError {
     Kept(String),
     #[error("{0}")]
     Archived(String),
+    #[error("how old its snapshots are is not known: no other node has confirmed the time")]
+    TimeUnproven,
     #[error("the volume stays here until another node has all of it: {0}")]
     NotGivenUp(String),
     #[error("the lease on volume {0} ended before the step was done")]

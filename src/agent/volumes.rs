@@ -38,6 +38,8 @@ const PASS_EVERY: Duration = Duration::from_millis(250);
 /// The wait after a copy that is not wanted here could not be discarded. It takes little but room, and
 /// what keeps it changes seldom.
 const KEPT_RETRY: Duration = Duration::from_secs(60);
+/// The same while the time is not confirmed, as just after a start.
+const UNPROVEN_RETRY: Duration = Duration::from_secs(2);
 /// The same if it stays for its older snapshots: they go by the hour.
 const ARCHIVE_RETRY: Duration = Duration::from_secs(3600);
 
@@ -156,6 +158,10 @@ impl Loop {
             Err(StepError::Kept(why)) => {
                 tracing::info!(%volume, why, again_in = ?KEPT_RETRY, "an unwanted copy is kept");
                 self.kept.insert(volume, self.parts.now() + KEPT_RETRY);
+            }
+            Err(error @ StepError::TimeUnproven) => {
+                tracing::debug!(%volume, %error, "an unwanted copy is kept");
+                self.kept.insert(volume, self.parts.now() + UNPROVEN_RETRY);
             }
             Err(StepError::Archived(why)) => {
                 tracing::debug!(%volume, why, again_in = ?ARCHIVE_RETRY, "an archive");
