@@ -10,8 +10,9 @@ use std::path::Path;
 
 use rustix::fs::{
     AtFlags, CWD, FileType, Gid, IFlags, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags,
-    chmodat, chownat, copy_file_range, fstat, ftruncate, ioctl_getflags, ioctl_setflags, linkat,
-    lremovexattr, lsetxattr, mkdirat, mknodat, openat, renameat, symlinkat, unlinkat, utimensat,
+    chmodat, chownat, copy_file_range, fallocate, fstat, ftruncate, ioctl_getflags, ioctl_setflags,
+    linkat, lremovexattr, lsetxattr, mkdirat, mknodat, openat, renameat, symlinkat, unlinkat,
+    utimensat,
 };
 use rustix::io::{Errno, pwrite};
 use serde::{Deserialize, Serialize};
@@ -114,7 +115,10 @@ impl Apply {
     fn run_once(&mut self, origin: &Origin, command: &Command<'_>) -> io::Result<()> {
         // What changes content leaves each file its path.
         match command {
-            Command::Write { .. } | Command::Clone { .. } | Command::Truncate { .. } => {}
+            Command::Write { .. }
+            | Command::Clone { .. }
+            | Command::Allocate { .. }
+            | Command::Truncate { .. } => {}
             _ => self.close(),
         }
         match *command {
@@ -160,6 +164,9 @@ impl Apply {
                 let root = self.source(origin, &uuid)?;
                 let from = regular(root, from, OFlags::RDONLY)?;
                 copy(&from, at, self.content(path)?, offset, len)?;
+            }
+            Command::Allocate { path, mode, offset, len } => {
+                fallocate(self.content(path)?, mode, offset, len)?;
             }
             Command::Truncate { path, size } => ftruncate(self.content(path)?, size)?,
             _ => self.describe(command)?,

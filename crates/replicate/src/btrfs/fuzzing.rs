@@ -46,6 +46,7 @@ fn check(command: &Command<'_>, len: usize) {
         | Command::Unlink { path }
         | Command::RemoveFolder { path }
         | Command::RemoveAttribute { path, .. }
+        | Command::Allocate { path, .. }
         | Command::Truncate { path, .. }
         | Command::SetMode { path, .. } => stays(path),
         Command::SetOwner { path, uid, gid } => {
@@ -104,6 +105,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
         (19, &[path, (6, &[1, 0, 0, 0, 0, 0, 0, 0]), (7, &[1, 0, 0, 0, 0, 0, 0, 0])]),
         (20, &[path, (9, &time), (10, &time), (11, &time)]),
         (22, &[path, (18, &eight), (4, &eight)]),
+        (23, &[path, (25, &[3, 0, 0, 0]), (18, &eight), (4, &eight)]),
+        (24, &[path, (26, &eight)]),
         (21, &[]),
     ];
     let of_version = |version: u8| {
@@ -153,7 +156,7 @@ mod tests {
                 head.command(version, whole).expect("known");
                 (rest, commands) = (after, commands + 1);
             }
-            assert_eq!(commands, 20);
+            assert_eq!(commands, 22);
             read(&seed);
             for _ in 0..5_000 {
                 let mut mutated = seed.clone();

@@ -8,6 +8,8 @@
 //! Versions 1 and 2 are known. An attribute is a kind, a length and content; the content of data in
 //! version 2 is the rest of its command.
 
+use rustix::fs::FallocateFlags;
+
 use crate::dir::tree::check_path;
 
 /// What opens a stream, with its version.
@@ -95,6 +97,13 @@ pub(super) enum Command<'a> {
         from: &'a [u8],
         at: u64,
     },
+    /// A range is made a hole, or is given room, as by `fallocate(2)`.
+    Allocate {
+        path: &'a [u8],
+        mode: FallocateFlags,
+        offset: u64,
+        len: u64,
+    },
     Truncate {
         path: &'a [u8],
         size: u64,
@@ -134,6 +143,7 @@ impl<'a> Command<'a> {
             | Self::RemoveAttribute { path, .. }
             | Self::Write { path, .. }
             | Self::Clone { path, .. }
+            | Self::Allocate { path, .. }
             | Self::Truncate { path, .. }
             | Self::SetMode { path, .. }
             | Self::SetOwner { path, .. }
@@ -214,6 +224,7 @@ mod kind {
     pub(super) const CLONE_PATH: usize = 22;
     pub(super) const CLONE_OFFSET: usize = 23;
     pub(super) const CLONE_LEN: usize = 24;
+    pub(super) const ALLOCATE_MODE: usize = 25;
     /// One more than the highest that any version has.
     pub(super) const END: usize = 36;
 }
@@ -270,6 +281,13 @@ fn command<'a>(of: u16, all: &Attributes<'a>) -> Result<Command<'a>, &'static st
         },
         21 => Command::End,
         22 | 24 => Command::Nothing,
+        23 => Command::Allocate {
+            path: path()?,
+            mode: all.allocate_mode()?,
+            offset: all.number(kind::OFFSET)?,
+            len: all.number(kind::SIZE)?,
+        },
+        // 25, a compressed write, comes only to a reader that asks the kernel for it.
         _ => return Err("a command is not known here"),
     })
 }
@@ -327,6 +345,16 @@ impl<'a> Attributes<'a> {
             u32::MAX => Err("an owner is none"),
             owner => Ok(owner),
         }
+    }
+
+    /// Of the modes that btrfs has. Each leaves the same when it is done twice.
+    fn allocate_mode(&self) -> Result<FallocateFlags, &'static str> {
+        let bytes = self.bytes(kind::ALLOCATE_MODE)?.try_into();
+        let bits = u32::from_le_bytes(bytes.map_err(|_other| "a number is not of its size")?);
+        let known =
+            FallocateFlags::KEEP_SIZE | FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE;
+        let mode = FallocateFlags::from_bits_retain(bits);
+        known.contains(mode).then_some(mode).ok_or("a mode of allocation is not known here")
     }
 
     fn uuid(&self, of: usize) -> Result<[u8; 16], &'static str> {

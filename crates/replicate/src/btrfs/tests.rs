@@ -539,6 +539,29 @@ fn holes_links_and_special_files_come_as_they_were() {
     assert!(held < 1000, "the hole is one: {held}");
 }
 
+#[test]
+fn a_hole_that_is_made_in_what_a_replica_has_comes_too() {
+    use rustix::fs::{FallocateFlags, fallocate};
+    let disk = Disk::new(256);
+    let ((master, live), replica) = (Node::master(&disk, "master"), Node::new(&disk, "replica"));
+    let file = File::create(live.join("file")).expect("create");
+    let changes: [&dyn Fn(); 3] = [
+        &|| file.write_all_at(&noise(1, 1 << 20), 0).expect("write"),
+        &|| {
+            let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            fallocate(&file, hole, 100_000, 300_000).expect("a hole");
+        },
+        &|| [500_000, 2 << 20].into_iter().for_each(|len| file.set_len(len).expect("length")),
+    ];
+    for (number, change) in (1..).zip(changes) {
+        change();
+        master.take(number).expect("something is new");
+        let (header, bytes) = master.stream(replica.newest());
+        replica.backend.receive(&header, 0, &mut bytes.as_slice()).expect("receive");
+        assert_same(&live, &snapshot(&replica, number));
+    }
+}
+
 /// The path of a snapshot, to be looked at behind the backend's back.
 fn snapshot(node: &Node, number: u8) -> PathBuf {
     node.volume().join("snapshots").join(format!("{number:02x}").repeat(16))

@@ -71,9 +71,10 @@ fn no_command_reaches_out_of_the_volume() {
         for (link, to, path) in
             [(None, way, way), (Some(b"l"), way, &b"l"[..]), (Some(b"l"), folder, &b"l/secret"[..])]
         {
-            let commands: [(u16, Vec<(u16, &[u8])>); 8] = [
+            let commands: [(u16, Vec<(u16, &[u8])>); 9] = [
                 (15, vec![(PATH, path), (18, &offset), (19, b"overwritten")]),
                 (17, vec![(PATH, path), (4, &offset)]),
+                (23, vec![(PATH, path), (25, &[3, 0, 0, 0]), (18, &offset), (4, &eight)]),
                 (18, vec![(PATH, path), (5, &mode)]),
                 (19, vec![(PATH, path), (6, &eight), (7, &eight)]),
                 (20, vec![(PATH, path), (11, &times), (10, &times), (9, &times)]),

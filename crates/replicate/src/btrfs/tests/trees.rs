@@ -3,14 +3,14 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::dir::tests::trees::{perform, step};
+use crate::dir::tests::trees::{perform, rounds};
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
     fn a_promoted_replica_equals_the_original(
-        rounds in prop::collection::vec(prop::collection::vec(step(), 1..12), 1..5),
+        rounds in rounds(),
         settle in prop::collection::vec(any::<bool>(), 5),
         restart in any::<bool>(),
     ) {

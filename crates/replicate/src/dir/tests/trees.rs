@@ -4,8 +4,14 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::lchown;
 
 use proptest::prelude::*;
+use rustix::fs::{
+    FallocateFlags, XattrFlags, copy_file_range, fallocate, lgetxattr, lremovexattr, lsetxattr,
+};
 
 use super::*;
+
+const NOTE: &str = "user.note";
+const BLOCK: u64 = 4096;
 
 /// What a file is, for comparison.
 #[derive(Debug, PartialEq, Eq)]
@@ -15,6 +21,8 @@ pub(super) struct Looks {
     owner: (u32, u32),
     mtime: (i64, i64),
     content: Vec<u8>,
+    /// The attribute that [`Step::Note`] sets.
+    note: Option<Vec<u8>>,
     /// The first path of the same file.
     same_as: Option<PathBuf>,
 }
@@ -44,7 +52,9 @@ pub(super) fn look(root: &Path) -> BTreeMap<PathBuf, Looks> {
         let mode = if meta.is_symlink() { 0 } else { meta.mode() & 0o7777 };
         let mtime = (meta.mtime(), meta.mtime_nsec());
         let owner = (meta.uid(), meta.gid());
-        all.insert(name, Looks { kind, mode, owner, mtime, content, same_as });
+        let mut note = [0; 64];
+        let note = lgetxattr(path, NOTE, &mut note).ok().map(|len| note[..len].to_vec());
+        all.insert(name, Looks { kind, mode, owner, mtime, content, note, same_as });
         if meta.is_dir() {
             let mut children: Vec<PathBuf> = fs::read_dir(path)
                 .expect("list")
@@ -71,6 +81,7 @@ pub(crate) fn assert_same(a: &Path, b: &Path) {
             (looks.kind, looks.mode, looks.owner, looks.mtime, looks.same_as.clone())
         };
         assert_eq!(rest(looks), rest(other), "{path:?}");
+        assert_eq!(looks.note, other.note, "{path:?}");
     }
 }
 
@@ -90,15 +101,37 @@ pub(crate) enum Step {
     Owner(String, u32, u32),
     Time(String, u64),
     Truncate(String, u64),
+    /// A hole, or room without content: from where, and how long.
+    Allocate(String, FallocateFlags, u64, u64),
+    /// Blocks of the second file come into the first, shared where the file system can: from which, to which, how many.
+    Share(String, String, u64, u64, u64),
+    Note(String, Option<u8>),
+    /// What was written gets its place on the disk, so that later changes cut it up.
+    Sync(String),
 }
 
 fn path() -> impl Strategy<Value = String> {
-    prop::collection::vec(prop::sample::select(vec!["a", "b", "a.b", "c\u{fffd}"]), 1..4)
-        .prop_map(|parts| parts.join("/"))
+    let part = || prop::sample::select(vec!["a", "b", "a.b", "c\u{fffd}"]);
+    let parts = |count: usize| prop::collection::vec(part(), count);
+    prop_oneof![5 => parts(1), 3 => parts(2), 1 => parts(3)].prop_map(|parts| parts.join("/"))
 }
 
-pub(crate) fn step() -> impl Strategy<Value = Step> {
+/// The changes of each of some snapshots. The first begin with files and a folder, so that most others are possible.
+pub(crate) fn rounds() -> impl Strategy<Value = Vec<Vec<Step>>> {
+    prop::collection::vec(prop::collection::vec(step(), 1..16), 1..5).prop_map(|mut rounds| {
+        let file = |path: &str, len| Step::Write(path.to_owned(), len as u64, len);
+        let folder = Step::Folder("b".to_owned());
+        let first = [file("a", 300_000), file("a.b", 65_536), folder, file("b/a", 100)];
+        rounds[0].splice(..0, first);
+        rounds
+    })
+}
+
+fn step() -> impl Strategy<Value = Step> {
     let size = || prop_oneof![0..50_usize, 1000..60_000_usize, 60_000..400_000_usize];
+    let keep = FallocateFlags::KEEP_SIZE;
+    let (hole, zeros) = (FallocateFlags::PUNCH_HOLE | keep, FallocateFlags::ZERO_RANGE);
+    let mode = prop::sample::select(vec![hole, hole, zeros, keep, FallocateFlags::empty()]);
     prop_oneof![
         4 => (path(), any::<u64>(), size()).prop_map(|(p, s, n)| Step::Write(p, s, n)),
         2 => (path(), any::<u64>(), size()).prop_map(|(p, s, n)| Step::Append(p, s, n)),
@@ -112,6 +145,12 @@ pub(crate) fn step() -> impl Strategy<Value = Step> {
         1 => (path(), 0..3_u32, 0..3_u32).prop_map(|(p, uid, gid)| Step::Owner(p, uid, gid)),
         1 => (path(), 0..4_000_000_000_u64).prop_map(|(p, at)| Step::Time(p, at)),
         1 => (path(), 0..500_000_u64).prop_map(|(p, len)| Step::Truncate(p, len)),
+        3 => (path(), mode, 0..300_000_u64, 1..200_000_u64)
+            .prop_map(|(p, mode, at, len)| Step::Allocate(p, mode, at, len)),
+        2 => (path(), path(), 0..16_u64, 0..100_u64, 1..40_u64)
+            .prop_map(|(p, from, at, to, len)| Step::Share(p, from, at, to, len)),
+        2 => (path(), any::<Option<u8>>()).prop_map(|(p, note)| Step::Note(p, note)),
+        1 => path().prop_map(Step::Sync),
     ]
 }
 
@@ -167,8 +206,31 @@ pub(crate) fn perform(live: &Path, step: &Step) {
         Step::Truncate(path, len) if plain(path) && regular(path) => {
             open(path).and_then(|file| file.set_len(*len))
         }
+        Step::Allocate(path, mode, at, len) if plain(path) && regular(path) => {
+            open(path).and_then(|file| Ok(fallocate(file, *mode, *at, *len)?))
+        }
+        Step::Share(path, from, at, to, len)
+            if [path, from].iter().all(|path| plain(path) && regular(path)) =>
+        {
+            open(path).and_then(|file| share(&live.join(from), *at, &file, *to, *len))
+        }
+        Step::Note(path, note) if plain(path) => match note {
+            Some(note) => lsetxattr(live.join(path), NOTE, &[*note], XattrFlags::empty()),
+            None => lremovexattr(live.join(path), NOTE),
+        }
+        .map_err(Into::into),
+        Step::Sync(path) if plain(path) && regular(path) => {
+            open(path).and_then(|file| file.sync_data())
+        }
         _ => Ok(()),
     };
+}
+
+fn share(from: &Path, at: u64, file: &File, to: u64, blocks: u64) -> io::Result<()> {
+    let (mut at, mut to) = (at * BLOCK, to * BLOCK);
+    let len = usize::try_from(blocks * BLOCK).expect("few");
+    copy_file_range(File::open(from)?, Some(&mut at), file, Some(&mut to), len)?;
+    Ok(())
 }
 
 proptest! {
@@ -176,7 +238,7 @@ proptest! {
 
     #[test]
     fn a_promoted_replica_equals_the_original(
-        rounds in prop::collection::vec(prop::collection::vec(step(), 1..12), 1..5),
+        rounds in rounds(),
         settle in prop::collection::vec(any::<bool>(), 5),
         restart in any::<bool>(),
     ) {
