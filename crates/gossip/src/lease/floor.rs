@@ -55,8 +55,9 @@ impl Volume {
             let config = record.config.version.epoch;
             match in_vain {
                 false => record.max_epoch.max(config),
-                // Of a promotion by force the voters came with the grant.
-                true if config == record.max_epoch => Epoch::ZERO,
+                // Of a promotion by force the voters came with the grant: that they are known, and that more was
+                // claimed among them, does not say that it was won.
+                true if config.generation > 0 && config.counter == 1 => Epoch::ZERO,
                 true => config,
             }
         });

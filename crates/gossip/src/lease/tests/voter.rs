@@ -422,6 +422,29 @@ fn an_epoch_granted_in_vain_keeps_no_master_out_and_is_won_by_nobody_later() {
     assert_eq!(voter.core.floor(volume()), epoch(7), "one that was won stays");
 }
 
+/// A promotion by force reached this voter alone, and so did an election among the voters that it named. Another, of
+/// a lower generation, took effect meanwhile.
+#[test]
+fn a_generation_that_nobody_won_keeps_no_master_out() {
+    let mut voter = Bench::new(3);
+    let (first, second) = (Epoch::new(9, 1), Epoch::new(9, 2));
+    let config = VoterConfig { version: ConfigVersion { epoch: first, number: 1 }, ..config() };
+    let leading = Epoch::new(8, 1);
+    voter.step(0, Event::Seen(volume(), leading));
+    for (millis, epoch) in [(0, first), (5_000, second)] {
+        voter.packet(
+            millis,
+            2,
+            Message::Grant(Grant { epoch, config: config.clone(), ..grant(0) }),
+        );
+        assert_eq!(voter.core.floor(volume()), epoch, "it may be won");
+        voter.step(millis + 4_000, Event::Tick);
+        assert_eq!(voter.core.floor(volume()), leading);
+    }
+    voter.step(9_001, Event::Seen(volume(), first));
+    assert_eq!(voter.core.floor(volume()), first, "the others won it without this voter");
+}
+
 /// A successor learns of the release even if its own record is of an older epoch.
 #[test]
 fn the_successor_is_told_once_whatever_it_granted() {
