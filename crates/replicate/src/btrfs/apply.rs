@@ -10,9 +10,9 @@ use std::path::Path;
 
 use rustix::fs::{
     AtFlags, CWD, FileType, Gid, IFlags, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags,
-    chmodat, chownat, copy_file_range, fallocate, fstat, ftruncate, ioctl_getflags, ioctl_setflags,
-    linkat, lremovexattr, lsetxattr, mkdirat, mknodat, openat, renameat, symlinkat, unlinkat,
-    utimensat,
+    chmodat, chownat, copy_file_range, fallocate, fremovexattr, fstat, ftruncate, ioctl_getflags,
+    ioctl_setflags, linkat, lremovexattr, lsetxattr, mkdirat, mknodat, openat, renameat, statat,
+    symlinkat, unlinkat, utimensat,
 };
 use rustix::io::{Errno, pwrite};
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,9 @@ use crate::dir::tree::split;
 
 /// Files that are kept open until their content is on the disk.
 const UNSETTLED_MOST: usize = 32;
+/// What a new file may inherit from the folder that a stream makes it in. The stream says itself what it is to have.
+const ACCESS_ACL: &str = "system.posix_acl_access";
+const DEFAULT_ACL: &str = "system.posix_acl_default";
 
 /// Who the sender says that the two subvolumes are: content may be cloned out of either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,16 +131,21 @@ impl Apply {
             Command::Nothing | Command::End => {}
             Command::MakeFile { path } => {
                 let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY;
-                drop(self.root.file(path, flags, Mode::RUSR | Mode::WUSR)?);
+                let file = self.root.file(path, flags, Mode::RUSR | Mode::WUSR)?;
+                removed(fremovexattr(file, ACCESS_ACL))?;
             }
             Command::MakeFolder { path } => {
                 let (folder, name) = self.place(path)?;
-                mkdirat(folder, name, Mode::RWXU)?;
+                mkdirat(&folder, name, Mode::RWXU)?;
+                for list in [ACCESS_ACL, DEFAULT_ACL] {
+                    removed(lremovexattr(by_number(&folder, name), list))?;
+                }
             }
             Command::MakeNode { path, mode, device } => {
                 let (folder, name) = self.place(path)?;
                 let kind = FileType::from_raw_mode(mode);
-                mknodat(folder, name, kind, Mode::RUSR | Mode::WUSR, device)?;
+                mknodat(&folder, name, kind, Mode::RUSR | Mode::WUSR, device)?;
+                removed(lremovexattr(by_number(&folder, name), ACCESS_ACL))?;
             }
             Command::Symlink { path, target } => {
                 let (folder, name) = self.place(path)?;
@@ -187,7 +195,12 @@ impl Apply {
             Command::SetOwner { path, uid, gid } => {
                 let (folder, name) = self.place(path)?;
                 let owner = (Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
+                let mode = statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW)?.st_mode;
                 chownat(folder, name, owner.0, owner.1, AtFlags::SYMLINK_NOFOLLOW)?;
+                // These go with the owner, and a stream says nothing of a mode that is as it was.
+                if Mode::from_raw_mode(mode).intersects(Mode::SUID | Mode::SGID) {
+                    self.describe(&Command::SetMode { path, mode })?;
+                }
             }
             Command::SetTimes { path, accessed, modified } => {
                 let (folder, name) = self.place(path)?;
@@ -251,6 +264,14 @@ impl Apply {
             (data, offset) = (&data[written..], offset + written as u64);
         }
         Ok(())
+    }
+}
+
+/// An attribute that was not there, or can't be, is as good as removed.
+fn removed(outcome: Result<(), Errno>) -> io::Result<()> {
+    match outcome {
+        Ok(()) | Err(Errno::NODATA | Errno::OPNOTSUPP) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }
 

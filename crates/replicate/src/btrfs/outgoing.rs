@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::thread;
 
+use rustix::io::Errno;
 use rustix::pipe::{PipeFlags, fcntl_setpipe_size, pipe_with};
 
 use super::incoming::Chain;
@@ -55,8 +56,13 @@ impl Volume {
             let sending = scope.spawn(move || {
                 let sent = ioctl::send(&snapshot, base, NEWEST, &writer);
                 match sent {
-                    // A kernel that does not know how to be asked for a version has the first.
-                    Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                    // A kernel that can't be asked for a version, or has not this one, has the first.
+                    Err(error)
+                        if matches!(
+                            Errno::from_io_error(&error),
+                            Some(Errno::INVAL | Errno::PROTO)
+                        ) =>
+                    {
                         ioctl::send(&snapshot, base, 1, &writer)
                     }
                     other => other,

@@ -562,6 +562,45 @@ fn a_hole_that_is_made_in_what_a_replica_has_comes_too() {
     }
 }
 
+#[test]
+fn a_replica_gives_nobody_more_or_less_right_than_its_master() {
+    use std::os::unix::fs::{PermissionsExt, chown};
+
+    use rustix::fs::{XattrFlags, getxattr, setxattr};
+    const LISTS: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
+    let disk = Disk::new(256);
+    let ((master, live), replica) = (Node::master(&disk, "master"), Node::new(&disk, "replica"));
+    // Version 2; then kind, rights and who: the owner, user 77, the group, the mask, others.
+    let entries = [(1_u16, u32::MAX), (2, 77), (4, u32::MAX), (16, u32::MAX), (32, u32::MAX)];
+    let entry =
+        |(kind, who): (u16, u32)| [&kind.to_le_bytes()[..], &[7, 0], &who.to_le_bytes()].concat();
+    let list = [vec![2, 0, 0, 0], entries.map(entry).concat()].concat();
+    fs::create_dir(live.join("private")).expect("folder");
+    fs::write(live.join("program"), "x").expect("write");
+    setxattr(&live, LISTS[1], &list, XattrFlags::empty()).expect("a list for all that is new");
+    for number in 1..=2 {
+        for folder in [&live, &live.join("private")] {
+            fs::write(folder.join(format!("file-{number}")), "x").expect("write");
+            fs::create_dir(folder.join(format!("folder-{number}"))).expect("folder");
+        }
+        chown(live.join("program"), Some(number.into()), None).expect("owner");
+        fs::set_permissions(live.join("program"), fs::Permissions::from_mode(0o6755))
+            .expect("mode");
+        master.take(number).expect("something is new");
+        let (header, bytes) = master.stream(replica.newest());
+        replica.backend.receive(&header, 0, &mut bytes.as_slice()).expect("receive");
+        let copy = snapshot(&replica, number);
+        assert_same(&live, &copy);
+        for path in
+            ["", "program", "private", "file-1", "folder-1", "private/file-1", "private/folder-1"]
+        {
+            let path = path.replace('1', &number.to_string());
+            let lists = |path: &Path| LISTS.map(|list| getxattr(path, list, &mut [0; 64]).ok());
+            assert_eq!(lists(&live.join(&path)), lists(&copy.join(&path)), "{path}");
+        }
+    }
+}
+
 /// The path of a snapshot, to be looked at behind the backend's back.
 fn snapshot(node: &Node, number: u8) -> PathBuf {
     node.volume().join("snapshots").join(format!("{number:02x}").repeat(16))
