@@ -34,6 +34,18 @@ impl Source for Outgoing {
         let both = base.into_iter().chain([snapshot]);
         Box::new(both.map(|guid| self.from.keep(self.volume, guid)).collect::<Vec<_>>())
     }
+
+    fn is_usable(&self, base: Guid) -> bool {
+        self.from.inner.refusals.is_usable(self.volume, self.to, base)
+    }
+
+    fn refused(&self, base: Guid) {
+        self.from.inner.refusals.refused(self.volume, self.to, base);
+    }
+
+    fn taken(&self) {
+        self.from.inner.refusals.taken(self.volume, self.to);
+    }
 }
 
 impl Inner {

@@ -105,8 +105,10 @@ fn undelivered(error: ReplicateError, took: Duration) -> Undelivered {
     // Whoever reads why knows of which volume and replica it is.
     match error {
         ReplicateError::Session { source, .. } => {
-            let is_full = matches!(source, SessionError::Refused { reason: Reason::Full, .. });
-            let in_vain = if is_full { took } else { Duration::ZERO };
+            let in_vain = match source {
+                SessionError::Refused { reason: Reason::Full | Reason::BadStream, .. } => took,
+                _ => Duration::ZERO,
+            };
             Undelivered { in_vain, ..Undelivered::because(source.to_string()) }
         }
         ReplicateError::Unreachable { source, .. } => {

@@ -9,7 +9,7 @@ use flocker_base::{Epoch, VolumeId};
 use super::outlet::{Outlet, Source};
 use super::pipe;
 use super::wire::{Link, Message, Purpose, VERSION, unexpected};
-use super::{SessionConfig, SessionError, blocking};
+use super::{Reason, SessionConfig, SessionError, blocking};
 use crate::backend::Backend;
 use crate::fence::Fence;
 use crate::model::{Ancestor, Guid, SnapshotInfo, StreamHeader, UNKNOWN_LENGTH};
@@ -118,10 +118,19 @@ pub(crate) async fn give<S: Stream>(
             to = newest;
             header = planner.plan(base, newest).await?;
         }
-        if header.base.is_some_and(|base| !held.iter().any(|known| known.guid == base)) {
+        let usable = |base| held.iter().any(|known| known.guid == base) && source.is_usable(base);
+        if !header.base.is_none_or(usable) {
             header = planner.plan(None, to).await?;
         }
-        bytes += send_one(link, backend, &header, right, source.outlet()).await?;
+        let sent = send_one(link, backend, &header, right, source.outlet()).await;
+        match (&sent, header.base) {
+            (Ok(_), _) => source.taken(),
+            (Err(SessionError::Refused { reason: Reason::BadStream, .. }), Some(base)) => {
+                source.refused(base);
+            }
+            (Err(_), _) => {}
+        }
+        bytes += sent?;
         held.push(header.snapshot.ancestor());
         last = Some(header.snapshot);
     }

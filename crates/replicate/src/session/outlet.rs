@@ -20,9 +20,18 @@ pub(crate) trait Source: Sync {
 
     /// Keeps a snapshot, and the one that the stream builds on, from being pruned for as long as the answer lives.
     fn keep(&self, base: Option<Guid>, snapshot: Guid) -> Box<dyn Send>;
+
+    /// Whether streams may build on this snapshot, which the peer has.
+    fn is_usable(&self, base: Guid) -> bool;
+
+    /// The peer refused a stream on this base as not sound.
+    fn refused(&self, base: Guid);
+
+    /// The peer took a stream.
+    fn taken(&self);
 }
 
-/// Where nothing is pruned.
+/// Where nothing is pruned, and nothing is remembered.
 impl Source for Outlet {
     fn outlet(&self) -> &Outlet {
         self
@@ -31,6 +40,14 @@ impl Source for Outlet {
     fn keep(&self, _base: Option<Guid>, _snapshot: Guid) -> Box<dyn Send> {
         Box::new(())
     }
+
+    fn is_usable(&self, _base: Guid) -> bool {
+        true
+    }
+
+    fn refused(&self, _base: Guid) {}
+
+    fn taken(&self) {}
 }
 
 /// What is sent to one peer goes through here.

@@ -220,7 +220,7 @@ impl ScheduleConfig {
     }
 }
 
-/// The wait after a stream that took so long to fill a replica's disk. Each attempt takes the path and fills the disk
+/// The wait after a stream that took so long to be thrown away by a replica. Each attempt takes the path and the disk
 /// again, so they soon take no more than a tenth of the time.
 pub(super) fn rest_after(in_vain: Duration, failures: u32) -> Duration {
     const LONGEST: Duration = Duration::from_secs(6 * 3600);

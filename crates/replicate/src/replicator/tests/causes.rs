@@ -6,9 +6,11 @@ use std::process::Command;
 
 use super::*;
 use crate::backend::conformance::ReadOnly;
+use crate::replicator::refusals::REFUSALS;
 
 /// Those that any backend on a disk has to stand.
-pub(super) const ALL: [fn(); 4] = [
+pub(super) const ALL: [fn(); 5] = [
+    a_replica_that_refuses_all_changes_gets_a_whole_copy,
     a_copy_that_someone_moved_away_comes_anew,
     a_quiet_volumes_copy_that_someone_moved_away_comes_anew,
     what_someone_wrote_to_a_replica_is_kept_apart_and_replaced,
@@ -50,6 +52,28 @@ async fn a_copy_that_someone_moved_away_comes_anew() {
     put(&live, "file", "third");
     a.to(&b).await.expect("and goes on");
     assert_eq!(get(&b.backend.promote(V).expect("promote"), "file"), "third");
+}
+
+#[tokio::test]
+async fn a_replica_that_refuses_all_changes_gets_a_whole_copy() {
+    const LARGE: usize = 200_000;
+    let net = Arc::new(Net::default());
+    let (a, b) = (dir_node(&net, 1), dir_node(&net, 2));
+    let live = a.lead(1);
+    fs::write(live.join("large"), crate::dir::tests::noise(1, LARGE)).expect("write");
+    a.to(&b).await.expect("replicated");
+    for (refusals, whole) in [(REFUSALS - 1, false), (REFUSALS, true), (1, false)] {
+        put(&live, "file", &format!("after {refusals}"));
+        for _ in 0..refusals {
+            net.flips.lock().expect("lock").push(0);
+            a.to(&b).await.expect_err("it is refused");
+        }
+        let sent = a.replicator.inner.send(V, b.id).await.expect("it goes on");
+        assert_eq!(sent.bytes > LARGE as u64, whole, "{refusals}: {} bytes", sent.bytes);
+        assert_eq!(b.guids(), a.guids(), "and it keeps what it had");
+    }
+    assert_eq!(b.backend.branches(V).expect("branches"), []);
+    assert_eq!(get(&b.backend.promote(V).expect("promote"), "file"), "after 1");
 }
 
 #[tokio::test]
