@@ -56,8 +56,15 @@ impl Volume {
             match in_vain {
                 false => record.max_epoch.max(config),
                 // Of a promotion by force the voters came with the grant: that they are known, and that more was
-                // claimed among them, does not say that it was won.
-                true if config.generation > 0 && config.counter == 1 => Epoch::ZERO,
+                // claimed among them, does not say that it was won. A snapshot of it does.
+                true if config.generation > 0 && config.counter == 1 => {
+                    let mut snapshots = [self.copy, record.hint].into_iter().flatten();
+                    if snapshots.any(|stamp| stamp.head.epoch >= config) {
+                        config
+                    } else {
+                        Epoch::ZERO
+                    }
+                }
                 true => config,
             }
         });

@@ -441,7 +441,8 @@ fn a_generation_that_nobody_won_keeps_no_master_out() {
         voter.step(millis + 4_000, Event::Tick);
         assert_eq!(voter.core.floor(volume()), leading);
     }
-    voter.step(9_001, Event::Seen(volume(), first));
+    let copy = Stamp { head: Head::new(first, 1), ..Stamp::default() };
+    voter.step(9_001, Event::LocalCopy(volume(), Some(copy)));
     assert_eq!(voter.core.floor(volume()), first, "the others won it without this voter");
 }
 
