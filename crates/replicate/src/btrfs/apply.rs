@@ -9,10 +9,10 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
 use rustix::fs::{
-    AtFlags, CWD, FileType, Gid, IFlags, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags,
-    chmodat, chownat, copy_file_range, fallocate, fremovexattr, fstat, ftruncate, ioctl_getflags,
-    ioctl_setflags, linkat, lremovexattr, lsetxattr, mkdirat, mknodat, openat, renameat, statat,
-    symlinkat, unlinkat, utimensat,
+    AtFlags, CWD, FallocateFlags, FileType, Gid, IFlags, Mode, OFlags, Timespec, Timestamps, Uid,
+    XattrFlags, chmodat, chownat, copy_file_range, fallocate, fremovexattr, fstat, ftruncate,
+    ioctl_getflags, ioctl_setflags, linkat, lremovexattr, lsetxattr, mkdirat, mknodat, openat,
+    renameat, statat, symlinkat, unlinkat, utimensat,
 };
 use rustix::io::{Errno, pwrite};
 use serde::{Deserialize, Serialize};
@@ -120,7 +120,7 @@ impl Apply {
         match command {
             Command::Write { .. }
             | Command::Clone { .. }
-            | Command::Allocate { .. }
+            | Command::Punch { .. }
             | Command::Truncate { .. } => {}
             _ => self.close(),
         }
@@ -173,7 +173,8 @@ impl Apply {
                 let from = regular(root, from, OFlags::RDONLY)?;
                 copy(&from, at, self.content(path)?, offset, len)?;
             }
-            Command::Allocate { path, mode, offset, len } => {
+            Command::Punch { path, offset, len } => {
+                let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
                 fallocate(self.content(path)?, mode, offset, len)?;
             }
             Command::Truncate { path, size } => ftruncate(self.content(path)?, size)?,

@@ -46,7 +46,7 @@ fn check(command: &Command<'_>, len: usize) {
         | Command::Unlink { path }
         | Command::RemoveFolder { path }
         | Command::RemoveAttribute { path, .. }
-        | Command::Allocate { path, .. }
+        | Command::Punch { path, .. }
         | Command::Truncate { path, .. }
         | Command::SetMode { path, .. } => stays(path),
         Command::SetOwner { path, uid, gid } => {

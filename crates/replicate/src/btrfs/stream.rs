@@ -8,8 +8,6 @@
 //! Versions 1 and 2 are known. An attribute is a kind, a length and content; the content of data in
 //! version 2 is the rest of its command.
 
-use rustix::fs::FallocateFlags;
-
 use crate::dir::tree::check_path;
 
 /// What opens a stream, with its version.
@@ -21,6 +19,9 @@ pub(super) const NEWEST: u32 = 2;
 pub(super) const HEAD: usize = 10;
 /// Largest command, in bytes, its head not counted. The kernel's are at most 144 KiB.
 pub(super) const COMMAND_MAX: usize = 256 * 1024;
+
+/// The one mode of `fallocate(2)` that kernels send. With any other a few bytes could fill the disk.
+const PUNCH: &[u8] = &3_u32.to_le_bytes();
 
 /// Seconds and nanoseconds since the Unix epoch.
 pub(super) type Time = (i64, u32);
@@ -97,10 +98,9 @@ pub(super) enum Command<'a> {
         from: &'a [u8],
         at: u64,
     },
-    /// A range is made a hole, or is given room, as by `fallocate(2)`.
-    Allocate {
+    /// A range is made a hole; the file stays as long as it is.
+    Punch {
         path: &'a [u8],
-        mode: FallocateFlags,
         offset: u64,
         len: u64,
     },
@@ -143,7 +143,7 @@ impl<'a> Command<'a> {
             | Self::RemoveAttribute { path, .. }
             | Self::Write { path, .. }
             | Self::Clone { path, .. }
-            | Self::Allocate { path, .. }
+            | Self::Punch { path, .. }
             | Self::Truncate { path, .. }
             | Self::SetMode { path, .. }
             | Self::SetOwner { path, .. }
@@ -281,9 +281,8 @@ fn command<'a>(of: u16, all: &Attributes<'a>) -> Result<Command<'a>, &'static st
         },
         21 => Command::End,
         22 | 24 => Command::Nothing,
-        23 => Command::Allocate {
+        23 if all.bytes(kind::ALLOCATE_MODE)? == PUNCH => Command::Punch {
             path: path()?,
-            mode: all.allocate_mode()?,
             offset: all.number(kind::OFFSET)?,
             len: all.number(kind::SIZE)?,
         },
@@ -345,16 +344,6 @@ impl<'a> Attributes<'a> {
             u32::MAX => Err("an owner is none"),
             owner => Ok(owner),
         }
-    }
-
-    /// Of the modes that btrfs has. Each leaves the same when it is done twice.
-    fn allocate_mode(&self) -> Result<FallocateFlags, &'static str> {
-        let bytes = self.bytes(kind::ALLOCATE_MODE)?.try_into();
-        let bits = u32::from_le_bytes(bytes.map_err(|_other| "a number is not of its size")?);
-        let known =
-            FallocateFlags::KEEP_SIZE | FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE;
-        let mode = FallocateFlags::from_bits_retain(bits);
-        known.contains(mode).then_some(mode).ok_or("a mode of allocation is not known here")
     }
 
     fn uuid(&self, of: usize) -> Result<[u8; 16], &'static str> {

@@ -111,6 +111,20 @@ fn no_command_reaches_out_of_the_volume() {
 }
 
 #[test]
+fn a_stream_takes_no_room_that_it_has_no_content_for() {
+    let disk = Disk::new(256);
+    let (header, replica, _live) = offer(&disk);
+    let (offset, len) = ([0; 8], (100_u64 << 20).to_le_bytes());
+    for (mode, is_taken) in [(0_u32, false), (1, false), (16, false), (3, true)] {
+        let mut forged = Forged::whole();
+        forged.add(3, &[(PATH, b"file"), (3, &offset)]);
+        forged.add(23, &[(PATH, b"file"), (25, &mode.to_le_bytes()), (18, &offset), (4, &len)]);
+        let taken = replica.backend.receive(&header, 0, &mut forged.finish().as_slice());
+        assert_eq!(taken.is_ok(), is_taken, "{mode}: {taken:?}");
+    }
+}
+
+#[test]
 fn a_device_or_a_fifo_that_a_stream_makes_is_never_opened() {
     let disk = Disk::new(256);
     let (header, replica, _live) = offer(&disk);
