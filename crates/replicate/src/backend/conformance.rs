@@ -35,11 +35,12 @@ pub fn run(fresh: Fresh<'_>) {
 
 /// Runs every check but these.
 pub fn run_but(left_out: &[&str], fresh: Fresh<'_>) {
-    let checks: [(&str, Check); 13] = [
+    let checks: [(&str, Check); 14] = [
         ("a new volume is empty and standing", new_volume),
         ("a snapshot is taken only if something changed", snapshot_if_changed),
         ("a volume that was written to is told of", changed),
         ("a replica shows what the master wrote", replicate),
+        ("a snapshot has the same print wherever it is held", prints),
         ("an older snapshot is refused", not_newer),
         ("a diverged line becomes a branch", divergence),
         ("a live tail becomes a branch", live_tail),
@@ -220,6 +221,27 @@ fn replicate(master: &dyn Backend, replica: &dyn Backend) {
     assert!(!copy.join("deep/er").exists());
     assert_eq!(fs::read_link(copy.join("link")).expect("link"), Path::new("../nowhere"));
     assert!(take(replica, 1, 9).is_none(), "a promoted replica has nothing new to say");
+}
+
+fn prints(master: &dyn Backend, replica: &dyn Backend) {
+    let print = |backend: &dyn Backend, number| {
+        backend.check(V, guid(number), &mut |_| Ok(())).expect("sound").print
+    };
+    master.create(V).expect("create");
+    let live = master.promote(V).expect("promote");
+    fs::create_dir(live.join("deep")).expect("folder");
+    put(&live, "deep/a", "1");
+    std::os::unix::fs::symlink("deep/a", live.join("link")).expect("link");
+    take(master, 1, 1).expect("snapshot");
+    send(master, replica, None);
+    // Names and lengths stay: only who reads the content sees it.
+    put(&live, "deep/a", "2");
+    take(master, 1, 2).expect("snapshot");
+    send(master, replica, Some(guid(1)));
+    let (first, second) = (print(master, 1), print(master, 2));
+    assert_ne!(first, second, "other content has another print");
+    assert_eq!(print(replica, 1), first, "it came whole");
+    assert_eq!(print(replica, 2), second, "it came as what changed");
 }
 
 fn not_newer(master: &dyn Backend, replica: &dyn Backend) {

@@ -39,9 +39,11 @@ impl Volume {
         self.pool.gather.snapshot(full.clone()).inspect_err(|_| self.forget())?;
         if let Some(newest) = newest.filter(|newest| newest.head.epoch == epoch) {
             let (number, newest) = now.anywhere(&newest.guid)?;
-            if self.is_same(&self.full_name(number, &newest), &full)? {
+            let same = self.is_same(&self.full_name(number, &newest), &full);
+            // After an error too: someone may have destroyed the one that this would go on from.
+            if !matches!(same, Ok(false)) {
                 self.zfs("destroy", &["destroy", &full])?;
-                return Ok(None);
+                return same.map(|_same| None).inspect_err(|_| self.forget());
             }
         }
         self.assume(&mut work, |now| now.held.push(dataset, info.clone()));

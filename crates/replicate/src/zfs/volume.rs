@@ -397,7 +397,7 @@ impl Volume {
             None => format!("{}@{START}", self.dataset(dataset)),
         };
         self.pool.gather.snapshot(probe.clone())?;
-        let changed = !self.is_same(&base, &probe)?;
+        let changed = !self.is_same(&base, &probe).inspect_err(|_| self.forget())?;
         Ok((probe, changed))
     }
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{self, Read};
 
-use flocker_replicate::{BackendError, Retention};
+use flocker_replicate::{BackendError, Keep, Retention};
 
 use super::*;
 
@@ -210,6 +210,39 @@ fn a_full_pool_of_a_sender_keeps_nothing_from_its_replicas_and_goes_on_with_room
     assert!(fs::read(copy.join("a")).expect("read") == noise(4, 1 << 20));
 }
 
+#[test]
+#[ignore = "run by user_space_zfs, as a process"]
+fn a_copy_is_read_only_and_mounted_nowhere_unless_it_is_promoted() {
+    const CLOSED: [&str; 2] = ["on", "no"];
+    const OPEN: [&str; 2] = ["off", "yes"];
+    // Whether the dataset that holds this snapshot is read-only, and whether it is mounted.
+    let state = |node: &Node<'_>, number: u8| {
+        let snapshot = node.snapshot(number);
+        let dataset = snapshot.split_once('@').expect("a snapshot").0;
+        ["readonly", "mounted"].map(|property| {
+            run("zfs", &["get", "-H", "-o", "value", property, dataset]).trim().to_owned()
+        })
+    };
+    let pool = Pool::new(512);
+    let ((master, live), replica) = (Node::master(&pool, "m"), Node::new(&pool, "r"));
+    // A full copy, and then what changed.
+    for number in 1..=2 {
+        fs::write(live.join("a"), noise(number.into(), 10_000)).expect("write");
+        master.take(number).expect("snapshot");
+        master.send_to(&replica);
+        assert_eq!(state(&replica, number), CLOSED, "after stream {number}");
+    }
+    assert_eq!(state(&master, 2), OPEN);
+    let (epoch, now) = (Epoch::new(0, 1), WallTime::from_millis(9));
+    let keep = Keep { name: "tail".into(), epoch, now, guid: [9; 16] };
+    master.backend.demote(V, &keep).expect("demote");
+    assert_eq!(state(&master, 2), CLOSED, "after its demotion");
+    assert!(!live.join("a").exists(), "nothing of it is left where services look");
+    let copy = replica.backend.promote(V).expect("promote");
+    assert_eq!(state(&replica, 2), OPEN, "after its promotion");
+    fs::write(copy.join("a"), "it can be written to").expect("write");
+}
+
 /// Makes a replica's dataset writable, mounts it and writes to it, as a person would. Answers where.
 fn write_by_hand(replica: &Node<'_>, snapshot: u8, stays: bool) -> PathBuf {
     let dataset = replica.snapshot(snapshot).split_once('@').expect("a snapshot").0.to_owned();
@@ -289,6 +322,71 @@ fn the_common_base_is_not_destroyed_by_hand_and_others_are_done_without() {
     for node in [master, replica] {
         node.backend.destroy(V, &flocker_replicate::Destroy::Everything).expect("destroy");
     }
+}
+
+/// A master with three snapshots, and a replica with the first two.
+fn one_behind(pool: &Pool) -> (Node<'_>, Node<'_>) {
+    let ((master, live), replica) = (Node::master(pool, "m"), Node::new(pool, "r"));
+    for number in 1..=3 {
+        fs::write(live.join("a"), format!("state {number}")).expect("write");
+        master.take(number).expect("snapshot");
+        if number < 3 {
+            master.send_to(&replica);
+        }
+    }
+    (master, replica)
+}
+
+#[test]
+#[ignore = "run by user_space_zfs, as a process"]
+fn a_running_replica_goes_on_after_its_base_was_destroyed_by_hand() {
+    let pool = Pool::new(512);
+    let (master, replica) = one_behind(&pool);
+    run("zfs", &["destroy", &replica.snapshot(2)]);
+    let (header, bytes) = master.stream(Some([2; 16]));
+    replica.backend.receive(&header, 0, &mut bytes.as_slice()).expect_err("its base is gone");
+    assert_eq!(replica.newest(), Some([1; 16]), "it has noticed");
+    master.send_to(&replica);
+    assert!(replica.backend.branches(V).expect("branches").is_empty());
+    let copy = replica.backend.promote(V).expect("promote");
+    assert_eq!(fs::read_to_string(copy.join("a")).expect("read"), "state 3");
+}
+
+#[test]
+#[ignore = "run by user_space_zfs, as a process"]
+fn a_running_master_goes_on_after_its_base_was_destroyed_by_hand() {
+    let pool = Pool::new(512);
+    let (master, replica) = one_behind(&pool);
+    let header = master.backend.plan(V, Some([2; 16]), [3; 16]).expect("plan");
+    run("zfs", &["destroy", &master.snapshot(2)]);
+    master.backend.send(&header, 0, &mut io::sink()).expect_err("its base is gone");
+    let line: Vec<Guid> =
+        master.backend.list(V).expect("list").iter().map(|info| info.guid).collect();
+    assert_eq!(line, [[1; 16], [3; 16]], "it has noticed");
+    // The next session builds on the newest that both still have.
+    let (header, bytes) = master.stream(Some([1; 16]));
+    assert_eq!(header.base, Some([1; 16]), "no full copy");
+    replica.backend.receive(&header, 0, &mut bytes.as_slice()).expect("receive");
+    assert!(replica.backend.branches(V).expect("branches").is_empty(), "it is one line still");
+    let copy = replica.backend.promote(V).expect("promote");
+    assert_eq!(fs::read_to_string(copy.join("a")).expect("read"), "state 3");
+}
+
+#[test]
+#[ignore = "run by user_space_zfs, as a process"]
+fn a_running_master_goes_on_after_its_newest_snapshot_was_destroyed_by_hand() {
+    let pool = Pool::new(512);
+    let (master, replica) = one_behind(&pool);
+    run("zfs", &["destroy", &master.snapshot(3)]);
+    let (epoch, now) = (Epoch::new(0, 1), WallTime::from_millis(4));
+    let failed = master.backend.snapshot(V, epoch, now, [4; 16], &Still);
+    failed.expect_err("what it would go on from is gone");
+    master.take(5).expect("the next one is taken");
+    let line = master.backend.list(V).expect("list");
+    assert_eq!(line.iter().map(|info| info.guid[0]).collect::<Vec<_>>(), [1, 2, 5]);
+    master.send_to(&replica);
+    let copy = replica.backend.promote(V).expect("promote");
+    assert_eq!(fs::read_to_string(copy.join("a")).expect("read"), "state 3");
 }
 
 #[test]
