@@ -144,7 +144,7 @@ struct Inner {
     /// Snapshots for which services are readied: each goes on to its end.
     readied: TaskTracker,
     incoming: Incoming,
-    refusals: refusals::Refusals,
+    refusals: Mutex<refusals::Refusals>,
     /// Snapshots that are being read whole.
     read: Mutex<Vec<(VolumeId, Guid)>>,
     /// What people and the agent ask for does not wait for the schedule's places.
@@ -219,7 +219,7 @@ impl Replicator {
             turns: Mutex::default(),
             readied: TaskTracker::new(),
             incoming: Incoming::default(),
-            refusals: refusals::Refusals::default(),
+            refusals: Mutex::default(),
             read: Mutex::default(),
         };
         Ok(Self { inner: Arc::new(inner) })

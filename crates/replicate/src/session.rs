@@ -34,7 +34,7 @@ pub(crate) mod wire;
 mod tests;
 
 pub(crate) use give::{Delivered, Right, give, push};
-pub(crate) use outlet::{Outlet, Source};
+pub(crate) use outlet::{Ending, Outlet, Source};
 pub(crate) use relay::relay;
 pub(crate) use take::{Admit, pull, take};
 

@@ -1,15 +1,16 @@
 //! Brings replicas up to date: sends them what they lack, or has them get it from one another.
 
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use flocker_base::{StoreId, VolumeId};
 use tokio::time::timeout;
 
+use super::refusals::Refusals;
 use super::schedule::Event;
 use super::{Inner, ReplicateError, Replicator, Turn};
 use crate::model::Guid;
-use crate::session::{self, Delivered, Outlet, Source};
+use crate::session::{self, Delivered, Ending, Outlet, Source};
 
 /// Time between two looks whether a turn is wanted by another.
 const LOOK_ROUND: Duration = Duration::from_millis(50);
@@ -36,19 +37,25 @@ impl Source for Outgoing {
     }
 
     fn is_usable(&self, base: Guid) -> bool {
-        self.from.inner.refusals.is_usable(self.volume, self.to, base)
+        let (volume, to, inner) = (self.volume, self.to, &self.from.inner);
+        let usable = inner.refusals().is_usable(inner.clock.boot(), (volume, to), base);
+        if !usable {
+            tracing::warn!(%volume, %to, "changes do not fit what a replica has: it gets a whole copy");
+        }
+        usable
     }
 
-    fn refused(&self, base: Guid) {
-        self.from.inner.refusals.refused(self.volume, self.to, base);
-    }
-
-    fn taken(&self) {
-        self.from.inner.refusals.taken(self.volume, self.to);
+    fn ended(&self, base: Option<Guid>, ending: Ending) {
+        let inner = &self.from.inner;
+        inner.refusals().note(inner.clock.boot(), (self.volume, self.to), base, ending);
     }
 }
 
 impl Inner {
+    fn refusals(&self) -> MutexGuard<'_, Refusals> {
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn source(self: &Arc<Self>, volume: VolumeId, to: StoreId) -> Outgoing {
         Outgoing {
             from: Replicator { inner: Arc::clone(self) },

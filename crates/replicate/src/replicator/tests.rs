@@ -26,6 +26,7 @@ mod causes;
 mod faults;
 mod flips;
 mod hooks;
+mod limits;
 mod on_btrfs;
 mod relays;
 mod together;
@@ -105,6 +106,8 @@ struct Net {
     flipped: AtomicU32,
     /// Who opened a stream to whom.
     ways: Mutex<Vec<(StoreId, StoreId)>>,
+    /// Where nodes are, as far as that is known.
+    regions: Mutex<BTreeMap<StoreId, Name>>,
 }
 
 #[derive(Debug)]
@@ -135,8 +138,8 @@ impl Transport for Dialer {
         Ok(Box::new(CutStream { stream: near, left }))
     }
 
-    fn region_of(&self, _peer: StoreId) -> Option<Name> {
-        None
+    fn region_of(&self, peer: StoreId) -> Option<Name> {
+        self.net.regions.lock().expect("lock").get(&peer).cloned()
     }
 }
 

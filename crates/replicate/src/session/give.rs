@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flocker_base::{Epoch, VolumeId};
 
-use super::outlet::{Outlet, Source};
+use super::outlet::{Ending, Outlet, Source};
 use super::pipe;
 use super::wire::{Link, Message, Purpose, VERSION, unexpected};
 use super::{Reason, SessionConfig, SessionError, blocking};
@@ -123,12 +123,8 @@ pub(crate) async fn give<S: Stream>(
             header = planner.plan(None, to).await?;
         }
         let sent = send_one(link, backend, &header, right, source.outlet()).await;
-        match (&sent, header.base) {
-            (Ok(_), _) => source.taken(),
-            (Err(SessionError::Refused { reason: Reason::BadStream, .. }), Some(base)) => {
-                source.refused(base);
-            }
-            (Err(_), _) => {}
+        if let Some(ending) = ending_of(&sent) {
+            source.ended(header.base, ending);
         }
         bytes += sent?;
         held.push(header.snapshot.ancestor());
@@ -138,6 +134,16 @@ pub(crate) async fn give<S: Stream>(
     link.send(&Message::Done).await?;
     link.close().await;
     Ok(Delivered { info, bytes })
+}
+
+/// What the taker made of a stream, unless that was cut or not its turn.
+const fn ending_of(sent: &Result<u64, SessionError>) -> Option<Ending> {
+    match sent {
+        Ok(_) => Some(Ending::Taken),
+        Err(SessionError::Refused { reason: Reason::BadStream, .. }) => Some(Ending::NotSound),
+        Err(SessionError::Refused { reason: Reason::Full, .. }) => Some(Ending::NoRoom),
+        Err(_) => None,
+    }
 }
 
 /// Plans the streams of one session. What they are made of is kept until that ends: a first copy may take days.

@@ -24,11 +24,16 @@ pub(crate) trait Source: Sync {
     /// Whether streams may build on this snapshot, which the peer has.
     fn is_usable(&self, base: Guid) -> bool;
 
-    /// The peer refused a stream on this base as not sound.
-    fn refused(&self, base: Guid);
+    /// The peer has said what it makes of a stream on this base.
+    fn ended(&self, base: Option<Guid>, ending: Ending);
+}
 
-    /// The peer took a stream.
-    fn taken(&self);
+/// What a peer made of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Taken,
+    NotSound,
+    NoRoom,
 }
 
 /// Where nothing is pruned, and nothing is remembered.
@@ -45,9 +50,7 @@ impl Source for Outlet {
         true
     }
 
-    fn refused(&self, _base: Guid) {}
-
-    fn taken(&self) {}
+    fn ended(&self, _base: Option<Guid>, _ending: Ending) {}
 }
 
 /// What is sent to one peer goes through here.

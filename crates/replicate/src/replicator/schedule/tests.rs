@@ -587,3 +587,31 @@ fn a_replica_that_fills_its_disk_again_and_again_is_tried_ever_more_seldom() {
         assert!(core.step(at(now), EVEN, Event::Tick).contains(&Command::Send(V, A)), "{wait}");
     }
 }
+
+#[test]
+fn chance_shortens_an_interval_by_up_to_a_twentieth_and_never_lengthens_it() {
+    for interval in [Duration::from_millis(10), Duration::from_secs(5), Duration::from_secs(86_400)]
+    {
+        let all: BTreeSet<Duration> =
+            (0..1000).chain([u64::MAX]).map(|jitter| spread(interval, jitter)).collect();
+        assert_eq!(all.first(), Some(&(interval - interval / 20)));
+        assert_eq!(all.last(), Some(&interval));
+        assert!(all.len() > 40, "{interval:?} becomes only {all:?}");
+    }
+}
+
+#[test]
+fn volumes_that_were_due_together_drift_apart() {
+    let due = |jitter| {
+        let mut core = schedule();
+        core.step(at(0), EVEN, duty(1, &[]));
+        core.step(at(0), jitter, taken(1));
+        core.next_deadline()
+    };
+    for jitter in 0..100 {
+        let (one, next) = (due(jitter), due(jitter + 1));
+        assert!(at(4750) <= one && one <= at(5000), "{jitter}: {one:?}");
+        let apart = one.max(next).saturating_since(one.min(next));
+        assert!(apart >= Duration::from_millis(25), "{jitter} and the next are {apart:?} apart");
+    }
+}
