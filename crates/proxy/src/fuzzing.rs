@@ -5,7 +5,7 @@ use flocker_base::StoreId;
 
 use crate::config::ForwardedPolicy;
 use crate::headers::Origin;
-use crate::{callers, fast};
+use crate::{callers, fast, talk};
 
 /// HTTP/1.1 by the short way, which must make of it what the long one does.
 pub fn http(bytes: &[u8]) {
@@ -58,10 +58,13 @@ pub fn postgres_seeds() -> Vec<Vec<u8>> {
     [&start[..], answer, cancel, tls].map(<[u8]>::to_vec).to_vec()
 }
 
-/// What clients of mail say before they are known: IMAP's commands, and logins.
+/// What clients of mail say before they are known: IMAP's commands, POP3's, and logins. And what is followed
+/// of a conversation behind a login, a database's too.
 pub fn mail_login(bytes: &[u8]) {
     callers::imap::command::read_any(bytes);
+    callers::pop3::read_any(bytes);
     callers::sasl::read_any(bytes);
+    talk::read_any(bytes);
 }
 
 /// What [`mail_login`] begins with.
@@ -70,7 +73,21 @@ pub fn mail_login_seeds() -> Vec<Vec<u8>> {
     let login = b"a1 LOGIN anna@example.com \"se\\\"cret\"\r\na2 NOOP\r\n";
     let literals = b"a1 LOGIN {4}\r\nanna {6+}\r\nsecret\r\n";
     let id = b"a1 ID (\"name\" {3}\r\nx\r\n)\r\na2 AUTHENTICATE PLAIN AGFubmEAc2VjcmV0\r\n";
-    [&login[..], literals, id, b"anna\0admin\0secret"].map(<[u8]>::to_vec).to_vec()
+    let pop3 = b"CAPA\r\nSTLS\r\nuser anna@example.com\r\nPASS  a b \nPASS a\rb\r\nAUTH PLAIN =\r\nQUIT\r\n";
+    let logins = [&login[..], literals, id, b"anna\0admin\0secret", pop3];
+    let followed: [&[u8]; 10] = [
+        b"* OK ready\r\n",
+        b"* 3 EXISTS\r\na7 OK done\r\n",
+        b"a8 idle\r\n",
+        b"a9 STARTTLS\r\n",
+        b"a9 COMPRESS DEFLATE\r\n",
+        b"C\0\0\0\x0aBEGIN\0Z\0\0\0\x05T",
+        b"\x09\0\0\0\n10.11.4\0",
+        b"\x07\0\0\x01\0\x01\0\x03\0\0\0",
+        b"\x0e\0\0\x01\0\x01\0\x02\0\0\0\x06Rows m",
+        b"\x8a\x82\0\0\0\0hi",
+    ];
+    logins.into_iter().chain(followed).map(<[u8]>::to_vec).collect()
 }
 
 /// SMTP's commands, line by line, and the content of messages.

@@ -16,17 +16,6 @@ use crate::places::Places;
 use crate::pool::{Route, UnderWay};
 use crate::route::{Place, is_lost};
 
-/// What draining a service came to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Drained {
-    /// Requests still without an answer at the deadline; 0 if all have one.
-    pub in_flight_left: usize,
-    /// Answers that were still under way then, and were broken off: not while other requests have none.
-    pub answers_ended: usize,
-    /// Tunnels (WebSockets, sessions with databases) that were open and were ended.
-    pub tunnels_ended: usize,
-}
-
 /// The right to send one request to one place. It counts as in flight until dropped.
 #[derive(Debug)]
 pub(crate) struct Pass {

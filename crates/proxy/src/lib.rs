@@ -69,7 +69,6 @@ pub use certificate::{Certificate, CertificateError, MOST_PEM_BYTES};
 pub use config::{ConfigError, ForwardedPolicy, ProxyConfig, TrustedNet};
 pub use counts::RouteStats;
 pub use dial::{Dial, Stream};
-pub use gate::Drained;
 pub use proxy::Proxy;
 pub use route::{Callers, Place, RouteTable};
-pub use service::ServiceStats;
+pub use service::{Drained, ServiceStats};

@@ -23,12 +23,12 @@ use crate::counts::{Counts, RouteStats};
 use crate::dial::{Dial, Stream};
 use crate::files::Files;
 use crate::gate::core::Limits;
-use crate::gate::{Drained, Gate, Probe};
+use crate::gate::{Gate, Probe};
 use crate::places::Places;
 use crate::pool::{Pool, PoolContext, Route, Target};
 use crate::route::{Place, RouteTable, host_key};
 use crate::server::{self, Door};
-use crate::service::{Service, ServiceStats};
+use crate::service::{Drained, Service, ServiceStats};
 use crate::throttle::Throttle;
 use crate::workers::Workers;
 
@@ -181,7 +181,7 @@ impl Proxy {
     /// [`Proxy::hold`] before, or new requests keep coming. Cancel safe.
     pub async fn drain(&self, service: ServiceId, deadline: Duration) -> Drained {
         let service = self.shared.remembered(service);
-        let (in_flight, tunnels_ended) =
+        let (in_flight, (tunnels_ended, tunnels_cut)) =
             tokio::join!(service.gate.drain(deadline), service.end_tunnels(deadline));
         let answers = service.gate.answered().min(in_flight);
         let answers_ended = if answers == in_flight { answers } else { 0 };
@@ -190,7 +190,7 @@ impl Proxy {
         }
         let places = service.gate.places();
         places.iter().flat_map(|it| it.routes()).for_each(|route| route.pool().close_unused());
-        Drained { in_flight_left: in_flight - answers, answers_ended, tunnels_ended }
+        Drained { in_flight_left: in_flight - answers, answers_ended, tunnels_ended, tunnels_cut }
     }
 
     /// Waits until no request is on its way to a place that a shared service has left by the newest routes,

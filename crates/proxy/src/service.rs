@@ -36,6 +36,19 @@ pub struct ServiceStats {
     pub longest_hold: Duration,
 }
 
+/// What draining a service came to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Drained {
+    /// Requests still without an answer at the deadline; 0 if all have one.
+    pub in_flight_left: usize,
+    /// Answers that were still under way then, and were broken off: not while other requests have none.
+    pub answers_ended: usize,
+    /// Tunnels (WebSockets, sessions with databases) that were open and were ended.
+    pub tunnels_ended: usize,
+    /// Of these, those that had come to no end by the deadline and were cut: within a transaction, say.
+    pub tunnels_cut: usize,
+}
+
 /// One service.
 #[derive(Debug)]
 pub(crate) struct Service {
@@ -231,15 +244,17 @@ impl Service {
         std::mem::take(&mut self.ends().answers).cancel();
     }
 
-    /// Has the tunnels that are open end, and cuts those that have not within this time. How many there were.
-    pub(crate) async fn end_tunnels(&self, within: Duration) -> usize {
+    /// Has the tunnels that are open end, and cuts those that have not within this time. How many there were, and
+    /// how many of them were cut.
+    pub(crate) async fn end_tunnels(&self, within: Duration) -> (usize, usize) {
         let open = self.tunnels.load(Relaxed);
         let (asked, cut) = {
             let mut ends = self.ends();
             (std::mem::take(&mut ends.asked), std::mem::take(&mut ends.cut))
         };
-        end(&asked, cut, &self.awaited, within).await;
-        open
+        let left = end(&asked, cut, &self.awaited, within).await;
+        // Those that were opened meanwhile are waited for as well.
+        (open, left.min(open))
     }
 
     pub(crate) fn stats(&self) -> ServiceStats {
@@ -260,12 +275,13 @@ impl Service {
     }
 }
 
+/// Asks tunnels to end, and cuts them after this time. How many were still waited for then.
 async fn end(
     asked: &CancellationToken,
     cut: CancellationToken,
     awaited: &AtomicUsize,
     within: Duration,
-) {
+) -> usize {
     asked.cancel();
     // Dropped before its time, it cuts them as well.
     let _cut = cut.drop_guard();
@@ -275,6 +291,7 @@ async fn end(
         }
     };
     drop(tokio::time::timeout(within, over).await);
+    awaited.load(Relaxed)
 }
 
 impl TunnelSlot {

@@ -14,6 +14,8 @@ use crate::service::TunnelSlot;
 mod tongue;
 
 use tongue::Tongue;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) use tongue::read_any;
 
 /// Silence for so long is taken for an end of a part.
 const SILENCE: Duration = Duration::from_millis(20);

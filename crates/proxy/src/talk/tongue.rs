@@ -126,6 +126,39 @@ pub(super) fn is_pong(said: &[u8]) -> bool {
     matches!(said, [0x8a, length @ 0x80..=0xfd, _, _, _, _, rest @ ..] if usize::from(length & 0x7f) == rest.len())
 }
 
+/// Reads these bytes as what either side says: nothing before the end of an answer hides it, no part of an end is taken
+/// for one, and what is known by its length is not found in more.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) fn read_any(bytes: &[u8]) {
+    let ends: [(Tongue, &[u8], Option<Turn>); 6] = [
+        (Tongue::Postgres, b"Z\0\0\0\x05I", Some(Turn::Between)),
+        (Tongue::Postgres, b"Z\0\0\0\x05T", Some(Turn::Open)),
+        (Tongue::Mysql, b"\x05\0\0\x05\xfe\0\0\x02\0", Some(Turn::Between)),
+        (Tongue::Mysql, b"\x05\0\0\x05\xfe\0\0\x03\0", Some(Turn::Open)),
+        (Tongue::Imap, b"\r\na1 OK done\r\n", Some(Turn::Between)),
+        (Tongue::Imap, b"\r\n* OK still here\r\n", None),
+    ];
+    for (tongue, end, turn) in ends {
+        assert_eq!(tongue.turn(&[bytes, end].concat(), false), turn, "{tongue:?}");
+    }
+    for tongue in [Tongue::Postgres, Tongue::Imap] {
+        if tongue.turn(bytes, true).is_some() {
+            assert_eq!(tongue.turn(&bytes[..bytes.len() - 1], true), None, "{tongue:?}");
+        }
+    }
+    if Tongue::Mysql.turn(bytes, false).is_some() {
+        assert!(bytes.len() >= 9, "no packet that has a state is shorter");
+    }
+    let tail = bytes[bytes.len().saturating_sub(super::TAIL)..].to_ascii_uppercase();
+    let wishes = |said: &[u8]| (hides(said), idles(said));
+    assert_eq!(wishes(&tail), wishes(bytes), "the end is enough, in any case");
+    let longer = [bytes, b"\0"].concat();
+    assert!(!(is_pong(bytes) && is_pong(&longer)), "a pong has one length");
+    if Tongue::of_greeting(bytes) == Some(Tongue::Mysql) {
+        assert_eq!(Tongue::of_greeting(&longer), None, "a greeting has one length");
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

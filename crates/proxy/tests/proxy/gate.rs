@@ -95,9 +95,9 @@ async fn draining_waits_for_requests_in_flight_until_their_bodies_are_sent() {
         eventually("in flight", || node.proxy.stats(SERVICE).in_flight == 1).await;
         node.proxy.hold(SERVICE);
         let short = node.proxy.drain(SERVICE, Duration::from_millis(20)).await;
-        assert_eq!(short, Drained { in_flight_left: 1, answers_ended: 0, tunnels_ended: 0 });
+        assert_eq!(short, Drained { in_flight_left: 1, ..Drained::default() });
         let whole = node.proxy.drain(SERVICE, Duration::from_secs(5)).await;
-        assert_eq!(whole, Drained { in_flight_left: 0, answers_ended: 0, tunnels_ended: 0 });
+        assert_eq!(whole, Drained::default());
         assert_eq!(backend.count(), 1, "it had its answer when the drain ended");
     };
     let (answer, ()) = tokio::join!(client.get("/"), drain);
@@ -131,7 +131,7 @@ async fn a_request_is_in_flight_until_the_last_byte_of_its_response() {
     let drain = async |node: &Node| {
         assert_eq!(node.proxy.stats(SERVICE).in_flight, 1);
         let drained = node.proxy.drain(SERVICE, Duration::from_secs(5)).await;
-        assert_eq!(drained, Drained { in_flight_left: 0, answers_ended: 0, tunnels_ended: 0 });
+        assert_eq!(drained, Drained::default());
     };
     tokio::join!(drain(&here), drain(&there), async { go.cancel() });
     read_on(&mut stream, &mut answer, "halfdone").await;
@@ -457,11 +457,11 @@ async fn an_answer_without_an_end_is_broken_off_and_a_request_without_an_answer_
     eventually("in flight", || node.proxy.stats(SERVICE).in_flight == 2).await;
     let soon = Duration::from_millis(30);
     let drained = node.proxy.drain(SERVICE, soon).await;
-    assert_eq!(drained, Drained { in_flight_left: 1, answers_ended: 0, tunnels_ended: 0 });
+    assert_eq!(drained, Drained { in_flight_left: 1, ..Drained::default() });
     drop(unanswered);
     eventually("its client is gone", || node.proxy.stats(SERVICE).in_flight == 1).await;
     let drained = node.proxy.drain(SERVICE, soon).await;
-    assert_eq!(drained, Drained { in_flight_left: 0, answers_ended: 1, tunnels_ended: 0 });
+    assert_eq!(drained, Drained { answers_ended: 1, ..Drained::default() });
     eventually("it is over", || node.proxy.stats(SERVICE).in_flight == 0).await;
     // The client sees that it did not get all.
     let mut rest = Vec::new();

@@ -15,4 +15,5 @@ mod plain;
 mod routing;
 mod secure;
 mod shared;
+mod shutdown;
 mod tunnels;

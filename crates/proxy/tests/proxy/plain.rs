@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::{ProxyProtocol, ServiceId};
-use flocker_proxy::{Place, ProxyConfig, RouteTable};
+use flocker_proxy::{Drained, Place, ProxyConfig, RouteTable};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -179,11 +179,9 @@ async fn a_connection_waits_while_the_service_moves() {
     }
 }
 
-#[tokio::test]
-async fn a_transaction_is_finished_before_its_service_stops() {
-    let mesh = Mesh::new();
-    // PostgreSQL, as far as it says whether a transaction is open.
-    let address = raw_backend(&mesh, |_, mut stream| async move {
+/// The node that hosts PostgreSQL, as far as that says whether a transaction is open, and one that does not.
+async fn postgres_pair(mesh: &Mesh) -> [Node; 2] {
+    let address = raw_backend(mesh, |_, mut stream| async move {
         let mut buffer = [0; 100];
         while let Ok(read @ 1..) = stream.read(&mut buffer).await {
             let status = if buffer[..read].starts_with(b"commit") { b'I' } else { b'T' };
@@ -197,6 +195,13 @@ async fn a_transaction_is_finished_before_its_service_stops() {
     let (there, here) = (mesh.node(1, config()).await, mesh.node(2, config()).await);
     there.route(Place::Local { address, epoch: epoch(1) });
     here.remote(there.id);
+    [there, here]
+}
+
+#[tokio::test]
+async fn a_transaction_is_finished_before_its_service_stops() {
+    let mesh = Mesh::new();
+    let [there, here] = postgres_pair(&mesh).await;
     for node in [&there, &here] {
         let mut client = TcpStream::connect(node.open_port(&mesh).await).await.expect("connect");
         let mut ready = [0; 6];
@@ -215,9 +220,31 @@ async fn a_transaction_is_finished_before_its_service_stops() {
             rest
         };
         let (drained, rest) = tokio::join!(draining, working);
-        assert_eq!((drained.in_flight_left, drained.tunnels_ended), (0, 1));
+        assert_eq!(drained, Drained { tunnels_ended: 1, ..Drained::default() });
         assert_eq!(&ready, b"Z\0\0\0\x05I", "it was committed");
         assert!(rest.windows(5).any(|it| it == b"57P01"), "{}", String::from_utf8_lossy(&rest));
+        there.proxy.release(SERVICE);
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_that_stays_open_is_cut_at_the_deadline() {
+    let mesh = Mesh::new();
+    let [there, here] = postgres_pair(&mesh).await;
+    for node in [&there, &here] {
+        let mut client = TcpStream::connect(node.open_port(&mesh).await).await.expect("connect");
+        let mut ready = [0; 6];
+        client.write_all(b"begin").await.expect("write");
+        client.read_exact(&mut ready).await.expect("read");
+        assert_eq!(&ready, b"Z\0\0\0\x05T", "it is open");
+        there.proxy.hold(SERVICE);
+        let drained = there.proxy.drain(SERVICE, Duration::from_millis(300)).await;
+        assert_eq!(drained, Drained { tunnels_ended: 1, tunnels_cut: 1, ..Drained::default() });
+        let mut rest = Vec::new();
+        let ended = tokio::time::timeout(PATIENCE, client.read_to_end(&mut rest)).await;
+        let _end_or_reset = ended.expect("it is cut");
+        assert!(rest.is_empty(), "a last word is for orderly ends: {}", rest.escape_ascii());
+        eventually("it is over", || there.proxy.stats(SERVICE).tunnels == 0).await;
         there.proxy.release(SERVICE);
     }
 }

@@ -73,8 +73,8 @@ async fn a_tunnel_does_not_keep_a_drain_waiting_and_is_cut_by_it() {
     let [node, _] = pair(&mesh, config()).await;
     let mut stream = open(&node).await;
     node.proxy.hold(SERVICE);
-    let drained = node.proxy.drain(SERVICE, Duration::from_secs(5)).await;
-    assert_eq!(drained, Drained { in_flight_left: 0, answers_ended: 0, tunnels_ended: 1 });
+    let drained = node.proxy.drain(SERVICE, Duration::from_secs(60)).await;
+    assert_eq!(drained, Drained { tunnels_ended: 1, ..Drained::default() });
     assert_eq!(read_for(&mut stream, Duration::from_secs(5)).await, "");
     eventually("it is over", || node.proxy.stats(SERVICE).tunnels == 0).await;
     node.proxy.release(SERVICE);

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use flocker_base::{Protocol, ServiceId};
-use flocker_proxy::{Callers, Certificate, Place, ProxyConfig, RouteTable};
+use flocker_proxy::{Callers, Certificate, Drained, Place, ProxyConfig, RouteTable};
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -14,7 +14,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::harness::{Mesh, Node, PORT, config, epoch, raw, raw_backend};
+use crate::harness::{Mesh, Node, PORT, config, epoch, eventually, raw, raw_backend};
 
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 pub(super) const NAME: &str = "mail.example.com";
@@ -110,7 +110,7 @@ pub(super) fn serve(
 type Heard = Arc<Mutex<Vec<String>>>;
 
 /// A server with one user: it hears lines until one ends with `secret`, and answers others by `answer`. Whoever is in
-/// hears everything again.
+/// hears everything again, or may wait for news.
 async fn server(
     mesh: &Mesh,
     greeting: &'static str,
@@ -127,7 +127,9 @@ async fn server(
             let mut is_in = false;
             while let Some(line) = client.hear().await {
                 heard.lock().expect("lock").push(line.clone());
-                let said = if is_in {
+                let said = if is_in && line.ends_with(" IDLE") {
+                    "+ idling\r\n".to_owned()
+                } else if is_in {
                     format!("{line}\r\n")
                 } else {
                     answer(&line, line.ends_with(secret))
@@ -196,6 +198,28 @@ async fn imap_users_log_in_to_their_own_server() {
         client.ask("", &["* BYE flocker: the service moves"]).await;
         assert_eq!(client.hear().await, None);
         host.release(service);
+    }
+}
+
+#[tokio::test]
+async fn a_drain_says_bye_to_an_imap_client_that_waits_for_news() {
+    let mesh = Mesh::new();
+    let nodes = [mesh.node(1, config()).await, mesh.node(2, config()).await];
+    let (backend, _) = server(&mesh, IMAP, "\"one\"", imap).await;
+    serve(&nodes, Protocol::Imap, &[("example.com", backend)], None);
+    let (there, service) = (&nodes[0].proxy, ServiceId::from_bytes([1; 16]));
+    for node in &nodes {
+        let mut client = connect(node.open_port(&mesh).await).await;
+        client.ask("t LOGIN anna@example.com one\r\n", &["* OK", "* 1 EXISTS", "t OK"]).await;
+        // No answer with its tag comes until the client says that it is done.
+        client.ask("b IDLE\r\n", &["+ idling"]).await;
+        there.hold(service);
+        let drained = there.drain(service, PATIENCE).await;
+        assert_eq!(drained, Drained { tunnels_ended: 1, ..Drained::default() });
+        client.ask("", &["* BYE flocker: the service moves"]).await;
+        assert_eq!(client.hear().await, None);
+        eventually("it is over", || there.stats(service).tunnels == 0).await;
+        there.release(service);
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use flocker_base::Protocol;
-use flocker_proxy::{Certificate, Place};
+use flocker_proxy::{Certificate, Drained, Place};
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::crypto::ring;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
@@ -23,6 +23,9 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const CAPABILITIES: u32 = 0x81ff_f7fe;
 const TLS: u32 = 1 << 11;
 const WITH_DATABASE: u32 = 1 << 3;
+/// A server's consent while a transaction is open, and while none is.
+const WITHIN: &[u8] = &[0, 0, 0, 3, 0, 0, 0];
+const BETWEEN: &[u8] = &[0, 0, 0, 2, 0, 0, 0];
 
 /// A server's connections so far: what clients proved, and what they said then.
 type Heard = Arc<Mutex<Vec<Vec<u8>>>>;
@@ -58,7 +61,7 @@ fn login(capabilities: u32, database: &str) -> Vec<u8> {
     [&head[..], b"anna\0\x0812345678", &database[..], b"mysql_native_password\0\0"].concat()
 }
 
-/// Lets in who proves something, and repeats everything from then on.
+/// Lets in who proves something, and repeats everything from then on but the parts of a transaction.
 async fn let_in(mut stream: impl AsyncRead + AsyncWrite + Unpin, before: u8, heard: Heard) {
     let Some((number, said)) = take(&mut stream).await else { return };
     assert_eq!(number, before + 1);
@@ -72,7 +75,12 @@ async fn let_in(mut stream: impl AsyncRead + AsyncWrite + Unpin, before: u8, hea
     }
     put(&mut stream, answer + 1, &[0, 0, 0, 2, 0, 0, 0]).await;
     while let Some((number, said)) = take(&mut stream).await {
-        put(&mut stream, number + 1, &said).await;
+        let reply = match said.as_slice() {
+            b"\x03BEGIN" | b"\x03UPDATE" => WITHIN,
+            b"\x03COMMIT" => BETWEEN,
+            other => other,
+        };
+        put(&mut stream, number + 1, reply).await;
     }
 }
 
@@ -154,6 +162,45 @@ async fn a_client_answers_its_own_server_and_can_end_its_queries() {
         assert!(!prove(&mut other, 0, "").await);
     }
     assert!(heard.lock().expect("lock").iter().all(|proof| proof == &[7; 20]));
+}
+
+/// Says a query, and expects this answer.
+async fn query(stream: &mut TcpStream, text: &str, answer: &[u8]) {
+    put(stream, 0, format!("\x03{text}").as_bytes()).await;
+    assert_eq!(take(stream).await, Some((1, answer.to_vec())), "{text}");
+}
+
+#[tokio::test]
+async fn a_drain_ends_a_session_between_transactions_and_not_within_one() {
+    let mesh = Mesh::new();
+    let nodes = [mesh.node(1, config()).await, mesh.node(2, config()).await];
+    let (backend, _) = server(&mesh, None).await;
+    host(&nodes, backend, Protocol::Mysql, &["/shop"], &[]);
+    let there = &nodes[0].proxy;
+    for node in &nodes {
+        let address = node.open_port(&mesh).await;
+        let (mut done, _) = greeted(address).await;
+        let (mut busy, _) = greeted(address).await;
+        for stream in [&mut done, &mut busy] {
+            assert!(prove(stream, 0, "shop").await);
+            query(stream, "BEGIN", WITHIN).await;
+        }
+        query(&mut done, "COMMIT", BETWEEN).await;
+        eventually("there are no others", || there.stats(SERVICE).tunnels == 2).await;
+        there.hold(SERVICE);
+        let working = async {
+            assert_eq!(take(&mut done).await, None, "it ends, and without a word");
+            for (text, answer) in [("UPDATE", WITHIN), ("COMMIT", BETWEEN)] {
+                // A conversation that nobody follows would end at such a silence.
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                query(&mut busy, text, answer).await;
+            }
+            assert_eq!(take(&mut busy).await, None, "now this one ends as well");
+        };
+        let (drained, ()) = tokio::join!(there.drain(SERVICE, PATIENCE), working);
+        assert_eq!(drained, Drained { tunnels_ended: 2, ..Drained::default() });
+        there.release(SERVICE);
+    }
 }
 
 #[tokio::test]
