@@ -76,25 +76,29 @@ async fn run(parts: Arc<Parts>, stop: CancellationToken) -> Result<()> {
     Ok(())
 }
 
-/// The volume led here that was not read for the longest time, if that is long enough, but for those that
-/// were tried lately.
+/// The volume led here whose turn it is.
 fn due(parts: &Parts, tried: &BTreeMap<VolumeId, BootTime>) -> Option<VolumeSpec> {
-    let (view, now) = (parts.map_view(), parts.clock.wall());
-    let last = |spec: &VolumeSpec| {
-        let known = parts.checks.of(spec.id);
-        let every = if known.as_ref().is_some_and(|it| it.damage.is_some()) {
-            EVERY_DAMAGED
-        } else {
-            EVERY
-        };
-        let at = known.map_or_else(|| born(spec.id), |known| known.at);
-        (now.saturating_since(at) >= every).then_some(at)
-    };
-    let led = view.volumes().map(|listed| &listed.spec).filter(|spec| leads(parts, spec.id));
-    led.filter(|spec| !tried.contains_key(&spec.id))
-        .filter_map(|spec| Some((last(spec)?, spec)))
-        .min_by_key(|(at, _)| *at)
-        .map(|(_, s)| s.clone())
+    let view = parts.map_view();
+    let led = view.volumes().map(|listed| listed.spec.id).filter(|id| leads(parts, *id));
+    let known = led.map(|id| (id, parts.checks.of(id)));
+    let id = longest_unread(known, tried, parts.clock.wall())?;
+    view.volume(&id).map(|listed| listed.spec.clone())
+}
+
+/// Of these volumes, each with what it was last found to be, the one that was not read for the longest time,
+/// if that is long enough, but for those that were tried lately. Pure.
+fn longest_unread(
+    known: impl IntoIterator<Item = (VolumeId, Option<CopyCheck>)>,
+    tried: &BTreeMap<VolumeId, BootTime>,
+    now: WallTime,
+) -> Option<VolumeId> {
+    let waiting = known.into_iter().filter_map(|(id, check)| {
+        let is_damaged = check.as_ref().is_some_and(|check| check.damage.is_some());
+        let every = if is_damaged { EVERY_DAMAGED } else { EVERY };
+        let at = check.map_or_else(|| born(id), |check| check.at);
+        (now.saturating_since(at) >= every && !tried.contains_key(&id)).then_some((at, id))
+    });
+    waiting.min().map(|(_, id)| id)
 }
 
 /// When the volume was made: its id begins with that.
@@ -261,8 +265,12 @@ impl Scrub<'_> {
             return false;
         }
         let sent = Box::pin(parts.replicator.bring_up_to_date(volume, node, COPY_WITHIN)).await;
-        sent.inspect_err(|error| tracing::warn!(%volume, %error, "a copy is not made anew yet"))
-            .is_ok()
+        if let Err(error) = &sent {
+            tracing::warn!(%volume, %error, "a copy is not made anew yet");
+            // What it acknowledged it has no more: the schedule is to find that out.
+            parts.replicator.returned(node);
+        }
+        sent.is_ok()
     }
 
     /// Says what is thought of each copy, as events and to whoever asked.
@@ -363,5 +371,49 @@ async fn found_by(parts: &Arc<Parts>, node: StoreId, look: Look) -> Finding {
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(longest);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn day(number: u64) -> WallTime {
+        WallTime::from_millis(1_800_000_000_000 + number * 86_400_000)
+    }
+
+    fn made_on(number: u64) -> VolumeId {
+        VolumeId::new(day(number), [1; 10])
+    }
+
+    fn read_on(number: u64, damage: Option<&str>) -> CopyCheck {
+        CopyCheck { at: day(number), snapshot: Head::NONE, damage: damage.map(str::to_owned) }
+    }
+
+    #[test]
+    fn a_volume_is_due_a_week_after_it_was_made_or_read_and_a_damaged_one_after_a_day() {
+        let is_due = |check: Option<CopyCheck>, today| {
+            longest_unread([(made_on(0), check)], &BTreeMap::new(), day(today)).is_some()
+        };
+        assert!(!is_due(None, 6) && is_due(None, 7));
+        let sound = || Some(read_on(10, None));
+        assert!(!is_due(sound(), 16) && is_due(sound(), 17));
+        let damaged = || Some(read_on(10, Some("a chunk")));
+        assert!(!is_due(damaged(), 10) && is_due(damaged(), 11));
+        assert!(!is_due(damaged(), 8), "the clock was set back");
+    }
+
+    #[test]
+    fn what_waits_longest_is_first_and_what_was_tried_keeps_no_other_waiting() {
+        let [old, unread, fresh] = [0, 3, 1].map(made_on);
+        let known =
+            [(old, Some(read_on(5, None))), (unread, None), (fresh, Some(read_on(19, None)))];
+        let next = |tried: &[VolumeId]| {
+            let tried = tried.iter().map(|id| (*id, BootTime::from_millis(0))).collect();
+            longest_unread(known.clone(), &tried, day(20))
+        };
+        assert_eq!(next(&[]), Some(unread));
+        assert_eq!(next(&[unread]), Some(old));
+        assert_eq!(next(&[unread, old]), None);
     }
 }

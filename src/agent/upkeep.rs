@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use flocker_base::VolumeId;
+use flocker_base::{Epoch, VolumeId};
 use flocker_gossip::map::{Amendment, Edit, MapView};
 use flocker_gossip::model::{PlacementState, VolumeSpec};
 use flocker_replicate::{BackendError, Destroy, Scale};
@@ -38,7 +38,7 @@ const DISKS_EVERY: u32 = 30;
 const ASK_WITHIN: Duration = Duration::from_secs(2);
 
 /// The size limits that were handed to the storage.
-type Limits = HashMap<VolumeId, Option<u64>>;
+type Limits = HashMap<VolumeId, (Option<u64>, Option<Epoch>)>;
 
 /// Has the node see to it for as long as the agent runs.
 pub(super) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
@@ -120,13 +120,15 @@ fn scales(view: &MapView) -> BTreeMap<VolumeId, Scale> {
 async fn limit(parts: &Arc<Parts>, spec: &VolumeSpec, limits: &mut Limits) {
     let (id, wanted) = (spec.id, spec.policy.size_limit);
     let known = limits.get(&id).copied();
-    let held = parts.replicator.head(id).is_some() || parts.promoted.epoch(id).is_some();
+    // A copy may be made anew between two looks: one that becomes writable is told again.
+    let writable = parts.promoted.epoch(id);
+    let held = parts.replicator.head(id).is_some() || writable.is_some();
     // Nothing was ever said of a volume without a limit, unless an earlier agent did.
     if !held {
         // A copy that is made again knows nothing of what this one was told.
         limits.remove(&id);
     }
-    if !held || known == Some(wanted) {
+    if !held || known == Some((wanted, writable)) {
         return;
     }
     let backend = Arc::clone(&parts.backend);
@@ -134,7 +136,7 @@ async fn limit(parts: &Arc<Parts>, spec: &VolumeSpec, limits: &mut Limits) {
         if backend.usage(id)?.limit_bytes == wanted { Ok(()) } else { backend.limit(id, wanted) }
     });
     match told.await {
-        Ok(Ok(())) => drop(limits.insert(id, wanted)),
+        Ok(Ok(())) => drop(limits.insert(id, (wanted, writable))),
         Ok(Err(BackendError::NoVolume(_))) => {}
         Ok(Err(error)) => tracing::warn!(volume = %spec.name, %error, "its size is not limited"),
         Err(error) => tracing::warn!(volume = %spec.name, %error, "its size is not limited"),
