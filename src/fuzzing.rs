@@ -60,7 +60,7 @@ fn agents() -> Vec<Vec<u8>> {
         rpc::Request::Report,
         rpc::Request::StartMove(to_us),
         rpc::Request::WatchMove { operation: 300, from: 2 },
-        rpc::Request::TakeOver { volume: VolumeId::from_bytes([1; 16]) },
+        rpc::Request::TakeOver { volume: VolumeId::from_bytes([1; 16]), on_trial: false },
         rpc::Request::DeleteService(ServiceId::from_bytes([2; 16])),
     ];
     let replies = [

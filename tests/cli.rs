@@ -185,6 +185,7 @@ impl Operations for Fake {
                 to,
                 epoch: Epoch::new(0, 4),
                 ended: 0,
+                cut: 0,
                 pause_ms: 87,
                 elapsed_ms: 900,
             }),

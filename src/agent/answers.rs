@@ -10,6 +10,7 @@ use bytes::Bytes;
 use flocker_base::{StoreId, VolumeId, WallTime};
 use flocker_gossip::control::Handler;
 use flocker_gossip::map::Edit;
+use futures_util::future::OptionFuture;
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
@@ -130,7 +131,7 @@ async fn answer(parts: &Arc<Parts>, from: StoreId, request: Request) -> Result<R
             });
             watched.map(|(lines, outcome)| Reply::Progress { lines, outcome })
         }
-        Request::TakeOver { volume } => take_over(parts, volume).await,
+        Request::TakeOver { volume, on_trial } => take_over(parts, from, volume, on_trial).await,
         Request::MayLead => may_lead(parts).map(|()| Reply::Done),
         Request::HaveImage { volume, image } => have_image(parts, volume, &image).await,
         Request::Prepare { volume, next } => {
@@ -193,8 +194,6 @@ fn is_past(parts: &Parts, time: WallTime) -> Reply {
     Reply::Outdated { why: "not yet, by this clock".to_owned() }
 }
 
-/// Claims a volume that its master releases to this node, and waits until what runs with it
-/// serves.
 /// Whether this node would take over what it is given.
 fn may_lead(parts: &Parts) -> Result<(), ApiError> {
     if parts.leaving.load(Ordering::Relaxed) {
@@ -213,13 +212,24 @@ fn may_lead(parts: &Parts) -> Result<(), ApiError> {
     Ok(())
 }
 
-async fn take_over(parts: &Arc<Parts>, volume: VolumeId) -> Result<Reply, ApiError> {
+/// Claims a volume that its master releases to this node, and waits until what runs with it serves, or, on trial,
+/// is to go back.
+async fn take_over(
+    parts: &Arc<Parts>,
+    from: StoreId,
+    volume: VolumeId,
+    on_trial: bool,
+) -> Result<Reply, ApiError> {
     may_lead(parts)?;
+    let trial = OptionFuture::from(on_trial.then(|| moving::trial::begin(parts, volume, from)));
     parts.board().invited(volume);
     parts.wake.for_volume(volume);
-    let serving = parts.until_serving_here(volume, TAKEOVER).await;
+    let serving = tokio::select! {
+        serving = parts.until_serving_here(volume, TAKEOVER) => Ok(serving),
+        Some(Ok(failed)) = trial => Err(failed),
+    };
     parts.board().uninvited(volume);
-    serving.map(|epoch| Reply::Serving { epoch }).ok_or_else(|| {
+    serving?.map(|epoch| Reply::Serving { epoch }).ok_or_else(|| {
         let what =
             if parts.holds(volume).is_some() { "start the service" } else { "get the lease" };
         ApiError::internal(format!("{} could not {what} within {TAKEOVER:?}", parts.name))

@@ -60,7 +60,7 @@ pub(super) async fn pass(
 ) -> Result<(), ApiError> {
     let taken = async {
         moving::release(parts, volume, heir).await?;
-        moving::take_over(parts, volume, heir).await
+        moving::take_over(parts, volume, heir, false).await
     };
     match taken.await {
         Ok(taken) => {

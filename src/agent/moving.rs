@@ -1,5 +1,5 @@
 //! A planned move, run by the volume's master. Each step has a deadline and is told as progress;
-//! until the lease is released every failure leads back to the service running where it was.
+//! a failure leads back to the service running where it was.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use flocker_base::{BootTime, Epoch, StoreId};
 use flocker_gossip::control::Kind;
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
+use flocker_proxy::Drained;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, OptionFuture};
 use tokio::sync::mpsc;
@@ -24,6 +25,7 @@ use crate::engine::EngineError;
 
 pub(super) mod forecast;
 mod target;
+pub(super) mod trial;
 
 pub(super) use target::would_lead;
 use target::{have_container, have_image};
@@ -81,14 +83,15 @@ pub(super) async fn run(
     until_cleared(parts, plan, clearing).await;
     drop(hand);
     match switched {
-        Ok(Switched { epoch, ended }) => Ok(MoveReport {
+        Ok(Switched { epoch, drained }) => Ok(MoveReport {
             service: plan.service.name.clone(),
             from: parts.name.clone(),
             to: parts.name_of(plan.target),
             epoch,
             pause_ms: millis(now - held_at),
             elapsed_ms: millis(now - began),
-            ended,
+            ended: drained.tunnels_ended + drained.answers_ended,
+            cut: drained.tunnels_cut + drained.answers_ended,
         }),
         Err(error) => {
             parts.wake.for_volume(plan.volume.id);
@@ -125,7 +128,7 @@ pub(super) async fn hand_over(
 struct Switched {
     epoch: Epoch,
     /// Connections and answers that were ended for it.
-    ended: usize,
+    drained: Drained,
 }
 
 /// What is left to do after a service's end, by its engine alone. Nobody waits for it but who is to start it here.
@@ -245,7 +248,7 @@ async fn switch(
     parts.plugin.unused(parts, &plan.volume)?;
     parts.proxy.hold(plan.service.id);
     let drained = drain(parts, plan, steps.is_leaving);
-    let ended = steps.run("drain", "letting the requests in flight finish", drained).await?;
+    let drained = steps.run("drain", "letting the requests in flight finish", drained).await?;
     *clearing =
         steps.run("stop", "stopping the service", stop(parts, plan, steps.is_leaving)).await?;
     let sent = copy_while_held(parts, plan);
@@ -253,20 +256,19 @@ async fn switch(
     steps
         .run("release", "handing the lease over", release(parts, &plan.volume, plan.target))
         .await?;
-    let epoch = steps
-        .run("start", "starting the service there", take_over(parts, &plan.volume, plan.target))
-        .await?;
+    let started = take_over(parts, &plan.volume, plan.target, !steps.is_leaving);
+    let epoch = steps.run("start", "starting the service there", started).await?;
     parts.masters.learn(plan.volume.id, epoch, plan.target);
     parts.refresh_routes();
     parts.proxy.release(plan.service.id);
-    Ok(Switched { epoch, ended })
+    Ok(Switched { epoch, drained })
 }
 
-/// How many connections and answers were ended. An agent that leaves can't wait for the rest, nor spare it.
-async fn drain(parts: &Parts, plan: &Move, is_leaving: bool) -> Result<usize, ApiError> {
+/// Which connections and answers were ended. An agent that leaves can't wait for the rest, nor spare it.
+async fn drain(parts: &Parts, plan: &Move, is_leaving: bool) -> Result<Drained, ApiError> {
     let drained = parts.proxy.drain(plan.service.id, DRAIN_DEADLINE).await;
     if drained.in_flight_left == 0 || is_leaving {
-        return Ok(drained.tunnels_ended + drained.answers_ended);
+        return Ok(drained);
     }
     Err(ApiError::new(
         ErrorCode::Busy,
@@ -355,8 +357,9 @@ pub(super) async fn take_over(
     parts: &Parts,
     volume: &VolumeSpec,
     by: StoreId,
+    on_trial: bool,
 ) -> Result<Epoch, ApiError> {
-    let request = Request::TakeOver { volume: volume.id };
+    let request = Request::TakeOver { volume: volume.id, on_trial };
     match ask(parts, by, &request, TAKEOVER_DEADLINE).await? {
         Reply::Serving { epoch } => Ok(epoch),
         other => Err(ApiError::internal(format!("an answer that makes no sense: {other:?}"))),
@@ -405,7 +408,12 @@ pub(super) async fn ask(
 /// Waits until the service serves again, wherever that is, and lets the held requests go on.
 async fn undo(parts: &Parts, plan: &Move, led: Epoch, error: ApiError) -> ApiError {
     handing::claim_again(parts, plan.volume.id, led);
-    let back = parts.until_served(plan.service.id, plan.volume.id, UNDO_DEADLINE).await;
+    // A target that says so will not run it, though it may lead for a moment more.
+    let back = if error.code == ErrorCode::CannotPlace {
+        parts.until_serving_here(plan.volume.id, UNDO_DEADLINE).await.map(|_| parts.me)
+    } else {
+        parts.until_served(plan.service.id, plan.volume.id, UNDO_DEADLINE).await
+    };
     parts.refresh_routes();
     parts.proxy.release(plan.service.id);
     let state = match back {

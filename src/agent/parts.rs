@@ -384,7 +384,7 @@ impl Parts {
     }
 
     /// The epoch under which this node is a working master: the service, if there is one, answers.
-    fn serves(&self, volume: VolumeId) -> Option<Epoch> {
+    pub(super) fn serves(&self, volume: VolumeId) -> Option<Epoch> {
         let epoch = self.holds(volume)?;
         if self.promoted.epoch(volume) != Some(epoch) {
             return None;

@@ -50,6 +50,8 @@ pub(super) struct Ready {
     starts: Mutex<HashMap<ServiceId, (BootTime, Option<Duration>)>>,
     /// How often in a row each was ended because it did not answer in time.
     late: Mutex<HashMap<ServiceId, u32>>,
+    /// How often each has failed here, and why it did last.
+    failures: Mutex<HashMap<ServiceId, (u64, String)>>,
     /// Those that somebody wants started anew though nothing about them changed.
     restarting: Mutex<HashSet<ServiceId>>,
 }
@@ -70,6 +72,18 @@ impl Ready {
     pub(super) fn patience(&self, service: ServiceId, least: Duration) -> Duration {
         let late = locked(&self.late).get(&service).copied().unwrap_or_default();
         least.saturating_mul(1 << late.min(MOST_DOUBLED))
+    }
+
+    /// It did not start, or ended by itself.
+    pub(super) fn failed(&self, service: ServiceId, why: &str) {
+        let mut failures = locked(&self.failures);
+        let known = failures.entry(service).or_default();
+        *known = (known.0 + 1, why.to_owned());
+    }
+
+    /// How often it has, and why it did last.
+    pub(super) fn failures(&self, service: ServiceId) -> (u64, String) {
+        locked(&self.failures).get(&service).cloned().unwrap_or_default()
     }
 
     /// It was ended because it did not answer in time.

@@ -47,6 +47,9 @@ pub enum Request {
     TakeOver {
         /// The volume being released to you.
         volume: VolumeId,
+        /// Give it back if they fail before they have answered.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        on_trial: bool,
     },
     /// Would you take over what you are given?
     MayLead,

@@ -180,10 +180,11 @@ impl Loop {
         }
     }
 
-    /// Keeps for people why the volume's service does not run as it should.
+    /// Keeps why the volume's service does not run as it should.
     fn failed(&self, volume: VolumeId, why: &str) {
         let parts = &self.parts;
         if let Some(service) = parts.wanted_with(volume) {
+            parts.ready.failed(service.id, why);
             parts.events.failed(parts.clock.wall(), &parts.name, &service, why);
         }
     }

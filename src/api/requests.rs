@@ -219,6 +219,9 @@ pub struct MoveReport {
     /// How many connections, and answers that took too long, were ended for it.
     #[serde(default)]
     pub ended: usize,
+    /// Of these, how many had come to no end by the deadline, and were cut.
+    #[serde(default)]
+    pub cut: usize,
 }
 
 /// What an agent's binary is.

@@ -58,7 +58,8 @@ while it follows.";
 pub(super) const MOVE: &str = "\
 Moves a service with its volume: copies what is missing while the service runs, holds its \
 requests, stops it, sends the last snapshot, hands the lease over, starts it there, and lets the \
-requests go. Requests wait, none fails. If a step fails, the service stays where it was.
+requests go. Requests wait, none fails. If a step fails, the service stays where it was, or goes \
+back there if it fails as it starts. One that is merely slow to start stays at its new place.
 
 Use it before maintenance of a node, or to bring a service close to its users. Ctrl-C ends the \
 watching, not the move.";

@@ -91,8 +91,12 @@ pub fn moved(report: &MoveReport) -> String {
         1 => "; 1 connection was ended".to_owned(),
         ended => format!("; {ended} connections were ended"),
     };
+    let cut = match report.cut {
+        0 => String::new(),
+        cut => format!(" ({cut} cut at the deadline)"),
+    };
     format!(
-        "{} moved from {} to {} in {}, on epoch {}; requests waited for {} at most{ended}\n",
+        "{} moved from {} to {} in {}, on epoch {}; requests waited for {} at most{ended}{cut}\n",
         report.service,
         report.from,
         report.to,
@@ -122,6 +126,10 @@ pub fn forecast(found: &Forecast) -> String {
         part(found.last_snapshot_ms),
         part(found.start_ms)
     );
+    if let (Some(last), Some(start)) = (found.last_snapshot_ms, found.start_ms) {
+        let all = words::span(last.saturating_add(start));
+        let _ = writeln!(text, "  in all about {all}, and what it takes to stop");
+    }
     text
 }
 

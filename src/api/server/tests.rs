@@ -91,6 +91,7 @@ impl Operations for Fake {
             epoch: Epoch::new(0, 2),
             pause_ms: 12,
             ended: 0,
+            cut: 0,
             elapsed_ms: 34,
         })
     }

@@ -298,11 +298,14 @@ fn what_was_done_is_said_in_a_line() {
         pause_ms: 87,
         elapsed_ms: 2_310,
         ended: 0,
+        cut: 0,
     };
     let text =
         "tally moved from eu-1 to eu-2 in 2.3 s, on epoch 4; requests waited for 87 ms at most";
     assert_eq!(moved(&report), format!("{text}\n"));
     let report = MoveReport { ended: 2, ..report };
+    let cut = moved(&MoveReport { cut: 1, ..report.clone() });
+    assert!(cut.ends_with("2 connections were ended (1 cut at the deadline)\n"), "{cut}");
     assert_eq!(moved(&report), format!("{text}; 2 connections were ended\n"));
 }
 
