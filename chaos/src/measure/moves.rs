@@ -77,6 +77,8 @@ pub struct Figures {
     pub held_ms: Option<Summary>,
     /// How long each whole move took.
     pub moved_ms: Option<Summary>,
+    /// KiB that all machines received from the start of each move until a while after it, requests and answers among them.
+    pub received_kib: Option<Summary>,
     /// The median of each step, in the order in which they come.
     pub steps_ms: Vec<(String, f64)>,
     /// The longest wait when Docker stops and starts such a container.
@@ -135,13 +137,15 @@ async fn measure(fleet: &Fleet, subject: &Subject, plan: &Plan) -> Result<Figure
     let clients = Clients::start(subject, through(fleet), subject.route_port);
     let moves = if subject.often { plan.moves } else { plan.moves.div_ceil(5) };
     let (mut seen, mut longest, mut reports, mut steps) = (vec![], vec![], vec![], vec![]);
+    let mut received_kib = Vec::new();
     tokio::time::sleep(BETWEEN).await;
     for _ in 0..moves {
-        let from = SystemClock.boot();
+        let (before, from) = (received(fleet)?, SystemClock.boot());
         reports.push(moved(fleet, subject, &mut steps).await?);
         let to = SystemClock.boot();
         // Those that waited at its end have their answers by then.
         tokio::time::sleep(BETWEEN).await;
+        received_kib.push(super::costs::count_u64((received(fleet)? - before) / 1024));
         let mut during = clients.since(from)?;
         during.retain(|it| it.at.saturating_sub(it.wait) < to);
         longest.push(worst(&during));
@@ -162,10 +166,23 @@ async fn measure(fleet: &Fleet, subject: &Subject, plan: &Plan) -> Result<Figure
         waits_ms: Summary::of(&seen.iter().map(|it| ms(it.wait)).collect::<Vec<_>>()),
         held_ms: of(|it| it.pause_ms),
         moved_ms: of(|it| it.elapsed_ms),
+        received_kib: Summary::of(&received_kib),
         steps_ms: medians(&steps),
         restart_ms: Summary::of(&restart),
         restart_failed,
     })
+}
+
+/// The bytes that all machines have received from their network.
+fn received(fleet: &Fleet) -> Result<u64> {
+    let of_host = |host| {
+        let path = format!("/proc/{}/net/dev", fleet.agent(host)?.as_raw_nonzero());
+        let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
+        let counts = text.lines().find_map(|line| line.trim_start().strip_prefix("net:"));
+        let bytes = counts.and_then(|counts| counts.split_whitespace().next()?.parse::<u64>().ok());
+        bytes.with_context(|| format!("{path} counts nothing for the machine's network"))
+    };
+    (0..HOSTS.len()).map(of_host).sum()
 }
 
 /// The machine that all clients ask, wherever the service is.
@@ -293,7 +310,11 @@ impl Report {
         for it in &self.services {
             let steps = it.steps_ms.iter().map(|(step, took)| format!("{step} {took:.0}"));
             let steps = steps.collect::<Vec<_>>().join(", ");
-            text.push_str(&format!("\n{}, median of each step in ms: {steps}\n", it.service));
+            let received = median(it.received_kib);
+            text.push_str(&format!(
+                "\n{}, median of each step in ms: {steps}; received by all: {received:.0} KiB\n",
+                it.service
+            ));
         }
         text
     }
