@@ -113,6 +113,21 @@ impl Node {
         Client::new(self.folder.join("api.sock"), ANSWER_DEADLINE)
     }
 
+    /// Runs a command of the binary with it, as a user does. What that printed.
+    ///
+    /// # Errors
+    /// With what the command said, if it fails.
+    pub async fn run(&self, words: &[&str]) -> Result<String> {
+        let mut command = Command::new(&self.binary);
+        command.args(words).env("FLOCKER_SOCKET", self.client().socket()).stdin(Stdio::null());
+        let done = command.output().await;
+        let done = done.with_context(|| format!("cannot run {}", self.binary.display()))?;
+        if !done.status.success() {
+            bail!("{words:?}: {}", String::from_utf8_lossy(&done.stderr));
+        }
+        Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+    }
+
     /// Its process's id, while it runs.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {

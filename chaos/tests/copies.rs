@@ -1,6 +1,6 @@
 //! What a volume's copies hold, with real agents: a state that the service was readied for, the same on
 //! every node, over the long way once. A command that fails or hangs keeps no service from moving; a byte
-//! that a disk has spoilt is found and mended.
+//! that a disk has spoilt is found and mended. A move to a region ends on one of its nodes.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -16,7 +16,7 @@ use flocker::api::{
 use flocker_base::{Name, VolumeId};
 use flocker_chaos::http::HttpClient;
 use flocker_chaos::log::Mark;
-use flocker_chaos::mesh::{HOST, Mesh, PATIENCE, VOLUME, settled};
+use flocker_chaos::mesh::{HOST, Mesh, PATIENCE, VOLUME, running_on, settled};
 use flocker_chaos::say;
 
 /// A region of its own for the first, and one that is sent to once.
@@ -46,6 +46,7 @@ async fn all(mesh: &mut Mesh) -> Result<()> {
     each_region_is_sent_to_once(mesh).await?;
     a_snapshot_holds_what_its_command_wrote(mesh, &ended).await?;
     a_spoilt_copy_is_mended(mesh).await?;
+    a_move_to_a_region_ends_on_another_node_there(mesh).await?;
     a_command_that_fails_is_told_and_one_that_hangs_holds_up_no_move(mesh, &after).await?;
     mesh.judge_logs()?;
     mesh.stop().await
@@ -183,6 +184,32 @@ async fn a_spoilt_copy_is_mended(mesh: &Mesh) -> Result<()> {
     let good = |check: &flocker::api::CopyCheck| check.damage.is_none();
     ensure!(details.copies.iter().all(|it| it.check.as_ref().is_some_and(good)), "{details:?}");
     say(&format!("copies: {}", mended.warnings.join("; ")));
+    Ok(())
+}
+
+/// There and back: in the end it runs where it began.
+async fn a_move_to_a_region_ends_on_another_node_there(mesh: &Mesh) -> Result<()> {
+    let move_to = |region: &str| -> Result<MoveRequest> {
+        let to = Destination::Region(Name::new(region)?);
+        Ok(MoveRequest { service: Name::new("tally")?, to })
+    };
+    // In the first it is alone, and in the second there is nobody.
+    for region in ["eu", "asia"] {
+        let refused = client(mesh, 0).move_service(&move_to(region)?, |_step| {}).await;
+        ensure!(refused.as_ref().is_err_and(|e| e.code == ErrorCode::CannotPlace), "{refused:?}");
+    }
+    for (asked, region) in [(2, "us"), (0, "eu")] {
+        let moved = client(mesh, asked).move_service(&move_to(region)?, |_step| {}).await;
+        let to = moved.with_context(|| format!("the move to {region}"))?.to;
+        ensure!(NODES[mesh.number_of(to.as_str())?].1 == region, "{to} is not in {region}");
+        let there = |s: &flocker::api::Status| {
+            running_on(s) == Some(to.as_str()) && settled(s, NODES.len())
+        };
+        for node in 0..NODES.len() {
+            mesh.until(node, LONG, "it runs where the move says", there).await?;
+        }
+        write(mesh, 1, &format!("in {region}")).await?;
+    }
     Ok(())
 }
 

@@ -17,6 +17,7 @@ use flocker::manifest::PolicyDraft;
 use flocker_base::{Name, VolumeId};
 use flocker_chaos::http::HttpClient;
 use flocker_chaos::mesh::{HOST, Mesh, PATIENCE, VOLUME, settled};
+use flocker_chaos::node::Node;
 use flocker_chaos::say;
 
 const NODES: [(&str, &str); 3] = [("eu-1", "eu"), ("eu-2", "eu"), ("us-1", "us")];
@@ -149,6 +150,7 @@ async fn a_file_comes_back(
     fs::remove_dir_all(live.join("etc"))?;
     let evening = user.snapshot().await?;
     ensure!(morning != noon && noon != evening, "{morning} {noon} {evening}");
+    the_commands_show_it(&mesh.nodes()[other], &noon, &evening).await?;
 
     let diff = VolumeRequest::Diff {
         volume: user.volume.clone(),
@@ -178,6 +180,28 @@ async fn a_file_comes_back(
     }
     user.refused(restore("yesterday", CONF), ErrorCode::Usage).await?;
     Ok((morning, noon))
+}
+
+/// What a user types to find the file, which was there at noon and is gone in the evening.
+async fn the_commands_show_it(node: &Node, noon: &str, evening: &str) -> Result<()> {
+    let listed = node.run(&["snapshot", "ls", VOLUME, "--quiet"]).await?;
+    let both: Vec<_> = listed.lines().filter(|line| [noon, evening].contains(line)).collect();
+    ensure!(both == [evening, noon], "the newer one is listed first: {listed}");
+    let diff = node.run(&["snapshot", "diff", VOLUME, noon, evening]).await?;
+    let removed = format!("- {CONF} ");
+    ensure!(diff.lines().any(|line| line.starts_with(&removed)), "{diff}");
+
+    let top = node.run(&["snapshot", "browse", VOLUME, noon, "--quiet"]).await?;
+    ensure!(top.lines().any(|line| line == "etc/"), "{top}");
+    let folder = node.run(&["snapshot", "browse", VOLUME, noon, "/etc/"]).await?;
+    ensure!(folder.lines().count() == 1, "it holds one file: {folder}");
+    ensure!(folder.starts_with('-') && folder.ends_with(" app.conf\n"), "{folder}");
+    let file = node.run(&["snapshot", "browse", VOLUME, noon, CONF]).await?;
+    ensure!(file == "port = 80\n", "a file is printed as it is: {file:?}");
+    let gone = node.run(&["snapshot", "browse", VOLUME, evening, CONF]).await;
+    let is_told = |error: &anyhow::Error| error.to_string().contains("has no file or folder");
+    ensure!(gone.as_ref().is_err_and(is_told), "{gone:?}");
+    Ok(())
 }
 
 async fn the_volume_goes_back(
@@ -253,7 +277,10 @@ async fn clones_live_their_own_lives(
         policy: PolicyDraft { remote_replicas: Some(0), ..PolicyDraft::default() },
     };
     user.refused(clone(&["a", VOLUME]), ErrorCode::Usage).await?;
-    user.change(clone(&["a", "b"])).await?;
+    let from = format!("{VOLUME}@{before}");
+    mesh.nodes()[other]
+        .run(&["volume", "clone", &from, "a", "b", "--remote-replicas", "0"])
+        .await?;
     let whole = |s: &Status| {
         let copied = |v: &flocker::api::VolumeStatus| {
             v.replicas.len() == 2 && v.replicas.iter().all(|r| r.acked)

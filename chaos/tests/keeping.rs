@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -14,10 +13,14 @@ use flocker::api::{
 };
 use flocker::manifest::PolicyDraft;
 use flocker_base::Name;
-use flocker_chaos::mesh::{Mesh, VOLUME, settled};
+use flocker_chaos::evidence;
+use flocker_chaos::http::HttpClient;
+use flocker_chaos::mesh::{HOST, Mesh, VOLUME, settled};
 
 /// For what may take long on a busy machine.
 const LONG: Duration = Duration::from_secs(120);
+/// The node that is in a region of its own.
+const REMOTE: usize = 2;
 
 fn volume() -> Name {
     Name::new(VOLUME).expect("a name")
@@ -58,20 +61,16 @@ fn client_of(mesh: &Mesh, node: usize) -> Client {
 }
 
 /// As a user does it.
-fn resize(mesh: &Mesh, node: usize, size: &str) -> Result<()> {
-    let done = Command::new(mesh.binary())
-        .args(["volume", "resize", VOLUME, size])
-        .env("FLOCKER_SOCKET", mesh.nodes()[node].client().socket())
-        .output()?;
-    let said = String::from_utf8_lossy(&done.stderr);
-    ensure!(done.status.success(), "resize to {size}: {said}");
-    Ok(())
+async fn resize(mesh: &Mesh, node: usize, size: &str) -> Result<()> {
+    mesh.nodes()[node].run(&["volume", "resize", VOLUME, size]).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_volume_is_kept_as_people_say_while_it_is_in_use() {
     let nodes = [("eu-1", "eu"), ("eu-2", "eu"), ("us-1", "us")];
-    let mut mesh = Mesh::start(&nodes).await.expect("a mesh");
+    // A copy that is one too many stays for so long. It is the shortest that there is.
+    let options = ["--replace-after", "10s"];
+    let mut mesh = Mesh::start_with(&nodes, &options).await.expect("a mesh");
     if let Err(error) = kept_as_told(&mut mesh).await {
         mesh.keep();
         panic!("{error:#}\nlogs and state are in {}", mesh.folder().display());
@@ -98,9 +97,9 @@ async fn kept_as_told(mesh: &mut Mesh) -> Result<()> {
     change(&client, set(seldom, false)).await?;
     snapshots_go_everywhere(mesh, &client, other, &live).await?;
 
-    resize(mesh, other, "16MiB")?;
+    resize(mesh, other, "16MiB").await?;
     ensure!(details(&client).await?.size_limit == Some(16 << 20), "the limit is recorded");
-    resize(mesh, other, "none")?;
+    resize(mesh, other, "none").await?;
     ensure!(details(&client).await?.size_limit.is_none(), "and taken away");
 
     // What is written waits for its interval, and no longer than that once it is a short one.
@@ -116,6 +115,7 @@ async fn kept_as_told(mesh: &mut Mesh) -> Result<()> {
         settled(s, 3) && head.is_some_and(|head| !before.contains(&head.to_string()))
     };
     mesh.until(other, LONG, "a snapshot comes by itself", taken).await?;
+    copies_go_and_come(mesh, &client, other, &folder(REMOTE)).await?;
     let none = VolumeRequest::Set {
         volume: Name::new("none")?,
         policy: PolicyDraft::default(),
@@ -125,6 +125,30 @@ async fn kept_as_told(mesh: &mut Mesh) -> Result<()> {
     ensure!(refused.as_ref().is_err_and(|e| e.code == ErrorCode::NotFound), "{refused:?}");
     mesh.judge_logs()?;
     mesh.stop().await
+}
+
+/// The copy in the other region, which is in this folder, is wanted no more, and then again.
+async fn copies_go_and_come(mesh: &Mesh, client: &Client, other: usize, copy: &Path) -> Result<()> {
+    let remote = |count| VolumeRequest::Set {
+        volume: volume(),
+        policy: PolicyDraft { remote_replicas: Some(count), ..PolicyDraft::default() },
+        dry_run: false,
+    };
+    ensure!(copy.exists(), "there is a copy to begin with");
+    change(client, remote(0)).await?;
+    let fewer = |s: &Status| settled(s, 2) && s.volumes[0].replicas.len() == 2;
+    mesh.until(other, LONG, "two copies are left", fewer).await?;
+    mesh.until(other, LONG, "the third is gone from its disk", |_| !copy.exists()).await?;
+
+    let posted = HttpClient::new(mesh.nodes()[other].http(), HOST).post("meanwhile", LONG).await;
+    posted.map_err(|why| anyhow::anyhow!("the service takes nothing: {why}"))?;
+    change(client, VolumeRequest::Snapshot { volume: volume() }).await?;
+    ensure!(!copy.exists(), "it is sent what it is not to keep");
+    change(client, remote(1)).await?;
+    mesh.until(other, LONG, "there are three copies again", |s| settled(s, 3)).await?;
+    let held = evidence::in_copy(mesh, REMOTE).await?;
+    ensure!(held == ["meanwhile"], "the new copy holds {held:?}");
+    Ok(())
 }
 
 /// The snapshots' names, the newest first.

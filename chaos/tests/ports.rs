@@ -2,7 +2,6 @@
 //! a move, and a port that something else has on one node is reported and taken once it is free.
 
 use std::net::SocketAddr;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -12,6 +11,7 @@ use flocker_chaos::http::HttpClient;
 use flocker_chaos::log::Mark;
 use flocker_chaos::mesh::{Mesh, PATIENCE, running_on, settled, since};
 use flocker_chaos::millis;
+use flocker_chaos::node::Node;
 use tokio::net::TcpListener;
 
 const NODES: [(&str, &str); 3] = [("eu-1", "eu"), ("eu-2", "eu"), ("us-1", "us")];
@@ -20,6 +20,8 @@ const PORT: u16 = 15_432;
 /// What a person adds by hand, and the name that it goes by.
 const ROUTE: &str = "http://second.chaos";
 const HOST: &str = "second.chaos";
+/// Where a node is told to offer its figures.
+const METRICS_PORT: u16 = 19_464;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_port_leads_to_its_service_from_every_node() {
@@ -61,6 +63,7 @@ volumes:
     let to = Destination::Node(Name::new(target)?);
     let request = MoveRequest { service: Name::new("tally")?, to };
     let found = mesh.nodes()[2].client().forecast(&request).await.context("no forecast")?;
+    ensure!(found.last_snapshot_ms.and(found.start_ms).is_some(), "no pause is told: {found:?}");
     ensure!(found.has_copy && found.from.as_str() == host, "it would go otherwise: {found:?}");
     mesh.nodes()[0].client().move_service(&request, |_| {}).await.context("the move failed")?;
     for node in 0..NODES.len() {
@@ -75,14 +78,16 @@ volumes:
 }
 
 /// A route that a person adds leads there through every node, until it is removed; and a node that is asked to tell
-/// of requests does.
+/// of requests, and to count them, does.
 async fn by_hand(mesh: &mut Mesh) -> Result<()> {
-    flocker(mesh, &["route", "add", ROUTE, "tally"])?;
-    let listed = flocker(mesh, &["route", "ls"])?;
+    mesh.nodes()[0].run(&["route", "add", ROUTE, "tally"]).await?;
+    let listed = mesh.nodes()[0].run(&["route", "ls"]).await?;
     ensure!(listed.contains(ROUTE), "it is not listed: {listed}");
     let last = mesh.node_mut(2)?;
     last.stop().await?;
     last.set_environment(vec![("FLOCKER_LOG".to_owned(), "info,access=debug".into())]);
+    let metrics = SocketAddr::new(last.http().ip(), METRICS_PORT);
+    last.set_options(vec!["--metrics".into(), metrics.to_string().into()]);
     last.start(None)?;
     last.wait_until_up().await?;
     for leads in [true, false] {
@@ -99,7 +104,8 @@ async fn by_hand(mesh: &mut Mesh) -> Result<()> {
             }
         }
         if leads {
-            flocker(mesh, &["route", "rm", ROUTE])?;
+            requests_are_counted(&mesh.nodes()[2], metrics).await?;
+            mesh.nodes()[0].run(&["route", "rm", ROUTE]).await?;
         }
     }
     let log = mesh.nodes()[2].log().since(Mark::START)?;
@@ -108,12 +114,33 @@ async fn by_hand(mesh: &mut Mesh) -> Result<()> {
     line.context("no line tells of a request that was answered").map(drop)
 }
 
-/// As a user does it.
-fn flocker(mesh: &Mesh, words: &[&str]) -> Result<String> {
-    let socket = mesh.nodes()[0].client().socket().to_owned();
-    let done = Command::new(mesh.binary()).args(words).env("FLOCKER_SOCKET", socket).output()?;
-    ensure!(done.status.success(), "{words:?}: {}", String::from_utf8_lossy(&done.stderr));
-    Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+/// Requests that come by the route show in what a node tells its monitoring.
+async fn requests_are_counted(node: &Node, metrics: SocketAddr) -> Result<()> {
+    let before = counted(metrics, 0).await?;
+    let mut client = HttpClient::new(node.http(), HOST);
+    for _ in 0..3 {
+        let answered = client.get("/healthz", PATIENCE).await;
+        answered.map_err(|failure| anyhow::anyhow!("{ROUTE} leads nowhere: {failure}"))?;
+    }
+    counted(metrics, before + 3).await.map(drop)
+}
+
+/// How many requests came by the route, once these are so many at least.
+async fn counted(metrics: SocketAddr, least: u64) -> Result<u64> {
+    let figure = format!("flocker_requests_total{{route=\"{ROUTE}\",");
+    let began = SystemClock.boot();
+    loop {
+        let got = HttpClient::new(metrics, "nobody").get("/metrics", PATIENCE).await;
+        let text =
+            got.map_or_else(|why| why.to_string(), |it| String::from_utf8_lossy(&it).into_owned());
+        let line = text.lines().find(|line| line.starts_with(&figure));
+        let count = line.and_then(|line| line.rsplit_once(' ')?.1.parse::<u64>().ok());
+        if let Some(count) = count.filter(|count| *count >= least) {
+            return Ok(count);
+        }
+        ensure!(since(began) < millis(PATIENCE), "{ROUTE} never has {least} requests: {text}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 async fn write(at: SocketAddr, line: &str) -> Result<()> {

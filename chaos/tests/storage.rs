@@ -1,23 +1,29 @@
 //! Nodes that keep their volumes on btrfs, each in a file system that it makes itself, or on ZFS, each in a pool of
 //! its own: a service writes, moves, loses its node and comes back elsewhere, then loses its disk, which hangs while
-//! the node lives. Every write that was acknowledged is then in the running service or in a branch. Needs root,
-//! btrfs-progs and zfs-fuse.
+//! the node lives. Every write that was acknowledged is then in the running service or in a branch. On btrfs a
+//! replica that its disk has spoilt is made anew, and a size limit holds. Needs root, btrfs-progs and zfs-fuse.
 
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use flocker::api::{Destination, MoveRequest, Status};
+use anyhow::{Context, Result, bail, ensure};
+use flocker::api::{
+    Destination, EventQuery, ExportRequest, MoveRequest, Status, VolumeChanged, VolumeReply,
+    VolumeRequest,
+};
 use flocker_base::{Clock as _, Name, SystemClock};
 use flocker_chaos::clients::{Clients, Load};
 use flocker_chaos::invariants::writes::account;
-use flocker_chaos::mesh::{HOST, Mesh, PATIENCE, running_on, settled, since};
+use flocker_chaos::mesh::{HOST, Mesh, PATIENCE, VOLUME, running_on, settled, since};
 use flocker_chaos::network::Network;
 use flocker_chaos::node::Node;
 use flocker_chaos::programs::need;
 use flocker_chaos::watch::Watch;
-use flocker_chaos::{binary, evidence, processes, say};
+use flocker_chaos::{binary, evidence, millis, processes, say};
 use rustix::process::{Pid, Signal, kill_process};
 
 const NODES: [(&str, &str); 3] = [("eu-1", "eu"), ("eu-2", "eu"), ("us-1", "us")];
@@ -25,6 +31,8 @@ const STORAGE: [&str; 4] = ["--storage", "btrfs", "--pool-size", "512M"];
 const SNAPSHOT_EVERY: Duration = Duration::from_secs(1);
 /// Time under load before each event.
 const BEFORE: Duration = Duration::from_secs(2);
+/// What a btrfs keeps one checksum of, in bytes.
+const BLOCK: usize = 4096;
 
 /// What the nodes mounted, to be unmounted whatever becomes of them.
 struct Mounted(Vec<PathBuf>);
@@ -194,6 +202,120 @@ async fn lose_disk<D: Disks>(mesh: &Mesh, disks: &D) -> Result<()> {
     Ok(())
 }
 
+/// The folder that the service sees, on a master that has made its own btrfs.
+async fn live(mesh: &Mesh, master: usize) -> Result<PathBuf> {
+    let id = mesh.status(master).await?.volumes.first().context("the volume")?.id;
+    Ok(mesh.nodes()[master].state_dir().join(format!("pool/flocker/volumes/{id}/live")))
+}
+
+/// Spoils a byte of this block wherever it is on a node's disk itself, of which its btrfs knows nothing.
+fn spoil(node: &Node, wanted: &[u8]) -> Result<()> {
+    let disk = File::options().read(true).write(true).open(node.state_dir().join("pool.btrfs"))?;
+    let (mut block, mut found) = ([0; BLOCK], false);
+    for at in (0..disk.metadata()?.len()).step_by(BLOCK) {
+        disk.read_exact_at(&mut block, at)?;
+        if block.as_slice() == wanted {
+            disk.write_all_at(&[!block[0]], at)?;
+            found = true;
+        }
+    }
+    ensure!(found, "it is not on the disk of {}", node.name());
+    Ok(disk.sync_all()?)
+}
+
+async fn scrub(node: &Node) -> Result<VolumeChanged> {
+    let request = VolumeRequest::Scrub { volume: Name::new(VOLUME)? };
+    match node.client().volume(&request, |_step| {}).await.context("the scrub")? {
+        VolumeReply::Changed(done) => Ok(done),
+        other => bail!("a scrub gives {other:?}"),
+    }
+}
+
+async fn has_told(node: &Node, kind: &str) -> Result<()> {
+    let events = node.client().events(&EventQuery::default()).await?.events;
+    ensure!(events.iter().any(|event| event.kind == kind), "no {kind} among {events:?}");
+    Ok(())
+}
+
+/// A btrfs mends nothing in place: the copy is given up and sent again. It is the one that leads next.
+async fn a_spoilt_replica_is_made_anew(mesh: &Mesh) -> Result<()> {
+    let from = mesh.master(0).await?;
+    let (master, replica) = (&mesh.nodes()[from], &mesh.nodes()[(from + 1) % NODES.len()]);
+    let whole = |s: &Status| settled(s, NODES.len());
+    // No block is like another.
+    let piece = |number: u64| number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes();
+    let content: Vec<u8> = (0..8192).flat_map(piece).collect();
+    File::create_new(live(mesh, from).await?.join("precious"))?.write_all(&content)?;
+    master.run(&["snapshot", "create", VOLUME]).await?;
+    mesh.until(from, PATIENCE, "all copies have the file", whole).await?;
+    spoil(replica, &content[BLOCK..2 * BLOCK])?;
+
+    let says = |done: &VolumeChanged, what: &str| {
+        let text = format!("the copy of {VOLUME} on {} is {what}", replica.name());
+        done.warnings.iter().any(|said| said.starts_with(&text))
+    };
+    let began = SystemClock.boot();
+    let mut done = scrub(master).await?;
+    // A node that has just started gives nothing up before another has confirmed its clock.
+    while !says(&done, "made anew") {
+        ensure!(since(began) < millis(PATIENCE), "it is not made anew: {done:?}");
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        done = scrub(master).await?;
+    }
+    ensure!(says(&done, "damaged") && done.warnings.len() == 2, "it alone is damaged: {done:?}");
+    has_told(master, "copy.damaged").await?;
+    has_told(replica, "copy.discarded").await?;
+    has_told(master, "copy.mended").await?;
+
+    mesh.until(from, PATIENCE, "all copies are whole again", whole).await?;
+    let again = scrub(master).await?;
+    ensure!(again.text.starts_with("3 of 3 copies") && again.warnings.is_empty(), "{again:?}");
+    let into = mesh.folder().join("made anew");
+    let request = ExportRequest { volume: Name::new(VOLUME)?, branch: None, into };
+    replica.client().export(&request, |_step| {}).await.context("the export")?;
+    ensure!(fs::read(request.into.join("precious"))? == content, "it holds something else");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn root_gets_a_btrfs_without_asking_and_a_size_limit_holds_there() {
+    let options = ["--storage", "auto", "--pool-size", "512M"];
+    let mut mesh = Mesh::start_with(&NODES[..1], &options).await.expect("a mesh");
+    let _mounted = Mounted(vec![mesh.nodes()[0].state_dir().join("pool")]);
+    if let Err(error) = limited(&mut mesh).await {
+        mesh.keep();
+        panic!("{error:#}\nlogs and state are in {}", mesh.folder().display());
+    }
+}
+
+async fn limited(mesh: &mut Mesh) -> Result<()> {
+    let node = &mesh.nodes()[0];
+    let pool = fs::metadata(node.state_dir().join("pool.btrfs"));
+    let pool =
+        pool.context("no pool: needs root, btrfs-progs, and a folder that is on no btrfs")?;
+    ensure!(pool.len() == 512 << 20, "the pool has {} bytes", pool.len());
+    mesh.deploy_at(0, SNAPSHOT_EVERY).await?;
+    let file = live(mesh, mesh.master(0).await?).await?.join("large");
+    fill(&file).context("there is no limit yet")?;
+
+    // The storage is told a moment after the map.
+    node.run(&["volume", "resize", VOLUME, "2MiB"]).await?;
+    let refused = |_: &Status| fill(&file).is_err_and(|e| e.kind() == io::ErrorKind::QuotaExceeded);
+    mesh.until(0, PATIENCE, "a write beyond the limit fails", refused).await?;
+    node.run(&["volume", "resize", VOLUME, "none"]).await?;
+    mesh.until(0, PATIENCE, "the same write is taken again", |_| fill(&file).is_ok()).await?;
+    mesh.judge_logs()?;
+    mesh.stop().await
+}
+
+/// Writes 6 MiB, and gives their room back.
+fn fill(path: &Path) -> io::Result<()> {
+    let file = File::options().create(true).truncate(true).write(true).open(path);
+    let written = file.and_then(|mut file| file.write_all(&vec![1; 6 << 20]));
+    let _it_may_not_have_been_made = fs::remove_file(path);
+    written
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn volumes_on_btrfs_move_fail_over_and_keep_their_tails() {
     let mut mesh =
@@ -227,6 +349,9 @@ async fn all<D: Disks>(mesh: &mut Mesh, disks: &D) -> Result<()> {
         s.nodes.iter().all(|n| n.storage.as_ref().is_some_and(|kind| kind.as_str() == D::KIND))
     };
     mesh.until(0, PATIENCE, "all nodes say what storage they have", all_have_it).await?;
+    if D::KIND == Btrfs::KIND {
+        a_spoilt_replica_is_made_anew(mesh).await?;
+    }
     let mut watch = Watch::start(mesh.folder())?;
     let targets: Vec<_> = mesh.nodes().iter().map(|n| (n.name().to_owned(), n.http())).collect();
     let load = Load { host: HOST, clients: 2, pace: Duration::from_millis(10) };

@@ -21,7 +21,7 @@ with="$known -i /tmp/key -o PasswordAuthentication=no"
 [ "$(ssh $with $at 'echo said; exit 7' || echo $?)" = "said
 7" ]
 ssh $with -tt $at tty </dev/null | grep /dev/pts/
-! ssh $with carl@mesh.test true
+if ssh $with carl@mesh.test true; then echo 'one who has no route is let in' >&2; exit 1; fi
 scp $with /bin/busybox $at:copy
 echo "get copy back" | sftp $with -b - $at
 cmp back /bin/busybox
