@@ -7,6 +7,7 @@ use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use flocker_base::ServiceId;
 use rustix::fs::{Gid, Uid};
@@ -47,6 +48,8 @@ impl fmt::Debug for SecretFile {
 #[derive(Debug)]
 pub(super) struct Secrets {
     folders: Vec<PathBuf>,
+    /// A start, and the making of a container that is to stand by, may write the same service's at the same time.
+    writing: Mutex<()>,
 }
 
 impl Secrets {
@@ -57,14 +60,16 @@ impl Secrets {
             found.is_ok_and(|kind| IN_MEMORY.contains(&kind))
         };
         let places = PLACES.iter().filter(in_memory).map(|place| Path::new(place).join(name));
-        Self { folders: places.chain([state.join("secrets")]).collect() }
+        Self { folders: places.chain([state.join("secrets")]).collect(), writing: Mutex::default() }
     }
 
-    /// Writes what the service is to read, and says where in its environment.
+    /// Writes what the service is to read, and says where in its environment. A file that was there is never missing
+    /// meanwhile: Docker may be about to mount it.
     pub(super) fn write(&self, launch: &mut Launch) -> Result<(), String> {
         if launch.secrets.is_empty() {
             return Ok(());
         }
+        let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut failure = None;
         let usable = self.folders.iter().find(|folder| match private(folder) {
             Ok(()) => true,
@@ -76,9 +81,15 @@ impl Secrets {
         let Some(folder) = usable else { return Err(failure.unwrap_or_default()) };
         let folder = folder.join(launch.service.to_string());
         let refused = |error| format!("cannot write its secrets to {}: {error}", folder.display());
-        remove(&folder).and_then(|()| make(&folder)).map_err(refused)?;
-        for (number, file) in launch.secrets.iter().enumerate() {
-            let written = write(&folder.join(file_name(number, file)), file);
+        let fresh = folder.with_extension("new");
+        let names: Vec<_> =
+            launch.secrets.iter().enumerate().map(|(n, file)| file_name(n, file)).collect();
+        // A process may have done anything to its own folder.
+        let made = private(&folder).or_else(|_| remove(&folder).and_then(|()| make(&folder)));
+        made.and_then(|()| keep(&folder, &names)).map_err(refused)?;
+        for (name, file) in names.iter().zip(&launch.secrets) {
+            let written = write(&fresh, file).and_then(|()| replace(&fresh, &folder.join(name)));
+            let written = written.inspect_err(|_| drop(fs::remove_file(&fresh)));
             written.map_err(|error| match (error.kind(), file.uid.or(file.gid)) {
                 (io::ErrorKind::PermissionDenied, Some(_)) => format!(
                     "cannot give its secret '{}' to another user: that needs an agent that runs as root",
@@ -110,6 +121,7 @@ impl Secrets {
 
     /// Nothing of the service is left.
     pub(super) fn forget(&self, service: ServiceId) {
+        let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         for folder in &self.folders {
             if let Err(error) = remove(&folder.join(service.to_string())) {
                 tracing::warn!(%service, %error, "the secrets of a service that ended are still there");
@@ -123,7 +135,7 @@ impl Secrets {
             self.folders.iter().filter_map(|all| fs::read_dir(all).ok()).flatten().flatten()
         {
             if !entry.file_name().to_str().is_some_and(&runs) {
-                drop(remove(&entry.path()));
+                drop(remove_entry(&entry));
             }
         }
     }
@@ -162,6 +174,33 @@ fn remove(folder: &Path) -> io::Result<()> {
     }
 }
 
+fn remove_entry(entry: &fs::DirEntry) -> io::Result<()> {
+    if entry.file_type()?.is_dir() { remove(&entry.path()) } else { fs::remove_file(entry.path()) }
+}
+
+/// Removes all from the folder but the files of these names.
+fn keep(folder: &Path, names: &[String]) -> io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() || !names.iter().any(|name| entry.file_name() == **name) {
+            remove_entry(&entry)?;
+        }
+    }
+    Ok(())
+}
+
+/// Puts a new file in its place, unless the one that is there is just like it.
+fn replace(fresh: &Path, place: &Path) -> io::Result<()> {
+    let looks = |path: &Path| {
+        let found = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file)?;
+        Some((found.mode(), found.uid(), found.gid(), found.len()))
+    };
+    let content = |path: &Path| fs::read(path).ok().map(Zeroizing::new);
+    let is_same =
+        looks(place) == looks(fresh) && content(place).is_some_and(|it| Some(it) == content(fresh));
+    if is_same { fs::remove_file(fresh) } else { fs::rename(fresh, place) }
+}
+
 fn write(path: &Path, secret: &SecretFile) -> io::Result<()> {
     // The folder is closed to others: what the file allows before it has its mode is of no matter.
     let mut file = File::create_new(path)?;
@@ -170,4 +209,66 @@ fn write(path: &Path, secret: &SecretFile) -> io::Result<()> {
         rustix::fs::fchown(&file, secret.uid.map(Uid::from_raw), secret.gid.map(Gid::from_raw))?;
     }
     file.set_permissions(Permissions::from_mode(secret.mode))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use flocker_base::{Epoch, Name, VolumeId};
+
+    use super::*;
+
+    fn launch(targets: &[&str]) -> Launch {
+        let secret = |target: &&str| SecretFile {
+            target: (*target).to_owned(),
+            value: b"hunter2".to_vec().into(),
+            uid: None,
+            gid: None,
+            mode: 0o400,
+        };
+        Launch {
+            service: ServiceId::from_bytes([1; 16]),
+            name: Name::new("service").expect("a name"),
+            volume: VolumeId::from_bytes([2; 16]),
+            epoch: Epoch::new(0, 1),
+            command: Vec::new(),
+            environment: std::collections::BTreeMap::new(),
+            folder: PathBuf::new(),
+            host: std::net::Ipv4Addr::LOCALHOST.into(),
+            health_path: None,
+            stop_grace: Duration::ZERO,
+            container: None,
+            one_of: None,
+            wanted_as: None,
+            secrets: targets.iter().map(secret).collect(),
+        }
+    }
+
+    #[test]
+    fn files_that_two_write_at_once_are_always_there_and_whole() {
+        let state = tempfile::tempdir().expect("folder");
+        let secrets =
+            Secrets { folders: vec![state.path().join("secrets")], writing: Mutex::default() };
+        let mut first = launch(&["kept", "dropped"]);
+        secrets.write(&mut first).expect("writes");
+        let folder = Path::new(&first.environment[VARIABLE]);
+        std::thread::scope(|scope| {
+            for _ in 0..2 {
+                scope.spawn(|| {
+                    for _ in 0..200 {
+                        secrets.write(&mut launch(&["kept"])).expect("writes");
+                        assert_eq!(fs::read(folder.join("kept")).expect("is there"), b"hunter2");
+                    }
+                });
+            }
+        });
+        assert!(!folder.join("dropped").exists());
+        let mut other = launch(&["kept"]);
+        other.secrets[0].value = b"hunter3".to_vec().into();
+        secrets.write(&mut other).expect("writes");
+        assert_eq!(fs::read(folder.join("kept")).expect("is there"), b"hunter3");
+        secrets.forget(first.service);
+        assert_eq!(fs::read_dir(&secrets.folders[0]).expect("lists").count(), 0);
+    }
 }
