@@ -63,7 +63,7 @@ volumes:
     let to = Destination::Node(Name::new(target)?);
     let request = MoveRequest { service: Name::new("tally")?, to };
     let found = mesh.nodes()[2].client().forecast(&request).await.context("no forecast")?;
-    ensure!(found.last_snapshot_ms.and(found.start_ms).is_some(), "no pause is told: {found:?}");
+    ensure!(found.start_ms.is_some(), "its start is not told: {found:?}");
     ensure!(found.has_copy && found.from.as_str() == host, "it would go otherwise: {found:?}");
     mesh.nodes()[0].client().move_service(&request, |_| {}).await.context("the move failed")?;
     for node in 0..NODES.len() {

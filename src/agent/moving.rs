@@ -410,7 +410,7 @@ async fn undo(parts: &Parts, plan: &Move, led: Epoch, error: ApiError) -> ApiErr
     handing::claim_again(parts, plan.volume.id, led);
     // A target that says so will not run it, though it may lead for a moment more.
     let back = if error.code == ErrorCode::CannotPlace {
-        parts.until_serving_here(plan.volume.id, UNDO_DEADLINE).await.map(|_| parts.me)
+        tokio::time::timeout(UNDO_DEADLINE, until_announced(parts, plan, led)).await.ok().flatten()
     } else {
         parts.until_served(plan.service.id, plan.volume.id, UNDO_DEADLINE).await
     };
@@ -422,6 +422,21 @@ async fn undo(parts: &Parts, plan: &Move, led: Epoch, error: ApiError) -> ApiErr
     };
     let hint = if error.hint.is_empty() { state } else { format!("{state}; {}", error.hint) };
     ApiError { hint, ..error }
+}
+
+/// Waits until this node serves again, or another says that it does.
+async fn until_announced(parts: &Parts, plan: &Move, led: Epoch) -> Option<StoreId> {
+    let mut passed = parts.passed.subscribe();
+    loop {
+        if parts.serves(plan.volume.id).is_some() {
+            return Some(parts.me);
+        }
+        let placement = parts.placement(plan.volume.id);
+        if let Some(placement) = placement.filter(|it| it.epoch > led && it.holder != parts.me) {
+            return Some(placement.holder);
+        }
+        passed.changed().await.ok()?;
+    }
 }
 
 /// Tells of each step as it starts and ends.

@@ -9,7 +9,7 @@ use flocker_base::{ServiceId, StoreId, VolumeId};
 use flocker_gossip::model::ServiceSpec;
 use tokio::sync::oneshot;
 
-use super::{TAKEOVER_DEADLINE, UNDO_DEADLINE};
+use super::{TAKEOVER_DEADLINE, would_lead};
 use crate::agent::handing;
 use crate::agent::parts::Parts;
 use crate::api::{ApiError, ErrorCode};
@@ -17,6 +17,8 @@ use crate::engine::EngineError;
 
 /// One step that fails may be chance. A process that ends counts, and so does the wait for its answer.
 const FAILURES: u64 = 2;
+/// Time for the other node to take it back. Meanwhile the service is not tried here.
+const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 /// The pause between two attempts to give it back.
 const AGAIN: Duration = Duration::from_millis(100);
 
@@ -34,6 +36,9 @@ pub(in crate::agent) fn begin(
     parts.moves.tasks.spawn(async move {
         let parts = &watching;
         let Some(why) = until_failed(parts, volume, service.id, before).await else { return };
+        if let Err(error) = would_lead(parts, from).await {
+            return tracing::warn!(%error, service = %service.name, "what does not start here stays here");
+        }
         let text = format!("{} does not start on {}: {why}", service.name, parts.name);
         let hint = format!("see why: flocker service logs {}", service.name);
         let _waits_no_longer = tell.send(ApiError::new(ErrorCode::CannotPlace, &text).hint(hint));
@@ -45,7 +50,7 @@ pub(in crate::agent) fn begin(
     told
 }
 
-/// Why the service fails, once it has. Nothing once it answers, or is not this node's to start.
+/// Why the service fails, once it has. Nothing once it answers, is not this node's to start, or the move is over.
 async fn until_failed(
     parts: &Parts,
     volume: VolumeId,
@@ -57,11 +62,13 @@ async fn until_failed(
     while parts.serves(volume).is_none() && !parts.leaving.load(Ordering::Relaxed) {
         let holds = parts.holds(volume);
         led = led.or(holds);
-        if holds != led || led.is_none() && parts.now() - began > TAKEOVER_DEADLINE {
+        if holds != led || parts.now() - began > TAKEOVER_DEADLINE {
             break;
         }
         let (failures, why) = parts.ready.failures(service);
-        if led.is_some() && failures >= before + FAILURES {
+        // A copy that can't be made writable has nothing to send back: it is given up as any other is.
+        let is_writable = led.is_some() && parts.promoted.epoch(volume) == led;
+        if is_writable && failures >= before + FAILURES {
             return Some(why);
         }
         passed.changed().await.ok()?;
@@ -93,9 +100,7 @@ async fn give_back(
     let began = parts.now();
     loop {
         let given = handing::hand_on(parts, &spec, epoch, vec![to]).await;
-        if given.is_ok()
-            || parts.holds(volume) != Some(epoch)
-            || parts.now() - began > UNDO_DEADLINE
+        if given.is_ok() || parts.holds(volume) != Some(epoch) || parts.now() - began > TAKEN_WITHIN
         {
             return given.map(drop);
         }
