@@ -218,10 +218,18 @@ async fn a_command_that_fails_is_told_and_one_that_hangs_holds_up_no_move(
     after: &str,
 ) -> Result<()> {
     mesh.deploy_text(0, &manifest(mesh, "echo no room >&2; exit 3", after)).await?;
-    write(mesh, 1, "three").await?;
     let told =
         |s: &flocker::api::Status| s.attention.iter().any(|it| it.text.contains("exit code 3"));
-    mesh.until(1, LONG, "the status says that there are no snapshots", told).await?;
+    // A snapshot that the former command has readied may take a write in, and without another none is tried.
+    let writing = async {
+        while !told(&mesh.status(1).await?) {
+            write(mesh, 1, "three").await?;
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        anyhow::Ok(())
+    };
+    let written = tokio::time::timeout(LONG, writing).await;
+    written.context("the status never says that there are no snapshots")??;
     ensure!(event(mesh, 0, "snapshot.skipped").await?);
     let refused = change(mesh, 1, VolumeRequest::Snapshot { volume: volume() }).await;
     ensure!(refused.is_err(), "{refused:?}");
