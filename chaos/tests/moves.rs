@@ -106,7 +106,7 @@ async fn strike(fleet: &mut Fleet, step: &str, fault: Fault) -> Result<()> {
     } else {
         fleet.revive(victim).await?;
     }
-    drop(moving);
+    moving.end().await;
     for host in 0..HOSTS.len() {
         fleet.mesh.until(host, WELL_WITHIN, "all is well after it", whole).await?;
     }

@@ -19,7 +19,7 @@ pub(super) const STEPS: [&str; 6] =
 /// A move that is at the step at which something is to happen. It goes on by itself when this is dropped.
 #[derive(Debug)]
 pub struct Moving {
-    _asking: JoinSet<()>,
+    asking: JoinSet<()>,
 }
 
 impl Moving {
@@ -54,6 +54,11 @@ impl Moving {
             ensure!(next.is_some(), "the move never came to '{step}', but to {seen:?}");
             seen.extend(next);
         }
-        Ok(Self { _asking: asking })
+        Ok(Self { asking })
+    }
+
+    /// Waits until it has ended in whichever way: it may outlive its fault, and no other begins before.
+    pub async fn end(self) {
+        self.asking.join_all().await;
     }
 }
