@@ -30,7 +30,7 @@ use crate::retention::Retention;
 use crate::tree::{self as looks, Pace, Sound, Tree};
 
 mod apply;
-mod attributes;
+pub(crate) mod attributes;
 mod begun;
 pub(crate) mod beneath;
 mod by_hand;

@@ -19,15 +19,15 @@ use serde::{Deserialize, Serialize};
 
 use super::ioctl;
 use super::stream::{Command, Time};
+use crate::dir::attributes::{LISTS, removed};
 use crate::dir::beneath::Root;
 use crate::dir::crash;
 use crate::dir::tree::split;
 
 /// Files that are kept open until their content is on the disk.
 const UNSETTLED_MOST: usize = 32;
-/// What a new file may inherit from the folder that a stream makes it in. The stream says itself what it is to have.
-const ACCESS_ACL: &str = "system.posix_acl_access";
-const DEFAULT_ACL: &str = "system.posix_acl_default";
+/// A new file may inherit one from the folder that a stream makes it in. The stream says itself what it is to have.
+const ACCESS_ACL: &[u8] = LISTS[0];
 
 /// Who the sender says that the two subvolumes are: content may be cloned out of either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,7 +137,7 @@ impl Apply {
             Command::MakeFolder { path } => {
                 let (folder, name) = self.place(path)?;
                 mkdirat(&folder, name, Mode::RWXU)?;
-                for list in [ACCESS_ACL, DEFAULT_ACL] {
+                for list in LISTS {
                     removed(lremovexattr(by_number(&folder, name), list))?;
                 }
             }
@@ -265,14 +265,6 @@ impl Apply {
             (data, offset) = (&data[written..], offset + written as u64);
         }
         Ok(())
-    }
-}
-
-/// An attribute that was not there, or can't be, is as good as removed.
-fn removed(outcome: Result<(), Errno>) -> io::Result<()> {
-    match outcome {
-        Ok(()) | Err(Errno::NODATA | Errno::OPNOTSUPP) => Ok(()),
-        Err(error) => Err(error.into()),
     }
 }
 

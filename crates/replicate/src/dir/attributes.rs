@@ -17,10 +17,17 @@ const ALL_MAX: usize = 1024 * 1024;
 /// Longest name.
 const NAME_MAX: usize = 255;
 
+/// The attributes that hold access control lists: a file's own, and the one that a folder passes on to what is made in it.
+pub(crate) const LISTS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
+
+/// An attribute that was not there, or can't be, is as good as removed.
+pub(crate) fn removed(outcome: rustix::io::Result<()>) -> rustix::io::Result<()> {
+    outcome
+        .or_else(|error| matches!(error, Errno::NODATA | Errno::NOTSUP).then_some(()).ok_or(error))
+}
+
 fn is_kept(name: &[u8]) -> bool {
-    name.starts_with(b"user.")
-        || is_privileged(name)
-        || matches!(name, b"system.posix_acl_access" | b"system.posix_acl_default")
+    name.starts_with(b"user.") || is_privileged(name) || LISTS.contains(&name)
 }
 
 /// Whether only root may set it.

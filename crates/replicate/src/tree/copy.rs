@@ -23,6 +23,7 @@ use rustix::io::Errno;
 
 use super::{FileId, FileInfo, FileKind, Tree, below, not_there};
 use crate::backend::{BackendError, Result};
+use crate::dir::attributes::{LISTS, removed};
 use crate::dir::beneath::Root;
 use crate::dir::tree::split;
 
@@ -36,8 +37,6 @@ const PAGE: usize = 4096;
 const BLOCK: usize = 4096;
 /// Longest name of a file.
 const NAME_MAX: usize = 255;
-/// The attributes that hold access control lists.
-const LISTS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
 
 /// What was written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -410,10 +409,7 @@ impl<'a> Writer<'a> {
         let wanted = self.tree.attributes(from)?;
         // A folder passes its default list on to what is made in it.
         for list in LISTS.into_iter().filter(|list| wanted.iter().all(|(key, _)| key != list)) {
-            match fremovexattr(&open, list) {
-                Ok(()) | Err(Errno::NODATA | Errno::NOTSUP) => {}
-                Err(error) => return Err(failed(error)),
-            }
+            removed(fremovexattr(&open, list)).map_err(failed)?;
         }
         for (key, value) in wanted {
             match fsetxattr(&open, key.as_slice(), &value, XattrFlags::empty()) {
