@@ -43,7 +43,7 @@ impl Volume {
             // After an error too: someone may have destroyed the one that this would go on from.
             if !matches!(same, Ok(false)) {
                 self.zfs("destroy", &["destroy", &full])?;
-                return same.map(|_same| None).inspect_err(|_| self.forget());
+                return same.map(|_same| None);
             }
         }
         self.assume(&mut work, |now| now.held.push(dataset, info.clone()));

@@ -350,6 +350,7 @@ impl Volume {
                 Ok(_) => Err(BackendError::io("compare", newer, error)),
             },
         }
+        .inspect_err(|_| self.forget())
     }
 
     /// Keeps what a dataset holds beyond its last snapshot as a branch: `always`, or if there is
@@ -397,7 +398,7 @@ impl Volume {
             None => format!("{}@{START}", self.dataset(dataset)),
         };
         self.pool.gather.snapshot(probe.clone())?;
-        let changed = !self.is_same(&base, &probe).inspect_err(|_| self.forget())?;
+        let changed = !self.is_same(&base, &probe)?;
         Ok((probe, changed))
     }
 
