@@ -44,6 +44,7 @@ async fn all(mesh: &mut Mesh) -> Result<()> {
     File::create_new(&forbids)?;
     let failed = fails(mesh, source, target).await?;
     ensure!(failed.message.contains("does not start on"), "{failed:?}");
+    ensure!(failed.message.contains("exit code 3"), "it does not say why: {failed:?}");
     let id = mesh.status(source).await?.volumes[0].id.to_string();
     let live = mesh.nodes()[source].state_dir().join("volumes/volumes").join(id).join("live");
     let tried = std::fs::read_to_string(live.join("tried"))?;

@@ -50,8 +50,8 @@ pub(super) struct Ready {
     starts: Mutex<HashMap<ServiceId, (BootTime, Option<Duration>)>>,
     /// How often in a row each was ended because it did not answer in time.
     late: Mutex<HashMap<ServiceId, u32>>,
-    /// How often each has failed here, and why it did last.
-    failures: Mutex<HashMap<ServiceId, (u64, String)>>,
+    /// How often each has failed here.
+    failures: Mutex<HashMap<ServiceId, u64>>,
     /// Those that somebody wants started anew though nothing about them changed.
     restarting: Mutex<HashSet<ServiceId>>,
 }
@@ -75,15 +75,13 @@ impl Ready {
     }
 
     /// It did not start, or ended by itself.
-    pub(super) fn failed(&self, service: ServiceId, why: &str) {
-        let mut failures = locked(&self.failures);
-        let known = failures.entry(service).or_default();
-        *known = (known.0 + 1, why.to_owned());
+    pub(super) fn failed(&self, service: ServiceId) {
+        *locked(&self.failures).entry(service).or_default() += 1;
     }
 
-    /// How often it has, and why it did last.
-    pub(super) fn failures(&self, service: ServiceId) -> (u64, String) {
-        locked(&self.failures).get(&service).cloned().unwrap_or_default()
+    /// How often it has.
+    pub(super) fn failures(&self, service: ServiceId) -> u64 {
+        locked(&self.failures).get(&service).copied().unwrap_or_default()
     }
 
     /// It was ended because it did not answer in time.

@@ -184,8 +184,8 @@ impl Loop {
     fn failed(&self, volume: VolumeId, why: &str) {
         let parts = &self.parts;
         if let Some(service) = parts.wanted_with(volume) {
-            parts.ready.failed(service.id, why);
             parts.events.failed(parts.clock.wall(), &parts.name, &service, why);
+            parts.ready.failed(service.id);
         }
     }
 

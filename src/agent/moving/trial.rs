@@ -31,7 +31,7 @@ pub(in crate::agent) fn begin(
 ) -> oneshot::Receiver<ApiError> {
     let (tell, told) = oneshot::channel();
     let Some(service) = parts.wanted_with(volume) else { return told };
-    let (before, _) = parts.ready.failures(service.id);
+    let before = parts.ready.failures(service.id);
     let watching = Arc::clone(parts);
     parts.moves.tasks.spawn(async move {
         let parts = &watching;
@@ -65,11 +65,11 @@ async fn until_failed(
         if holds != led || parts.now() - began > TAKEOVER_DEADLINE {
             break;
         }
-        let (failures, why) = parts.ready.failures(service);
         // A copy that can't be made writable has nothing to send back: it is given up as any other is.
         let is_writable = led.is_some() && parts.promoted.epoch(volume) == led;
-        if is_writable && failures >= before + FAILURES {
-            return Some(why);
+        if is_writable && parts.ready.failures(service) >= before + FAILURES {
+            let newest = parts.events.failures_of(service).into_iter().next();
+            return Some(newest.map(|failure| failure.text).unwrap_or_default());
         }
         passed.changed().await.ok()?;
     }
