@@ -65,6 +65,12 @@ volumes:
     let found = mesh.nodes()[2].client().forecast(&request).await.context("no forecast")?;
     ensure!(found.start_ms.is_some(), "its start is not told: {found:?}");
     ensure!(found.has_copy && found.from.as_str() == host, "it would go otherwise: {found:?}");
+    // On a busy machine the snapshot may take too long to be told of.
+    let (began, dry_run) = (SystemClock.boot(), ["move", "tally", "--to", target, "--dry-run"]);
+    while !mesh.nodes()[2].run(&dry_run).await?.contains("in all about") {
+        ensure!(since(began) < millis(PATIENCE), "the pause is never added up");
+    }
+    ensure!(running_on(&mesh.status(2).await?) == Some(host), "a dry run has moved it");
     mesh.nodes()[0].client().move_service(&request, |_| {}).await.context("the move failed")?;
     for node in 0..NODES.len() {
         write(at(node), &format!("after, through {node}")).await?;
