@@ -54,19 +54,7 @@ impl Volume {
         }
         thread::scope(|scope| {
             let sending = scope.spawn(move || {
-                let sent = ioctl::send(&snapshot, base, NEWEST, &writer);
-                match sent {
-                    // A kernel that can't be asked for a version, or has not this one, has the first.
-                    Err(error)
-                        if matches!(
-                            Errno::from_io_error(&error),
-                            Some(Errno::INVAL | Errno::PROTO)
-                        ) =>
-                    {
-                        ioctl::send(&snapshot, base, 1, &writer)
-                    }
-                    other => other,
-                }
+                in_known_version(|version| ioctl::send(&snapshot, base, version, &writer))
             });
             let passed = pass_on(File::from(reader), offset, out);
             let sent = sending.join().unwrap_or_else(|_| Err(io::Error::other("its thread died")));
@@ -79,6 +67,16 @@ impl Volume {
                 (Ok(()), Ok(())) => Ok(()),
             }
         })
+    }
+}
+
+/// Has a stream made in the newest version, or else in the first, which every kernel has.
+fn in_known_version(mut send: impl FnMut(u32) -> io::Result<()>) -> io::Result<()> {
+    let sent = send(NEWEST);
+    match sent.as_ref().err().and_then(Errno::from_io_error) {
+        // A kernel that can't be asked for a version says one of the first two; one that has not this, the third.
+        Some(Errno::INVAL | Errno::OPNOTSUPP | Errno::PROTO) => send(1),
+        _ => sent,
     }
 }
 
@@ -138,5 +136,30 @@ impl Heads {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The versions that are asked of a kernel that answers so to all but the first, and what comes of it.
+    fn asked_of(newer: Option<Errno>) -> (Vec<u32>, Option<Errno>) {
+        let mut asked = Vec::new();
+        let sent = in_known_version(|version| {
+            asked.push(version);
+            newer.filter(|_| version > 1).map_or(Ok(()), |errno| Err(errno.into()))
+        });
+        (asked, sent.as_ref().err().and_then(Errno::from_io_error))
+    }
+
+    #[test]
+    fn only_a_kernel_without_the_newest_version_is_asked_for_the_first() {
+        for errno in [Errno::INVAL, Errno::OPNOTSUPP, Errno::PROTO] {
+            assert_eq!(asked_of(Some(errno)), (vec![NEWEST, 1], None), "{errno}");
+        }
+        for answer in [None, Some(Errno::IO), Some(Errno::PIPE)] {
+            assert_eq!(asked_of(answer), (vec![NEWEST], answer));
+        }
     }
 }
