@@ -134,7 +134,10 @@ async fn rounds<S: Stream>(
     let (held, partial) = blocking(backend, move |backend| have(backend, volume)).await?;
     let theirs: Option<flocker_base::Head> = held.iter().map(|known| known.head).max();
     tracing::debug!(%volume, ?theirs, "telling the peer what is held here");
-    link.send(&Message::Have { held, partial }).await?;
+    if let Err(error) = link.send(&Message::Have { held, partial }).await {
+        // A giver that refuses a pull at its hello does not wait for this.
+        return Err(link.reason_for(error).await);
+    }
     let mut last = None;
     for _round in 0..ROUNDS {
         let doing = "waiting for an offer";

@@ -190,7 +190,12 @@ impl<S: Stream> Link<S> {
 
     /// Tells the peer why this side gives up, as well as that still works.
     pub(crate) async fn refuse(&mut self, error: &SessionError) {
-        let text = error.to_string().chars().take(TEXT_MAX).collect();
+        let text = match error {
+            // Whoever reads it says itself that it is a refusal.
+            SessionError::Refused { text, .. } => text.clone(),
+            other => other.to_string(),
+        };
+        let text = text.chars().take(TEXT_MAX).collect();
         let refusal = Message::Refused { reason: error.reason(), text };
         if let Err(error) = self.send(&refusal).await {
             tracing::debug!(%error, "a refusal did not reach the peer");

@@ -91,3 +91,22 @@ async fn an_old_master_has_nothing_fetched() {
     assert!(refused.is_err_and(|error| error.to_string().contains("epoch")));
     assert!(c.guids().is_empty());
 }
+
+#[tokio::test]
+async fn a_refusal_is_called_one_once_whichever_way_it_came() {
+    let net = Arc::new(Net::default());
+    let (a, b, c) = (dir_node(&net, 1), dir_node(&net, 2), dir_node(&net, 3));
+    let (other_kind, _memory) = memory_node(&net, 4);
+    put(&a.lead(1), "file", "first");
+    b.fence.see(2);
+    let pushed = a.to(&b).await.map(drop);
+    // Its relay has nothing, and says so.
+    let passed_on = a.replicator.inner.relay(V, c.id, b.id).await.map(drop);
+    let fetched = other_kind.replicator.fetch(V, a.id, Duration::from_secs(60)).await.map(drop);
+    for (refused, why) in [(pushed, "epoch"), (passed_on, "not held"), (fetched, "stores volumes")]
+    {
+        let told = refused.expect_err(why).to_string();
+        assert!(told.contains(why), "{told}");
+        assert_eq!(told.matches("the peer refuses").count(), 1, "{told}");
+    }
+}
