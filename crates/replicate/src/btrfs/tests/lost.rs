@@ -1,9 +1,11 @@
 //! A disk that does not take what it is given: the pool's own file has no room on its disk, of which the file
-//! system in it knows nothing.
+//! system in it knows nothing; or it can only be read all of a sudden.
 
+use std::io;
 use std::process::Command;
 
 use super::*;
+use crate::backend::conformance::ReadOnly;
 
 /// A disk of its own for a pool's file.
 struct Host(tempfile::TempDir);
@@ -57,5 +59,49 @@ fn content_that_the_disk_did_not_take_is_not_acknowledged() {
     assert_eq!(replica.backend.received(&header).expect("received"), 0, "it begins anew");
     host.mount("remount,size=300m");
     replica.backend.receive(&header, 0, &mut bytes.as_slice()).expect("there is room again");
+    assert_same(&live, &replica.backend.promote(V).expect("promote"));
+}
+
+/// A stream with whose first byte a folder becomes read-only, for as long as this lives.
+struct Closing<'a> {
+    bytes: &'a [u8],
+    folder: &'a Path,
+    cause: Option<ReadOnly>,
+}
+
+impl io::Read for Closing<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.cause.is_none() {
+            self.cause = Some(ReadOnly::new(self.folder));
+        }
+        io::Read::read(&mut self.bytes, buffer)
+    }
+}
+
+#[test]
+fn a_disk_that_turns_read_only_under_a_stream_loses_nothing_and_goes_on() {
+    let disk = Disk::new(256);
+    let ((master, live), replica) = (Node::master(&disk, "master"), Node::new(&disk, "replica"));
+    fs::write(live.join("a"), "first").expect("write");
+    master.take(1).expect("first");
+    let (header, bytes) = master.stream(None);
+    replica.backend.receive(&header, 0, &mut bytes.as_slice()).expect("it is well");
+    fs::write(live.join("a"), "second").expect("write");
+    fs::write(live.join("b"), "new").expect("write");
+    master.take(2).expect("second");
+    let (header, bytes) = master.stream(Some([1; 16]));
+
+    let mut closing = Closing { bytes: &bytes, folder: &replica.path, cause: None };
+    let told = replica.backend.receive(&header, 0, &mut closing).expect_err("refused").to_string();
+    assert!(told.contains("Read-only"), "{told}");
+    assert_eq!(replica.newest(), Some([1; 16]), "what was acknowledged stands");
+    let mut content = Vec::new();
+    replica.backend.open(V, [1; 16]).expect("open").read(b"a", 0, &mut content).expect("read");
+    assert_eq!(content, b"first");
+    drop(closing);
+
+    assert_eq!(replica.backend.received(&header).expect("received"), 0, "it begins anew");
+    replica.backend.receive(&header, 0, &mut bytes.as_slice()).expect("it is well again");
+    assert_eq!(replica.backend.branches(V).expect("branches"), [], "nobody wrote by hand");
     assert_same(&live, &replica.backend.promote(V).expect("promote"));
 }

@@ -165,7 +165,9 @@ async fn a_disk_that_is_read_only_for_a_while_is_told_of() {
         progress.wait_for(|all| all.get(&V).is_some_and(second)).await.expect("it goes on");
         b.backend.settle(V).expect("settle");
         let cause = ReadOnly::new(&b.home);
-        put(&live, "file", "third");
+        // In one step, so that it is one snapshot.
+        let file = fs::OpenOptions::new().write(true).open(live.join("file")).expect("open");
+        file.write_all_at(b"third!", 0).expect("write");
         let refuses = |volume: &VolumeProgress| {
             volume.replicas.get(&b.id).is_some_and(|replica| told(&replica.error))
         };
@@ -180,7 +182,7 @@ async fn a_disk_that_is_read_only_for_a_while_is_told_of() {
     };
     tokio::join!(a.replicator.run(stop.clone()), watching);
     assert_eq!(a.guids(), b.guids());
-    assert_eq!(get(&b.backend.promote(V).expect("promote"), "file"), "third");
+    assert_eq!(get(&b.backend.promote(V).expect("promote"), "file"), "third!");
 }
 
 /// A small file system in memory.

@@ -501,10 +501,65 @@ fn a_pool_that_is_away_for_a_while_is_no_empty_node() {
     assert_eq!(fs::read_to_string(live.join("a")).expect("read"), "first");
     fs::write(live.join("a"), "second").expect("write");
     assert_eq!(node.take(2).expect("snapshot").parent, Some([1; 16]));
-    if is_modern() {
-        let folder = pool.folder.path().to_str().expect("text");
-        run("zpool", &["export", &pool.name]);
-        run("zpool", &["import", "-o", "readonly=on", "-d", folder, &pool.name]);
-        node.backend.probe().expect_err("nothing can be written");
+}
+
+/// Has a node's pool away, or read-only, while this is attempted. It has to fail and to say why.
+fn is_refused(
+    node: &Node<'_>,
+    read_only: bool,
+    attempt: impl FnOnce() -> Result<(), BackendError>,
+) {
+    let (name, folder) = (node.pool.name.as_str(), node.pool.folder.path().to_str().expect("text"));
+    node.backend.probe().expect("it is well");
+    run("zpool", &["export", name]);
+    if read_only {
+        run("zpool", &["import", "-o", "readonly=on", "-d", folder, name]);
+    }
+    let why = if read_only { "read-only" } else { name };
+    for said in [attempt(), node.backend.probe()] {
+        let error = said.expect_err("nothing can be written");
+        assert!(matches!(error, BackendError::Io { .. }), "{error}");
+        assert!(error.to_string().to_lowercase().contains(why), "{error}");
+    }
+    if read_only {
+        run("zpool", &["export", name]);
+    }
+    run("zpool", &["import", "-d", folder, name]);
+    node.backend.probe().expect("it is well again");
+}
+
+#[test]
+#[ignore = "run by user_space_zfs, as a process"]
+fn both_sides_go_on_after_their_pools_were_away_or_read_only() {
+    // The older ZFS imports no pool read-only.
+    let causes: &[bool] = if is_modern() { &[false, true] } else { &[false] };
+    for &read_only in causes {
+        let (one, other) = (Pool::new(128), Pool::new(128));
+        let ((master, live), replica) = (Node::master(&one, "m"), Node::new(&other, "r"));
+        fs::write(live.join("a"), "first").expect("write");
+        master.take(1).expect("snapshot");
+        master.send_to(&replica);
+        fs::write(live.join("a"), "second").expect("write");
+
+        let (epoch, now) = (Epoch::new(0, 1), WallTime::from_millis(2));
+        let take = || master.backend.snapshot(V, epoch, now, [2; 16], &Still).map(drop);
+        is_refused(&master, read_only, take);
+        assert!(master.backend.changed(&[V]).expect("changed").contains(&V), "it is still due");
+        assert_eq!(master.take(3).expect("snapshots go on").parent, Some([1; 16]));
+
+        let (header, bytes) = master.stream(Some([1; 16]));
+        let receive = || replica.backend.receive(&header, 0, &mut bytes.as_slice()).map(drop);
+        is_refused(&replica, read_only, receive);
+        assert_eq!(replica.newest(), Some([1; 16]), "what was acknowledged stands");
+        master.send_to(&replica);
+
+        let line = |node: &Node<'_>| node.backend.list(V).expect("list");
+        assert_eq!(line(&replica), line(&master));
+        assert!(replica.backend.branches(V).expect("branches").is_empty());
+        let copy = replica.backend.promote(V).expect("promote");
+        assert_eq!(fs::read_to_string(copy.join("a")).expect("read"), "second");
+        let out = other.folder.path().join("out");
+        replica.backend.export(V, [1; 16], &out).expect("export");
+        assert_eq!(fs::read_to_string(out.join("a")).expect("read"), "first");
     }
 }
