@@ -40,6 +40,8 @@ pub(super) struct Checks {
     pub(super) archives: Notes,
     /// Those that are being cloned from another volume's snapshot, and that no map knows yet.
     pub(super) clones: Notes,
+    /// Those compared from here of which some copy was left damaged, each with the snapshot that was compared.
+    pub(super) unmended: Notes,
     /// By volume and the master's number; nothing while one goes on.
     looks: Mutex<BTreeMap<(VolumeId, u64), Option<Finding>>>,
     turn: Semaphore,
@@ -64,6 +66,7 @@ impl Checks {
             known: Mutex::new(known),
             archives: Notes::open(folder.join("archives"))?,
             clones: Notes::open(folder.join("clones"))?,
+            unmended: Notes::open(folder.join("unmended"))?,
             looks: Mutex::default(),
             turn: Semaphore::new(1),
             compared: Mutex::default(),

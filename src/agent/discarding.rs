@@ -145,6 +145,7 @@ async fn forget(parts: &Arc<Parts>, volume: &VolumeSpec) -> Result<(), StepError
     let clearing = Arc::clone(parts);
     let forgotten = tokio::task::spawn_blocking(move || {
         clearing.checks.note(id, None)?;
+        clearing.checks.unmended.note(id, None)?;
         clearing.checks.archives.note(id, None)
     });
     if let Err(error) = forgotten.await? {

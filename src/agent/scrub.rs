@@ -27,7 +27,7 @@ use crate::supervisor::Supervisor;
 
 mod verdict;
 
-use verdict::{Verdict, is_wrong, judge};
+use verdict::{Verdict, is_unmended, is_wrong, judge};
 
 /// Time between two looks for a volume whose turn it is.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
@@ -80,20 +80,21 @@ async fn run(parts: Arc<Parts>, stop: CancellationToken) -> Result<()> {
 fn due(parts: &Parts, tried: &BTreeMap<VolumeId, BootTime>) -> Option<VolumeSpec> {
     let view = parts.map_view();
     let led = view.volumes().map(|listed| listed.spec.id).filter(|id| leads(parts, *id));
-    let known = led.map(|id| (id, parts.checks.of(id)));
+    let known = led.map(|id| (id, parts.checks.of(id), parts.checks.unmended.of(id).is_some()));
     let id = longest_unread(known, tried, parts.clock.wall())?;
     view.volume(&id).map(|listed| listed.spec.clone())
 }
 
-/// Of these volumes, each with what it was last found to be, the one that was not read for the longest time,
-/// if that is long enough, but for those that were tried lately. Pure.
+/// Of these volumes, each with what the copy here was last found to be and whether any is still to be mended,
+/// the one that was not read for the longest time, if that is long enough, but for those that were tried lately.
+/// Pure.
 fn longest_unread(
-    known: impl IntoIterator<Item = (VolumeId, Option<CopyCheck>)>,
+    known: impl IntoIterator<Item = (VolumeId, Option<CopyCheck>, bool)>,
     tried: &BTreeMap<VolumeId, BootTime>,
     now: WallTime,
 ) -> Option<VolumeId> {
-    let waiting = known.into_iter().filter_map(|(id, check)| {
-        let is_damaged = check.as_ref().is_some_and(|check| check.damage.is_some());
+    let waiting = known.into_iter().filter_map(|(id, check, unmended)| {
+        let is_damaged = unmended || check.as_ref().is_some_and(|check| check.damage.is_some());
         let every = if is_damaged { EVERY_DAMAGED } else { EVERY };
         let at = check.map_or_else(|| born(id), |check| check.at);
         (now.saturating_since(at) >= every && !tried.contains_key(&id)).then_some((at, id))
@@ -304,6 +305,9 @@ impl Scrub<'_> {
     /// Has each node remember what is thought of its copy: it is what it goes by in an election.
     async fn note(&self, verdicts: &BTreeMap<StoreId, Verdict>) {
         let (parts, volume) = (self.parts, self.spec.id);
+        if let Err(error) = self.note_unmended(verdicts).await {
+            tracing::warn!(%volume, %error, "whether a copy is still to be mended is not noted");
+        }
         for (node, verdict) in verdicts {
             let damage = match verdict {
                 Verdict::Sound => None,
@@ -320,6 +324,15 @@ impl Scrub<'_> {
                 tracing::warn!(%volume, %error, "a node does not know what is thought of its copy");
             }
         }
+    }
+
+    /// Remembers here whether any copy is still to be mended: the volume's next turn comes sooner then.
+    async fn note_unmended(&self, verdicts: &BTreeMap<StoreId, Verdict>) -> Result<bool> {
+        let (parts, volume) = (Arc::clone(self.parts), self.spec.id);
+        let was = parts.checks.unmended.of(volume).is_some();
+        let wanted = copies(self.spec, parts.placement(volume).as_ref()).len();
+        let snapshot = is_unmended(was, verdicts, wanted).then_some(self.snapshot);
+        tokio::task::spawn_blocking(move || parts.checks.unmended.note(volume, snapshot)).await?
     }
 }
 
@@ -393,7 +406,7 @@ mod tests {
     #[test]
     fn a_volume_is_due_a_week_after_it_was_made_or_read_and_a_damaged_one_after_a_day() {
         let is_due = |check: Option<CopyCheck>, today| {
-            longest_unread([(made_on(0), check)], &BTreeMap::new(), day(today)).is_some()
+            longest_unread([(made_on(0), check, false)], &BTreeMap::new(), day(today)).is_some()
         };
         assert!(!is_due(None, 6) && is_due(None, 7));
         let sound = || Some(read_on(10, None));
@@ -404,10 +417,22 @@ mod tests {
     }
 
     #[test]
+    fn a_volume_with_an_unmended_replica_is_due_after_a_day_though_the_copy_here_is_sound() {
+        let is_due = |today| {
+            let known = [(made_on(0), Some(read_on(10, None)), true)];
+            longest_unread(known, &BTreeMap::new(), day(today)).is_some()
+        };
+        assert!(!is_due(10) && is_due(11));
+    }
+
+    #[test]
     fn what_waits_longest_is_first_and_what_was_tried_keeps_no_other_waiting() {
         let [old, unread, fresh] = [0, 3, 1].map(made_on);
-        let known =
-            [(old, Some(read_on(5, None))), (unread, None), (fresh, Some(read_on(19, None)))];
+        let known = [
+            (old, Some(read_on(5, None)), false),
+            (unread, None, false),
+            (fresh, Some(read_on(19, None)), false),
+        ];
         let next = |tried: &[VolumeId]| {
             let tried = tried.iter().map(|id| (*id, BootTime::from_millis(0))).collect();
             longest_unread(known.clone(), &tried, day(20))

@@ -55,6 +55,14 @@ pub(super) fn is_wrong(finding: &Finding, right: &str) -> bool {
     }
 }
 
+/// Whether some copy of a volume that has so many is still to be mended. If one `was`, it is until all are found
+/// sound: it may be the one that was not read.
+pub(super) fn is_unmended(was: bool, verdicts: &BTreeMap<StoreId, Verdict>, copies: usize) -> bool {
+    let sound = verdicts.values().filter(|verdict| **verdict == Verdict::Sound).count();
+    verdicts.values().any(|verdict| matches!(verdict, Verdict::Damaged(_) | Verdict::Differs(_)))
+        || (was && sound < copies)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -79,6 +87,21 @@ mod tests {
         let four = judged(&[sound("a"), sound("b"), sound("a"), sound("b")]);
         assert!(four.iter().all(|it| matches!(it, Verdict::Differs(_))), "{four:?}");
         assert_eq!(judged(&[]), []);
+    }
+
+    #[test]
+    fn a_volume_is_unmended_from_any_damaged_copy_until_all_are_found_sound() {
+        let is = |was, other: Option<Verdict>| {
+            let stores = [1, 2].map(|number| StoreId::from_bytes([number; 16]));
+            let verdicts = stores.into_iter().zip([Verdict::Sound].into_iter().chain(other));
+            is_unmended(was, &verdicts.collect(), 2)
+        };
+        assert!(is(false, Some(Verdict::Damaged("a chunk".to_owned()))));
+        assert!(is(false, Some(Verdict::Differs("two".to_owned()))));
+        for unread in [Some(Verdict::Unknown("away".to_owned())), None] {
+            assert!(is(true, unread.clone()) && !is(false, unread));
+        }
+        assert!(!is(true, Some(Verdict::Sound)));
     }
 
     #[test]
