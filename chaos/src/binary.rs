@@ -1,10 +1,10 @@
 //! Finds the flocker binary to test. It never builds one: what is tested is what was built.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
-/// `FLOCKER_BIN`, or the binary in the target folder that this test program lies in.
+/// `FLOCKER_BIN`, or the binary in the target folder that this program lies in.
 ///
 /// # Errors
 /// If there is none; the error names the command that builds it.
@@ -15,10 +15,8 @@ pub fn flocker() -> Result<PathBuf> {
             .canonicalize()
             .with_context(|| format!("FLOCKER_BIN names {}, which is not there", path.display()));
     }
-    let here = std::env::current_exe().context("cannot tell where this test program is")?;
-    // target/<profile>/deps/<test> beside target/<profile>/flocker
-    let profile = here.parent().and_then(|deps| deps.parent());
-    let profile = profile.context("this test program lies in no target folder")?;
+    let here = std::env::current_exe().context("cannot tell where this program is")?;
+    let profile = profile(&here).context("this program lies in no target folder")?;
     let path = profile.join("flocker");
     if !path.is_file() {
         let release = profile.file_name().is_some_and(|name| name == "release");
@@ -29,4 +27,22 @@ pub fn flocker() -> Result<PathBuf> {
         );
     }
     Ok(path)
+}
+
+/// The folder of the binaries that were built with this program: tests lie one below it.
+fn profile(program: &Path) -> Option<&Path> {
+    let folder = program.parent()?;
+    if folder.ends_with("deps") { folder.parent() } else { Some(folder) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tests_and_other_programs_find_the_same_folder() {
+        for program in ["target/release/deps/moves-1f", "target/release/measure"] {
+            assert_eq!(profile(Path::new(program)), Some(Path::new("target/release")));
+        }
+    }
 }

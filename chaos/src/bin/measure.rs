@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use flocker::tally::{self, TallyOptions};
+use flocker_chaos::binary;
 use flocker_chaos::fleet;
 use flocker_chaos::measure::agents::Whose;
 use flocker_chaos::measure::host::{self, HostOptions};
@@ -247,7 +248,7 @@ async fn measure(gossip: Gossip) -> Result<()> {
         idle: Duration::from_secs(gossip.idle),
         busy: Duration::from_secs(gossip.busy),
         folder: gossip.folder,
-        binary: binary()?,
+        binary: binary::flocker()?,
         keep: gossip.keep,
     };
     let report = tokio::select! {
@@ -263,7 +264,7 @@ async fn measure_takeover(wanted: Takeover) -> Result<()> {
         kills: wanted.kills,
         handoffs: wanted.handoffs,
         folder: wanted.folder,
-        binary: binary()?,
+        binary: binary::flocker()?,
     };
     let report = tokio::select! {
         report = Box::pin(takeover::run(&plan)) => report?,
@@ -274,7 +275,7 @@ async fn measure_takeover(wanted: Takeover) -> Result<()> {
 
 async fn measure_saturated(wanted: Saturated) -> Result<()> {
     let span = Duration::from_secs(wanted.seconds);
-    let plan = saturated::Plan { span, folder: wanted.folder, binary: binary()? };
+    let plan = saturated::Plan { span, folder: wanted.folder, binary: binary::flocker()? };
     let report = Box::pin(saturated::run(&plan)).await?;
     tell(&report, wanted.json, || report.text())
 }
@@ -283,7 +284,7 @@ async fn measure_volumes(wanted: Volumes) -> Result<()> {
     let span = Duration::from_secs(wanted.seconds);
     let Volumes { mut volumes, folder, json, .. } = wanted;
     volumes.sort_unstable();
-    let plan = volumes::Plan { volumes, span, folder, binary: binary()? };
+    let plan = volumes::Plan { volumes, span, folder, binary: binary::flocker()? };
     let costs = tokio::select! {
         costs = Box::pin(volumes::run(&plan)) => costs?,
         _told = tokio::signal::ctrl_c() => bail!("interrupted: the agent was ended"),
@@ -377,17 +378,4 @@ async fn hold(host: Host) -> Result<()> {
     };
     let Host { nodes, folder, binary, .. } = host;
     host::run(HostOptions { whose, nodes, folder, binary }).await
-}
-
-/// `FLOCKER_BIN`, or the binary that lies beside this one.
-fn binary() -> Result<PathBuf> {
-    if std::env::var_os("FLOCKER_BIN").is_some() {
-        return flocker_chaos::binary::flocker();
-    }
-    let own = std::env::current_exe().context("cannot tell where this program is")?;
-    let beside = own.with_file_name("flocker");
-    if !beside.is_file() {
-        bail!("there is no {}: run `scripts/measure`, which builds it", beside.display());
-    }
-    Ok(beside)
 }
