@@ -251,6 +251,8 @@ async fn switch(
     let drained = steps.run("drain", "letting the requests in flight finish", drained).await?;
     *clearing =
         steps.run("stop", "stopping the service", stop(parts, plan, steps.is_leaving)).await?;
+    // Other replicas would share the network with the target, and get the last snapshot from there.
+    let _others = parts.replicator.defer(plan.volume.id, LAST_DEADLINE);
     let sent = copy_while_held(parts, plan);
     steps.run("last-snapshot", "sending the last snapshot", sent).await?;
     steps

@@ -43,7 +43,8 @@ pub use model::{
     Usage, VolumeProgress, short_guid,
 };
 pub use replicator::{
-    BeingRead, Heads, Limits, Reading, ReplicateError, Replicator, ReplicatorConfig, ScheduleConfig,
+    BeingRead, Deferred, Heads, Limits, Reading, ReplicateError, Replicator, ReplicatorConfig,
+    ScheduleConfig,
 };
 pub use retention::{Retention, Rule, Scale};
 pub use session::{Reason, SessionConfig, SessionError};

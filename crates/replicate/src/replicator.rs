@@ -31,6 +31,7 @@ use crate::session::{self, Admit, Outlet, SessionConfig, SessionError, blocking}
 use crate::transport::{Stream, Transport};
 
 mod checks;
+mod deferring;
 mod error;
 mod incoming;
 mod pruning;
@@ -45,6 +46,7 @@ mod snapshots;
 mod tests;
 
 pub use checks::{BeingRead, Reading};
+pub use deferring::Deferred;
 pub use error::ReplicateError;
 use incoming::Incoming;
 use schedule::Event;

@@ -20,6 +20,7 @@ use super::Limits;
 use crate::model::{Guid, ReplicaProgress, SnapshotInfo, VolumeProgress};
 pub(crate) use crate::session::Delivered;
 
+mod deferring;
 mod doubts;
 mod late;
 mod looks;
@@ -109,6 +110,10 @@ pub(crate) enum Event {
     Noticed(VolumeId, Option<SnapshotInfo>),
     /// Someone else brought a replica up to this snapshot.
     Reached(VolumeId, StoreId, Delivered),
+    /// The volume's replicas are to wait until then.
+    Deferred(VolumeId, BootTime),
+    /// That wait is over early.
+    Resumed(VolumeId, BootTime),
     /// This node is back.
     Returned(StoreId),
     /// Snapshots of these volumes are to be thinned out by another scale.
@@ -213,6 +218,8 @@ impl Schedule {
                 self.deliver(now, volume, to, delivered);
                 self.offer(now, volume);
             }
+            Event::Deferred(volume, until) => self.defer(volume, until),
+            Event::Resumed(volume, until) => self.resume(now, volume, until),
             Event::Returned(store) => self.returned(now, store),
             Event::Rescaled(volumes) => self.rescaled(now, volumes),
             Event::Tick => {}

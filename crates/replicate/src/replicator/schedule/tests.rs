@@ -615,3 +615,24 @@ fn volumes_that_were_due_together_drift_apart() {
         assert!(apart >= Duration::from_millis(25), "{jitter} and the next are {apart:?} apart");
     }
 }
+
+#[test]
+fn replicas_wait_while_a_volume_is_handed_over_and_no_longer_than_was_said() {
+    for (ends_at, end) in [(900, Event::Resumed(V, at(1000))), (1000, Event::Tick)] {
+        let mut core = schedule();
+        core.step(at(0), EVEN, duty(1, &[A, B]));
+        core.step(at(1), EVEN, taken(1));
+        core.step(at(2), EVEN, sent(A, 1));
+        core.step(at(2), EVEN, sent(B, 1));
+        for event in [
+            Event::Deferred(V, at(1000)),
+            Event::Noticed(V, Some(snapshot(2))),
+            Event::Reached(V, A, Delivered { info: snapshot(2), bytes: 100 }),
+            Event::Resumed(V, at(999)),
+        ] {
+            assert_eq!(core.step(at(3), EVEN, event), []);
+        }
+        assert_eq!(core.next_deadline(), at(1000));
+        assert_eq!(core.step(at(ends_at), EVEN, end), [Command::Send(V, B)]);
+    }
+}
