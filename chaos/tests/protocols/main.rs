@@ -16,6 +16,7 @@ use flocker_chaos::say;
 use flocker_gossip::model::SecretName;
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 
+mod drains;
 mod ftp;
 mod http;
 mod mail;

@@ -3,6 +3,7 @@
 
 use anyhow::{Result, ensure};
 
+use crate::drains::Database;
 use crate::{Ground, HOSTS, NAME, done};
 
 const MANIFEST: &str = "
@@ -55,6 +56,20 @@ pub(crate) async fn check(ground: &Ground<'_>) -> Result<()> {
         let nobody = [&client[..], &["--user=carl"]].concat();
         ground.refused("mariadb", through, &nobody, "no route for user 'carl'")?;
     }
+    // Such numbers take more than one byte in an answer.
+    let tables = "create table marks (id serial, who int) auto_increment 100000; create table numbers (n int)";
+    sql(0, &ben, tables)?;
+    let client = [&client[..], &ben, &["--local-infile"]].concat().join(" ");
+    let load = "load data local infile '/tmp/numbers' into table numbers;";
+    let stock = Database {
+        service: "stock",
+        image: "mariadb",
+        client: &client,
+        lenient: "--force",
+        at_line: "at line ",
+        load,
+    };
+    stock.check(ground).await?;
     done("MySQL");
     Ok(())
 }

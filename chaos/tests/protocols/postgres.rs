@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 
+use crate::drains::Database;
 use crate::{Ground, HOSTS, NAME, done};
 
 const MANIFEST: &str = "
@@ -48,6 +49,18 @@ pub(crate) async fn check(ground: &Ground<'_>) -> Result<()> {
         let nobody = ["psql", &format!("host={NAME} user=carl"), "-c", "select 1"];
         ground.refused("postgres", through, &nobody, "no route for user \"carl\"")?;
     }
+    psql(0, "user=ben dbname=shop", "create table marks (who int); create table numbers (n int)")?;
+    let client = format!("psql 'host={NAME} user=ben dbname=shop' -qtAX --file -");
+    let load = "\\copy numbers from /tmp/numbers";
+    let shop = Database {
+        service: "shop",
+        image: "postgres",
+        client: &client,
+        lenient: "--set ON_ERROR_STOP=off",
+        at_line: "<stdin>:",
+        load,
+    };
+    shop.check(ground).await?;
     done("PostgreSQL");
     Ok(())
 }

@@ -35,7 +35,7 @@ use crate::upstream::UpstreamIo;
 
 pub(crate) mod ftp;
 pub(crate) mod imap;
-mod lines;
+pub(crate) mod lines;
 pub(crate) mod mysql;
 pub(crate) mod pop3;
 pub(crate) mod postgres;

@@ -17,7 +17,7 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::task::coop::consume_budget;
 
 use crate::files::Files;
-use crate::talk::{Passing, Speaker, TAIL, Talk};
+use crate::talk::{Passing, Speaker, Talk};
 use crate::watch::Watch;
 
 /// What is copied at once; as much in one read is taken for a flood.
@@ -32,8 +32,8 @@ const FLOOD_PAUSE: Duration = Duration::from_millis(20);
 enum Passed<'a> {
     /// The sender has said all.
     End,
-    /// So many bytes were read; these of them are still to be written, and so many of `last` are how they ended.
-    Some { read: usize, rest: Vec<u8>, last: [u8; TAIL], length: usize, passing: Passing<'a> },
+    /// So many bytes were read; these of them are still to be written.
+    Some { read: usize, rest: Vec<u8>, passing: Passing<'a> },
 }
 
 /// Why bytes go no further.
@@ -95,12 +95,11 @@ pub(crate) async fn one_way(
 ) -> io::Result<()> {
     loop {
         let copied = copy(&mut from, &mut to, speaker, talk).await?;
-        let Passed::Some { read, rest, last, length, passing } = copied else {
+        let Passed::Some { read, rest, passing } = copied else {
             return to.shutdown().await;
         };
         to.write_all(&rest).await?;
-        drop(passing);
-        talk.note(speaker, &last[..length])?;
+        passing.done().await?;
         if read == SMALL_BYTES && !talk.is_followed() {
             flood(&from, &to, speaker, talk).await?;
         }
@@ -122,17 +121,16 @@ async fn copy<'a>(
         if bytes.is_empty() {
             return Poll::Ready(Ok(Passed::End));
         }
-        let Some(passing) = talk.pass(speaker) else { return Poll::Pending };
+        let Some(passing) = talk.pass(speaker, bytes) else { return Poll::Pending };
         let written = match Pin::new(&mut *to).poll_write(cx, bytes) {
             Poll::Ready(written) => written?,
             Poll::Pending => 0,
         };
-        let rest = bytes[written..].to_vec();
-        let mut last = [0; TAIL];
-        let tail = &bytes[bytes.len().saturating_sub(TAIL)..];
-        last[..tail.len()].copy_from_slice(tail);
-        let (read, length) = (bytes.len(), tail.len());
-        Poll::Ready(Ok(Passed::Some { read, rest, last, length, passing }))
+        Poll::Ready(Ok(Passed::Some {
+            read: bytes.len(),
+            rest: bytes[written..].to_vec(),
+            passing,
+        }))
     })
     .await
 }
@@ -161,10 +159,9 @@ async fn flood(
             }
             Err(error) => return Err(error),
         };
-        let Some(passing) = talk.pass(speaker) else { return pending().await };
+        let Some(passing) = talk.pass_flood(speaker) else { return pending().await };
         give(&out, to, taken, |_| {}).await?;
-        drop(passing);
-        talk.note_flood(speaker);
+        passing.done().await?;
     }
 }
 

@@ -11,9 +11,13 @@ use tokio::time::Instant;
 
 use crate::service::TunnelSlot;
 
+mod frames;
+mod imap;
+mod mysql;
+mod postgres;
 mod tongue;
 
-use tongue::Tongue;
+use tongue::Follow;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use tongue::read_any;
 
@@ -23,8 +27,10 @@ const SILENCE: Duration = Duration::from_millis(20);
 const TALKATIVE: Duration = Duration::from_millis(200);
 /// Who has asked may wait for the answer's end for so long, where nobody knows whether it was a question.
 const UNANSWERED: Duration = Duration::from_secs(3);
-/// So much of the end of what is said is enough to follow it.
-pub(crate) const TAIL: usize = 128;
+/// How often it is looked whether a client that was not listened to is needed after all.
+const LOOK: Duration = Duration::from_millis(2);
+/// Why a conversation ends.
+const WHY: &str = "flocker: the service moves or stops, connect again";
 
 /// Who is to say something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,8 +41,18 @@ enum Turn {
     Between,
     /// The client, within a transaction.
     Open,
-    /// The server.
+    /// The server, or whoever is in the middle of something.
     Running,
+}
+
+impl Turn {
+    const fn of(is_under_way: bool, in_transaction: bool) -> Self {
+        match (is_under_way, in_transaction) {
+            (true, _) => Self::Running,
+            (false, true) => Self::Open,
+            (false, false) => Self::Between,
+        }
+    }
 }
 
 /// One conversation.
@@ -46,14 +62,11 @@ pub(crate) struct Talk<'a> {
     state: Mutex<State>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct State {
-    /// How many pieces there were.
+    /// How often a piece has come, or was taken.
     pieces: u64,
-    tongue: Option<Tongue>,
-    /// An IMAP client waits for news.
-    idles: bool,
-    turn: Turn,
+    tongue: Option<Box<dyn Follow>>,
     /// The client has logged in and not asked anything yet: it is about to.
     is_fresh: bool,
     is_over: bool,
@@ -77,16 +90,9 @@ pub(crate) enum Speaker {
 impl<'a> Talk<'a> {
     /// `protocol` is what is known to be spoken: this node has seen the login then.
     pub(crate) fn new(slot: &'a TunnelSlot, protocol: Option<Protocol>) -> Self {
-        let tongue = protocol.and_then(Tongue::of);
-        let turn = match tongue {
-            Some(_) => Turn::Between,
-            None => Turn::Unknown,
-        };
         let state = State {
             pieces: 0,
-            tongue,
-            idles: false,
-            turn,
+            tongue: protocol.and_then(tongue::of),
             is_fresh: true,
             is_over: false,
             asked_at: None,
@@ -101,41 +107,53 @@ impl<'a> Talk<'a> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes what was said and has been passed on, of which the end matters. An error if the conversation ends with it.
+    /// Notes what was said and has been passed on already. An error if the conversation ends with it.
     pub(crate) fn note(&self, speaker: Speaker, said: &[u8]) -> io::Result<()> {
+        self.state().hear(speaker, said);
+        self.wants_client().map(drop)
+    }
+
+    /// Whether more of the client's is to be read: one that asks without waiting for the answers would never leave a
+    /// moment to end at. An error if this is that moment.
+    fn wants_client(&self) -> io::Result<bool> {
         let mut state = self.state();
-        state.hear(speaker, said);
-        let can_end = state.turn == Turn::Between && !state.is_fresh;
-        if can_end && self.slot.asked.is_cancelled() {
-            // Nothing more of the client's is read.
-            state.is_over = true;
-            return Err(over());
+        let may_end = state.tongue.as_ref().is_some_and(|tongue| tongue.ends_by_itself());
+        let is_between = state.is_between();
+        if state.is_fresh || !(may_end || is_between) || !self.slot.asked.is_cancelled() {
+            return Ok(true);
         }
-        Ok(())
+        state.is_over |= is_between;
+        if is_between { Err(over()) } else { Ok(false) }
+    }
+
+    /// Notes that the service has said all: whatever was open is over.
+    pub(crate) fn note_hung_up(&self) {
+        let mut state = self.state();
+        (state.tongue, state.is_answered) = (None, true);
     }
 
     /// Whether all that is said has to be looked at, to know whose turn it is.
     pub(crate) fn is_followed(&self) -> bool {
-        self.state().turn != Turn::Unknown
+        self.state().tongue.is_some()
     }
 
-    /// Notes a flood, of which nothing was looked at.
-    pub(crate) fn note_flood(&self, speaker: Speaker) {
-        let mut state = self.state();
-        (state.pieces, state.turn) = (state.pieces + 1, Turn::Unknown);
-        state.spoke(speaker);
-    }
-
-    /// To be had while what was said is passed on: until it is taken nobody is silent. None if it goes no further, for it
-    /// would have no answer: the conversation ends at the next silence.
-    pub(crate) fn pass(&self, speaker: Speaker) -> Option<Passing<'_>> {
+    /// Notes what was said, before it is passed on and can be answered: until it is taken nobody is silent. None if it
+    /// goes no further, for it would have no answer: the conversation ends at the next silence.
+    pub(crate) fn pass(&self, speaker: Speaker, said: &[u8]) -> Option<Passing<'_>> {
         let mut state = self.state();
         let is_question = matches!(speaker, Speaker::Client) && state.is_answered;
-        if state.is_late && state.turn == Turn::Unknown && is_question {
+        if state.is_late && is_question && state.turn() == Turn::Unknown {
             return None;
         }
+        state.hear(speaker, said);
         state.passing += 1;
-        Some(Passing(self))
+        Some(Passing(self, speaker))
+    }
+
+    /// The same for a flood, of which nothing is looked at.
+    pub(crate) fn pass_flood(&self, speaker: Speaker) -> Option<Passing<'_>> {
+        self.state().tongue = None;
+        self.pass(speaker, &[])
     }
 
     /// Ends once nobody has said anything for so long.
@@ -155,7 +173,7 @@ impl<'a> Talk<'a> {
     pub(crate) async fn ended(&self) -> io::Error {
         self.slot.asked.cancelled().await;
         let began = Instant::now();
-        while self.state().turn != Turn::Between || self.state().is_fresh {
+        while !self.state().is_between() || self.state().is_fresh {
             let is_silent = tokio::select! {
                 biased;
                 () = self.silent_for(SILENCE) => true,
@@ -167,8 +185,7 @@ impl<'a> Talk<'a> {
             let is_awaited = state.asked_at.is_some_and(|asked| asked.elapsed() < UNANSWERED);
             let is_whole = is_silent && state.is_answered && state.passing == 0;
             let is_under_way = is_awaited && !is_whole;
-            let State { turn, is_fresh, .. } = *state;
-            if (turn == Turn::Unknown && !is_under_way) || (turn == Turn::Between && is_fresh) {
+            if (state.turn() == Turn::Unknown && !is_under_way) || state.is_between() {
                 break;
             }
         }
@@ -178,58 +195,61 @@ impl<'a> Talk<'a> {
 
     /// What the client is told at the end, if it ended so and there is a word for it.
     pub(crate) fn farewell(&self) -> Option<Vec<u8>> {
-        let State { turn, is_over, tongue, .. } = *self.state();
-        tongue.filter(|_| is_over && turn == Turn::Between)?.farewell()
+        let state = self.state();
+        state.tongue.as_ref().filter(|_| state.is_over && state.is_between())?.farewell(WHY)
     }
 }
 
 /// Something that is being passed on.
 #[derive(Debug)]
-pub(crate) struct Passing<'a>(&'a Talk<'a>);
+pub(crate) struct Passing<'a>(&'a Talk<'a>, Speaker);
+
+impl Passing<'_> {
+    /// It has been taken. Ends when more of its speaker's is to be read; an error if the conversation ends instead.
+    pub(crate) async fn done(self) -> io::Result<()> {
+        let (talk, speaker) = (self.0, self.1);
+        drop(self);
+        while !talk.wants_client()? && matches!(speaker, Speaker::Client) {
+            // Boxed: few connections ever come here, and each would keep room for it.
+            Box::pin(tokio::time::sleep(LOOK)).await;
+        }
+        Ok(())
+    }
+}
 
 impl Drop for Passing<'_> {
     fn drop(&mut self) {
-        self.0.state().passing -= 1;
+        let mut state = self.0.state();
+        (state.passing, state.pieces) = (state.passing - 1, state.pieces + 1);
     }
 }
 
 impl State {
-    fn spoke(&mut self, speaker: Speaker) {
-        match speaker {
-            Speaker::Client if self.is_answered => {
-                (self.asked_at, self.is_answered) = (Some(Instant::now()), false);
-            }
-            Speaker::Client => {}
-            Speaker::Service => self.is_answered = true,
-        }
+    fn turn(&self) -> Turn {
+        self.tongue.as_ref().map_or(Turn::Unknown, |tongue| tongue.turn())
+    }
+
+    /// Whether nothing is left undone, and both sides know it.
+    fn is_between(&self) -> bool {
+        self.passing == 0 && self.turn() == Turn::Between
     }
 
     fn hear(&mut self, speaker: Speaker, said: &[u8]) {
         let is_first = self.pieces == 0;
         self.pieces += 1;
-        if !matches!(speaker, Speaker::Client if tongue::is_pong(said)) {
-            self.spoke(speaker);
-        }
         match speaker {
-            Speaker::Client if tongue::hides(said) => {
-                (self.tongue, self.turn) = (None, Turn::Unknown);
+            Speaker::Client if self.is_answered && !tongue::is_pong(said) => {
+                (self.asked_at, self.is_answered) = (Some(Instant::now()), false);
             }
-            Speaker::Client => {
-                self.idles = self.tongue == Some(Tongue::Imap) && tongue::idles(said);
-                if self.turn != Turn::Unknown {
-                    (self.turn, self.is_fresh) = (Turn::Running, false);
-                }
-            }
-            Speaker::Service => {
-                if self.tongue.is_none() && is_first {
-                    self.tongue = Tongue::of_greeting(said);
-                }
-                if self.tongue.is_none() && tongue::postgres_turn(said).is_some() {
-                    self.tongue = Some(Tongue::Postgres);
-                }
-                let turn = self.tongue.and_then(|tongue| tongue.turn(said, self.idles));
-                self.turn = turn.unwrap_or(self.turn);
-            }
+            Speaker::Client => {}
+            Speaker::Service => self.is_answered = true,
+        }
+        if matches!(speaker, Speaker::Client) && self.turn() != Turn::Unknown {
+            self.is_fresh = false;
+        }
+        self.tongue.take_if(|tongue| tongue.hear(speaker, said).is_err());
+        if self.tongue.is_none() && matches!(speaker, Speaker::Service) {
+            self.tongue = tongue::after(said, is_first);
         }
     }
 }
@@ -247,7 +267,7 @@ mod tests {
         let slot = TunnelSlot::default();
         let talk = Talk::new(&slot, None);
         let soon = Duration::from_secs(1);
-        let ready = |status: u8| [&b"C\0\0\0\x0bBEGIN\0Z\0\0\0\x05"[..], &[status]].concat();
+        let ready = |status: u8| [&b"C\0\0\0\x0aBEGIN\0Z\0\0\0\x05"[..], &[status]].concat();
         talk.note(Speaker::Service, &ready(b'T')).expect("goes on");
         slot.asked.cancel();
         assert!(tokio::time::timeout(soon, talk.ended()).await.is_err(), "a transaction is open");
@@ -324,10 +344,9 @@ mod tests {
             let talk = Talk::new(&slot, None);
             let busy = async {
                 for rounds in 0_u32.. {
-                    if talk.pass(Speaker::Client).is_none() {
+                    if talk.pass(Speaker::Client, b"a question").is_none() {
                         return rounds * thinks;
                     }
-                    talk.note(Speaker::Client, b"a question").expect("goes on");
                     tokio::time::sleep(thinks).await;
                     talk.note(Speaker::Service, b"an answer").expect("goes on");
                 }
@@ -360,11 +379,15 @@ mod tests {
         slot.asked.cancel();
         let talk = Talk::new(&slot, None);
         talk.note(Speaker::Client, b"\x17\x03\x03a question").expect("goes on");
-        talk.note(Speaker::Service, b"\x17\x03\x03a long answer").expect("goes on");
-        let passing = talk.pass(Speaker::Service).expect("goes on");
+        let passing = talk.pass(Speaker::Service, b"\x17\x03\x03a long answer").expect("goes on");
         assert!(tokio::time::timeout(moment, talk.ended()).await.is_err(), "it is being taken");
         drop(passing);
         tokio::time::timeout(moment, talk.ended()).await.expect("now it is");
+        let known = Talk::new(&slot, Some(Protocol::Imap));
+        known.note(Speaker::Client, b"a1 NOOP\r\n").expect("goes on");
+        let passing = known.pass(Speaker::Service, b"a1 OK done\r\n").expect("goes on");
+        assert!(tokio::time::timeout(moment, known.ended()).await.is_err(), "nor is it an end");
+        passing.done().await.expect_err("this is the moment");
     }
 
     #[tokio::test(start_paused = true)]
@@ -373,7 +396,7 @@ mod tests {
         let talk = Talk::new(&slot, Some(Protocol::Postgres));
         assert!(talk.is_followed(), "nothing of it may go by unseen");
         talk.note(Speaker::Client, b"Q\0\0\0\x0aBEGIN\0").expect("goes on");
-        talk.note(Speaker::Service, b"C\0\0\0\x0bBEGIN\0Z\0\0\0\x05T").expect("goes on");
+        talk.note(Speaker::Service, b"C\0\0\0\x0aBEGIN\0Z\0\0\0\x05T").expect("goes on");
         slot.asked.cancel();
         assert!(tokio::time::timeout(soon, talk.ended()).await.is_err(), "a transaction is open");
         assert!(!Talk::new(&slot, None).is_followed());
@@ -393,6 +416,36 @@ mod tests {
         asks.note(Speaker::Client, b"Q\0\0\0\x0dselect 1\0").expect("goes on");
         assert!(tokio::time::timeout(soon, asks.ended()).await.is_err(), "it has no answer yet");
         asks.note(Speaker::Service, ready).expect_err("this is the moment");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_asks_ahead_is_not_listened_to_unless_the_server_waits_for_it() {
+        let (slot, soon) = (TunnelSlot::default(), Duration::from_secs(1));
+        slot.asked.cancel();
+        let needs: [(Protocol, &[u8], &[u8]); 5] = [
+            (Protocol::Postgres, b"Q\0\0\0\x04", b"Z\0\0\0\x05T"),
+            (Protocol::Postgres, b"Q\0\0\0\x04", b"G\0\0\0\x04"),
+            (Protocol::Mysql, b"\x01\0\0\0\x03", b"\x07\0\0\x01\0\0\0\x03\0\0\0"),
+            (Protocol::Mysql, b"\x01\0\0\0\x03", b"\x02\0\0\x01\xfbf"),
+            (Protocol::Imap, b"a1 AUTHENTICATE PLAIN\r\n", b"+ \r\n"),
+        ];
+        for (protocol, question, answer) in needs {
+            let talk = Talk::new(&slot, Some(protocol));
+            let mut next = Box::pin(talk.pass(Speaker::Client, question).expect("goes on").done());
+            assert!(tokio::time::timeout(soon, &mut next).await.is_err(), "{protocol} is read on");
+            talk.note(Speaker::Service, answer).expect("goes on");
+            tokio::time::timeout(soon, next).await.expect("it is needed").expect("goes on");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_transaction_whose_server_has_hung_up_is_not_waited_for() {
+        let slot = TunnelSlot::default();
+        let talk = Talk::new(&slot, None);
+        talk.note(Speaker::Service, b"Z\0\0\0\x05T").expect("goes on");
+        talk.note_hung_up();
+        slot.asked.cancel();
+        tokio::time::timeout(SILENCE * 3, talk.ended()).await.expect("at the first silence");
     }
 
     #[tokio::test(start_paused = true)]

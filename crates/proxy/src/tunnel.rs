@@ -175,6 +175,7 @@ async fn until_quiet(
             ended = &mut back => ended?,
         }
         // The service hung up. Many clients never do it in their turn.
+        talk.note_hung_up();
         tokio::select! {
             ended = there => ended,
             () = talk.silent_for(idle.min(LAST_WORDS)) => Ok(()),
@@ -203,10 +204,10 @@ where
         if read == 0 {
             return to.shutdown().await;
         }
-        let Some(passing) = talk.pass(speaker) else { return std::future::pending().await };
-        to.write_all(&buffer[..read]).await?;
+        let said = &buffer[..read];
+        let Some(passing) = talk.pass(speaker, said) else { return std::future::pending().await };
+        to.write_all(said).await?;
         to.flush().await?;
-        drop(passing);
-        talk.note(speaker, &buffer[..read])?;
+        passing.done().await?;
     }
 }

@@ -92,7 +92,7 @@ pub(super) fn line(bytes: &[u8]) -> io::Result<Option<(usize, usize)>> {
 }
 
 /// The first word of a line and what is behind it.
-pub(super) fn word(line: &[u8]) -> (&[u8], &[u8]) {
+pub(crate) fn word(line: &[u8]) -> (&[u8], &[u8]) {
     let end = line.iter().position(|byte| *byte == b' ').unwrap_or(line.len());
     (&line[..end], line[end..].trim_ascii_start())
 }

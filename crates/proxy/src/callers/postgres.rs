@@ -106,7 +106,8 @@ impl KeyFinder {
             let [kind, length @ ..] = *head;
             let length = (u32::from_be_bytes(length) as usize).saturating_sub(4);
             let is_key = kind == b'K' && (8..=4 + MOST_KEY).contains(&length);
-            if is_key && body.len() < length {
+            // Who follows the session from there on begins behind a whole message.
+            if (is_key && body.len() < length) || (kind == b'Z' && body.is_empty()) {
                 continue;
             }
             if is_key {
@@ -286,6 +287,9 @@ mod tests {
     #[test]
     fn a_key_is_found_however_the_answer_is_cut() {
         let answer = b"R\0\0\0\x08\0\0\0\0S\0\0\0\x09a\0ZZ\0K\0\0\0\x0c12345678Z\0\0\0\x05Irest";
+        let mut early = KeyFinder::default();
+        early.look(answer.strip_suffix(b"Irest").expect("its end"));
+        assert!(!early.is_ready, "a byte of the last message is missing");
         for size in 1..=answer.len() {
             let mut finder = KeyFinder::default();
             answer.chunks(size).for_each(|piece| finder.look(piece));
