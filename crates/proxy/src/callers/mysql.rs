@@ -20,7 +20,7 @@ use super::{Caller, Reached, names_of};
 use crate::service::Service;
 
 mod inner_tls;
-mod packets;
+pub(crate) mod packets;
 pub(crate) mod sessions;
 
 /// How long the first client waits for servers whose greeting is not known.

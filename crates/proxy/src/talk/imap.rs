@@ -4,6 +4,7 @@
 use super::frames::take;
 use super::tongue::{Follow, Lost};
 use super::{Speaker, Turn};
+use crate::callers::imap::command::literal;
 use crate::callers::lines::word;
 
 /// So much of a line's beginning is kept, for a tag and a word; and of its end, for a literal's length.
@@ -38,7 +39,8 @@ impl Lines {
             self.end.drain(..self.end.len().saturating_sub(END));
             length?;
             let (start, is_first) = (std::mem::take(&mut self.start), !self.goes_on);
-            let literal = literal(&self.end).filter(|_| !(is_first && is_text(&start)));
+            let literal =
+                literal(self.end.trim_ascii_end()).filter(|_| !(is_first && is_text(&start)));
             self.end.clear();
             self.goes_on = literal.is_some();
             (self.literal, self.asks) = literal.unwrap_or_default();
@@ -52,14 +54,6 @@ impl Lines {
     const fn is_within(&self) -> bool {
         self.goes_on || !self.end.is_empty()
     }
-}
-
-/// The length of the literal that a line ends with, and whether it waits for consent (section 4.3).
-fn literal(end: &[u8]) -> Option<(usize, bool)> {
-    let before = end.trim_ascii_end().strip_suffix(b"}")?;
-    let length = &before[before.iter().rposition(|byte| *byte == b'{')? + 1..];
-    let digits = length.strip_suffix(b"+").unwrap_or(length);
-    Some((std::str::from_utf8(digits).ok()?.parse().ok()?, digits == length))
 }
 
 /// Whether the word behind a line's tag is one of these.

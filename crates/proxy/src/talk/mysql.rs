@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use super::frames::{Frame, Frames};
 use super::tongue::{Follow, Lost};
 use super::{Speaker, Turn};
+use crate::callers::mysql::packets::HIDDEN;
 
 /// A packet of this length goes on in the next.
 const FULL: usize = 0xff_ffff;
@@ -19,8 +20,6 @@ const MOST_OWED: usize = 4096;
 const IN_TRANSACTION: u16 = 0x0001;
 const MORE_RESULTS: u16 = 0x0008;
 const CURSOR_EXISTS: u16 = 0x0040;
-/// Of a client's capabilities: zlib, TLS and zstd.
-const HIDDEN: u32 = 1 << 5 | 1 << 11 | 1 << 26;
 
 /// What is still to come of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -69,7 +69,7 @@ pub(super) fn read(bytes: &[u8], granted: usize) -> io::Result<Option<(Heard, us
 }
 
 /// The length of the literal that a line announces, and whether the client waits for consent.
-fn literal(line: &[u8]) -> Option<(usize, bool)> {
+pub(crate) fn literal(line: &[u8]) -> Option<(usize, bool)> {
     let start = line.iter().rposition(|byte| *byte == b'{')?;
     let inner = line[start + 1..].strip_suffix(b"}")?;
     let (digits, waits) = match inner.strip_suffix(b"+") {

@@ -1,6 +1,6 @@
 //! The packets of a login, up to where the server has let the client in or sent it away
 //! (<https://dev.mysql.com/doc/dev/mysql-server/latest/page_protocol_connection_phase.html>). Functions of bytes; what
-//! comes after a login is read by nobody here.
+//! comes after a login is followed by `talk`.
 
 use std::io;
 use std::sync::Arc;
@@ -18,8 +18,10 @@ const LONG_PROOFS: u32 = 1 << 21;
 const ZSTD: u32 = 1 << 26;
 const MORE_CAPABILITIES: u32 = 1 << 29;
 
-/// What would change the bytes after the login for this node too, or the login in ways that nobody knows yet.
-const NOT_OFFERED: u32 = COMPRESS | TLS | ZSTD | MORE_CAPABILITIES;
+/// What would change the bytes after the login for this node too.
+pub(crate) const HIDDEN: u32 = COMPRESS | TLS | ZSTD;
+/// That, and what would change the login in ways that nobody knows yet.
+const NOT_OFFERED: u32 = HIDDEN | MORE_CAPABILITIES;
 /// What MySQL 5.7 and MariaDB 10.2 have in common with all that came after them.
 const COMMON: u32 = 0x81ff_f7fe & !NOT_OFFERED;
 /// What each login through a node takes.
