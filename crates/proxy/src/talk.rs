@@ -27,6 +27,8 @@ const SILENCE: Duration = Duration::from_millis(20);
 const TALKATIVE: Duration = Duration::from_millis(200);
 /// Who has asked may wait for the answer's end for so long, where nobody knows whether it was a question.
 const UNANSWERED: Duration = Duration::from_secs(3);
+/// Who has logged in has so long for the first question, which may come from another continent.
+const FIRST_QUESTION: Duration = Duration::from_millis(500);
 /// How often it is looked whether a client that was not listened to is needed after all.
 const LOOK: Duration = Duration::from_millis(2);
 /// Why a conversation ends.
@@ -67,8 +69,8 @@ struct State {
     /// How often a piece has come, or was taken.
     pieces: u64,
     tongue: Option<Box<dyn Follow>>,
-    /// The client has logged in and not asked anything yet: it is about to.
-    is_fresh: bool,
+    /// Since when the client is logged in, if it has not asked anything yet: it may be about to.
+    fresh_since: Option<Instant>,
     is_over: bool,
     /// When the client last spoke after the service.
     asked_at: Option<Instant>,
@@ -93,7 +95,7 @@ impl<'a> Talk<'a> {
         let state = State {
             pieces: 0,
             tongue: protocol.and_then(tongue::of),
-            is_fresh: true,
+            fresh_since: Some(Instant::now()),
             is_over: false,
             asked_at: None,
             is_answered: true,
@@ -119,7 +121,7 @@ impl<'a> Talk<'a> {
         let mut state = self.state();
         let may_end = state.tongue.as_ref().is_some_and(|tongue| tongue.ends_by_itself());
         let is_between = state.is_between();
-        if state.is_fresh || !(may_end || is_between) || !self.slot.asked.is_cancelled() {
+        if state.is_fresh() || !(may_end || is_between) || !self.slot.asked.is_cancelled() {
             return Ok(true);
         }
         state.is_over |= is_between;
@@ -173,7 +175,7 @@ impl<'a> Talk<'a> {
     pub(crate) async fn ended(&self) -> io::Error {
         self.slot.asked.cancelled().await;
         let began = Instant::now();
-        while !self.state().is_between() || self.state().is_fresh {
+        while !self.state().is_between() || self.state().is_fresh() {
             let is_silent = tokio::select! {
                 biased;
                 () = self.silent_for(SILENCE) => true,
@@ -185,7 +187,8 @@ impl<'a> Talk<'a> {
             let is_awaited = state.asked_at.is_some_and(|asked| asked.elapsed() < UNANSWERED);
             let is_whole = is_silent && state.is_answered && state.passing == 0;
             let is_under_way = is_awaited && !is_whole;
-            if (state.turn() == Turn::Unknown && !is_under_way) || state.is_between() {
+            let is_at_rest = state.is_between() && !state.is_about_to_ask();
+            if (state.turn() == Turn::Unknown && !is_under_way) || is_at_rest {
                 break;
             }
         }
@@ -234,6 +237,14 @@ impl State {
         self.passing == 0 && self.turn() == Turn::Between
     }
 
+    const fn is_fresh(&self) -> bool {
+        self.fresh_since.is_some()
+    }
+
+    fn is_about_to_ask(&self) -> bool {
+        self.fresh_since.is_some_and(|since| since.elapsed() < FIRST_QUESTION)
+    }
+
     fn hear(&mut self, speaker: Speaker, said: &[u8]) {
         let is_first = self.pieces == 0;
         self.pieces += 1;
@@ -245,11 +256,15 @@ impl State {
             Speaker::Service => self.is_answered = true,
         }
         if matches!(speaker, Speaker::Client) && self.turn() != Turn::Unknown {
-            self.is_fresh = false;
+            self.fresh_since = None;
         }
         self.tongue.take_if(|tongue| tongue.hear(speaker, said).is_err());
         if self.tongue.is_none() && matches!(speaker, Speaker::Service) {
             self.tongue = tongue::after(said, is_first);
+        }
+        // This may be the end of the login.
+        if self.is_fresh() && self.tongue.is_some() && matches!(speaker, Speaker::Service) {
+            self.fresh_since = Some(Instant::now());
         }
     }
 }
@@ -411,8 +426,16 @@ mod tests {
         silent.note(Speaker::Service, ready).expect("it is about to ask");
         tokio::time::timeout(soon, silent.ended()).await.expect("it says nothing");
         assert!(silent.farewell().is_some());
+        let unused = Talk::new(&slot, Some(Protocol::Postgres));
         let asks = Talk::new(&slot, None);
+        tokio::time::sleep(FIRST_QUESTION).await;
+        tokio::time::timeout(SILENCE * 3, unused.ended()).await.expect("it has had its time");
         asks.note(Speaker::Service, ready).expect("it is about to ask");
+        let far = Duration::from_millis(300);
+        assert!(
+            tokio::time::timeout(far, asks.ended()).await.is_err(),
+            "its question is on the way"
+        );
         asks.note(Speaker::Client, b"Q\0\0\0\x0dselect 1\0").expect("goes on");
         assert!(tokio::time::timeout(soon, asks.ended()).await.is_err(), "it has no answer yet");
         asks.note(Speaker::Service, ready).expect_err("this is the moment");
