@@ -198,6 +198,23 @@ impl Fleet {
         agent.with_context(|| format!("nobody knows the process of agent {host}"))
     }
 
+    /// The bytes that all machines have received from their network.
+    ///
+    /// # Errors
+    /// If an agent does not run.
+    pub fn received(&self) -> Result<u64> {
+        let of_host = |host| {
+            let path = format!("/proc/{}/net/dev", self.agent(host)?.as_raw_nonzero());
+            let text =
+                std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
+            let counts = text.lines().find_map(|line| line.trim_start().strip_prefix("net:"));
+            let bytes =
+                counts.and_then(|counts| counts.split_whitespace().next()?.parse::<u64>().ok());
+            bytes.with_context(|| format!("{path} counts nothing for the machine's network"))
+        };
+        (0..self.machines.len()).map(of_host).sum()
+    }
+
     /// The power goes: the network is silent, and all that ran is gone.
     ///
     /// # Errors

@@ -140,12 +140,12 @@ async fn measure(fleet: &Fleet, subject: &Subject, plan: &Plan) -> Result<Figure
     let mut received_kib = Vec::new();
     tokio::time::sleep(BETWEEN).await;
     for _ in 0..moves {
-        let (before, from) = (received(fleet)?, SystemClock.boot());
+        let (before, from) = (fleet.received()?, SystemClock.boot());
         reports.push(moved(fleet, subject, &mut steps).await?);
         let to = SystemClock.boot();
         // Those that waited at its end have their answers by then.
         tokio::time::sleep(BETWEEN).await;
-        received_kib.push(super::costs::count_u64((received(fleet)? - before) / 1024));
+        received_kib.push(super::costs::count_u64((fleet.received()? - before) / 1024));
         let mut during = clients.since(from)?;
         during.retain(|it| it.at.saturating_sub(it.wait) < to);
         longest.push(worst(&during));
@@ -171,18 +171,6 @@ async fn measure(fleet: &Fleet, subject: &Subject, plan: &Plan) -> Result<Figure
         restart_ms: Summary::of(&restart),
         restart_failed,
     })
-}
-
-/// The bytes that all machines have received from their network.
-fn received(fleet: &Fleet) -> Result<u64> {
-    let of_host = |host| {
-        let path = format!("/proc/{}/net/dev", fleet.agent(host)?.as_raw_nonzero());
-        let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
-        let counts = text.lines().find_map(|line| line.trim_start().strip_prefix("net:"));
-        let bytes = counts.and_then(|counts| counts.split_whitespace().next()?.parse::<u64>().ok());
-        bytes.with_context(|| format!("{path} counts nothing for the machine's network"))
-    };
-    (0..HOSTS.len()).map(of_host).sum()
 }
 
 /// The machine that all clients ask, wherever the service is.

@@ -1,8 +1,8 @@
 //! A database moves while its own client program has sessions with it: those at rest end at once, whatever was said last,
-//! and one that is at work ends between two transactions.
+//! and one that is at work ends between two transactions. The same for a mail server and its readers.
 
 use anyhow::{Context, Result, ensure};
-use flocker::api::{Destination, MoveRequest};
+use flocker::api::{Destination, MoveReport, MoveRequest};
 use flocker_base::{Clock as _, Name, SystemClock};
 
 use crate::{Ground, HOSTS, WELL_WITHIN};
@@ -42,28 +42,9 @@ impl Database<'_> {
     pub(crate) async fn check(&self, ground: &Ground<'_>) -> Result<()> {
         let run = |script: &str| ground.client(self.image, 0, &["busybox", "sh", "-c", script]);
         let count = |what: &str| run(&format!("echo 'select {what};' | {}", self.client));
-        let status = ground.fleet.mesh.status(0).await?;
-        let service = status.services.iter().find(|it| it.name.as_str() == self.service);
-        let at = service.and_then(|it| it.node.as_ref()).context("it runs nowhere")?;
-        let other = HOSTS.into_iter().find(|host| *host != at.as_str()).context("no other")?;
-        let to = Destination::Node(Name::new(other)?);
-        let request = MoveRequest { service: Name::new(self.service)?, to };
-        let (runtime, node) = (tokio::runtime::Handle::current(), &ground.fleet.mesh.nodes()[0]);
-        let moving = || {
-            let began = SystemClock.boot();
-            while count("count(distinct who) from marks")?.trim() != "3" {
-                let waited = SystemClock.boot().saturating_since(began);
-                ensure!(waited < WELL_WITHIN, "the sessions do not begin");
-            }
-            Ok(runtime.block_on(node.client().move_service(&request, |_| {}))?)
-        };
-        let (moved, lost) = std::thread::scope(|scope| {
-            let moving = scope.spawn(moving);
-            let lost = run(&self.sessions());
-            (moving.join().expect("it ends"), lost)
-        });
-        let lost = lost?;
-        let moved = moved.with_context(|| format!("the client at work says: {lost}"))?;
+        let have_begun = || Ok(count("count(distinct who) from marks")?.trim() == "3");
+        let (moved, lost) =
+            moved_under(ground, self.service, have_begun, || run(&self.sessions())).await?;
         ensure!(moved.ended >= 3 && moved.cut == 0, "{moved:?}");
         let line = lost.rsplit_once(self.at_line).and_then(|(_, rest)| rest.split(':').next());
         let line: usize = line.with_context(|| format!("no line is named: {lost}"))?.parse()?;
@@ -72,4 +53,40 @@ impl Database<'_> {
         ensure!(kept.trim().parse() == Ok(200_000 + line / 3 - 1), "{kept} rows after: {lost}");
         Ok(())
     }
+}
+
+/// The move of a service to the machine that it does not run on.
+pub(crate) async fn across(ground: &Ground<'_>, service: &str) -> Result<MoveRequest> {
+    let status = ground.fleet.mesh.status(0).await?;
+    let found = status.services.iter().find(|it| it.name.as_str() == service);
+    let at = found.and_then(|it| it.node.as_ref()).context("it runs nowhere")?;
+    let other = HOSTS.into_iter().find(|host| *host != at.as_str()).context("no other")?;
+    let to = Destination::Node(Name::new(other)?);
+    Ok(MoveRequest { service: Name::new(service)?, to })
+}
+
+/// Moves a service to the other machine once its clients have begun. How that went, and what they printed until they ended.
+pub(crate) async fn moved_under(
+    ground: &Ground<'_>,
+    service: &str,
+    have_begun: impl Fn() -> Result<bool> + Sync,
+    clients: impl FnOnce() -> Result<String>,
+) -> Result<(MoveReport, String)> {
+    let request = across(ground, service).await?;
+    let (runtime, node) = (tokio::runtime::Handle::current(), &ground.fleet.mesh.nodes()[0]);
+    let moving = || {
+        let began = SystemClock.boot();
+        while !have_begun()? {
+            let waited = SystemClock.boot().saturating_since(began);
+            ensure!(waited < WELL_WITHIN, "the sessions do not begin");
+        }
+        Ok(runtime.block_on(node.client().move_service(&request, |_| {}))?)
+    };
+    let (moved, said) = std::thread::scope(|scope| {
+        let moving = scope.spawn(moving);
+        let said = clients();
+        (moving.join().expect("it ends"), said)
+    });
+    let said = said.with_context(|| format!("the move: {moved:?}"))?;
+    Ok((moved.with_context(|| format!("the clients say: {said}"))?, said))
 }

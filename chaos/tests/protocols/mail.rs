@@ -2,7 +2,9 @@
 
 use anyhow::{Result, ensure};
 use flocker_chaos::nemesis::hosts::address;
+use flocker_chaos::say;
 
+use crate::drains::{across, moved_under};
 use crate::{Ground, HOSTS, NAME, done, here};
 
 const IMAGE: &str = "mail";
@@ -92,6 +94,58 @@ cat /tmp/log
 exit 1
 ";
 
+/// Three sessions until the server says goodbye: one at rest, one that waits for news, and one that fetches a large mail again
+/// and again, whose lines look like the ends of answers. Then that mail is read at the server's new place.
+const STAY: &str = r"
+import imaplib, socket, ssl
+socket.setdefaulttimeout(240)
+def session():
+    imap = imaplib.IMAP4_SSL('mesh.test', ssl_context=ssl.create_default_context(cafile='/trusted.pem'))
+    imap.login('carl@one.test', 'secret')
+    imap.select()
+    return imap
+rests, idles, works = session(), session(), session()
+mail = b'Subject: large\r\n\r\n' + b'a OK done\r\n' * 100000
+works.append('INBOX', None, None, mail)
+idles.send(b'a IDLE\r\n')
+rests.create('begun')
+while True:
+    works.send(b'a FETCH 1 BODY.PEEK[]\r\n')
+    line = works.readline()
+    if line.startswith(b'* BYE flocker'): break
+    assert works.read(len(mail)) == mail, line
+    while not line.startswith(b'a OK'):
+        line = works.readline()
+        assert line, 'an answer was cut'
+for imap in rests, idles:
+    last = imap.file.readlines()[-1]
+    assert last.startswith(b'* BYE flocker'), last
+assert session().fetch('1', 'BODY.PEEK[]')[1][0][1] == mail
+";
+
+/// Dovecot moves while it is read; then back and there again, for which nothing is copied twice.
+async fn moves(ground: &Ground<'_>) -> Result<()> {
+    const NOISE: u64 = 32 << 20;
+    let fleet = ground.fleet;
+    let at_first = fleet.received()?;
+    fleet.inside("one", &["sh", "-c", &format!("head -c {NOISE} /dev/urandom >/mail/noise")])?;
+    let url = format!("imaps://{NAME}/");
+    let list = ["curl", "-sS", "--cacert", "/trusted.pem", "--user", "carl@one.test:secret", &url];
+    let have_begun = || Ok(ground.client(IMAGE, 0, &list)?.contains("begun"));
+    let readers = || ground.client(IMAGE, 0, &["python3", "-c", STAY]);
+    let (moved, _) = moved_under(ground, "one", have_begun, readers).await?;
+    ensure!(moved.ended >= 3 && moved.cut == 0, "{moved:?}");
+    let before = fleet.received()?;
+    ensure!(before - at_first > NOISE, "what is copied is not counted");
+    for _ in 0..2 {
+        fleet.mesh.nodes()[0].client().move_service(&across(ground, "one").await?, |_| {}).await?;
+    }
+    let again = fleet.received()? - before;
+    ensure!(again < NOISE / 2, "{again} bytes were sent for a move there and back");
+    say(&format!("a move there and back of more than 32 MiB: {} KiB were sent", again >> 10));
+    Ok(())
+}
+
 pub(crate) async fn check(ground: &Ground<'_>) -> Result<()> {
     ground.deploy(MANIFEST, &["one", "two"]).await?;
     for (through, round) in (0..HOSTS.len()).zip(1..) {
@@ -126,6 +180,7 @@ pub(crate) async fn check(ground: &Ground<'_>) -> Result<()> {
             ground.refused(IMAGE, through, &wrong, "denied")?;
         }
     }
+    moves(ground).await?;
     done("mail");
     Ok(())
 }

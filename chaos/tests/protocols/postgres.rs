@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use crate::drains::Database;
+use crate::drains::{Database, moved_under};
 use crate::{Ground, HOSTS, NAME, done};
 
 const MANIFEST: &str = "
@@ -61,6 +61,25 @@ pub(crate) async fn check(ground: &Ground<'_>) -> Result<()> {
         load,
     };
     shop.check(ground).await?;
+    moves_under_pgbench(ground).await?;
     done("PostgreSQL");
+    Ok(())
+}
+
+/// Clients that connect for each transaction only wait: none fails, and all that was acknowledged is there.
+async fn moves_under_pgbench(ground: &Ground<'_>) -> Result<()> {
+    let how = format!("host={NAME} user=ben dbname=shop");
+    let run = |command: &[&str]| ground.client("postgres", 0, &[command, &[&how]].concat());
+    let ask = |what| run(&["psql", "-qtAX", "-c", what]).map(|said| said.trim().to_owned());
+    let counted = || ask("select count(*) from pgbench_history");
+    run(&["pgbench", "--initialize", "--quiet"])?;
+    // A thread each: one that waits for its connection would keep another's transaction open.
+    let load = ["pgbench", "--connect", "--client=4", "--jobs=4", "--rate=40", "--time=20"];
+    let have_begun = || Ok(counted()? != "0");
+    let (moved, said) = moved_under(ground, "shop", have_begun, || run(&load)).await?;
+    let processed = format!("actually processed: {}\n", counted()?);
+    ensure!(said.contains(&processed) && moved.cut == 0, "not {processed}{said}{moved:?}");
+    let since = "select count(*) from pgbench_history where mtime > pg_postmaster_start_time()";
+    ensure!(ask(since)? != "0", "the load had ended before the move: {said}{moved:?}");
     Ok(())
 }
