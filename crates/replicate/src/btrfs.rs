@@ -63,7 +63,7 @@ pub struct BtrfsBackend {
     held: File,
     /// Opened volumes. An entry's lock is held while one is opened, made or destroyed.
     volumes: Mutex<HashMap<VolumeId, Arc<Volume>>>,
-    _lock: File,
+    _lock: crate::dir::Lock,
 }
 
 impl BtrfsBackend {

@@ -81,11 +81,22 @@ pub struct DirBackend {
     /// Snapshots being taken.
     snapshots: Turns,
     clock: Arc<dyn Clock>,
-    _lock: File,
+    _lock: Lock,
 }
 
-/// Takes a backend's folder for this process, for as long as the file answered is open.
-pub(crate) fn lock(folder: &Path) -> Result<File> {
+/// A backend's folder is this process's for as long as this lives.
+#[derive(Debug)]
+pub(crate) struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // To close it is not enough: a program that this process is just starting shares it until it runs.
+        let _closed_anyway = rustix::fs::flock(&self.0, rustix::fs::FlockOperation::Unlock);
+    }
+}
+
+/// Takes a backend's folder for this process.
+pub(crate) fn lock(folder: &Path) -> Result<Lock> {
     let path = folder.join("lock");
     let io = |action| move |e: io::Error| (action, e);
     fs::OpenOptions::new()
@@ -96,13 +107,13 @@ pub(crate) fn lock(folder: &Path) -> Result<File> {
         .map_err(io("open"))
         .and_then(|file| {
             wait_for(&file).map_err(|e| ("lock, for another process uses it,", e.into()))?;
-            Ok(file)
+            Ok(Lock(file))
         })
         .map_err(|(action, e)| BackendError::io(action, &path, e))
 }
 
-/// Takes the lock, in a second at most. A program that its last holder was just starting shares it
-/// for the moment until it runs.
+/// Takes the lock, in a second at most. If its last holder was killed, a program that it was just
+/// starting shares it for the moment until it runs.
 fn wait_for(lock: &File) -> rustix::io::Result<()> {
     const TRIES: u32 = 100;
     let pause = rustix::thread::Timespec { tv_sec: 0, tv_nsec: 10_000_000 };

@@ -18,7 +18,7 @@
 //! One process at a time owns the dataset, by a lock on the folder that is marked on it.
 
 use std::collections::{BTreeSet, HashMap};
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -73,7 +73,7 @@ pub struct ZfsBackend {
     pool: Arc<Pool>,
     /// Opened volumes. An entry's lock is held while one is opened, made or destroyed.
     volumes: Mutex<HashMap<VolumeId, Arc<Volume>>>,
-    _lock: File,
+    _lock: crate::dir::Lock,
 }
 
 impl ZfsBackend {

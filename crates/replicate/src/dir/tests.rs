@@ -504,7 +504,7 @@ fn master_again(master: &Fresh) -> DirBackend {
         volumes: Mutex::default(),
         snapshots: Turns::new(SNAPSHOTS),
         clock: Arc::new(SystemClock),
-        _lock: File::open(master.folder.path().join("lock")).expect("open"),
+        _lock: Lock(File::open(master.folder.path().join("lock")).expect("open")),
     }
 }
 
