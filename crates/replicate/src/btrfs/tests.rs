@@ -253,10 +253,12 @@ fn a_full_volume_of_a_receiver_is_told_and_goes_on_with_room() {
     fs::remove_file(filler).expect("remove");
     let offset = replica.backend.received(&header).expect("received");
     let rest = usize::try_from(offset).expect("small");
-    // The file system gives the room of what was removed back a little later.
-    let synced =
-        std::process::Command::new("btrfs").args(["subvolume", "sync"]).arg(small.path()).output();
-    assert!(synced.expect("btrfs").status.success());
+    // The file system gives the room of what was removed back a little later: the sooner after a sync.
+    for what in ["filesystem", "subvolume", "filesystem"] {
+        let mut sync = std::process::Command::new("timeout");
+        let synced = sync.args(["300", "btrfs", what, "sync"]).arg(small.path()).output();
+        assert!(synced.expect("btrfs").status.success(), "{what}");
+    }
     replica.backend.receive(&header, offset, &mut &bytes[rest..]).expect("it fits now");
     assert_same(&live, &replica.backend.promote(V).expect("promote"));
 }

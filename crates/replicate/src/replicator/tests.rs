@@ -276,8 +276,28 @@ impl Node {
     }
 
     async fn to(&self, other: &Node) -> Result<Head, ReplicateError> {
-        self.replicator.bring_up_to_date(V, other.id, Duration::from_secs(20)).await
+        let head = self.replicator.bring_up_to_date(V, other.id, PATIENCE).await?;
+        other.settled().await;
+        Ok(head)
     }
+
+    /// Waits for the end of the session that it receives in, which goes on after the acknowledgement.
+    async fn settled(&self) {
+        drop(in_time(self.replicator.inner.incoming.enter(V, None)).await);
+    }
+
+    /// Changes its volume between two snapshots: one could hold half of the change, and another the rest.
+    async fn at_once<T>(&self, change: impl FnOnce() -> T) -> T {
+        let _turn = self.replicator.inner.turn(V, Turn::Snapshot).lock_owned().await;
+        change()
+    }
+}
+
+/// For what must come, also on a disk that stalls.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+async fn in_time<T>(future: impl Future<Output = T>) -> T {
+    timeout(PATIENCE, future).await.expect("in time")
 }
 
 fn put(folder: &Path, name: &str, content: &str) {

@@ -22,11 +22,15 @@ impl Node {
         self.home.join("volumes").join(V.to_string())
     }
 
-    /// Where a person can write to a replica, once it has followed.
+    /// Where a person can write to a replica.
     fn by_hand(&self) -> PathBuf {
-        self.backend.settle(V).expect("settle");
         let (next, live) = (self.volume().join("receiving"), self.volume().join("live"));
         if next.exists() { next } else { live }
+    }
+
+    /// Whether the file is this in its newest snapshot.
+    fn holds(&self, content: &str) -> bool {
+        self.guids().pop().is_some_and(|newest| self.content(newest, "file") == content)
     }
 
     fn content(&self, snapshot: Guid, name: &str) -> String {
@@ -44,7 +48,6 @@ async fn a_copy_that_someone_moved_away_comes_anew() {
     let live = a.lead(1);
     put(&live, "file", "first");
     a.to(&b).await.expect("replicated");
-    b.backend.settle(V).expect("settle");
     fs::rename(b.volume(), b.home.join("away")).expect("by hand");
     put(&live, "file", "second");
     a.to(&b).await.expect("it is sent anew");
@@ -88,7 +91,7 @@ async fn a_quiet_volumes_copy_that_someone_moved_away_comes_anew() {
         let mut progress = a.replicator.progress();
         let replicated = progress.wait_for(|all| all.get(&V).is_some_and(acked)).await;
         drop(replicated.expect("replicated"));
-        b.backend.settle(V).expect("settle");
+        b.settled().await;
         fs::rename(b.volume(), b.home.join("away")).expect("by hand");
         let mut heads = b.replicator.heads();
         a.replicator.returned(b.id);
@@ -96,7 +99,7 @@ async fn a_quiet_volumes_copy_that_someone_moved_away_comes_anew() {
         drop(heads.wait_for(whole).await.expect("it is sent anew"));
         stop.cancel();
     };
-    tokio::join!(a.replicator.run(stop.clone()), watching);
+    tokio::join!(a.replicator.run(stop.clone()), in_time(watching));
     assert_eq!(get(&b.backend.promote(V).expect("promote"), "file"), "the only one");
 }
 
@@ -144,7 +147,6 @@ async fn a_disk_that_is_read_only_for_a_while_is_told_of() {
     let live = a.lead(1);
     put(&live, "file", "first");
     a.to(&b).await.expect("replicated");
-    b.backend.settle(V).expect("settle");
     a.duty(1, 5, &[&b]);
     let stop = CancellationToken::new();
     let mut progress = a.replicator.progress();
@@ -154,20 +156,21 @@ async fn a_disk_that_is_read_only_for_a_while_is_told_of() {
         held.is_some_and(|held| held.acked_guid == volume.newest.as_ref().map(|info| info.guid))
     };
     let watching = async {
-        put(&live, "file", "second");
-        let cause = ReadOnly::new(&a.home);
+        let cause = a.at_once(|| {
+            put(&live, "file", "second");
+            ReadOnly::new(&a.home)
+        });
+        let cause = cause.await;
         progress
             .wait_for(|all| all.get(&V).is_some_and(|volume| told(&volume.snapshot_error)))
             .await
             .expect("the master's disk");
         drop(cause);
-        let second = |volume: &VolumeProgress| a.guids().len() == 2 && acked(volume, &b);
+        let second = |volume: &VolumeProgress| acked(volume, &b) && b.holds("second");
         progress.wait_for(|all| all.get(&V).is_some_and(second)).await.expect("it goes on");
-        b.backend.settle(V).expect("settle");
+        b.settled().await;
         let cause = ReadOnly::new(&b.home);
-        // In one step, so that it is one snapshot.
-        let file = fs::OpenOptions::new().write(true).open(live.join("file")).expect("open");
-        file.write_all_at(b"third!", 0).expect("write");
+        a.at_once(|| put(&live, "file", "third!")).await;
         let refuses = |volume: &VolumeProgress| {
             volume.replicas.get(&b.id).is_some_and(|replica| told(&replica.error))
         };
@@ -176,11 +179,11 @@ async fn a_disk_that_is_read_only_for_a_while_is_told_of() {
             .await
             .expect("the replica's disk");
         drop(cause);
-        let third = |volume: &VolumeProgress| a.guids().len() == 3 && acked(volume, &b);
+        let third = |volume: &VolumeProgress| acked(volume, &b) && b.holds("third!");
         progress.wait_for(|all| all.get(&V).is_some_and(third)).await.expect("it goes on");
         stop.cancel();
     };
-    tokio::join!(a.replicator.run(stop.clone()), watching);
+    tokio::join!(a.replicator.run(stop.clone()), in_time(watching));
     assert_eq!(a.guids(), b.guids());
     assert_eq!(get(&b.backend.promote(V).expect("promote"), "file"), "third!");
 }
@@ -235,7 +238,6 @@ async fn a_disk_that_is_really_full_on_either_side_is_told_of_and_goes_on_with_r
         fs::remove_file(filler).expect("remove");
         a.to(&b).await.expect("it fits now");
         assert_eq!(b.guids(), a.guids());
-        b.backend.settle(V).expect("settle");
     }
     let copy = b.backend.promote(V).expect("promote");
     assert!(

@@ -142,12 +142,12 @@ async fn a_newer_stream_takes_the_place_of_one_that_hangs() {
     let pushing = async {
         let mut link = Link::new(near, SessionConfig::default());
         link.send(&hello_of(&b, Purpose::Push, 1)).await.expect("hello");
-        link.message(Duration::from_secs(5), "have").await.expect("have");
+        link.message(PATIENCE, "have").await.expect("have");
         link.send(&Message::Offer(Box::new(header))).await.expect("offer");
-        link.message(Duration::from_secs(5), "want").await.expect("want");
+        link.message(PATIENCE, "want").await.expect("want");
         link.data(&Content::Plain(bytes[..3].to_vec().into())).await.expect("a little");
         a.to(&b).await.expect("the other goes through");
-        let end = link.message(Duration::from_secs(5), "the end").await;
+        let end = link.message(PATIENCE, "the end").await;
         assert!(
             matches!(&end, Err(SessionError::Refused { reason: Reason::Busy, .. })),
             "the silent one is told: {end:?}"
@@ -168,7 +168,7 @@ async fn what_a_peer_is_getting_is_not_removed() {
         let mut link = Link::new(near, SessionConfig::default());
         link.send(&hello_of(&a, Purpose::Pull, 1)).await.expect("hello");
         link.send(&Message::Have { held: Vec::new(), partial: None }).await.expect("have");
-        let offer = link.message(Duration::from_secs(5), "offer").await.expect("offer");
+        let offer = link.message(PATIENCE, "offer").await.expect("offer");
         assert!(matches!(offer, Message::Offer(header) if header.snapshot.guid == first));
         put(&live, "file", "second");
         a.replicator.snapshot_now(V).await.expect("snapshot").expect("changed");
@@ -224,7 +224,8 @@ async fn a_full_disk_is_reported_and_replication_goes_on_by_itself_afterwards() 
             .expect("it goes on");
         stop.cancel();
     };
-    tokio::join!(a.replicator.run(stop.clone()), watching);
+    tokio::join!(a.replicator.run(stop.clone()), in_time(watching));
+    b.settled().await;
     for operation in [Operation::Snapshot, Operation::Send] {
         assert_eq!(here.failures_left(operation), 0, "{operation:?} really failed");
     }
@@ -278,13 +279,13 @@ async fn noise_and_lies_on_the_wire_change_nothing() {
         let lying = async {
             let mut link = Link::new(near, SessionConfig::default());
             link.send(&hello_of(&b, Purpose::Push, 1)).await.expect("hello");
-            link.message(Duration::from_secs(5), "have").await.expect("have");
+            link.message(PATIENCE, "have").await.expect("have");
             link.send(&Message::Offer(Box::new(header))).await.expect("offer");
-            let mut answer = link.message(Duration::from_secs(5), "an answer").await;
+            let mut answer = link.message(PATIENCE, "an answer").await;
             if matches!(answer, Ok(Message::Want { .. })) {
                 let _maybe_refused = link.data(&Content::Plain(vec![7; 1000].into())).await;
                 let _maybe_refused = link.send(&Message::End { checksum: [0; 32] }).await;
-                answer = link.message(Duration::from_secs(5), "an answer").await;
+                answer = link.message(PATIENCE, "an answer").await;
             }
             assert!(matches!(answer, Err(SessionError::Refused { .. })), "{answer:?}");
         };

@@ -37,11 +37,11 @@ async fn the_master_sends_once_and_the_relay_passes_it_on() {
     let stop = CancellationToken::new();
     let writing = async {
         until_all_have(&a, 1).await;
-        put(&live, "file", "second");
+        a.at_once(|| put(&live, "file", "second")).await;
         until_all_have(&a, 2).await;
         stop.cancel();
     };
-    tokio::join!(a.replicator.run(stop.clone()), writing);
+    tokio::join!(a.replicator.run(stop.clone()), in_time(writing));
     assert_eq!(a.guids(), c.guids());
     let ways = net.ways.lock().expect("lock").clone();
     assert!(ways.contains(&(c.id, b.id)), "{ways:?}");
@@ -65,7 +65,7 @@ async fn without_its_relay_a_replica_is_sent_to() {
         drop(timeout(Duration::from_secs(60), came).await.expect("in time"));
         stop.cancel();
     };
-    tokio::join!(a.replicator.run(stop.clone()), gone);
+    tokio::join!(a.replicator.run(stop.clone()), in_time(gone));
     assert_eq!(a.guids(), c.guids());
 }
 

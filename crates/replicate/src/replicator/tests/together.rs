@@ -34,11 +34,11 @@ async fn duties_bring_every_target_up_to_date_and_progress_tells() {
     };
     let watching = async {
         progress.wait_for(all_hold(1)).await.expect("first");
-        put(&live, "file", "second");
+        a.at_once(|| put(&live, "file", "second")).await;
         progress.wait_for(all_hold(2)).await.expect("second");
         stop.cancel();
     };
-    tokio::join!(a.replicator.run(stop.clone()), watching);
+    tokio::join!(a.replicator.run(stop.clone()), in_time(watching));
     assert_eq!(a.guids(), b.guids());
     assert_eq!(a.guids(), c.guids());
     assert_eq!(b.replicator.head(V), a.replicator.head(V));
@@ -153,15 +153,17 @@ async fn a_snapshot_that_a_first_copy_is_made_of_is_not_removed() {
             a.replicator.snapshot_now(V).await.expect("snapshot");
         }
         let [first, second, ..] = a.guids()[..] else { panic!("{:?}", a.guids()) };
-        progress
-            .wait_for(|all| all[&V].pinned.values().flatten().any(|it| *it == first))
-            .await
-            .expect("told");
+        // An attempt that began while the second was the newest needs that one until it has failed.
+        let only_first = |all: &Arc<BTreeMap<VolumeId, VolumeProgress>>| {
+            let is_pinned = |guid| all[&V].pinned.values().flatten().any(|it| *it == guid);
+            is_pinned(first) && !is_pinned(second)
+        };
+        progress.wait_for(only_first).await.expect("told");
         assert!(!a.replicator.remove(V, first).await.expect("asked"), "it is needed");
         assert!(a.replicator.remove(V, second).await.expect("asked"), "this one is not");
         stop.cancel();
     };
-    tokio::join!(a.replicator.run(stop.clone()), removing);
+    tokio::join!(a.replicator.run(stop.clone()), in_time(removing));
 }
 
 #[tokio::test]
@@ -194,7 +196,7 @@ async fn a_shorter_scale_thins_out_what_is_there_on_every_node() {
     };
     let runs = [&a, &b].map(|node| node.replicator.run(stop.clone()));
     let [first, second] = runs;
-    tokio::join!(first, second, rescaling);
+    tokio::join!(first, second, in_time(rescaling));
     assert_eq!(a.guids(), b.guids());
 }
 
@@ -223,7 +225,7 @@ async fn the_schedule_prunes_and_replicas_follow() {
         }
         stop.cancel();
     };
-    tokio::join!(a.replicator.run(stop.clone()), writing);
+    tokio::join!(a.replicator.run(stop.clone()), in_time(writing));
     assert!(a.guids().len() <= 40 && b.guids().len() <= 33, "both prune");
     // The schedule may have been stopped between a snapshot and its sending.
     a.to(&b).await.expect("pruning left a common base");
