@@ -330,6 +330,14 @@ mod tests {
         let mut child = command.spawn().expect("sh runs");
         let ours = ProcessGroup::led_by(SERVICE, child.id()).expect("leads");
         child.wait().expect("leader ends and is reaped");
+        // While it becomes another program, a process has no environment.
+        let sleeps = |it: Stat| {
+            let name = fs::read(format!("/proc/{}/comm", it.pid));
+            name.is_ok_and(|name| name == b"sleep\n") && mark::is_of_service(it.pid, SERVICE)
+        };
+        while !ours.numbered().expect("readable").any(sleeps) {
+            std::thread::yield_now();
+        }
         let other = ProcessGroup { service: ServiceId::from_bytes([8; 16]), ..ours };
         assert_eq!(other.signal(Signal::KILL).expect("no error"), Sent::NothingOfOurs);
         assert!(!ours.is_gone(), "the sleep is left");

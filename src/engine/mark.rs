@@ -134,7 +134,7 @@ mod tests {
         };
         let (mut ours, mut spared) = (start(folder.path()), start(folder.path()));
         let mut strange = start(&folder.path().join("other"));
-        while environment(strange.id()).is_none() {
+        while [&ours, &spared, &strange].iter().any(|it| environment(it.id()).is_none()) {
             std::thread::yield_now();
         }
         let keep = spared.id();

@@ -48,7 +48,12 @@ mod tests {
         let service = ServiceId::from_bytes([3; 16]);
         let range = 29_990..=29_991;
         let first = free(host, &range, &BTreeSet::new(), service).expect("one is free");
-        let held = TcpListener::bind(first).expect("binds");
+        // A program that another test is just starting holds the socket that looked, for a moment.
+        let held = (0..5000).find_map(|_| {
+            let pause = |_taken: &_| std::thread::park_timeout(std::time::Duration::from_millis(1));
+            TcpListener::bind(first).inspect_err(pause).ok()
+        });
+        let held = held.expect("binds");
         let second = free(host, &range, &BTreeSet::new(), service).expect("the other is free");
         assert_ne!(first, second);
         let taken = BTreeSet::from([second.port()]);

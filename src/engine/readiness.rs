@@ -146,9 +146,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_closed_port_is_named() {
-        let closed = TcpListener::bind("127.0.0.1:0").await.expect("binds");
+        // Bound, so that nobody else gets it; but it does not listen.
+        let closed = tokio::net::TcpSocket::new_v4().expect("a socket");
+        closed.bind(([127, 0, 0, 1], 0).into()).expect("binds");
         let address = closed.local_addr().expect("address");
-        drop(closed);
         let error = probe(address, None, None).await.expect_err("refused");
         assert!(error.why.contains(&address.to_string()) && !error.listens, "{error:?}");
     }

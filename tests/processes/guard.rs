@@ -289,7 +289,7 @@ async fn orphaned(folder: &Path, freeze_in: Duration, kill_in: Duration) -> (Ins
 #[tokio::test]
 async fn a_guard_that_follows_another_kills_by_its_table() {
     let folder = Sandbox::new();
-    let (instance, deadline) = orphaned(folder.path(), ms(1200), ms(1500)).await;
+    let (instance, deadline) = orphaned(folder.path(), ms(4700), ms(5000)).await;
     let mut guard = start_guard(folder.path());
     dies_at(instance.pid, deadline).await;
     assert!(guard.wait().expect("ends").success(), "it leaves when nothing is held");

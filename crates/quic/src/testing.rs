@@ -39,6 +39,12 @@ pub fn store(number: u8) -> StoreId {
     StoreId::from_bytes(bytes)
 }
 
+/// Ends all tasks of a runtime as if their process were killed: none of them runs after this.
+#[cfg(test)]
+pub(crate) async fn kill(runtime: tokio::runtime::Runtime) {
+    tokio::task::spawn_blocking(move || drop(runtime)).await.expect("it ends");
+}
+
 /// A port of the system's choice on 127.0.0.1.
 #[must_use]
 pub fn loopback() -> SocketAddr {

@@ -11,11 +11,13 @@ use super::*;
 const SERVICE: ServiceId = ServiceId::from_bytes([6; 16]);
 /// A child in a session of its own, without an environment, that has one itself.
 const SCRIPT: &str = "setsid env -i sh -c 'setsid sleep 1000 & wait' & wait";
-/// A chain in which each leaves the session and starts the next, for some seconds.
-const CHAIN: &str = "sleep 0.01; [ $1 -gt 500 ] || setsid sh -c \"$0\" \"$0\" $(($1 + 1)) & wait";
+/// A chain in which each leaves the session and starts the next. On a busy machine it is whole before it is stopped, and
+/// then stays.
+const CHAIN: &str =
+    "sleep 0.01; [ $1 -lt 100 ] || exec sleep 1000; setsid sh -c \"$0\" \"$0\" $(($1 + 1)) & wait";
 
 fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = SystemClock.boot() + Duration::from_secs(10);
+    let deadline = SystemClock.boot() + Duration::from_secs(60);
     while !is_so() {
         assert!(SystemClock.boot() < deadline, "never: {what}");
         std::thread::yield_now();

@@ -287,7 +287,8 @@ async fn a_whole_mesh_with_new_addresses_meets_by_a_name_once_it_is_right() {
     record.set(stop_all(nodes).await);
     let mut nodes = Vec::new();
     for disk in &mut disks {
-        nodes.push(disk.start(loopback(), &["mesh.test"], &record).await);
+        // At the same address one might get the port that another had.
+        nodes.push(disk.start(([127, 0, 0, 2], 0).into(), &["mesh.test"], &record).await);
     }
     // The name leads to where they were: each is alone, and asks again.
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -303,7 +304,8 @@ async fn a_whole_mesh_with_new_addresses_meets_by_a_name_once_it_is_right() {
 #[tokio::test]
 async fn a_node_behind_address_translation_is_reached_at_its_outer_address() {
     let mut disks = disks(3);
-    let inner = free();
+    // At an address where nobody else is given a port meanwhile.
+    let inner = SocketAddr::from(([127, 0, 0, 4], free().port()));
     let nat = Nat::to(inner).await;
     let first = disks[0].start(loopback(), &[], &Record::default()).await;
     let at = first.at.to_string();

@@ -212,7 +212,7 @@ async fn a_body_that_stops_coming_is_408_and_the_backend_is_not_blamed() {
     let backend = Backend::start(&mesh, Duration::ZERO).await;
     let quick = ProxyConfig {
         body_stall: Duration::from_millis(100),
-        header_timeout: Duration::from_millis(50),
+        header_timeout: Duration::from_secs(1),
         ..config()
     };
     let [node, forwarding] = pair(&mesh, &backend, quick).await;

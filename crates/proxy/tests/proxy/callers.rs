@@ -43,14 +43,15 @@ fn host(
 
 /// Limits for what is to be refused for taking too long.
 fn hasty() -> ProxyConfig {
-    let short = Duration::from_millis(200);
+    // Those who do speak in time must be able to on a busy machine too.
+    let (short, to_speak) = (Duration::from_millis(200), Duration::from_secs(1));
     ProxyConfig {
         max_hold: short,
         connect_timeout: short,
         dial_timeout: short,
-        login_timeout: short,
-        header_timeout: short,
-        response_timeout: short,
+        login_timeout: to_speak,
+        header_timeout: to_speak,
+        response_timeout: to_speak,
         ..config()
     }
 }

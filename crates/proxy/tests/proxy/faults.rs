@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flocker_proxy::{Place, ProxyConfig};
 use hyper::StatusCode;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::harness::{
     Backend, HOST, Mesh, Node, SERVICE, config, epoch, eventually, get, post, raw, raw_backend,
@@ -87,7 +87,7 @@ async fn a_backend_that_accepts_and_says_nothing_times_out_with_504() {
     let mesh = Mesh::new();
     let quick = ProxyConfig {
         response_timeout: Duration::from_millis(150),
-        header_timeout: Duration::from_millis(50),
+        header_timeout: Duration::from_secs(2),
         ..config()
     };
     let (node, count) = in_front_of(&mesh, quick, |_, mut stream| async move {
@@ -107,7 +107,7 @@ async fn a_backend_that_stops_in_the_middle_of_a_response_is_cut() {
     let mesh = Mesh::new();
     let quick = ProxyConfig {
         response_idle: Duration::from_millis(150),
-        header_timeout: Duration::from_millis(50),
+        header_timeout: Duration::from_secs(2),
         ..config()
     };
     let (node, _) = in_front_of(&mesh, quick, |_, mut stream| async move {
@@ -230,7 +230,11 @@ async fn a_client_that_leaves_in_the_middle_of_a_long_response_is_noticed() {
     })
     .await;
     let request = format!("GET / HTTP/1.1\r\nhost: {HOST}\r\n\r\n");
-    let part = raw(node.address, request.as_bytes(), Duration::from_millis(300)).await;
-    assert!(part.len() > 100_000, "{}", part.len());
+    let mut client = tokio::net::TcpStream::connect(node.address).await.expect("connect");
+    client.write_all(request.as_bytes()).await.expect("write");
+    let mut part = vec![0; 100_001];
+    let read = tokio::time::timeout(Duration::from_secs(60), client.read_exact(&mut part)).await;
+    read.expect("in time").expect("a part");
+    drop(client);
     eventually("nothing is in flight", || node.proxy.stats(SERVICE).in_flight == 0).await;
 }

@@ -414,7 +414,7 @@ async fn a_backend_has_its_time_however_long_a_request_was_held() {
     let mesh = Mesh::new();
     let quick = ProxyConfig {
         response_timeout: Duration::from_secs(2),
-        header_timeout: Duration::from_millis(50),
+        header_timeout: Duration::from_secs(1),
         ..config()
     };
     let node = mesh.node(1, quick).await;
@@ -423,7 +423,7 @@ async fn a_backend_has_its_time_however_long_a_request_was_held() {
     let mut client = node.client().await;
     let (answer, ()) = tokio::join!(client.get("/"), async {
         held(&node, 1).await;
-        tokio::time::sleep(Duration::from_millis(2_200)).await;
+        tokio::time::sleep(Duration::from_millis(3_200)).await;
         node.local(&backend, 1);
     });
     assert_eq!(answer.status, StatusCode::OK);

@@ -170,8 +170,8 @@ async fn a_head_that_drips_is_408_however_steadily() {
 async fn a_connection_that_says_nothing_is_closed_and_an_idle_one_later() {
     let mesh = Mesh::new();
     let quick = ProxyConfig {
-        header_timeout: Duration::from_millis(100),
-        idle_timeout: Duration::from_millis(600),
+        header_timeout: Duration::from_secs(1),
+        idle_timeout: Duration::from_secs(2),
         ..config()
     };
     let (node, _) = node(&mesh, quick).await;
@@ -184,7 +184,7 @@ async fn a_connection_that_says_nothing_is_closed_and_an_idle_one_later() {
     let idle = began.read();
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     assert!(silent < PATIENCE, "{silent:?}");
-    assert!(idle >= Duration::from_millis(500) && idle < PATIENCE, "{idle:?}");
+    assert!(idle >= Duration::from_millis(1_900) && idle < PATIENCE, "{idle:?}");
 }
 
 #[tokio::test]
@@ -199,8 +199,8 @@ async fn a_client_that_takes_nothing_is_cut_and_its_request_ends() {
     })
     .await;
     let quick = ProxyConfig {
-        write_stall: Duration::from_millis(200),
-        header_timeout: Duration::from_millis(100),
+        write_stall: Duration::from_secs(1),
+        header_timeout: Duration::from_secs(1),
         ..config()
     };
     let node = mesh.node(1, quick).await;

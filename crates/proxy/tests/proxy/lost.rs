@@ -54,7 +54,7 @@ async fn a_request_in_a_dead_nodes_hands_ends_when_another_is_master_and_is_not_
         assert!(answer.text.contains("may have acted"), "{}", answer.text);
     };
     let told = async {
-        eventually("it is under way", || here.proxy.stats(SERVICE).in_flight == 1).await;
+        eventually("it is under way", || mesh.opened() == 1).await;
         // Nobody took over, or the old place is only on its way out: it answers for itself.
         here.proxy.set_routes(&without(Place::Remote { node: store(2) }, &[2]));
         here.proxy.set_routes(&without(Place::Unknown, &[2]));
@@ -94,7 +94,7 @@ async fn a_response_that_a_dead_node_left_half_done_breaks_off() {
     let request = format!("GET / HTTP/1.1\r\nhost: {HOST}\r\n\r\n");
     let asked = raw(here.address, request.as_bytes(), Duration::from_secs(600));
     let told = async {
-        eventually("it is under way", || here.proxy.stats(SERVICE).in_flight == 1).await;
+        eventually("it is under way", || mesh.opened() == 1).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
         here.proxy.set_routes(&without(Place::Remote { node: next.id }, &[2]));
     };

@@ -84,7 +84,7 @@ async fn a_tunnel_does_not_keep_a_drain_waiting_and_is_cut_by_it() {
 #[tokio::test]
 async fn a_tunnel_that_carries_nothing_is_closed() {
     let mesh = Mesh::new();
-    let quick = ProxyConfig { tunnel_idle: Duration::from_millis(100), ..config() };
+    let quick = ProxyConfig { tunnel_idle: Duration::from_secs(2), ..config() };
     let [node, _] = pair(&mesh, quick).await;
     let _stream = open(&node).await;
     eventually("it is over", || node.proxy.stats(SERVICE).tunnels == 0).await;

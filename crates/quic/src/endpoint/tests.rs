@@ -309,10 +309,9 @@ async fn a_newcomer_refuses_every_cluster_but_the_pinned_one() {
 async fn a_joiner_is_held_to_its_bounds() {
     let ca = cluster();
     let node = Endpoint::bind(&control(), &ca.identity(store(1))).expect("node");
-    let wait = Duration::from_millis(300);
-    for (request, reason) in [
-        (Some(vec![0; crate::MAX_JOIN_REQUEST + 1]), "are allowed"),
-        (None, "no answer within 300ms"),
+    for (request, wait, reason) in [
+        (Some(vec![0; crate::MAX_JOIN_REQUEST + 1]), SOON, "are allowed"),
+        (None, Duration::from_millis(300), "no answer within 300ms"),
     ] {
         let join = async {
             let joiner = connect_to_join(node.local_addr(), ca.fingerprint(), SOON).await?;
@@ -398,7 +397,7 @@ async fn a_peer_that_vanished_and_returned_is_noticed_without_waiting_for_the_id
     served.spawn_on(serve, other.handle());
     let connection = within(a.connect(store(2), at, SOON)).await.expect("connected");
     // In this order: a handle dropped while the runtime runs would say goodbye.
-    other.shutdown_background();
+    testing::kill(other).await;
     drop((served, b));
     let returned = within(async {
         loop {

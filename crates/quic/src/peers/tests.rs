@@ -10,7 +10,7 @@ use crate::config::EndpointConfig;
 use crate::endpoint::Accepted;
 use crate::frame;
 use crate::identity::Identity;
-use crate::testing::{TestCa, capture_log, cluster, control, loopback, store};
+use crate::testing::{TestCa, capture_log, cluster, control, kill, loopback, store};
 
 const SOON: Duration = Duration::from_secs(10);
 
@@ -265,7 +265,8 @@ async fn a_node_that_is_away_is_an_error_at_once_and_found_when_it_is_back() {
         a.peers.connection(store(2), SOON).await,
         Err(QuicError::Unreachable { .. } | QuicError::NoAddress { .. })
     ));
-    let socket = tokio::net::UdpSocket::bind(loopback()).await.expect("socket");
+    // At an address where no other test is given that port.
+    let socket = tokio::net::UdpSocket::bind("127.0.0.3:0").await.expect("socket");
     let at = socket.local_addr().expect("address");
     drop(socket);
     book.set(store(3), &[at]);
@@ -300,7 +301,7 @@ async fn a_killed_peer_is_noticed_before_the_idle_timeout_and_found_again_at_its
     let (at, identity) = (b.endpoint.local_addr(), b.identity.clone());
     let connection = within(a.connected_to(&b)).await;
     // In this order: a handle dropped while the runtime runs would say goodbye.
-    runtime.shutdown_background();
+    kill(runtime).await;
     drop(b);
     say_something(&connection).await;
     // 120 s would be the idle timeout: it is the closed port that tells.
@@ -331,12 +332,20 @@ async fn a_peer_that_answers_nothing_is_dropped_and_an_idle_connection_is_kept()
         let _inside = runtime.enter();
         Node::start(ca.identity(store(2)), &config, &book)
     };
-    let connection = within(a.connected_to(&b)).await;
+    // On this thread: it stands still only when the one that watches it does.
+    let idle = Node::start(ca.identity(store(3)), &config, &book);
+    let kept = within(a.connected_to(&idle)).await;
     tokio::time::sleep(Duration::from_millis(1500)).await;
-    assert!(!connection.is_closed(), "{}", log.text());
+    assert!(!kept.is_closed(), "{}", log.text());
+    let connection = within(a.connected_to(&b)).await;
     // Its port stays open, and nobody reads there.
     let (wake, asleep) = std::sync::mpsc::sync_channel::<()>(0);
-    runtime.spawn(async move { assert!(asleep.recv().is_err(), "woken by the end of the test") });
+    let (falls_asleep, fell_asleep) = tokio::sync::oneshot::channel();
+    runtime.spawn(async move {
+        falls_asleep.send(()).expect("the test waits for it");
+        assert!(asleep.recv().is_err(), "woken by the end of the test");
+    });
+    within(fell_asleep).await.expect("its only thread is taken");
     say_something(&connection).await;
     within(connection.closed()).await;
     assert_eq!(log.lines_with(&["WARN", "it answers nothing"]).len(), 1, "{}", log.text());

@@ -1,4 +1,4 @@
-//! Three drivers over an in-memory network, with real disks and the real clock.
+//! Three drivers over an in-memory network, with real files and the real clock.
 
 use super::*;
 use crate::control::MemoryNet;
@@ -31,7 +31,8 @@ fn volume() -> VolumeId {
 
 impl Cluster {
     fn new() -> Self {
-        let folder = tempfile::tempdir().expect("folder");
+        // In memory: a disk that stalls for a lease's time would end it.
+        let folder = tempfile::tempdir_in("/dev/shm").expect("folder");
         Self { net: MemoryNet::new(), folder, tasks: JoinSet::new() }
     }
 

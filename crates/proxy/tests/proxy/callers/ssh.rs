@@ -379,7 +379,7 @@ async fn hostile_peers_are_left() {
     let mesh = Mesh::new();
     let short = Duration::from_millis(300);
     let limits = ProxyConfig {
-        login_timeout: short,
+        login_timeout: Duration::from_secs(2),
         max_hold: short,
         connect_timeout: short,
         dial_timeout: short,
