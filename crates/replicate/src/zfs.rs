@@ -190,7 +190,13 @@ fn sweep(pool: &Pool) -> Result<()> {
         let half = volume.strip_suffix(FRESH).is_some_and(is_volume) && part.is_empty();
         let look = is_volume(volume) && part.starts_with(look::PREFIX);
         if half || look {
-            pool.programs.zfs("destroy", &["destroy", "-r", name])?;
+            match pool.programs.zfs_when_free("destroy", &["destroy", "-r", name]) {
+                // Somebody is in it still. It holds nothing of its own, and is in no volume's way.
+                Err(error) if look => {
+                    tracing::warn!(dataset = name, %error, "a clone to look into stays until the next start");
+                }
+                gone => drop(gone?),
+            }
         }
     }
     Ok(())

@@ -94,7 +94,7 @@ impl Volume {
 impl Drop for Look {
     fn drop(&mut self) {
         // Unmounts it as well.
-        let gone = self.pool.programs.zfs("destroy", &["destroy", &self.dataset]);
+        let gone = self.pool.programs.zfs_when_free("destroy", &["destroy", &self.dataset]);
         if let Err(error) = gone {
             tracing::warn!(dataset = self.dataset, %error, "a clone to look into stays until the next start");
             return;

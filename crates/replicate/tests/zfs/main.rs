@@ -19,7 +19,8 @@ fn user_space_zfs() {
     }
     assert!(rustix::process::geteuid().is_root(), "this test needs root, to mount ZFS");
     let tests = std::env::current_exe().expect("this program");
-    let output = Command::new("unshare")
+    let output = Command::new("setpriv")
+        .args(["--pdeathsig", "KILL", "--", "unshare"])
         .args(["--mount", "--propagation", "private", "--pid", "--fork", "--kill-child"])
         .arg("--mount-proc")
         .arg(tests)

@@ -143,3 +143,20 @@ fn interrupted(pool: &Pool, left: &Path, commands: u32) -> Option<bool> {
     }
     Some(went_back)
 }
+
+#[test]
+#[ignore = "run by user_space_zfs"]
+fn a_look_that_somebody_is_still_in_keeps_no_node_from_starting() {
+    let pool = Pool::new(256);
+    let (master, live) = Node::master(&pool, "master");
+    fs::write(live.join("a"), "old").expect("write");
+    master.take(1).expect("snapshot");
+    let clones = || run("zfs", &["list", "-H", "-r", "-o", "name", &pool.name]);
+    let look = master.backend.open(V, [1; 16]).expect("open");
+    let master = master.reopen();
+    assert!(clones().contains("/look-"), "it was not busy");
+    fs::write(live.join("a"), "new").expect("write");
+    master.take(2).expect("snapshots go on");
+    drop(look);
+    assert!(!clones().contains("/look-"), "{}", clones());
+}
