@@ -55,14 +55,18 @@ impl Database<'_> {
     }
 }
 
-/// The move of a service to the machine that it does not run on.
-pub(crate) async fn across(ground: &Ground<'_>, service: &str) -> Result<MoveRequest> {
+/// The machine that a service runs on.
+pub(crate) async fn host_of(ground: &Ground<'_>, service: &str) -> Result<usize> {
     let status = ground.fleet.mesh.status(0).await?;
     let found = status.services.iter().find(|it| it.name.as_str() == service);
     let at = found.and_then(|it| it.node.as_ref()).context("it runs nowhere")?;
-    let other = HOSTS.into_iter().find(|host| *host != at.as_str()).context("no other")?;
-    let to = Destination::Node(Name::new(other)?);
-    Ok(MoveRequest { service: Name::new(service)?, to })
+    ground.fleet.mesh.number_of(at.as_str())
+}
+
+/// The move of a service to the machine that it does not run on.
+pub(crate) async fn across(ground: &Ground<'_>, service: &str) -> Result<MoveRequest> {
+    let other = HOSTS[(host_of(ground, service).await? + 1) % HOSTS.len()];
+    Ok(MoveRequest { service: Name::new(service)?, to: Destination::Node(Name::new(other)?) })
 }
 
 /// Moves a service to the other machine once its clients have begun. How that went, and what they printed until they ended.

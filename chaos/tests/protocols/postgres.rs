@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use crate::drains::{Database, moved_under};
+use crate::drains::{Database, host_of, moved_under};
 use crate::{Ground, HOSTS, NAME, done};
 
 const MANIFEST: &str = "
@@ -69,7 +69,9 @@ pub(crate) async fn check(ground: &Ground<'_>) -> Result<()> {
 /// Clients that connect for each transaction only wait: none fails, and all that was acknowledged is there.
 async fn moves_under_pgbench(ground: &Ground<'_>) -> Result<()> {
     let how = format!("host={NAME} user=ben dbname=shop");
-    let run = |command: &[&str]| ground.client("postgres", 0, &[command, &[&how]].concat());
+    // Only the node that a login comes to knows it for one, and waits for its end.
+    let source = host_of(ground, "shop").await?;
+    let run = |command: &[&str]| ground.client("postgres", source, &[command, &[&how]].concat());
     let ask = |what| run(&["psql", "-qtAX", "-c", what]).map(|said| said.trim().to_owned());
     let counted = || ask("select count(*) from pgbench_history");
     run(&["pgbench", "--initialize", "--quiet"])?;

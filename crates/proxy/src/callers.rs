@@ -310,7 +310,7 @@ impl<'a> Caller<'a> {
             Ok(tunnel) => tunnel,
             Err(answer) => return Ok(Err(answer)),
         };
-        slot.let_be();
+        service.begin_login(&mut slot);
         let mut side = Side { io, read: BytesMut::from(&early[..]) };
         let introduction = plain::introduction(service, &self.origin, self.socket());
         if !introduction.is_empty() {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use flocker_base::{ProxyProtocol, ServiceId};
 use hyper::header::HeaderValue;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::callers::mysql;
@@ -16,6 +17,8 @@ use crate::route::Place;
 
 /// Between two looks whether all tunnels have ended.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
+/// For so long after it began a login is waited for: a program's is over by then, and a person's may take any time.
+const LOGIN: Duration = Duration::from_millis(500);
 
 /// What happened to a service's requests at this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -72,6 +75,8 @@ pub(crate) struct Service {
     awaited: Arc<AtomicUsize>,
     /// How the tunnels open now are ended.
     ends: Mutex<Ends>,
+    /// When the newest login began.
+    last_login: Mutex<Option<Instant>>,
     /// The same for those to one of several places.
     places: Mutex<HashMap<Place, OfPlace>>,
 }
@@ -126,6 +131,7 @@ impl Service {
             tunnels: Arc::new(AtomicUsize::new(0)),
             awaited: Arc::new(AtomicUsize::new(0)),
             ends: Mutex::default(),
+            last_login: Mutex::default(),
             places: Mutex::default(),
         })
     }
@@ -220,6 +226,20 @@ impl Service {
         slot
     }
 
+    /// Notes that a tunnel's client begins to log in. Until it has, it is waited for only for a moment.
+    pub(crate) fn begin_login(&self, slot: &mut TunnelSlot) {
+        *self.last_login.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        slot.let_be();
+    }
+
+    /// Whether somebody may be about to be let in.
+    fn expects_login(&self) -> bool {
+        self.tunnels.load(Relaxed) > self.awaited.load(Relaxed) && {
+            let last = *self.last_login.lock().unwrap_or_else(PoisonError::into_inner);
+            last.is_some_and(|began| began.elapsed() < LOGIN)
+        }
+    }
+
     fn places(&self) -> MutexGuard<'_, HashMap<Place, OfPlace>> {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -227,7 +247,7 @@ impl Service {
     /// Has the tunnels to one of several places end, and cuts those that have not within this time.
     pub(crate) async fn end_tunnels_to(&self, place: Place, within: Duration) {
         let Some(OfPlace { asked, cut, awaited }) = self.places().remove(&place) else { return };
-        end(&asked, cut, &awaited, within).await;
+        end(&asked, cut, &awaited, within, || false).await;
     }
 
     fn ends(&self) -> MutexGuard<'_, Ends> {
@@ -252,7 +272,7 @@ impl Service {
             let mut ends = self.ends();
             (std::mem::take(&mut ends.asked), std::mem::take(&mut ends.cut))
         };
-        let left = end(&asked, cut, &self.awaited, within).await;
+        let left = end(&asked, cut, &self.awaited, within, || self.expects_login()).await;
         // Those that were opened meanwhile are waited for as well.
         (open, left.min(open))
     }
@@ -281,12 +301,14 @@ async fn end(
     cut: CancellationToken,
     awaited: &AtomicUsize,
     within: Duration,
+    expects_more: impl Fn() -> bool,
 ) -> usize {
     asked.cancel();
     // Dropped before its time, it cuts them as well.
     let _cut = cut.drop_guard();
     let over = async {
-        while awaited.load(Relaxed) > 0 {
+        // One may pass from either to the other between two looks.
+        while awaited.load(Relaxed) > 0 || expects_more() || awaited.load(Relaxed) > 0 {
             tokio::time::sleep(LOOK_EVERY).await;
         }
     };
@@ -296,7 +318,7 @@ async fn end(
 
 impl TunnelSlot {
     /// Its end is waited for no longer: its client has not logged in, and may take its time.
-    pub(crate) fn let_be(&mut self) {
+    fn let_be(&mut self) {
         if std::mem::take(&mut self.is_awaited) {
             for awaited in &self.awaited {
                 awaited.fetch_sub(1, Relaxed);

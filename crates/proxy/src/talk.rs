@@ -246,7 +246,7 @@ impl State {
     }
 
     fn hear(&mut self, speaker: Speaker, said: &[u8]) {
-        let is_first = self.pieces == 0;
+        let (is_first, was_unknown) = (self.pieces == 0, self.turn() == Turn::Unknown);
         self.pieces += 1;
         match speaker {
             Speaker::Client if self.is_answered && !tongue::is_pong(said) => {
@@ -262,8 +262,8 @@ impl State {
         if self.tongue.is_none() && matches!(speaker, Speaker::Service) {
             self.tongue = tongue::after(said, is_first);
         }
-        // This may be the end of the login.
-        if self.is_fresh() && self.tongue.is_some() && matches!(speaker, Speaker::Service) {
+        // This is the end of the login.
+        if self.is_fresh() && was_unknown && self.turn() != Turn::Unknown {
             self.fresh_since = Some(Instant::now());
         }
     }
@@ -429,6 +429,7 @@ mod tests {
         let unused = Talk::new(&slot, Some(Protocol::Postgres));
         let asks = Talk::new(&slot, None);
         tokio::time::sleep(FIRST_QUESTION).await;
+        unused.note(Speaker::Service, b"N\0\0\0\x05\0").expect("a notice");
         tokio::time::timeout(SILENCE * 3, unused.ended()).await.expect("it has had its time");
         asks.note(Speaker::Service, ready).expect("it is about to ask");
         let far = Duration::from_millis(300);

@@ -2,12 +2,16 @@
 //! (<https://www.postgresql.org/docs/current/protocol-message-formats.html>). The service's server gets the
 //! client's own first message and asks for the password itself. A wish to cancel a query comes on a connection of
 //! its own with nothing but a key: the keys that servers gave out here are remembered while their sessions last.
+//!
+//! A server listens before it has read its data, and refuses whoever comes until then: such a client waits here.
 
 use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use tokio::time::Instant;
 
 use super::{Caller, Reached, is_end, names_of};
 use crate::service::Service;
@@ -20,6 +24,11 @@ const GSS: u32 = 80_877_104;
 const MOST_OPENING: usize = 10_000;
 /// The longest key of a session.
 const MOST_KEY: usize = 256;
+/// The code of an error after which clients may try again.
+const CANNOT_CONNECT_NOW: &str = "57P03";
+/// Between two tries at a server that starts: the longer it takes, the seldomer.
+const FIRST_PAUSE: Duration = Duration::from_millis(5);
+const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
 /// What a client says first.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -172,27 +181,55 @@ async fn start(mut caller: Caller<'_>, user: &str, database: &str, said: &Bytes)
         // "Invalid authorization": what servers say of users that they don't know.
         return caller.side.say(&fatal("28000", &text)).await;
     };
-    let mut reached = match caller.reach(&service).await? {
-        Ok(reached) => reached,
-        // "Cannot connect now": clients may try again.
-        Err(answer) => {
-            return caller.side.say(&fatal("57P03", &format!("flocker: {}", answer.text))).await;
+    let began = Instant::now();
+    let (reached, key) = loop {
+        let mut reached = match caller.reach(&service).await? {
+            Ok(reached) => reached,
+            Err(answer) => {
+                let text = format!("flocker: {}", answer.text);
+                return caller.side.say(&fatal(CANNOT_CONNECT_NOW, &text)).await;
+            }
+        };
+        reached.side.say(said).await?;
+        let may_wait = began.elapsed() < caller.shared.config.max_hold;
+        match until_ready(&mut caller, &mut reached, may_wait).await? {
+            Login::Over(key) => break (reached, key),
+            Login::TooEarly => drop(reached),
         }
+        tokio::time::sleep((began.elapsed() / 8).clamp(FIRST_PAUSE, LONGEST_PAUSE)).await;
     };
-    reached.side.say(said).await?;
-    let key = until_ready(&mut caller, &mut reached).await?;
     let shared = Arc::clone(&caller.shared);
     let _known = key.map(|key| shared.sessions.note(key, service));
     caller.carry(reached).await;
     Ok(())
 }
 
-/// Carries what both say until the server is ready for queries, or one of them has said all. The session's key,
-/// if it has one.
+/// What a login came to.
+enum Login {
+    /// With the session's key, if it has one.
+    Over(Option<Vec<u8>>),
+    /// The server takes nobody yet. The client has heard nothing of it.
+    TooEarly,
+}
+
+/// Whether a server's first message is the refusal of one that starts or stops; none while that can't be told.
+fn is_too_early(said: &[u8]) -> Option<bool> {
+    let (b'E', rest) = said.split_first()? else { return Some(false) };
+    let (length, rest) = rest.split_first_chunk()?;
+    let length = u32::from_be_bytes(*length) as usize;
+    if !(4..=MOST_OPENING).contains(&length) {
+        return Some(false);
+    }
+    let mut fields = rest.get(..length - 4)?.split(|byte| *byte == 0);
+    Some(fields.any(|field| field.strip_prefix(b"C") == Some(CANNOT_CONNECT_NOW.as_bytes())))
+}
+
+/// Carries what both say until the server is ready for queries, or one of them has said all.
 async fn until_ready(
     caller: &mut Caller<'_>,
     reached: &mut Reached,
-) -> io::Result<Option<Vec<u8>>> {
+    mut may_wait: bool,
+) -> io::Result<Login> {
     let mut finder = KeyFinder::default();
     let limit = tokio::time::sleep(caller.shared.config.login_timeout);
     tokio::pin!(limit);
@@ -203,6 +240,7 @@ async fn until_ready(
                     break;
                 }
                 more?;
+                may_wait = false;
                 reached.side.say(&caller.side.read.split()).await?;
             }
             more = reached.side.more() => {
@@ -210,6 +248,13 @@ async fn until_ready(
                     break;
                 }
                 more?;
+                if may_wait {
+                    match is_too_early(&reached.side.read) {
+                        None => continue,
+                        Some(true) => return Ok(Login::TooEarly),
+                        Some(false) => may_wait = false,
+                    }
+                }
                 let said = reached.side.read.split();
                 finder.look(&said);
                 if finder.is_ready {
@@ -222,7 +267,7 @@ async fn until_ready(
             () = caller.shutdown.cancelled() => return Err(io::ErrorKind::ConnectionAborted.into()),
         }
     }
-    Ok(finder.key)
+    Ok(Login::Over(finder.key))
 }
 
 /// Passes on a wish to cancel. Nobody gets an answer to one, whatever comes of it.
@@ -243,6 +288,9 @@ async fn cancel(caller: Caller<'_>, key: &[u8], said: &Bytes) -> io::Result<()> 
 pub(crate) fn read_any(bytes: &[u8]) {
     if let Ok(Some((_, length))) = opening(bytes) {
         assert!(length <= bytes.len() && length <= MOST_OPENING, "a message within what came");
+    }
+    if let Some(told) = is_too_early(&bytes[..bytes.len() / 2]) {
+        assert_eq!(is_too_early(bytes), Some(told), "what follows changes nothing");
     }
     let (mut whole, mut pieces) = (KeyFinder::default(), KeyFinder::default());
     whole.look(bytes);

@@ -1,5 +1,7 @@
 //! PostgreSQL's clients on the wire, and a server that is played.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
 use flocker_base::Protocol;
@@ -19,9 +21,9 @@ const CANCEL: &[u8] = b"\0\0\0\x10\x04\xd2\x16\x2e12345678";
 /// A server that is ready for whoever starts as it should, and then says everything again. It says `cancelled` to
 /// nobody: the session hears of it.
 async fn server(mesh: &Mesh) -> std::net::SocketAddr {
-    let cancelled = std::sync::Arc::new(tokio::sync::Notify::new());
+    let cancelled = Arc::new(tokio::sync::Notify::new());
     raw_backend(mesh, move |_, mut stream| {
-        let cancelled = std::sync::Arc::clone(&cancelled);
+        let cancelled = Arc::clone(&cancelled);
         async move {
             let mut said = vec![0; 4096];
             let read = stream.read(&mut said).await.expect("read");
@@ -84,7 +86,40 @@ async fn a_session_begins_with_its_own_server_and_its_queries_can_be_cancelled()
 }
 
 #[tokio::test]
-async fn nobody_waits_for_a_client_that_has_not_logged_in() {
+async fn a_client_waits_for_a_server_that_starts_but_not_for_ever() {
+    const STARTS: &[u8] = b"E\0\0\0\x1bSFATAL\0C57P03\0Mstarts\0\0";
+    const UNKNOWN: &[u8] = b"E\0\0\0\x1bSFATAL\0C28000\0Mnobody\0\0";
+    let mesh = Mesh::new();
+    let nodes = [mesh.node(1, config()).await, mesh.node(2, config()).await];
+    let hasty = [mesh.node(3, hasty()).await];
+    for (nodes, refusal, times, heard) in [
+        (&nodes[..], STARTS, 3, READY),
+        (&nodes[..], UNKNOWN, 3, UNKNOWN),
+        (&hasty[..], STARTS, u32::MAX, STARTS),
+    ] {
+        for node in nodes {
+            let logins = Arc::new(AtomicU32::new(0));
+            let server = raw_backend(&mesh, move |_, mut stream| {
+                let logins = Arc::clone(&logins);
+                async move {
+                    if stream.read_exact(&mut [0; START.len()]).await.is_ok() {
+                        let said =
+                            if logins.fetch_add(1, SeqCst) < times { refusal } else { READY };
+                        for piece in said.chunks(4) {
+                            stream.write_all(piece).await.expect("write");
+                            tokio::task::yield_now().await;
+                        }
+                    }
+                }
+            });
+            host(nodes, server.await, Protocol::Postgres, &["/shop"], &[]);
+            assert_eq!(raw(node.open_port(&mesh).await, START, PATIENCE).await.as_bytes(), heard);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_has_not_logged_in_is_waited_for_only_for_a_moment() {
     let mesh = Mesh::new();
     let node = mesh.node(1, config()).await;
     // It has asked for a password, say.
@@ -99,11 +134,13 @@ async fn nobody_waits_for_a_client_that_has_not_logged_in() {
         &[],
     ));
     let mut client = TcpStream::connect(node.open_port(&mesh).await).await.expect("connect");
+    let began = tokio::time::Instant::now();
     client.write_all(START).await.expect("write");
     eventually("it is there", || node.proxy.stats(SERVICE).tunnels == 1).await;
     node.proxy.hold(SERVICE);
     let drained = tokio::time::timeout(PATIENCE / 2, node.proxy.drain(SERVICE, PATIENCE)).await;
-    assert_eq!(drained.expect("at once").in_flight_left, 0);
+    assert_eq!(drained.expect("soon").in_flight_left, 0);
+    assert!(began.elapsed() >= Duration::from_millis(500), "a program's login is not waited for");
 }
 
 #[tokio::test]
