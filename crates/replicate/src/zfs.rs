@@ -193,6 +193,7 @@ fn sweep(pool: &Pool) -> Result<()> {
             match pool.programs.zfs_when_free("destroy", &["destroy", "-r", name]) {
                 // Somebody is in it still. It holds nothing of its own, and is in no volume's way.
                 Err(error) if look => {
+                    look::avoid(part);
                     tracing::warn!(dataset = name, %error, "a clone to look into stays until the next start");
                 }
                 gone => drop(gone?),

@@ -18,6 +18,13 @@ pub(crate) const PREFIX: &str = "look-";
 
 static NUMBER: AtomicU64 = AtomicU64::new(0);
 
+/// Gives no clone this name, which one of an earlier process still has.
+pub(crate) fn avoid(name: &str) {
+    if let Some(number) = name.strip_prefix(PREFIX).and_then(|number| number.parse::<u32>().ok()) {
+        NUMBER.fetch_max(u64::from(number) + 1, Ordering::Relaxed);
+    }
+}
+
 /// A snapshot that can be read. It goes when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Look {
