@@ -330,20 +330,27 @@ impl<'a> Caller<'a> {
         }
     }
 
-    /// Waits until either side says something, as long as a tunnel may be quiet. Whether the conversation goes on.
-    async fn until_spoken(&mut self, reached: &mut Reached) -> bool {
+    /// Waits until either side says something, as long as a tunnel may be quiet; if its service is to stop, as long as a
+    /// client that was let in then has for its first question. Whether the conversation goes on.
+    async fn until_spoken(&mut self, reached: &mut Reached, let_in: tokio::time::Instant) -> bool {
         let Reached { side, slot, route, .. } = reached;
         let (idle, own, mut is_spoken) = (self.shared.config.tunnel_idle, &mut self.side, false);
+        let is_over = async {
+            slot.asked.cancelled().await;
+            tokio::time::sleep_until(let_in + crate::talk::FIRST_QUESTION).await;
+        };
         let heard = async {
             tokio::select! {
+                biased;
                 more = own.more() => more?,
                 more = side.more() => more?,
                 () = tokio::time::sleep(idle) => return Err(io::ErrorKind::TimedOut.into()),
+                () = is_over => return Err(io::ErrorKind::ConnectionAborted.into()),
             }
             is_spoken = true;
             Ok(())
         };
-        tunnel::until_cut(heard, &slot.asked, route, self.shutdown).await;
+        tunnel::until_cut(heard, &slot.cut, route, self.shutdown).await;
         is_spoken
     }
 

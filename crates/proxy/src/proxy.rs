@@ -181,8 +181,15 @@ impl Proxy {
     /// [`Proxy::hold`] before, or new requests keep coming. Cancel safe.
     pub async fn drain(&self, service: ServiceId, deadline: Duration) -> Drained {
         let service = self.shared.remembered(service);
-        let (in_flight, (tunnels_ended, tunnels_cut)) =
+        let until = tokio::time::Instant::now() + deadline;
+        let (in_flight, (mut tunnels_ended, mut tunnels_cut)) =
             tokio::join!(service.gate.drain(deadline), service.end_tunnels(deadline));
+        // What was in flight may have become a tunnel since.
+        let rest = until.saturating_duration_since(tokio::time::Instant::now());
+        if !rest.is_zero() {
+            tunnels_cut += service.end_tunnels(rest).await.1;
+            tunnels_ended = tunnels_ended.max(tunnels_cut);
+        }
         let answers = service.gate.answered().min(in_flight);
         let answers_ended = if answers == in_flight { answers } else { 0 };
         if answers_ended > 0 {

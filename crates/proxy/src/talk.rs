@@ -28,7 +28,7 @@ const TALKATIVE: Duration = Duration::from_millis(200);
 /// Who has asked may wait for the answer's end for so long, where nobody knows whether it was a question.
 const UNANSWERED: Duration = Duration::from_secs(3);
 /// Who has logged in has so long for the first question, which may come from another continent.
-const FIRST_QUESTION: Duration = Duration::from_millis(500);
+pub(crate) const FIRST_QUESTION: Duration = Duration::from_millis(500);
 /// How often it is looked whether a client that was not listened to is needed after all.
 const LOOK: Duration = Duration::from_millis(2);
 /// Why a conversation ends.

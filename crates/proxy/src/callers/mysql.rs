@@ -222,8 +222,9 @@ async fn start(mut caller: Caller<'_>, login: &Login, number: u8, shown: u32) ->
     let (user, from) = (login.user.clone(), caller.origin.shown());
     let session = Session { service: Arc::clone(&service), user, from, thread };
     let _known = shared.mysql.note(shown, session);
+    let let_in = tokio::time::Instant::now();
     while reached.side.read.is_empty() && sessions::may_become_an_ending(&caller.side.read) {
-        if !caller.until_spoken(&mut reached).await {
+        if !caller.until_spoken(&mut reached, let_in).await {
             return Ok(());
         }
     }

@@ -28,7 +28,7 @@ const MOST_KEY: usize = 256;
 const CANNOT_CONNECT_NOW: &str = "57P03";
 /// Between two tries at a server that starts: the longer it takes, the seldomer.
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
-const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// What a client says first.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -204,6 +204,25 @@ async fn a_drain_ends_a_session_between_transactions_and_not_within_one() {
 }
 
 #[tokio::test]
+async fn a_drain_leaves_a_client_that_was_just_let_in_time_to_ask() {
+    let mesh = Mesh::new();
+    let nodes = [mesh.node(1, config()).await, mesh.node(2, config()).await];
+    let (backend, _) = server(&mesh, None).await;
+    host(&nodes, backend, Protocol::Mysql, &["/shop"], &[]);
+    let there = &nodes[0].proxy;
+    for node in &nodes {
+        let (mut stream, _) = greeted(node.open_port(&mesh).await).await;
+        let began = tokio::time::Instant::now();
+        assert!(prove(&mut stream, 0, "shop").await);
+        there.hold(SERVICE);
+        let (drained, last) = tokio::join!(there.drain(SERVICE, PATIENCE), take(&mut stream));
+        assert_eq!((drained.tunnels_cut, last), (0, None));
+        assert!(began.elapsed() >= Duration::from_millis(500), "it had no time");
+        there.release(SERVICE);
+    }
+}
+
+#[tokio::test]
 async fn whoever_breaks_off_does_not_look_like_a_broken_client_to_the_server() {
     let mesh = Mesh::new();
     let node = mesh.node(1, config()).await;
