@@ -184,6 +184,7 @@ async fn a_disk_that_is_read_only_for_a_while_is_told_of() {
         stop.cancel();
     };
     tokio::join!(a.replicator.run(stop.clone()), in_time(watching));
+    assert_eq!(a.guids().len(), 3, "one for each change");
     assert_eq!(a.guids(), b.guids());
     assert_eq!(get(&b.backend.promote(V).expect("promote"), "file"), "third!");
 }
