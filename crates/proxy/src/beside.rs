@@ -13,13 +13,15 @@ use hyper::{HeaderMap, Request, Response, StatusCode};
 use tokio::net::TcpStream;
 
 use crate::answer::Answer;
-use crate::body::{RequestBody, ResponseBody};
+use crate::body::ResponseBody;
+use crate::context::Shared;
 use crate::headers::{self, HOPS, INSTANCE, Origin, PORT, SERVICE};
 use crate::pool::Route;
-use crate::proxy::Shared;
+use crate::request_body::RequestBody;
 use crate::route::Place;
 use crate::service::Service;
-use crate::session::{Session, Tunnel};
+use crate::session::Session;
+use crate::tunnel::Tunnel;
 use crate::upstream::{Sent, UpstreamIo};
 
 /// A port of an instance.

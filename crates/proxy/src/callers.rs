@@ -4,15 +4,13 @@
 //!
 //! Each protocol is a module: a pure part that reads what was said, and the conversation around it.
 
-use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use flocker_base::{Protocol, ServiceId};
+use flocker_base::Protocol;
 use hyper::header::HeaderValue;
-use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
@@ -22,15 +20,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::answer::Answer;
 use crate::beside::Further;
-use crate::certificate::{self, Certificate};
+use crate::context::{Listing, Shared};
 use crate::headers::Origin;
 use crate::plain;
 use crate::pool::Route;
-use crate::proxy::{Found, Shared};
-use crate::route::Callers;
 use crate::service::{Service, TunnelSlot};
-use crate::session::Tunnel;
-use crate::tunnel;
+use crate::tunnel::{self, Tunnel};
 use crate::upstream::UpstreamIo;
 
 pub(crate) mod ftp;
@@ -47,73 +42,6 @@ pub(crate) mod ssh;
 const MOST_BYTES: usize = 64 * 1024;
 /// The first byte of TLS.
 const TLS: u8 = 22;
-
-/// A port's [`Callers`], as connections look them up.
-#[derive(Clone, Debug)]
-pub(crate) struct Listing {
-    pub(crate) protocol: Protocol,
-    names: HashMap<String, Found>,
-    certificates: Vec<Certificate>,
-    tls: Option<Arc<ServerConfig>>,
-    ssh_key: Option<ssh::SshKey>,
-}
-
-impl Listing {
-    /// Keeps what `former` knows of TLS if the certificates are the same: clients may resume.
-    pub(crate) fn new(
-        callers: &Callers,
-        services: &HashMap<ServiceId, Arc<Service>>,
-        former: Option<&Self>,
-    ) -> Self {
-        let names = callers.names.iter();
-        let before = |name: &str| former.and_then(|former| former.names.get(name));
-        let names = names
-            .filter_map(|(name, id)| {
-                Some((name.clone(), Found::anew(services.get(id)?, before(name))))
-            })
-            .collect();
-        let (protocol, certificates) = (callers.protocol, callers.certificates.clone());
-        let same = former.filter(|it| it.protocol == protocol && it.certificates == certificates);
-        let tls = match same {
-            Some(former) => former.tls.clone(),
-            None => certificate::for_callers(protocol, &certificates).unwrap_or_else(|error| {
-                tracing::error!(%error, %protocol, "no TLS can be offered");
-                None
-            }),
-        };
-        Self { protocol, names, certificates, tls, ssh_key: callers.ssh_key.clone() }
-    }
-
-    /// The service of the first name.
-    fn first(&self) -> Option<Arc<Service>> {
-        self.names.iter().min_by_key(|(name, _)| *name).map(|(_, found)| Arc::clone(&found.service))
-    }
-
-    /// The service that the first of these names means.
-    fn find(&self, names: &[String]) -> Option<Arc<Service>> {
-        let found = names.iter().find_map(|name| self.names.get(name))?;
-        found.note_connection();
-        Some(Arc::clone(&found.service))
-    }
-
-    /// Its routes, as deployment files have them.
-    pub(crate) fn routes(&self, port: u16) -> impl Iterator<Item = (String, &Found)> {
-        let url = move |name: &str| self.protocol.url(name, port);
-        self.names.iter().map(move |(name, found)| (url(name), found))
-    }
-
-    /// All that can be asked for, each once.
-    fn services(&self) -> Vec<Arc<Service>> {
-        let mut all: Vec<_> = self.names.values().map(|it| Arc::clone(&it.service)).collect();
-        all.sort_by_key(|service| Arc::as_ptr(service).addr());
-        all.dedup_by(|one, other| Arc::ptr_eq(one, other));
-        all
-    }
-
-    fn has(&self, service: &Arc<Service>) -> bool {
-        self.names.values().any(|one| Arc::ptr_eq(&one.service, service))
-    }
-}
 
 /// A client's connection, with or without TLS that ends here.
 pub(crate) type ClientIo = Either<TcpStream, Box<TlsStream<TcpStream>>>;
@@ -157,9 +85,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Side<S> {
     }
 }
 
+/// What the protocols remember across connections.
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    postgres: postgres::Sessions,
+    mysql: mysql::sessions::Sessions,
+    /// How unknown SSH users are refused.
+    strangers: ssh::Strangers,
+}
+
 /// A client that is listened to.
 pub(crate) struct Caller<'a> {
     shared: Arc<Shared>,
+    state: &'a State,
     listing: Arc<Listing>,
     origin: Origin,
     side: Side<ClientIo>,
@@ -177,6 +115,7 @@ pub(crate) struct Reached {
 /// Serves one connection to a port of callers.
 pub(crate) async fn serve(
     shared: Arc<Shared>,
+    state: &State,
     listing: Arc<Listing>,
     origin: Origin,
     client: TcpStream,
@@ -184,7 +123,7 @@ pub(crate) async fn serve(
 ) {
     let (from, protocol) = (origin.shown(), listing.protocol);
     let side = Side { io: Either::Left(client), read: BytesMut::new() };
-    let caller = Caller { shared: Arc::clone(&shared), listing, origin, side, shutdown };
+    let caller = Caller { shared: Arc::clone(&shared), state, listing, origin, side, shutdown };
     let served = match protocol {
         Protocol::Imap | Protocol::Imaps => lines::serve(caller, imap::Imap).await,
         Protocol::Pop3 | Protocol::Pop3s => lines::serve(caller, pop3::Pop3::default()).await,
@@ -278,7 +217,7 @@ impl<'a> Caller<'a> {
 
     /// The same in a protocol that has no answer to the wish: what was read since belongs to TLS.
     async fn secure_at_once(self) -> io::Result<Self> {
-        let Self { shared, listing, origin, mut side, shutdown } = self;
+        let Self { shared, state, listing, origin, mut side, shutdown } = self;
         let (Either::Left(socket), Some(tls)) = (side.io, &listing.tls) else {
             let text = "it wishes for TLS where there is none, or is some already";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
@@ -294,7 +233,7 @@ impl<'a> Caller<'a> {
         });
         let stream = tokio::time::timeout(shared.config.header_timeout, agreed).await??;
         let side = Side { io: Either::Right(Box::new(stream)), read: side.read };
-        Ok(Self { shared, listing, origin: origin.secure(), side, shutdown })
+        Ok(Self { shared, state, listing, origin: origin.secure(), side, shutdown })
     }
 
     /// Brings the service's server to the phone. A refusal is logged, and for the protocol to put into words.

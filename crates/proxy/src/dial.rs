@@ -1,30 +1,12 @@
 //! The way to a peer's proxy, as the agent provides it. This crate opens no QUIC connection itself.
 
 use std::io;
-use std::task::{Context, Poll};
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use flocker_base::StoreId;
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
+use tokio::io::DuplexStream;
 
-use crate::wire;
-
-/// A stream of bytes both ways. Dropped, it ends as if all had been said.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
-    /// Breaks off: the peer's next read fails.
-    fn abort(&mut self);
-
-    /// Writes as many of these bytes as there is room for, and takes them off the front. One that can keep them need
-    /// not copy them.
-    fn poll_write_bytes(
-        &mut self,
-        cx: &mut Context<'_>,
-        bytes: &mut Bytes,
-    ) -> Poll<io::Result<()>> {
-        wire::poll_copy(self, cx, bytes)
-    }
-}
+use crate::wire::Stream;
 
 /// Within one process nothing breaks off: it ends.
 impl Stream for DuplexStream {

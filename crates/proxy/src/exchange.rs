@@ -11,15 +11,17 @@ use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, Uri, Version};
 
 use crate::answer::Answer;
-use crate::body::{RequestBody, ResponseBody};
+use crate::body::ResponseBody;
 use crate::gate::Pass;
 use crate::gate::core::Refusal;
 use crate::headers::{self, HOPS, INSTANCE, PORT, REFUSED, SERVICE, Wants};
 use crate::pool::ConnectError;
 use crate::replay::ReplaySource;
+use crate::request_body::RequestBody;
 use crate::route::Place;
 use crate::service::Service;
-use crate::session::{Session, Tunnel};
+use crate::session::Session;
+use crate::tunnel::Tunnel;
 use crate::upstream::{Sent, Upstream, UpstreamIo};
 use crate::watch::Phase;
 

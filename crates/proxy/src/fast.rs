@@ -25,11 +25,11 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use self::request::Asked;
 use crate::answer::{self, Answer};
+use crate::context::Found;
 use crate::counts;
 use crate::gate::{Entry, Pass};
 use crate::headers::{self, Origin, SERVICE};
 use crate::pool::{Bare, Route};
-use crate::proxy::Found;
 use crate::route::Place;
 use crate::service::Service;
 use crate::session::Session;

@@ -5,6 +5,7 @@ use flocker_base::StoreId;
 
 use crate::config::ForwardedPolicy;
 use crate::headers::Origin;
+use crate::postgres_messages;
 use crate::{callers, fast, talk};
 
 /// HTTP/1.1 by the short way, which must make of it what the long one does.
@@ -45,7 +46,7 @@ pub fn ftp_seeds() -> Vec<Vec<u8>> {
 
 /// PostgreSQL's first messages, from both sides.
 pub fn postgres(bytes: &[u8]) {
-    callers::postgres::read_any(bytes);
+    postgres_messages::read_any(bytes);
 }
 
 /// What [`postgres`] begins with.

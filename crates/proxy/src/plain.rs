@@ -11,19 +11,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::address;
 use crate::answer::Answer;
-use crate::body::RequestBody;
+use crate::context::Shared;
 use crate::exchange::Exchange;
 use crate::headers::{self, Origin, PORT, Wants};
-use crate::hello;
-use crate::proxy::Shared;
-use crate::route::host_key;
-use crate::secure;
+use crate::request_body::RequestBody;
 use crate::service::Service;
-use crate::session::{Session, Tunnel};
-use crate::tunnel;
+use crate::session::Session;
+use crate::tunnel::{self, Tunnel};
 
-/// Where services speak TLS that have another port for HTTP.
-const TLS_PORT: u16 = 443;
 /// Roughly what a connection occupies while it waits.
 const WEIGHT_BYTES: u64 = 2_048;
 
@@ -47,50 +42,6 @@ pub(crate) async fn serve(
     }
 }
 
-/// Carries a TLS client's connection to the service that it names, or ends the TLS if this node has the
-/// certificate.
-pub(crate) async fn serve_tls(
-    shared: Arc<Shared>,
-    origin: Origin,
-    mut client: TcpStream,
-    shutdown: &CancellationToken,
-) {
-    let hello = tokio::select! {
-        hello = tokio::time::timeout(shared.config.header_timeout, hello::read(&mut client)) => hello,
-        () = shutdown.cancelled() => return,
-    };
-    let (said, alert) = match hello {
-        Ok(Ok(hello)) => {
-            let key = hello.name.as_deref().and_then(host_key);
-            match key.and_then(|key| shared.tls_name(&key)) {
-                Some((_, Some(certificate))) => {
-                    let (origin, said) = (origin.secure(), hello.bytes);
-                    return secure::serve(shared, certificate, origin, client, said, shutdown)
-                        .await;
-                }
-                Some((found, None)) => {
-                    found.note_connection();
-                    let service = found.service;
-                    let mut early = introduction(&service, &origin, &client).to_vec();
-                    early.extend_from_slice(&hello.bytes);
-                    let early = early.into();
-                    return carry(shared, service, origin, client, early, TLS_PORT, shutdown).await;
-                }
-                None => (format!("no route for {}", hello.shown()), hello::UNKNOWN_NAME.to_vec()),
-            }
-        }
-        Ok(Err(error)) => (error.to_string(), error.alert()),
-        Err(_late) => ("the TLS hello did not come in time".to_owned(), Vec::new()),
-    };
-    if let Some(held_back) = shared.throttle.allow(shared.context.clock.boot()) {
-        tracing::info!(from = origin.shown(), held_back, "TLS connection refused: {said}");
-    }
-    // A few bytes, which a fresh connection takes at once or never.
-    if client.try_write(&alert).is_err() {
-        tracing::debug!("the client did not take its alert");
-    }
-}
-
 /// What a service is told of a client before that says anything, if it asks for it.
 pub(crate) fn introduction(service: &Service, origin: &Origin, client: &TcpStream) -> Bytes {
     match (service.told(), origin.address(), client.local_addr()) {
@@ -100,7 +51,7 @@ pub(crate) fn introduction(service: &Service, origin: &Origin, client: &TcpStrea
 }
 
 /// Carries a connection of which `early` was read already. `port` is the one that it is wanted at, if it has several.
-async fn carry(
+pub(crate) async fn carry(
     shared: Arc<Shared>,
     service: Arc<Service>,
     origin: Origin,

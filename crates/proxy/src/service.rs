@@ -11,8 +11,8 @@ use hyper::header::HeaderValue;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::callers::mysql;
 use crate::gate::Gate;
+use crate::mysql_greeting;
 use crate::route::Place;
 
 /// Between two looks whether all tunnels have ended.
@@ -58,7 +58,7 @@ pub(crate) struct Service {
     id_text: HeaderValue,
     label: ArcSwap<String>,
     pub(crate) gate: Arc<Gate>,
-    pub(crate) mysql: mysql::Server,
+    pub(crate) mysql: mysql_greeting::Server,
     /// Whether it runs in several places at a time.
     shared: AtomicBool,
     /// The ports of its instances, if there are several.
@@ -120,7 +120,7 @@ impl Service {
             id_text,
             label: ArcSwap::from_pointee(text),
             gate,
-            mysql: mysql::Server::default(),
+            mysql: mysql_greeting::Server::default(),
             shared: AtomicBool::new(false),
             exposed: ArcSwap::default(),
             apart: AtomicBool::new(false),

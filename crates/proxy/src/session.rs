@@ -4,8 +4,7 @@
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
-use flocker_base::{BootTime, Clock, Protocol, StoreId};
+use flocker_base::{BootTime, Clock, StoreId};
 use hyper::body::{Body, Incoming};
 use hyper::header::{HOST, HeaderValue, TRANSFER_ENCODING};
 use hyper::http::uri::{Authority, Scheme};
@@ -13,15 +12,15 @@ use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 
 use crate::answer::Answer;
 use crate::beside::{self, Beside};
-use crate::body::{BodyContext, BodyFate, RequestBody, ResponseBody};
+use crate::body::ResponseBody;
+use crate::context::{Found, Shared};
 use crate::counts::Line;
 use crate::exchange::Exchange;
 use crate::headers::{self, Origin, SERVICE, Wants};
-use crate::pool::Route;
-use crate::proxy::{Found, Shared};
+use crate::request_body::{BodyContext, BodyFate, RequestBody};
 use crate::route::host_key;
-use crate::service::{Service, TunnelSlot};
-use crate::upstream::UpstreamIo;
+use crate::service::Service;
+use crate::tunnel::Tunnel;
 use crate::watch::{Limits, Phase, Watch};
 
 /// One client's connection, as its requests see it.
@@ -40,26 +39,6 @@ pub(crate) struct Session {
 #[derive(Clone, Copy, Debug)]
 struct Begun {
     since: Option<BootTime>,
-}
-
-/// The far side of a tunnel.
-pub(crate) struct Tunnel {
-    pub(crate) io: UpstreamIo,
-    pub(crate) early: Bytes,
-    pub(crate) slot: TunnelSlot,
-    pub(crate) route: Arc<Route>,
-    /// Which of its node's instances it leads to, if that is another node.
-    pub(crate) instance: Option<HeaderValue>,
-    /// Whether the far side takes the end for that of a file: it is to hear of it if the client broke off.
-    pub(crate) is_file: bool,
-    /// What both sides speak, if that is known.
-    pub(crate) protocol: Option<Protocol>,
-}
-
-impl std::fmt::Debug for Tunnel {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Tunnel").finish_non_exhaustive()
-    }
 }
 
 impl Session {

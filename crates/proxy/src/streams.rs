@@ -19,9 +19,9 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::body::ResponseBody;
+use crate::context::Shared;
 use crate::headers::Origin;
 use crate::peek;
-use crate::proxy::Shared;
 use crate::session::Session;
 use crate::watch::{Check, Watch};
 

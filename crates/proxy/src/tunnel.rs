@@ -3,16 +3,19 @@
 
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flocker_base::Protocol;
+use hyper::header::HeaderValue;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::pool::Route;
 use crate::seldom::Seldom;
-use crate::session::Tunnel;
+use crate::service::TunnelSlot;
 use crate::splice;
 use crate::talk::{Speaker, Talk};
 use crate::upstream::UpstreamIo;
@@ -209,5 +212,25 @@ where
         to.write_all(said).await?;
         to.flush().await?;
         passing.done().await?;
+    }
+}
+
+/// The far side of a tunnel.
+pub(crate) struct Tunnel {
+    pub(crate) io: UpstreamIo,
+    pub(crate) early: Bytes,
+    pub(crate) slot: TunnelSlot,
+    pub(crate) route: Arc<Route>,
+    /// Which of its node's instances it leads to, if that is another node.
+    pub(crate) instance: Option<HeaderValue>,
+    /// Whether the far side takes the end for that of a file: it is to hear of it if the client broke off.
+    pub(crate) is_file: bool,
+    /// What both sides speak, if that is known.
+    pub(crate) protocol: Option<Protocol>,
+}
+
+impl std::fmt::Debug for Tunnel {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Tunnel").finish_non_exhaustive()
     }
 }

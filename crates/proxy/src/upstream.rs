@@ -19,10 +19,10 @@ use tokio::net::TcpStream;
 use tokio_util::either::Either;
 use tokio_util::task::TaskTracker;
 
-use crate::body::RequestBody;
-use crate::dial::Stream;
 use crate::pool::{OpenSlot, Route};
+use crate::request_body::RequestBody;
 use crate::watch::{Expired, Watch};
+use crate::wire::Stream;
 
 /// What polls a connection: its own task for HTTP/1.1, and as well what HTTP/2 starts behind the scenes.
 enum Driver {

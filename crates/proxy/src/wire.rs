@@ -9,8 +9,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use crate::dial::Stream;
-
 /// A connection with a client or a peer.
 pub(crate) trait Wire: AsyncRead + AsyncWrite + Unpin {
     /// The socket, if nothing lies between.
@@ -58,5 +56,21 @@ pub(crate) fn poll_copy<W: AsyncWrite + Unpin + ?Sized>(
             bytes.advance(written);
             Poll::Ready(Ok(()))
         }
+    }
+}
+
+/// A stream of bytes both ways. Dropped, it ends as if all had been said.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
+    /// Breaks off: the peer's next read fails.
+    fn abort(&mut self);
+
+    /// Writes as many of these bytes as there is room for, and takes them off the front. One that can keep them need
+    /// not copy them.
+    fn poll_write_bytes(
+        &mut self,
+        cx: &mut Context<'_>,
+        bytes: &mut Bytes,
+    ) -> Poll<io::Result<()>> {
+        poll_copy(self, cx, bytes)
     }
 }

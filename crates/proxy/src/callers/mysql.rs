@@ -7,11 +7,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
 use bytes::BytesMut;
 use futures_util::future::select_ok;
 use rustls::crypto::ring;
-use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use self::packets::{Answer, Greeting, Login, SHA2, framed, packet};
@@ -59,15 +57,6 @@ impl From<io::Error> for Refusal {
     fn from(error: io::Error) -> Self {
         Self::for_now(format!("the service's server does not answer as it should: {error}"))
     }
-}
-
-/// What is known of a service's server, if it speaks this protocol.
-#[derive(Debug, Default)]
-pub(crate) struct Server {
-    /// What it said last.
-    greeting: ArcSwapOption<Greeting>,
-    /// Whose turn it is to ask for it.
-    turn: Mutex<()>,
 }
 
 /// A server that has heard who the client is.
@@ -167,7 +156,7 @@ fn find(caller: &Caller<'_>, login: &Login) -> Result<Arc<Service>, Refusal> {
     if let Some(service) = caller.listing.find(&names_of(user, database)) {
         return Ok(service);
     }
-    let same = || caller.shared.mysql.with(&login.user, &caller.origin.shown());
+    let same = || caller.state.mysql.with(&login.user, &caller.origin.shown());
     if database.is_empty()
         && let Some(service) = same().filter(|service| caller.listing.has(service))
     {
@@ -218,17 +207,17 @@ async fn start(mut caller: Caller<'_>, login: &Login, number: u8, shown: u32) ->
         return proven.map(drop);
     }
     let Met { service, mut reached, thread, .. } = met;
-    let shared = Arc::clone(&caller.shared);
+    let state = caller.state;
     let (user, from) = (login.user.clone(), caller.origin.shown());
     let session = Session { service: Arc::clone(&service), user, from, thread };
-    let _known = shared.mysql.note(shown, session);
+    let _known = state.mysql.note(shown, session);
     let let_in = tokio::time::Instant::now();
     while reached.side.read.is_empty() && sessions::may_become_an_ending(&caller.side.read) {
         if !caller.until_spoken(&mut reached, let_in).await {
             return Ok(());
         }
     }
-    let thread = |shown| shared.mysql.thread(shown, &service);
+    let thread = |shown| state.mysql.thread(shown, &service);
     if let Some(said) = sessions::ending(&caller.side.read, thread) {
         caller.side.read = BytesMut::from(&said[..]);
     }

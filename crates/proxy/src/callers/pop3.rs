@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::lines::{self, Next, Refusal, Speech, odd};
 use super::{Caller, Reached, sasl};
+use crate::line;
 
 /// What all servers can do.
 const CAPABILITIES: &str = "TOP\r\nUIDL\r\nRESP-CODES\r\nPIPELINING\r\n";
@@ -37,7 +38,7 @@ enum Command<'a> {
 impl<'a> Command<'a> {
     /// Reads a line without its end.
     fn read(line: &'a [u8]) -> Self {
-        let (name, rest) = lines::word(line);
+        let (name, rest) = line::word(line);
         match name.to_ascii_uppercase().as_slice() {
             b"CAPA" => Self::Capabilities,
             b"NOOP" => Self::Noop,
@@ -181,7 +182,7 @@ async fn log_in(
 /// Reads these bytes as a client's commands: a server hears the user and the password that were said, and no other line.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn read_any(mut bytes: &[u8]) {
-    while let Ok(Some((length, taken))) = lines::line(bytes) {
+    while let Ok(Some((length, taken))) = line::line(bytes) {
         let command = Command::read(&bytes[..length]);
         bytes = &bytes[taken..];
         let (user, password) = match command {

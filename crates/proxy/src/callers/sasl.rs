@@ -6,7 +6,8 @@ use std::io;
 use bytes::Bytes;
 use data_encoding::BASE64;
 
-use super::{Caller, lines};
+use super::Caller;
+use crate::line;
 
 /// What is offered.
 pub(super) const OFFERED: &str = "PLAIN LOGIN";
@@ -88,7 +89,7 @@ pub(super) async fn hear(
     wish: &[u8],
     ask: impl Fn(&str) -> String,
 ) -> io::Result<Result<Login, Fault>> {
-    let (name, first) = lines::word(wish);
+    let (name, first) = line::word(wish);
     let Some(mechanism) = Mechanism::read(name) else { return Ok(Err(Fault::Unknown)) };
     let mut first = Some(first).filter(|it| !it.is_empty()).map(Bytes::copy_from_slice);
     let mut answers = Vec::new();

@@ -5,7 +5,7 @@ use flocker_base::{Epoch, SystemClock};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::dial::Stream;
+use crate::wire::Stream;
 
 struct NoDial;
 

@@ -5,7 +5,7 @@ use super::frames::take;
 use super::tongue::{Follow, Lost};
 use super::{Speaker, Turn};
 use crate::callers::imap::command::literal;
-use crate::callers::lines::word;
+use crate::line::word;
 
 /// So much of a line's beginning is kept, for a tag and a word; and of its end, for a literal's length.
 const START: usize = 128;

@@ -103,7 +103,7 @@ impl Follow for Postgres {
 
     fn farewell(&self, why: &str) -> Option<Vec<u8>> {
         // "Admin shutdown", as a server says it that stops: clients connect again.
-        Some(crate::callers::postgres::fatal("57P01", why))
+        Some(crate::postgres_messages::fatal("57P01", why))
     }
 }
 

@@ -18,8 +18,7 @@ use super::dialogue::Way;
 use super::words;
 use crate::beside::Further;
 use crate::config::ProxyConfig;
-use crate::session::Tunnel;
-use crate::tunnel;
+use crate::tunnel::{self, Tunnel};
 
 /// The most that a client may have at once. It has one at a time, but the next may begin before the last is over.
 const MOST_TRANSFERS: usize = 8;

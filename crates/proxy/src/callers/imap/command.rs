@@ -4,7 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 
-use crate::callers::lines;
+use crate::line;
 
 /// The longest literal: a user or a password.
 const MOST_LITERAL: usize = 4_096;
@@ -48,7 +48,7 @@ pub(super) enum Heard {
 pub(super) fn read(bytes: &[u8], granted: usize) -> io::Result<Option<(Heard, usize)>> {
     let (mut end, mut waited) = (0, 0);
     loop {
-        let Some((text, whole)) = lines::line(&bytes[end..])? else { return Ok(None) };
+        let Some((text, whole)) = line::line(&bytes[end..])? else { return Ok(None) };
         let text = &bytes[end..end + text];
         end += whole;
         let Some((length, waits)) = literal(text) else { break };
@@ -86,7 +86,7 @@ pub(crate) fn literal(line: &[u8]) -> Option<(usize, bool)> {
 fn command(bytes: &[u8]) -> Command {
     let text = bytes.strip_suffix(b"\n").unwrap_or(bytes);
     let text = text.strip_suffix(b"\r").unwrap_or(text);
-    let (tag, rest) = lines::word(text);
+    let (tag, rest) = line::word(text);
     let is_tag = |b: &u8| b.is_ascii_graphic() && !b"(){%*\"\\+".contains(b);
     let Some(tag) = std::str::from_utf8(tag)
         .ok()
@@ -94,7 +94,7 @@ fn command(bytes: &[u8]) -> Command {
     else {
         return Command { tag: "*".to_owned(), wish: Wish::Malformed };
     };
-    let (name, rest) = lines::word(rest);
+    let (name, rest) = line::word(rest);
     let wish = match name.to_ascii_uppercase().as_slice() {
         b"CAPABILITY" => Wish::Capability,
         b"NOOP" => Wish::Noop,
@@ -117,7 +117,7 @@ fn string(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let (found, rest) = match text.first()? {
         b'"' => quoted(&text[1..])?,
         b'{' => {
-            let (length, whole) = lines::line(text).ok()??;
+            let (length, whole) = line::line(text).ok()??;
             let (length, _) = literal(&text[..length])?;
             let end = whole.checked_add(length)?;
             (text.get(whole..end)?.to_vec(), &text[end..])

@@ -14,8 +14,8 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::callers::{Reached, Side};
-use crate::dial::Stream;
 use crate::upstream::UpstreamIo;
+use crate::wire::Stream;
 
 /// Goes on within TLS, which the server has agreed to.
 pub(super) async fn begin(reached: Reached) -> io::Result<Reached> {

@@ -42,7 +42,7 @@ const NONE: &str = "flocker";
 
 /// What a server says first.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Greeting {
+pub(crate) struct Greeting {
     pub(super) version: String,
     /// The number of its thread for the connection, by which others may end what it does.
     pub(super) thread: u32,

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use crate::callers::lines::{self, domain_name};
+use crate::line::{self, domain_name};
 
 /// The longest address with its domain (RFC 5321, section 4.5.3.1, and a little more).
 const MOST_ADDRESS: usize = 512;
@@ -53,11 +53,11 @@ pub(super) struct Recipient {
 
 /// Reads a line. Else the answer that says what is wrong with it.
 pub(super) fn read(line: &[u8]) -> Result<Wish, &'static str> {
-    let (name, rest) = lines::word(line);
+    let (name, rest) = line::word(line);
     let is_alone = rest.is_empty();
     Ok(match name.to_ascii_uppercase().as_slice() {
         word @ (b"EHLO" | b"HELO") => {
-            let name = std::str::from_utf8(lines::word(rest).0).unwrap_or_default();
+            let name = std::str::from_utf8(line::word(rest).0).unwrap_or_default();
             let is_name = |b: u8| b.is_ascii_graphic() && !matches!(b, b'<' | b'>' | b'"' | b'\\');
             if !(1..=MOST_NAME).contains(&name.len()) || !name.bytes().all(is_name) {
                 return Err("501 5.5.4 Say your name with it");

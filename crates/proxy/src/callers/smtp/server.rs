@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::command::Sender;
 use super::content::Content;
 use crate::callers::{Caller, Reached, lines};
+use crate::line;
 use crate::service::Service;
 
 /// The longest that each side is waited for: clients wait so long for most answers, and for what becomes of a message
@@ -51,7 +52,7 @@ impl Reply {
 /// Reads the code of a whole reply, and its length.
 fn reply(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
     let mut end = 0;
-    while let Some((length, whole)) = lines::line(&bytes[end..])? {
+    while let Some((length, whole)) = line::line(&bytes[end..])? {
         let line = &bytes[end..end + length];
         end += whole;
         let code = line.get(..3).filter(|code| code.iter().all(u8::is_ascii_digit));

@@ -141,11 +141,11 @@ impl<'a, 'b> Login<'a, 'b> {
 
     /// Learns from a server's answer how to refuse others. The answer, without what can't be done through a node.
     fn learn(&mut self, attempt: Attempt, answer: Vec<u8>, since: BootTime) -> io::Result<Vec<u8>> {
-        let shared = &self.caller.shared;
+        let (shared, state) = (&self.caller.shared, self.caller.state);
         let took = shared.context.clock.boot() - since;
         if answer[0] != message::LOGIN_FAILED {
             if (answer[0], attempt) == (message::LOGIN_GOES_ON, Attempt::Questions) {
-                shared.strangers.learn(attempt, None, took);
+                state.strangers.learn(attempt, None, took);
             }
             return Ok(answer);
         }
@@ -154,14 +154,14 @@ impl<'a, 'b> Login<'a, 'b> {
         let possible = methods.split(',').filter(|method| METHODS.contains(method));
         self.methods = possible.collect::<Vec<_>>().join(",");
         if !is_partly_done {
-            shared.strangers.learn(attempt, Some(&self.methods), took);
+            state.strangers.learn(attempt, Some(&self.methods), took);
         }
         Ok(login_failed(&self.methods, is_partly_done))
     }
 
     /// Refuses somebody whom no route knows.
     async fn refuse(&mut self, attempt: Attempt) -> Vec<u8> {
-        let (pause, answer) = self.caller.shared.strangers.answer(attempt);
+        let (pause, answer) = self.caller.state.strangers.answer(attempt);
         tokio::time::sleep(pause).await;
         let counts = answer[0] == message::LOGIN_FAILED && attempt != Attempt::Nothing;
         self.failures += usize::from(counts);

@@ -1,0 +1,399 @@
+//! State that all connections share: the configuration, the limits and the current routing table.
+//! It applies route changes and answers lookups; it handles no request.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use arc_swap::ArcSwap;
+use flocker_base::{Clock, Protocol, ServiceId, StoreId};
+use rustls::ServerConfig;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::callers::ssh::SshKey;
+use crate::certificate::{self, Certificate};
+use crate::clients::Clients;
+use crate::config::ProxyConfig;
+use crate::dial::Dial;
+use crate::files::Files;
+use crate::gate::core::Limits;
+use crate::gate::{Gate, Probe};
+use crate::places::Places;
+use crate::pool::{Pool, PoolContext, Route, Target};
+use crate::route::{Callers, Place, RouteTable, host_key};
+use crate::service::Service;
+use crate::stats::{Counts, RouteStats};
+use crate::throttle::Throttle;
+use crate::workers::Workers;
+
+/// A port's [`Callers`], as connections look them up.
+#[derive(Clone, Debug)]
+pub(crate) struct Listing {
+    pub(crate) protocol: Protocol,
+    names: HashMap<String, Found>,
+    certificates: Vec<Certificate>,
+    pub(crate) tls: Option<Arc<ServerConfig>>,
+    pub(crate) ssh_key: Option<SshKey>,
+}
+
+impl Listing {
+    /// Keeps what `former` knows of TLS if the certificates are the same: clients may resume.
+    pub(crate) fn new(
+        callers: &Callers,
+        services: &HashMap<ServiceId, Arc<Service>>,
+        former: Option<&Self>,
+    ) -> Self {
+        let names = callers.names.iter();
+        let before = |name: &str| former.and_then(|former| former.names.get(name));
+        let names = names
+            .filter_map(|(name, id)| {
+                Some((name.clone(), Found::anew(services.get(id)?, before(name))))
+            })
+            .collect();
+        let (protocol, certificates) = (callers.protocol, callers.certificates.clone());
+        let same = former.filter(|it| it.protocol == protocol && it.certificates == certificates);
+        let tls = match same {
+            Some(former) => former.tls.clone(),
+            None => certificate::for_callers(protocol, &certificates).unwrap_or_else(|error| {
+                tracing::error!(%error, %protocol, "no TLS can be offered");
+                None
+            }),
+        };
+        Self { protocol, names, certificates, tls, ssh_key: callers.ssh_key.clone() }
+    }
+
+    /// The service of the first name.
+    pub(crate) fn first(&self) -> Option<Arc<Service>> {
+        self.names.iter().min_by_key(|(name, _)| *name).map(|(_, found)| Arc::clone(&found.service))
+    }
+
+    /// The service that the first of these names means.
+    pub(crate) fn find(&self, names: &[String]) -> Option<Arc<Service>> {
+        let found = names.iter().find_map(|name| self.names.get(name))?;
+        found.note_connection();
+        Some(Arc::clone(&found.service))
+    }
+
+    /// Its routes, as deployment files have them.
+    pub(crate) fn routes(&self, port: u16) -> impl Iterator<Item = (String, &Found)> {
+        let url = move |name: &str| self.protocol.url(name, port);
+        self.names.iter().map(move |(name, found)| (url(name), found))
+    }
+
+    /// All that can be asked for, each once.
+    pub(crate) fn services(&self) -> Vec<Arc<Service>> {
+        let mut all: Vec<_> = self.names.values().map(|it| Arc::clone(&it.service)).collect();
+        all.sort_by_key(|service| Arc::as_ptr(service).addr());
+        all.dedup_by(|one, other| Arc::ptr_eq(one, other));
+        all
+    }
+
+    pub(crate) fn has(&self, service: &Arc<Service>) -> bool {
+        self.names.values().any(|one| Arc::ptr_eq(&one.service, service))
+    }
+}
+
+/// What all connections share.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) config: Arc<ProxyConfig>,
+    pub(crate) context: PoolContext,
+    pub(crate) throttle: Throttle,
+    pub(crate) clients: Arc<Clients>,
+    /// Those that come by links: the public's do not keep them out.
+    pub(crate) linked: Arc<Clients>,
+    pub(crate) workers: Workers,
+    table: ArcSwap<Table>,
+    /// Changes to the table and to gates happen one at a time.
+    changing: Mutex<HashMap<StoreId, Arc<Pool>>>,
+}
+
+/// Where a route leads.
+#[derive(Clone, Debug)]
+pub(crate) struct Found {
+    pub(crate) service: Arc<Service>,
+    /// What comes by it; of what peers send on nothing is counted.
+    pub(crate) counts: Option<Arc<Counts>>,
+}
+
+/// The routes as requests look them up.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Table {
+    hosts: HashMap<String, Found>,
+    tls_names: HashMap<String, Found>,
+    /// In the form of `tls_names`.
+    certificates: HashMap<String, Certificate>,
+    ports: HashMap<u16, Found>,
+    callers: HashMap<u16, Arc<Listing>>,
+    services: HashMap<ServiceId, Arc<Service>>,
+    /// Not in the routes (any more), but remembered: on hold, or with requests in flight.
+    others: HashMap<ServiceId, Arc<Service>>,
+}
+
+impl Found {
+    /// Counts on if the route was there before.
+    pub(crate) fn anew(service: &Arc<Service>, former: Option<&Self>) -> Self {
+        let counts = former.and_then(|former| former.counts.clone()).unwrap_or_default();
+        Self { service: Arc::clone(service), counts: Some(counts) }
+    }
+
+    pub(crate) fn note_connection(&self) {
+        if let Some(counts) = &self.counts {
+            counts.note_connection();
+        }
+    }
+
+    fn stats(&self, route: String) -> (String, String, RouteStats) {
+        let counts = self.counts.as_ref().map(|counts| counts.stats()).unwrap_or_default();
+        (route, self.service.label().to_string(), counts)
+    }
+}
+
+impl Shared {
+    /// A context without routes.
+    pub(crate) fn new(config: ProxyConfig, dial: Arc<dyn Dial>, clock: Arc<dyn Clock>) -> Self {
+        let config = Arc::new(config);
+        let closing = CancellationToken::new();
+        let context = PoolContext {
+            config: Arc::clone(&config),
+            dial,
+            clock,
+            files: Files::of_this_process(),
+            tasks: TaskTracker::new(),
+            closing: closing.clone(),
+        };
+        Self {
+            config,
+            context,
+            throttle: Throttle::default(),
+            clients: Arc::default(),
+            linked: Arc::default(),
+            workers: Workers::new(closing),
+            table: ArcSwap::from_pointee(Table::default()),
+            changing: Mutex::new(HashMap::new()),
+        }
+    }
+
+    pub(crate) fn route_stats(&self) -> Vec<(String, String, RouteStats)> {
+        let table = self.table.load();
+        let named = |scheme: &'static str, routes: &HashMap<String, Found>| {
+            let stats = routes.iter().map(|(name, it)| it.stats(format!("{scheme}://{name}")));
+            stats.collect::<Vec<_>>()
+        };
+        let mut all = named("http", &table.hosts);
+        all.extend(named("https", &table.tls_names));
+        all.extend(table.ports.iter().map(|(port, it)| it.stats(format!("tcp://:{port}"))));
+        for (port, listing) in &table.callers {
+            all.extend(listing.routes(*port).map(|(route, it)| it.stats(route)));
+        }
+        all.sort_by(|a, b| a.0.cmp(&b.0));
+        all
+    }
+
+    /// The service that a host name (as [`host_key`] makes it) belongs to.
+    pub(crate) fn host(&self, key: &str) -> Option<Found> {
+        self.table.load().hosts.get(key).cloned()
+    }
+
+    /// The service that a TLS client's name (as [`host_key`] makes it) belongs to, and the certificate if
+    /// TLS ends here.
+    pub(crate) fn tls_name(&self, key: &str) -> Option<(Found, Option<Certificate>)> {
+        let table = self.table.load();
+        let found = table.tls_names.get(key)?;
+        Some((found.clone(), table.certificates.get(key).cloned()))
+    }
+
+    /// The service that connections to a port belong to.
+    pub(crate) fn port(&self, port: u16) -> Option<Found> {
+        self.table.load().ports.get(&port).cloned()
+    }
+
+    /// Whom the clients of a port can ask for.
+    pub(crate) fn callers(&self, port: u16) -> Option<Arc<Listing>> {
+        self.table.load().callers.get(&port).cloned()
+    }
+
+    /// A service that the routes name.
+    pub(crate) fn service(&self, id: ServiceId) -> Option<Arc<Service>> {
+        self.table.load().services.get(&id).cloned()
+    }
+
+    /// Tries the places in turn until one answers or nobody waits for it any more.
+    pub(crate) fn probe(&self, service: &Arc<Service>, probe: Probe) {
+        let first = self.config.probe_first;
+        let longest = self.config.probe_longest;
+        let gate = Arc::clone(&service.gate);
+        let probing = async move {
+            let mut pause = first.saturating_mul(1 << probe.attempt().min(16)).min(longest);
+            for route in probe.places.routes().iter().cycle() {
+                tokio::time::sleep(pause).await;
+                if !gate.wants(&probe) {
+                    return;
+                }
+                match route.pool().connect().await {
+                    Ok(upstream) => {
+                        upstream.give_back(route);
+                        gate.revived(&probe);
+                        return;
+                    }
+                    Err(error) => tracing::debug!(%error, "still unreachable"),
+                }
+                pause = pause.saturating_mul(2).min(longest);
+            }
+        };
+        let closing = self.context.closing.clone();
+        self.context.tasks.spawn(closing.run_until_cancelled_owned(probing));
+    }
+
+    pub(crate) fn set_routes(&self, routes: &RouteTable) {
+        let mut peers = self.changing();
+        let old = self.table.load_full();
+        let mut table = Table::default();
+        let ids = routes.hosts.values().chain(routes.tls_names.values());
+        let ids = ids.chain(routes.ports.values()).chain(routes.services.keys());
+        let ids = ids.chain(routes.shared.keys());
+        let ids = ids.chain(routes.callers.values().flat_map(|callers| callers.names.values()));
+        for &id in ids {
+            table.services.entry(id).or_insert_with(|| {
+                let known = old.services.get(&id).or_else(|| old.others.get(&id));
+                known.cloned().unwrap_or_else(|| self.new_service(id))
+            });
+        }
+        table.hosts = named(&routes.hosts, &table.services, &old.hosts);
+        table.tls_names = named(&routes.tls_names, &table.services, &old.tls_names);
+        let certificates = routes.certificates.iter();
+        table.certificates = certificates
+            .filter_map(|(name, own)| Some((host_key(name)?.into_owned(), own.clone())))
+            .collect();
+        for (port, id) in &routes.ports {
+            if let Some(service) = table.services.get(id) {
+                table.ports.insert(*port, Found::anew(service, old.ports.get(port)));
+            }
+        }
+        let callers = routes.callers.iter().map(|(port, callers)| {
+            let former = old.callers.get(port).map(|former| &**former);
+            (*port, Arc::new(Listing::new(callers, &table.services, former)))
+        });
+        table.callers = callers.collect();
+        for (id, service) in old.services.iter().chain(&old.others) {
+            if !table.services.contains_key(id) && !service.is_forgettable() {
+                table.others.insert(*id, Arc::clone(service));
+            }
+        }
+        let removed: Vec<_> = old
+            .services
+            .iter()
+            .filter(|(id, _)| !table.services.contains_key(id))
+            .map(|(_, service)| Arc::clone(service))
+            .collect();
+        let services = table.services.clone();
+        // Requests find the new table before any gate opens onto a new place.
+        self.table.store(Arc::new(table));
+        for (id, service) in &services {
+            if let Some(name) = routes.names.get(id) {
+                service.set_label(name);
+            }
+            service.set_exposed(routes.exposed.get(id).map_or(&[], Vec::as_slice));
+            service.set_told(routes.told.get(id).copied());
+            if routes.services.get(id) == Some(&Place::Stopped) {
+                service.gate.stop();
+                continue;
+            }
+            service.set_apart(routes.apart.contains(id));
+            let alone = || routes.services.get(id).map_or(&[][..], std::slice::from_ref);
+            let shared = routes.shared.get(id);
+            service.set_shared(shared.is_some());
+            let places = shared.map_or_else(alone, Vec::as_slice);
+            let places = self.places(&mut peers, service, places, shared.is_some());
+            service.gate.place(places, &routes.silent);
+        }
+        for service in removed {
+            service.gate.remove();
+        }
+        let places = routes.services.values().chain(routes.shared.values().flatten());
+        let named: HashSet<StoreId> = places.filter_map(|place| place.node()).collect();
+        peers.retain(|node, _| named.contains(node));
+    }
+
+    /// The ways to these places. One that the service has already keeps its connections and its count.
+    fn places(
+        &self,
+        peers: &mut HashMap<StoreId, Arc<Pool>>,
+        service: &Service,
+        places: &[Place],
+        shared: bool,
+    ) -> Option<Arc<Places>> {
+        let known = service.gate.places().filter(|known| known.are_shared() == shared);
+        if known.as_ref().is_some_and(|known| known.are(places)) {
+            return known;
+        }
+        let way = |place: &Place| {
+            let known = known.as_ref().and_then(|known| known.to(*place)).map(Arc::clone);
+            known.or_else(|| self.route(peers, *place))
+        };
+        Places::new(places.iter().filter_map(way).collect(), shared)
+    }
+
+    fn route(&self, peers: &mut HashMap<StoreId, Arc<Pool>>, place: Place) -> Option<Arc<Route>> {
+        let new = |target| Pool::new(target, self.context.clone());
+        let pool = match place {
+            Place::Unknown | Place::Stopped => return None,
+            Place::Local { address, .. } => new(Target::Backend(address)),
+            Place::Remote { node } => {
+                Arc::clone(peers.entry(node).or_insert_with(|| new(Target::Peer(node))))
+            }
+        };
+        Some(Arc::new(Route::new(place, pool)))
+    }
+
+    pub(crate) fn service_or_other(&self, id: ServiceId) -> Option<Arc<Service>> {
+        let table = self.table.load();
+        table.services.get(&id).or_else(|| table.others.get(&id)).cloned()
+    }
+
+    /// The service, remembered from now on even if the routes do not name it.
+    pub(crate) fn remembered(&self, id: ServiceId) -> Arc<Service> {
+        let _changing = self.changing();
+        if let Some(service) = self.service_or_other(id) {
+            return service;
+        }
+        let service = self.new_service(id);
+        let old = self.table.load_full();
+        let mut others = old.others.clone();
+        others.insert(id, Arc::clone(&service));
+        self.table.store(Arc::new(Table { others, ..Table::clone(&old) }));
+        service
+    }
+
+    fn new_service(&self, id: ServiceId) -> Arc<Service> {
+        let limits = Limits {
+            max_held: self.config.max_held,
+            max_held_bytes: self.config.max_held_bytes,
+            max_hold: self.config.max_hold,
+        };
+        Service::new(id, Gate::new(limits, Arc::clone(&self.context.clock)))
+    }
+
+    fn changing(&self) -> MutexGuard<'_, HashMap<StoreId, Arc<Pool>>> {
+        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Routes by name, in the form in which names are looked up.
+fn named(
+    routes: &HashMap<String, ServiceId>,
+    services: &HashMap<ServiceId, Arc<Service>>,
+    old: &HashMap<String, Found>,
+) -> HashMap<String, Found> {
+    let mut named = HashMap::with_capacity(routes.len());
+    for (host, id) in routes {
+        match (host_key(host), services.get(id)) {
+            (Some(key), Some(service)) => {
+                let found = Found::anew(service, old.get(&*key));
+                named.insert(key.into_owned(), found);
+            }
+            _ => tracing::warn!(host, "a route's host is no valid host name: left out"),
+        }
+    }
+    named
+}
