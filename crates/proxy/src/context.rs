@@ -10,21 +10,21 @@ use rustls::ServerConfig;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::callers::ssh::SshKey;
-use crate::certificate::{self, Certificate};
-use crate::clients::Clients;
+use crate::codec::ssh::key::SshKey;
 use crate::config::ProxyConfig;
-use crate::dial::Dial;
-use crate::files::Files;
-use crate::gate::core::Limits;
-use crate::gate::{Gate, Probe};
-use crate::places::Places;
-use crate::pool::{Pool, PoolContext, Route, Target};
-use crate::route::{Callers, Place, RouteTable, host_key};
+use crate::io::connection_limits::Clients;
+use crate::io::fd_budget::Files;
+use crate::io::log_limit::Throttle;
+use crate::io::workers::Workers;
+use crate::routing::certificate::{self, Certificate};
+use crate::routing::table::{Callers, Place, RouteTable, host_key};
 use crate::service::Service;
-use crate::stats::{Counts, RouteStats};
-use crate::throttle::Throttle;
-use crate::workers::Workers;
+use crate::service::balancer::Places;
+use crate::service::gate::core::Limits;
+use crate::service::gate::{Gate, Probe};
+use crate::service::stats::{Counts, RouteStats};
+use crate::upstream::dial::Dial;
+use crate::upstream::pool::{Pool, PoolContext, Route, Target};
 
 /// A port's [`Callers`], as connections look them up.
 #[derive(Clone, Debug)]

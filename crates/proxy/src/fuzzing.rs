@@ -3,17 +3,20 @@
 
 use flocker_base::StoreId;
 
+use crate::codec::http_headers::Origin;
+use crate::codec::smtp::{command, content};
+use crate::codec::{imap, postgres};
 use crate::config::ForwardedPolicy;
-use crate::headers::Origin;
-use crate::postgres_messages;
-use crate::{callers, fast, talk};
+use crate::http::fast_path::equivalence;
+use crate::protocol;
+use crate::tunnel::drain;
 
 /// HTTP/1.1 by the short way, which must make of it what the long one does.
 pub fn http(bytes: &[u8]) {
     let from = std::net::SocketAddr::from(([10, 0, 0, 9], 1000));
-    fast::same::request(bytes, &Origin::client(from, &ForwardedPolicy::Replace));
-    fast::same::request(bytes, &Origin::Peer(StoreId::from_bytes([1; 16])));
-    fast::same::response(bytes);
+    equivalence::request(bytes, &Origin::client(from, &ForwardedPolicy::Replace));
+    equivalence::request(bytes, &Origin::Peer(StoreId::from_bytes([1; 16])));
+    equivalence::response(bytes);
 }
 
 /// What [`http`] begins with.
@@ -30,7 +33,7 @@ pub fn http_seeds() -> Vec<Vec<u8>> {
 
 /// FTP's control connection, from both sides.
 pub fn ftp(bytes: &[u8]) {
-    callers::ftp::read_any(bytes);
+    protocol::ftp::read_any(bytes);
 }
 
 /// What [`ftp`] begins with.
@@ -46,7 +49,7 @@ pub fn ftp_seeds() -> Vec<Vec<u8>> {
 
 /// PostgreSQL's first messages, from both sides.
 pub fn postgres(bytes: &[u8]) {
-    postgres_messages::read_any(bytes);
+    postgres::read_any(bytes);
 }
 
 /// What [`postgres`] begins with.
@@ -62,10 +65,10 @@ pub fn postgres_seeds() -> Vec<Vec<u8>> {
 /// What clients of mail say before they are known: IMAP's commands, POP3's, and logins. And what is followed
 /// of a conversation behind a login, a database's too.
 pub fn mail_login(bytes: &[u8]) {
-    callers::imap::command::read_any(bytes);
-    callers::pop3::read_any(bytes);
-    callers::sasl::read_any(bytes);
-    talk::read_any(bytes);
+    imap::read_any(bytes);
+    protocol::pop3::read_any(bytes);
+    protocol::sasl::read_any(bytes);
+    drain::read_any(bytes);
 }
 
 /// What [`mail_login`] begins with.
@@ -93,8 +96,8 @@ pub fn mail_login_seeds() -> Vec<Vec<u8>> {
 
 /// SMTP's commands, line by line, and the content of messages.
 pub fn smtp(bytes: &[u8]) {
-    bytes.split(|byte| *byte == b'\n').for_each(callers::smtp::command::read_any);
-    callers::smtp::content::read_any(bytes);
+    bytes.split(|byte| *byte == b'\n').for_each(command::read_any);
+    content::read_any(bytes);
 }
 
 /// What [`smtp`] begins with.
@@ -108,7 +111,7 @@ pub fn smtp_seeds() -> Vec<Vec<u8>> {
 
 /// MySQL's first packets, from both sides.
 pub fn mysql(bytes: &[u8]) {
-    callers::mysql::read_any(bytes);
+    protocol::mysql::read_any(bytes);
 }
 
 /// What [`mysql`] begins with.
@@ -125,11 +128,11 @@ pub fn mysql_seeds() -> Vec<Vec<u8>> {
 
 /// SSH: what strangers say, keys, and the messages of those whom keys are agreed upon with.
 pub fn ssh(bytes: &[u8]) {
-    callers::ssh::read_any(bytes);
+    protocol::ssh::read_any(bytes);
 }
 
 /// What [`ssh`] begins with.
 #[must_use]
 pub fn ssh_seeds() -> Vec<Vec<u8>> {
-    callers::ssh::seeds()
+    protocol::ssh::seeds()
 }

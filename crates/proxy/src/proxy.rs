@@ -9,21 +9,21 @@ use flocker_base::{Clock, ServiceId, StoreId};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use crate::callers;
 use crate::config::ProxyConfig;
 use crate::context::Shared;
-use crate::dial::Dial;
-use crate::route::{Place, RouteTable};
-use crate::server::{self, Door};
+use crate::io::stream::Stream;
+use crate::listener::{self, Door};
+use crate::protocol;
+use crate::routing::table::{Place, RouteTable};
+use crate::service::stats::RouteStats;
 use crate::service::{Drained, ServiceStats};
-use crate::stats::RouteStats;
-use crate::wire::Stream;
+use crate::upstream::dial::Dial;
 
 /// The proxy. Clones are handles to the same one.
 #[derive(Clone, Debug)]
 pub struct Proxy {
     shared: Arc<Shared>,
-    protocols: Arc<callers::State>,
+    protocols: Arc<protocol::State>,
 }
 
 impl Proxy {
@@ -84,12 +84,12 @@ impl Proxy {
         shutdown: &CancellationToken,
     ) {
         let (shared, protocols) = (Arc::clone(&self.shared), &self.protocols);
-        server::serve_link(shared, protocols, service, client, from, shutdown).await;
+        listener::serve_link(shared, protocols, service, client, from, shutdown).await;
     }
 
     /// Serves the requests on a stream that the peer `from` opened, until it ends.
     pub async fn serve_forwarded(&self, from: StoreId, stream: Box<dyn Stream>) {
-        server::serve_forwarded(Arc::clone(&self.shared), from, stream).await;
+        listener::serve_forwarded(Arc::clone(&self.shared), from, stream).await;
     }
 
     /// Holds the requests that come for a service from now on, until [`Proxy::release`].
@@ -173,6 +173,6 @@ impl Proxy {
         shutdown: CancellationToken,
     ) {
         let (shared, protocols) = (Arc::clone(&self.shared), Arc::clone(&self.protocols));
-        server::serve(shared, protocols, listener, door, listening, shutdown).await;
+        listener::serve(shared, protocols, listener, door, listening, shutdown).await;
     }
 }

@@ -11,9 +11,13 @@ use hyper::header::HeaderValue;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::gate::Gate;
-use crate::mysql_greeting;
-use crate::route::Place;
+use self::gate::Gate;
+use crate::routing::table::Place;
+
+pub(crate) mod balancer;
+pub(crate) mod gate;
+pub(crate) mod mysql_greeting;
+pub(crate) mod stats;
 
 /// Between two looks whether all tunnels have ended.
 const LOOK_EVERY: Duration = Duration::from_millis(1);

@@ -13,12 +13,14 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::pool::Route;
-use crate::seldom::Seldom;
+use self::drain::{Speaker, Talk};
+use crate::io::lazy_poll::Seldom;
 use crate::service::TunnelSlot;
-use crate::splice;
-use crate::talk::{Speaker, Talk};
-use crate::upstream::UpstreamIo;
+use crate::upstream::connection::UpstreamIo;
+use crate::upstream::pool::Route;
+
+pub(crate) mod drain;
+pub(crate) mod splice;
 
 /// For so long a client may say nothing more to a service that has ended its side.
 const LAST_WORDS: Duration = Duration::from_secs(120);

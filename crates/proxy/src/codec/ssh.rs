@@ -1,0 +1,8 @@
+//! The SSH transport layer (RFC 4253), without I/O.
+
+pub(crate) mod kex;
+pub(crate) mod key;
+pub(crate) mod packet;
+pub(crate) mod signature;
+pub(crate) mod transport;
+pub(crate) mod wire;

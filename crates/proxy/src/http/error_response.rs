@@ -1,0 +1,186 @@
+//! The proxy's own answers. Each says what was attempted, why it failed and what to do; none
+//! pretends to come from the service.
+
+use std::fmt::Display;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use flocker_base::{Clock, StoreId};
+use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
+use hyper::{HeaderMap, Response, StatusCode};
+
+use crate::codec::http_headers::{self, REFUSED};
+use crate::config::ProxyConfig;
+use crate::http::response_body::ResponseBody;
+use crate::io::deadlines::Expired;
+use crate::service::gate::core::Refusal;
+
+/// Now, as HTTP writes it.
+pub(crate) fn date(clock: &dyn Clock) -> String {
+    let now = Duration::from_millis(clock.wall().as_millis());
+    httpdate::fmt_http_date(SystemTime::UNIX_EPOCH + now)
+}
+
+/// An answer of the proxy's own.
+#[derive(Debug)]
+pub(crate) struct Answer {
+    pub(crate) status: StatusCode,
+    pub(crate) text: String,
+    /// The client may try again in a second.
+    pub(crate) retry: bool,
+    /// Nothing of the request was acted on and a peer that forwarded it may send it again.
+    pub(crate) handed_back: bool,
+    /// The connection can't be used any further.
+    pub(crate) close: bool,
+}
+
+impl Answer {
+    pub(crate) fn new(status: StatusCode, text: impl Into<String>) -> Self {
+        Self { status, text: text.into(), retry: false, handed_back: false, close: false }
+    }
+
+    pub(crate) fn bad_request(text: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, text).closing()
+    }
+
+    pub(crate) fn unavailable(text: impl Into<String>) -> Self {
+        Self { retry: true, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, text) }
+    }
+
+    pub(crate) fn too_large(limit: u64) -> Self {
+        let text = format!("the request body is longer than the {limit} bytes this node allows");
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, text).closing()
+    }
+
+    /// The gate did not let a request in.
+    pub(crate) fn refused(label: &str, config: &ProxyConfig, why: Refusal) -> Self {
+        match why {
+            Refusal::TooMany => Self::unavailable(format!(
+                "service '{label}' is moving or away, and {} requests wait for it already, which \
+                 is the most this node holds; nothing of the request was sent; try again",
+                config.max_held
+            )),
+            Refusal::TooManyBytes => Self::unavailable(format!(
+                "service '{label}' is moving or away, and the requests that wait for it occupy \
+                 the {} bytes this node gives them; nothing of the request was sent; try again",
+                config.max_held_bytes
+            )),
+            Refusal::TooLong => Self::unavailable(format!(
+                "service '{label}' is moving or away: the request waited {:?}, which is as long as \
+                 this node holds one; nothing of it was sent; try again",
+                config.max_hold
+            )),
+            Refusal::Removed => {
+                Self::new(StatusCode::NOT_FOUND, format!("service '{label}' was removed"))
+            }
+            Refusal::Stopped => Self::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("service '{label}' is stopped until somebody starts it again"),
+            ),
+        }
+    }
+
+    /// The connection failed after a request had gone out.
+    pub(crate) fn broken(label: &str, error: &dyn Display) -> Self {
+        Self::new(
+            StatusCode::BAD_GATEWAY,
+            format!(
+                "service '{label}' closed the connection without a response ({error}); it may have \
+                 acted on the request, so it was not sent again"
+            ),
+        )
+    }
+
+    /// The node that had the request answers nobody, and the service is elsewhere.
+    pub(crate) fn lost(label: &str, node: Option<StoreId>) -> Self {
+        let node = node.map_or_else(|| "the node".to_owned(), |node| format!("node {node}"));
+        Self::new(
+            StatusCode::BAD_GATEWAY,
+            format!(
+                "{node} had the request when it stopped answering, and service '{label}' runs \
+                 elsewhere by now; it may have acted on the request, so it was not sent again"
+            ),
+        )
+    }
+
+    /// Somebody took too long.
+    pub(crate) fn expired(label: &str, what: Expired) -> Self {
+        match what {
+            Expired::Body => {
+                Self::new(StatusCode::REQUEST_TIMEOUT, "the request body did not come in time")
+                    .closing()
+            }
+            Expired::Response => Self::new(
+                StatusCode::GATEWAY_TIMEOUT,
+                format!(
+                    "service '{label}' took the request and did not answer in time; it may have \
+                     acted on it, so it was not sent again"
+                ),
+            ),
+        }
+    }
+
+    /// The service goes on in a protocol that nobody asked for.
+    pub(crate) fn switched(label: &str) -> Self {
+        let text = format!("service '{label}' switched protocols without being asked");
+        Self::new(StatusCode::BAD_GATEWAY, text).closing()
+    }
+
+    pub(crate) fn closing(self) -> Self {
+        Self { close: true, ..self }
+    }
+
+    pub(crate) fn handed_back(self) -> Self {
+        Self { handed_back: true, ..self }
+    }
+
+    /// Whether the client is told of a failure that is not its own.
+    pub(crate) fn is_failure(&self) -> bool {
+        self.status.is_server_error()
+    }
+
+    /// What the client reads of it.
+    pub(crate) fn body(&self) -> String {
+        format!("flocker: {}\n", self.text)
+    }
+
+    /// All but the body, as HTTP/1.1 writes it. `is_last`: the connection ends with it.
+    pub(crate) fn head(&self, date: &str, to_peer: bool, is_last: bool) -> Vec<u8> {
+        let mut bytes = format!("HTTP/1.1 {}\r\n", self.status).into_bytes();
+        let mut line =
+            |name: &str, value: &[u8]| http_headers::line(&mut bytes, name.as_bytes(), value);
+        let own = self.headers(to_peer);
+        for (name, value) in own.iter().filter(|(name, _)| **name != CONNECTION) {
+            line(name.as_str(), value.as_bytes());
+        }
+        if is_last {
+            line(CONNECTION.as_str(), b"close");
+        }
+        line("date", date.as_bytes());
+        line("content-length", self.body().len().to_string().as_bytes());
+        bytes.extend_from_slice(b"\r\n");
+        bytes
+    }
+
+    pub(crate) fn into_response(self, to_peer: bool) -> Response<ResponseBody> {
+        let mut response = Response::new(ResponseBody::text(Bytes::from(self.body())));
+        *response.status_mut() = self.status;
+        *response.headers_mut() = self.headers(to_peer);
+        response
+    }
+
+    fn headers(&self, to_peer: bool) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+        if self.retry {
+            headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        if self.close {
+            headers.insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        if self.handed_back && to_peer {
+            headers.insert(REFUSED, HeaderValue::from_static("unsent"));
+        }
+        headers
+    }
+}

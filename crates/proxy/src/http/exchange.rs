@@ -1,0 +1,351 @@
+//! One request through the gate, to a place, and to the next or again if nothing of it was sent. It never sends
+//! anything twice that may have been acted on.
+
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use flocker_base::{BootTime, StoreId};
+use hyper::body::{Body, Incoming};
+use hyper::header::HeaderValue;
+use hyper::{HeaderMap, Method, Request, Response, StatusCode, Uri, Version};
+
+use crate::codec::http_headers::{self, HOPS, INSTANCE, PORT, REFUSED, SERVICE, Wants};
+use crate::http::error_response::Answer;
+use crate::http::response_body::ResponseBody;
+use crate::http::session::Session;
+use crate::io::deadlines::Phase;
+use crate::routing::table::Place;
+use crate::service::Service;
+use crate::service::gate::Pass;
+use crate::service::gate::core::Refusal;
+use crate::tunnel::Tunnel;
+use crate::upstream::connection::{Sent, Upstream, UpstreamIo};
+use crate::upstream::pool::ConnectError;
+use crate::upstream::replay::ReplaySource;
+use crate::upstream::request_body::RequestBody;
+
+/// A request on its way, with what it takes to send it again.
+pub(crate) struct Exchange<'a> {
+    session: &'a Session,
+    service: Arc<Service>,
+    wants: Wants,
+    weight: u64,
+    hops: Vec<StoreId>,
+    /// The head and body of a forwarded request, in case the peer hands it back.
+    spare: Option<Spare>,
+    /// When it first waited, if it did before this.
+    pub(crate) since: Option<BootTime>,
+}
+
+struct Spare {
+    method: Method,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Option<ReplaySource>,
+}
+
+/// Where an attempt led.
+enum Attempt {
+    Done(Response<ResponseBody>),
+    /// Nothing was sent, or the peer acted on nothing: it waits for another chance.
+    Again(Request<RequestBody>, Pass),
+}
+
+impl<'a> Exchange<'a> {
+    /// `weight`: roughly the bytes it occupies while held; `hops`: the nodes it came through.
+    pub(crate) const fn new(
+        session: &'a Session,
+        service: Arc<Service>,
+        wants: Wants,
+        weight: u64,
+        hops: Vec<StoreId>,
+    ) -> Self {
+        Self { session, service, wants, weight, hops, spare: None, since: None }
+    }
+
+    /// The response, or the proxy's own answer instead of one.
+    pub(crate) async fn run(
+        mut self,
+        mut request: Request<RequestBody>,
+    ) -> Result<Response<ResponseBody>, Answer> {
+        let from_peer = self.session.origin.is_peer();
+        if self.wants == Wants::Call {
+            self.session.context.watch.lasts();
+        }
+        let gate = Arc::clone(&self.service.gate);
+        if from_peer && self.service.is_shared() && !gate.serves_here() {
+            return Err(self.disagreement());
+        }
+        let mut pass =
+            gate.enter(self.weight, self.since).await.map_err(|why| self.refused(why))?;
+        let mut tried = Vec::new();
+        loop {
+            if pass.turn(from_peer, &tried) {
+                let (back, spent) = match self.attempt(request, pass).await? {
+                    Attempt::Done(response) => return Ok(response),
+                    Attempt::Again(request, pass) => (request, pass),
+                };
+                self.session.context.watch.enter(Phase::Held);
+                tried.push(spent.route().place());
+                (request, pass) = (back, spent);
+                continue;
+            }
+            if from_peer && pass.is_shared() {
+                // The node that has the client tries another.
+                return Err(self.disagreement());
+            }
+            let (entry, probe) = gate.enter_again(pass, self.weight);
+            if let Some(probe) = probe {
+                self.session.shared.probe(&self.service, probe);
+            }
+            pass = entry.verdict().await.map_err(|why| self.refused(why))?;
+            tried.clear();
+        }
+    }
+
+    /// Sends the request to the place that the pass is for.
+    async fn attempt(
+        &mut self,
+        request: Request<RequestBody>,
+        pass: Pass,
+    ) -> Result<Attempt, Answer> {
+        let node = match pass.route().place() {
+            Place::Remote { node } => Some(node),
+            Place::Local { .. } if self.wants == Wants::Plain => {
+                return self.plain(request, pass).await;
+            }
+            Place::Local { .. } | Place::Unknown | Place::Stopped => None,
+        };
+        let mut request = match node {
+            Some(node) => self.addressed(request, node)?,
+            None => {
+                let mut request = request;
+                request.headers_mut().remove(SERVICE);
+                request.headers_mut().remove(HOPS);
+                request
+            }
+        };
+        // A connection that lay unused may have been closed just now. As long as nothing was
+        // written, the next is as good; a new one settles it.
+        loop {
+            let connected = tokio::select! {
+                biased;
+                connected = pass.route().pool().get(self.wants == Wants::Call) => connected,
+                () = pass.route().until_lost() => return Ok(Attempt::Again(request, pass)),
+            };
+            let (upstream, is_new) = match connected {
+                Ok(got) => got,
+                Err(error) if error.is_limit() => return Err(self.busy(&error)),
+                Err(error) => {
+                    tracing::debug!(service = %self.service.label(), %error, "place unreachable");
+                    return Ok(Attempt::Again(request, pass));
+                }
+            };
+            let watch = &self.session.context.watch;
+            watch.enter_waiting(node.is_some(), self.session.shared.context.clock.boot());
+            match upstream.send(request, watch, pass.route()).await {
+                Sent::Unsent(back, error) => {
+                    request = *back;
+                    if is_new || pass.route().is_lost() {
+                        tracing::debug!(service = %self.service.label(), %error, "nothing sent");
+                        return Ok(Attempt::Again(request, pass));
+                    }
+                }
+                Sent::Response(response, upstream) => {
+                    return self.responded(response, upstream, pass);
+                }
+                Sent::Switched(response, io, early) => {
+                    return self.switched(response, io, early, &pass);
+                }
+                Sent::Failed(error) => return Err(self.broken(&error)),
+                Sent::Expired(what) => return Err(Answer::expired(&self.service.label(), what)),
+                Sent::Lost => return Err(Answer::lost(&self.service.label(), node)),
+            }
+        }
+    }
+
+    /// Connects to the service itself, for a client that speaks another protocol than HTTP.
+    async fn plain(&self, request: Request<RequestBody>, pass: Pass) -> Result<Attempt, Answer> {
+        // Only ports that the service has: others at the same address may be another's.
+        let wanted = request.headers().get(PORT).and_then(|port| port.to_str().ok()?.parse().ok());
+        let port = wanted.and_then(|port| self.service.port_for(&[port]));
+        match pass.route().pool().open(port).await {
+            Ok((io, _slot)) => {
+                let mut response = Response::new(ResponseBody::Full(None));
+                *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+                http_headers::plain(response.headers_mut());
+                if let Place::Local { address, .. } = pass.route().place() {
+                    response
+                        .headers_mut()
+                        .insert(INSTANCE, http_headers::value(&address.to_string()));
+                }
+                self.carry(io, Bytes::new(), &pass, None);
+                Ok(Attempt::Done(response))
+            }
+            Err(error) if error.is_limit() => Err(self.busy(&error)),
+            Err(error) => {
+                tracing::debug!(service = %self.service.label(), %error, "place unreachable");
+                Ok(Attempt::Again(request, pass))
+            }
+        }
+    }
+
+    fn busy(&self, error: &ConnectError) -> Answer {
+        let label = self.service.label();
+        Answer::unavailable(format!("service '{label}' is busy: {error}; try again"))
+    }
+
+    /// Adds what a peer needs to know, and keeps a copy in case the peer hands the request back.
+    fn addressed(
+        &mut self,
+        mut request: Request<RequestBody>,
+        node: StoreId,
+    ) -> Result<Request<RequestBody>, Answer> {
+        let config = &self.session.shared.config;
+        if self.hops.contains(&node) || self.hops.len() >= config.max_hops {
+            return Err(self.disagreement());
+        }
+        self.service.count_forwarded();
+        let headers = request.headers_mut();
+        headers.insert(SERVICE, self.service.id_text().clone());
+        if self.hops.is_empty() {
+            headers.remove(HOPS);
+        } else {
+            headers.insert(HOPS, http_headers::hops_value(&self.hops));
+        }
+        if request.body().is_end_stream() {
+            self.keep(&request, None);
+        } else if request.body().size_hint().lower() <= config.replay_bytes as u64
+            && let Some(body) = request.body_mut().take_live()
+        {
+            let source = ReplaySource::new(body, config.replay_bytes);
+            *request.body_mut() = self.replayed(&source)?;
+            self.keep(&request, Some(source));
+        }
+        Ok(request)
+    }
+
+    fn disagreement(&self) -> Answer {
+        let label = self.service.label();
+        Answer::unavailable(format!(
+            "the nodes do not agree yet where service '{label}' is; nothing of the request was \
+             acted on; try again"
+        ))
+        .handed_back()
+    }
+
+    fn keep(&mut self, request: &Request<RequestBody>, body: Option<ReplaySource>) {
+        self.spare = Some(Spare {
+            method: request.method().clone(),
+            uri: request.uri().clone(),
+            headers: request.headers().clone(),
+            body,
+        });
+    }
+
+    fn replayed(&self, source: &ReplaySource) -> Result<RequestBody, Answer> {
+        let limit = self.session.shared.config.max_body_bytes.unwrap_or(u64::MAX);
+        let body = source.give().ok_or_else(|| {
+            Answer::unavailable("the request body can't be sent a second time; try again")
+        })?;
+        Ok(RequestBody::replay(body, limit, Arc::clone(&self.session.context)))
+    }
+
+    fn responded(
+        &mut self,
+        mut response: Response<Incoming>,
+        mut upstream: Upstream,
+        pass: Pass,
+    ) -> Result<Attempt, Answer> {
+        let forwarded = matches!(pass.route().place(), Place::Remote { .. });
+        if forwarded && response.headers().contains_key(REFUSED) {
+            drop((response, upstream));
+            return self.handed_back(pass);
+        }
+        if let Some(seconds) = http_headers::keep_alive_seconds(response.headers()) {
+            let said = Duration::from_secs(seconds) / 2;
+            upstream.idle_limit = upstream.idle_limit.min(said);
+        }
+        http_headers::prepare_response(response.headers_mut(), false);
+        let watch = Arc::clone(&self.session.context.watch);
+        watch.enter(Phase::Sending);
+        let service = Arc::clone(&self.service);
+        let (mut head, body) = response.into_parts();
+        head.extensions.clear();
+        head.version = Version::HTTP_11;
+        let body = ResponseBody::passed(body, upstream, pass, service, watch);
+        Ok(Attempt::Done(Response::from_parts(head, body)))
+    }
+
+    /// The peer acted on nothing of it.
+    /// It is tried again from here, or by the node it came from.
+    fn handed_back(&mut self, pass: Pass) -> Result<Attempt, Answer> {
+        if self.session.origin.is_peer() {
+            // The node that has the client is the one to try again: its routes may be newer.
+            return Err(self.disagreement());
+        }
+        let Some(spare) = self.spare.take() else {
+            return Err(Answer::unavailable(format!(
+                "the nodes do not agree yet where service '{}' is, and the request body is too \
+                 long to be sent a second time; try again",
+                self.service.label()
+            )));
+        };
+        let body = match &spare.body {
+            Some(source) => self.replayed(source)?,
+            None => RequestBody::empty(),
+        };
+        let mut request = Request::new(body);
+        *request.method_mut() = spare.method.clone();
+        *request.uri_mut() = spare.uri.clone();
+        *request.headers_mut() = spare.headers.clone();
+        self.spare = Some(spare);
+        Ok(Attempt::Again(request, pass))
+    }
+
+    fn switched(
+        &self,
+        mut response: Response<Incoming>,
+        io: UpstreamIo,
+        early: Bytes,
+        pass: &Pass,
+    ) -> Result<Attempt, Answer> {
+        if self.wants == Wants::Answer {
+            return Err(Answer::switched(&self.service.label()));
+        }
+        http_headers::prepare_response(response.headers_mut(), true);
+        let instance = response.headers().get(INSTANCE).cloned();
+        self.carry(io, early, pass, instance);
+        let (mut head, _) = response.into_parts();
+        head.extensions.clear();
+        Ok(Attempt::Done(Response::from_parts(head, ResponseBody::Full(None))))
+    }
+
+    /// The client's connection becomes a tunnel to there, once it has its answer.
+    fn carry(&self, io: UpstreamIo, early: Bytes, pass: &Pass, instance: Option<HeaderValue>) {
+        let route = Arc::clone(pass.route());
+        let slot = self.service.tunnel(route.place());
+        let tunnel = Tunnel { io, early, slot, route, instance, is_file: false, protocol: None };
+        let mut place = self.session.tunnel.lock().unwrap_or_else(PoisonError::into_inner);
+        *place = Some(tunnel);
+    }
+
+    /// The connection failed after the request had gone out.
+    fn broken(&self, error: &hyper::Error) -> Answer {
+        let fate = &self.session.context.fate;
+        if fate.is_too_large() {
+            return Answer::too_large(
+                self.session.shared.config.max_body_bytes.unwrap_or(u64::MAX),
+            );
+        }
+        if fate.is_client_fault() {
+            return Answer::bad_request("the request body broke off or is malformed");
+        }
+        Answer::broken(&self.service.label(), error)
+    }
+
+    fn refused(&self, why: Refusal) -> Answer {
+        Answer::refused(&self.service.label(), &self.session.shared.config, why)
+    }
+}

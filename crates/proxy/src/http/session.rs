@@ -1,0 +1,287 @@
+//! One client's connection as its requests see it: which service a request is for, what is refused
+//! at once, and what an upstream gets to see of it. It sends nothing itself.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use flocker_base::{BootTime, Clock, StoreId};
+use hyper::body::{Body, Incoming};
+use hyper::header::{HOST, HeaderValue, TRANSFER_ENCODING};
+use hyper::http::uri::{Authority, Scheme};
+use hyper::{Method, Request, Response, StatusCode, Uri, Version};
+
+use crate::codec::http_headers::{self, Origin, SERVICE, Wants};
+use crate::context::{Found, Shared};
+use crate::http::access_log::Line;
+use crate::http::error_response::Answer;
+use crate::http::exchange::Exchange;
+use crate::http::response_body::ResponseBody;
+use crate::http::side_channel::{self, Beside};
+use crate::io::deadlines::{Limits, Phase, Watch};
+use crate::routing::table::host_key;
+use crate::service::Service;
+use crate::tunnel::Tunnel;
+use crate::upstream::request_body::{BodyContext, BodyFate, RequestBody};
+
+/// One client's connection, as its requests see it.
+#[derive(Debug)]
+pub(crate) struct Session {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) origin: Origin,
+    pub(crate) context: Arc<BodyContext>,
+    /// Set when the last response was 101: the connection becomes a tunnel.
+    pub(crate) tunnel: Mutex<Option<Tunnel>>,
+    /// What is known of the next request.
+    begun: Mutex<Option<Begun>>,
+}
+
+/// A request that was counted, and maybe held, before it took another way.
+#[derive(Clone, Copy, Debug)]
+struct Begun {
+    since: Option<BootTime>,
+}
+
+impl Session {
+    /// A connection that has just been made.
+    pub(crate) fn new(shared: Arc<Shared>, origin: Origin) -> Self {
+        let forwarded = shared.config.forwarded_response_timeout();
+        let (limits, first) = if origin.is_peer() {
+            (Limits::peer(&shared.config, forwarded), Phase::Idle)
+        } else {
+            (Limits::client(&shared.config, forwarded), Phase::Head)
+        };
+        let watch = Arc::new(Watch::new(Arc::clone(&shared.context.clock), limits, first));
+        let context = Arc::new(BodyContext { watch, fate: BodyFate::default() });
+        Self { shared, origin, context, tunnel: Mutex::default(), begun: Mutex::default() }
+    }
+
+    /// Answers one request. Every failure becomes an answer.
+    pub(crate) async fn exchange(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> Result<Response<ResponseBody>, Infallible> {
+        self.context.watch.enter(Phase::Held);
+        self.context.fate.reset();
+        // A peer's requests are told of where their clients are.
+        let line = match &self.origin {
+            Origin::Client(_) => Line::of(&request, || self.origin.shown(), self.clock()),
+            Origin::Peer(_) => None,
+        };
+        let response = match self.answer(request).await {
+            Ok(response) => response,
+            Err((answer, service)) => {
+                self.log(&answer, service.as_deref());
+                self.context.watch.enter(Phase::Idle);
+                answer.into_response(self.origin.is_peer())
+            }
+        };
+        Ok(match line {
+            Some(line) => line.follow(response),
+            None => response,
+        })
+    }
+
+    /// The next request was counted already. `since`: when it first waited, if it did.
+    pub(crate) fn begun(&self, since: Option<BootTime>) {
+        *lock(&self.begun) = Some(Begun { since });
+    }
+
+    fn clock(&self) -> &Arc<dyn Clock> {
+        &self.shared.context.clock
+    }
+
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+    ) -> Result<Response<ResponseBody>, (Answer, Option<Arc<Service>>)> {
+        let (Found { service, counts }, hops) =
+            self.route(&request).map_err(|answer| (answer, None))?;
+        let began = self.clock().boot();
+        let blame = Arc::clone(&service);
+        let exchanged = async {
+            let request = self.checked(request)?;
+            let begun = lock(&self.begun).take();
+            if begun.is_none() {
+                service.count_request();
+            }
+            let wants = http_headers::wants(request.headers(), &self.origin);
+            let is_call =
+                request.version() == Version::HTTP_2 && http_headers::is_call(request.headers());
+            let wants = match wants {
+                _ if is_call => Wants::Call,
+                wants if request.body().is_end_stream() => wants,
+                _ => Wants::Answer,
+            };
+            if wants == Wants::Plain
+                && let Some(beside) = Beside::asked(request.headers())
+            {
+                return side_channel::answer(self, &service, &beside?, &hops).await;
+            }
+            let request = self.rewritten(request, wants)?;
+            let target = request.uri().path().len() + request.uri().query().map_or(0, str::len);
+            let weight = http_headers::weight(request.headers(), target);
+            let mut exchange = Exchange::new(self, service, wants, weight, hops);
+            exchange.since = begun.and_then(|begun| begun.since);
+            exchange.run(request).await
+        };
+        let answered = exchanged.await;
+        if let Some(counts) = counts {
+            let status = answered.as_ref().map_or_else(|answer| answer.status, Response::status);
+            counts.note(self.clock().boot() - began, status.is_server_error());
+        }
+        answered.map_err(|answer| (answer, Some(blame)))
+    }
+
+    /// Which service the request is for, and through which nodes it came.
+    fn route(&self, request: &Request<Incoming>) -> Result<(Found, Vec<StoreId>), Answer> {
+        let most = self.shared.config.max_hops;
+        let mut hops = Vec::new();
+        if let Origin::Peer(from) = &self.origin {
+            hops = http_headers::parse_hops(request.headers(), most)
+                .ok_or_else(|| Answer::bad_request("the list of nodes passed is malformed"))?;
+            hops.push(*from);
+            if let Some(id) = request.headers().get(SERVICE) {
+                let id = id.to_str().ok().and_then(|id| id.parse().ok());
+                let id = id.ok_or_else(|| Answer::bad_request("the service's id is malformed"))?;
+                return match self.shared.service(id) {
+                    Some(service) => Ok((Found { service, counts: None }, hops)),
+                    // This node's routes are behind the sender's.
+                    None => {
+                        Err(Answer::unavailable(format!("this node knows no service {id} yet"))
+                            .handed_back())
+                    }
+                };
+            }
+        }
+        Ok((self.named(host_of(request)?)?, hops))
+    }
+
+    /// The service that a host belongs to.
+    pub(crate) fn named(&self, host: &str) -> Result<Found, Answer> {
+        let key = host_key(host)
+            .ok_or_else(|| Answer::bad_request(format!("'{}' is no valid Host", shown(host))))?;
+        if self.origin.is_secure() {
+            // Browsers use a connection for all names of its certificate.
+            return match self.shared.tls_name(&key) {
+                Some((service, Some(_))) => Ok(service),
+                Some((_, None)) | None => Err(Answer::new(
+                    StatusCode::MISDIRECTED_REQUEST,
+                    format!("this node does not end TLS for '{}'", shown(&key)),
+                )),
+            };
+        }
+        self.shared.host(&key).ok_or_else(|| {
+            Answer::new(
+                StatusCode::NOT_FOUND,
+                format!(
+                    "no route for host '{}' (see `flocker service ls` for the hosts there are)",
+                    shown(&key)
+                ),
+            )
+        })
+    }
+
+    /// Refuses what this proxy does not pass on, and wraps the body with its limit.
+    fn checked(&self, request: Request<Incoming>) -> Result<Request<RequestBody>, Answer> {
+        if request.method() == Method::CONNECT {
+            let text = "CONNECT is not served: this is no forward proxy";
+            return Err(Answer::new(StatusCode::METHOD_NOT_ALLOWED, text).closing());
+        }
+        let limit = self.shared.config.max_body_bytes.unwrap_or(u64::MAX);
+        if request.body().size_hint().lower() > limit {
+            return Err(Answer::too_large(limit));
+        }
+        let (head, body) = request.into_parts();
+        let body = if body.is_end_stream() {
+            RequestBody::empty()
+        } else {
+            RequestBody::live(body, limit, Arc::clone(&self.context))
+        };
+        Ok(Request::from_parts(head, body))
+    }
+
+    /// The request as an upstream gets it.
+    fn rewritten(
+        &self,
+        request: Request<RequestBody>,
+        wants: Wants,
+    ) -> Result<Request<RequestBody>, Answer> {
+        let (mut head, body) = request.into_parts();
+        if let Some(authority) = head.uri.authority() {
+            // The target is an absolute URI: its host is the one that counts (RFC 9112, 3.2.2).
+            let Ok(host) = HeaderValue::from_str(authority.as_str()) else {
+                return Err(Answer::bad_request("the target's host is malformed"));
+            };
+            head.headers.insert(HOST, host);
+            head.uri = match head.uri.path_and_query() {
+                Some(path) => Uri::from(path.clone()),
+                None => Uri::from_static("/"),
+            };
+        }
+        if head.version == Version::HTTP_2 {
+            http_headers::join_cookies(&mut head.headers);
+        }
+        head.version = Version::HTTP_11;
+        head.extensions.clear();
+        http_headers::prepare_request(&mut head.headers, &self.origin, wants);
+        if wants != Wants::Call && !body.is_end_stream() && body.size_hint().exact().is_none() {
+            // Without it, hyper takes a GET for one without a body.
+            head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+        if wants == Wants::Call {
+            head.version = Version::HTTP_2;
+            head.uri = with_host(head.uri, head.headers.remove(HOST))?;
+        }
+        Ok(Request::from_parts(head, body))
+    }
+
+    pub(crate) fn log(&self, answer: &Answer, service: Option<&Service>) {
+        // What is handed back to a peer is tried elsewhere: no client is told of it.
+        let failed = answer.is_failure() && !(answer.handed_back && self.origin.is_peer());
+        if let (Some(service), true) = (service, failed) {
+            service.count_failure();
+        }
+        let Some(held_back) = self.shared.throttle.allow(self.shared.context.clock.boot()) else {
+            return;
+        };
+        let status = answer.status.as_u16();
+        let (from, text) = (self.origin.shown(), &answer.text);
+        if failed {
+            tracing::warn!(status, from, held_back, "request answered with an error: {text}");
+        } else {
+            tracing::info!(status, from, held_back, "request refused: {text}");
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn host_of(request: &Request<Incoming>) -> Result<&str, Answer> {
+    if let Some(authority) = request.uri().authority() {
+        return Ok(authority.as_str());
+    }
+    let mut hosts = request.headers().get_all(HOST).iter();
+    match (hosts.next(), hosts.next()) {
+        (Some(host), None) => match host.to_str() {
+            Ok(host) => Ok(host),
+            Err(_) => Err(Answer::bad_request("the Host header is malformed")),
+        },
+        (None, _) => Err(Answer::bad_request("a request needs a Host header")),
+        (Some(_), Some(_)) => Err(Answer::bad_request("a request may have one Host header only")),
+    }
+}
+
+/// The target as HTTP/2 has it: with the host in it.
+fn with_host(target: Uri, host: Option<HeaderValue>) -> Result<Uri, Answer> {
+    let mut parts = target.into_parts();
+    let host = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    (parts.scheme, parts.authority) = (Some(Scheme::HTTP), host);
+    Uri::from_parts(parts).map_err(|_invalid| Answer::bad_request("the target's host is malformed"))
+}
+
+/// A stranger's text, as far as a message shows it.
+fn shown(text: &str) -> String {
+    text.chars().take(100).flat_map(char::escape_default).collect()
+}

@@ -1,0 +1,179 @@
+//! Further connections to an instance that one goes to already, at another of its ports: FTP agrees on one for
+//! each file. They don't wait at the gate, for they belong to a connection that has passed it, and like that one they
+//! are cut when the service is drained. A peer gets no port but of an instance that has its address to itself.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, PoisonError};
+
+use bytes::Bytes;
+use flocker_base::StoreId;
+use hyper::header::HeaderValue;
+use hyper::{HeaderMap, Request, Response, StatusCode};
+use tokio::net::TcpStream;
+
+use crate::codec::http_headers::{self, HOPS, INSTANCE, Origin, PORT, SERVICE};
+use crate::context::Shared;
+use crate::http::error_response::Answer;
+use crate::http::response_body::ResponseBody;
+use crate::http::session::Session;
+use crate::routing::table::Place;
+use crate::service::Service;
+use crate::tunnel::Tunnel;
+use crate::upstream::connection::{Sent, UpstreamIo};
+use crate::upstream::pool::Route;
+use crate::upstream::request_body::RequestBody;
+
+/// A port of an instance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Beside {
+    /// Which of its node's instances it is, by where that listens; only its own node makes anything of it.
+    pub(crate) instance: Option<HeaderValue>,
+    pub(crate) port: u16,
+}
+
+impl Beside {
+    /// What a peer asks for, if it does. Without an instance it asks for a new connection, as for any.
+    pub(crate) fn asked(headers: &HeaderMap) -> Option<Result<Self, Answer>> {
+        let instance = Some(headers.get(INSTANCE)?.clone());
+        let port = headers.get(PORT)?.to_str().ok().and_then(|port| port.parse().ok());
+        let port = port.filter(|port| *port != 0);
+        let malformed = || Answer::bad_request("the port beside a service's own is malformed");
+        Some(port.ok_or_else(malformed).map(|port| Self { instance, port }))
+    }
+
+    /// Whether the instance is the one that listens there.
+    fn is_at(&self, address: SocketAddr) -> bool {
+        let said = self.instance.as_ref().and_then(|text| text.to_str().ok()?.parse().ok());
+        said == Some(address)
+    }
+}
+
+/// Makes connections to ports of the instance that a client's connection goes to.
+#[derive(Clone, Debug)]
+pub(crate) struct Further {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) origin: Origin,
+    pub(crate) service: Arc<Service>,
+    pub(crate) route: Arc<Route>,
+    pub(crate) instance: Option<HeaderValue>,
+}
+
+impl Further {
+    /// Connects to this port of it.
+    pub(crate) async fn open(&self, port: u16) -> io::Result<Tunnel> {
+        let session = Session::new(Arc::clone(&self.shared), self.origin.clone());
+        let beside = Beside { instance: self.instance.clone(), port };
+        open(&session, &self.service, &self.route, &beside, &[]).await
+    }
+}
+
+/// Connects to it, on the way that the connection to the instance took.
+async fn open(
+    session: &Session,
+    service: &Service,
+    route: &Arc<Route>,
+    beside: &Beside,
+    hops: &[StoreId],
+) -> io::Result<Tunnel> {
+    let config = &session.shared.config;
+    let connecting = async {
+        match route.place() {
+            Place::Local { address, .. } => {
+                let stream = TcpStream::connect((address.ip(), beside.port)).await?;
+                stream.set_nodelay(true)?;
+                if !session.shared.context.files.has_room_for_upstream(&stream) {
+                    return Err(io::Error::other("this node has as many files open as it may"));
+                }
+                Ok((UpstreamIo::Backend(stream), Bytes::new()))
+            }
+            Place::Remote { .. } => ask(session, service, route, beside, hops).await,
+            Place::Unknown | Place::Stopped => Err(io::ErrorKind::HostUnreachable.into()),
+        }
+    };
+    let limit = match route.place() {
+        Place::Remote { .. } => config.dial_timeout + config.connect_timeout,
+        _ => config.connect_timeout,
+    };
+    let (io, early) = tokio::time::timeout(limit, connecting).await??;
+    let (slot, route) = (service.tunnel(route.place()), Arc::clone(route));
+    Ok(Tunnel {
+        io,
+        early,
+        slot,
+        route,
+        instance: beside.instance.clone(),
+        is_file: true,
+        protocol: None,
+    })
+}
+
+/// Has the instance's node connect to it.
+async fn ask(
+    session: &Session,
+    service: &Service,
+    route: &Arc<Route>,
+    beside: &Beside,
+    hops: &[StoreId],
+) -> io::Result<(UpstreamIo, Bytes)> {
+    let mut request = Request::new(RequestBody::empty());
+    let headers = request.headers_mut();
+    http_headers::plain(headers);
+    headers.insert(SERVICE, service.id_text().clone());
+    headers.insert(PORT, beside.port.into());
+    if let Some(instance) = &beside.instance {
+        headers.insert(INSTANCE, instance.clone());
+    }
+    if !hops.is_empty() {
+        headers.insert(HOPS, http_headers::hops_value(hops));
+    }
+    let upstream = route.pool().connect().await.map_err(io::Error::other)?;
+    match upstream.send(request, &session.context.watch, route).await {
+        Sent::Switched(_, io, early) => Ok((io, early)),
+        Sent::Response(response, _) => {
+            let status = response.status();
+            Err(io::Error::other(format!("the node of the service refused it: {status}")))
+        }
+        Sent::Unsent(_, error) | Sent::Failed(error) => Err(io::Error::other(error)),
+        Sent::Expired(_) | Sent::Lost => Err(io::ErrorKind::TimedOut.into()),
+    }
+}
+
+/// Answers a peer that asks for it. `hops`: the nodes that its request came through.
+pub(crate) async fn answer(
+    session: &Session,
+    service: &Service,
+    beside: &Beside,
+    hops: &[StoreId],
+) -> Result<Response<ResponseBody>, Answer> {
+    let label = service.label();
+    let places = service.gate.places();
+    let routes = places.as_ref().map_or(&[][..], |places| places.routes());
+    let is_it = |route: &&Arc<Route>| match route.place() {
+        Place::Local { address, .. } => beside.is_at(address),
+        // This node passed the first connection on, and does so with this one.
+        Place::Remote { node } => {
+            !service.is_shared()
+                && !hops.contains(&node)
+                && hops.len() < session.shared.config.max_hops
+        }
+        Place::Unknown | Place::Stopped => false,
+    };
+    let Some(route) = routes.iter().find(is_it) else {
+        let text = format!("the instance of service '{label}' is not here any more");
+        return Err(Answer::unavailable(text));
+    };
+    if matches!(route.place(), Place::Local { .. }) && !service.is_apart() {
+        let text = format!("service '{label}' shares its address with others: it has one port");
+        return Err(Answer::new(StatusCode::FORBIDDEN, text));
+    }
+    let tunnel = open(session, service, route, beside, hops).await.map_err(|error| {
+        let text = format!("port {} of service '{label}' can't be reached: {error}", beside.port);
+        Answer::new(StatusCode::BAD_GATEWAY, text)
+    })?;
+    *session.tunnel.lock().unwrap_or_else(PoisonError::into_inner) = Some(tunnel);
+    let mut response = Response::new(ResponseBody::Full(None));
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    http_headers::plain(response.headers_mut());
+    Ok(response)
+}

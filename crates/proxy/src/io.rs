@@ -1,0 +1,12 @@
+//! Building blocks for connections: streams, deadlines, limits and worker threads. Nothing here
+//! knows a protocol.
+
+pub(crate) mod connection_limits;
+pub(crate) mod deadlines;
+pub(crate) mod fd_budget;
+pub(crate) mod lazy_poll;
+pub(crate) mod log_limit;
+pub(crate) mod peek;
+pub(crate) mod rewind;
+pub(crate) mod stream;
+pub(crate) mod workers;

@@ -1,0 +1,273 @@
+//! Connections from clients and peers: accepted within limits, served as one task each, ended in
+//! order. What a request leads to is the exchange's business.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use flocker_base::{ServiceId, StoreId};
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::codec::http_headers::Origin;
+use crate::codec::proxy_protocol;
+use crate::context::Shared;
+use crate::http::connection::{FIRST_BYTES, PARTING, serve_one};
+use crate::http::h2::{self, Spoken};
+use crate::io::connection_limits::{ClientSlot, Clients};
+use crate::io::rewind::Rewound;
+use crate::io::stream::Stream;
+use crate::protocol;
+use crate::tcp;
+
+pub(crate) mod tls;
+
+const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: text/plain\r\n\
+    retry-after: 1\r\nconnection: close\r\ncontent-length: 70\r\n\r\n\
+    flocker: this node has as many connections open as it takes; try again";
+/// A client that says nothing for so long is asked whether it is there, and again so often; it is gone after so many
+/// times without an answer.
+const GONE_ASKED_AFTER: Duration = Duration::from_secs(60);
+const GONE_ASKED_EVERY: Duration = Duration::from_secs(20);
+const GONE_AFTER_TRIES: u32 = 4;
+
+/// What the connections to a public port are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Door {
+    /// HTTP, for any service.
+    Http,
+    /// TLS, for the service that the client names.
+    Tls,
+    /// Anything, for the service that has this port, or for those that its clients ask for by their protocol.
+    Port(u16),
+    /// Anything, for this service.
+    Link(ServiceId),
+}
+
+/// Accepts public connections while it is `listening`, and serves them until `shutdown`; then lets them finish for a
+/// while.
+pub(crate) async fn serve(
+    shared: Arc<Shared>,
+    protocols: Arc<protocol::State>,
+    listener: TcpListener,
+    door: Door,
+    listening: CancellationToken,
+    shutdown: CancellationToken,
+) {
+    keep_alive(&listener);
+    let mut connections = JoinSet::new();
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = shutdown.cancelled() => break,
+            () = listening.cancelled() => break,
+            Some(ended) = connections.join_next(), if !connections.is_empty() => {
+                note_end(ended);
+                continue;
+            }
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok((stream, from)) => {
+                let Some(place) = admit(&shared, &shared.clients, &stream) else {
+                    turn_away(&shared, &stream, from, door);
+                    continue;
+                };
+                let (shared, shutdown) = (Arc::clone(&shared), shutdown.clone());
+                let protocols = Arc::clone(&protocols);
+                let desk = shared.workers.desk();
+                let runtime = desk.runtime.clone();
+                // What wakes it is its own thread's from now on.
+                let moved = stream.into_std();
+                let serving = async move {
+                    let _desk = desk;
+                    match moved.and_then(TcpStream::from_std) {
+                        Ok(stream) => {
+                            serve_client(shared, &protocols, stream, from, door, place, shutdown)
+                                .await;
+                        }
+                        Err(error) => tracing::debug!(%error, %from, "the client is lost"),
+                    }
+                };
+                connections.spawn_on(serving, &runtime);
+            }
+            Err(error) => {
+                tracing::warn!(%error, "accepting a connection failed; pausing");
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
+    }
+    drop(listener);
+    let grace = shared.config.shutdown_grace;
+    let mut all = Box::pin(async {
+        while let Some(ended) = connections.join_next().await {
+            note_end(ended);
+        }
+    });
+    if shutdown.run_until_cancelled(&mut all).await.is_some() {
+        return;
+    }
+    let is_late = tokio::time::timeout(grace, all).await.is_err();
+    if is_late {
+        tracing::warn!(left = connections.len(), ?grace, "connections cut at shutdown");
+        connections.shutdown().await;
+    }
+}
+
+/// Carries a connection that belongs to a service.
+pub(crate) async fn serve_link(
+    shared: Arc<Shared>,
+    protocols: &protocol::State,
+    service: ServiceId,
+    client: TcpStream,
+    from: SocketAddr,
+    shutdown: &CancellationToken,
+) {
+    let door = Door::Link(service);
+    match admit(&shared, &shared.linked, &client) {
+        Some(place) => {
+            serve_client(shared, protocols, client, from, door, place, shutdown.clone()).await
+        }
+        None => turn_away(&shared, &client, from, door),
+    }
+}
+
+/// A place for a connection, if neither places nor open files run short.
+fn admit(shared: &Shared, among: &Arc<Clients>, stream: &TcpStream) -> Option<ClientSlot> {
+    let has_room = shared.context.files.has_room_for_client(stream);
+    has_room.then(|| among.admit(&shared.config)).flatten()
+}
+
+/// Serves the requests that a peer forwards on one stream.
+pub(crate) async fn serve_forwarded(shared: Arc<Shared>, from: StoreId, stream: Box<dyn Stream>) {
+    let (shutdown, origin) = (shared.context.closing.clone(), Origin::Peer(from));
+    let mut stream = stream;
+    // The peer opens streams ahead of need, and closes those that it has no use for.
+    let Some(Ok(said)) = shutdown.run_until_cancelled(beginning(&mut stream)).await else { return };
+    let calls = said.starts_with(&h2::BEGINNING);
+    let stream = Rewound::new(said, stream);
+    if calls {
+        h2::serve(shared, origin, stream, &shutdown).await;
+    } else {
+        serve_one(shared, origin, stream, &shutdown).await;
+    }
+}
+
+/// Reads enough of a stream to see which HTTP it is.
+async fn beginning(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
+    let mut said = BytesMut::with_capacity(FIRST_BYTES);
+    while said.len() < h2::BEGINNING.len() {
+        if stream.read_buf(&mut said).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(said.freeze())
+}
+
+async fn serve_client(
+    shared: Arc<Shared>,
+    protocols: &protocol::State,
+    stream: TcpStream,
+    from: SocketAddr,
+    door: Door,
+    mut place: ClientSlot,
+    shutdown: CancellationToken,
+) {
+    if let Err(error) = stream.set_nodelay(true) {
+        tracing::debug!(%error, %from, "the client went away at once");
+        return;
+    }
+    let mut stream = stream;
+    let from = match told_address(&shared, &mut stream, from, door).await {
+        Ok(from) => from,
+        Err(error) => {
+            tracing::warn!(%from, %error, "a connection that should name its client was refused");
+            return;
+        }
+    };
+    // A service's own connections are as many as it likes.
+    if !matches!(door, Door::Link(_)) && !place.is_of(from.ip().to_canonical(), &shared.config) {
+        // A socket that has come to another thread can't be written to at once.
+        let _in_time = tokio::time::timeout(PARTING, stream.writable()).await;
+        return turn_away(&shared, &stream, from, door);
+    }
+    let origin = Origin::client(from, &shared.config.forwarded);
+    // Boxed but for the commonest: every connection would be as large as the largest of them.
+    match door {
+        Door::Http => {
+            let spoken = tokio::select! {
+                spoken = h2::spoken(&stream, shared.config.header_timeout) => spoken,
+                () = shutdown.cancelled() => return,
+            };
+            match spoken {
+                Spoken::Http1 => serve_one(shared, origin, stream, &shutdown).await,
+                Spoken::Http2 => Box::pin(h2::serve(shared, origin, stream, &shutdown)).await,
+                Spoken::Nothing => {}
+            }
+        }
+        Door::Tls => Box::pin(tls::serve_tls(shared, origin, stream, &shutdown)).await,
+        Door::Port(port) => {
+            if let Some(listing) = shared.callers(port) {
+                let serving =
+                    protocol::serve(shared, protocols, listing, origin, stream, &shutdown);
+                return Box::pin(serving).await;
+            }
+            let service = shared.port(port).map(|found| {
+                found.note_connection();
+                found.service
+            });
+            Box::pin(tcp::serve(shared, service, origin, stream, false, &shutdown)).await;
+        }
+        Door::Link(service) => {
+            let service = shared.service(service);
+            Box::pin(tcp::serve(shared, service, origin, stream, true, &shutdown)).await;
+        }
+    }
+}
+
+/// Whose connection it is: the sender's own, unless that is a proxy that says for whom it asks.
+async fn told_address(
+    shared: &Shared,
+    stream: &mut TcpStream,
+    from: SocketAddr,
+    door: Door,
+) -> io::Result<SocketAddr> {
+    let is_link = matches!(door, Door::Link(_));
+    if is_link || !shared.config.proxies.iter().any(|net| net.contains(from.ip())) {
+        return Ok(from);
+    }
+    let told = Box::pin(proxy_protocol::read(stream, shared.config.header_timeout)).await?;
+    Ok(told.unwrap_or(from))
+}
+
+/// Has the system find out which clients are gone without a word. What is accepted is as its listener.
+fn keep_alive(listener: &TcpListener) {
+    use rustix::net::sockopt;
+    let set = sockopt::set_socket_keepalive(listener, true)
+        .and_then(|()| sockopt::set_tcp_keepidle(listener, GONE_ASKED_AFTER))
+        .and_then(|()| sockopt::set_tcp_keepintvl(listener, GONE_ASKED_EVERY))
+        .and_then(|()| sockopt::set_tcp_keepcnt(listener, GONE_AFTER_TRIES));
+    if let Err(error) = set {
+        tracing::warn!(%error, "clients that are gone may not be noticed");
+    }
+}
+
+/// Tells a client, as far as that can be done without waiting, that there is no room.
+fn turn_away(shared: &Shared, stream: &TcpStream, from: SocketAddr, door: Door) {
+    let told = door == Door::Http && stream.try_write(FULL).is_ok();
+    if let Some(held_back) = shared.throttle.allow(shared.context.clock.boot()) {
+        tracing::warn!(%from, told, held_back, "connection refused: as many are open as may be");
+    }
+}
+
+fn note_end(ended: Result<(), tokio::task::JoinError>) {
+    if let Err(error) = ended
+        && error.is_panic()
+    {
+        tracing::error!(%error, "serving a connection panicked");
+    }
+}

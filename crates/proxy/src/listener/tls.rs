@@ -1,0 +1,92 @@
+//! TLS that ends at this node, for names whose certificate it has. What is within is HTTP like any other.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+
+use crate::codec::client_hello;
+use crate::codec::http_headers::Origin;
+use crate::context::Shared;
+use crate::http::{connection, h2};
+use crate::io::rewind::Rewound;
+use crate::routing::certificate::{Certificate, HTTP2};
+use crate::routing::table::host_key;
+use crate::tcp::{carry, introduction};
+
+/// Serves a client whose first message was read already.
+async fn terminate(
+    shared: Arc<Shared>,
+    certificate: Certificate,
+    origin: Origin,
+    client: TcpStream,
+    hello: Bytes,
+    shutdown: &CancellationToken,
+) {
+    let agreed = TlsAcceptor::from(certificate.config).accept(Rewound::new(hello, client));
+    let agreed = tokio::select! {
+        agreed = tokio::time::timeout(shared.config.header_timeout, agreed) => agreed,
+        () = shutdown.cancelled() => return,
+    };
+    let error = match agreed {
+        Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(HTTP2) => {
+            return h2::serve(shared, origin, stream, shutdown).await;
+        }
+        Ok(Ok(stream)) => return connection::serve_one(shared, origin, stream, shutdown).await,
+        Ok(Err(error)) => error,
+        Err(late) => late.into(),
+    };
+    if let Some(held_back) = shared.throttle.allow(shared.context.clock.boot()) {
+        tracing::info!(from = origin.shown(), held_back, %error, "no TLS with a client");
+    }
+}
+
+/// Where services speak TLS that have another port for HTTP.
+const TLS_PORT: u16 = 443;
+
+/// Carries a TLS client's connection to the service that it names, or ends the TLS if this node has the
+/// certificate.
+pub(crate) async fn serve_tls(
+    shared: Arc<Shared>,
+    origin: Origin,
+    mut client: TcpStream,
+    shutdown: &CancellationToken,
+) {
+    let hello = tokio::select! {
+        hello = tokio::time::timeout(shared.config.header_timeout, client_hello::read(&mut client)) => hello,
+        () = shutdown.cancelled() => return,
+    };
+    let (said, alert) = match hello {
+        Ok(Ok(hello)) => {
+            let key = hello.name.as_deref().and_then(host_key);
+            match key.and_then(|key| shared.tls_name(&key)) {
+                Some((_, Some(certificate))) => {
+                    let (origin, said) = (origin.secure(), hello.bytes);
+                    return terminate(shared, certificate, origin, client, said, shutdown).await;
+                }
+                Some((found, None)) => {
+                    found.note_connection();
+                    let service = found.service;
+                    let mut early = introduction(&service, &origin, &client).to_vec();
+                    early.extend_from_slice(&hello.bytes);
+                    let early = early.into();
+                    return carry(shared, service, origin, client, early, TLS_PORT, shutdown).await;
+                }
+                None => {
+                    (format!("no route for {}", hello.shown()), client_hello::UNKNOWN_NAME.to_vec())
+                }
+            }
+        }
+        Ok(Err(error)) => (error.to_string(), error.alert()),
+        Err(_late) => ("the TLS hello did not come in time".to_owned(), Vec::new()),
+    };
+    if let Some(held_back) = shared.throttle.allow(shared.context.clock.boot()) {
+        tracing::info!(from = origin.shown(), held_back, "TLS connection refused: {said}");
+    }
+    // A few bytes, which a fresh connection takes at once or never.
+    if client.try_write(&alert).is_err() {
+        tracing::debug!("the client did not take its alert");
+    }
+}

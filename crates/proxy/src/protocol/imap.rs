@@ -1,0 +1,166 @@
+//! IMAP (RFC 3501, RFC 9051) up to where a client has said its user. The service's server hears the login again, under
+//! the client's own tag, and from its consent on it speaks with the client itself.
+
+use std::io;
+
+use bytes::Bytes;
+
+use super::lines::{self, Next, Refusal, Speech, odd};
+use super::{Caller, MOST_BYTES, Reached, sasl};
+use crate::codec::imap::{self, Command, Heard, Wish};
+
+/// What all servers can do; a client may not ask for it again once it has logged in.
+const CAPABILITIES: &str = "IMAP4rev1 LITERAL+ SASL-IR ID ENABLE IDLE";
+/// The tag of what the proxy asks on its own.
+const OWN_TAG: &str = "flocker";
+
+/// A client that has not logged in.
+#[derive(Debug)]
+pub(super) struct Imap;
+
+fn capabilities(caller: &Caller<'_>) -> String {
+    let tls = if caller.may_secure() { " STARTTLS" } else { "" };
+    let login = if caller.may_log_in() { " AUTH=PLAIN AUTH=LOGIN" } else { " LOGINDISABLED" };
+    format!("{CAPABILITIES}{tls}{login}")
+}
+
+impl Speech for Imap {
+    fn greeting(&self, caller: &Caller<'_>) -> String {
+        format!("* OK [CAPABILITY {}] flocker ready\r\n", capabilities(caller))
+    }
+
+    async fn answer(&mut self, caller: &mut Caller<'_>) -> io::Result<Next> {
+        let Command { tag, wish } = hear(caller).await?;
+        let (said, next) = match wish {
+            Wish::Capability => {
+                let all = capabilities(caller);
+                (format!("* CAPABILITY {all}\r\n{tag} OK done\r\n"), Next::More)
+            }
+            Wish::Noop => (format!("{tag} OK done\r\n"), Next::More),
+            Wish::Id => (format!("* ID NIL\r\n{tag} OK done\r\n"), Next::More),
+            Wish::Logout => (format!("* BYE flocker\r\n{tag} OK done\r\n"), Next::End),
+            Wish::StartTls if caller.may_secure() => {
+                (format!("{tag} OK begin TLS\r\n"), Next::Secure)
+            }
+            Wish::Login { .. } | Wish::Authenticate(_) if !caller.may_log_in() => {
+                (format!("{tag} NO [PRIVACYREQUIRED] begin TLS first\r\n"), Next::Vain)
+            }
+            Wish::Login { user, password } => {
+                let words = imap::login(&tag, &user, &password);
+                return enter(caller, &tag, &String::from_utf8_lossy(&user), words).await;
+            }
+            Wish::Authenticate(wish) => {
+                match sasl::hear(caller, &wish, |question| format!("+ {question}\r\n")).await? {
+                    Ok(login) => {
+                        let words = login.lines(&format!("{tag} AUTHENTICATE"));
+                        return enter(caller, &tag, &login.user, words).await;
+                    }
+                    Err(sasl::Fault::Unknown) => {
+                        let all = sasl::OFFERED;
+                        (format!("{tag} NO there are {all}, and LOGIN\r\n"), Next::Vain)
+                    }
+                    Err(sasl::Fault::Cancelled) => {
+                        (format!("{tag} BAD as you wish\r\n"), Next::Vain)
+                    }
+                    Err(sasl::Fault::Malformed) => {
+                        (format!("{tag} BAD this says no user\r\n"), Next::Vain)
+                    }
+                }
+            }
+            Wish::StartTls => (format!("{tag} BAD no TLS can begin here\r\n"), Next::Vain),
+            Wish::Malformed => (format!("{tag} BAD not understood\r\n"), Next::Vain),
+            Wish::Other => (format!("{tag} BAD log in first\r\n"), Next::Vain),
+        };
+        caller.say(said.as_bytes()).await?;
+        Ok(next)
+    }
+
+    fn farewell(&self, why: &str) -> String {
+        format!("* BYE flocker: {why}\r\n")
+    }
+}
+
+/// Waits for a whole command, and has the client go on where it asks whether it may.
+async fn hear(caller: &mut Caller<'_>) -> io::Result<Command> {
+    let mut granted = 0;
+    loop {
+        match caller.hear(|bytes| imap::read(bytes, granted)).await?.0 {
+            Heard::Command(command) => return Ok(command),
+            Heard::Literal => {
+                granted += 1;
+                caller.say(b"+ go on\r\n").await?;
+            }
+        }
+    }
+}
+
+/// Has a user's server decide whether it may enter.
+async fn enter(
+    caller: &mut Caller<'_>,
+    tag: &str,
+    user: &str,
+    words: Vec<Bytes>,
+) -> io::Result<Next> {
+    let log_in = async |caller: &Caller<'_>, reached: &mut Reached| {
+        log_in(caller, reached, tag, words).await
+    };
+    let refuse = |why: Refusal, text: &str| {
+        let code = match why {
+            Refusal::Unknown => "AUTHENTICATIONFAILED",
+            Refusal::Away => "UNAVAILABLE",
+        };
+        format!("{tag} NO [{code}] flocker: {text}\r\n")
+    };
+    lines::enter(caller, user, log_in, refuse).await
+}
+
+/// Says a login to the server. What it answered, and whether it consents.
+async fn log_in(
+    caller: &Caller<'_>,
+    reached: &mut Reached,
+    tag: &str,
+    words: Vec<Bytes>,
+) -> io::Result<(Vec<u8>, bool)> {
+    let greeting = reached.line(caller).await?;
+    if !greeting.starts_with(b"* OK") {
+        return Err(odd(&greeting));
+    }
+    let can = |what: &str| imap::lists(&greeting, what);
+    if can("LOGINDISABLED") {
+        let text = "it takes no passwords without TLS: have it trust the network that its container is in \
+                    (Dovecot: login_trusted_networks)";
+        return Err(io::Error::other(text));
+    }
+    if let (Some(address), true) = (caller.address(), can("ID")) {
+        // Dovecot takes the client's address from those whom it trusts; others only log it.
+        let id = format!("{OWN_TAG} ID (\"x-originating-ip\" \"{address}\")\r\n");
+        ask(caller, reached, OWN_TAG, vec![id.into()]).await?;
+    }
+    ask(caller, reached, tag, words).await
+}
+
+/// Says a command, each part once the server wants it. The answer, and whether it is a consent.
+async fn ask(
+    caller: &Caller<'_>,
+    reached: &mut Reached,
+    tag: &str,
+    words: Vec<Bytes>,
+) -> io::Result<(Vec<u8>, bool)> {
+    let (mut words, mut all) = (words.into_iter(), Vec::new());
+    reached.side.say(&words.next().unwrap_or_default()).await?;
+    while all.len() < MOST_BYTES {
+        let said = reached.line(caller).await?;
+        match imap::verdict(&said, tag) {
+            Some(true) => return Ok(([&all[..], &said].concat(), true)),
+            // What else it says may be about the connection to it, which isn't the client's.
+            Some(false) => return Ok((said.to_vec(), false)),
+            None if said.starts_with(b"+") => match words.next() {
+                Some(next) => reached.side.say(&next).await?,
+                None => return Err(odd(&said)),
+            },
+            None if said.starts_with(b"* BYE") => return Err(odd(&said)),
+            None => all.extend_from_slice(&said),
+        }
+    }
+    Err(io::Error::other("it says more and more"))
+}

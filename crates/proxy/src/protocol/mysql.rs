@@ -1,0 +1,309 @@
+//! MySQL's protocol, which MariaDB speaks too, up to where a server has let the client in. Servers speak first, and
+//! before the client has said its user and its database nobody knows which: so it is greeted here, with what the
+//! servers behind the port said when they were last heard. Its server then hears who it is and nothing to prove it, and
+//! asks the client itself, by the way of login that is the user's: one question, as clients expect no second.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use futures_util::future::select_ok;
+use rustls::crypto::ring;
+use tokio::time::timeout;
+
+use self::sessions::Session;
+use super::{Caller, Reached, names_of};
+use crate::codec::mysql::{self, Answer, Greeting, Login, SHA2, framed, packet};
+use crate::service::Service;
+
+mod inner_tls;
+pub(crate) mod sessions;
+
+/// How long the first client waits for servers whose greeting is not known.
+const ASKING: Duration = Duration::from_secs(5);
+/// The most servers that are asked for it.
+const MOST_ASKED: usize = 8;
+/// How long a server may take to refuse a client that has gone.
+const PARTING: Duration = Duration::from_secs(1);
+/// What a server says of [`SHA2`]: that the proof was right, or that it needs the password itself.
+const PROVEN: [u8; 2] = [1, 3];
+const NEEDS_PASSWORD: [u8; 2] = [1, 4];
+
+/// Why a client is sent away.
+struct Refusal {
+    code: u16,
+    state: &'static str,
+    text: String,
+}
+
+impl Refusal {
+    fn new(code: u16, state: &'static str, text: impl std::fmt::Display) -> Self {
+        Self { code, state, text: format!("flocker: {text}") }
+    }
+
+    /// What servers say that are about to stop: clients may try again.
+    fn for_now(text: impl std::fmt::Display) -> Self {
+        Self::new(1053, "08S01", text)
+    }
+
+    fn packet(&self, number: u8) -> Vec<u8> {
+        packet(number, &mysql::error(self.code, self.state, &self.text))
+    }
+}
+
+impl From<io::Error> for Refusal {
+    fn from(error: io::Error) -> Self {
+        Self::for_now(format!("the service's server does not answer as it should: {error}"))
+    }
+}
+
+/// A server that has heard who the client is.
+struct Met {
+    service: Arc<Service>,
+    reached: Reached,
+    /// Its own number for the session.
+    thread: u32,
+    is_within_tls: bool,
+    /// The number of the next packet between it and this node.
+    number: u8,
+    /// The way to prove oneself that it asked for last.
+    plugin: Vec<u8>,
+    /// Whether it waits for an answer.
+    waits: bool,
+}
+
+/// Greets a client, hears whom it wants and brings it to its server.
+pub(super) async fn serve(mut caller: Caller<'_>) -> io::Result<()> {
+    let greeting = greeting(&caller).await;
+    let mut random = [0; 24];
+    let filled = ring::default_provider().secure_random.fill(&mut random);
+    filled.map_err(|error| io::Error::other(rustls::Error::from(error)))?;
+    let [a, b, c, d, challenge @ ..] = random;
+    // Far from what servers count up to, and positive wherever it is read.
+    let shown = u32::from_le_bytes([a, b, c, d]) >> 2 | 1 << 30;
+    // Some read it as a text.
+    let challenge = challenge.map(|byte| byte % 64 + b'0');
+    caller.side.say(&packet(0, &greeting.write(shown, &challenge))).await?;
+    loop {
+        let (number, said) = caller.hear(framed).await?;
+        match Answer::read(&said[4..], &greeting)? {
+            Answer::Tls => caller = caller.secure_at_once().await?,
+            Answer::Login(login) => return start(caller, &login, number, shown).await,
+        }
+    }
+}
+
+/// What the servers behind the port have in common, as far as they were heard.
+async fn greeting(caller: &Caller<'_>) -> Greeting {
+    let services = caller.listing.services();
+    let known =
+        || services.iter().filter_map(|one| one.mysql.greeting.load_full()).collect::<Vec<_>>();
+    if known().is_empty() && !services.is_empty() {
+        let asked = services.iter().take(MOST_ASKED).map(|one| Box::pin(listen(caller, one)));
+        if !matches!(timeout(ASKING, select_ok(asked)).await, Ok(Ok(_))) {
+            tracing::debug!("no server behind the port could be heard before its client");
+        }
+    }
+    let known = known();
+    let mut greeting = Greeting::common(&known, known.len() == services.len());
+    if caller.offers_tls() {
+        greeting.capabilities |= mysql::TLS;
+    }
+    greeting
+}
+
+/// Hears a server's greeting once, for all clients that wait for it: servers don't like to be left after it.
+async fn listen(caller: &Caller<'_>, service: &Arc<Service>) -> Result<(), Refusal> {
+    let _turn = service.mysql.turn.lock().await;
+    if service.mysql.greeting.load().is_none() {
+        meet(caller, service).await?;
+    }
+    Ok(())
+}
+
+/// Reaches a server and hears its greeting.
+async fn meet(
+    caller: &Caller<'_>,
+    service: &Arc<Service>,
+) -> Result<(Reached, Arc<Greeting>), Refusal> {
+    let reached = caller.reach(service).await?;
+    let mut reached = reached.map_err(|answer| Refusal::for_now(answer.text))?;
+    let limit = caller.shared.config.response_timeout;
+    let heard = timeout(limit, reached.side.next(framed)).await;
+    let (_, said) = heard.map_err(io::Error::from)??;
+    if let Some((code, text)) = mysql::refused(&said[4..]) {
+        // Its own words: that it has too many clients, say.
+        return Err(Refusal { code, state: "08004", text });
+    }
+    let greeting = Greeting::read(&said[4..]).map(Arc::new);
+    let greeting = greeting
+        .ok_or_else(|| Refusal::new(1043, "08S01", "the service's server speaks otherwise"))?;
+    service.mysql.greeting.store(Some(Arc::clone(&greeting)));
+    Ok((reached, greeting))
+}
+
+/// Finds the service that a client wants.
+fn find(caller: &Caller<'_>, login: &Login) -> Result<Arc<Service>, Refusal> {
+    let [user, database] =
+        [&login.user, &login.database].map(|text| std::str::from_utf8(text).unwrap_or_default());
+    if login.capabilities & mysql::PLUGIN_AUTH == 0 {
+        let text =
+            "this client can't be asked by a server to prove who it is: it is older than MySQL 5.5";
+        return Err(Refusal::new(1251, "08004", text));
+    }
+    if let Some(service) = caller.listing.find(&names_of(user, database)) {
+        return Ok(service);
+    }
+    let same = || caller.state.mysql.with(&login.user, &caller.origin.shown());
+    if database.is_empty()
+        && let Some(service) = same().filter(|service| caller.listing.has(service))
+    {
+        return Ok(service);
+    }
+    let text = format!("no route for user '{user}' and database '{database}'");
+    // "Access denied" or "Unknown database".
+    let (code, state) = if database.is_empty() { (1045, "28000") } else { (1049, "42000") };
+    Err(Refusal::new(code, state, text))
+}
+
+/// Tells the client's server who wants in.
+async fn introduce(caller: &Caller<'_>, login: &Login) -> Result<Met, Refusal> {
+    let service = find(caller, login)?;
+    let (mut reached, greeting) = meet(caller, &service).await?;
+    if !login.suits(&greeting) {
+        let text = "the service's server can do less than was said for it: try again, or update it";
+        return Err(Refusal::for_now(text));
+    }
+    let is_within_tls = caller.origin.is_secure() && greeting.capabilities & mysql::TLS != 0;
+    let mut number = 1;
+    if is_within_tls {
+        reached.side.say(&packet(number, &login.wish_for_tls())).await?;
+        let limit = caller.shared.config.header_timeout;
+        reached = timeout(limit, inner_tls::begin(reached)).await.map_err(io::Error::from)??;
+        number += 1;
+    }
+    reached.side.say(&packet(number, &login.introduction(is_within_tls))).await?;
+    let (thread, number) = (greeting.thread, number + 1);
+    Ok(Met { service, reached, thread, is_within_tls, number, plugin: Vec::new(), waits: false })
+}
+
+async fn start(mut caller: Caller<'_>, login: &Login, number: u8, shown: u32) -> io::Result<()> {
+    let number = number.wrapping_add(1);
+    let mut met = match introduce(&caller, login).await {
+        Ok(met) => met,
+        Err(refusal) => return caller.side.say(&refusal.packet(number)).await,
+    };
+    let (limit, shutdown) = (caller.shared.config.login_timeout, caller.shutdown);
+    let ahead = number.wrapping_sub(met.number);
+    let proving = timeout(limit, prove(&mut caller, &mut met, ahead));
+    let proven = tokio::select! {
+        proven = proving => proven.map_err(io::Error::from).flatten(),
+        () = shutdown.cancelled() => Err(io::ErrorKind::ConnectionAborted.into()),
+    };
+    if !matches!(proven, Ok(true)) {
+        part(met).await;
+        return proven.map(drop);
+    }
+    let Met { service, mut reached, thread, .. } = met;
+    let state = caller.state;
+    let (user, from) = (login.user.clone(), caller.origin.shown());
+    let session = Session { service: Arc::clone(&service), user, from, thread };
+    let _known = state.mysql.note(shown, session);
+    let let_in = tokio::time::Instant::now();
+    while reached.side.read.is_empty() && sessions::may_become_an_ending(&caller.side.read) {
+        if !caller.until_spoken(&mut reached, let_in).await {
+            return Ok(());
+        }
+    }
+    let thread = |shown| state.mysql.thread(shown, &service);
+    if let Some(said) = sessions::ending(&caller.side.read, thread) {
+        caller.side.read = BytesMut::from(&said[..]);
+    }
+    caller.carry(reached).await;
+    Ok(())
+}
+
+/// Has the client answer what its server asks, until that lets it in or sends it away. The client's packets are
+/// `ahead` in number.
+async fn prove(caller: &mut Caller<'_>, met: &mut Met, ahead: u8) -> io::Result<bool> {
+    loop {
+        tokio::select! {
+            said = met.reached.side.next(framed) => {
+                let (number, said) = said?;
+                let (payload, shown) = (&said[4..], number.wrapping_add(ahead));
+                met.number = number.wrapping_add(1);
+                met.waits = !matches!(payload, [0 | 255, ..]) && payload != PROVEN;
+                if let Some(plugin) = mysql::asked_for(payload) {
+                    met.plugin = plugin.to_vec();
+                }
+                // The client would say it as it is, for its own way here is safe.
+                if payload == NEEDS_PASSWORD
+                    && met.plugin == SHA2.as_bytes()
+                    && caller.origin.is_secure()
+                    && !met.is_within_tls
+                {
+                    let text = "the server needs the password itself and has no TLS to take it by: turn its TLS on";
+                    let refusal = Refusal::new(1045, "28000", text);
+                    caller.side.say(&refusal.packet(shown)).await?;
+                    return Ok(false);
+                }
+                if let [0, ..] = payload {
+                    // From the moment in which the client knows it is let in.
+                    met.reached.slot.wait_for();
+                }
+                caller.side.say(&packet(shown, payload)).await?;
+                match payload {
+                    [0, ..] => return Ok(true),
+                    [255, ..] => return Ok(false),
+                    _ => {}
+                }
+            }
+            answer = caller.side.next(framed), if met.waits => {
+                let (_, answer) = answer?;
+                let wrong = mysql::wrong_proof(&met.plugin);
+                let is_proof = mysql::is_proof(&met.plugin, &answer[4..]);
+                let proof = packet(met.number, if is_proof { &answer[4..] } else { &wrong });
+                (met.number, met.waits) = (met.number.wrapping_add(1), false);
+                met.reached.side.say(&proof).await?;
+            }
+        }
+    }
+}
+
+/// Has a server that still waits for a proof refuse a wrong one, for clients that merely leave count as broken.
+async fn part(mut met: Met) {
+    if !met.waits {
+        return;
+    }
+    let proof = packet(met.number, &mysql::wrong_proof(&met.plugin));
+    let refused = async {
+        met.reached.side.say(&proof).await?;
+        met.reached.side.next(framed).await
+    };
+    if !matches!(timeout(PARTING, refused).await, Ok(Ok(_))) {
+        tracing::debug!("a server did not hear the end of a login");
+    }
+}
+
+/// Reads these bytes as a server's, as a client's, and as what a client says once it is let in.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) fn read_any(bytes: &[u8]) {
+    if let Ok(Some((number, length))) = framed(bytes) {
+        assert_eq!(packet(number, &bytes[4..length]), bytes[..length], "a packet has one form");
+    }
+    let heard = Greeting::read(bytes);
+    let known: Vec<_> = heard.into_iter().map(Arc::new).collect();
+    let shown = Greeting::common(&known, true);
+    let again = Greeting::read(&shown.write(7, &[b'x'; 20])).expect("what was written");
+    assert_eq!(again, Greeting { thread: 7, ..shown.clone() }, "a greeting is read otherwise");
+    if let Ok(Answer::Login(login)) = Answer::read(bytes, &shown)
+        && login.capabilities & mysql::PLUGIN_AUTH != 0
+    {
+        assert!(login.introduction(false).len() <= bytes.len() + 12, "nothing is added but a name");
+        let again = Answer::read(&login.introduction(false), &shown).expect("what was written");
+        assert_eq!(again, Answer::Login(login), "a login is read otherwise");
+    }
+    let ending = sessions::ending(bytes, |shown| shown.checked_add(1));
+    assert!(ending.is_none() || !sessions::may_become_an_ending(bytes), "it was whole");
+}

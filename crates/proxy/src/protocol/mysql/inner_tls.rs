@@ -1,0 +1,82 @@
+//! TLS to a service's own server, where its client came by TLS: some accounts demand it, and some clients hand over
+//! their password within it, which then goes no other way. Who the server is, the agent has said: it is reached in its
+//! own container, through nodes that know each other. So its certificate, mostly one that it made itself, says nothing.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use crate::io::stream::Stream;
+use crate::protocol::{Reached, Side};
+use crate::upstream::connection::UpstreamIo;
+
+/// Goes on within TLS, which the server has agreed to.
+pub(super) async fn begin(reached: Reached) -> io::Result<Reached> {
+    let Reached { side: Side { io, read }, slot, route, instance } = reached;
+    if !read.is_empty() {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "it went on without TLS"));
+    }
+    let provider = Arc::new(ring::default_provider());
+    let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(Whoever(provider)))
+        .with_no_client_auth();
+    let name = ServerName::from(std::net::IpAddr::from(Ipv4Addr::LOCALHOST));
+    let io = TlsConnector::from(Arc::new(config)).connect(name, io).await?;
+    let side = Side { io: UpstreamIo::Peer(Box::new(io)), read };
+    Ok(Reached { side, slot, route, instance })
+}
+
+impl Stream for TlsStream<UpstreamIo> {
+    fn abort(&mut self) {
+        self.get_mut().0.abort();
+    }
+}
+
+/// Takes any certificate. A signature by a key that stands for nobody proves nothing either.
+#[derive(Debug)]
+struct Whoever(Arc<CryptoProvider>);
+
+impl ServerCertVerifier for Whoever {
+    fn verify_server_cert(
+        &self,
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,173 @@
+//! The server of the recipients of one message: it hears what the client said, and its answers are the client's.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::codec::line;
+use crate::codec::smtp::command::Sender;
+use crate::codec::smtp::content::Content;
+use crate::protocol::{Caller, Reached, lines};
+use crate::service::Service;
+
+/// The longest that each side is waited for: clients wait so long for most answers, and for what becomes of a message
+/// twice that (RFC 5321, section 4.5.3.2).
+pub(super) const PATIENCE: Duration = Duration::from_secs(5 * 60);
+/// What is read of a message at once.
+const CHUNK: usize = 32 * 1024;
+
+/// A server that has greeted. Its errors are of the kind `Other`; those of other kinds are the client's.
+pub(super) struct Server {
+    pub(super) service: Arc<Service>,
+    pub(super) reached: Reached,
+    /// What it can do besides.
+    can: Vec<String>,
+}
+
+/// What a server answers, in one line or several.
+#[derive(Debug)]
+pub(super) struct Reply {
+    pub(super) code: u16,
+    pub(super) text: Bytes,
+}
+
+impl Reply {
+    pub(super) fn new(code: u16, text: &str) -> Self {
+        Self { code, text: format!("{code} {text}\r\n").into() }
+    }
+
+    pub(super) const fn is_consent(&self) -> bool {
+        self.code < 400
+    }
+
+    /// The words behind the code, line by line.
+    fn lines(&self) -> impl Iterator<Item = &str> {
+        let lines = self.text.split(|byte| *byte == b'\n').filter_map(|line| line.get(4..));
+        lines.filter_map(|line| std::str::from_utf8(line).ok()).map(str::trim_end)
+    }
+}
+
+/// Reads the code of a whole reply, and its length.
+fn reply(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
+    let mut end = 0;
+    while let Some((length, whole)) = line::line(&bytes[end..])? {
+        let line = &bytes[end..end + length];
+        end += whole;
+        let code = line.get(..3).filter(|code| code.iter().all(u8::is_ascii_digit));
+        let code = code.and_then(|code| std::str::from_utf8(code).ok()?.parse().ok());
+        match (code, line.get(3)) {
+            (Some(_), Some(b'-')) => {}
+            (Some(code @ 200..600), None | Some(b' ')) => return Ok(Some((code, end))),
+            _ => {
+                let text = format!("it says '{}'", String::from_utf8_lossy(line).escape_debug());
+                return Err(io::Error::other(text));
+            }
+        }
+    }
+    Ok(None)
+}
+
+impl Server {
+    /// Reaches a service's server and greets it by the client's name. Else what there is to say of that.
+    pub(super) async fn reach(
+        caller: &Caller<'_>,
+        service: Arc<Service>,
+        name: &str,
+    ) -> io::Result<Result<Self, Reply>> {
+        let reached = match caller.reach(&service).await? {
+            Ok(reached) => reached,
+            Err(answer) => {
+                return Ok(Err(Reply::new(451, &format!("4.3.2 flocker: {}", answer.text))));
+            }
+        };
+        let mut server = Self { service, reached, can: Vec::new() };
+        let greeting = server.hear(PATIENCE).await?;
+        if !greeting.is_consent() {
+            return Ok(Err(greeting));
+        }
+        let greet = format!("EHLO {name}\r\n");
+        let mut offer = server.ask(&greet).await?;
+        let knows_proxies = offer.lines().any(|it| it.starts_with("XCLIENT "));
+        if let (Some(address), true) = (caller.address(), knows_proxies) {
+            // Postfix's way to hear whom it really speaks with. The session begins anew.
+            let version = if address.is_ipv6() { "IPV6:" } else { "" };
+            let told = format!("XCLIENT NAME=[UNAVAILABLE] ADDR={version}{address}\r\n");
+            let greeting = server.ask(&told).await?;
+            if !greeting.is_consent() {
+                return Ok(Err(greeting));
+            }
+            offer = server.ask(&greet).await?;
+        }
+        if offer.is_consent() {
+            let can = offer.lines().skip(1).filter_map(|it| it.split(' ').next());
+            server.can = can.map(str::to_ascii_uppercase).collect();
+            return Ok(Ok(server));
+        }
+        let plain = server.ask(&format!("HELO {name}\r\n")).await?;
+        Ok(if plain.is_consent() { Ok(server) } else { Err(plain) })
+    }
+
+    /// Begins a message. What is said against that, if anything is.
+    pub(super) async fn begin(&mut self, sender: &Sender) -> io::Result<Option<Reply>> {
+        if sender.is_utf8 && !self.can.iter().any(|it| it == "SMTPUTF8") {
+            let text = "5.6.7 flocker: the service's server takes ASCII addresses alone";
+            return Ok(Some(Reply::new(550, text)));
+        }
+        let reply = self.ask(sender.command(&self.can)).await?;
+        Ok(Some(reply).filter(|reply| !reply.is_consent()))
+    }
+
+    pub(super) async fn ask(&mut self, command: impl AsRef<[u8]>) -> io::Result<Reply> {
+        self.say(command.as_ref()).await?;
+        self.hear(PATIENCE).await
+    }
+
+    async fn say(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let said = tokio::time::timeout(PATIENCE, self.reached.side.say(bytes)).await;
+        said.map_err(io::Error::from).flatten().map_err(|error| self.fault(&error))
+    }
+
+    async fn hear(&mut self, patience: Duration) -> io::Result<Reply> {
+        match self.reached.hear(patience, reply).await {
+            Ok((code, text)) => Ok(Reply { code, text }),
+            Err(error) => Err(self.fault(&error)),
+        }
+    }
+
+    fn fault(&self, error: &io::Error) -> io::Error {
+        lines::fault(&self.service, error)
+    }
+
+    /// Carries the content of a message. What the server says to its end.
+    pub(super) async fn take(&mut self, caller: &mut Caller<'_>) -> io::Result<Reply> {
+        let (mut content, mut out) = (Content::new(), Vec::with_capacity(CHUNK));
+        loop {
+            let end = content.pass(&caller.side.read, &mut out);
+            let taken = end.unwrap_or(caller.side.read.len());
+            drop(caller.side.read.split_to(taken));
+            self.say(&out).await?;
+            out.clear();
+            if end.is_some() {
+                // The client's own patience, and then some: nobody else knows what became of the message.
+                return self.hear(2 * PATIENCE).await;
+            }
+            caller.side.read.reserve(CHUNK);
+            tokio::select! {
+                more = tokio::time::timeout(PATIENCE, caller.side.more()) => more??,
+                () = self.reached.route.until_lost() => {
+                    return Err(self.fault(&io::ErrorKind::ConnectionAborted.into()));
+                }
+                () = caller.shutdown.cancelled() => {
+                    return Err(io::ErrorKind::ConnectionAborted.into());
+                }
+            }
+        }
+    }
+
+    /// Takes leave. What it says to that matters to nobody.
+    pub(super) async fn leave(mut self) {
+        drop(self.reached.side.say(b"QUIT\r\n").await);
+    }
+}

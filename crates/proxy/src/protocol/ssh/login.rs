@@ -1,0 +1,305 @@
+//! How a client gets in (RFC 4252): by the word of the service's own server. Passwords and answers are passed on
+//! to it. What a client signs is for its own session with this node, so a key is checked here, the server is asked
+//! whether it would take it, and only then the nodes' own key stands for it.
+
+use std::io;
+
+use bytes::BytesMut;
+use flocker_base::BootTime;
+
+use super::unknown_users::Attempt;
+use crate::codec::ssh::transport::Transport;
+use crate::codec::ssh::wire::{Fields, Put as _, Reason, disconnect, login_failed, message, wrong};
+use crate::codec::ssh::{key, signature};
+use crate::protocol::{Caller, Reached, names_of};
+
+/// What can be proved to a server through a node. The others are about the very session that one has with it.
+const METHODS: [&str; 3] = ["publickey", "password", "keyboard-interactive"];
+const LOGIN_SERVICE: &[u8] = b"ssh-userauth";
+const CONNECTION: &[u8] = b"ssh-connection";
+/// How often strangers may try, as OpenSSH has it.
+const MOST_FAILURES: usize = 6;
+/// How much anybody may say before being in. Servers set narrower limits of their own.
+const MOST_WISHES: usize = 100;
+
+/// The service's server, once a conversation with it has begun.
+pub(super) struct Server {
+    pub(super) reached: Reached,
+    pub(super) transport: Transport,
+}
+
+/// An answer to a client, by whom it is.
+enum Answer {
+    /// By this node.
+    Own(Vec<u8>),
+    Server(Attempt, Vec<u8>),
+    /// Nobody is there to answer.
+    Nobody(Attempt),
+}
+
+/// Whom the client has to do with.
+enum Other {
+    /// It has not said who it is.
+    Unasked,
+    Server(Box<Server>),
+    /// No route knows the user.
+    Nobody,
+}
+
+/// A wish to be let in.
+struct Wish<'a> {
+    user: &'a str,
+    method: &'a str,
+    rest: Fields<'a>,
+}
+
+/// A client that wants in.
+pub(super) struct Login<'a, 'b> {
+    caller: &'a mut Caller<'b>,
+    client: &'a mut Transport,
+    user: String,
+    other: Other,
+    /// How the other refused last.
+    methods: String,
+    failures: usize,
+}
+
+impl<'a> Wish<'a> {
+    fn read(said: &'a [u8]) -> io::Result<Self> {
+        let mut fields = Fields(&said[1..]);
+        let (user, service, method) = (fields.text()?, fields.bytes()?, fields.text()?);
+        if service != CONNECTION {
+            return Err(wrong("it wants to log in to something else than a connection"));
+        }
+        Ok(Self { user, method, rest: fields })
+    }
+}
+
+impl<'a, 'b> Login<'a, 'b> {
+    pub(super) fn new(caller: &'a mut Caller<'b>, client: &'a mut Transport) -> Self {
+        let (user, other, methods) = (String::new(), Other::Unasked, METHODS[..2].join(","));
+        Self { caller, client, user, other, methods, failures: 0 }
+    }
+
+    /// Listens until the client is in, and to what; or until it has left or was refused.
+    pub(super) async fn run(mut self) -> io::Result<Option<Server>> {
+        let wish = self.client.next(&mut self.caller.side).await?;
+        if wish[0] == message::DISCONNECT {
+            return Ok(None);
+        }
+        if wish[0] != message::SERVICE_REQUEST || Fields(&wish[1..]).bytes()? != LOGIN_SERVICE {
+            return Err(wrong("it does not ask to log in"));
+        }
+        self.client.say(&vec![message::SERVICE_ACCEPT].put_bytes(LOGIN_SERVICE))?;
+        for _ in 0..MOST_WISHES {
+            let said = self.client.next(&mut self.caller.side).await?;
+            let since = self.caller.shared.context.clock.boot();
+            let answer = match (said[0], &self.other) {
+                (message::DISCONNECT, _) => return Ok(None),
+                (message::LOGIN, _) => self.hear(&said).await?,
+                (message::LOGIN_ANSWER, Other::Server(_) | Other::Nobody) => {
+                    self.pass_on(Attempt::Answers, &said).await
+                }
+                _ => return Err(wrong("it speaks of other things before it is logged in")),
+            };
+            let answer = match answer {
+                Answer::Own(said) => said,
+                Answer::Server(attempt, said) => self.learn(attempt, said, since)?,
+                Answer::Nobody(attempt) => self.refuse(attempt).await,
+            };
+            self.client.say(&answer)?;
+            self.client.flush(&mut self.caller.side).await?;
+            match (answer[0], self.other) {
+                (message::LOGGED_IN, Other::Server(server)) => return Ok(Some(*server)),
+                (message::DISCONNECT, _) => return Ok(None),
+                (_, other) => self.other = other,
+            }
+        }
+        Err(wrong("it tries to log in without end"))
+    }
+
+    /// Answers a wish to be let in.
+    async fn hear(&mut self, said: &[u8]) -> io::Result<Answer> {
+        let wish = Wish::read(said)?;
+        if matches!(self.other, Other::Unasked) {
+            wish.user.clone_into(&mut self.user);
+            match self.call().await? {
+                Ok(other) => self.other = other,
+                Err(refusal) => return Ok(Answer::Own(refusal)),
+            }
+        } else if wish.user != self.user {
+            return Err(wrong("it changes its user"));
+        }
+        Ok(match wish.method {
+            "none" => self.pass_on(Attempt::Nothing, said).await,
+            "publickey" => self.show_key(said, wish.rest).await?,
+            "password" => self.pass_on(Attempt::Password, said).await,
+            "keyboard-interactive" => self.pass_on(Attempt::Questions, said).await,
+            _ => Answer::Own(login_failed(&self.methods, false)),
+        })
+    }
+
+    /// Learns from a server's answer how to refuse others. The answer, without what can't be done through a node.
+    fn learn(&mut self, attempt: Attempt, answer: Vec<u8>, since: BootTime) -> io::Result<Vec<u8>> {
+        let (shared, state) = (&self.caller.shared, self.caller.state);
+        let took = shared.context.clock.boot() - since;
+        if answer[0] != message::LOGIN_FAILED {
+            if (answer[0], attempt) == (message::LOGIN_GOES_ON, Attempt::Questions) {
+                state.strangers.learn(attempt, None, took);
+            }
+            return Ok(answer);
+        }
+        let mut fields = Fields(&answer[1..]);
+        let (methods, is_partly_done) = (fields.text()?, fields.flag()?);
+        let possible = methods.split(',').filter(|method| METHODS.contains(method));
+        self.methods = possible.collect::<Vec<_>>().join(",");
+        if !is_partly_done {
+            state.strangers.learn(attempt, Some(&self.methods), took);
+        }
+        Ok(login_failed(&self.methods, is_partly_done))
+    }
+
+    /// Refuses somebody whom no route knows.
+    async fn refuse(&mut self, attempt: Attempt) -> Vec<u8> {
+        let (pause, answer) = self.caller.state.strangers.answer(attempt);
+        tokio::time::sleep(pause).await;
+        let counts = answer[0] == message::LOGIN_FAILED && attempt != Attempt::Nothing;
+        self.failures += usize::from(counts);
+        if self.failures < MOST_FAILURES {
+            return answer;
+        }
+        disconnect(Reason::Protocol, "Too many authentication failures")
+    }
+
+    /// Finds the user's service and begins to speak with its server. A refusal is for the client.
+    async fn call(&mut self) -> io::Result<Result<Other, Vec<u8>>> {
+        let Some(service) = self.caller.listing.find(&names_of(&self.user, "")) else {
+            return Ok(Ok(Other::Nobody));
+        };
+        let refused = |text: &str| disconnect(Reason::Unavailable, &format!("flocker: {text}"));
+        let reached = match self.caller.reach(&service).await? {
+            Ok(reached) => reached,
+            Err(answer) => return Ok(Err(refused(&answer.text))),
+        };
+        let transport = Transport::client()?;
+        let mut server = Server { reached, transport };
+        match server.greet().await {
+            Ok(()) => Ok(Ok(Other::Server(Box::new(server)))),
+            Err(error) => {
+                let shared = &self.caller.shared;
+                if let Some(held_back) = shared.throttle.allow(shared.context.clock.boot()) {
+                    let service = service.label();
+                    tracing::warn!(%service, %error, held_back, "a service's SSH does not answer");
+                }
+                Ok(Err(refused("the service's SSH does not answer as it should")))
+            }
+        }
+    }
+
+    /// Has the server answer what the client said.
+    async fn pass_on(&mut self, attempt: Attempt, said: &[u8]) -> Answer {
+        let Other::Server(server) = &mut self.other else { return Answer::Nobody(attempt) };
+        let answered = async {
+            server.transport.say(said)?;
+            loop {
+                let answer = server.transport.next(&mut server.reached.side).await?;
+                match answer[0] {
+                    message::BANNER => {
+                        self.client.say(&answer)?;
+                        self.client.flush(&mut self.caller.side).await?;
+                    }
+                    message::LOGIN_FAILED
+                    | message::LOGGED_IN
+                    | message::LOGIN_GOES_ON
+                    | message::DISCONNECT => return Ok(answer),
+                    _ => return Err(wrong("it answers something else")),
+                }
+            }
+        };
+        match answered.await {
+            Ok::<BytesMut, io::Error>(answer) => Answer::Server(attempt, answer.to_vec()),
+            Err(error) => {
+                tracing::debug!(%error, "a service's SSH ended a login");
+                let text = "flocker: the service's SSH ended the connection";
+                Answer::Own(disconnect(Reason::Lost, text))
+            }
+        }
+    }
+
+    /// Answers a client that shows a key: whether the server would take it, or that it is in.
+    async fn show_key(&mut self, said: &[u8], mut wish: Fields<'_>) -> io::Result<Answer> {
+        let failed = Answer::Own(login_failed(&self.methods, false));
+        let (is_signed, scheme, shown) = (wish.flag()?, wish.text()?, wish.bytes()?);
+        if !signature::schemes().any(|known| known == scheme) {
+            return Ok(failed);
+        }
+        if is_signed {
+            let signed = &said[..said.len() - wish.0.len()];
+            let signed = Vec::new().put_bytes(self.client.session()).put(signed);
+            if let Err(error) = signature::check(scheme, shown, wish.bytes()?, &signed) {
+                tracing::debug!(%error, "a client does not prove its key");
+                return Ok(failed);
+            }
+        }
+        // Whatever the server said before: it is this very key, and now.
+        let question = key_wish(&self.user, false, scheme, shown);
+        let answer = self.pass_on(Attempt::Key, &question).await;
+        match &answer {
+            Answer::Server(_, said) if is_signed && said[0] == message::LOGIN_GOES_ON => {
+                self.vouch().await
+            }
+            _ => Ok(answer),
+        }
+    }
+
+    /// Logs in with the nodes' own key, in the place of one that the server takes.
+    async fn vouch(&mut self) -> io::Result<Answer> {
+        let (Other::Server(server), Some(own)) = (&self.other, self.caller.listing.ssh_key.clone())
+        else {
+            return Err(io::Error::other("there is nobody to log in to"));
+        };
+        let wish = key_wish(&self.user, true, key::KIND, own.public());
+        let signed = Vec::new().put_bytes(server.transport.session()).put(&wish);
+        let answer = self.pass_on(Attempt::Key, &wish.put_bytes(&own.sign(&signed))).await;
+        let shared = &self.caller.shared;
+        if let Answer::Server(_, said) = &answer
+            && said[0] == message::LOGIN_FAILED
+            && said.last() == Some(&0)
+            && let Some(held_back) = shared.throttle.allow(shared.context.clock.boot())
+        {
+            let (user, line) = (self.user.escape_debug(), own.line());
+            let text = "a service takes a user's key, but not the nodes': its authorized_keys needs this line";
+            tracing::warn!(%user, line, held_back, "{text}");
+        }
+        Ok(answer)
+    }
+}
+
+/// A wish to be let in by a key, up to where its signature would be.
+fn key_wish(user: &str, is_signed: bool, scheme: &str, key: &[u8]) -> Vec<u8> {
+    let wish = vec![message::LOGIN].put_bytes(user.as_bytes()).put_bytes(CONNECTION);
+    let wish = wish.put_bytes(b"publickey").put(&[u8::from(is_signed)]);
+    wish.put_bytes(scheme.as_bytes()).put_bytes(key)
+}
+
+impl Server {
+    /// Comes to where users are asked for.
+    async fn greet(&mut self) -> io::Result<()> {
+        self.transport.say(&vec![message::SERVICE_REQUEST].put_bytes(LOGIN_SERVICE))?;
+        match self.transport.next(&mut self.reached.side).await?[0] {
+            message::SERVICE_ACCEPT => Ok(()),
+            _ => Err(wrong("it lets nobody log in")),
+        }
+    }
+}
+
+/// Reads these bytes as a wish, and whatever follows as the proof of a key.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) fn read_any(said: &[u8]) {
+    let Ok(mut wish) = Wish::read(said) else { return };
+    let mut next = || wish.rest.bytes();
+    if let (Ok(scheme), Ok(key), Ok(signature)) = (next(), next(), next()) {
+        let scheme = String::from_utf8_lossy(scheme);
+        signature::check(&scheme, key, signature, said).expect_err("nobody signs by chance");
+    }
+}

@@ -1,0 +1,151 @@
+//! What a client and its service's server say once the client is in. Each message goes on as it came, so the
+//! windows of the two, which bound what either has to keep, are each other's; what waits here is bounded besides.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use tokio::io::{
+    AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf,
+};
+
+use super::FAREWELL;
+use super::login::Server;
+use crate::codec::ssh::transport::Transport;
+use crate::codec::ssh::wire::{Fields, Reason, disconnect, message, wrong};
+use crate::protocol::{Caller, Reached, Side};
+
+/// What may wait for one side before no more is taken from the other.
+const MOST_WAITING: usize = 512 * 1024;
+/// The same while keys are renewed, when messages about them have to pass what waits.
+const MOST_WAITING_EVER: usize = 32 * 1024 * 1024;
+/// How long the last of it may take, once one side has left.
+const LAST_WORDS: Duration = Duration::from_secs(10);
+/// Room to read into: several of the usual packets.
+const ROOM: usize = 128 * 1024;
+/// A server tells all its keys by it, so that clients may know them later: here they will see the nodes'.
+const TELLS_KEYS: &[u8] = b"hostkeys-00@openssh.com";
+
+/// One side, of which can be read and written at a time.
+struct End<S> {
+    reader: ReadHalf<S>,
+    writer: WriteHalf<S>,
+    read: BytesMut,
+    transport: Transport,
+}
+
+/// Carries what both say until one ends, or the service goes.
+pub(super) async fn run(caller: Caller<'_>, client: Transport, server: Server) -> io::Result<()> {
+    let Reached { side, mut slot, route, .. } = server.reached;
+    slot.wait_for();
+    let (mut near, mut far) = (End::new(caller.side, client), End::new(side, server.transport));
+    let idle = caller.shared.config.tunnel_idle;
+    let why = tokio::select! {
+        ended = carry(&mut near, &mut far, idle) => match ended? {
+            Some(why) => why,
+            None => return Ok(()),
+        },
+        () = slot.asked.cancelled() => "the service moves or stops, connect again",
+        () = route.until_lost() => "the service's node answers nobody, connect again",
+        () = caller.shutdown.cancelled() => "this node stops, connect again through another",
+    };
+    tracing::info!(why, "an SSH connection was cut");
+    near.transport.say_last(&disconnect(Reason::Application, &format!("flocker: {why}")))?;
+    let told = tokio::time::timeout(FAREWELL, near.flush()).await;
+    tracing::debug!(?told, "its client was told");
+    Ok(())
+}
+
+/// Carries until one of them has left. What the client has to be told, if it does not know.
+async fn carry<A, B>(
+    near: &mut End<A>,
+    far: &mut End<B>,
+    idle: Duration,
+) -> io::Result<Option<&'static str>>
+where
+    A: AsyncRead + AsyncWrite,
+    B: AsyncRead + AsyncWrite,
+{
+    near.transport.trust();
+    far.transport.trust();
+    let (mut is_active, quiet) = (true, tokio::time::sleep(idle));
+    tokio::pin!(quiet);
+    loop {
+        if near.pass(far, None)? {
+            return far.end().await.map(|()| None);
+        }
+        if far.pass(near, Some(TELLS_KEYS))? {
+            return near.end().await.map(|()| None);
+        }
+        near.read.reserve(ROOM);
+        far.read.reserve(ROOM);
+        tokio::select! {
+            read = near.reader.read_buf(&mut near.read), if near.may_speak(&far.transport) => {
+                if read? == 0 {
+                    return Ok(None);
+                }
+                is_active = true;
+            }
+            read = far.reader.read_buf(&mut far.read), if far.may_speak(&near.transport) => {
+                if read? == 0 {
+                    return Ok(Some("the service's side ended, connect again"));
+                }
+                is_active = true;
+            }
+            wrote = near.writer.write_buf(&mut near.transport.out), if near.has_to_write() => drop(wrote?),
+            wrote = far.writer.write_buf(&mut far.transport.out), if far.has_to_write() => drop(wrote?),
+            () = &mut quiet => {
+                if !std::mem::take(&mut is_active) {
+                    return Ok(Some("nothing was said for too long"));
+                }
+                quiet.set(tokio::time::sleep(idle));
+            }
+        }
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite> End<S> {
+    fn new(side: Side<S>, transport: Transport) -> Self {
+        let (reader, writer) = tokio::io::split(side.io);
+        Self { reader, writer, read: side.read, transport }
+    }
+
+    fn has_to_write(&self) -> bool {
+        !self.transport.out.is_empty()
+    }
+
+    /// Whether what this side says can be taken.
+    fn may_speak(&self, to: &Transport) -> bool {
+        to.load() < MOST_WAITING || self.transport.is_renewing()
+    }
+
+    /// Hands on what this side has said, but for requests of this name. Whether it was the last.
+    fn pass<T>(&mut self, to: &mut End<T>, kept: Option<&[u8]>) -> io::Result<bool> {
+        while self.may_speak(&to.transport) {
+            let Some(said) = self.transport.hear(&mut self.read)? else { return Ok(false) };
+            match said[0] {
+                message::GLOBAL_REQUEST if Some(Fields(&said[1..]).bytes()?) == kept => {}
+                message::GLOBAL_REQUEST..=message::LAST_OF_CONNECTION => to.transport.say(&said)?,
+                message::DISCONNECT => {
+                    to.transport.say_last(&said)?;
+                    return Ok(true);
+                }
+                _ => self.transport.say_unknown()?,
+            }
+            if to.transport.load() > MOST_WAITING_EVER {
+                return Err(wrong("it goes on while the keys are to be renewed"));
+            }
+        }
+        Ok(false)
+    }
+
+    /// Says what there is still to say, which is the other side's farewell.
+    async fn end(&mut self) -> io::Result<()> {
+        tokio::time::timeout(LAST_WORDS, self.flush()).await?
+    }
+
+    async fn flush(&mut self) -> io::Result<()> {
+        self.writer.write_all_buf(&mut self.transport.out).await?;
+        self.writer.flush().await
+    }
+}

@@ -1,0 +1,471 @@
+//! Connections to one backend or one peer: the unused ones are kept and shared by all clients. A
+//! pool belongs to one place, so a connection can't outlive it into another.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::atomic::{
+    AtomicBool, AtomicUsize, Ordering::AcqRel, Ordering::Acquire, Ordering::Relaxed,
+};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use flocker_base::{BootTime, Clock, StoreId};
+use tokio::io::{AsyncRead as _, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio_util::task::TaskTracker;
+
+use crate::config::ProxyConfig;
+use crate::io::fd_budget::Files;
+use crate::io::workers;
+use crate::routing::table::Place;
+use crate::upstream::connection::{Upstream, UpstreamIo};
+use crate::upstream::dial::Dial;
+
+/// A place with the connections to it.
+#[derive(Debug)]
+pub(crate) struct Route {
+    place: Place,
+    pool: Arc<Pool>,
+    /// Cancelled when nothing is to be expected from there any more.
+    lost: CancellationToken,
+    /// Requests on their way there, and the end of the last.
+    under_way: AtomicUsize,
+    quiet: Notify,
+}
+
+/// A request on its way to a place, for as long as it is.
+#[derive(Debug)]
+pub(crate) struct UnderWay(Arc<Route>);
+
+/// What pools need of the proxy they belong to.
+#[derive(Clone)]
+pub(crate) struct PoolContext {
+    pub(crate) config: Arc<ProxyConfig>,
+    pub(crate) dial: Arc<dyn Dial>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) files: Files,
+    pub(crate) tasks: TaskTracker,
+    pub(crate) closing: CancellationToken,
+}
+
+/// The connections to one target.
+pub(crate) struct Pool {
+    target: Target,
+    context: PoolContext,
+    idle: Mutex<Vec<Idle>>,
+    /// Each thread's own.
+    bare: Box<[Mutex<Vec<(Bare, BootTime)>>]>,
+    open: Arc<AtomicUsize>,
+    connecting: Semaphore,
+    /// A task watches over the idle connections.
+    swept: AtomicBool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Target {
+    Backend(SocketAddr),
+    Peer(StoreId),
+}
+
+/// Why there is no connection. In each case nothing was sent.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConnectError {
+    #[error("connecting to the backend at {0} failed: {1}")]
+    Backend(SocketAddr, io::Error),
+    #[error("opening a stream to node {0} failed: {1}")]
+    Peer(StoreId, io::Error),
+    #[error("{0} connections to it are in use, which is the most this node makes")]
+    Full(usize),
+    #[error("this node has as many files open as it may")]
+    NoFiles,
+}
+
+/// A connection on which nobody waits for an answer, and whose next user brings its own HTTP.
+pub(crate) struct Bare {
+    pub(crate) io: UpstreamIo,
+    idle_limit: Duration,
+    slot: OpenSlot,
+}
+
+impl ConnectError {
+    /// Whether this node is to make no further connection at present, wherever the service is.
+    pub(crate) const fn is_limit(&self) -> bool {
+        matches!(self, Self::Full(_) | Self::NoFiles)
+    }
+}
+
+/// Counts an open connection for as long as it lives.
+#[derive(Debug)]
+pub(crate) struct OpenSlot(Arc<AtomicUsize>);
+
+#[derive(Debug)]
+struct Idle {
+    upstream: Upstream,
+    until: BootTime,
+}
+
+impl Bare {
+    /// The upstream said for how long it keeps the connection.
+    pub(crate) fn limit(&mut self, seconds: Option<u64>) {
+        if let Some(seconds) = seconds {
+            self.idle_limit = self.idle_limit.min(Duration::from_secs(seconds) / 2);
+        }
+    }
+
+    /// The same for the thread that runs this: what comes wakes it and no other.
+    fn moved(self) -> Option<Self> {
+        let io = match self.io {
+            UpstreamIo::Backend(stream) => {
+                UpstreamIo::Backend(stream.into_std().and_then(TcpStream::from_std).ok()?)
+            }
+            io @ UpstreamIo::Peer(_) => io,
+        };
+        Some(Self { io, ..self })
+    }
+
+    /// Whether it was not closed while it lay unused, and nothing came that nobody asked for.
+    fn is_quiet(&mut self) -> bool {
+        let mut cx = Context::from_waker(Waker::noop());
+        let mut byte = [0];
+        Pin::new(&mut self.io).poll_read(&mut cx, &mut ReadBuf::new(&mut byte)).is_pending()
+    }
+}
+
+impl Route {
+    pub(crate) fn new(place: Place, pool: Arc<Pool>) -> Self {
+        let (under_way, quiet) = (AtomicUsize::new(0), Notify::new());
+        Self { place, pool, lost: CancellationToken::new(), under_way, quiet }
+    }
+
+    /// How many requests are on their way there.
+    pub(crate) fn under_way(&self) -> usize {
+        self.under_way.load(Acquire)
+    }
+
+    /// Returns once none is. Cancel safe.
+    pub(crate) async fn until_quiet(&self) {
+        loop {
+            let mut quiet = pin!(self.quiet.notified());
+            quiet.as_mut().enable();
+            if self.under_way() == 0 {
+                return;
+            }
+            quiet.await;
+        }
+    }
+
+    /// Whoever waits for something from there waits no longer.
+    pub(crate) fn give_up(&self) {
+        self.lost.cancel();
+    }
+
+    /// Whether nothing is to be expected from there any more.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.lost.is_cancelled()
+    }
+
+    /// Returns once nothing is to be expected from there any more. Of a place on this node something
+    /// always is: what dies here closes its connections. Cancel safe.
+    pub(crate) async fn until_lost(&self) {
+        match self.losing() {
+            Some(losing) => losing.await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// The same, to be kept and polled; nothing for a place on this node.
+    pub(crate) fn losing(&self) -> Option<Pin<Box<WaitForCancellationFutureOwned>>> {
+        let remote = matches!(self.place, Place::Remote { .. });
+        remote.then(|| Box::pin(self.lost.clone().cancelled_owned()))
+    }
+
+    pub(crate) const fn place(&self) -> Place {
+        self.place
+    }
+
+    pub(crate) const fn pool(&self) -> &Arc<Pool> {
+        &self.pool
+    }
+}
+
+impl UnderWay {
+    pub(crate) fn to(route: &Arc<Route>) -> Self {
+        route.under_way.fetch_add(1, AcqRel);
+        Self(Arc::clone(route))
+    }
+
+    pub(crate) const fn route(&self) -> &Arc<Route> {
+        &self.0
+    }
+}
+
+impl Drop for UnderWay {
+    fn drop(&mut self) {
+        if self.0.under_way.fetch_sub(1, AcqRel) == 1 {
+            self.0.quiet.notify_waiters();
+        }
+    }
+}
+
+impl PartialEq for Route {
+    fn eq(&self, other: &Self) -> bool {
+        self.place == other.place
+    }
+}
+
+impl Pool {
+    pub(crate) fn new(target: Target, context: PoolContext) -> Arc<Self> {
+        let connecting = Semaphore::new(context.config.max_connecting);
+        Arc::new(Self {
+            target,
+            context,
+            idle: Mutex::default(),
+            bare: (0..workers::seats()).map(|_| Mutex::default()).collect(),
+            open: Arc::new(AtomicUsize::new(0)),
+            connecting,
+            swept: AtomicBool::new(false),
+        })
+    }
+
+    /// A connection that is ready for a request, or for a call of gRPC: an unused one if there is, else a
+    /// new one. The second part says whether it is new.
+    pub(crate) async fn get(&self, calls: bool) -> Result<(Upstream, bool), ConnectError> {
+        if let Some(upstream) = self.reuse(calls).await {
+            return Ok((upstream, false));
+        }
+        let _permit = self.permit().await?;
+        match self.reuse(calls).await {
+            Some(upstream) => Ok((upstream, false)),
+            None if calls => Ok((self.connect_for_calls().await?, true)),
+            None => Ok((self.connect().await?, true)),
+        }
+    }
+
+    /// The same for those who bring their own HTTP.
+    pub(crate) async fn get_bare(&self) -> Result<(Bare, bool), ConnectError> {
+        let _permit = self.permit().await?;
+        if let Some(bare) = self.reuse_bare(self.context.clock.boot()) {
+            return Ok((bare, false));
+        }
+        let (io, slot) = self.open(None).await?;
+        Ok((Bare { io, idle_limit: self.idle_limit(), slot }, true))
+    }
+
+    /// A connection that was put back by [`Pool::put_bare`], and that is still there.
+    pub(crate) fn reuse_bare(&self, now: BootTime) -> Option<Bare> {
+        let (own, seats) = (workers::seat(), self.bare.len());
+        (own..own + seats).find_map(|seat| {
+            loop {
+                let (mut bare, until) = lock(&self.bare[seat % seats]).pop()?;
+                if until > now && bare.is_quiet() {
+                    return if seat == own { Some(bare) } else { bare.moved() };
+                }
+            }
+        })
+    }
+
+    /// When many come at once (after a release, say), few connect at a time: a backend's listen queue is short, and
+    /// an overflow there costs a second.
+    async fn permit(&self) -> Result<SemaphorePermit<'_>, ConnectError> {
+        let deadline = self.connect_deadline();
+        match tokio::time::timeout(deadline, self.connecting.acquire()).await {
+            Ok(Ok(permit)) => Ok(permit),
+            Ok(Err(_)) | Err(_) => Err(self.error(late(deadline))),
+        }
+    }
+
+    /// Makes a connection and begins HTTP on it.
+    pub(crate) async fn connect(&self) -> Result<Upstream, ConnectError> {
+        let (stream, slot) = self.open(None).await?;
+        let begun = Upstream::begin(stream, self.idle_limit(), slot).await;
+        begun.map_err(|error| self.error(io::Error::other(error)))
+    }
+
+    /// The same for calls of gRPC.
+    async fn connect_for_calls(&self) -> Result<Upstream, ConnectError> {
+        let (stream, slot) = self.open(None).await?;
+        let begun = Upstream::begin_calls(stream, self.idle_limit(), slot, &self.context.tasks);
+        begun.await.map_err(|error| self.error(io::Error::other(error)))
+    }
+
+    /// Makes a connection on which nothing has been said, maybe to another port of a backend.
+    pub(crate) async fn open(
+        &self,
+        port: Option<u16>,
+    ) -> Result<(UpstreamIo, OpenSlot), ConnectError> {
+        let slot = self.slot()?;
+        let deadline = self.connect_deadline();
+        let connecting = async {
+            match self.target {
+                Target::Backend(mut address) => {
+                    address.set_port(port.unwrap_or(address.port()));
+                    let stream = TcpStream::connect(address).await?;
+                    stream.set_nodelay(true)?;
+                    Ok(UpstreamIo::Backend(stream))
+                }
+                Target::Peer(node) => self.context.dial.open(node).await.map(UpstreamIo::Peer),
+            }
+        };
+        let connected = tokio::time::timeout(deadline, connecting).await;
+        let stream = connected.unwrap_or_else(|_| Err(late(deadline)));
+        let stream = stream.map_err(|error| self.error(error))?;
+        if stream.socket().is_some_and(|socket| !self.context.files.has_room_for_upstream(socket)) {
+            return Err(ConnectError::NoFiles);
+        }
+        Ok((stream, slot))
+    }
+
+    /// Keeps a connection for the next request.
+    pub(crate) fn put(self: &Arc<Self>, upstream: Upstream) {
+        let until = self.context.clock.boot() + upstream.idle_limit;
+        if self.has_room(self.idle().len()) {
+            self.idle().push(Idle { upstream, until });
+            self.look_after();
+        }
+    }
+
+    /// The same for those who bring their own HTTP.
+    pub(crate) fn put_bare(self: &Arc<Self>, bare: Bare, now: BootTime) {
+        let until = now + bare.idle_limit;
+        if self.has_room(self.bare().len()) {
+            self.bare().push((bare, until));
+            self.look_after();
+        }
+    }
+
+    fn has_room(&self, kept: usize) -> bool {
+        kept < self.context.config.max_idle && !self.context.closing.is_cancelled()
+    }
+
+    /// Sees to it that what lies unused for too long is closed.
+    fn look_after(self: &Arc<Self>) {
+        if !self.swept.load(Relaxed) && !self.swept.swap(true, AcqRel) {
+            let pool = Arc::downgrade(self);
+            let closing = self.context.closing.clone();
+            let every = self.idle_limit();
+            self.context.tasks.spawn(closing.run_until_cancelled_owned(sweep(pool, every)));
+        }
+    }
+
+    /// Closes what is not in use. A backend that is about to end can still answer to that: later, the kernel would
+    /// go on looking for it, and be slow to find another at its address.
+    pub(crate) fn close_unused(&self) {
+        drop(std::mem::take(&mut *self.idle()));
+        for bare in &self.bare {
+            drop(std::mem::take(&mut *lock(bare)));
+        }
+    }
+
+    /// How long a connection may lie unused unless its backend says otherwise.
+    pub(crate) fn idle_limit(&self) -> Duration {
+        match self.target {
+            Target::Backend(_) => self.context.config.backend_idle,
+            Target::Peer(_) => self.context.config.peer_idle,
+        }
+    }
+
+    async fn reuse(&self, calls: bool) -> Option<Upstream> {
+        while let Some(Idle { mut upstream, until }) = self.last_idle(calls) {
+            if until > self.context.clock.boot() && upstream.is_alive().await {
+                return Some(upstream);
+            }
+        }
+        if calls {
+            return None;
+        }
+        let Bare { io, idle_limit, slot } = self.reuse_bare(self.context.clock.boot())?;
+        Upstream::begin(io, idle_limit, slot).await.ok()
+    }
+
+    fn last_idle(&self, calls: bool) -> Option<Idle> {
+        let mut idle = self.idle();
+        let last = idle.iter().rposition(|idle| idle.upstream.is_for_calls() == calls)?;
+        Some(idle.remove(last))
+    }
+
+    /// Closes what lay unused for too long. Whether the sweeping is over.
+    fn sweep(&self) -> bool {
+        let now = self.context.clock.boot();
+        let (mut idle, mut bare): (_, Vec<_>) = (self.idle(), self.bare.iter().map(lock).collect());
+        idle.retain(|idle| idle.until > now);
+        bare.iter_mut().for_each(|bare| bare.retain(|(_, until)| *until > now));
+        let is_over = idle.is_empty() && bare.iter().all(|bare| bare.is_empty());
+        if is_over {
+            self.swept.store(false, Relaxed);
+        }
+        is_over
+    }
+
+    fn slot(&self) -> Result<OpenSlot, ConnectError> {
+        let most = self.context.config.max_upstream;
+        let slot = OpenSlot(Arc::clone(&self.open));
+        if self.open.fetch_add(1, Relaxed) >= most {
+            return Err(ConnectError::Full(most));
+        }
+        Ok(slot)
+    }
+
+    fn connect_deadline(&self) -> Duration {
+        match self.target {
+            Target::Backend(_) => self.context.config.connect_timeout,
+            Target::Peer(_) => self.context.config.dial_timeout,
+        }
+    }
+
+    const fn error(&self, error: io::Error) -> ConnectError {
+        match self.target {
+            Target::Backend(address) => ConnectError::Backend(address, error),
+            Target::Peer(node) => ConnectError::Peer(node, error),
+        }
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<Idle>> {
+        lock(&self.idle)
+    }
+
+    fn bare(&self) -> MutexGuard<'_, Vec<(Bare, BootTime)>> {
+        lock(&self.bare[workers::seat()])
+    }
+}
+
+impl std::fmt::Debug for PoolContext {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PoolContext").field("config", &self.config).finish_non_exhaustive()
+    }
+}
+
+impl std::fmt::Debug for Pool {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Pool").field("target", &self.target).finish_non_exhaustive()
+    }
+}
+
+impl Drop for OpenSlot {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+async fn sweep(pool: Weak<Pool>, every: Duration) {
+    loop {
+        tokio::time::sleep(every).await;
+        if pool.upgrade().is_none_or(|pool| pool.sweep()) {
+            return;
+        }
+    }
+}
+
+fn late(deadline: Duration) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {deadline:?}"))
+}
+
+#[cfg(test)]
+pub(crate) mod tests;
