@@ -12,14 +12,14 @@ use tokio_util::task::TaskTracker;
 
 use crate::codec::ssh::key::SshKey;
 use crate::config::ProxyConfig;
-use crate::io::connection_limits::Clients;
-use crate::io::fd_budget::Files;
+use crate::io::connection_limits::ConnectionLimits;
+use crate::io::fd_budget::FdBudget;
 use crate::io::log_limit::Throttle;
 use crate::io::workers::Workers;
 use crate::routing::certificate::{self, Certificate};
 use crate::routing::table::{Callers, Place, RouteTable, host_key};
 use crate::service::Service;
-use crate::service::balancer::Places;
+use crate::service::balancer::Balancer;
 use crate::service::gate::core::Limits;
 use crate::service::gate::{Gate, Probe};
 use crate::service::stats::{Counts, RouteStats};
@@ -28,15 +28,15 @@ use crate::upstream::pool::{Pool, PoolContext, Route, Target};
 
 /// A port's [`Callers`], as connections look them up.
 #[derive(Clone, Debug)]
-pub(crate) struct Listing {
+pub(crate) struct LoginTable {
     pub(crate) protocol: Protocol,
-    names: HashMap<String, Found>,
+    names: HashMap<String, RouteEntry>,
     certificates: Vec<Certificate>,
     pub(crate) tls: Option<Arc<ServerConfig>>,
     pub(crate) ssh_key: Option<SshKey>,
 }
 
-impl Listing {
+impl LoginTable {
     /// Keeps what `former` knows of TLS if the certificates are the same: clients may resume.
     pub(crate) fn new(
         callers: &Callers,
@@ -47,7 +47,7 @@ impl Listing {
         let before = |name: &str| former.and_then(|former| former.names.get(name));
         let names = names
             .filter_map(|(name, id)| {
-                Some((name.clone(), Found::anew(services.get(id)?, before(name))))
+                Some((name.clone(), RouteEntry::anew(services.get(id)?, before(name))))
             })
             .collect();
         let (protocol, certificates) = (callers.protocol, callers.certificates.clone());
@@ -75,7 +75,7 @@ impl Listing {
     }
 
     /// Its routes, as deployment files have them.
-    pub(crate) fn routes(&self, port: u16) -> impl Iterator<Item = (String, &Found)> {
+    pub(crate) fn routes(&self, port: u16) -> impl Iterator<Item = (String, &RouteEntry)> {
         let url = move |name: &str| self.protocol.url(name, port);
         self.names.iter().map(move |(name, found)| (url(name), found))
     }
@@ -99,9 +99,9 @@ pub(crate) struct Shared {
     pub(crate) config: Arc<ProxyConfig>,
     pub(crate) context: PoolContext,
     pub(crate) throttle: Throttle,
-    pub(crate) clients: Arc<Clients>,
+    pub(crate) clients: Arc<ConnectionLimits>,
     /// Those that come by links: the public's do not keep them out.
-    pub(crate) linked: Arc<Clients>,
+    pub(crate) linked: Arc<ConnectionLimits>,
     pub(crate) workers: Workers,
     table: ArcSwap<Table>,
     /// Changes to the table and to gates happen one at a time.
@@ -110,7 +110,7 @@ pub(crate) struct Shared {
 
 /// Where a route leads.
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
+pub(crate) struct RouteEntry {
     pub(crate) service: Arc<Service>,
     /// What comes by it; of what peers send on nothing is counted.
     pub(crate) counts: Option<Arc<Counts>>,
@@ -119,18 +119,18 @@ pub(crate) struct Found {
 /// The routes as requests look them up.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Table {
-    hosts: HashMap<String, Found>,
-    tls_names: HashMap<String, Found>,
+    hosts: HashMap<String, RouteEntry>,
+    tls_names: HashMap<String, RouteEntry>,
     /// In the form of `tls_names`.
     certificates: HashMap<String, Certificate>,
-    ports: HashMap<u16, Found>,
-    callers: HashMap<u16, Arc<Listing>>,
+    ports: HashMap<u16, RouteEntry>,
+    callers: HashMap<u16, Arc<LoginTable>>,
     services: HashMap<ServiceId, Arc<Service>>,
     /// Not in the routes (any more), but remembered: on hold, or with requests in flight.
     others: HashMap<ServiceId, Arc<Service>>,
 }
 
-impl Found {
+impl RouteEntry {
     /// Counts on if the route was there before.
     pub(crate) fn anew(service: &Arc<Service>, former: Option<&Self>) -> Self {
         let counts = former.and_then(|former| former.counts.clone()).unwrap_or_default();
@@ -158,7 +158,7 @@ impl Shared {
             config: Arc::clone(&config),
             dial,
             clock,
-            files: Files::of_this_process(),
+            files: FdBudget::of_this_process(),
             tasks: TaskTracker::new(),
             closing: closing.clone(),
         };
@@ -176,7 +176,7 @@ impl Shared {
 
     pub(crate) fn route_stats(&self) -> Vec<(String, String, RouteStats)> {
         let table = self.table.load();
-        let named = |scheme: &'static str, routes: &HashMap<String, Found>| {
+        let named = |scheme: &'static str, routes: &HashMap<String, RouteEntry>| {
             let stats = routes.iter().map(|(name, it)| it.stats(format!("{scheme}://{name}")));
             stats.collect::<Vec<_>>()
         };
@@ -191,25 +191,25 @@ impl Shared {
     }
 
     /// The service that a host name (as [`host_key`] makes it) belongs to.
-    pub(crate) fn host(&self, key: &str) -> Option<Found> {
+    pub(crate) fn host(&self, key: &str) -> Option<RouteEntry> {
         self.table.load().hosts.get(key).cloned()
     }
 
     /// The service that a TLS client's name (as [`host_key`] makes it) belongs to, and the certificate if
     /// TLS ends here.
-    pub(crate) fn tls_name(&self, key: &str) -> Option<(Found, Option<Certificate>)> {
+    pub(crate) fn tls_name(&self, key: &str) -> Option<(RouteEntry, Option<Certificate>)> {
         let table = self.table.load();
         let found = table.tls_names.get(key)?;
         Some((found.clone(), table.certificates.get(key).cloned()))
     }
 
     /// The service that connections to a port belong to.
-    pub(crate) fn port(&self, port: u16) -> Option<Found> {
+    pub(crate) fn port(&self, port: u16) -> Option<RouteEntry> {
         self.table.load().ports.get(&port).cloned()
     }
 
     /// Whom the clients of a port can ask for.
-    pub(crate) fn callers(&self, port: u16) -> Option<Arc<Listing>> {
+    pub(crate) fn callers(&self, port: u16) -> Option<Arc<LoginTable>> {
         self.table.load().callers.get(&port).cloned()
     }
 
@@ -267,12 +267,12 @@ impl Shared {
             .collect();
         for (port, id) in &routes.ports {
             if let Some(service) = table.services.get(id) {
-                table.ports.insert(*port, Found::anew(service, old.ports.get(port)));
+                table.ports.insert(*port, RouteEntry::anew(service, old.ports.get(port)));
             }
         }
         let callers = routes.callers.iter().map(|(port, callers)| {
             let former = old.callers.get(port).map(|former| &**former);
-            (*port, Arc::new(Listing::new(callers, &table.services, former)))
+            (*port, Arc::new(LoginTable::new(callers, &table.services, former)))
         });
         table.callers = callers.collect();
         for (id, service) in old.services.iter().chain(&old.others) {
@@ -322,7 +322,7 @@ impl Shared {
         service: &Service,
         places: &[Place],
         shared: bool,
-    ) -> Option<Arc<Places>> {
+    ) -> Option<Arc<Balancer>> {
         let known = service.gate.places().filter(|known| known.are_shared() == shared);
         if known.as_ref().is_some_and(|known| known.are(places)) {
             return known;
@@ -331,7 +331,7 @@ impl Shared {
             let known = known.as_ref().and_then(|known| known.to(*place)).map(Arc::clone);
             known.or_else(|| self.route(peers, *place))
         };
-        Places::new(places.iter().filter_map(way).collect(), shared)
+        Balancer::new(places.iter().filter_map(way).collect(), shared)
     }
 
     fn route(&self, peers: &mut HashMap<StoreId, Arc<Pool>>, place: Place) -> Option<Arc<Route>> {
@@ -383,13 +383,13 @@ impl Shared {
 fn named(
     routes: &HashMap<String, ServiceId>,
     services: &HashMap<ServiceId, Arc<Service>>,
-    old: &HashMap<String, Found>,
-) -> HashMap<String, Found> {
+    old: &HashMap<String, RouteEntry>,
+) -> HashMap<String, RouteEntry> {
     let mut named = HashMap::with_capacity(routes.len());
     for (host, id) in routes {
         match (host_key(host), services.get(id)) {
             (Some(key), Some(service)) => {
-                let found = Found::anew(service, old.get(&*key));
+                let found = RouteEntry::anew(service, old.get(&*key));
                 named.insert(key.into_owned(), found);
             }
             _ => tracing::warn!(host, "a route's host is no valid host name: left out"),

@@ -1,13 +1,30 @@
 //! Flocker's HTTP proxy: any node takes any request, and a service that moves loses none.
 //!
 //! ```text
-//!  client ──▶ server ──▶ session ──▶ exchange ──▶ gate ──▶ pool ──▶ upstream ──▶ backend (Local)
-//!  peer   ──▶ (serve_forwarded)  │          ▲                   └────▶ peer's proxy (Remote)
-//!                                │          │ hold, drain, release,
-//!                            RouteTable ────┘ place changed, reachable again
+//!  client ─▶ listener ─▶ http::session ─▶ http::exchange ─▶ gate ─▶ pool ─▶ backend (Local)
+//!  peer   ─▶ (serve_forwarded)  │                            ▲        └───▶ peer's proxy (Remote)
+//!                               │                            │ hold, drain, release,
+//!                           RouteTable ──────────────────────┘ place changed, reachable again
 //! ```
 //!
-//! What is usual goes a shorter way from the session to the pool, with the same gate (`fast`).
+//! Simple HTTP/1.1 requests take `http::fast_path` from the session to the pool, through the same gate.
+//!
+//! A module imports only from lower lines; modules on one line are independent.
+//!
+//! ```layers
+//! proxy fuzzing
+//! listener
+//! protocol
+//! tcp
+//! http
+//! tunnel context
+//! service
+//! upstream
+//! routing
+//! codec
+//! io
+//! config
+//! ```
 //!
 //! One connection is one task: the upstream connection is polled by the very task that serves the
 //! request, so a request crosses no queue and wakes no second task. Of HTTP/2 each request is one.
@@ -43,8 +60,11 @@ pub use codec::ssh::key::{SshKey, SshKeyError};
 pub use config::{ConfigError, ForwardedPolicy, ProxyConfig, TrustedNet};
 pub use io::stream::Stream;
 pub use proxy::Proxy;
-pub use routing::certificate::{Certificate, CertificateError, MOST_PEM_BYTES};
+pub use routing::certificate::{Certificate, CertificateError, MAX_PEM_BYTES};
 pub use routing::table::{Callers, Place, RouteTable};
 pub use service::stats::RouteStats;
 pub use service::{Drained, ServiceStats};
 pub use upstream::dial::Dial;
+
+/// The former name of [`MAX_PEM_BYTES`].
+pub const MOST_PEM_BYTES: usize = MAX_PEM_BYTES;

@@ -1,5 +1,5 @@
-//! Connections from clients and peers: accepted within limits, served as one task each, ended in
-//! order. What a request leads to is the exchange's business.
+//! Accepts connections from clients and peers within the limits, gives each its own task,
+//! dispatches it by the kind of port, and shuts them down in order.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,8 +18,8 @@ use crate::codec::proxy_protocol;
 use crate::context::Shared;
 use crate::http::connection::{FIRST_BYTES, PARTING, serve_one};
 use crate::http::h2::{self, Spoken};
-use crate::io::connection_limits::{ClientSlot, Clients};
-use crate::io::rewind::Rewound;
+use crate::io::connection_limits::{ConnectionLimits, ConnectionSlot};
+use crate::io::rewind::Rewind;
 use crate::io::stream::Stream;
 use crate::protocol;
 use crate::tcp;
@@ -37,7 +37,7 @@ const GONE_AFTER_TRIES: u32 = 4;
 
 /// What the connections to a public port are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Door {
+pub(crate) enum PortKind {
     /// HTTP, for any service.
     Http,
     /// TLS, for the service that the client names.
@@ -54,7 +54,7 @@ pub(crate) async fn serve(
     shared: Arc<Shared>,
     protocols: Arc<protocol::State>,
     listener: TcpListener,
-    door: Door,
+    kind: PortKind,
     listening: CancellationToken,
     shutdown: CancellationToken,
 ) {
@@ -74,7 +74,7 @@ pub(crate) async fn serve(
         match accepted {
             Ok((stream, from)) => {
                 let Some(place) = admit(&shared, &shared.clients, &stream) else {
-                    turn_away(&shared, &stream, from, door);
+                    turn_away(&shared, &stream, from, kind);
                     continue;
                 };
                 let (shared, shutdown) = (Arc::clone(&shared), shutdown.clone());
@@ -87,7 +87,7 @@ pub(crate) async fn serve(
                     let _desk = desk;
                     match moved.and_then(TcpStream::from_std) {
                         Ok(stream) => {
-                            serve_client(shared, &protocols, stream, from, door, place, shutdown)
+                            serve_client(shared, &protocols, stream, from, kind, place, shutdown)
                                 .await;
                         }
                         Err(error) => tracing::debug!(%error, %from, "the client is lost"),
@@ -127,17 +127,21 @@ pub(crate) async fn serve_link(
     from: SocketAddr,
     shutdown: &CancellationToken,
 ) {
-    let door = Door::Link(service);
+    let kind = PortKind::Link(service);
     match admit(&shared, &shared.linked, &client) {
         Some(place) => {
-            serve_client(shared, protocols, client, from, door, place, shutdown.clone()).await
+            serve_client(shared, protocols, client, from, kind, place, shutdown.clone()).await
         }
-        None => turn_away(&shared, &client, from, door),
+        None => turn_away(&shared, &client, from, kind),
     }
 }
 
 /// A place for a connection, if neither places nor open files run short.
-fn admit(shared: &Shared, among: &Arc<Clients>, stream: &TcpStream) -> Option<ClientSlot> {
+fn admit(
+    shared: &Shared,
+    among: &Arc<ConnectionLimits>,
+    stream: &TcpStream,
+) -> Option<ConnectionSlot> {
     let has_room = shared.context.files.has_room_for_client(stream);
     has_room.then(|| among.admit(&shared.config)).flatten()
 }
@@ -149,7 +153,7 @@ pub(crate) async fn serve_forwarded(shared: Arc<Shared>, from: StoreId, stream: 
     // The peer opens streams ahead of need, and closes those that it has no use for.
     let Some(Ok(said)) = shutdown.run_until_cancelled(beginning(&mut stream)).await else { return };
     let calls = said.starts_with(&h2::BEGINNING);
-    let stream = Rewound::new(said, stream);
+    let stream = Rewind::new(said, stream);
     if calls {
         h2::serve(shared, origin, stream, &shutdown).await;
     } else {
@@ -173,8 +177,8 @@ async fn serve_client(
     protocols: &protocol::State,
     stream: TcpStream,
     from: SocketAddr,
-    door: Door,
-    mut place: ClientSlot,
+    kind: PortKind,
+    mut place: ConnectionSlot,
     shutdown: CancellationToken,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
@@ -182,7 +186,7 @@ async fn serve_client(
         return;
     }
     let mut stream = stream;
-    let from = match told_address(&shared, &mut stream, from, door).await {
+    let from = match told_address(&shared, &mut stream, from, kind).await {
         Ok(from) => from,
         Err(error) => {
             tracing::warn!(%from, %error, "a connection that should name its client was refused");
@@ -190,15 +194,16 @@ async fn serve_client(
         }
     };
     // A service's own connections are as many as it likes.
-    if !matches!(door, Door::Link(_)) && !place.is_of(from.ip().to_canonical(), &shared.config) {
+    if !matches!(kind, PortKind::Link(_)) && !place.is_of(from.ip().to_canonical(), &shared.config)
+    {
         // A socket that has come to another thread can't be written to at once.
         let _in_time = tokio::time::timeout(PARTING, stream.writable()).await;
-        return turn_away(&shared, &stream, from, door);
+        return turn_away(&shared, &stream, from, kind);
     }
     let origin = Origin::client(from, &shared.config.forwarded);
     // Boxed but for the commonest: every connection would be as large as the largest of them.
-    match door {
-        Door::Http => {
+    match kind {
+        PortKind::Http => {
             let spoken = tokio::select! {
                 spoken = h2::spoken(&stream, shared.config.header_timeout) => spoken,
                 () = shutdown.cancelled() => return,
@@ -209,8 +214,8 @@ async fn serve_client(
                 Spoken::Nothing => {}
             }
         }
-        Door::Tls => Box::pin(tls::serve_tls(shared, origin, stream, &shutdown)).await,
-        Door::Port(port) => {
+        PortKind::Tls => Box::pin(tls::serve_tls(shared, origin, stream, &shutdown)).await,
+        PortKind::Port(port) => {
             if let Some(listing) = shared.callers(port) {
                 let serving =
                     protocol::serve(shared, protocols, listing, origin, stream, &shutdown);
@@ -222,7 +227,7 @@ async fn serve_client(
             });
             Box::pin(tcp::serve(shared, service, origin, stream, false, &shutdown)).await;
         }
-        Door::Link(service) => {
+        PortKind::Link(service) => {
             let service = shared.service(service);
             Box::pin(tcp::serve(shared, service, origin, stream, true, &shutdown)).await;
         }
@@ -234,9 +239,9 @@ async fn told_address(
     shared: &Shared,
     stream: &mut TcpStream,
     from: SocketAddr,
-    door: Door,
+    kind: PortKind,
 ) -> io::Result<SocketAddr> {
-    let is_link = matches!(door, Door::Link(_));
+    let is_link = matches!(kind, PortKind::Link(_));
     if is_link || !shared.config.proxies.iter().any(|net| net.contains(from.ip())) {
         return Ok(from);
     }
@@ -257,8 +262,8 @@ fn keep_alive(listener: &TcpListener) {
 }
 
 /// Tells a client, as far as that can be done without waiting, that there is no room.
-fn turn_away(shared: &Shared, stream: &TcpStream, from: SocketAddr, door: Door) {
-    let told = door == Door::Http && stream.try_write(FULL).is_ok();
+fn turn_away(shared: &Shared, stream: &TcpStream, from: SocketAddr, kind: PortKind) {
+    let told = kind == PortKind::Http && stream.try_write(FULL).is_ok();
     if let Some(held_back) = shared.throttle.allow(shared.context.clock.boot()) {
         tracing::warn!(%from, told, held_back, "connection refused: as many are open as may be");
     }

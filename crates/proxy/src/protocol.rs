@@ -1,8 +1,8 @@
-//! Clients who say by their protocol whom they want: a user, a database, a domain. They are listened to until
-//! that is known, as a server would; from then on they have the service's own server, and what it proves of them
-//! is its affair. No password is kept, none is checked here.
+//! Protocol-aware routing. The proxy reads a client's login until it knows the user, database or
+//! domain, then connects to the matching service. The service authenticates the client: no password
+//! is stored or checked here.
 //!
-//! Each protocol is a module: a pure part that reads what was said, and the conversation around it.
+//! Each protocol has a module here for the conversation, and one in `codec` for its messages.
 
 use std::io;
 use std::sync::Arc;
@@ -19,9 +19,9 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
 use crate::codec::http_headers::Origin;
-use crate::context::{Listing, Shared};
-use crate::http::error_response::Answer;
-use crate::http::side_channel::Further;
+use crate::context::{LoginTable, Shared};
+use crate::http::error_response::ErrorResponse;
+use crate::http::side_channel::SideChannelDialer;
 use crate::service::{Service, TunnelSlot};
 use crate::tcp;
 use crate::tunnel::{self, Tunnel};
@@ -39,7 +39,7 @@ pub(crate) mod smtp;
 pub(crate) mod ssh;
 
 /// The most that is read of one side before it is used.
-const MOST_BYTES: usize = 64 * 1024;
+const MAX_BYTES: usize = 64 * 1024;
 /// The first byte of TLS.
 const TLS: u8 = 22;
 
@@ -56,8 +56,8 @@ pub(crate) struct Side<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> Side<S> {
     /// Waits for more bytes. Cancel safe.
     async fn more(&mut self) -> io::Result<()> {
-        if self.read.len() >= MOST_BYTES {
-            let text = format!("more than {MOST_BYTES} bytes without an end");
+        if self.read.len() >= MAX_BYTES {
+            let text = format!("more than {MAX_BYTES} bytes without an end");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         match self.io.read_buf(&mut self.read).await? {
@@ -91,21 +91,21 @@ pub(crate) struct State {
     postgres: postgres::Sessions,
     mysql: mysql::sessions::Sessions,
     /// How unknown SSH users are refused.
-    strangers: ssh::Strangers,
+    unknown_users: ssh::UnknownUsers,
 }
 
 /// A client that is listened to.
-pub(crate) struct Caller<'a> {
+pub(crate) struct Client<'a> {
     shared: Arc<Shared>,
     state: &'a State,
-    listing: Arc<Listing>,
+    listing: Arc<LoginTable>,
     origin: Origin,
     side: Side<ClientIo>,
     shutdown: &'a CancellationToken,
 }
 
 /// The service's side, once it is reached.
-pub(crate) struct Reached {
+pub(crate) struct Backend {
     side: Side<UpstreamIo>,
     slot: TunnelSlot,
     route: Arc<Route>,
@@ -116,14 +116,14 @@ pub(crate) struct Reached {
 pub(crate) async fn serve(
     shared: Arc<Shared>,
     state: &State,
-    listing: Arc<Listing>,
+    listing: Arc<LoginTable>,
     origin: Origin,
     client: TcpStream,
     shutdown: &CancellationToken,
 ) {
     let (from, protocol) = (origin.shown(), listing.protocol);
     let side = Side { io: Either::Left(client), read: BytesMut::new() };
-    let caller = Caller { shared: Arc::clone(&shared), state, listing, origin, side, shutdown };
+    let caller = Client { shared: Arc::clone(&shared), state, listing, origin, side, shutdown };
     let served = match protocol {
         Protocol::Imap | Protocol::Imaps => lines::serve(caller, imap::Imap).await,
         Protocol::Pop3 | Protocol::Pop3s => lines::serve(caller, pop3::Pop3::default()).await,
@@ -148,7 +148,7 @@ pub(crate) async fn serve(
     }
 }
 
-impl Reached {
+impl Backend {
     /// Waits for the server's next message, unless its node is lost meanwhile.
     async fn hear<T>(
         &mut self,
@@ -162,7 +162,7 @@ impl Reached {
     }
 }
 
-impl<'a> Caller<'a> {
+impl<'a> Client<'a> {
     fn offers_tls(&self) -> bool {
         self.listing.tls.is_some()
     }
@@ -237,7 +237,7 @@ impl<'a> Caller<'a> {
     }
 
     /// Brings the service's server to the phone. A refusal is logged, and for the protocol to put into words.
-    async fn reach(&self, service: &Arc<Service>) -> io::Result<Result<Reached, Answer>> {
+    async fn reach(&self, service: &Arc<Service>) -> io::Result<Result<Backend, ErrorResponse>> {
         let (shared, origin) = (Arc::clone(&self.shared), self.origin.clone());
         let ports = ports(self.listing.protocol, self.port());
         let reached =
@@ -255,12 +255,12 @@ impl<'a> Caller<'a> {
         if !introduction.is_empty() {
             side.say(&introduction).await?;
         }
-        Ok(Ok(Reached { side, slot, route, instance }))
+        Ok(Ok(Backend { side, slot, route, instance }))
     }
 
     /// Makes further connections to the very instance that was reached.
-    fn further(&self, service: &Arc<Service>, reached: &Reached) -> Further {
-        Further {
+    fn further(&self, service: &Arc<Service>, reached: &Backend) -> SideChannelDialer {
+        SideChannelDialer {
             shared: Arc::clone(&self.shared),
             origin: self.origin.clone(),
             service: Arc::clone(service),
@@ -271,8 +271,8 @@ impl<'a> Caller<'a> {
 
     /// Waits until either side says something, as long as a tunnel may be quiet; if its service is to stop, as long as a
     /// client that was let in then has for its first question. Whether the conversation goes on.
-    async fn until_spoken(&mut self, reached: &mut Reached, let_in: tokio::time::Instant) -> bool {
-        let Reached { side, slot, route, .. } = reached;
+    async fn until_spoken(&mut self, reached: &mut Backend, let_in: tokio::time::Instant) -> bool {
+        let Backend { side, slot, route, .. } = reached;
         let (idle, own, mut is_spoken) = (self.shared.config.tunnel_idle, &mut self.side, false);
         let is_over = async {
             slot.asked.cancelled().await;
@@ -294,8 +294,8 @@ impl<'a> Caller<'a> {
     }
 
     /// Carries what both sides say from now on, until one ends.
-    async fn carry(self, reached: Reached) {
-        let Reached { side, mut slot, route, instance } = reached;
+    async fn carry(self, reached: Backend) {
+        let Backend { side, mut slot, route, instance } = reached;
         slot.wait_for();
         let early = side.read.freeze();
         let protocol = Some(self.listing.protocol);

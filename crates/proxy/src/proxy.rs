@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::ProxyConfig;
 use crate::context::Shared;
 use crate::io::stream::Stream;
-use crate::listener::{self, Door};
+use crate::listener::{self, PortKind};
 use crate::protocol;
 use crate::routing::table::{Place, RouteTable};
 use crate::service::stats::RouteStats;
@@ -44,7 +44,7 @@ impl Proxy {
     /// `shutdown_grace` and returns. Cancel safe in that dropping it closes all of them.
     pub async fn serve(&self, listener: TcpListener, shutdown: CancellationToken) {
         let listening = shutdown.clone();
-        self.listen(listener, Door::Http, listening, shutdown).await;
+        self.listen(listener, PortKind::Http, listening, shutdown).await;
     }
 
     /// Serves TLS connections as [`Proxy::serve_port`] does others, each for the service that its
@@ -57,7 +57,7 @@ impl Proxy {
         listening: CancellationToken,
         shutdown: CancellationToken,
     ) {
-        self.listen(listener, Door::Tls, listening, shutdown).await;
+        self.listen(listener, PortKind::Tls, listening, shutdown).await;
     }
 
     /// Serves the connections to a port that belongs to one service ([`RouteTable::ports`]), whatever their protocol, or
@@ -71,7 +71,7 @@ impl Proxy {
         listening: CancellationToken,
         shutdown: CancellationToken,
     ) {
-        self.listen(listener, Door::Port(port), listening, shutdown).await;
+        self.listen(listener, PortKind::Port(port), listening, shutdown).await;
     }
 
     /// Carries one connection to a service, whatever its protocol, as [`Proxy::serve_port`] does. Whether it may
@@ -168,11 +168,11 @@ impl Proxy {
     async fn listen(
         &self,
         listener: TcpListener,
-        door: Door,
+        kind: PortKind,
         listening: CancellationToken,
         shutdown: CancellationToken,
     ) {
         let (shared, protocols) = (Arc::clone(&self.shared), Arc::clone(&self.protocols));
-        listener::serve(shared, protocols, listener, door, listening, shutdown).await;
+        listener::serve(shared, protocols, listener, kind, listening, shutdown).await;
     }
 }

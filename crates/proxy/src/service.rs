@@ -62,7 +62,7 @@ pub(crate) struct Service {
     id_text: HeaderValue,
     label: ArcSwap<String>,
     pub(crate) gate: Arc<Gate>,
-    pub(crate) mysql: mysql_greeting::Server,
+    pub(crate) mysql: mysql_greeting::GreetingCache,
     /// Whether it runs in several places at a time.
     shared: AtomicBool,
     /// The ports of its instances, if there are several.
@@ -124,7 +124,7 @@ impl Service {
             id_text,
             label: ArcSwap::from_pointee(text),
             gate,
-            mysql: mysql_greeting::Server::default(),
+            mysql: mysql_greeting::GreetingCache::default(),
             shared: AtomicBool::new(false),
             exposed: ArcSwap::default(),
             apart: AtomicBool::new(false),

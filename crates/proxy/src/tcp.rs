@@ -1,6 +1,5 @@
-//! Connections that belong to one service by their port or by the name that a TLS client asks for:
-//! their bytes go to wherever it is, and what they mean is nobody's business here. A connection waits
-//! at the gate like a request; once made, it is a tunnel to one instance.
+//! Plain TCP forwarding for connections that belong to one service by port or by TLS server name. A
+//! connection waits at the gate like a request, then becomes a tunnel to one instance.
 
 use std::sync::{Arc, PoisonError};
 
@@ -12,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::codec::http_headers::{self, Origin, PORT, Wants};
 use crate::codec::proxy_protocol;
 use crate::context::Shared;
-use crate::http::error_response::Answer;
+use crate::http::error_response::ErrorResponse;
 use crate::http::exchange::Exchange;
 use crate::http::session::Session;
 use crate::service::Service;
@@ -80,7 +79,7 @@ pub(crate) async fn reach(
     early: u64,
     ports: &[u16],
     shutdown: &CancellationToken,
-) -> Option<Result<Tunnel, Answer>> {
+) -> Option<Result<Tunnel, ErrorResponse>> {
     service.count_request();
     let session = Session::new(Arc::clone(&shared), origin);
     let mut request = Request::new(RequestBody::empty());
@@ -96,7 +95,7 @@ pub(crate) async fn reach(
         made = exchange.run(request) => made.map(drop),
         () = broken(client) => return None,
         () = shutdown.cancelled() => return None,
-        () = tokio::time::sleep(deadline) => Err(Answer::unavailable("the peer did not answer")),
+        () = tokio::time::sleep(deadline) => Err(ErrorResponse::unavailable("the peer did not answer")),
     };
     if let Err(answer) = made {
         session.log(&answer, Some(service));

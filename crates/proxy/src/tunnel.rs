@@ -13,8 +13,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
-use self::drain::{Speaker, Talk};
-use crate::io::lazy_poll::Seldom;
+use self::drain::{DrainTracker, Speaker};
+use crate::io::lazy_poll::LazyPoll;
 use crate::service::TunnelSlot;
 use crate::upstream::connection::UpstreamIo;
 use crate::upstream::pool::Route;
@@ -41,7 +41,7 @@ pub(crate) async fn run<S>(
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let Tunnel { mut io, early: from_far, slot, route, instance: _, is_file, protocol } = tunnel;
-    let (mut client, talk) = (client, Talk::new(&slot, protocol));
+    let (mut client, talk) = (client, DrainTracker::new(&slot, protocol));
     let carry = async {
         io.write_all(&early).await?;
         client.write_all(&from_far).await?;
@@ -60,7 +60,7 @@ pub(crate) async fn run<S>(
 }
 
 /// Tells the client why its conversation is over. Whoever does not take a few bytes at once goes without.
-async fn say_farewell<S: AsyncWrite + Unpin>(client: &mut S, talk: &Talk<'_>) {
+async fn say_farewell<S: AsyncWrite + Unpin>(client: &mut S, talk: &DrainTracker<'_>) {
     if let Some(farewell) = talk.farewell() {
         let said = async {
             client.write_all(&farewell).await?;
@@ -88,7 +88,7 @@ pub(crate) async fn run_plain(
             is_file,
             protocol,
         } if from_far.is_empty() => {
-            let (mut client, talk) = (client, Talk::new(&slot, protocol));
+            let (mut client, talk) = (client, DrainTracker::new(&slot, protocol));
             let carry = async {
                 backend.write_all(&early).await?;
                 if !early.is_empty() {
@@ -129,7 +129,7 @@ pub(crate) async fn until_cut(
     let ended = tokio::select! {
         biased;
         ended = carry => ended,
-        () = Seldom::new(cut) => return false,
+        () = LazyPoll::new(cut) => return false,
     };
     let Err(error) = ended else { return true };
     tracing::debug!(%error, "a tunnel ended");
@@ -141,7 +141,7 @@ pub(crate) async fn until_cut(
 async fn both_ways<A, B>(
     client: &mut A,
     service: &mut B,
-    talk: &Talk<'_>,
+    talk: &DrainTracker<'_>,
     idle: Duration,
 ) -> io::Result<()>
 where
@@ -159,7 +159,7 @@ where
 async fn until_quiet(
     there: impl Future<Output = io::Result<()>>,
     back: impl Future<Output = io::Result<()>>,
-    talk: &Talk<'_>,
+    talk: &DrainTracker<'_>,
     idle: Duration,
 ) -> io::Result<()> {
     let over = pin!(async {
@@ -189,7 +189,7 @@ async fn until_quiet(
     tokio::select! {
         biased;
         ended = both => ended,
-        error = Seldom::new(over) => Err(error),
+        error = LazyPoll::new(over) => Err(error),
     }
 }
 
@@ -197,7 +197,7 @@ async fn one_way<R, W>(
     from: &mut R,
     to: &mut W,
     speaker: Speaker,
-    talk: &Talk<'_>,
+    talk: &DrainTracker<'_>,
 ) -> io::Result<()>
 where
     R: AsyncRead + Unpin,

@@ -1,4 +1,4 @@
-//! The first message of a TLS client, for the name that it asks for. Nothing is answered or decrypted.
+//! Reads the server name from a TLS ClientHello. Nothing is answered or decrypted.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use rustls::server::Acceptor;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 /// The most that a first message may be, in bytes. Large keys and tickets make some kilobytes.
-const MOST_BYTES: usize = 64 * 1024;
+const MAX_BYTES: usize = 64 * 1024;
 /// "I know nobody of that name": a fatal alert, RFC 6066, section 3.
 pub(crate) const UNKNOWN_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
 
@@ -25,7 +25,7 @@ pub(crate) struct Hello {
 pub(crate) enum HelloError {
     #[error("the client went away before its TLS hello was whole: {0}")]
     Gone(#[from] io::Error),
-    #[error("its TLS hello is longer than {MOST_BYTES} bytes")]
+    #[error("its TLS hello is longer than {MAX_BYTES} bytes")]
     TooLong,
     #[error("it sent no TLS hello: {why}")]
     Malformed { why: rustls::Error, alert: Vec<u8> },
@@ -60,7 +60,7 @@ pub(crate) async fn read(client: &mut (impl AsyncRead + Unpin)) -> Result<Hello,
         if client.read_buf(&mut bytes).await? == 0 {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
-        if bytes.len() > MOST_BYTES {
+        if bytes.len() > MAX_BYTES {
             return Err(HelloError::TooLong);
         }
         let mut new = &bytes[known..];

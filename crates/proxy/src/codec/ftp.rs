@@ -1,11 +1,11 @@
-//! What is said on FTP's control connection, as bytes: commands, replies, and the addresses in them (RFC 959,
-//! RFC 2428). Pure and bounded; nothing here knows what was said before.
+//! FTP commands, replies and the addresses in them (RFC 959, RFC 2428). Parsing is stateless and
+//! bounded.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// The longest command or line of a reply. Paths have 4096 bytes at the most.
-pub(crate) const MOST_LINE: usize = 8 * 1024;
+pub(crate) const MAX_LINE: usize = 8 * 1024;
 /// Bytes from here on begin no command: they are telnet's, by which clients announce one that is urgent.
 const TELNET: u8 = 0xf0;
 
@@ -38,11 +38,11 @@ impl Command {
 
 /// The length of the first line with its end, if it is whole.
 fn line(bytes: &[u8]) -> io::Result<Option<usize>> {
-    let within = &bytes[..bytes.len().min(MOST_LINE)];
+    let within = &bytes[..bytes.len().min(MAX_LINE)];
     match within.iter().position(|byte| *byte == b'\n') {
         Some(at) => Ok(Some(at + 1)),
-        None if within.len() == MOST_LINE => {
-            let text = format!("a line of more than {MOST_LINE} bytes");
+        None if within.len() == MAX_LINE => {
+            let text = format!("a line of more than {MAX_LINE} bytes");
             Err(io::Error::new(io::ErrorKind::InvalidData, text))
         }
         None => Ok(None),
@@ -186,7 +186,7 @@ mod tests {
             assert_eq!(said(none), ours("", b""));
         }
         assert!(command(b"NOOP").expect("no fault").is_none());
-        command(&[b'a'; MOST_LINE]).err().expect("it has no end");
+        command(&[b'a'; MAX_LINE]).err().expect("it has no end");
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! What headers lose and gain on the way: what concerns one connection only is taken out, the
-//! client's address is put in, and the mesh's own headers never come from or reach the outside.
+//! Rewrites HTTP headers: removes hop-by-hop headers, adds the client's address, and keeps the
+//! mesh's internal headers from entering or leaving it.
 
 use std::fmt::Write;
 use std::net::{IpAddr, SocketAddr};

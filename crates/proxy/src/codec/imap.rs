@@ -1,4 +1,4 @@
-//! IMAP's commands, as far as they matter before the login.
+//! Parses and writes the IMAP commands that can precede a login.
 
 use std::io;
 
@@ -7,9 +7,9 @@ use bytes::Bytes;
 use crate::codec::line;
 
 /// The longest literal: a user or a password.
-const MOST_LITERAL: usize = 4_096;
+const MAX_LITERAL: usize = 4_096;
 /// The longest tag. Clients count.
-const MOST_TAG: usize = 64;
+const MAX_TAG: usize = 64;
 
 /// What a client wants.
 #[derive(Debug, PartialEq, Eq)]
@@ -52,8 +52,8 @@ pub(crate) fn read(bytes: &[u8], granted: usize) -> io::Result<Option<(Heard, us
         let text = &bytes[end..end + text];
         end += whole;
         let Some((length, waits)) = literal(text) else { break };
-        if length > MOST_LITERAL {
-            let text = format!("a literal is longer than {MOST_LITERAL} bytes");
+        if length > MAX_LITERAL {
+            let text = format!("a literal is longer than {MAX_LITERAL} bytes");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         waited += usize::from(waits);
@@ -90,7 +90,7 @@ fn command(bytes: &[u8]) -> Command {
     let is_tag = |b: &u8| b.is_ascii_graphic() && !b"(){%*\"\\+".contains(b);
     let Some(tag) = std::str::from_utf8(tag)
         .ok()
-        .filter(|tag| (1..=MOST_TAG).contains(&tag.len()) && tag.bytes().all(|b| is_tag(&b)))
+        .filter(|tag| (1..=MAX_TAG).contains(&tag.len()) && tag.bytes().all(|b| is_tag(&b)))
     else {
         return Command { tag: "*".to_owned(), wish: Wish::Malformed };
     };

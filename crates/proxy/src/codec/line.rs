@@ -5,15 +5,15 @@ use std::io;
 use idna::AsciiDenyList;
 
 /// The longest line; the longest that any of them allows holds a login (RFC 4954, section 4).
-const MOST_LINE: usize = 12_288 + 64;
+const MAX_LINE: usize = 12_288 + 64;
 
 /// The length of the first line, if it is whole: without its end, and with it.
 pub(crate) fn line(bytes: &[u8]) -> io::Result<Option<(usize, usize)>> {
-    let Some(end) = bytes.iter().take(MOST_LINE).position(|byte| *byte == b'\n') else {
-        if bytes.len() < MOST_LINE {
+    let Some(end) = bytes.iter().take(MAX_LINE).position(|byte| *byte == b'\n') else {
+        if bytes.len() < MAX_LINE {
             return Ok(None);
         }
-        let text = format!("a line is longer than {MOST_LINE} bytes");
+        let text = format!("a line is longer than {MAX_LINE} bytes");
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     };
     // People who type have no CR.
@@ -53,8 +53,8 @@ mod tests {
         ] {
             assert_eq!(line(bytes).expect("short"), found, "{bytes:?}");
         }
-        assert_eq!(line(&vec![b'x'; MOST_LINE - 1]).expect("it may end yet"), None);
-        let mut long = vec![b'x'; MOST_LINE];
+        assert_eq!(line(&vec![b'x'; MAX_LINE - 1]).expect("it may end yet"), None);
+        let mut long = vec![b'x'; MAX_LINE];
         line(&long).expect_err("too long");
         long.extend(b"\r\n");
         line(&long).expect_err("though it ends");

@@ -1,6 +1,6 @@
-//! The packets of a login, up to where the server has let the client in or sent it away
-//! (<https://dev.mysql.com/doc/dev/mysql-server/latest/page_protocol_connection_phase.html>). Functions of bytes; what
-//! comes after a login is followed by `talk`.
+//! The packets of MySQL's connection phase
+//! (<https://dev.mysql.com/doc/dev/mysql-server/latest/page_protocol_connection_phase.html>). The
+//! command phase is tracked in `tunnel::drain`.
 
 use std::io;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const NEEDED: u32 = PROTOCOL_41 | PLUGIN_AUTH;
 /// What is told of the version as long as no server has said its own.
 const VERSION: &str = "8.0.11";
 /// The longest packet of a login. Clients may add 64 KiB about themselves, but have some 300 bytes to say.
-const MOST_PACKET: usize = 60 * 1024;
+const MAX_PACKET: usize = 60 * 1024;
 
 /// Proofs that say nothing to somebody who listens in, nor to whom they are for. Others are never asked for by a
 /// greeting: it is the first thing that a client answers, by whatever means.
@@ -79,7 +79,7 @@ pub(crate) struct Login {
 pub(crate) fn framed(bytes: &[u8]) -> io::Result<Option<(u8, usize)>> {
     let Some(&[low, middle, high, number]) = bytes.first_chunk() else { return Ok(None) };
     let length = 4 + u32::from_le_bytes([low, middle, high, 0]) as usize;
-    if length > MOST_PACKET {
+    if length > MAX_PACKET {
         return Err(wrong("it speaks another protocol than MySQL's"));
     }
     Ok((bytes.len() >= length).then_some((number, length)))

@@ -10,9 +10,9 @@ const CANCEL: u32 = 80_877_102;
 const TLS: u32 = 80_877_103;
 const GSS: u32 = 80_877_104;
 /// The longest first message that servers take.
-const MOST_OPENING: usize = 10_000;
+const MAX_OPENING: usize = 10_000;
 /// The longest key of a session.
-const MOST_KEY: usize = 256;
+const MAX_KEY: usize = 256;
 /// The code of an error after which clients may try again.
 pub(crate) const CANNOT_CONNECT_NOW: &str = "57P03";
 
@@ -34,7 +34,7 @@ pub(crate) fn opening(bytes: &[u8]) -> io::Result<Option<(Opening, usize)>> {
     let wrong = |text: &str| io::Error::new(io::ErrorKind::InvalidData, text.to_owned());
     let Some((length, rest)) = bytes.split_first_chunk() else { return Ok(None) };
     let length = u32::from_be_bytes(*length) as usize;
-    if !(8..=MOST_OPENING).contains(&length) {
+    if !(8..=MAX_OPENING).contains(&length) {
         return Err(wrong("this is no PostgreSQL client"));
     }
     let Some(body) = rest.get(..length - 4) else { return Ok(None) };
@@ -42,7 +42,7 @@ pub(crate) fn opening(bytes: &[u8]) -> io::Result<Option<(Opening, usize)>> {
     let found = match u32::from_be_bytes(*code) {
         TLS => Opening::Tls,
         GSS => Opening::Gss,
-        CANCEL if (8..=4 + MOST_KEY).contains(&rest.len()) => Opening::Cancel(rest.to_vec()),
+        CANCEL if (8..=4 + MAX_KEY).contains(&rest.len()) => Opening::Cancel(rest.to_vec()),
         version if version >> 16 == 3 => {
             let (mut user, mut database) = ("", "");
             let mut words = rest.split(|byte| *byte == 0).map(std::str::from_utf8);
@@ -100,7 +100,7 @@ impl KeyFinder {
             let Some((head, body)) = self.kept.split_first_chunk::<5>() else { continue };
             let [kind, length @ ..] = *head;
             let length = (u32::from_be_bytes(length) as usize).saturating_sub(4);
-            let is_key = kind == b'K' && (8..=4 + MOST_KEY).contains(&length);
+            let is_key = kind == b'K' && (8..=4 + MAX_KEY).contains(&length);
             // Who follows the session from there on begins behind a whole message.
             if (is_key && body.len() < length) || (kind == b'Z' && body.is_empty()) {
                 continue;
@@ -121,7 +121,7 @@ pub(crate) fn is_too_early(said: &[u8]) -> Option<bool> {
     let (b'E', rest) = said.split_first()? else { return Some(false) };
     let (length, rest) = rest.split_first_chunk()?;
     let length = u32::from_be_bytes(*length) as usize;
-    if !(4..=MOST_OPENING).contains(&length) {
+    if !(4..=MAX_OPENING).contains(&length) {
         return Some(false);
     }
     let mut fields = rest.get(..length - 4)?.split(|byte| *byte == 0);
@@ -132,7 +132,7 @@ pub(crate) fn is_too_early(said: &[u8]) -> Option<bool> {
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn read_any(bytes: &[u8]) {
     if let Ok(Some((_, length))) = opening(bytes) {
-        assert!(length <= bytes.len() && length <= MOST_OPENING, "a message within what came");
+        assert!(length <= bytes.len() && length <= MAX_OPENING, "a message within what came");
     }
     if let Some(told) = is_too_early(&bytes[..bytes.len() / 2]) {
         assert_eq!(is_too_early(bytes), Some(told), "what follows changes nothing");

@@ -1,6 +1,6 @@
-//! The PROXY protocol: how a proxy tells the next who its client is, in front of whatever the client says
-//! (<https://www.haproxy.org/download/2.9/doc/proxy-protocol.txt>). Read from those that are trusted with it, in
-//! both versions; written to services that ask for it, in the one that they ask for.
+//! The PROXY protocol, versions 1 and 2
+//! (<https://www.haproxy.org/download/2.9/doc/proxy-protocol.txt>). The header is read from trusted
+//! proxies, and written to services that ask for it.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use crate::io::peek;
 
 /// The longest header that is taken: addresses, and what proxies add to them.
-const MOST_BYTES: usize = 2048;
+const MAX_BYTES: usize = 2048;
 const TAKEN: ParseConfig = ParseConfig { include_tlvs: false, allow_v1: true, allow_v2: true };
 
 /// Takes the header that a connection begins with, and nothing behind it. Whose connection it is; nothing if
@@ -23,7 +23,7 @@ pub(crate) async fn read(
     client: &mut TcpStream,
     within: Duration,
 ) -> io::Result<Option<SocketAddr>> {
-    let mut said = [0; MOST_BYTES];
+    let mut said = [0; MAX_BYTES];
     let found = peek::until(client, &mut said, parse);
     let (from, length) = tokio::time::timeout(within, found).await??;
     client.read_exact(&mut said[..length]).await?;
@@ -36,7 +36,7 @@ fn parse(said: &[u8]) -> io::Result<Option<(Option<SocketAddr>, usize)>> {
         Ok((header, length)) => {
             Ok(Some((header.proxied_address().map(|address| address.source), length)))
         }
-        Err(Error::BufferTooShort) if said.len() < MOST_BYTES => Ok(None),
+        Err(Error::BufferTooShort) if said.len() < MAX_BYTES => Ok(None),
         Err(_) => {
             let text = "it does not begin with a header of the PROXY protocol";
             Err(io::Error::new(io::ErrorKind::InvalidData, text))
@@ -100,7 +100,7 @@ mod tests {
         let from = "192.0.2.7:40000".parse().expect("an address");
         assert_eq!(parse(text).expect("a header"), Some((Some(from), text.len() - 4)));
         assert_eq!(parse(b"PROXY UNKNOWN\r\n").expect("a header"), Some((None, 15)));
-        for other in [&b"GET / HTTP/1.1\r\n\r\n"[..], b"PROXY TCP4 x y\r\n", &[b'P'; MOST_BYTES]] {
+        for other in [&b"GET / HTTP/1.1\r\n\r\n"[..], b"PROXY TCP4 x y\r\n", &[b'P'; MAX_BYTES]] {
             parse(other).expect_err("no header");
         }
     }

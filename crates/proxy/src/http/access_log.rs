@@ -13,7 +13,7 @@ use crate::http::response_body::{BrokenResponse, ResponseBody};
 
 /// A request of which a line is to tell.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct AccessLine {
     clock: Arc<dyn Clock>,
     began: BootTime,
     from: String,
@@ -26,24 +26,24 @@ pub(crate) struct Line {
 
 /// A response that is told of once it has ended, however it does.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct Logged {
     body: ResponseBody,
-    line: Line,
+    line: AccessLine,
 }
 
 /// Whether somebody reads the lines about requests.
-pub(crate) fn are_lines_read() -> bool {
+pub(crate) fn is_enabled() -> bool {
     tracing::enabled!(target: "access", tracing::Level::DEBUG)
 }
 
-impl Line {
+impl AccessLine {
     /// Nothing if nobody reads such lines.
     pub(crate) fn of<B>(
         request: &Request<B>,
         from: impl FnOnce() -> String,
         clock: &Arc<dyn Clock>,
     ) -> Option<Self> {
-        if !are_lines_read() {
+        if !is_enabled() {
             return None;
         }
         let named = request.headers().get(hyper::header::HOST).and_then(|it| it.to_str().ok());
@@ -63,11 +63,11 @@ impl Line {
     /// Has the response told of once it has ended.
     pub(crate) fn follow(mut self, response: Response<ResponseBody>) -> Response<ResponseBody> {
         self.status = response.status().as_u16();
-        response.map(|body| ResponseBody::Told(Box::new(Told { body, line: self })))
+        response.map(|body| ResponseBody::Logged(Box::new(Logged { body, line: self })))
     }
 }
 
-impl Drop for Line {
+impl Drop for AccessLine {
     fn drop(&mut self) {
         let ms = (self.clock.boot() - self.began).as_millis();
         let Self { from, method, host, path, status, bytes, .. } = self;
@@ -75,7 +75,7 @@ impl Drop for Line {
     }
 }
 
-impl Told {
+impl Logged {
     pub(crate) fn poll(
         &mut self,
         cx: &mut Context<'_>,

@@ -21,8 +21,8 @@ use crate::context::Shared;
 use crate::http::fast_path::{self, Outcome};
 use crate::http::session::Session;
 use crate::io::deadlines::{Check, Watch};
-use crate::io::lazy_poll::Seldom;
-use crate::io::rewind::Rewound;
+use crate::io::lazy_poll::LazyPoll;
+use crate::io::rewind::Rewind;
 use crate::io::stream::Wire;
 use crate::tunnel;
 
@@ -50,13 +50,13 @@ pub(crate) async fn serve_one<S>(
     let ending = AtomicBool::new(false);
     let outcome = {
         let serving = pin!(fast_path::serve(&session, &mut stream, &ending));
-        let mut short = Short { serving, ending: &ending };
+        let mut short = FastPath { serving, ending: &ending };
         watched(&mut short, &session.context.watch, shutdown).await
     };
     match outcome {
         // Few need it, and every connection would be as large.
         Ok(Outcome::Long(said)) => {
-            Box::pin(serve_any(session, Rewound::new(said, stream), shutdown)).await;
+            Box::pin(serve_any(session, Rewind::new(said, stream), shutdown)).await;
         }
         Ok(Outcome::Over) => {}
         Err(late) => {
@@ -120,7 +120,7 @@ async fn watched<C: Future + Graceful + Unpin>(
         is_ending |= tokio::select! {
             biased;
             ended = &mut *connection => return Ok(ended),
-            is_end = Seldom::new(told) => {
+            is_end = LazyPoll::new(told) => {
                 if is_end {
                     connection.finish_soon();
                 }
@@ -155,12 +155,12 @@ where
 }
 
 /// A connection that takes the short way.
-struct Short<'a, F> {
+struct FastPath<'a, F> {
     serving: Pin<&'a mut F>,
     ending: &'a AtomicBool,
 }
 
-impl<F: Future> Future for Short<'_, F> {
+impl<F: Future> Future for FastPath<'_, F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
@@ -168,7 +168,7 @@ impl<F: Future> Future for Short<'_, F> {
     }
 }
 
-impl<F> Graceful for Short<'_, F> {
+impl<F> Graceful for FastPath<'_, F> {
     fn finish_soon(&mut self) {
         self.ending.store(true, Relaxed);
     }

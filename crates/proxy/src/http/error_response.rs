@@ -1,5 +1,5 @@
-//! The proxy's own answers. Each says what was attempted, why it failed and what to do; none
-//! pretends to come from the service.
+//! The proxy's own error responses. Each says what was attempted, why it failed and what to do;
+//! none claims to come from the service.
 
 use std::fmt::Display;
 use std::time::{Duration, SystemTime};
@@ -23,7 +23,7 @@ pub(crate) fn date(clock: &dyn Clock) -> String {
 
 /// An answer of the proxy's own.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct ErrorResponse {
     pub(crate) status: StatusCode,
     pub(crate) text: String,
     /// The client may try again in a second.
@@ -34,7 +34,7 @@ pub(crate) struct Answer {
     pub(crate) close: bool,
 }
 
-impl Answer {
+impl ErrorResponse {
     pub(crate) fn new(status: StatusCode, text: impl Into<String>) -> Self {
         Self { status, text: text.into(), retry: false, handed_back: false, close: false }
     }

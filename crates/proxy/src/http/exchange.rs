@@ -1,5 +1,5 @@
-//! One request through the gate, to a place, and to the next or again if nothing of it was sent. It never sends
-//! anything twice that may have been acted on.
+//! Carries one request through the gate to an endpoint. It retries, there or at the next endpoint,
+//! only if the upstream cannot have acted on the request.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, Uri, Version};
 
 use crate::codec::http_headers::{self, HOPS, INSTANCE, PORT, REFUSED, SERVICE, Wants};
-use crate::http::error_response::Answer;
+use crate::http::error_response::ErrorResponse;
 use crate::http::response_body::ResponseBody;
 use crate::http::session::Session;
 use crate::io::deadlines::Phase;
@@ -68,7 +68,7 @@ impl<'a> Exchange<'a> {
     pub(crate) async fn run(
         mut self,
         mut request: Request<RequestBody>,
-    ) -> Result<Response<ResponseBody>, Answer> {
+    ) -> Result<Response<ResponseBody>, ErrorResponse> {
         let from_peer = self.session.origin.is_peer();
         if self.wants == Wants::Call {
             self.session.context.watch.lasts();
@@ -109,7 +109,7 @@ impl<'a> Exchange<'a> {
         &mut self,
         request: Request<RequestBody>,
         pass: Pass,
-    ) -> Result<Attempt, Answer> {
+    ) -> Result<Attempt, ErrorResponse> {
         let node = match pass.route().place() {
             Place::Remote { node } => Some(node),
             Place::Local { .. } if self.wants == Wants::Plain => {
@@ -159,14 +159,20 @@ impl<'a> Exchange<'a> {
                     return self.switched(response, io, early, &pass);
                 }
                 Sent::Failed(error) => return Err(self.broken(&error)),
-                Sent::Expired(what) => return Err(Answer::expired(&self.service.label(), what)),
-                Sent::Lost => return Err(Answer::lost(&self.service.label(), node)),
+                Sent::Expired(what) => {
+                    return Err(ErrorResponse::expired(&self.service.label(), what));
+                }
+                Sent::Lost => return Err(ErrorResponse::lost(&self.service.label(), node)),
             }
         }
     }
 
     /// Connects to the service itself, for a client that speaks another protocol than HTTP.
-    async fn plain(&self, request: Request<RequestBody>, pass: Pass) -> Result<Attempt, Answer> {
+    async fn plain(
+        &self,
+        request: Request<RequestBody>,
+        pass: Pass,
+    ) -> Result<Attempt, ErrorResponse> {
         // Only ports that the service has: others at the same address may be another's.
         let wanted = request.headers().get(PORT).and_then(|port| port.to_str().ok()?.parse().ok());
         let port = wanted.and_then(|port| self.service.port_for(&[port]));
@@ -191,9 +197,9 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    fn busy(&self, error: &ConnectError) -> Answer {
+    fn busy(&self, error: &ConnectError) -> ErrorResponse {
         let label = self.service.label();
-        Answer::unavailable(format!("service '{label}' is busy: {error}; try again"))
+        ErrorResponse::unavailable(format!("service '{label}' is busy: {error}; try again"))
     }
 
     /// Adds what a peer needs to know, and keeps a copy in case the peer hands the request back.
@@ -201,7 +207,7 @@ impl<'a> Exchange<'a> {
         &mut self,
         mut request: Request<RequestBody>,
         node: StoreId,
-    ) -> Result<Request<RequestBody>, Answer> {
+    ) -> Result<Request<RequestBody>, ErrorResponse> {
         let config = &self.session.shared.config;
         if self.hops.contains(&node) || self.hops.len() >= config.max_hops {
             return Err(self.disagreement());
@@ -226,9 +232,9 @@ impl<'a> Exchange<'a> {
         Ok(request)
     }
 
-    fn disagreement(&self) -> Answer {
+    fn disagreement(&self) -> ErrorResponse {
         let label = self.service.label();
-        Answer::unavailable(format!(
+        ErrorResponse::unavailable(format!(
             "the nodes do not agree yet where service '{label}' is; nothing of the request was \
              acted on; try again"
         ))
@@ -244,10 +250,10 @@ impl<'a> Exchange<'a> {
         });
     }
 
-    fn replayed(&self, source: &ReplaySource) -> Result<RequestBody, Answer> {
+    fn replayed(&self, source: &ReplaySource) -> Result<RequestBody, ErrorResponse> {
         let limit = self.session.shared.config.max_body_bytes.unwrap_or(u64::MAX);
         let body = source.give().ok_or_else(|| {
-            Answer::unavailable("the request body can't be sent a second time; try again")
+            ErrorResponse::unavailable("the request body can't be sent a second time; try again")
         })?;
         Ok(RequestBody::replay(body, limit, Arc::clone(&self.session.context)))
     }
@@ -257,7 +263,7 @@ impl<'a> Exchange<'a> {
         mut response: Response<Incoming>,
         mut upstream: Upstream,
         pass: Pass,
-    ) -> Result<Attempt, Answer> {
+    ) -> Result<Attempt, ErrorResponse> {
         let forwarded = matches!(pass.route().place(), Place::Remote { .. });
         if forwarded && response.headers().contains_key(REFUSED) {
             drop((response, upstream));
@@ -280,13 +286,13 @@ impl<'a> Exchange<'a> {
 
     /// The peer acted on nothing of it.
     /// It is tried again from here, or by the node it came from.
-    fn handed_back(&mut self, pass: Pass) -> Result<Attempt, Answer> {
+    fn handed_back(&mut self, pass: Pass) -> Result<Attempt, ErrorResponse> {
         if self.session.origin.is_peer() {
             // The node that has the client is the one to try again: its routes may be newer.
             return Err(self.disagreement());
         }
         let Some(spare) = self.spare.take() else {
-            return Err(Answer::unavailable(format!(
+            return Err(ErrorResponse::unavailable(format!(
                 "the nodes do not agree yet where service '{}' is, and the request body is too \
                  long to be sent a second time; try again",
                 self.service.label()
@@ -310,9 +316,9 @@ impl<'a> Exchange<'a> {
         io: UpstreamIo,
         early: Bytes,
         pass: &Pass,
-    ) -> Result<Attempt, Answer> {
+    ) -> Result<Attempt, ErrorResponse> {
         if self.wants == Wants::Answer {
-            return Err(Answer::switched(&self.service.label()));
+            return Err(ErrorResponse::switched(&self.service.label()));
         }
         http_headers::prepare_response(response.headers_mut(), true);
         let instance = response.headers().get(INSTANCE).cloned();
@@ -332,20 +338,20 @@ impl<'a> Exchange<'a> {
     }
 
     /// The connection failed after the request had gone out.
-    fn broken(&self, error: &hyper::Error) -> Answer {
+    fn broken(&self, error: &hyper::Error) -> ErrorResponse {
         let fate = &self.session.context.fate;
         if fate.is_too_large() {
-            return Answer::too_large(
+            return ErrorResponse::too_large(
                 self.session.shared.config.max_body_bytes.unwrap_or(u64::MAX),
             );
         }
         if fate.is_client_fault() {
-            return Answer::bad_request("the request body broke off or is malformed");
+            return ErrorResponse::bad_request("the request body broke off or is malformed");
         }
-        Answer::broken(&self.service.label(), error)
+        ErrorResponse::broken(&self.service.label(), error)
     }
 
-    fn refused(&self, why: Refusal) -> Answer {
-        Answer::refused(&self.service.label(), &self.session.shared.config, why)
+    fn refused(&self, why: Refusal) -> ErrorResponse {
+        ErrorResponse::refused(&self.service.label(), &self.session.shared.config, why)
     }
 }

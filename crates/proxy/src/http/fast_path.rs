@@ -1,7 +1,7 @@
-//! The short way: a request that asks for nothing but an answer, and came whole, is read, rewritten and sent on in one
-//! go, and so is what comes back. It costs half of what the long way does, which knows all of HTTP. Whatever is unusual
-//! takes that, with all that was said so far; so does a request whose place can't be reached. The same promises hold
-//! on both: see the crate's invariants.
+//! The HTTP/1.1 fast path: a simple request that arrived whole is parsed, rewritten and forwarded
+//! in one pass, and so is its response. It costs half as much as the general path through hyper.
+//! Anything unusual, and any request whose endpoint is unreachable, falls back to the general path
+//! with the bytes read so far. The crate's invariants hold on both.
 
 mod body;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -25,9 +25,9 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use self::request::Asked;
 use crate::codec::http_headers::{self, Origin, SERVICE};
-use crate::context::Found;
+use crate::context::RouteEntry;
 use crate::http::access_log;
-use crate::http::error_response::{self, Answer};
+use crate::http::error_response::{self, ErrorResponse};
 use crate::http::session::Session;
 use crate::io::deadlines::Phase;
 use crate::io::stream::Wire;
@@ -39,7 +39,7 @@ use crate::upstream::pool::{Bare, Route};
 /// What is read at once.
 const ROOM: usize = 16 * 1024;
 /// What a client may say ahead while it waits for an answer.
-const MOST_AHEAD: usize = 16 * 1024;
+const MAX_AHEAD: usize = 16 * 1024;
 
 /// How it went on with a client.
 pub(crate) enum Outcome {
@@ -63,7 +63,7 @@ enum Trouble {
     Gone,
     /// Nothing of it was acted on, and there is another way. Since when it has been held, if it was.
     Unsent(Option<BootTime>),
-    Answer(Answer),
+    ErrorResponse(ErrorResponse),
 }
 
 /// One client's connection.
@@ -126,7 +126,7 @@ impl<S: Wire> Line<'_, S> {
         let asked = request::read(&said, self.session.origin.is_peer());
         let asked = asked.filter(|asked| self.is_for_here(asked));
         let found = asked.as_ref().and_then(|asked| self.find(asked));
-        let (Some(asked), Some(Found { service, counts })) = (asked, found) else {
+        let (Some(asked), Some(RouteEntry { service, counts })) = (asked, found) else {
             self.said = said;
             return Next::Long;
         };
@@ -151,7 +151,7 @@ impl<S: Wire> Line<'_, S> {
                 let now = note(told.status);
                 self.pass_on(sent, told, &came, &service, now).await
             }
-            Err(Trouble::Answer(answer)) => {
+            Err(Trouble::ErrorResponse(answer)) => {
                 note(answer.status.as_u16());
                 self.refuse(answer, &service, asked.is_head).await
             }
@@ -170,14 +170,14 @@ impl<S: Wire> Line<'_, S> {
         let config = &self.session.shared.config;
         asked.lines.len() < config.max_header_bytes
             && config.max_body_bytes.is_none_or(|most| asked.body.len() as u64 <= most)
-            && !access_log::are_lines_read()
+            && !access_log::is_enabled()
     }
 
-    fn find(&self, asked: &Asked<'_>) -> Option<Found> {
+    fn find(&self, asked: &Asked<'_>) -> Option<RouteEntry> {
         match asked.service {
             Some(id) => {
                 let service = self.session.shared.service(id.parse().ok()?)?;
-                Some(Found { service, counts: None })
+                Some(RouteEntry { service, counts: None })
             }
             None => self.session.named(asked.host).ok(),
         }
@@ -219,7 +219,7 @@ impl<S: Wire> Line<'_, S> {
         bytes.extend_from_slice(asked.body);
         let written = write_to(session, pass.route(), &bytes, now).await;
         let (upstream, now) = written.map_err(|error| match error {
-            Some(error) => Trouble::Answer(Answer::broken(&service.label(), &error)),
+            Some(error) => Trouble::ErrorResponse(ErrorResponse::broken(&service.label(), &error)),
             None => unsent,
         })?;
         session.context.watch.enter_waiting(node.is_some(), now);
@@ -250,12 +250,14 @@ impl<S: Wire> Line<'_, S> {
         let config = &self.session.shared.config;
         match entered {
             Ok(pass) => Ok((pass, now)),
-            Err(why) => Err(Trouble::Answer(Answer::refused(&service.label(), config, why))),
+            Err(why) => {
+                Err(Trouble::ErrorResponse(ErrorResponse::refused(&service.label(), config, why)))
+            }
         }
     }
 
     /// Gives the proxy's own answer.
-    async fn refuse(&mut self, answer: Answer, service: &Service, to_head: bool) -> Next {
+    async fn refuse(&mut self, answer: ErrorResponse, service: &Service, to_head: bool) -> Next {
         self.session.log(&answer, Some(service));
         let is_last = answer.close || self.ending.load(Relaxed);
         let date = error_response::date(&*self.session.shared.context.clock);
@@ -288,7 +290,7 @@ impl<S: Wire> Line<'_, S> {
 
     /// Ready if the client went away. What it says meanwhile is kept.
     fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        while self.said.len() < MOST_AHEAD {
+        while self.said.len() < MAX_AHEAD {
             match ready!(poll_some(self.client, cx)) {
                 Ok(more) if !more.is_empty() => self.said.extend_from_slice(&more),
                 Ok(_) | Err(_) => return Poll::Ready(()),

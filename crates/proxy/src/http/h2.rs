@@ -1,5 +1,5 @@
-//! HTTP/2 connections: many requests at once. Each is a session of its own, with its own deadlines and a
-//! task, and takes the same way through the gate as any other.
+//! HTTP/2 connections. Each stream has its own session, deadlines and task, and passes the gate
+//! like any other request.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -26,7 +26,7 @@ use crate::io::deadlines::{Check, Watch};
 use crate::io::peek;
 
 /// Requests of one connection at once.
-const MOST_REQUESTS: u32 = 200;
+const MAX_REQUESTS: u32 = 200;
 /// Bytes that a client may send ahead of what is read, for one request and for all of a connection.
 const REQUEST_WINDOW: u32 = 256 * 1024;
 const CONNECTION_WINDOW: u32 = 1024 * 1024;
@@ -83,7 +83,7 @@ pub(crate) async fn serve<S>(
     let mut connection = pin!(
         Builder::new(requests.clone())
             .timer(TokioTimer::new())
-            .max_concurrent_streams(MOST_REQUESTS)
+            .max_concurrent_streams(MAX_REQUESTS)
             .max_header_list_size(headers)
             .initial_stream_window_size(REQUEST_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use crate::http::access_log::Told;
+use crate::http::access_log::Logged;
 use crate::io::deadlines::{Phase, Watch};
 use crate::routing::table::Place;
 use crate::service::Service;
@@ -23,7 +23,7 @@ pub(crate) enum ResponseBody {
     /// An upstream's body.
     Passed(Passed),
     /// Either, which a line of the log is to tell of.
-    Told(Box<Told>),
+    Logged(Box<Logged>),
 }
 
 /// An upstream's response body, with all that must live as long as it does.
@@ -166,7 +166,7 @@ impl Body for ResponseBody {
         match &mut *self {
             Self::Full(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
             Self::Passed(passed) => passed.poll(cx),
-            Self::Told(told) => told.poll(cx),
+            Self::Logged(told) => told.poll(cx),
         }
     }
 
@@ -174,7 +174,7 @@ impl Body for ResponseBody {
         match self {
             Self::Full(text) => text.is_none(),
             Self::Passed(passed) => passed.incoming.is_end_stream(),
-            Self::Told(told) => told.is_end_stream(),
+            Self::Logged(told) => told.is_end_stream(),
         }
     }
 
@@ -184,7 +184,7 @@ impl Body for ResponseBody {
                 SizeHint::with_exact(text.as_ref().map_or(0, |text| text.len() as u64))
             }
             Self::Passed(passed) => passed.incoming.size_hint(),
-            Self::Told(told) => told.size_hint(),
+            Self::Logged(told) => told.size_hint(),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! One client's connection as its requests see it: which service a request is for, what is refused
-//! at once, and what an upstream gets to see of it. It sends nothing itself.
+//! The per-connection state of HTTP: finds the service of a request, refuses invalid requests and
+//! prepares the rest for the upstream. It sends nothing itself.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,12 +11,12 @@ use hyper::http::uri::{Authority, Scheme};
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 
 use crate::codec::http_headers::{self, Origin, SERVICE, Wants};
-use crate::context::{Found, Shared};
-use crate::http::access_log::Line;
-use crate::http::error_response::Answer;
+use crate::context::{RouteEntry, Shared};
+use crate::http::access_log::AccessLine;
+use crate::http::error_response::ErrorResponse;
 use crate::http::exchange::Exchange;
 use crate::http::response_body::ResponseBody;
-use crate::http::side_channel::{self, Beside};
+use crate::http::side_channel::{self, SideChannel};
 use crate::io::deadlines::{Limits, Phase, Watch};
 use crate::routing::table::host_key;
 use crate::service::Service;
@@ -64,7 +64,7 @@ impl Session {
         self.context.fate.reset();
         // A peer's requests are told of where their clients are.
         let line = match &self.origin {
-            Origin::Client(_) => Line::of(&request, || self.origin.shown(), self.clock()),
+            Origin::Client(_) => AccessLine::of(&request, || self.origin.shown(), self.clock()),
             Origin::Peer(_) => None,
         };
         let response = match self.answer(request).await {
@@ -93,8 +93,8 @@ impl Session {
     async fn answer(
         &self,
         request: Request<Incoming>,
-    ) -> Result<Response<ResponseBody>, (Answer, Option<Arc<Service>>)> {
-        let (Found { service, counts }, hops) =
+    ) -> Result<Response<ResponseBody>, (ErrorResponse, Option<Arc<Service>>)> {
+        let (RouteEntry { service, counts }, hops) =
             self.route(&request).map_err(|answer| (answer, None))?;
         let began = self.clock().boot();
         let blame = Arc::clone(&service);
@@ -113,7 +113,7 @@ impl Session {
                 _ => Wants::Answer,
             };
             if wants == Wants::Plain
-                && let Some(beside) = Beside::asked(request.headers())
+                && let Some(beside) = SideChannel::asked(request.headers())
             {
                 return side_channel::answer(self, &service, &beside?, &hops).await;
             }
@@ -133,23 +133,28 @@ impl Session {
     }
 
     /// Which service the request is for, and through which nodes it came.
-    fn route(&self, request: &Request<Incoming>) -> Result<(Found, Vec<StoreId>), Answer> {
+    fn route(
+        &self,
+        request: &Request<Incoming>,
+    ) -> Result<(RouteEntry, Vec<StoreId>), ErrorResponse> {
         let most = self.shared.config.max_hops;
         let mut hops = Vec::new();
         if let Origin::Peer(from) = &self.origin {
-            hops = http_headers::parse_hops(request.headers(), most)
-                .ok_or_else(|| Answer::bad_request("the list of nodes passed is malformed"))?;
+            hops = http_headers::parse_hops(request.headers(), most).ok_or_else(|| {
+                ErrorResponse::bad_request("the list of nodes passed is malformed")
+            })?;
             hops.push(*from);
             if let Some(id) = request.headers().get(SERVICE) {
                 let id = id.to_str().ok().and_then(|id| id.parse().ok());
-                let id = id.ok_or_else(|| Answer::bad_request("the service's id is malformed"))?;
+                let id =
+                    id.ok_or_else(|| ErrorResponse::bad_request("the service's id is malformed"))?;
                 return match self.shared.service(id) {
-                    Some(service) => Ok((Found { service, counts: None }, hops)),
+                    Some(service) => Ok((RouteEntry { service, counts: None }, hops)),
                     // This node's routes are behind the sender's.
-                    None => {
-                        Err(Answer::unavailable(format!("this node knows no service {id} yet"))
-                            .handed_back())
-                    }
+                    None => Err(ErrorResponse::unavailable(format!(
+                        "this node knows no service {id} yet"
+                    ))
+                    .handed_back()),
                 };
             }
         }
@@ -157,21 +162,22 @@ impl Session {
     }
 
     /// The service that a host belongs to.
-    pub(crate) fn named(&self, host: &str) -> Result<Found, Answer> {
-        let key = host_key(host)
-            .ok_or_else(|| Answer::bad_request(format!("'{}' is no valid Host", shown(host))))?;
+    pub(crate) fn named(&self, host: &str) -> Result<RouteEntry, ErrorResponse> {
+        let key = host_key(host).ok_or_else(|| {
+            ErrorResponse::bad_request(format!("'{}' is no valid Host", shown(host)))
+        })?;
         if self.origin.is_secure() {
             // Browsers use a connection for all names of its certificate.
             return match self.shared.tls_name(&key) {
                 Some((service, Some(_))) => Ok(service),
-                Some((_, None)) | None => Err(Answer::new(
+                Some((_, None)) | None => Err(ErrorResponse::new(
                     StatusCode::MISDIRECTED_REQUEST,
                     format!("this node does not end TLS for '{}'", shown(&key)),
                 )),
             };
         }
         self.shared.host(&key).ok_or_else(|| {
-            Answer::new(
+            ErrorResponse::new(
                 StatusCode::NOT_FOUND,
                 format!(
                     "no route for host '{}' (see `flocker service ls` for the hosts there are)",
@@ -182,14 +188,14 @@ impl Session {
     }
 
     /// Refuses what this proxy does not pass on, and wraps the body with its limit.
-    fn checked(&self, request: Request<Incoming>) -> Result<Request<RequestBody>, Answer> {
+    fn checked(&self, request: Request<Incoming>) -> Result<Request<RequestBody>, ErrorResponse> {
         if request.method() == Method::CONNECT {
             let text = "CONNECT is not served: this is no forward proxy";
-            return Err(Answer::new(StatusCode::METHOD_NOT_ALLOWED, text).closing());
+            return Err(ErrorResponse::new(StatusCode::METHOD_NOT_ALLOWED, text).closing());
         }
         let limit = self.shared.config.max_body_bytes.unwrap_or(u64::MAX);
         if request.body().size_hint().lower() > limit {
-            return Err(Answer::too_large(limit));
+            return Err(ErrorResponse::too_large(limit));
         }
         let (head, body) = request.into_parts();
         let body = if body.is_end_stream() {
@@ -205,12 +211,12 @@ impl Session {
         &self,
         request: Request<RequestBody>,
         wants: Wants,
-    ) -> Result<Request<RequestBody>, Answer> {
+    ) -> Result<Request<RequestBody>, ErrorResponse> {
         let (mut head, body) = request.into_parts();
         if let Some(authority) = head.uri.authority() {
             // The target is an absolute URI: its host is the one that counts (RFC 9112, 3.2.2).
             let Ok(host) = HeaderValue::from_str(authority.as_str()) else {
-                return Err(Answer::bad_request("the target's host is malformed"));
+                return Err(ErrorResponse::bad_request("the target's host is malformed"));
             };
             head.headers.insert(HOST, host);
             head.uri = match head.uri.path_and_query() {
@@ -235,7 +241,7 @@ impl Session {
         Ok(Request::from_parts(head, body))
     }
 
-    pub(crate) fn log(&self, answer: &Answer, service: Option<&Service>) {
+    pub(crate) fn log(&self, answer: &ErrorResponse, service: Option<&Service>) {
         // What is handed back to a peer is tried elsewhere: no client is told of it.
         let failed = answer.is_failure() && !(answer.handed_back && self.origin.is_peer());
         if let (Some(service), true) = (service, failed) {
@@ -258,7 +264,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn host_of(request: &Request<Incoming>) -> Result<&str, Answer> {
+fn host_of(request: &Request<Incoming>) -> Result<&str, ErrorResponse> {
     if let Some(authority) = request.uri().authority() {
         return Ok(authority.as_str());
     }
@@ -266,19 +272,22 @@ fn host_of(request: &Request<Incoming>) -> Result<&str, Answer> {
     match (hosts.next(), hosts.next()) {
         (Some(host), None) => match host.to_str() {
             Ok(host) => Ok(host),
-            Err(_) => Err(Answer::bad_request("the Host header is malformed")),
+            Err(_) => Err(ErrorResponse::bad_request("the Host header is malformed")),
         },
-        (None, _) => Err(Answer::bad_request("a request needs a Host header")),
-        (Some(_), Some(_)) => Err(Answer::bad_request("a request may have one Host header only")),
+        (None, _) => Err(ErrorResponse::bad_request("a request needs a Host header")),
+        (Some(_), Some(_)) => {
+            Err(ErrorResponse::bad_request("a request may have one Host header only"))
+        }
     }
 }
 
 /// The target as HTTP/2 has it: with the host in it.
-fn with_host(target: Uri, host: Option<HeaderValue>) -> Result<Uri, Answer> {
+fn with_host(target: Uri, host: Option<HeaderValue>) -> Result<Uri, ErrorResponse> {
     let mut parts = target.into_parts();
     let host = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
     (parts.scheme, parts.authority) = (Some(Scheme::HTTP), host);
-    Uri::from_parts(parts).map_err(|_invalid| Answer::bad_request("the target's host is malformed"))
+    Uri::from_parts(parts)
+        .map_err(|_invalid| ErrorResponse::bad_request("the target's host is malformed"))
 }
 
 /// A stranger's text, as far as a message shows it.

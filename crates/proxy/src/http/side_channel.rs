@@ -1,6 +1,6 @@
-//! Further connections to an instance that one goes to already, at another of its ports: FTP agrees on one for
-//! each file. They don't wait at the gate, for they belong to a connection that has passed it, and like that one they
-//! are cut when the service is drained. A peer gets no port but of an instance that has its address to itself.
+//! Additional connections to another port of an instance that is already connected, such as FTP
+//! data connections. They bypass the gate, which their parent connection has passed, and are cut
+//! with it in a drain. A peer may ask for one only if the instance has its own IP address.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 
 use crate::codec::http_headers::{self, HOPS, INSTANCE, Origin, PORT, SERVICE};
 use crate::context::Shared;
-use crate::http::error_response::Answer;
+use crate::http::error_response::ErrorResponse;
 use crate::http::response_body::ResponseBody;
 use crate::http::session::Session;
 use crate::routing::table::Place;
@@ -26,19 +26,20 @@ use crate::upstream::request_body::RequestBody;
 
 /// A port of an instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Beside {
+pub(crate) struct SideChannel {
     /// Which of its node's instances it is, by where that listens; only its own node makes anything of it.
     pub(crate) instance: Option<HeaderValue>,
     pub(crate) port: u16,
 }
 
-impl Beside {
+impl SideChannel {
     /// What a peer asks for, if it does. Without an instance it asks for a new connection, as for any.
-    pub(crate) fn asked(headers: &HeaderMap) -> Option<Result<Self, Answer>> {
+    pub(crate) fn asked(headers: &HeaderMap) -> Option<Result<Self, ErrorResponse>> {
         let instance = Some(headers.get(INSTANCE)?.clone());
         let port = headers.get(PORT)?.to_str().ok().and_then(|port| port.parse().ok());
         let port = port.filter(|port| *port != 0);
-        let malformed = || Answer::bad_request("the port beside a service's own is malformed");
+        let malformed =
+            || ErrorResponse::bad_request("the port beside a service's own is malformed");
         Some(port.ok_or_else(malformed).map(|port| Self { instance, port }))
     }
 
@@ -51,7 +52,7 @@ impl Beside {
 
 /// Makes connections to ports of the instance that a client's connection goes to.
 #[derive(Clone, Debug)]
-pub(crate) struct Further {
+pub(crate) struct SideChannelDialer {
     pub(crate) shared: Arc<Shared>,
     pub(crate) origin: Origin,
     pub(crate) service: Arc<Service>,
@@ -59,11 +60,11 @@ pub(crate) struct Further {
     pub(crate) instance: Option<HeaderValue>,
 }
 
-impl Further {
+impl SideChannelDialer {
     /// Connects to this port of it.
     pub(crate) async fn open(&self, port: u16) -> io::Result<Tunnel> {
         let session = Session::new(Arc::clone(&self.shared), self.origin.clone());
-        let beside = Beside { instance: self.instance.clone(), port };
+        let beside = SideChannel { instance: self.instance.clone(), port };
         open(&session, &self.service, &self.route, &beside, &[]).await
     }
 }
@@ -73,7 +74,7 @@ async fn open(
     session: &Session,
     service: &Service,
     route: &Arc<Route>,
-    beside: &Beside,
+    beside: &SideChannel,
     hops: &[StoreId],
 ) -> io::Result<Tunnel> {
     let config = &session.shared.config;
@@ -113,7 +114,7 @@ async fn ask(
     session: &Session,
     service: &Service,
     route: &Arc<Route>,
-    beside: &Beside,
+    beside: &SideChannel,
     hops: &[StoreId],
 ) -> io::Result<(UpstreamIo, Bytes)> {
     let mut request = Request::new(RequestBody::empty());
@@ -143,9 +144,9 @@ async fn ask(
 pub(crate) async fn answer(
     session: &Session,
     service: &Service,
-    beside: &Beside,
+    beside: &SideChannel,
     hops: &[StoreId],
-) -> Result<Response<ResponseBody>, Answer> {
+) -> Result<Response<ResponseBody>, ErrorResponse> {
     let label = service.label();
     let places = service.gate.places();
     let routes = places.as_ref().map_or(&[][..], |places| places.routes());
@@ -161,15 +162,15 @@ pub(crate) async fn answer(
     };
     let Some(route) = routes.iter().find(is_it) else {
         let text = format!("the instance of service '{label}' is not here any more");
-        return Err(Answer::unavailable(text));
+        return Err(ErrorResponse::unavailable(text));
     };
     if matches!(route.place(), Place::Local { .. }) && !service.is_apart() {
         let text = format!("service '{label}' shares its address with others: it has one port");
-        return Err(Answer::new(StatusCode::FORBIDDEN, text));
+        return Err(ErrorResponse::new(StatusCode::FORBIDDEN, text));
     }
     let tunnel = open(session, service, route, beside, hops).await.map_err(|error| {
         let text = format!("port {} of service '{label}' can't be reached: {error}", beside.port);
-        Answer::new(StatusCode::BAD_GATEWAY, text)
+        ErrorResponse::new(StatusCode::BAD_GATEWAY, text)
     })?;
     *session.tunnel.lock().unwrap_or_else(PoisonError::into_inner) = Some(tunnel);
     let mut response = Response::new(ResponseBody::Full(None));

@@ -1,5 +1,5 @@
-//! How many public connections are open, in all and by client address, over all ports. It counts and
-//! closes nothing.
+//! Counts open public connections, in total and by client address, across all ports. It closes
+//! none.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -9,7 +9,7 @@ use crate::config::{ForwardedPolicy, ProxyConfig};
 
 /// The connections open now.
 #[derive(Debug, Default)]
-pub(crate) struct Clients(Mutex<Counts>);
+pub(crate) struct ConnectionLimits(Mutex<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
@@ -20,25 +20,25 @@ struct Counts {
 
 /// One of them, for as long as it is open.
 #[derive(Debug)]
-pub(crate) struct ClientSlot {
-    clients: Arc<Clients>,
+pub(crate) struct ConnectionSlot {
+    clients: Arc<ConnectionLimits>,
     /// Set if it counts for an address.
     address: Option<IpAddr>,
 }
 
-impl Clients {
+impl ConnectionLimits {
     /// Counts one more, unless there are as many as may be.
-    pub(crate) fn admit(self: &Arc<Self>, config: &ProxyConfig) -> Option<ClientSlot> {
+    pub(crate) fn admit(self: &Arc<Self>, config: &ProxyConfig) -> Option<ConnectionSlot> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if counts.all >= config.max_connections {
             return None;
         }
         counts.all += 1;
-        Some(ClientSlot { clients: Arc::clone(self), address: None })
+        Some(ConnectionSlot { clients: Arc::clone(self), address: None })
     }
 }
 
-impl ClientSlot {
+impl ConnectionSlot {
     /// Counts it for the client whose it is, unless that has as many as it may. A proxy in front of this one may have
     /// any number.
     pub(crate) fn is_of(&mut self, address: IpAddr, config: &ProxyConfig) -> bool {
@@ -61,7 +61,7 @@ impl ClientSlot {
     }
 }
 
-impl Drop for ClientSlot {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut counts = self.clients.0.lock().unwrap_or_else(PoisonError::into_inner);
         counts.all -= 1;
@@ -86,7 +86,7 @@ mod tests {
             max_connections_per_client: 2,
             ..ProxyConfig::default()
         };
-        let clients = Arc::new(Clients::default());
+        let clients = Arc::new(ConnectionLimits::default());
         let [one, two] = [IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2])];
         let admit = |address| {
             clients.admit(&config).and_then(|mut slot| slot.is_of(address, &config).then_some(slot))
@@ -108,7 +108,7 @@ mod tests {
             forwarded: ForwardedPolicy::AppendFrom(vec![net]),
             ..ProxyConfig::default()
         };
-        let clients = Arc::new(Clients::default());
+        let clients = Arc::new(ConnectionLimits::default());
         for (address, may) in [([10, 0, 0, 1], true), ([192, 0, 2, 1], false)] {
             let mut open: Vec<_> = (0..2).filter_map(|_| clients.admit(&config)).collect();
             let counted: Vec<bool> =

@@ -1,6 +1,6 @@
-//! The deadlines of one client connection, without a timer per request: the parts of the connection
-//! note what they wait for and since when, and one timer looks at the notes. It never closes
-//! anything itself.
+//! The deadlines of one client connection, with one timer instead of one for each request. Each
+//! part of the connection records what it waits for and since when. Expiry is reported; nothing is
+//! closed here.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};

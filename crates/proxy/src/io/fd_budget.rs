@@ -1,5 +1,5 @@
-//! Open files, of which a process may have so many. Clients may not take the last of them: with none left a node
-//! could neither renew its leases nor take a snapshot.
+//! Reserves file descriptors. Clients may not use up the last ones, which the node needs to renew
+//! leases and take snapshots.
 
 use std::os::fd::{AsFd, AsRawFd as _, RawFd};
 
@@ -10,14 +10,14 @@ const LEAST_KEPT: u64 = 256;
 
 /// The files that are left to connections.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Files {
+pub(crate) struct FdBudget {
     /// To those that clients make, and to pipes.
     clients: RawFd,
     /// To those that are made for clients: whoever was let in is served.
     upstream: RawFd,
 }
 
-impl Files {
+impl FdBudget {
     /// What this process may open.
     pub(crate) fn of_this_process() -> Self {
         Self::of(getrlimit(Resource::Nofile).current)
@@ -54,7 +54,7 @@ mod tests {
             (Some(65_536), 57_344, 61_440),
             (None, RawFd::MAX, RawFd::MAX),
         ] {
-            let files = Files::of(limit);
+            let files = FdBudget::of(limit);
             assert_eq!((files.clients, files.upstream), (clients, upstream), "{limit:?}");
         }
     }

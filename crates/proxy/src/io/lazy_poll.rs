@@ -1,5 +1,5 @@
-//! What is waited for beside something that happens all the time, and hardly ever comes: an end, a deadline. It is
-//! looked at only when it says so, not whenever the task is woken for the rest.
+//! Wraps a future that is rarely ready, such as a deadline or a shutdown signal, so that it is
+//! polled only after its own waker fired.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use futures_util::task::AtomicWaker;
 
 /// A future that is polled only after it was woken.
 #[derive(Debug)]
-pub(crate) struct Seldom<F> {
+pub(crate) struct LazyPoll<F> {
     inner: F,
     bell: Arc<Bell>,
     waker: Waker,
@@ -29,7 +29,7 @@ impl Wake for Bell {
     }
 }
 
-impl<F> Seldom<F> {
+impl<F> LazyPoll<F> {
     pub(crate) fn new(inner: F) -> Self {
         let bell = Arc::new(Bell { has_rung: AtomicBool::new(true), task: AtomicWaker::new() });
         let waker = Waker::from(Arc::clone(&bell));
@@ -37,7 +37,7 @@ impl<F> Seldom<F> {
     }
 }
 
-impl<F: Future + Unpin> Future for Seldom<F> {
+impl<F: Future + Unpin> Future for LazyPoll<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
@@ -70,7 +70,7 @@ mod tests {
             polls += 1;
             waited.as_mut().poll(cx)
         });
-        let mut seldom = pin!(Seldom::new(counted));
+        let mut seldom = pin!(LazyPoll::new(counted));
         let mut busy = tokio::time::interval(Duration::from_millis(1));
         for _ in 0..10 {
             tokio::select! {

@@ -1,4 +1,4 @@
-//! Looks at how a connection begins, without taking anything of it.
+//! Inspects the first bytes of a connection without consuming them.
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A stream of which something was read to see what it is, and that begins with it all the same.
+//! A stream that first replays the bytes that were read to identify its protocol.
 
 use std::io;
 use std::pin::Pin;
@@ -12,18 +12,18 @@ use crate::io::stream::Wire;
 
 /// The stream, and what is to be read of it again.
 #[derive(Debug)]
-pub(crate) struct Rewound<S> {
+pub(crate) struct Rewind<S> {
     again: Bytes,
     io: S,
 }
 
-impl<S> Rewound<S> {
+impl<S> Rewind<S> {
     pub(crate) const fn new(again: Bytes, io: S) -> Self {
         Self { again, io }
     }
 }
 
-impl<S: Wire> Wire for Rewound<S> {
+impl<S: Wire> Wire for Rewind<S> {
     fn socket(&self) -> Option<&TcpStream> {
         self.io.socket().filter(|_| self.again.is_empty())
     }
@@ -37,7 +37,7 @@ impl<S: Wire> Wire for Rewound<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Rewound<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for Rewind<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -53,7 +53,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Rewound<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Rewound<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Rewind<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -1,4 +1,4 @@
-//! What a client's bytes come and go by.
+//! The byte streams of clients and peers.
 
 use std::io;
 use std::pin::Pin;

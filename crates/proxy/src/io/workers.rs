@@ -1,5 +1,6 @@
-//! Threads that serve clients' connections, one for each processor. All that a connection needs is woken and done on
-//! its own thread: passing a request from one to another costs more than the request. They begin with the first client.
+//! The threads that serve client connections, one for each processor, started with the first
+//! client. A connection stays on its thread, because moving a request between threads costs more
+//! than serving it.
 
 use std::cell::Cell;
 use std::io;
@@ -32,7 +33,7 @@ struct Worker {
 
 /// A connection's place on a thread.
 #[derive(Debug)]
-pub(crate) struct Desk {
+pub(crate) struct WorkerSlot {
     pub(crate) runtime: Handle,
     connections: Arc<AtomicUsize>,
 }
@@ -44,7 +45,7 @@ impl Workers {
     }
 
     /// A place on the thread that has the fewest connections.
-    pub(crate) fn desk(&self) -> Desk {
+    pub(crate) fn desk(&self) -> WorkerSlot {
         let all = self.all.get_or_init(|| self.begin());
         let freest = all.iter().min_by_key(|worker| worker.connections.load(Relaxed));
         let (runtime, connections) = match freest {
@@ -53,7 +54,7 @@ impl Workers {
             None => (Handle::current(), Arc::default()),
         };
         connections.fetch_add(1, Relaxed);
-        Desk { runtime, connections }
+        WorkerSlot { runtime, connections }
     }
 
     fn begin(&self) -> Vec<Worker> {
@@ -66,7 +67,7 @@ impl Workers {
     }
 }
 
-impl Drop for Desk {
+impl Drop for WorkerSlot {
     fn drop(&mut self) {
         self.connections.fetch_sub(1, Relaxed);
     }

@@ -1,4 +1,5 @@
-//! TLS that ends at this node, for names whose certificate it has. What is within is HTTP like any other.
+//! Routes TLS connections by server name (SNI). If this node has the name's certificate, it
+//! terminates TLS and serves HTTP; otherwise it passes the connection through.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use crate::codec::client_hello;
 use crate::codec::http_headers::Origin;
 use crate::context::Shared;
 use crate::http::{connection, h2};
-use crate::io::rewind::Rewound;
+use crate::io::rewind::Rewind;
 use crate::routing::certificate::{Certificate, HTTP2};
 use crate::routing::table::host_key;
 use crate::tcp::{carry, introduction};
@@ -25,7 +26,7 @@ async fn terminate(
     hello: Bytes,
     shutdown: &CancellationToken,
 ) {
-    let agreed = TlsAcceptor::from(certificate.config).accept(Rewound::new(hello, client));
+    let agreed = TlsAcceptor::from(certificate.config).accept(Rewind::new(hello, client));
     let agreed = tokio::select! {
         agreed = tokio::time::timeout(shared.config.header_timeout, agreed) => agreed,
         () = shutdown.cancelled() => return,

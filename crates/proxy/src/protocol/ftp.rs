@@ -1,6 +1,6 @@
-//! FTP by user, with TLS and without (RFC 959, 2228, 2428, 4217). The proxy talks to the client itself until USER says
-//! whom it wants; from then on the service's server answers, and the proxy stays between the two, for they agree on
-//! their data connections as they go.
+//! FTP routed by user, with or without TLS (RFC 959, 2228, 2428, 4217). The proxy answers the
+//! client until USER names a service. It then relays the control connection and keeps reading it,
+//! because data connections are negotiated there.
 //!
 //! ```text
 //!  client ──── control, TLS ends here ───▶ talk ──── dialogue (pure) ──── control, plain ───▶ server
@@ -18,7 +18,7 @@ use tokio_util::either::Either;
 
 use self::data::Transfers;
 use self::dialogue::{Before, Dialogue, Order, Terms};
-use super::{Caller, Reached, is_end, names_of};
+use super::{Backend, Client, is_end, names_of};
 use crate::codec::ftp::{self, Command};
 use crate::service::Service;
 
@@ -26,12 +26,12 @@ mod data;
 mod dialogue;
 
 /// The most that a client may say before its user.
-const MOST_BEFORE: usize = 64;
+const MAX_BEFORE: usize = 64;
 /// Where transfers take long, the control connection is quiet: so often it shows routers that it lives.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(60);
 
 /// Listens to a client and brings it to its server, and on to the next if it says another user.
-pub(super) async fn serve(mut caller: Caller<'_>) -> io::Result<()> {
+pub(super) async fn serve(mut caller: Client<'_>) -> io::Result<()> {
     sockopt::set_socket_keepalive(caller.socket(), true)?;
     sockopt::set_tcp_keepidle(caller.socket(), SIGN_OF_LIFE)?;
     let is_secure = caller.listing.protocol.is_within_tls();
@@ -43,7 +43,7 @@ pub(super) async fn serve(mut caller: Caller<'_>) -> io::Result<()> {
     }
     let mut terms = Terms { offers_tls: caller.offers_tls(), is_secure, ..Terms::default() };
     tell(&mut caller, "220 Whose files?").await?;
-    for _ in 0..MOST_BEFORE {
+    for _ in 0..MAX_BEFORE {
         let (command, _) = caller.hear(ftp::command).await?;
         match terms.before(&command) {
             Before::Say(answer) => tell(&mut caller, &answer).await?,
@@ -71,7 +71,7 @@ pub(super) async fn serve(mut caller: Caller<'_>) -> io::Result<()> {
     tell(&mut caller, "421 That leads nowhere.").await
 }
 
-fn find(caller: &Caller<'_>, user: &Command) -> Option<Arc<Service>> {
+fn find(caller: &Client<'_>, user: &Command) -> Option<Arc<Service>> {
     caller.listing.find(&names_of(user.text(), ""))
 }
 
@@ -80,13 +80,13 @@ fn unknown(user: &Command) -> String {
     format!("530 flocker: no route for user '{user}'")
 }
 
-async fn tell(caller: &mut Caller<'_>, text: &str) -> io::Result<()> {
+async fn tell(caller: &mut Client<'_>, text: &str) -> io::Result<()> {
     caller.say(format!("{text}\r\n").as_bytes()).await
 }
 
 /// Carries the conversation with a service's server to its end. If the client wants another's, whom it named.
 async fn talk(
-    caller: &mut Caller<'_>,
+    caller: &mut Client<'_>,
     terms: &mut Terms,
     service: &Arc<Service>,
     user: &Command,
@@ -127,10 +127,10 @@ async fn talk(
 
 /// A client and its server.
 struct Talk<'t, 'c> {
-    caller: &'t mut Caller<'c>,
+    caller: &'t mut Client<'c>,
     terms: &'t mut Terms,
     service: &'t Arc<Service>,
-    reached: Reached,
+    reached: Backend,
     dialogue: Dialogue,
     transfers: Transfers,
 }
@@ -242,7 +242,7 @@ impl Talk<'_, '_> {
 }
 
 /// Waits for more of a client. Cancel safe.
-async fn more(caller: &mut Caller<'_>) -> io::Result<()> {
+async fn more(caller: &mut Client<'_>) -> io::Result<()> {
     let Either::Left(socket) = &caller.side.io else { return caller.side.more().await };
     // A read ends before a byte that came as urgent, as those round ABOR do, though more is there: only one that finds
     // nothing says that nothing is left.

@@ -1,12 +1,12 @@
-//! IMAP (RFC 3501, RFC 9051) up to where a client has said its user. The service's server hears the login again, under
-//! the client's own tag, and from its consent on it speaks with the client itself.
+//! IMAP (RFC 3501, RFC 9051) up to the login. The proxy repeats the login to the service under the
+//! client's tag, and tunnels the connection once it is accepted.
 
 use std::io;
 
 use bytes::Bytes;
 
-use super::lines::{self, Next, Refusal, Speech, odd};
-use super::{Caller, MOST_BYTES, Reached, sasl};
+use super::lines::{self, LineProtocol, Next, Refusal, odd};
+use super::{Backend, Client, MAX_BYTES, sasl};
 use crate::codec::imap::{self, Command, Heard, Wish};
 
 /// What all servers can do; a client may not ask for it again once it has logged in.
@@ -18,18 +18,18 @@ const OWN_TAG: &str = "flocker";
 #[derive(Debug)]
 pub(super) struct Imap;
 
-fn capabilities(caller: &Caller<'_>) -> String {
+fn capabilities(caller: &Client<'_>) -> String {
     let tls = if caller.may_secure() { " STARTTLS" } else { "" };
     let login = if caller.may_log_in() { " AUTH=PLAIN AUTH=LOGIN" } else { " LOGINDISABLED" };
     format!("{CAPABILITIES}{tls}{login}")
 }
 
-impl Speech for Imap {
-    fn greeting(&self, caller: &Caller<'_>) -> String {
+impl LineProtocol for Imap {
+    fn greeting(&self, caller: &Client<'_>) -> String {
         format!("* OK [CAPABILITY {}] flocker ready\r\n", capabilities(caller))
     }
 
-    async fn answer(&mut self, caller: &mut Caller<'_>) -> io::Result<Next> {
+    async fn answer(&mut self, caller: &mut Client<'_>) -> io::Result<Next> {
         let Command { tag, wish } = hear(caller).await?;
         let (said, next) = match wish {
             Wish::Capability => {
@@ -81,7 +81,7 @@ impl Speech for Imap {
 }
 
 /// Waits for a whole command, and has the client go on where it asks whether it may.
-async fn hear(caller: &mut Caller<'_>) -> io::Result<Command> {
+async fn hear(caller: &mut Client<'_>) -> io::Result<Command> {
     let mut granted = 0;
     loop {
         match caller.hear(|bytes| imap::read(bytes, granted)).await?.0 {
@@ -96,12 +96,12 @@ async fn hear(caller: &mut Caller<'_>) -> io::Result<Command> {
 
 /// Has a user's server decide whether it may enter.
 async fn enter(
-    caller: &mut Caller<'_>,
+    caller: &mut Client<'_>,
     tag: &str,
     user: &str,
     words: Vec<Bytes>,
 ) -> io::Result<Next> {
-    let log_in = async |caller: &Caller<'_>, reached: &mut Reached| {
+    let log_in = async |caller: &Client<'_>, reached: &mut Backend| {
         log_in(caller, reached, tag, words).await
     };
     let refuse = |why: Refusal, text: &str| {
@@ -116,8 +116,8 @@ async fn enter(
 
 /// Says a login to the server. What it answered, and whether it consents.
 async fn log_in(
-    caller: &Caller<'_>,
-    reached: &mut Reached,
+    caller: &Client<'_>,
+    reached: &mut Backend,
     tag: &str,
     words: Vec<Bytes>,
 ) -> io::Result<(Vec<u8>, bool)> {
@@ -141,14 +141,14 @@ async fn log_in(
 
 /// Says a command, each part once the server wants it. The answer, and whether it is a consent.
 async fn ask(
-    caller: &Caller<'_>,
-    reached: &mut Reached,
+    caller: &Client<'_>,
+    reached: &mut Backend,
     tag: &str,
     words: Vec<Bytes>,
 ) -> io::Result<(Vec<u8>, bool)> {
     let (mut words, mut all) = (words.into_iter(), Vec::new());
     reached.side.say(&words.next().unwrap_or_default()).await?;
-    while all.len() < MOST_BYTES {
+    while all.len() < MAX_BYTES {
         let said = reached.line(caller).await?;
         match imap::verdict(&said, tag) {
             Some(true) => return Ok(([&all[..], &said].concat(), true)),

@@ -1,5 +1,5 @@
-//! What protocols of lines have in common: the server speaks first, TLS may begin in the midst of it, and once a
-//! client has said whom it wants it may be that server's for good.
+//! The login loop that IMAP, POP3 and SMTP share: the server speaks first, TLS can start midway,
+//! and the connection can be handed to a service once the user is known.
 
 use std::io;
 use std::net::IpAddr;
@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Caller, Reached};
+use super::{Backend, Client};
 use crate::codec::line::{domain_name, line};
 use crate::service::Service;
 
 /// So many words in vain are a client's last.
-const MOST_VAIN: usize = 20;
+const MAX_VAIN: usize = 20;
 
 /// What comes of a client's words.
 pub(super) enum Next {
@@ -23,25 +23,25 @@ pub(super) enum Next {
     /// TLS begins.
     Secure,
     /// From here on it speaks with this server.
-    Pass(Reached),
+    Pass(Backend),
     /// It has said all.
     End,
 }
 
 /// A protocol of lines, as a server of it speaks.
-pub(super) trait Speech {
+pub(super) trait LineProtocol {
     /// What the server says first.
-    fn greeting(&self, caller: &Caller<'_>) -> String;
+    fn greeting(&self, caller: &Client<'_>) -> String;
 
     /// Listens to the client's next words, and answers them.
-    async fn answer(&mut self, caller: &mut Caller<'_>) -> io::Result<Next>;
+    async fn answer(&mut self, caller: &mut Client<'_>) -> io::Result<Next>;
 
     /// The server's last words, and the reason.
     fn farewell(&self, why: &str) -> String;
 }
 
 /// Speaks with a client until one of them has said all.
-pub(super) async fn serve(mut caller: Caller<'_>, mut speech: impl Speech) -> io::Result<()> {
+pub(super) async fn serve(mut caller: Client<'_>, mut speech: impl LineProtocol) -> io::Result<()> {
     if caller.listing.protocol.is_within_tls() {
         caller = caller.secure().await?;
     }
@@ -50,7 +50,7 @@ pub(super) async fn serve(mut caller: Caller<'_>, mut speech: impl Speech) -> io
     loop {
         match speech.answer(&mut caller).await {
             Ok(Next::More) => {}
-            Ok(Next::Vain) if vain < MOST_VAIN => vain += 1,
+            Ok(Next::Vain) if vain < MAX_VAIN => vain += 1,
             Ok(Next::Vain) => {
                 return caller.say(speech.farewell("too many errors").as_bytes()).await;
             }
@@ -75,7 +75,7 @@ pub(super) async fn serve(mut caller: Caller<'_>, mut speech: impl Speech) -> io
     }
 }
 
-impl Caller<'_> {
+impl Client<'_> {
     /// Says something, unless the client does not listen.
     pub(super) async fn say(&mut self, bytes: &[u8]) -> io::Result<()> {
         tokio::time::timeout(self.shared.config.write_stall, self.side.say(bytes)).await?
@@ -114,9 +114,9 @@ impl Caller<'_> {
     }
 }
 
-impl Reached {
+impl Backend {
     /// Waits for the server's next line, with its end.
-    pub(super) async fn line(&mut self, caller: &Caller<'_>) -> io::Result<Bytes> {
+    pub(super) async fn line(&mut self, caller: &Client<'_>) -> io::Result<Bytes> {
         let limit = caller.shared.config.response_timeout;
         self.hear(limit, line).await.map(|(_, said)| said)
     }
@@ -126,9 +126,9 @@ impl Reached {
 /// whether it consents. If not, the client can try again, maybe as another's user. `refuse` puts a reason of this
 /// node's own into the protocol's words.
 pub(super) async fn enter(
-    caller: &mut Caller<'_>,
+    caller: &mut Client<'_>,
     user: &str,
-    log_in: impl AsyncFnOnce(&Caller<'_>, &mut Reached) -> io::Result<(Vec<u8>, bool)>,
+    log_in: impl AsyncFnOnce(&Client<'_>, &mut Backend) -> io::Result<(Vec<u8>, bool)>,
     refuse: impl Fn(Refusal, &str) -> String,
 ) -> io::Result<Next> {
     let Some(service) = caller.listing.find(&mailbox_names(user)) else {

@@ -1,7 +1,7 @@
-//! MySQL's protocol, which MariaDB speaks too, up to where a server has let the client in. Servers speak first, and
-//! before the client has said its user and its database nobody knows which: so it is greeted here, with what the
-//! servers behind the port said when they were last heard. Its server then hears who it is and nothing to prove it, and
-//! asks the client itself, by the way of login that is the user's: one question, as clients expect no second.
+//! MySQL and MariaDB up to the end of the login. The server speaks first, before the user and
+//! database are known, so the proxy greets the client with what the servers behind the port last
+//! announced. It then gives the server the user name without credentials, and the server challenges
+//! the client with that user's plugin: once, because clients expect no second switch.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use rustls::crypto::ring;
 use tokio::time::timeout;
 
 use self::sessions::Session;
-use super::{Caller, Reached, names_of};
+use super::{Backend, Client, names_of};
 use crate::codec::mysql::{self, Answer, Greeting, Login, SHA2, framed, packet};
 use crate::service::Service;
 
@@ -23,7 +23,7 @@ pub(crate) mod sessions;
 /// How long the first client waits for servers whose greeting is not known.
 const ASKING: Duration = Duration::from_secs(5);
 /// The most servers that are asked for it.
-const MOST_ASKED: usize = 8;
+const MAX_ASKED: usize = 8;
 /// How long a server may take to refuse a client that has gone.
 const PARTING: Duration = Duration::from_secs(1);
 /// What a server says of [`SHA2`]: that the proof was right, or that it needs the password itself.
@@ -61,7 +61,7 @@ impl From<io::Error> for Refusal {
 /// A server that has heard who the client is.
 struct Met {
     service: Arc<Service>,
-    reached: Reached,
+    reached: Backend,
     /// Its own number for the session.
     thread: u32,
     is_within_tls: bool,
@@ -74,7 +74,7 @@ struct Met {
 }
 
 /// Greets a client, hears whom it wants and brings it to its server.
-pub(super) async fn serve(mut caller: Caller<'_>) -> io::Result<()> {
+pub(super) async fn serve(mut caller: Client<'_>) -> io::Result<()> {
     let greeting = greeting(&caller).await;
     let mut random = [0; 24];
     let filled = ring::default_provider().secure_random.fill(&mut random);
@@ -95,12 +95,12 @@ pub(super) async fn serve(mut caller: Caller<'_>) -> io::Result<()> {
 }
 
 /// What the servers behind the port have in common, as far as they were heard.
-async fn greeting(caller: &Caller<'_>) -> Greeting {
+async fn greeting(caller: &Client<'_>) -> Greeting {
     let services = caller.listing.services();
     let known =
         || services.iter().filter_map(|one| one.mysql.greeting.load_full()).collect::<Vec<_>>();
     if known().is_empty() && !services.is_empty() {
-        let asked = services.iter().take(MOST_ASKED).map(|one| Box::pin(listen(caller, one)));
+        let asked = services.iter().take(MAX_ASKED).map(|one| Box::pin(listen(caller, one)));
         if !matches!(timeout(ASKING, select_ok(asked)).await, Ok(Ok(_))) {
             tracing::debug!("no server behind the port could be heard before its client");
         }
@@ -114,7 +114,7 @@ async fn greeting(caller: &Caller<'_>) -> Greeting {
 }
 
 /// Hears a server's greeting once, for all clients that wait for it: servers don't like to be left after it.
-async fn listen(caller: &Caller<'_>, service: &Arc<Service>) -> Result<(), Refusal> {
+async fn listen(caller: &Client<'_>, service: &Arc<Service>) -> Result<(), Refusal> {
     let _turn = service.mysql.turn.lock().await;
     if service.mysql.greeting.load().is_none() {
         meet(caller, service).await?;
@@ -124,9 +124,9 @@ async fn listen(caller: &Caller<'_>, service: &Arc<Service>) -> Result<(), Refus
 
 /// Reaches a server and hears its greeting.
 async fn meet(
-    caller: &Caller<'_>,
+    caller: &Client<'_>,
     service: &Arc<Service>,
-) -> Result<(Reached, Arc<Greeting>), Refusal> {
+) -> Result<(Backend, Arc<Greeting>), Refusal> {
     let reached = caller.reach(service).await?;
     let mut reached = reached.map_err(|answer| Refusal::for_now(answer.text))?;
     let limit = caller.shared.config.response_timeout;
@@ -144,7 +144,7 @@ async fn meet(
 }
 
 /// Finds the service that a client wants.
-fn find(caller: &Caller<'_>, login: &Login) -> Result<Arc<Service>, Refusal> {
+fn find(caller: &Client<'_>, login: &Login) -> Result<Arc<Service>, Refusal> {
     let [user, database] =
         [&login.user, &login.database].map(|text| std::str::from_utf8(text).unwrap_or_default());
     if login.capabilities & mysql::PLUGIN_AUTH == 0 {
@@ -168,7 +168,7 @@ fn find(caller: &Caller<'_>, login: &Login) -> Result<Arc<Service>, Refusal> {
 }
 
 /// Tells the client's server who wants in.
-async fn introduce(caller: &Caller<'_>, login: &Login) -> Result<Met, Refusal> {
+async fn introduce(caller: &Client<'_>, login: &Login) -> Result<Met, Refusal> {
     let service = find(caller, login)?;
     let (mut reached, greeting) = meet(caller, &service).await?;
     if !login.suits(&greeting) {
@@ -188,7 +188,7 @@ async fn introduce(caller: &Caller<'_>, login: &Login) -> Result<Met, Refusal> {
     Ok(Met { service, reached, thread, is_within_tls, number, plugin: Vec::new(), waits: false })
 }
 
-async fn start(mut caller: Caller<'_>, login: &Login, number: u8, shown: u32) -> io::Result<()> {
+async fn start(mut caller: Client<'_>, login: &Login, number: u8, shown: u32) -> io::Result<()> {
     let number = number.wrapping_add(1);
     let mut met = match introduce(&caller, login).await {
         Ok(met) => met,
@@ -226,7 +226,7 @@ async fn start(mut caller: Caller<'_>, login: &Login, number: u8, shown: u32) ->
 
 /// Has the client answer what its server asks, until that lets it in or sends it away. The client's packets are
 /// `ahead` in number.
-async fn prove(caller: &mut Caller<'_>, met: &mut Met, ahead: u8) -> io::Result<bool> {
+async fn prove(caller: &mut Client<'_>, met: &mut Met, ahead: u8) -> io::Result<bool> {
     loop {
         tokio::select! {
             said = met.reached.side.next(framed) => {

@@ -1,12 +1,12 @@
-//! POP3 (RFC 1939) up to where a client has said its user and its password. The service's server hears both again, and
-//! from its consent on it speaks with the client itself.
+//! POP3 (RFC 1939) up to the login. The proxy repeats the user and password to the service, and
+//! tunnels the connection once they are accepted.
 
 use std::io;
 
 use bytes::Bytes;
 
-use super::lines::{self, Next, Refusal, Speech, odd};
-use super::{Caller, Reached, sasl};
+use super::lines::{self, LineProtocol, Next, Refusal, odd};
+use super::{Backend, Client, sasl};
 use crate::codec::line;
 
 /// What all servers can do.
@@ -58,13 +58,13 @@ impl<'a> Command<'a> {
     }
 }
 
-impl Speech for Pop3 {
-    fn greeting(&self, _caller: &Caller<'_>) -> String {
+impl LineProtocol for Pop3 {
+    fn greeting(&self, _caller: &Client<'_>) -> String {
         // Without a time in it: the service's server has another, and only one of them could be answered.
         "+OK flocker ready\r\n".to_owned()
     }
 
-    async fn answer(&mut self, caller: &mut Caller<'_>) -> io::Result<Next> {
+    async fn answer(&mut self, caller: &mut Client<'_>) -> io::Result<Next> {
         let line = caller.line().await?;
         let (said, next) = match Command::read(&line) {
             Command::Capabilities => (capabilities(caller), Next::More),
@@ -117,7 +117,7 @@ impl Speech for Pop3 {
     }
 }
 
-fn capabilities(caller: &Caller<'_>) -> String {
+fn capabilities(caller: &Client<'_>) -> String {
     let tls = if caller.may_secure() { "STLS\r\n" } else { "" };
     let login = match caller.may_log_in() {
         true => format!("USER\r\nSASL {}\r\n", sasl::OFFERED),
@@ -133,8 +133,8 @@ fn login_lines(user: &str, password: &[u8]) -> Vec<Bytes> {
 }
 
 /// Has a user's server decide whether it may enter.
-async fn enter(caller: &mut Caller<'_>, user: &str, words: Vec<Bytes>) -> io::Result<Next> {
-    let log_in = async |caller: &Caller<'_>, reached: &mut Reached| {
+async fn enter(caller: &mut Client<'_>, user: &str, words: Vec<Bytes>) -> io::Result<Next> {
+    let log_in = async |caller: &Client<'_>, reached: &mut Backend| {
         let said = log_in(caller, reached, words).await?;
         Ok((said.to_vec(), said.starts_with(b"+OK")))
     };
@@ -150,8 +150,8 @@ async fn enter(caller: &mut Caller<'_>, user: &str, words: Vec<Bytes>) -> io::Re
 
 /// Says a login to the server. Its last answer.
 async fn log_in(
-    caller: &Caller<'_>,
-    reached: &mut Reached,
+    caller: &Client<'_>,
+    reached: &mut Backend,
     words: Vec<Bytes>,
 ) -> io::Result<Bytes> {
     let greeting = reached.line(caller).await?;

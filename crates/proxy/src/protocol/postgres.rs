@@ -1,9 +1,9 @@
-//! PostgreSQL's protocol, version 3, up to where the client has said its user and its database
-//! (<https://www.postgresql.org/docs/current/protocol-message-formats.html>). The service's server gets the
-//! client's own first message and asks for the password itself. A wish to cancel a query comes on a connection of
-//! its own with nothing but a key: the keys that servers gave out here are remembered while their sessions last.
+//! PostgreSQL routed by user and database. The service receives the client's own startup message
+//! and authenticates it. A cancel request arrives on a new connection with only a key, so the keys
+//! of open sessions are remembered.
 //!
-//! A server listens before it has read its data, and refuses whoever comes until then: such a client waits here.
+//! A starting server accepts connections and refuses their logins. The proxy retries for the client
+//! meanwhile.
 
 use std::collections::HashMap;
 use std::io;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{Caller, Reached, is_end, names_of};
+use super::{Backend, Client, is_end, names_of};
 use crate::codec::postgres::{
     CANNOT_CONNECT_NOW, KeyFinder, Opening, fatal, is_too_early, opening,
 };
@@ -48,7 +48,7 @@ impl Drop for Known<'_> {
 }
 
 /// Listens to a client and brings it to its server.
-pub(super) async fn serve(mut caller: Caller<'_>) -> io::Result<()> {
+pub(super) async fn serve(mut caller: Client<'_>) -> io::Result<()> {
     if caller.begins_with_tls().await? && caller.offers_tls() {
         caller = caller.secure().await?;
     }
@@ -68,7 +68,7 @@ pub(super) async fn serve(mut caller: Caller<'_>) -> io::Result<()> {
     }
 }
 
-async fn start(mut caller: Caller<'_>, user: &str, database: &str, said: &Bytes) -> io::Result<()> {
+async fn start(mut caller: Client<'_>, user: &str, database: &str, said: &Bytes) -> io::Result<()> {
     let Some(service) = caller.listing.find(&names_of(user, database)) else {
         let text = format!("flocker: no route for user \"{user}\" and database \"{database}\"");
         // "Invalid authorization": what servers say of users that they don't know.
@@ -107,8 +107,8 @@ enum Login {
 
 /// Carries what both say until the server is ready for queries, or one of them has said all.
 async fn until_ready(
-    caller: &mut Caller<'_>,
-    reached: &mut Reached,
+    caller: &mut Client<'_>,
+    reached: &mut Backend,
     mut may_wait: bool,
 ) -> io::Result<Login> {
     let mut finder = KeyFinder::default();
@@ -152,7 +152,7 @@ async fn until_ready(
 }
 
 /// Passes on a wish to cancel. Nobody gets an answer to one, whatever comes of it.
-async fn cancel(caller: Caller<'_>, key: &[u8], said: &Bytes) -> io::Result<()> {
+async fn cancel(caller: Client<'_>, key: &[u8], said: &Bytes) -> io::Result<()> {
     let Some(service) = caller.state.postgres.find(key) else {
         tracing::debug!("a query is to be cancelled whose session is not known here");
         return Ok(());

@@ -1,12 +1,12 @@
-//! Logins whose words say the user and don't depend on the server: `PLAIN` (RFC 4616) and `LOGIN`, which is older
-//! and in use. The others answer a question of the service's own server, who is not known before the user is.
+//! The SASL mechanisms that name the user without a challenge from the server: `PLAIN` (RFC 4616)
+//! and `LOGIN`. Others cannot be offered, because the server is unknown until the user is.
 
 use std::io;
 
 use bytes::Bytes;
 use data_encoding::BASE64;
 
-use super::Caller;
+use super::Client;
 use crate::codec::line;
 
 /// What is offered.
@@ -85,7 +85,7 @@ impl Login {
 /// Has a client log in: `wish` is the mechanism, and behind it maybe the first answer. `ask` puts a question into the
 /// protocol's words.
 pub(super) async fn hear(
-    caller: &mut Caller<'_>,
+    caller: &mut Client<'_>,
     wish: &[u8],
     ask: impl Fn(&str) -> String,
 ) -> io::Result<Result<Login, Fault>> {

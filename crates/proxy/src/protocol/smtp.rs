@@ -1,12 +1,12 @@
-//! SMTP (RFC 5321). The domain of a message's first recipient says whose it is; recipients of another service are put
-//! off to a message of their own, which senders know how to do. The service's server hears each message as it is said
-//! and is the only one to say that it has it. A user who logs in speaks with the server of its domain from then on.
+//! SMTP (RFC 5321). The domain of a message's first recipient selects the service; recipients of
+//! other services are deferred, so the sender retries them separately. Only the service's server
+//! acknowledges a message. A user who logs in is tunnelled to the server of the user's domain.
 
 use std::io;
 use std::sync::Arc;
 
-use super::lines::{Next, Speech, mailbox_names};
-use super::{Caller, sasl};
+use super::lines::{LineProtocol, Next, mailbox_names};
+use super::{Client, sasl};
 use crate::codec::smtp::command::{self, Recipient, Sender, Wish};
 use server::{PATIENCE, Reply, Server};
 
@@ -30,12 +30,12 @@ pub(super) struct Smtp {
     is_taken: bool,
 }
 
-impl Speech for Smtp {
-    fn greeting(&self, _caller: &Caller<'_>) -> String {
+impl LineProtocol for Smtp {
+    fn greeting(&self, _caller: &Client<'_>) -> String {
         "220 flocker ESMTP\r\n".to_owned()
     }
 
-    async fn answer(&mut self, caller: &mut Caller<'_>) -> io::Result<Next> {
+    async fn answer(&mut self, caller: &mut Client<'_>) -> io::Result<Next> {
         let line = match self.name {
             Some(_) => caller.line_within(PATIENCE).await?,
             None => caller.line().await?,
@@ -73,7 +73,7 @@ impl Smtp {
         }
     }
 
-    async fn obey(&mut self, caller: &mut Caller<'_>, wish: Wish) -> io::Result<Next> {
+    async fn obey(&mut self, caller: &mut Client<'_>, wish: Wish) -> io::Result<Next> {
         match wish {
             Wish::Hello { name, extended } => {
                 self.reset().await;
@@ -128,7 +128,7 @@ impl Smtp {
         }
     }
 
-    async fn recipient(&mut self, caller: &mut Caller<'_>, to: &Recipient) -> io::Result<Next> {
+    async fn recipient(&mut self, caller: &mut Client<'_>, to: &Recipient) -> io::Result<Next> {
         let Some(sender) = &self.sender else {
             return say(caller, "503 5.5.1 Say MAIL first", Next::Vain).await;
         };
@@ -173,7 +173,7 @@ impl Smtp {
     }
 
     /// Has the recipients' server take a message. Only its own word says that it has it.
-    async fn message(&mut self, caller: &mut Caller<'_>) -> io::Result<Next> {
+    async fn message(&mut self, caller: &mut Client<'_>) -> io::Result<Next> {
         let Some(mut server) = self.server.take_if(|_| self.is_taken) else {
             self.reset().await;
             return say(caller, "554 5.5.1 No recipient is there", Next::Vain).await;
@@ -191,7 +191,7 @@ impl Smtp {
     }
 
     /// Has a user's server decide whether it may send. If not, the client can try again, maybe as another's user.
-    async fn log_in(&mut self, caller: &mut Caller<'_>, wish: &[u8]) -> io::Result<Next> {
+    async fn log_in(&mut self, caller: &mut Client<'_>, wish: &[u8]) -> io::Result<Next> {
         let login = match sasl::hear(caller, wish, |question| format!("334 {question}\r\n")).await?
         {
             Ok(login) => login,
@@ -229,23 +229,23 @@ impl Smtp {
     }
 }
 
-async fn say(caller: &mut Caller<'_>, text: &str, next: Next) -> io::Result<Next> {
+async fn say(caller: &mut Client<'_>, text: &str, next: Next) -> io::Result<Next> {
     caller.say(format!("{text}\r\n").as_bytes()).await?;
     Ok(next)
 }
 
 /// Passes on what a server says. If it has enough, the client has to hear no more.
-async fn pass(caller: &mut Caller<'_>, reply: &Reply, next: Next) -> io::Result<Next> {
+async fn pass(caller: &mut Client<'_>, reply: &Reply, next: Next) -> io::Result<Next> {
     caller.say(&reply.text).await?;
     Ok(if reply.code == 421 { Next::End } else { next })
 }
 
-fn is_exchange(caller: &Caller<'_>) -> bool {
+fn is_exchange(caller: &Client<'_>) -> bool {
     caller.port() == EXCHANGE
 }
 
 /// The answer to a greeting.
-fn offer(caller: &Caller<'_>) -> String {
+fn offer(caller: &Client<'_>) -> String {
     let mut all = vec!["flocker".to_owned()];
     all.extend(EXTENSIONS.map(str::to_owned));
     if caller.may_secure() {

@@ -1,11 +1,10 @@
-//! SSH by its user, who is named within what is sealed: so the client's SSH ends here, and this node speaks its
-//! own with the service's server ([why](../../../../docs/adr/0027-ssh-ends-at-the-nodes.md)). Who gets in is that
-//! server's decision alone. After that, every message goes on as it came: windows, channels and whatever they
-//! carry are between the two.
+//! SSH routed by user. The user name is encrypted, so the proxy terminates the client's SSH and
+//! opens its own to the service ([why](../../../../docs/adr/0027-ssh-ends-at-the-nodes.md)). Only
+//! the service's server decides who logs in. After the login, every message is relayed unchanged.
 //!
 //! ```text
 //!  client ═══ transport ── login ─▶ relay ── transport ═══ sshd
-//!              packet, exchange, key, proof
+//!              packet, kex, key, signature
 //! ```
 
 use std::io;
@@ -14,7 +13,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{Caller, Side};
+use super::{Client, Side};
 #[cfg(any(test, feature = "fuzzing"))]
 use crate::codec::ssh::key::{self, SshKey};
 use crate::codec::ssh::transport::Transport;
@@ -29,13 +28,13 @@ mod relay;
 mod tests;
 mod unknown_users;
 
-pub(crate) use self::unknown_users::Strangers;
+pub(crate) use self::unknown_users::UnknownUsers;
 
 /// How long a client may take to hear why it is left.
 const FAREWELL: Duration = Duration::from_secs(1);
 
 /// Listens to a client until it is logged in at its service, and carries what they say.
-pub(super) async fn serve(mut caller: Caller<'_>) -> io::Result<()> {
+pub(super) async fn serve(mut caller: Client<'_>) -> io::Result<()> {
     let Some(key) = caller.listing.ssh_key.clone() else {
         return Err(io::Error::other("no ssh route here has a key that nodes can show"));
     };

@@ -1,4 +1,5 @@
-//! A certificate with its key, by which this node is the end of TLS for a name. It never shows the key.
+//! A certificate and private key with which this node terminates TLS for a name. The key is never
+//! displayed.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ const PROTOCOLS: [&[u8]; 2] = [HTTP2, b"http/1.1"];
 /// HTTP/2 as TLS names it (RFC 9113, section 3.2).
 pub(crate) const HTTP2: &[u8] = b"h2";
 /// The most that a chain and a key may be, in bytes.
-pub const MOST_PEM_BYTES: usize = 256 * 1024;
+pub const MAX_PEM_BYTES: usize = 256 * 1024;
 
 /// A certificate, the chain above it, and its key. Clones are the same one.
 #[derive(Clone)]
@@ -65,7 +66,7 @@ fn server() -> Result<ConfigBuilder<ServerConfig, WantsServerCert>, rustls::Erro
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
     /// The text is longer than any certificate with its chain.
-    #[error("it is longer than {MOST_PEM_BYTES} bytes")]
+    #[error("it is longer than {MAX_PEM_BYTES} bytes")]
     TooLong,
     /// No certificate is in it.
     #[error("there is no '-----BEGIN CERTIFICATE-----' in it")]
@@ -87,7 +88,7 @@ impl Certificate {
     /// # Errors
     /// [`CertificateError`] says what is wrong with the text, and shows nothing of it.
     pub fn from_pem(text: &[u8]) -> Result<Self, CertificateError> {
-        if text.len() > MOST_PEM_BYTES {
+        if text.len() > MAX_PEM_BYTES {
             return Err(CertificateError::TooLong);
         }
         let malformed = |error: pem::Error| CertificateError::Malformed(shown(&error));
@@ -174,7 +175,7 @@ mod tests {
             (format!("{certificate}{other}"), "can't be used"),
             (format!("{certificate}{}", &key[..key.len() / 2]), "no end"),
             (format!("{certificate}{}", key.replace(&secret, "!!!!")), "no base64"),
-            ("x".repeat(MOST_PEM_BYTES + 1), "longer"),
+            ("x".repeat(MAX_PEM_BYTES + 1), "longer"),
         ];
         for (text, said) in cases {
             let error = Certificate::from_pem(text.as_bytes()).expect_err(said).to_string();

@@ -1,5 +1,5 @@
-//! Which host name belongs to which service, and where each service is. Never decides: it is what
-//! the agent says.
+//! The routing table as the agent supplies it: the service of each host name and port, and the
+//! endpoints of each service.
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};

@@ -1,5 +1,5 @@
-//! The places where one service can be tried: one for a service with a volume, several for one that runs
-//! as often as asked. Says whose turn it is; whether a request may go there is the gate's affair.
+//! The endpoints of one service, and which to try next. A service with a volume has one; a
+//! stateless service can have several. Admission is the gate's decision.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -9,7 +9,7 @@ use crate::upstream::pool::Route;
 
 /// The places of a service; never none.
 #[derive(Debug)]
-pub(crate) struct Places {
+pub(crate) struct Balancer {
     routes: Vec<Arc<Route>>,
     /// Whether any of them serves as well as another.
     shared: bool,
@@ -17,7 +17,7 @@ pub(crate) struct Places {
     turns: [AtomicUsize; 2],
 }
 
-impl Places {
+impl Balancer {
     /// Nothing if there is no place.
     pub(crate) fn new(routes: Vec<Arc<Route>>, shared: bool) -> Option<Arc<Self>> {
         let turns = [AtomicUsize::new(0), AtomicUsize::new(0)];
@@ -61,7 +61,7 @@ impl Places {
     }
 }
 
-impl PartialEq for Places {
+impl PartialEq for Balancer {
     fn eq(&self, other: &Self) -> bool {
         self.routes == other.routes && self.shared == other.shared
     }
@@ -86,8 +86,8 @@ mod tests {
         Place::Remote { node: StoreId::from_bytes([node; 16]) }
     }
 
-    fn places(all: &[Place], shared: bool) -> Arc<Places> {
-        Places::new(all.iter().map(|place| route(*place)).collect(), shared).expect("some")
+    fn places(all: &[Place], shared: bool) -> Arc<Balancer> {
+        Balancer::new(all.iter().map(|place| route(*place)).collect(), shared).expect("some")
     }
 
     #[test]

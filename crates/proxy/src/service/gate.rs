@@ -1,5 +1,6 @@
-//! The gate's shell: it feeds events to the core under a short lock, wakes those admitted, refused
-//! or drained, and keeps the deadlines of those held. It decides nothing itself.
+//! The driver of a service's gate. It feeds events to the core under a short lock, wakes the
+//! requests that are admitted or refused and the tasks that wait for a drain, and times held
+//! requests. It makes no decisions.
 
 pub(crate) mod core;
 
@@ -13,14 +14,14 @@ use tokio::sync::oneshot;
 
 use self::core::{Command, Event, GateCore, Limits, Refusal, Ticket, Version, Waiter};
 use crate::routing::table::{Place, is_lost};
-use crate::service::balancer::Places;
+use crate::service::balancer::Balancer;
 use crate::upstream::pool::{Route, UnderWay};
 
 /// The right to send one request to one place. It counts as in flight until dropped.
 #[derive(Debug)]
 pub(crate) struct Pass {
     gate: Arc<Gate>,
-    places: Arc<Places>,
+    places: Arc<Balancer>,
     to: UnderWay,
     version: Version,
     ticket: Ticket,
@@ -32,7 +33,7 @@ pub(crate) struct Pass {
 /// Places to try again once in a while, until one answers.
 #[derive(Debug)]
 pub(crate) struct Probe {
-    pub(crate) places: Arc<Places>,
+    pub(crate) places: Arc<Balancer>,
     version: Version,
     attempt: u32,
 }
@@ -75,13 +76,13 @@ pub(crate) struct Counts {
 
 #[derive(Debug)]
 struct State {
-    core: GateCore<Arc<Places>>,
+    core: GateCore<Arc<Balancer>>,
     waiting: HashMap<Ticket, oneshot::Sender<Verdict>>,
     drains: HashMap<Waiter, oneshot::Sender<()>>,
     /// Where the service was before. They are there as long as something is under way to them.
     former: Vec<Weak<Route>>,
     /// Commands of the step at hand; kept to reuse its memory.
-    commands: Vec<Command<Arc<Places>>>,
+    commands: Vec<Command<Arc<Balancer>>>,
     next: u64,
 }
 
@@ -97,7 +98,7 @@ struct Ran {
 
 #[derive(Debug)]
 pub(crate) enum Verdict {
-    Admitted { places: Arc<Places>, version: Version, since: Option<BootTime> },
+    Admitted { places: Arc<Balancer>, version: Version, since: Option<BootTime> },
     Refused(Refusal),
 }
 
@@ -167,7 +168,7 @@ impl Gate {
 
     /// Says where the service is, and which nodes answer nobody: what is under way to one of them, and
     /// can be waited for no longer, is given up.
-    pub(crate) fn place(&self, places: Option<Arc<Places>>, silent: &HashSet<StoreId>) {
+    pub(crate) fn place(&self, places: Option<Arc<Balancer>>, silent: &HashSet<StoreId>) {
         let routes = places.as_ref().map_or(&[][..], |places| places.routes());
         let now: Vec<Place> = routes.iter().map(|route| route.place()).collect();
         let mut state = self.lock();
@@ -188,7 +189,7 @@ impl Gate {
     }
 
     /// Where the service is, if that is known.
-    pub(crate) fn places(&self) -> Option<Arc<Places>> {
+    pub(crate) fn places(&self) -> Option<Arc<Balancer>> {
         self.lock().core.place().cloned()
     }
 
@@ -269,7 +270,7 @@ impl Gate {
         self.lock().core.is_forgettable()
     }
 
-    fn event(&self, event: Event<Arc<Places>>) {
+    fn event(&self, event: Event<Arc<Balancer>>) {
         let mut state = self.lock();
         state.core_step(self.clock.boot(), event);
         self.run(state);
@@ -356,7 +357,7 @@ impl State {
         Ticket(self.next)
     }
 
-    fn core_step(&mut self, now: BootTime, event: Event<Arc<Places>>) {
+    fn core_step(&mut self, now: BootTime, event: Event<Arc<Balancer>>) {
         self.core.step(now, event, &mut self.commands);
     }
 

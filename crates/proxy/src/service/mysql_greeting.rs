@@ -8,7 +8,7 @@ use crate::codec::mysql::Greeting;
 
 /// What is known of a service's server, if it speaks this protocol.
 #[derive(Debug, Default)]
-pub(crate) struct Server {
+pub(crate) struct GreetingCache {
     /// What it said last.
     pub(crate) greeting: ArcSwapOption<Greeting>,
     /// Whose turn it is to ask for it.

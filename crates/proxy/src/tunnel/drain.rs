@@ -1,6 +1,5 @@
-//! What is known of a tunnel's conversation, so that it can end between two of its parts when its service is to
-//! stop: a database's when no transaction is open, IMAP's between two commands, any other when nobody has said anything
-//! for a moment.
+//! Finds a safe moment to close a tunnel when its service is to stop: outside a transaction for a
+//! database, between commands for IMAP, and after a short silence for any other protocol.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,7 +16,7 @@ mod mysql;
 mod postgres;
 mod tracker;
 
-use self::tracker::Follow;
+use self::tracker::Tracker;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::tracker::read_any;
 
@@ -59,7 +58,7 @@ impl Turn {
 
 /// One conversation.
 #[derive(Debug)]
-pub(crate) struct Talk<'a> {
+pub(crate) struct DrainTracker<'a> {
     slot: &'a TunnelSlot,
     state: Mutex<State>,
 }
@@ -68,7 +67,7 @@ pub(crate) struct Talk<'a> {
 struct State {
     /// How often a piece has come, or was taken.
     pieces: u64,
-    tongue: Option<Box<dyn Follow>>,
+    tongue: Option<Box<dyn Tracker>>,
     /// Since when the client is logged in, if it has not asked anything yet: it may be about to.
     fresh_since: Option<Instant>,
     is_over: bool,
@@ -89,7 +88,7 @@ pub(crate) enum Speaker {
     Service,
 }
 
-impl<'a> Talk<'a> {
+impl<'a> DrainTracker<'a> {
     /// `protocol` is what is known to be spoken: this node has seen the login then.
     pub(crate) fn new(slot: &'a TunnelSlot, protocol: Option<Protocol>) -> Self {
         let state = State {
@@ -205,7 +204,7 @@ impl<'a> Talk<'a> {
 
 /// Something that is being passed on.
 #[derive(Debug)]
-pub(crate) struct Passing<'a>(&'a Talk<'a>, Speaker);
+pub(crate) struct Passing<'a>(&'a DrainTracker<'a>, Speaker);
 
 impl Passing<'_> {
     /// It has been taken. Ends when more of its speaker's is to be read; an error if the conversation ends instead.
@@ -280,7 +279,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_transaction_ends_first_and_what_is_unknown_at_a_silence() {
         let slot = TunnelSlot::default();
-        let talk = Talk::new(&slot, None);
+        let talk = DrainTracker::new(&slot, None);
         let soon = Duration::from_secs(1);
         let ready = |status: u8| [&b"C\0\0\0\x0aBEGIN\0Z\0\0\0\x05"[..], &[status]].concat();
         talk.note(Speaker::Service, &ready(b'T')).expect("goes on");
@@ -292,7 +291,7 @@ mod tests {
         talk.note(Speaker::Service, &ready(b'I')).expect_err("this is the moment");
         let farewell = talk.farewell().expect("a last word");
         assert!(farewell.starts_with(b"E") && farewell.windows(5).any(|it| it == b"57P01"));
-        let unknown = Talk::new(&slot, None);
+        let unknown = DrainTracker::new(&slot, None);
         unknown.note(Speaker::Service, b"anything").expect("goes on");
         tokio::time::timeout(soon, unknown.ended()).await.expect("at the first silence");
         assert_eq!(unknown.farewell(), None, "nobody knows what it would understand");
@@ -302,7 +301,7 @@ mod tests {
     async fn who_has_asked_something_unknown_is_answered_first() {
         let (slot, moment) = (TunnelSlot::default(), Duration::from_secs(1));
         slot.asked.cancel();
-        let talk = Talk::new(&slot, None);
+        let talk = DrainTracker::new(&slot, None);
         talk.note(Speaker::Client, b"\x17\x03\x03a question").expect("goes on");
         assert!(tokio::time::timeout(moment, talk.ended()).await.is_err(), "it has no answer yet");
         talk.note(Speaker::Service, b"\x17\x03\x03an answer").expect("goes on");
@@ -317,7 +316,7 @@ mod tests {
     async fn a_pong_is_no_question() {
         let slot = TunnelSlot::default();
         slot.asked.cancel();
-        let talk = Talk::new(&slot, None);
+        let talk = DrainTracker::new(&slot, None);
         talk.note(Speaker::Service, b"\x89\x02hi").expect("goes on");
         talk.note(Speaker::Client, b"\x8a\x82\0\0\0\0hi").expect("goes on");
         tokio::time::timeout(SILENCE * 3, talk.ended()).await.expect("at the first silence");
@@ -327,7 +326,7 @@ mod tests {
     async fn a_long_answer_comes_to_its_end_and_a_stream_without_one_does_not() {
         let slot = TunnelSlot::default();
         slot.asked.cancel();
-        let talk = Talk::new(&slot, None);
+        let talk = DrainTracker::new(&slot, None);
         let lasted = |pieces: u32| {
             let talk = &talk;
             async move {
@@ -356,7 +355,7 @@ mod tests {
         let slot = TunnelSlot::default();
         slot.asked.cancel();
         for thinks in [SILENCE / 4, SILENCE * 3, TALKATIVE * 2] {
-            let talk = Talk::new(&slot, None);
+            let talk = DrainTracker::new(&slot, None);
             let busy = async {
                 for rounds in 0_u32.. {
                     if talk.pass(Speaker::Client, b"a question").is_none() {
@@ -374,7 +373,7 @@ mod tests {
             }
         }
         // Nor does it matter that nobody answers.
-        let deaf = Talk::new(&slot, None);
+        let deaf = DrainTracker::new(&slot, None);
         let asks = async {
             while deaf.note(Speaker::Client, b"a line").is_ok() {
                 tokio::time::sleep(SILENCE / 4).await;
@@ -392,13 +391,13 @@ mod tests {
     async fn what_a_slow_client_has_not_taken_yet_is_no_silence() {
         let (slot, moment) = (TunnelSlot::default(), SILENCE * 20);
         slot.asked.cancel();
-        let talk = Talk::new(&slot, None);
+        let talk = DrainTracker::new(&slot, None);
         talk.note(Speaker::Client, b"\x17\x03\x03a question").expect("goes on");
         let passing = talk.pass(Speaker::Service, b"\x17\x03\x03a long answer").expect("goes on");
         assert!(tokio::time::timeout(moment, talk.ended()).await.is_err(), "it is being taken");
         drop(passing);
         tokio::time::timeout(moment, talk.ended()).await.expect("now it is");
-        let known = Talk::new(&slot, Some(Protocol::Imap));
+        let known = DrainTracker::new(&slot, Some(Protocol::Imap));
         known.note(Speaker::Client, b"a1 NOOP\r\n").expect("goes on");
         let passing = known.pass(Speaker::Service, b"a1 OK done\r\n").expect("goes on");
         assert!(tokio::time::timeout(moment, known.ended()).await.is_err(), "nor is it an end");
@@ -408,13 +407,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_large_answer_does_not_hide_an_open_transaction() {
         let (slot, soon) = (TunnelSlot::default(), Duration::from_secs(5));
-        let talk = Talk::new(&slot, Some(Protocol::Postgres));
+        let talk = DrainTracker::new(&slot, Some(Protocol::Postgres));
         assert!(talk.is_followed(), "nothing of it may go by unseen");
         talk.note(Speaker::Client, b"Q\0\0\0\x0aBEGIN\0").expect("goes on");
         talk.note(Speaker::Service, b"C\0\0\0\x0aBEGIN\0Z\0\0\0\x05T").expect("goes on");
         slot.asked.cancel();
         assert!(tokio::time::timeout(soon, talk.ended()).await.is_err(), "a transaction is open");
-        assert!(!Talk::new(&slot, None).is_followed());
+        assert!(!DrainTracker::new(&slot, None).is_followed());
     }
 
     #[tokio::test(start_paused = true)]
@@ -422,12 +421,12 @@ mod tests {
         let ready = b"Z\0\0\0\x05I";
         let (slot, soon) = (TunnelSlot::default(), Duration::from_secs(1));
         slot.asked.cancel();
-        let silent = Talk::new(&slot, None);
+        let silent = DrainTracker::new(&slot, None);
         silent.note(Speaker::Service, ready).expect("it is about to ask");
         tokio::time::timeout(soon, silent.ended()).await.expect("it says nothing");
         assert!(silent.farewell().is_some());
-        let unused = Talk::new(&slot, Some(Protocol::Postgres));
-        let asks = Talk::new(&slot, None);
+        let unused = DrainTracker::new(&slot, Some(Protocol::Postgres));
+        let asks = DrainTracker::new(&slot, None);
         tokio::time::sleep(FIRST_QUESTION).await;
         unused.note(Speaker::Service, b"N\0\0\0\x05\0").expect("a notice");
         tokio::time::timeout(SILENCE * 3, unused.ended()).await.expect("it has had its time");
@@ -454,7 +453,7 @@ mod tests {
             (Protocol::Imap, b"a1 AUTHENTICATE PLAIN\r\n", b"+ \r\n"),
         ];
         for (protocol, question, answer) in needs {
-            let talk = Talk::new(&slot, Some(protocol));
+            let talk = DrainTracker::new(&slot, Some(protocol));
             let mut next = Box::pin(talk.pass(Speaker::Client, question).expect("goes on").done());
             assert!(tokio::time::timeout(soon, &mut next).await.is_err(), "{protocol} is read on");
             talk.note(Speaker::Service, answer).expect("goes on");
@@ -465,7 +464,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_transaction_whose_server_has_hung_up_is_not_waited_for() {
         let slot = TunnelSlot::default();
-        let talk = Talk::new(&slot, None);
+        let talk = DrainTracker::new(&slot, None);
         talk.note(Speaker::Service, b"Z\0\0\0\x05T").expect("goes on");
         talk.note_hung_up();
         slot.asked.cancel();
@@ -475,7 +474,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_becomes_secret_is_unknown_again() {
         let (slot, soon) = (TunnelSlot::default(), Duration::from_secs(1));
-        let talk = Talk::new(&slot, None);
+        let talk = DrainTracker::new(&slot, None);
         slot.asked.cancel();
         talk.note(Speaker::Service, b"* OK ready\r\n").expect("a greeting is no answer");
         talk.note(Speaker::Client, b"a1 STARTTLS\r\n").expect("goes on");

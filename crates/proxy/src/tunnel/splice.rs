@@ -1,6 +1,5 @@
-//! Bytes from one socket to another. What comes in small pieces is copied through the stack; a flood
-//! goes through a pipe in the kernel (`splice(2)`) and is never copied into this process. A
-//! connection on which nothing happens has neither a buffer nor a pipe.
+//! Copies bytes between two sockets: small amounts through the stack, bulk data through a kernel
+//! pipe (`splice(2)`). An idle connection holds neither a buffer nor a pipe.
 
 use std::future::{pending, poll_fn};
 use std::io;
@@ -17,8 +16,8 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::task::coop::consume_budget;
 
 use crate::io::deadlines::Watch;
-use crate::io::fd_budget::Files;
-use crate::tunnel::drain::{Passing, Speaker, Talk};
+use crate::io::fd_budget::FdBudget;
+use crate::tunnel::drain::{DrainTracker, Passing, Speaker};
 
 /// What is copied at once; as much in one read is taken for a flood.
 const SMALL_BYTES: usize = 16 * 1024;
@@ -91,7 +90,7 @@ pub(crate) async fn one_way(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
     speaker: Speaker,
-    talk: &Talk<'_>,
+    talk: &DrainTracker<'_>,
 ) -> io::Result<()> {
     loop {
         let copied = copy(&mut from, &mut to, speaker, talk).await?;
@@ -111,7 +110,7 @@ async fn copy<'a>(
     from: &mut ReadHalf<'_>,
     to: &mut WriteHalf<'_>,
     speaker: Speaker,
-    talk: &'a Talk<'_>,
+    talk: &'a DrainTracker<'_>,
 ) -> io::Result<Passed<'a>> {
     poll_fn(|cx| {
         let mut space = [MaybeUninit::uninit(); SMALL_BYTES];
@@ -140,7 +139,7 @@ async fn flood(
     from: &ReadHalf<'_>,
     to: &WriteHalf<'_>,
     speaker: Speaker,
-    talk: &Talk<'_>,
+    talk: &DrainTracker<'_>,
 ) -> io::Result<()> {
     let Some((out, into)) = pipe_or_none() else { return Ok(()) };
     let (from, to) = (from.as_ref(), to.as_ref());
@@ -198,7 +197,7 @@ fn pipe_or_none() -> Option<(OwnedFd, OwnedFd)> {
 
 fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
     let (out, into) = pipe_with(PipeFlags::NONBLOCK | PipeFlags::CLOEXEC)?;
-    if !Files::of_this_process().has_room_for_client(&into) {
+    if !FdBudget::of_this_process().has_room_for_client(&into) {
         return Err(io::Error::other("hardly another file may be open"));
     }
     // Users other than root have a limit for all their pipes: a small one does as well.

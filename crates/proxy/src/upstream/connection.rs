@@ -1,5 +1,5 @@
-//! One HTTP connection to a backend or to a peer's proxy. It has no task of its own: whoever
-//! uses it polls it. It never retries; it says whether anything of a request was written.
+//! One HTTP connection to a backend or to a peer's proxy. It has no task: its user polls it. It
+//! never retries, and reports whether any part of a request was written.
 
 use std::future::poll_fn;
 use std::io;

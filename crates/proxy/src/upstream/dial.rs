@@ -1,4 +1,5 @@
-//! The way to a peer's proxy, as the agent provides it. This crate opens no QUIC connection itself.
+//! The interface through which the agent opens streams to other nodes' proxies. This crate opens no
+//! QUIC connection itself.
 
 use std::io;
 

@@ -1,5 +1,5 @@
-//! Connections to one backend or one peer: the unused ones are kept and shared by all clients. A
-//! pool belongs to one place, so a connection can't outlive it into another.
+//! The pool of idle connections to one backend or peer, shared by all clients. A pool belongs to
+//! one endpoint, so a connection is never reused for another.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tokio_util::task::TaskTracker;
 
 use crate::config::ProxyConfig;
-use crate::io::fd_budget::Files;
+use crate::io::fd_budget::FdBudget;
 use crate::io::workers;
 use crate::routing::table::Place;
 use crate::upstream::connection::{Upstream, UpstreamIo};
@@ -47,7 +47,7 @@ pub(crate) struct PoolContext {
     pub(crate) config: Arc<ProxyConfig>,
     pub(crate) dial: Arc<dyn Dial>,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) files: Files,
+    pub(crate) files: FdBudget,
     pub(crate) tasks: TaskTracker,
     pub(crate) closing: CancellationToken,
 }

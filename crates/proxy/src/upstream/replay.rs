@@ -1,5 +1,5 @@
-//! A request body that can be given out a second time, as long as it is small: what has passed is
-//! remembered up to a bound, the rest comes from the client. It decides nothing about retries.
+//! Buffers a request body, up to a limit, so that it can be sent again. It does not decide whether
+//! to retry.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};

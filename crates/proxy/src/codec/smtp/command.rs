@@ -1,14 +1,14 @@
-//! SMTP's commands (RFC 5321). What goes on to a server is written anew from what was understood, so that no server
-//! can understand it otherwise.
+//! SMTP commands (RFC 5321). A command is serialised again from its parsed form, so that no server
+//! can read it differently.
 
 use bytes::Bytes;
 
 use crate::codec::line::{self, domain_name};
 
 /// The longest address with its domain (RFC 5321, section 4.5.3.1, and a little more).
-const MOST_ADDRESS: usize = 512;
+const MAX_ADDRESS: usize = 512;
 /// The longest name by which a client calls itself.
-const MOST_NAME: usize = 255;
+const MAX_NAME: usize = 255;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Wish {
@@ -59,7 +59,7 @@ pub(crate) fn read(line: &[u8]) -> Result<Wish, &'static str> {
         word @ (b"EHLO" | b"HELO") => {
             let name = std::str::from_utf8(line::word(rest).0).unwrap_or_default();
             let is_name = |b: u8| b.is_ascii_graphic() && !matches!(b, b'<' | b'>' | b'"' | b'\\');
-            if !(1..=MOST_NAME).contains(&name.len()) || !name.bytes().all(is_name) {
+            if !(1..=MAX_NAME).contains(&name.len()) || !name.bytes().all(is_name) {
                 return Err("501 5.5.4 Say your name with it");
             }
             Wish::Hello { name: name.to_owned(), extended: word == b"EHLO" }
@@ -157,7 +157,7 @@ fn path(text: &[u8], keyword: &[u8]) -> Option<(String, String)> {
     let (address, rest) = bare.unwrap_or(rest).split_at(end_of(bare.unwrap_or(rest))?);
     let options = if bare.is_some() { rest.strip_prefix('>')? } else { rest };
     let is_apart = options.is_empty() || options.starts_with(' ');
-    let is_address = address.len() <= MOST_ADDRESS && (bare.is_some() || !address.is_empty());
+    let is_address = address.len() <= MAX_ADDRESS && (bare.is_some() || !address.is_empty());
     (is_apart && is_address).then(|| (address.to_owned(), options.trim_matches(' ').to_owned()))
 }
 

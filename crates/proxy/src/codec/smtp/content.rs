@@ -1,6 +1,6 @@
-//! The content of a message on its way to a server. It ends with a dot alone between two CR LF and with nothing else,
-//! for the server too: what one side takes for the end and the other doesn't would let a message smuggle others.
-//! A CR or LF alone is no part of mail (RFC 5321, section 2.3.8): an LF counts as the end of a line, a CR as a space.
+//! Normalises the content of a message so that proxy and server agree on its end, which prevents
+//! SMTP smuggling. Only CR LF "." CR LF ends it. A bare LF counts as a line ending and a bare CR as
+//! a space (RFC 5321, section 2.3.8).
 
 /// Where in a line the next byte is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

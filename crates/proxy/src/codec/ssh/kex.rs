@@ -1,5 +1,5 @@
-//! How two sides agree upon keys (RFC 4253, sections 7 and 8; RFC 5656; RFC 8731): what each offers, what follows
-//! from both offers, and the keys that follow from the exchange. No connection is known here.
+//! SSH key exchange (RFC 4253, sections 7 and 8; RFC 5656; RFC 8731): algorithm negotiation and key
+//! derivation.
 
 use std::io;
 

@@ -1,5 +1,5 @@
-//! The key by which the nodes prove themselves: to clients as a server's, to services as a user's. It never shows
-//! the private half.
+//! The nodes' SSH key: a host key towards clients and a user key towards services. The private half
+//! is never displayed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ const BEGIN: &str = "-----BEGIN OPENSSH PRIVATE KEY-----";
 const END: &str = "-----END OPENSSH PRIVATE KEY-----";
 const MAGIC: &[u8] = b"openssh-key-v1\0";
 /// The longest text that is read. A key of this kind has 400 bytes, and a comment.
-const MOST_BYTES: usize = 16 * 1024;
+const MAX_BYTES: usize = 16 * 1024;
 
 /// A private key for SSH. Clones are the same one.
 #[derive(Clone)]
@@ -49,7 +49,7 @@ impl SshKey {
     /// # Errors
     /// [`SshKeyError`] says what is wrong with the text, and shows nothing of it.
     pub fn from_openssh(text: &[u8]) -> Result<Self, SshKeyError> {
-        let text = std::str::from_utf8(text).ok().filter(|text| text.len() <= MOST_BYTES);
+        let text = std::str::from_utf8(text).ok().filter(|text| text.len() <= MAX_BYTES);
         let (_, text) = text.and_then(|it| it.split_once(BEGIN)).ok_or(SshKeyError::NoKey)?;
         let (text, _) = text.split_once(END).ok_or(SshKeyError::Damaged)?;
         let text: String = text.split_ascii_whitespace().collect();

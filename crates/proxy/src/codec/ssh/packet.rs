@@ -1,6 +1,6 @@
-//! Messages as packets (RFC 4253, section 6): plain until keys are agreed upon, then within AES-GCM (RFC 5647, with
-//! OpenSSH's negotiation) or ChaCha20-Poly1305 as OpenSSH has it. Nothing of a packet is believed before its tag
-//! is, but for its length, which has a limit.
+//! The SSH binary packet protocol (RFC 4253, section 6): unencrypted until the key exchange, then
+//! AES-GCM (RFC 5647, with OpenSSH's negotiation) or OpenSSH's ChaCha20-Poly1305. Only a packet's
+//! length, which is bounded, is used before its tag is verified.
 
 use std::io;
 
@@ -16,9 +16,9 @@ const TAG: usize = 16;
 /// The least that packets are padded with.
 const LEAST_PADDING: usize = 4;
 /// The longest packet before somebody has logged in: what everybody has to take (RFC 4253, section 6.1).
-pub(crate) const MOST_EARLY: usize = 35_000;
+pub(crate) const MAX_EARLY: usize = 35_000;
 /// The longest packet, as OpenSSH has it.
-pub(crate) const MOST: usize = 256 * 1024;
+pub(crate) const MAX_PACKET: usize = 256 * 1024;
 
 /// How packets are sealed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,7 +166,7 @@ impl Sealer {
 
 impl Opener {
     pub(crate) const fn new() -> Self {
-        Self { open: Open::Plain, sequence: 0, bytes: 0, most: MOST_EARLY }
+        Self { open: Open::Plain, sequence: 0, bytes: 0, most: MAX_EARLY }
     }
 
     /// All further packets are sealed with this.

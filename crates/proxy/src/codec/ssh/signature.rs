@@ -1,5 +1,4 @@
-//! What others prove with their keys: a signature of this very session, by the key that they name. Whether that
-//! key may do anything is never decided here.
+//! Verifies SSH signatures. It does not decide whether a key is authorised.
 
 use std::io;
 

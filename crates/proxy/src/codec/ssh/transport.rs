@@ -1,6 +1,5 @@
-//! One connection's transport (RFC 4253), of either side, as a machine without a socket: bytes in, messages out,
-//! and the other way round. It agrees upon keys and renews them by itself; what the messages above it mean is
-//! nobody's business here.
+//! The SSH transport (RFC 4253) of a client or server, as a state machine without I/O. It performs
+//! key exchange and rekeying, and does not interpret higher-level messages.
 
 use std::io;
 
@@ -15,11 +14,11 @@ use super::wire::{Fields, Put as _, message, wrong};
 /// What this end calls itself.
 const VERSION: &[u8] = b"SSH-2.0-Flocker";
 /// The longest line by which a side says its version (RFC 4253, section 4.2).
-const MOST_VERSION: usize = 255;
+const MAX_VERSION: usize = 255;
 /// The most that a server may say before that.
-const MOST_GREETING: usize = 8 * 1024;
+const MAX_GREETING: usize = 8 * 1024;
 /// The most that is sealed with one key (RFC 4253, section 9).
-const MOST_SEALED: u64 = 1 << 30;
+const MAX_SEALED: u64 = 1 << 30;
 
 /// How far the two are with their keys.
 enum Phase {
@@ -87,7 +86,7 @@ impl Transport {
             out,
             waiting: Vec::new(),
             waiting_bytes: 0,
-            most_sealed: MOST_SEALED,
+            most_sealed: MAX_SEALED,
         })
     }
 
@@ -98,7 +97,7 @@ impl Transport {
 
     /// Takes packets as long as they may be between those who know each other.
     pub(crate) fn trust(&mut self) {
-        self.opener.most = packet::MOST;
+        self.opener.most = packet::MAX_PACKET;
     }
 
     /// Whether keys are being agreed upon. What that takes has to be heard, whatever else waits.
@@ -147,7 +146,7 @@ impl Transport {
         let version = loop {
             let rest = &read[passed..];
             let Some(length) = rest.iter().position(|byte| *byte == b'\n') else {
-                let most = if self.role == Role::Client { MOST_GREETING } else { MOST_VERSION };
+                let most = if self.role == Role::Client { MAX_GREETING } else { MAX_VERSION };
                 let may_be =
                     self.role == Role::Client || b"SSH-".iter().zip(rest).all(|(a, b)| a == b);
                 return if may_be && read.len() < most {
@@ -159,11 +158,11 @@ impl Transport {
             let line = &rest[..length];
             passed += length + 1;
             let is_version = line.starts_with(b"SSH-2.0-") || line.starts_with(b"SSH-1.99-");
-            if is_version && length < MOST_VERSION {
+            if is_version && length < MAX_VERSION {
                 break line.strip_suffix(b"\r").unwrap_or(line).to_vec();
             }
             // Servers may greet first.
-            if self.role == Role::Server || passed > MOST_GREETING || line.starts_with(b"SSH-") {
+            if self.role == Role::Server || passed > MAX_GREETING || line.starts_with(b"SSH-") {
                 return Err(wrong("it speaks no version 2 of SSH"));
             }
         };
@@ -249,7 +248,7 @@ impl Transport {
             }
             _ => return Err(wrong("it offers keys while keys are agreed upon")),
         };
-        if self.session.is_some() && self.opener.most == packet::MOST_EARLY {
+        if self.session.is_some() && self.opener.most == packet::MAX_EARLY {
             return Err(wrong("it renews its keys before it is logged in"));
         }
         let mut offers = [own, theirs.to_vec()];

@@ -1,5 +1,5 @@
-//! The fields that SSH's messages are made of (RFC 4251, section 5), and the messages that more than one part
-//! here knows. Lengths are believed only as far as bytes are there.
+//! SSH data types (RFC 4251, section 5) and the messages that several modules use. Every length is
+//! checked against the bytes present.
 
 use std::io;
 

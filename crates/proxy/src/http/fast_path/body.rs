@@ -1,4 +1,4 @@
-//! The body of a response on its way: where it ends, and how a client is told.
+//! Finds the end of a response body and frames the body for the client.
 
 use std::io::Write as _;
 
@@ -10,9 +10,9 @@ use super::response::Extent;
 /// What is wrong with a body.
 const MALFORMED: &str = "the pieces of its response are malformed";
 /// A piece's length in hexadecimal, with what may be said of it.
-const MOST_SIZE_BYTES: usize = 1024;
+const MAX_SIZE_BYTES: usize = 1024;
 /// What may follow the last piece. It is dropped.
-const MOST_TRAILER_BYTES: usize = 64 * 1024;
+const MAX_TRAILER_BYTES: usize = 64 * 1024;
 /// From that length on a body is not copied, if both sides are sockets.
 const FLOOD_BYTES: u64 = 128 * 1024;
 /// The last piece, which is none.
@@ -138,7 +138,7 @@ impl Chunks {
             }
             let end = rest.iter().position(|byte| *byte == b'\n');
             let taken = end.map_or(rest.len(), |end| end + 1);
-            let most = if self.at == At::Trailer { MOST_TRAILER_BYTES } else { MOST_SIZE_BYTES };
+            let most = if self.at == At::Trailer { MAX_TRAILER_BYTES } else { MAX_SIZE_BYTES };
             if self.line.len() + taken > most {
                 return Err(MALFORMED);
             }
@@ -176,7 +176,7 @@ impl Chunks {
             At::Trailer => {
                 self.trailer_bytes += self.line.len();
                 match self.line == b"\r\n" {
-                    is_last if self.trailer_bytes <= MOST_TRAILER_BYTES => Ok(is_last),
+                    is_last if self.trailer_bytes <= MAX_TRAILER_BYTES => Ok(is_last),
                     _ => Err(MALFORMED),
                 }
             }

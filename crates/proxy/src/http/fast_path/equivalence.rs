@@ -1,4 +1,4 @@
-//! What the short way makes of a message must be what the long way makes of it. As functions of bytes that assert it.
+//! Asserts that the fast path and the general path treat a message alike. For tests and fuzzing.
 
 use httparse::EMPTY_HEADER;
 use hyper::header::{CONTENT_LENGTH, HeaderName, HeaderValue, TRANSFER_ENCODING};

@@ -1,4 +1,4 @@
-//! The way back: an upstream's answer is heard, rewritten and handed over.
+//! Reads an upstream's response, rewrites it and sends it to the client.
 
 use std::fmt::Display;
 use std::future::poll_fn;
@@ -16,9 +16,9 @@ use super::body::Rest;
 use super::response::{self, Extent, Told};
 use super::{Line, Next, Sent, Trouble, poll_some};
 use crate::codec::http_headers;
-use crate::http::error_response::{self, Answer};
+use crate::http::error_response::{self, ErrorResponse};
 use crate::io::deadlines::{Expired, Phase};
-use crate::io::lazy_poll::Seldom;
+use crate::io::lazy_poll::LazyPoll;
 use crate::io::stream::Wire;
 use crate::service::Service;
 use crate::tunnel::splice::{self, Broke};
@@ -26,7 +26,7 @@ use crate::tunnel::splice::{self, Broke};
 /// What is read of a long body at once.
 const ROOM: usize = 64 * 1024;
 /// The head of a response may be as long as that.
-const MOST_HEAD_BYTES: usize = 256 * 1024;
+const MAX_HEAD_BYTES: usize = 256 * 1024;
 
 /// What there was to hear of an upstream.
 enum Heard {
@@ -72,7 +72,9 @@ impl<S: Wire> Line<'_, S> {
         service: &Service,
         to_head: bool,
     ) -> Result<(Told, Bytes), Trouble> {
-        let broken = |why: &dyn Display| Trouble::Answer(Answer::broken(&service.label(), why));
+        let broken = |why: &dyn Display| {
+            Trouble::ErrorResponse(ErrorResponse::broken(&service.label(), why))
+        };
         let mut head = BytesMut::new();
         loop {
             match self.hear(sent).await {
@@ -81,10 +83,16 @@ impl<S: Wire> Line<'_, S> {
                 Heard::Failed(error) => return Err(broken(&error)),
                 Heard::Gone => return Err(Trouble::Gone),
                 Heard::Lost => {
-                    return Err(Trouble::Answer(Answer::lost(&service.label(), sent.node)));
+                    return Err(Trouble::ErrorResponse(ErrorResponse::lost(
+                        &service.label(),
+                        sent.node,
+                    )));
                 }
                 Heard::Expired(what) => {
-                    return Err(Trouble::Answer(Answer::expired(&service.label(), what)));
+                    return Err(Trouble::ErrorResponse(ErrorResponse::expired(
+                        &service.label(),
+                        what,
+                    )));
                 }
             }
             while let Some(told) = response::read(&head, to_head).map_err(|why| broken(&why))? {
@@ -92,7 +100,11 @@ impl<S: Wire> Line<'_, S> {
                     return Err(Trouble::Unsent(sent.pass.since()));
                 }
                 match told.status {
-                    101 => return Err(Trouble::Answer(Answer::switched(&service.label()))),
+                    101 => {
+                        return Err(Trouble::ErrorResponse(ErrorResponse::switched(
+                            &service.label(),
+                        )));
+                    }
                     // More than a word on the way nobody asked for.
                     100..=199 => head.advance(told.length),
                     _ => {
@@ -101,7 +113,7 @@ impl<S: Wire> Line<'_, S> {
                     }
                 }
             }
-            if head.len() > MOST_HEAD_BYTES {
+            if head.len() > MAX_HEAD_BYTES {
                 return Err(broken(&"the head of its response is too long"));
             }
         }
@@ -144,7 +156,7 @@ impl<S: Wire> Line<'_, S> {
                 tokio::select! {
                     biased;
                     passed = passing => passed,
-                    () = Seldom::new(ended) => {
+                    () = LazyPoll::new(ended) => {
                         Err(broken(&"the service moves or stops, and it was not over in time"))
                     }
                 }

@@ -1,5 +1,5 @@
-//! A request as it came, and as an upstream gets it. What is unusual in the least is left to those who know all of
-//! HTTP: nothing here refuses anything, or guesses.
+//! Parses a request and rewrites it for the upstream. Anything unusual is left to the general path;
+//! nothing is refused or guessed here.
 
 use std::str;
 
@@ -8,7 +8,7 @@ use httparse::{Header, Status};
 use crate::codec::http_headers::{is_disguised, line};
 
 /// More than that is unusual.
-const MOST_HEADERS: usize = 64;
+const MAX_HEADERS: usize = 64;
 
 /// A whole request that can take the short way.
 #[derive(Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ enum Fate {
 /// Reads a request if it is all there, nothing follows it, and it asks for nothing but an answer. A peer's may name
 /// the service; what it says of the client is passed on.
 pub(super) fn read(bytes: &[u8], from_peer: bool) -> Option<Asked<'_>> {
-    let mut space = [const { std::mem::MaybeUninit::<Header<'_>>::uninit() }; MOST_HEADERS];
+    let mut space = [const { std::mem::MaybeUninit::<Header<'_>>::uninit() }; MAX_HEADERS];
     let mut head = httparse::Request::new(&mut []);
     let Ok(Status::Complete(length)) = head.parse_with_uninit_headers(bytes, &mut space) else {
         return None;

@@ -1,4 +1,4 @@
-//! A response as an upstream sends it, and as a client gets it.
+//! Parses an upstream's response head and rewrites it for the client.
 
 use httparse::{Header, Status};
 
@@ -6,7 +6,7 @@ use super::request::length_of;
 use crate::codec::http_headers::{has_token, kept_for, line};
 
 /// As many as the long way takes.
-const MOST_HEADERS: usize = 100;
+const MAX_HEADERS: usize = 100;
 
 /// The beginning of a response.
 #[derive(Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ enum About {
 
 /// Reads the head of a response; nothing if more of it has to come. An error says what is wrong with it.
 pub(super) fn read(bytes: &[u8], to_head: bool) -> Result<Option<Told>, &'static str> {
-    let mut space = [const { std::mem::MaybeUninit::<Header<'_>>::uninit() }; MOST_HEADERS];
+    let mut space = [const { std::mem::MaybeUninit::<Header<'_>>::uninit() }; MAX_HEADERS];
     let mut head = httparse::Response::new(&mut []);
     let parsed = httparse::ParserConfig::default()
         .parse_response_with_uninit_headers(&mut head, bytes, &mut space);

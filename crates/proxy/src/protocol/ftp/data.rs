@@ -1,6 +1,6 @@
-//! FTP's data connections: one for each file or list. The client is reached, or reaches this node, at no other address
-//! than that of its control connection; the server's port is its own instance's. They may outlast the control
-//! connection's end, but nothing else that cuts it.
+//! FTP data connections, one for each file or listing. The client's end must have the address of
+//! its control connection, and the server's end is a port of the same instance. A transfer may
+//! outlast a control connection that closes, but not one that is cut.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -17,17 +17,17 @@ use tokio_util::sync::CancellationToken;
 use super::dialogue::Way;
 use crate::codec::ftp;
 use crate::config::ProxyConfig;
-use crate::http::side_channel::Further;
+use crate::http::side_channel::SideChannelDialer;
 use crate::tunnel::{self, Tunnel};
 
 /// The most that a client may have at once. It has one at a time, but the next may begin before the last is over.
-const MOST_TRANSFERS: usize = 8;
+const MAX_TRANSFERS: usize = 8;
 /// Time for a client to connect once it knows where.
-const MOST_WAIT: Duration = Duration::from_secs(60);
+const MAX_WAIT: Duration = Duration::from_secs(60);
 
 /// The data connections of one client.
 pub(super) struct Transfers {
-    further: Further,
+    further: SideChannelDialer,
     /// Where the client's control connection ends on this node.
     here: SocketAddr,
     pub(super) client: IpAddr,
@@ -41,7 +41,7 @@ pub(super) struct Transfers {
 
 impl Transfers {
     pub(super) fn new(
-        further: Further,
+        further: SideChannelDialer,
         control: &TcpStream,
         shutdown: &CancellationToken,
     ) -> io::Result<Self> {
@@ -66,7 +66,7 @@ impl Transfers {
     ) -> String {
         while self.running.try_join_next().is_some() {}
         self.forget();
-        if self.running.len() >= MOST_TRANSFERS {
+        if self.running.len() >= MAX_TRANSFERS {
             return "425 The last ones have not ended.".to_owned();
         }
         if let Way::Active(at) = way {
@@ -91,7 +91,7 @@ impl Transfers {
         let (further, shutdown) = (self.further.clone(), self.shutdown.clone());
         let (client, awaited) = (self.client, self.awaited.clone());
         self.running.spawn(async move {
-            let coming = tokio::time::timeout(MOST_WAIT, accept(listener, client));
+            let coming = tokio::time::timeout(MAX_WAIT, accept(listener, client));
             let Some(Ok(Ok(stream))) = awaited.run_until_cancelled(coming).await else { return };
             // The server waits for this one, not for the client's TLS, which may wait for the server.
             match further.open(port).await {
@@ -205,7 +205,7 @@ async fn carry(
     client: TcpStream,
     mut tunnel: Tunnel,
     tls: Option<Arc<ServerConfig>>,
-    further: &Further,
+    further: &SideChannelDialer,
     shutdown: &CancellationToken,
 ) {
     let config = &further.shared.config;

@@ -1,6 +1,6 @@
-//! What the proxy says for itself on FTP's control connection, and what it passes on: a pure core, of which both
-//! sides' lines come in and orders go out. Replies keep the order of their commands. The server never hears of TLS nor
-//! of a client's address: data connections with it are passive, whatever the client wants.
+//! The state machine of an FTP control connection: lines from both sides go in, actions come out.
+//! Replies keep the order of their commands. The server sees neither TLS nor the client's address,
+//! and its data connections are always passive.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use crate::codec::ftp::{self, Command, Replies};
 
 /// The most commands that wait for their replies.
-const MOST_DUE: usize = 64;
+const MAX_DUE: usize = 64;
 /// Ports below this one belong to a machine's own services.
 const FREE_PORTS: u16 = 1024;
 /// What the proxy does itself, whatever the server can, as FEAT has it.
@@ -166,7 +166,7 @@ impl Dialogue {
     /// Whether the client's next command may be taken.
     pub(super) fn is_listening(&self) -> bool {
         let must_end = |due: &Due| matches!(due, Due::Greeting(_) | Due::Port(_));
-        self.due.len() < MOST_DUE && !self.due.iter().any(must_end)
+        self.due.len() < MAX_DUE && !self.due.iter().any(must_end)
     }
 
     /// Whether the server has said who it is.

@@ -1,6 +1,6 @@
-//! TLS to a service's own server, where its client came by TLS: some accounts demand it, and some clients hand over
-//! their password within it, which then goes no other way. Who the server is, the agent has said: it is reached in its
-//! own container, through nodes that know each other. So its certificate, mostly one that it made itself, says nothing.
+//! TLS to a service's MySQL server when the client used TLS: some accounts require it, and some
+//! clients send their password only inside it. The server's certificate, usually self-signed, is
+//! not verified: the agent has identified the container, and nodes authenticate each other.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -14,12 +14,12 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::io::stream::Stream;
-use crate::protocol::{Reached, Side};
+use crate::protocol::{Backend, Side};
 use crate::upstream::connection::UpstreamIo;
 
 /// Goes on within TLS, which the server has agreed to.
-pub(super) async fn begin(reached: Reached) -> io::Result<Reached> {
-    let Reached { side: Side { io, read }, slot, route, instance } = reached;
+pub(super) async fn begin(reached: Backend) -> io::Result<Backend> {
+    let Backend { side: Side { io, read }, slot, route, instance } = reached;
     if !read.is_empty() {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "it went on without TLS"));
     }
@@ -33,7 +33,7 @@ pub(super) async fn begin(reached: Reached) -> io::Result<Reached> {
     let name = ServerName::from(std::net::IpAddr::from(Ipv4Addr::LOCALHOST));
     let io = TlsConnector::from(Arc::new(config)).connect(name, io).await?;
     let side = Side { io: UpstreamIo::Peer(Box::new(io)), read };
-    Ok(Reached { side, slot, route, instance })
+    Ok(Backend { side, slot, route, instance })
 }
 
 impl Stream for TlsStream<UpstreamIo> {

@@ -1,5 +1,6 @@
-//! Sessions whose queries can be ended through this node. Clients do so by the number that they were greeted with,
-//! on a connection of their own: it is the proxy's number, for the server's was not known then.
+//! MySQL sessions whose queries can be killed through this node. A client names a session, on a
+//! second connection, by the id in its greeting. That id is the proxy's and is translated to the
+//! server's.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +11,7 @@ use crate::service::Service;
 const QUERY: u8 = 3;
 const END_PROCESS: u8 = 12;
 /// The longest command that is read for it.
-const MOST_ENDING: usize = 64;
+const MAX_ENDING: usize = 64;
 
 /// Those that last, by the number that their client was greeted with.
 #[derive(Debug, Default)]
@@ -65,7 +66,7 @@ pub(super) fn may_become_an_ending(said: &[u8]) -> bool {
     let Some((head, payload)) = said.split_first_chunk::<4>() else { return true };
     let length = u32::from_le_bytes([head[0], head[1], head[2], 0]) as usize;
     let fits = payload.first().is_none_or(|command| [QUERY, END_PROCESS].contains(command));
-    length <= MOST_ENDING && payload.len() < length && fits
+    length <= MAX_ENDING && payload.len() < length && fits
 }
 
 /// If these bytes are a command to end a session's query, or the session, and nothing else: the same by the server's

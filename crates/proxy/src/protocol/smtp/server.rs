@@ -1,4 +1,5 @@
-//! The server of the recipients of one message: it hears what the client said, and its answers are the client's.
+//! The upstream SMTP server of one message. It receives the client's commands, and its replies go
+//! to the client.
 
 use std::io;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use crate::codec::line;
 use crate::codec::smtp::command::Sender;
 use crate::codec::smtp::content::Content;
-use crate::protocol::{Caller, Reached, lines};
+use crate::protocol::{Backend, Client, lines};
 use crate::service::Service;
 
 /// The longest that each side is waited for: clients wait so long for most answers, and for what becomes of a message
@@ -21,7 +22,7 @@ const CHUNK: usize = 32 * 1024;
 /// A server that has greeted. Its errors are of the kind `Other`; those of other kinds are the client's.
 pub(super) struct Server {
     pub(super) service: Arc<Service>,
-    pub(super) reached: Reached,
+    pub(super) reached: Backend,
     /// What it can do besides.
     can: Vec<String>,
 }
@@ -72,7 +73,7 @@ fn reply(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
 impl Server {
     /// Reaches a service's server and greets it by the client's name. Else what there is to say of that.
     pub(super) async fn reach(
-        caller: &Caller<'_>,
+        caller: &Client<'_>,
         service: Arc<Service>,
         name: &str,
     ) -> io::Result<Result<Self, Reply>> {
@@ -141,7 +142,7 @@ impl Server {
     }
 
     /// Carries the content of a message. What the server says to its end.
-    pub(super) async fn take(&mut self, caller: &mut Caller<'_>) -> io::Result<Reply> {
+    pub(super) async fn take(&mut self, caller: &mut Client<'_>) -> io::Result<Reply> {
         let (mut content, mut out) = (Content::new(), Vec::with_capacity(CHUNK));
         loop {
             let end = content.pass(&caller.side.read, &mut out);

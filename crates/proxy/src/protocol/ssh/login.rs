@@ -1,6 +1,7 @@
-//! How a client gets in (RFC 4252): by the word of the service's own server. Passwords and answers are passed on
-//! to it. What a client signs is for its own session with this node, so a key is checked here, the server is asked
-//! whether it would take it, and only then the nodes' own key stands for it.
+//! SSH user authentication (RFC 4252), decided by the service's server. Passwords and interactive
+//! responses are relayed. A public-key signature is bound to the client's session with this node:
+//! the proxy verifies it, asks the server whether it accepts that key, and only then logs in with
+//! the nodes' key.
 
 use std::io;
 
@@ -11,20 +12,20 @@ use super::unknown_users::Attempt;
 use crate::codec::ssh::transport::Transport;
 use crate::codec::ssh::wire::{Fields, Put as _, Reason, disconnect, login_failed, message, wrong};
 use crate::codec::ssh::{key, signature};
-use crate::protocol::{Caller, Reached, names_of};
+use crate::protocol::{Backend, Client, names_of};
 
 /// What can be proved to a server through a node. The others are about the very session that one has with it.
 const METHODS: [&str; 3] = ["publickey", "password", "keyboard-interactive"];
 const LOGIN_SERVICE: &[u8] = b"ssh-userauth";
 const CONNECTION: &[u8] = b"ssh-connection";
 /// How often strangers may try, as OpenSSH has it.
-const MOST_FAILURES: usize = 6;
+const MAX_FAILURES: usize = 6;
 /// How much anybody may say before being in. Servers set narrower limits of their own.
-const MOST_WISHES: usize = 100;
+const MAX_WISHES: usize = 100;
 
 /// The service's server, once a conversation with it has begun.
 pub(super) struct Server {
-    pub(super) reached: Reached,
+    pub(super) reached: Backend,
     pub(super) transport: Transport,
 }
 
@@ -55,7 +56,7 @@ struct Wish<'a> {
 
 /// A client that wants in.
 pub(super) struct Login<'a, 'b> {
-    caller: &'a mut Caller<'b>,
+    caller: &'a mut Client<'b>,
     client: &'a mut Transport,
     user: String,
     other: Other,
@@ -76,7 +77,7 @@ impl<'a> Wish<'a> {
 }
 
 impl<'a, 'b> Login<'a, 'b> {
-    pub(super) fn new(caller: &'a mut Caller<'b>, client: &'a mut Transport) -> Self {
+    pub(super) fn new(caller: &'a mut Client<'b>, client: &'a mut Transport) -> Self {
         let (user, other, methods) = (String::new(), Other::Unasked, METHODS[..2].join(","));
         Self { caller, client, user, other, methods, failures: 0 }
     }
@@ -91,7 +92,7 @@ impl<'a, 'b> Login<'a, 'b> {
             return Err(wrong("it does not ask to log in"));
         }
         self.client.say(&vec![message::SERVICE_ACCEPT].put_bytes(LOGIN_SERVICE))?;
-        for _ in 0..MOST_WISHES {
+        for _ in 0..MAX_WISHES {
             let said = self.client.next(&mut self.caller.side).await?;
             let since = self.caller.shared.context.clock.boot();
             let answer = match (said[0], &self.other) {
@@ -145,7 +146,7 @@ impl<'a, 'b> Login<'a, 'b> {
         let took = shared.context.clock.boot() - since;
         if answer[0] != message::LOGIN_FAILED {
             if (answer[0], attempt) == (message::LOGIN_GOES_ON, Attempt::Questions) {
-                state.strangers.learn(attempt, None, took);
+                state.unknown_users.learn(attempt, None, took);
             }
             return Ok(answer);
         }
@@ -154,18 +155,18 @@ impl<'a, 'b> Login<'a, 'b> {
         let possible = methods.split(',').filter(|method| METHODS.contains(method));
         self.methods = possible.collect::<Vec<_>>().join(",");
         if !is_partly_done {
-            state.strangers.learn(attempt, Some(&self.methods), took);
+            state.unknown_users.learn(attempt, Some(&self.methods), took);
         }
         Ok(login_failed(&self.methods, is_partly_done))
     }
 
     /// Refuses somebody whom no route knows.
     async fn refuse(&mut self, attempt: Attempt) -> Vec<u8> {
-        let (pause, answer) = self.caller.state.strangers.answer(attempt);
+        let (pause, answer) = self.caller.state.unknown_users.answer(attempt);
         tokio::time::sleep(pause).await;
         let counts = answer[0] == message::LOGIN_FAILED && attempt != Attempt::Nothing;
         self.failures += usize::from(counts);
-        if self.failures < MOST_FAILURES {
+        if self.failures < MAX_FAILURES {
             return answer;
         }
         disconnect(Reason::Protocol, "Too many authentication failures")

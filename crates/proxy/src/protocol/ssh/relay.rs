@@ -1,5 +1,5 @@
-//! What a client and its service's server say once the client is in. Each message goes on as it came, so the
-//! windows of the two, which bound what either has to keep, are each other's; what waits here is bounded besides.
+//! Relays SSH messages unchanged after the login. Flow control stays between client and server, and
+//! the proxy's own buffers are bounded.
 
 use std::io;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use super::FAREWELL;
 use super::login::Server;
 use crate::codec::ssh::transport::Transport;
 use crate::codec::ssh::wire::{Fields, Reason, disconnect, message, wrong};
-use crate::protocol::{Caller, Reached, Side};
+use crate::protocol::{Backend, Client, Side};
 
 /// What may wait for one side before no more is taken from the other.
-const MOST_WAITING: usize = 512 * 1024;
+const MAX_WAITING: usize = 512 * 1024;
 /// The same while keys are renewed, when messages about them have to pass what waits.
-const MOST_WAITING_EVER: usize = 32 * 1024 * 1024;
+const MAX_WAITING_EVER: usize = 32 * 1024 * 1024;
 /// How long the last of it may take, once one side has left.
 const LAST_WORDS: Duration = Duration::from_secs(10);
 /// Room to read into: several of the usual packets.
@@ -35,8 +35,8 @@ struct End<S> {
 }
 
 /// Carries what both say until one ends, or the service goes.
-pub(super) async fn run(caller: Caller<'_>, client: Transport, server: Server) -> io::Result<()> {
-    let Reached { side, mut slot, route, .. } = server.reached;
+pub(super) async fn run(caller: Client<'_>, client: Transport, server: Server) -> io::Result<()> {
+    let Backend { side, mut slot, route, .. } = server.reached;
     slot.wait_for();
     let (mut near, mut far) = (End::new(caller.side, client), End::new(side, server.transport));
     let idle = caller.shared.config.tunnel_idle;
@@ -116,7 +116,7 @@ impl<S: AsyncRead + AsyncWrite> End<S> {
 
     /// Whether what this side says can be taken.
     fn may_speak(&self, to: &Transport) -> bool {
-        to.load() < MOST_WAITING || self.transport.is_renewing()
+        to.load() < MAX_WAITING || self.transport.is_renewing()
     }
 
     /// Hands on what this side has said, but for requests of this name. Whether it was the last.
@@ -132,7 +132,7 @@ impl<S: AsyncRead + AsyncWrite> End<S> {
                 }
                 _ => self.transport.say_unknown()?,
             }
-            if to.transport.load() > MOST_WAITING_EVER {
+            if to.transport.load() > MAX_WAITING_EVER {
                 return Err(wrong("it goes on while the keys are to be renewed"));
             }
         }

@@ -1,5 +1,5 @@
-//! What users hear whom no route knows: the same as those who have a route and a wrong password, and as late.
-//! It never says which names there are.
+//! Refuses SSH users without a route in the same way, and as slowly, as a wrong password, so that
+//! user names cannot be enumerated.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub(super) enum Attempt {
 
 /// How the services' servers refused last.
 #[derive(Debug)]
-pub(crate) struct Strangers(Mutex<Manner>);
+pub(crate) struct UnknownUsers(Mutex<Manner>);
 
 #[derive(Clone, Debug)]
 struct Manner {
@@ -30,7 +30,7 @@ struct Manner {
     pauses: [Duration; 5],
 }
 
-impl Default for Strangers {
+impl Default for UnknownUsers {
     /// As OpenSSH does on most machines.
     fn default() -> Self {
         let pauses = [20, 1, 2_000, 1, 2_000].map(Duration::from_millis);
@@ -38,7 +38,7 @@ impl Default for Strangers {
     }
 }
 
-impl Strangers {
+impl UnknownUsers {
     /// Notes what a server answered to somebody who has a route, and after what time: a refusal that leaves these
     /// methods, or a question.
     pub(super) fn learn(&self, attempt: Attempt, methods: Option<&str>, took: Duration) {

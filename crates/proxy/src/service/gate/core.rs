@@ -1,5 +1,5 @@
-//! The gate's decisions for one service: who goes in, who waits, who is refused. Pure: it reads no
-//! clock, wakes no one and knows nothing of sockets; `step` turns an event into commands.
+//! The state machine of a service's gate: which requests are admitted, held or refused. `step`
+//! turns an event into commands; it reads no clock and does no I/O.
 //!
 //! All held requests wait for the same thing: that the gate opens (not on hold, a place known and
 //! not found unreachable). So whenever the gate is open nobody is held, and a place counts as

@@ -17,9 +17,9 @@ fn gate() -> (Arc<Gate>, Arc<ManualClock>) {
     (Gate::new(limits, Arc::clone(&clock) as Arc<dyn Clock>), clock)
 }
 
-fn somewhere(counter: u64) -> Option<Arc<Places>> {
+fn somewhere(counter: u64) -> Option<Arc<Balancer>> {
     let epoch = Epoch { generation: 1, counter };
-    Places::new(vec![route(Place::Local { address: ([127, 0, 0, 1], 1).into(), epoch })], false)
+    Balancer::new(vec![route(Place::Local { address: ([127, 0, 0, 1], 1).into(), epoch })], false)
 }
 
 async fn settle() {

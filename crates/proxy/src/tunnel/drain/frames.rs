@@ -1,4 +1,5 @@
-//! Messages that begin with their length, found in bytes that were cut anywhere. Only their beginnings are kept.
+//! Finds length-prefixed messages in a byte stream, however it is segmented. Only the start of each
+//! message is kept.
 
 use super::tracker::Lost;
 

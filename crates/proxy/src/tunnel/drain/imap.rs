@@ -1,8 +1,8 @@
-//! Whose turn it is in a session of IMAP (RFC 9051, section 2.2): each command is answered by one line with its tag.
-//! What is within a literal, a mail say, is not looked at.
+//! Tracks outstanding IMAP commands (RFC 9051, section 2.2): each is completed by one line with its
+//! tag. Literals are skipped.
 
 use super::frames::take;
-use super::tracker::{Follow, Lost};
+use super::tracker::{Lost, Tracker};
 use super::{Speaker, Turn};
 use crate::codec::imap::literal;
 use crate::codec::line::word;
@@ -80,7 +80,7 @@ pub(super) struct Imap {
     is_asked: bool,
 }
 
-impl Follow for Imap {
+impl Tracker for Imap {
     fn hear(&mut self, speaker: Speaker, mut said: &[u8]) -> Result<(), Lost> {
         match speaker {
             Speaker::Client => {

@@ -1,6 +1,7 @@
-//! Whose turn it is in a session of MySQL or MariaDB
-//! (<https://dev.mysql.com/doc/dev/mysql-server/latest/page_protocol_command_phase.html>). A command decides the form of
-//! its answer, whose last packet says whether a transaction is open.
+//! Tracks outstanding MySQL and MariaDB commands
+//! (<https://dev.mysql.com/doc/dev/mysql-server/latest/page_protocol_command_phase.html>). The
+//! command determines the form of its response, whose last packet says whether a transaction is
+//! open.
 //!
 //! What both sides agreed upon need not be known: the older packet for the end of a list has five bytes, and what takes
 //! its place has more.
@@ -8,14 +9,14 @@
 use std::collections::VecDeque;
 
 use super::frames::{Frame, Frames};
-use super::tracker::{Follow, Lost};
+use super::tracker::{Lost, Tracker};
 use super::{Speaker, Turn};
 use crate::codec::mysql::HIDDEN;
 
 /// A packet of this length goes on in the next.
 const FULL: usize = 0xff_ffff;
 /// The most commands that may wait for their answers.
-const MOST_OWED: usize = 4096;
+const MAX_OWED: usize = 4096;
 /// Of a server's status flags.
 const IN_TRANSACTION: u16 = 0x0001;
 const MORE_RESULTS: u16 = 0x0008;
@@ -125,7 +126,7 @@ impl Mysql {
             _ => return Err(Lost),
         };
         self.owed.push_back(owed);
-        if self.owed.len() > MOST_OWED { Err(Lost) } else { Ok(()) }
+        if self.owed.len() > MAX_OWED { Err(Lost) } else { Ok(()) }
     }
 
     fn answered(&mut self, packet: &Frame<4>) -> Result<(), Lost> {
@@ -196,7 +197,7 @@ fn status(packet: &Frame<4>) -> u16 {
     u16::from_le_bytes([packet.start[at], packet.start[at + 1]])
 }
 
-impl Follow for Mysql {
+impl Tracker for Mysql {
     fn hear(&mut self, speaker: Speaker, mut said: &[u8]) -> Result<(), Lost> {
         match speaker {
             Speaker::Client => {

@@ -1,14 +1,15 @@
-//! Whose turn it is in a session of PostgreSQL (<https://www.postgresql.org/docs/current/protocol-flow.html>): each
-//! query and each `Sync` is answered by one `ReadyForQuery`, which says whether a transaction is open.
+//! Tracks outstanding PostgreSQL queries
+//! (<https://www.postgresql.org/docs/current/protocol-flow.html>). Each query and each `Sync` is
+//! answered by one `ReadyForQuery`, which says whether a transaction is open.
 
 use super::frames::Frames;
-use super::tracker::{Follow, Lost};
+use super::tracker::{Lost, Tracker};
 use super::{Speaker, Turn};
 
 /// How a server says that it waits for the next query, but for the last byte: whether a transaction is open.
 const READY: [u8; 5] = [b'Z', 0, 0, 0, 5];
 /// Servers neither take nor make longer messages.
-const MOST_MESSAGE: usize = 1 << 30;
+const MAX_MESSAGE: usize = 1 << 30;
 
 /// A session, from a moment in which its server was ready.
 #[derive(Debug, Default)]
@@ -65,7 +66,7 @@ impl Postgres {
     }
 }
 
-impl Follow for Postgres {
+impl Tracker for Postgres {
     fn hear(&mut self, speaker: Speaker, mut said: &[u8]) -> Result<(), Lost> {
         match speaker {
             Speaker::Client => {
@@ -109,7 +110,7 @@ impl Follow for Postgres {
 
 fn length([kind, length @ ..]: [u8; 5]) -> Option<usize> {
     let length = (u32::from_be_bytes(length) as usize).checked_sub(4)?;
-    (kind.is_ascii_alphanumeric() && length < MOST_MESSAGE).then_some(length)
+    (kind.is_ascii_alphanumeric() && length < MAX_MESSAGE).then_some(length)
 }
 
 #[cfg(test)]

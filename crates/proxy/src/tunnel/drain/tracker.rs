@@ -1,5 +1,5 @@
-//! The languages of which a conversation's parts can be told apart from outside: PostgreSQL's, MySQL's and IMAP. All that
-//! is said is followed, little of it is kept, and nothing is changed.
+//! The interface of the protocol trackers for PostgreSQL, MySQL and IMAP. A tracker sees all
+//! traffic, keeps little of it and changes nothing.
 
 use std::fmt::Debug;
 
@@ -15,7 +15,7 @@ use super::{Speaker, Turn};
 pub(super) struct Lost;
 
 /// Follows a conversation in one of them. Where the bytes are cut makes no difference.
-pub(super) trait Follow: Debug + Send {
+pub(super) trait Tracker: Debug + Send {
     /// Hears the next bytes of one side.
     fn hear(&mut self, speaker: Speaker, said: &[u8]) -> Result<(), Lost>;
 
@@ -30,7 +30,7 @@ pub(super) trait Follow: Debug + Send {
 }
 
 /// What is spoken after a login that this node has seen.
-pub(super) fn of(protocol: Protocol) -> Option<Box<dyn Follow>> {
+pub(super) fn of(protocol: Protocol) -> Option<Box<dyn Tracker>> {
     match protocol {
         Protocol::Postgres => Some(Box::<Postgres>::default()),
         Protocol::Mysql => Some(Box::<Mysql>::default()),
@@ -40,7 +40,7 @@ pub(super) fn of(protocol: Protocol) -> Option<Box<dyn Follow>> {
 }
 
 /// What is spoken from now on by a server that has said this; `is_first` if nobody has said anything before.
-pub(super) fn after(said: &[u8], is_first: bool) -> Option<Box<dyn Follow>> {
+pub(super) fn after(said: &[u8], is_first: bool) -> Option<Box<dyn Tracker>> {
     if is_first && said.starts_with(b"* OK") && said.ends_with(b"\r\n") {
         return Some(Box::<Imap>::default());
     }
@@ -57,7 +57,7 @@ pub(super) fn is_pong(said: &[u8]) -> bool {
 
 /// Whose turn it is after each of these, which are heard in pieces of at most `piece` bytes.
 #[cfg(any(test, feature = "fuzzing"))]
-fn turns(session: &mut dyn Follow, all: &[(Speaker, &[u8])], piece: usize) -> Vec<Turn> {
+fn turns(session: &mut dyn Tracker, all: &[(Speaker, &[u8])], piece: usize) -> Vec<Turn> {
     let mut is_lost = false;
     let after = |(speaker, said): &(Speaker, &[u8])| {
         is_lost = is_lost || said.chunks(piece).any(|part| session.hear(*speaker, part).is_err());
@@ -100,7 +100,7 @@ pub(super) mod tests {
     pub(in crate::tunnel::drain) type Step = (Speaker, Vec<u8>, Turn);
 
     /// Has new sessions hear all steps, cut in different ways.
-    pub(in crate::tunnel::drain) fn plays<F: Follow>(new: impl Fn() -> F, steps: &[Step]) {
+    pub(in crate::tunnel::drain) fn plays<F: Tracker>(new: impl Fn() -> F, steps: &[Step]) {
         let all: Vec<_> = steps.iter().map(|(speaker, said, _)| (*speaker, &said[..])).collect();
         let expected: Vec<_> = steps.iter().map(|(.., turn)| *turn).collect();
         for piece in [usize::MAX, 1, 7] {

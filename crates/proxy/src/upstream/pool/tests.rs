@@ -21,7 +21,7 @@ fn pool(target: Target, config: ProxyConfig) -> Arc<Pool> {
         config: Arc::new(config),
         dial: Arc::new(NoDial),
         clock: Arc::new(SystemClock),
-        files: Files::of_this_process(),
+        files: FdBudget::of_this_process(),
         tasks: TaskTracker::new(),
         closing: CancellationToken::new(),
     };

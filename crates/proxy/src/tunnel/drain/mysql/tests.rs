@@ -156,5 +156,5 @@ fn a_login_is_followed_unless_what_comes_after_it_is_hidden() {
 fn what_has_no_end_or_no_bound_is_not_followed() {
     check(&[command(b"\x12a replica's wish", Unknown)]);
     check(&[answer(&[&ok(2)], Unknown)]);
-    check(&[(Client, query().1.repeat(MOST_OWED), Running), command(b"\x03SELECT", Unknown)]);
+    check(&[(Client, query().1.repeat(MAX_OWED), Running), command(b"\x03SELECT", Unknown)]);
 }
