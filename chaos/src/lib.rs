@@ -1,40 +1,36 @@
-//! Flocker's fault injection: real agents on loopback addresses, real faults, checked histories.
+//! Flocker's fault injection: real agents, real faults, checked histories.
 //!
-//! ```text
-//!   plan (seed) ─▶ test ─▶ mesh ─▶ agents: `flocker up`, SIGKILL, SIGSTOP, restart
-//!                   │        └──▶ remains: a dead agent's disk, read from a copy
-//!                   ├─▶ clients ─▶ every agent's proxy ─▶ history
-//!                   ├─▶ watch ─▶ /proc
-//!                   └─▶ invariants: remains, history and sightings in, violations out
-//! ```
+//! A module imports only from the rows below it.
+//!
+//! | module | job |
+//! |---|---|
+//! | `measure` | benchmarks (feature `measure`) |
+//! | [`nemesis`] | seeded faults, round after round |
+//! | [`invariants`] | observes disks, processes and histories, and reports violations |
+//! | [`harness`] | starts, signals and stops agents and machines |
+//! | [`workload`], [`stats`] | clients and their histories; summaries of samples |
 //!
 //! The harness uses what users have: the command line, the API, the proxies, signals. It looks
 //! into an agent's disk only once that agent is dead, and never writes there. It ends every
 //! process that it started, and no other.
 
-pub mod binary;
-pub mod clients;
-pub mod clock;
-pub mod evidence;
-pub mod fleet;
-pub mod history;
-pub mod http;
+pub mod harness;
 pub mod invariants;
-pub mod log;
-pub mod machine;
 pub mod measure;
-pub mod mesh;
 pub mod nemesis;
-pub mod network;
-pub mod node;
-pub mod plan;
-pub mod processes;
-pub mod programs;
-pub mod remains;
-pub mod watch;
+pub mod stats;
+pub mod workload;
 
 use std::io::Write as _;
 use std::time::Duration;
+
+pub use harness::{
+    binary, clock_skew as clock, fleet, log, loopback as network, machine, mesh, node, processes,
+    programs,
+};
+pub use invariants::{disk_state as remains, evidence, process_watch as watch};
+pub use nemesis::plan;
+pub use workload::{clients, history, http};
 
 /// A span in whole milliseconds.
 #[must_use]

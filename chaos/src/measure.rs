@@ -18,7 +18,6 @@
 
 pub mod agents;
 pub mod costs;
-pub mod figures;
 pub mod host;
 pub mod load;
 pub mod moves;
@@ -32,10 +31,4 @@ pub mod storage;
 pub mod takeover;
 pub mod volumes;
 
-use std::time::Duration;
-
-/// A span in milliseconds, to the microsecond.
-#[must_use]
-pub fn ms(span: Duration) -> f64 {
-    (span.as_secs_f64() * 1e6).round() / 1e3
-}
+pub use crate::stats::{self as figures, ms};

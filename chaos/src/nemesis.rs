@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   scripts/nemesis ─▶ one process a fault, in namespaces of its own
-//!     hosts: a bridge, a network namespace and a small disk for each host
+//!     harness::netns: a bridge, a network namespace and a small disk for each host
 //!     faults: what is done to the master's host, or to others
 //!     rounds: do, wait, mend, judge; again
 //!     beats: the service itself says when it could write
@@ -14,8 +14,10 @@
 
 pub mod beats;
 pub mod faults;
-pub mod hosts;
 pub mod moving;
+pub mod plan;
 pub mod probes;
 pub mod report;
 pub mod rounds;
+
+pub use crate::harness::netns as hosts;

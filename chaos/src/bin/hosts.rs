@@ -5,8 +5,9 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use flocker_chaos::fleet::{self, Fleet};
-use flocker_chaos::{binary, say};
+use flocker_chaos::harness::binary;
+use flocker_chaos::harness::fleet::{self, Fleet};
+use flocker_chaos::say;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Starts several machines on this one, each with a Docker, an agent and a disk, then a shell in their

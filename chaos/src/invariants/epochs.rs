@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use flocker_base::{Epoch, StoreId, VolumeId};
 use flocker_gossip::model::ConfigVersion;
 
-use crate::remains::Remains;
+use crate::invariants::disk_state::Remains;
 
 /// What one node's disk says of one volume. Each part only ever rises.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use flocker::api::Status;
 use flocker_base::{ClusterId, Incarnation, StoreId};
 
-use crate::remains::Remains;
+use crate::invariants::disk_state::Remains;
 
 /// What was deployed, by name and id: everything that a status names and no fault may change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use anyhow::{Result, bail};
 use flocker_base::Epoch;
 
-use crate::processes::Instance;
+use crate::harness::processes::Instance;
 
 /// The checker, with what it remembers of earlier looks.
 #[derive(Debug, Default)]

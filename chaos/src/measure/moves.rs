@@ -16,11 +16,11 @@ use flocker::api::{Destination, MoveReport, MoveRequest, ServiceState, Status, S
 use flocker_base::{Clock as _, Name, SystemClock};
 use serde::Serialize;
 
-use super::figures::Summary;
 use super::ms;
-use crate::fleet::{Fleet, image};
-use crate::mesh::settled;
+use crate::harness::fleet::{Fleet, image};
+use crate::harness::mesh::settled;
 use crate::say;
+use crate::stats::Summary;
 
 mod clients;
 mod subjects;
@@ -102,7 +102,7 @@ pub fn prepare(plan: &Plan) -> Result<()> {
     plan.subjects()?.iter().try_for_each(|subject| image(subject.image).map(drop))
 }
 
-/// Measures one service after the other; to be run apart ([`crate::fleet::apart`]).
+/// Measures one service after the other; to be run apart ([`crate::harness::fleet::apart`]).
 ///
 /// # Errors
 /// If a service does not run, or a move fails.

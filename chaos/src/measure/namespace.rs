@@ -11,7 +11,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 use super::agents::Whose;
 use super::host::{Answer, HostOptions, Order};
-use crate::programs::need;
+use crate::harness::programs::need;
 
 /// How long a host may take to end its agents.
 const END_DEADLINE: Duration = Duration::from_secs(10);

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use serde::{Deserialize, Serialize};
 
-use super::figures::{Row, Summary};
+use crate::stats::{Row, Summary};
 
 /// The schema of the document.
 pub const SCHEMA: &str = "flocker.measure.gossip/1";

@@ -9,13 +9,13 @@ use flocker_base::{Clock as _, SystemClock};
 
 use super::agents::Whose;
 use super::costs::{NodeCost, count_u64, machine_ticks};
-use super::figures::Row;
 use super::host::{Answer, HostOptions, Order};
 use super::load::Load;
 use super::namespace::{self, Remote};
 use super::report::{Conditions, Report, SCHEMA, Size};
 use super::rounds::{Death, Spread, Told};
 use crate::say;
+use crate::stats::Row;
 
 /// Between what was asked of one mesh and what is asked of the next.
 const PAUSE: Duration = Duration::from_millis(700);
@@ -232,7 +232,7 @@ async fn idle(pair: &mut Pair, span: Duration) -> Result<Vec<Row>> {
 
 fn bytes_per_s(rows: &[Row]) -> (f64, f64) {
     let row = rows.iter().find(|row| row.figure == "idle_bytes_per_s");
-    let median = |s: Option<super::figures::Summary>| s.map_or(0.0, |s| s.median);
+    let median = |s: Option<crate::stats::Summary>| s.map_or(0.0, |s| s.median);
     row.map_or((0.0, 0.0), |row| (median(row.ours), median(row.serf)))
 }
 

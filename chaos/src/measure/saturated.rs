@@ -19,10 +19,10 @@ use serde::Serialize;
 use tokio::process::Command;
 
 use super::costs::{Reading, count, count_u64, machine_ticks};
-use super::figures::Summary;
 use super::load::Load;
-use crate::log::Mark;
-use crate::mesh::{LEASE, Mesh, PATIENCE};
+use crate::harness::log::Mark;
+use crate::harness::mesh::{LEASE, Mesh, PATIENCE};
+use crate::stats::Summary;
 
 /// The agents. All are of one region: each volume has a copy on each.
 const NODES: [(&str, &str); 3] = [("a", "eu"), ("b", "eu"), ("c", "eu")];

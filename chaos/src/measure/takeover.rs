@@ -13,7 +13,7 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use super::figures::Summary;
+use crate::stats::Summary;
 
 mod etcd;
 mod ours;

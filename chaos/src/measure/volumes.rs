@@ -11,7 +11,7 @@ use flocker_base::{Clock as _, Name, SystemClock};
 use serde::Serialize;
 
 use super::costs::{TICKS, count_u64, resident_mib, ticks_of};
-use crate::mesh::{Mesh, since};
+use crate::harness::mesh::{Mesh, since};
 
 /// Volumes that are deployed at once.
 const AT_ONCE: usize = 500;

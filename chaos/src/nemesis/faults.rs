@@ -8,10 +8,10 @@ use anyhow::{Context, Result, ensure};
 use flocker_base::{BootTime, Clock as _, SystemClock};
 use serde::{Deserialize, Serialize};
 
-use super::hosts::Hosts;
 use super::moving::{Moving, STEPS};
-use crate::mesh::{LEASE, Mesh};
-use crate::processes;
+use crate::harness::mesh::{LEASE, Mesh};
+use crate::harness::netns::Hosts;
+use crate::harness::processes;
 
 /// The hosts: name and region. With three regions no one of them has a majority of the voters, who
 /// are all five.

@@ -7,12 +7,12 @@ use flocker_base::{Clock as _, Name, SystemClock};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::mesh::{Mesh, PATIENCE};
+use crate::harness::mesh::{Mesh, PATIENCE};
 
 /// More steps than any move has.
 const MOST_STEPS: usize = 16;
 
-/// The steps of a move of a process, as it tells them; `chaos/tests/moves.rs` has those of a container.
+/// The steps of a move of a process, as it tells them; `chaos/tests/docker/moves.rs` has those of a container.
 pub(super) const STEPS: [&str; 6] =
     ["pre-copy", "drain", "stop", "last-snapshot", "release", "start"];
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use flocker_base::{BootTime, Clock as _, SystemClock};
 use tokio::task::JoinSet;
 
-use crate::http::HttpClient;
-use crate::mesh::{HOST, PATIENCE};
+use crate::harness::mesh::{HOST, PATIENCE};
+use crate::workload::http::HttpClient;
 
 /// Time between two questions.
 const EVERY: Duration = Duration::from_millis(20);

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::measure::figures::Summary;
+use crate::stats::Summary;
 
 /// The figures.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

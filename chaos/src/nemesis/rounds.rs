@@ -8,17 +8,18 @@ use flocker::api::Status;
 
 use super::beats;
 use super::faults::{self, Done, Fault, HOSTS};
-use super::hosts::{DISK, Hosts, address};
 use super::probes::Probes;
 use super::report::Report;
-use crate::clients::{Clients, Load};
+use crate::harness::mesh::{HOST, Mesh, PATIENCE, running_on, settled, since};
+use crate::harness::netns::{DISK, Hosts, address};
+use crate::harness::node::Node;
+use crate::invariants::evidence;
+use crate::invariants::process_watch::Watch;
 use crate::invariants::writes::account;
-use crate::measure::ms;
-use crate::mesh::{HOST, Mesh, PATIENCE, running_on, settled, since};
-use crate::node::Node;
-use crate::plan::Plan;
-use crate::watch::Watch;
-use crate::{evidence, millis, say};
+use crate::nemesis::plan::Plan;
+use crate::stats::ms;
+use crate::workload::clients::{Clients, Load};
+use crate::{millis, say};
 
 const SNAPSHOT_EVERY: Duration = Duration::from_millis(500);
 /// The copies that the service asks for, its master's among them.
@@ -48,7 +49,7 @@ pub async fn run(plan: Rounds, word: &str) -> Result<Report> {
     let (hosts, mut mesh) = *Box::pin(start()).await?;
     let (hosts, mesh) = (&hosts, &mut mesh);
     let outcome = Box::pin(all(mesh, hosts, plan, word)).await;
-    if outcome.is_err() || crate::mesh::keeps_all() {
+    if outcome.is_err() || crate::harness::mesh::keeps_all() {
         mesh.keep();
         // What went wrong is told in any case.
         if let Err(error) = hosts.save(&mesh.folder().join("kept")) {
@@ -61,7 +62,7 @@ pub async fn run(plan: Rounds, word: &str) -> Result<Report> {
 async fn start() -> Result<Box<(Hosts, Mesh)>> {
     let folder = tempfile::Builder::new().prefix("flocker-nemesis-").tempdir();
     let folder = folder.context("cannot make a folder")?;
-    let binary = crate::binary::flocker()?;
+    let binary = crate::harness::binary::flocker()?;
     let disks = HOSTS.iter().map(|(name, _)| folder.path().join(name)).collect();
     let hosts = Hosts::make(disks, DISK)?;
     std::fs::create_dir(folder.path().join("beats")).context("cannot make a folder")?;

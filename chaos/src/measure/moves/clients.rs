@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use super::subjects::{Speaks, Subject};
-use crate::http::HttpClient;
+use crate::workload::http::HttpClient;
 
 /// Connections, each with its share of the rate.
 const CLIENTS: usize = 8;

@@ -75,7 +75,7 @@ volumes:
         fill: &[A_FILE],
         speaks: Speaks::Http,
         own_port: 80,
-        route_port: crate::network::HTTP_PORT,
+        route_port: crate::harness::loopback::HTTP_PORT,
         often: true,
     },
     Subject {
@@ -142,7 +142,7 @@ volumes:
         fill: &[],
         speaks: Speaks::Http,
         own_port: 80,
-        route_port: crate::network::HTTP_PORT,
+        route_port: crate::harness::loopback::HTTP_PORT,
         often: false,
     },
 ];

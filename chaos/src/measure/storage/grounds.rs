@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use super::Part;
 use super::shell::Shell;
-use crate::programs::need;
+use crate::harness::programs::need;
 
 /// The folder on the disk that counts, under a name without odd characters.
 const WORK: &str = "/run/work";

@@ -9,10 +9,10 @@ use flocker::api::{Destination, EventEntry, EventQuery, MoveRequest};
 use flocker_base::{Clock as _, Name, SystemClock};
 
 use super::{Plan, Samples};
+use crate::harness::mesh::{Mesh, PATIENCE, running_on, settled, since};
+use crate::harness::processes;
 use crate::measure::ms;
-use crate::mesh::{Mesh, PATIENCE, running_on, settled, since};
 use crate::nemesis::probes::Probes;
-use crate::processes;
 
 const NODES: [(&str, &str); 3] = [("a", "eu"), ("b", "eu"), ("c", "us")];
 const SNAPSHOT_EVERY: Duration = Duration::from_millis(500);

@@ -12,8 +12,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 use super::{Plan, Samples};
+use crate::harness::programs::need;
 use crate::measure::ms;
-use crate::programs::need;
 
 /// The first of the ports: three a server.
 const PORTS: u16 = 23890;

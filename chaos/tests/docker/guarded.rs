@@ -1,0 +1,140 @@
+//! A container does not run a moment longer than its lease, though its agent is killed or stands still: on
+//! machines with a Docker each where the second version of control groups is the only one. Needs root,
+//! docker.io, btrfs-progs and iproute2.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use flocker::api::Status;
+use flocker_base::{Clock as _, SystemClock};
+use flocker_chaos::harness::fleet::{self, Fleet};
+use flocker_chaos::harness::mesh::{running_on, settled, since};
+use flocker_chaos::{millis, say};
+use rustix::process::{Signal, kill_process};
+
+const HOSTS: [&str; 3] = ["host-1", "host-2", "host-3"];
+const WITHIN: Duration = Duration::from_secs(60);
+
+/// Answers, and notes a hundred times a second that it runs: by the clock that all machines share, and where
+/// nothing is replicated.
+const MANIFEST: &str = "
+services:
+  beat:
+    image: busybox:debian
+    command: [sh, -c, 'httpd -p 80 -h /data; while :; do cat /proc/uptime >> /dev/shm/beats; usleep 10000; done']
+    expose: [80]
+    volumes: ['beat:/data']
+volumes:
+  beat:
+    x-flocker: {replicas: 2, remote-replicas: 0, snapshot-every: 1s}
+";
+
+#[test]
+fn a_container_stops_with_its_lease_though_its_agent_does_not_say_so() {
+    fleet::test_with_unified_groups(&["busybox"]).expect("it holds");
+}
+
+#[test]
+#[ignore = "run by the test above, in namespaces of its own"]
+fn on_machines_of_their_own() {
+    fleet::check(&HOSTS, async |fleet| all(fleet).await).expect("it holds");
+}
+
+async fn all(fleet: &mut Fleet) -> Result<()> {
+    fleet.load(&["busybox"])?;
+    fleet.mesh.deploy_text(0, MANIFEST).await?;
+    for (signal, what) in [(Signal::KILL, "killed"), (Signal::STOP, "stopped")] {
+        let whole = |s: &Status| settled(s, HOSTS.len());
+        let status = fleet.mesh.until(0, WITHIN, "it runs, with its replicas", whole).await?;
+        let master = fleet.mesh.number_of(running_on(&status).context("it runs nowhere")?)?;
+        let elsewhere = outlived(fleet, master, signal).await?;
+        say(&format!(
+            "its agent {what}, it stood still before it began elsewhere: after {elsewhere} ms"
+        ));
+    }
+    fleet.mesh.judge_logs()
+}
+
+/// Sends this signal to the agent of the machine where the service runs: another one takes over, and there the
+/// service begins only after it stands still here. Says how many milliseconds that took.
+async fn outlived(fleet: &mut Fleet, master: usize, signal: Signal) -> Result<u64> {
+    let former = Running::find(fleet, master)?;
+    let through = (master + 1) % HOSTS.len();
+    kill_process(fleet.agent(master)?, signal).context("cannot signal an agent")?;
+    let at = SystemClock.boot();
+    let elsewhere = |s: &Status| running_on(s).is_some_and(|node| node != HOSTS[master]);
+    let status = fleet.mesh.until(through, WITHIN, "another machine leads", elsewhere).await?;
+    let next = fleet.mesh.number_of(running_on(&status).context("it runs nowhere")?)?;
+    let next = Running::find(fleet, next)?;
+    let first = loop {
+        if let Some(first) = next.beats()?.first() {
+            break *first;
+        }
+        ensure!(since(at) < millis(WITHIN), "the next never ran");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    };
+    let last = former.beats()?.pop().context("it never ran")?;
+    ensure!(last <= first, "one ran until {last}, the next from {first} on, in 1/100 s");
+    ensure!(former.is_frozen(), "nobody stopped it");
+    let took = since(at);
+
+    let agent = fleet.mesh.node_mut(master)?;
+    if signal == Signal::KILL {
+        agent.died().await?;
+        agent.start(None)?;
+    } else {
+        agent.resume()?;
+    }
+    agent.wait_until_up().await?;
+    let began = SystemClock.boot();
+    while former.process.exists() {
+        ensure!(since(began) < millis(WITHIN), "the agent is back, and its container still there");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    ensure!(former.beats()?.last() == Some(&last), "it ran when it was ended");
+    Ok(took)
+}
+
+/// A container that runs, and what is left of it afterwards.
+struct Running {
+    /// As the kernel shows it on its machine.
+    process: PathBuf,
+    group: PathBuf,
+    beats: File,
+}
+
+impl Running {
+    fn find(fleet: &Fleet, host: usize) -> Result<Self> {
+        let machine = fleet.machine(host)?;
+        let id = machine.docker(&["ps", "--quiet", "--filter", "name=^/?beat-"])?;
+        let pid = machine.docker(&["inspect", "--format", "{{.State.Pid}}", id.trim()])?;
+        let process = machine.root().join("proc").join(pid.trim());
+        let groups = std::fs::read_to_string(process.join("cgroup")).context("it does not run")?;
+        let group = groups.lines().find_map(|line| line.strip_prefix("0::/"));
+        let group = group.filter(|group| group.starts_with("flocker.slice/"));
+        let group = group.with_context(|| format!("not where the guard would look: {groups}"))?;
+        let group = machine.root().join("sys/fs/cgroup").join(group);
+        let beats = File::open(process.join("root/dev/shm/beats")).context("it does not beat")?;
+        Ok(Self { process, group, beats })
+    }
+
+    /// Every time at which it ran, in 1/100 s since the boot, though it is gone by now.
+    fn beats(&self) -> Result<Vec<u64>> {
+        let length = usize::try_from(self.beats.metadata()?.len())?;
+        let mut text = vec![0; length];
+        self.beats.read_exact_at(&mut text, 0).context("cannot read its beats")?;
+        let text = String::from_utf8(text)?;
+        let whole = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+        let time =
+            |line: &str| Ok(line.split(' ').next().context("no time")?.replace('.', "").parse()?);
+        whole.map(time).collect()
+    }
+
+    fn is_frozen(&self) -> bool {
+        let events = std::fs::read_to_string(self.group.join("cgroup.events")).unwrap_or_default();
+        events.lines().any(|line| line == "frozen 1")
+    }
+}

@@ -1,0 +1,11 @@
+//! Agents on machines in network namespaces, each with its own Docker daemon and btrfs file system.
+//! Needs root and the packages that `scripts/test packages` installs.
+
+mod containers;
+mod dockerd;
+mod guarded;
+mod moves;
+mod plugin;
+mod protocols;
+mod redis;
+mod shop;

@@ -1,0 +1,21 @@
+//! Real agents on loopback addresses, with processes as services. Needs neither root nor Docker.
+
+mod clocks;
+mod copies;
+mod crowd;
+mod failover;
+mod history;
+mod instances;
+mod keeping;
+mod kills;
+mod mending;
+mod pending;
+mod ports;
+mod promotion;
+mod refusals;
+mod removal;
+mod secrets;
+mod secure;
+mod services;
+mod undoing;
+mod witness;
