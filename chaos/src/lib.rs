@@ -16,6 +16,7 @@
 
 pub mod harness;
 pub mod invariants;
+#[cfg(any(test, feature = "measure"))]
 pub mod measure;
 pub mod nemesis;
 pub mod stats;

@@ -365,22 +365,20 @@ async fn the_engine_does_not_thaw_what_the_guard_froze() {
 /// namespaces of mounts and of the network without the first.
 #[test]
 fn it_freezes_and_kills_by_the_second_version_of_control_groups_too() {
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("readable");
-    if !mounts.lines().any(|line| line.contains(" - cgroup ") && line.contains("freezer")) {
-        assert!(mounts.contains(" - cgroup2 "), "no control groups are mounted");
-        return; // All the other tests run by it.
-    }
     assert!(rustix::process::geteuid().is_root(), "needs root, to hide mounts from itself");
     let groups = "/sys/fs/cgroup";
     let script = "umount --recursive \"$0\" && mount -t cgroup2 cgroup2 \"$0\" && ip link set lo up && exec \"$@\"";
     let tests = ["guard::it_kills", "stillness", "docker::"];
     let mut command = Command::new("unshare");
     command.args(["--mount", "--net", "--propagation", "private", "sh", "-c", script, groups]);
-    command.arg(std::env::current_exe().expect("this program")).args(tests).arg("--nocapture");
+    command.arg(std::env::current_exe().expect("this program")).args(tests);
     let ran = command.output().expect("unshare runs");
     let said = String::from_utf8_lossy(&ran.stdout).into_owned();
     assert!(ran.status.success(), "{said}{}", String::from_utf8_lossy(&ran.stderr));
-    assert!(!said.contains(" 0 passed"), "{said}");
+    for filter in tests {
+        let matched = said.lines().any(|line| line.starts_with("test ") && line.contains(filter));
+        assert!(matched, "no test matches '{filter}': {said}");
+    }
 }
 
 /// A plain file in a watchdog's place.

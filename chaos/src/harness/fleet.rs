@@ -33,8 +33,10 @@ const KEPT: &str = "kept";
 /// Leaves a program nothing but the second version of control groups.
 const UNIFIED: &str = "umount --recursive /sys/fs/cgroup && \
      mount -t cgroup2 cgroup2 /sys/fs/cgroup && exec \"$0\" \"$@\"";
-/// How a test program runs nothing but what needs machines.
-const INNER: [&str; 4] = ["on_machines_of_their_own", "--exact", "--ignored", "--nocapture"];
+/// Set for a test that was started again in its own namespaces.
+const ISOLATED: &str = "FLOCKER_TEST_ISOLATED";
+/// The test that [`test()`] starts, in the module of its caller.
+const INNER: &str = "on_machines_of_their_own";
 /// What is needed, and the package that has it.
 const PROGRAMS: [(&str, &str); 8] = [
     ("dockerd", "docker.io"),
@@ -285,32 +287,85 @@ fn options(machine: &Machine) -> Vec<std::ffi::OsString> {
     words.chain([socket.as_os_str()]).map(OsStr::to_owned).collect()
 }
 
-/// Has the test `on_machines_of_their_own` of this very program run apart, once there are these images: where the
-/// machines are, no packages can be fetched.
+/// Runs `holds` on new machines with these names. Call it first in a `#[test]`: it builds the images, which needs
+/// the network, and then starts that test again in its own namespaces, where [`check`] does the rest.
 ///
 /// # Errors
-/// As for [`apart`] and [`image`], and if it fails.
+/// As for [`apart`], [`image`] and [`check`].
+pub fn run(
+    hosts: &[&str],
+    images: &[&str],
+    holds: impl AsyncFnOnce(&mut Fleet) -> Result<()>,
+) -> Result<()> {
+    if std::env::var_os(ISOLATED).is_some() {
+        return check(hosts, holds);
+    }
+    relaunch(&current_test()?, images, false)
+}
+
+/// Like [`run`], with cgroup v2 as the only hierarchy.
+///
+/// # Errors
+/// As for [`run`], and if the kernel has no cgroup v2.
+pub fn run_with_cgroup_v2(
+    hosts: &[&str],
+    images: &[&str],
+    holds: impl AsyncFnOnce(&mut Fleet) -> Result<()>,
+) -> Result<()> {
+    if std::env::var_os(ISOLATED).is_some() {
+        return check(hosts, holds);
+    }
+    relaunch(&current_test()?, images, true)
+}
+
+/// Builds the images and runs the test `on_machines_of_their_own` of the caller's module in its own namespaces.
+/// [`run`] does the same without a second test.
+///
+/// # Errors
+/// As for [`apart`] and [`image`], and if that test is missing or fails.
 pub fn test(images: &[&str]) -> Result<()> {
-    well(apart(&own(images)?)?.args(INNER))
+    relaunch(&inner_test()?, images, false)
 }
 
-/// The same where the second version of control groups is the only one, as on most machines of today.
+/// Like [`test()`], with cgroup v2 as the only hierarchy.
 ///
 /// # Errors
-/// As for [`test()`], and if there is no such version.
+/// As for [`test()`], and if the kernel has no cgroup v2.
 pub fn test_with_unified_groups(images: &[&str]) -> Result<()> {
-    well(apart(Path::new("sh"))?.args(["-c", UNIFIED]).arg(own(images)?).args(INNER))
+    relaunch(&inner_test()?, images, true)
 }
 
-/// This program, once there are these images.
-fn own(images: &[&str]) -> Result<PathBuf> {
+/// The test harness names each thread after its test.
+fn current_test() -> Result<String> {
+    std::thread::current().name().map(str::to_owned).context("this is not the thread of a test")
+}
+
+fn inner_test() -> Result<String> {
+    let outer = current_test()?;
+    Ok(outer
+        .rsplit_once("::")
+        .map_or_else(|| INNER.to_owned(), |(module, _)| format!("{module}::{INNER}")))
+}
+
+/// Runs one test of this program in new namespaces.
+fn relaunch(test: &str, images: &[&str], cgroup_v2: bool) -> Result<()> {
+    let program = std::env::current_exe().context("cannot tell where this program is")?;
+    let selection = [test, "--exact", "--include-ignored"];
+    // The test harness reports success when a name matches nothing.
+    let listed = Command::new(&program).args(selection).arg("--list").output();
+    let listed = listed.context("cannot list the tests")?.stdout;
+    let exists =
+        String::from_utf8_lossy(&listed).lines().any(|line| line == format!("{test}: test"));
+    ensure!(exists, "{} has no test named '{test}'", program.display());
+
+    let mut command = apart(if cgroup_v2 { Path::new("sh") } else { &program })?;
+    if cgroup_v2 {
+        command.args(["-c", UNIFIED]).arg(&program);
+    }
     images.iter().try_for_each(|name| image(name).map(drop))?;
-    std::env::current_exe().context("cannot tell where this program is")
-}
-
-fn well(command: &mut Command) -> Result<()> {
-    let ended = command.stdin(Stdio::null()).status().context("cannot run unshare")?;
-    ensure!(ended.success(), "it has ended with {ended}: see above");
+    command.args(selection).arg("--nocapture").env(ISOLATED, "1").stdin(Stdio::null());
+    let status = command.status().context("cannot run unshare")?;
+    ensure!(status.success(), "{test} failed ({status}): see above");
     Ok(())
 }
 
@@ -331,4 +386,15 @@ pub fn check(hosts: &[&str], holds: impl AsyncFnOnce(&mut Fleet) -> Result<()>) 
             Err(why) => error.context(format!("no log is kept: {why:#}")),
         })
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relaunching_a_missing_test_fails() {
+        let error = test(&[]).expect_err("this module has no such test").to_string();
+        assert!(error.ends_with(&format!("fleet::tests::{INNER}'")), "{error}");
+    }
 }

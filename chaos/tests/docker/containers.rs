@@ -51,13 +51,7 @@ services:
 
 #[test]
 fn a_database_in_a_container_outlives_its_machine_and_moves_while_it_works() {
-    fleet::test(&["postgres"]).expect("it holds");
-}
-
-#[test]
-#[ignore = "run by the test above, in namespaces of its own"]
-fn on_machines_of_their_own() {
-    let checked = fleet::check(&HOSTS, async |fleet| {
+    let checked = fleet::run(&HOSTS, &["postgres"], async |fleet| {
         let held = all(fleet).await;
         // PostgreSQL's programs are no evidence.
         drop(std::fs::remove_dir_all(fleet.mesh.folder().join("clients")));

@@ -62,13 +62,7 @@ volumes: {nowhere: }
 
 #[test]
 fn a_deployment_outlives_every_docker_that_it_needs() {
-    fleet::test(&["busybox"]).expect("it holds");
-}
-
-#[test]
-#[ignore = "run by the test above, in namespaces of its own"]
-fn on_machines_of_their_own() {
-    fleet::check(&HOSTS, async |fleet| all(fleet).await).expect("it holds");
+    fleet::run(&HOSTS, &["busybox"], async |fleet| all(fleet).await).expect("it holds");
 }
 
 async fn all(fleet: &mut Fleet) -> Result<()> {

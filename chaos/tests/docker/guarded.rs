@@ -34,13 +34,8 @@ volumes:
 
 #[test]
 fn a_container_stops_with_its_lease_though_its_agent_does_not_say_so() {
-    fleet::test_with_unified_groups(&["busybox"]).expect("it holds");
-}
-
-#[test]
-#[ignore = "run by the test above, in namespaces of its own"]
-fn on_machines_of_their_own() {
-    fleet::check(&HOSTS, async |fleet| all(fleet).await).expect("it holds");
+    fleet::run_with_cgroup_v2(&HOSTS, &["busybox"], async |fleet| all(fleet).await)
+        .expect("it holds");
 }
 
 async fn all(fleet: &mut Fleet) -> Result<()> {

@@ -47,13 +47,7 @@ enum Fault {
 
 #[test]
 fn a_move_that_is_cut_short_leaves_one_instance_with_its_data() {
-    fleet::test(&["redis"]).expect("it holds");
-}
-
-#[test]
-#[ignore = "run by the test above, in namespaces of its own"]
-fn on_machines_of_their_own() {
-    fleet::check(&HOSTS, async |fleet| all(fleet).await).expect("it holds");
+    fleet::run(&HOSTS, &["redis"], async |fleet| all(fleet).await).expect("it holds");
 }
 
 async fn all(fleet: &mut Fleet) -> Result<()> {

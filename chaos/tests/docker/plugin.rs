@@ -48,13 +48,7 @@ volumes:
 
 #[test]
 fn docker_has_volumes_that_are_on_every_machine() {
-    fleet::test(&["busybox"]).expect("it holds");
-}
-
-#[test]
-#[ignore = "run by the test above, in namespaces of its own"]
-fn on_machines_of_their_own() {
-    fleet::check(&HOSTS, async |fleet| all(fleet).await).expect("it holds");
+    fleet::run(&HOSTS, &["busybox"], async |fleet| all(fleet).await).expect("it holds");
 }
 
 async fn all(fleet: &mut Fleet) -> Result<()> {

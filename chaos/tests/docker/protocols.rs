@@ -33,13 +33,7 @@ const WELL_WITHIN: Duration = Duration::from_secs(120);
 
 #[test]
 fn clients_reach_what_they_ask_for_by_their_protocol() {
-    fleet::test(&IMAGES).expect("it holds");
-}
-
-#[test]
-#[ignore = "run by the test above, in namespaces of its own"]
-fn on_machines_of_their_own() {
-    fleet::check(&HOSTS, async |fleet| {
+    fleet::run(&HOSTS, &IMAGES, async |fleet| {
         let ground = Ground::prepare(fleet).await?;
         http::check(&ground).await?;
         mail::check(&ground).await?;

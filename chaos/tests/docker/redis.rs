@@ -37,13 +37,7 @@ volumes:
 
 #[test]
 fn three_redis_copy_one_another_while_their_machines_die() {
-    fleet::test(&["redis"]).expect("it holds");
-}
-
-#[test]
-#[ignore = "run by the test above, in namespaces of its own"]
-fn on_machines_of_their_own() {
-    fleet::check(&HOSTS, async |fleet| all(fleet).await).expect("it holds");
+    fleet::run(&HOSTS, &["redis"], async |fleet| all(fleet).await).expect("it holds");
 }
 
 async fn all(fleet: &mut Fleet) -> Result<()> {

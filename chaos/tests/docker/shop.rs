@@ -86,13 +86,7 @@ done
 
 #[test]
 fn a_shop_answers_while_its_parts_move_and_machines_die() {
-    fleet::test(&IMAGES).expect("it holds");
-}
-
-#[test]
-#[ignore = "run by the test above, in namespaces of its own"]
-fn on_machines_of_their_own() {
-    fleet::check(&HOSTS, async |fleet| all(fleet).await).expect("it holds");
+    fleet::run(&HOSTS, &IMAGES, async |fleet| all(fleet).await).expect("it holds");
 }
 
 async fn all(fleet: &mut Fleet) -> Result<()> {

@@ -29,8 +29,8 @@ pub(crate) const HOST: &str = "app.example.com";
 /// The port that the service has to itself, by the routes' account.
 pub(crate) const PORT: u16 = 5432;
 
-/// Whether clients ask for something that the proxy's short way leaves to the long one.
-const TAKES_THE_LONG_WAY: bool = matches!(env!("CARGO_CRATE_NAME").as_bytes(), b"general");
+/// If this variable is set, clients add a header that keeps their requests off the proxy's fast path.
+pub(crate) const AVOID_FAST_PATH: &str = "FLOCKER_TEST_AVOID_FAST_PATH";
 
 pub(crate) const fn store(number: u8) -> StoreId {
     StoreId::from_bytes([number; 16])
@@ -381,7 +381,7 @@ impl Client {
         request: Request<Full<Bytes>>,
     ) -> Result<Answer, hyper::Error> {
         let mut request = request;
-        if TAKES_THE_LONG_WAY {
+        if std::env::var_os(AVOID_FAST_PATH).is_some() {
             request.headers_mut().insert("te", HeaderValue::from_static("trailers"));
         }
         self.sender.ready().await?;

@@ -6,6 +6,7 @@ mod callers;
 mod calls;
 mod faults;
 mod gate;
+mod general;
 mod harness;
 mod headers;
 mod hostile;

@@ -2,7 +2,8 @@
 //!
 //! The tests in `inside` need a ZFS that answers. [`user_space_zfs`] runs them with a `zfs-fuse`
 //! of their own, in namespaces that end with them, so that no other ZFS of the machine is seen or
-//! touched; `scripts/openzfs` runs the same ones with OpenZFS in a virtual machine.
+//! touched; `scripts/openzfs` runs the same ones with OpenZFS in a virtual machine. Tests named
+//! `on_openzfs_*` need features that `zfs-fuse` lacks: they run only there, and are skipped here.
 
 #![expect(clippy::disallowed_methods, reason = "tests write the files that users would")]
 
@@ -25,7 +26,7 @@ fn user_space_zfs() {
         .arg("--mount-proc")
         .arg(tests)
         // Its daemon hangs if it is to mount two datasets at once, and some tests mount by hand.
-        .args(["inside::", "--ignored", "--test-threads", "1"])
+        .args(["inside::", "--ignored", "--skip", "::on_openzfs_", "--test-threads", "1"])
         .env(inside::FUSE, "1")
         .output()
         .expect("runs");

@@ -12,11 +12,9 @@ fn keep(number: u8) -> Keep {
 }
 
 #[test]
-#[ignore = "run by user_space_zfs, as a process"]
-fn encrypted_volumes_travel_as_they_are_and_open_with_the_same_key() {
-    if !is_modern() {
-        return;
-    }
+#[ignore = "needs OpenZFS: run by scripts/openzfs"]
+fn on_openzfs_encrypted_volumes_travel_as_they_are_and_open_with_the_same_key() {
+    assert!(is_modern(), "zfs-fuse cannot run this test");
     // Of a passphrase each node makes a key of its own.
     to_and_fro("keyformat=raw", &noise(1, 32));
     to_and_fro("keyformat=passphrase", b"correct horse battery staple");

@@ -76,12 +76,9 @@ fn a_stream_goes_on_where_it_was_cut() {
 }
 
 #[test]
-#[ignore = "run by user_space_zfs, as a process"]
-fn a_receiver_that_is_killed_shows_nothing_and_goes_on() {
-    if !is_modern() {
-        // Its daemon takes the stream from the program, and ends with nobody.
-        return;
-    }
+#[ignore = "needs OpenZFS: run by scripts/openzfs"]
+fn on_openzfs_a_receiver_that_is_killed_shows_nothing_and_goes_on() {
+    assert!(is_modern(), "zfs-fuse cannot run this test");
     let pool = Pool::new(512);
     let ((master, live), replica) = (Node::master(&pool, "m"), Node::new(&pool, "r"));
     for number in 1..=2 {
@@ -134,11 +131,9 @@ fn a_part_that_is_not_wanted_any_more_is_in_nobodys_way() {
 }
 
 #[test]
-#[ignore = "run by user_space_zfs, as a process"]
-fn a_note_of_another_stream_gives_nothing_away() {
-    if !is_modern() {
-        return;
-    }
+#[ignore = "needs OpenZFS: run by scripts/openzfs"]
+fn on_openzfs_a_note_of_another_stream_gives_nothing_away() {
+    assert!(is_modern(), "zfs-fuse cannot run this test");
     let pool = Pool::new(512);
     let ((master, live), replica) = (Node::master(&pool, "m"), Node::new(&pool, "r"));
     fs::write(live.join("a"), noise(1, 12 << 20)).expect("write");
