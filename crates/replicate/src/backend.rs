@@ -21,42 +21,10 @@ pub mod conformance;
 #[cfg(any(test, feature = "testing"))]
 pub mod memory;
 
-mod error;
+pub(crate) mod error;
 
-pub use error::BackendError;
-
-/// Stops the writers of a volume for the moment in which a snapshot is completed.
-pub trait Quiesce: Send + Sync + Debug {
-    /// Stops them. `false` if they cannot be stopped: the snapshot is then taken all the same and
-    /// a file written meanwhile may be torn in it.
-    fn freeze(&self) -> bool;
-    /// Lets them go on. Called once for each [`Quiesce::freeze`] that returned `true`.
-    fn thaw(&self);
-    /// Whether surely none of them runs at this moment, frozen or not. What was written before is then all there, and
-    /// need not be read twice.
-    fn is_idle(&self) -> bool {
-        false
-    }
-}
-
-/// Nothing writes, so nothing has to be stopped.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Still;
-
-impl Quiesce for Still {
-    fn freeze(&self) -> bool {
-        true
-    }
-
-    fn thaw(&self) {}
-
-    fn is_idle(&self) -> bool {
-        true
-    }
-}
-
-/// What a backend answers.
-pub type Result<T> = std::result::Result<T, BackendError>;
+pub use crate::hooks::{Quiesce, Still};
+pub use error::{BackendError, Result};
 
 /// Where volumes, their snapshots and their streams live.
 ///

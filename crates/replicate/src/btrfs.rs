@@ -24,7 +24,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
 
-use crate::backend::{Backend, BackendError, Quiesce, Result};
+use crate::backend::error::Result;
+use crate::backend::{Backend, BackendError};
+use crate::hooks::Quiesce;
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
 use crate::tree::{self, FolderTree, Pace, Sound, Tree};
@@ -63,7 +65,7 @@ pub struct BtrfsBackend {
     held: File,
     /// Opened volumes. An entry's lock is held while one is opened, made or destroyed.
     volumes: Mutex<HashMap<VolumeId, Arc<Volume>>>,
-    _lock: crate::dir::Lock,
+    _lock: crate::lock::Lock,
 }
 
 impl BtrfsBackend {
@@ -79,7 +81,7 @@ impl BtrfsBackend {
         let held = File::open(&folder).map_err(|e| BackendError::io("open", &folder, e))?;
         ioctl::info(&held)
             .map_err(|e| BackendError::io("use, for it is no folder of a btrfs,", &folder, e))?;
-        let lock = crate::dir::lock(&folder)?;
+        let lock = crate::lock::lock(&folder)?;
         let volumes = folder.join("volumes");
         fs::create_dir_all(&volumes).map_err(|e| BackendError::io("create", &volumes, e))?;
         for entry in fs::read_dir(&volumes).map_err(|e| BackendError::io("list", &volumes, e))? {
@@ -99,7 +101,7 @@ impl BtrfsBackend {
     }
 
     fn is_mounted(&self) -> Result<()> {
-        crate::dir::is_there(&self.folder, &self.held)
+        crate::lock::is_there(&self.folder, &self.held)
     }
 
     fn opened(&self) -> Result<MutexGuard<'_, HashMap<VolumeId, Arc<Volume>>>> {
@@ -329,7 +331,7 @@ impl Backend for BtrfsBackend {
     }
 
     fn probe(&self) -> Result<()> {
-        crate::dir::probe(&self.folder, &self.held)
+        crate::lock::probe(&self.folder, &self.held)
     }
 
     fn trouble(&self) -> Result<Option<String>> {

@@ -3,8 +3,6 @@
 
 use flocker_base::{Epoch, StoreId, VolumeId};
 
-use crate::session::Reason;
-
 /// The leases, as replication sees them.
 pub trait Fence: Send + Sync + std::fmt::Debug {
     /// The epoch under which this node may write the volume at this moment, if it may.
@@ -58,4 +56,23 @@ impl FenceRefusal {
             Self::NotYet(_) | Self::UnknownVolume(_) => Reason::Busy,
         }
     }
+}
+
+/// Why a peer refused, for a program to read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Reason {
+    /// The epoch is over.
+    LowerEpoch,
+    /// The peer speaks another version or stores volumes otherwise.
+    Incompatible,
+    /// The peer is at work on the volume.
+    Busy,
+    /// The peer does not hold what was asked for.
+    NotHeld,
+    /// What was sent is not sound.
+    BadStream,
+    /// The peer's own storage failed.
+    Failed,
+    /// The peer's disk has no room for it, and what came of it was thrown away.
+    Full,
 }

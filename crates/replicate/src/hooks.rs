@@ -1,11 +1,13 @@
-//! What a user has run round each snapshot, so that the snapshot holds a state that the service can go on
-//! from. Only the interface: what is run, where, and for how long is the agent's affair.
+//! How a service is prepared for a snapshot: the user's hooks, and freezing its writers. Only the
+//! interfaces are here; the agent implements them.
+
+use std::fmt::Debug;
 
 use async_trait::async_trait;
 
 /// Readies the service of one volume for a snapshot.
 #[async_trait]
-pub trait Hooks: Send + Sync + std::fmt::Debug {
+pub trait Hooks: Send + Sync + Debug {
     /// Whether there is anything to run now. Asked before each snapshot.
     fn wanted(&self) -> bool;
 
@@ -35,4 +37,34 @@ impl Hooks for NoHooks {
     }
 
     async fn after(&self) {}
+}
+
+/// Stops the writers of a volume for the moment in which a snapshot is completed.
+pub trait Quiesce: Send + Sync + Debug {
+    /// Stops them. `false` if they cannot be stopped: the snapshot is then taken all the same and
+    /// a file written meanwhile may be torn in it.
+    fn freeze(&self) -> bool;
+    /// Lets them go on. Called once for each [`Quiesce::freeze`] that returned `true`.
+    fn thaw(&self);
+    /// Whether surely none of them runs at this moment, frozen or not. What was written before is then all there, and
+    /// need not be read twice.
+    fn is_idle(&self) -> bool {
+        false
+    }
+}
+
+/// Nothing writes, so nothing has to be stopped.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Still;
+
+impl Quiesce for Still {
+    fn freeze(&self) -> bool {
+        true
+    }
+
+    fn thaw(&self) {}
+
+    fn is_idle(&self) -> bool {
+        true
+    }
 }

@@ -22,7 +22,9 @@ mod cached;
 pub mod dir;
 pub mod fence;
 pub mod hooks;
+mod lock;
 pub mod model;
+mod path;
 mod reflink;
 pub mod replicator;
 pub mod retention;
@@ -32,12 +34,14 @@ pub mod transport;
 pub mod tree;
 pub mod zfs;
 
-pub use backend::{Backend, BackendError, Quiesce, Still};
+pub use backend::{Backend, BackendError};
 pub use bandwidth::{BandwidthError, BandwidthLimit};
 pub use btrfs::BtrfsBackend;
 pub use dir::DirBackend;
+pub use fence::Reason;
 pub use fence::{Fence, FenceRefusal};
 pub use hooks::{Hooks, NoHooks};
+pub use hooks::{Quiesce, Still};
 pub use model::{
     Ancestor, BranchInfo, Destroy, Duty, Guid, Keep, ReplicaProgress, SnapshotInfo, StreamHeader,
     Usage, VolumeProgress, short_guid,
@@ -47,7 +51,7 @@ pub use replicator::{
     ScheduleConfig,
 };
 pub use retention::{Retention, Rule, Scale};
-pub use session::{Reason, SessionConfig, SessionError};
+pub use session::{SessionConfig, SessionError};
 pub use transport::{Stream, Transport};
 pub use tree::{FileInfo, FileKind, FolderTree, Mounted, RemoteTree, Sound, Tree};
 pub use zfs::ZfsBackend;

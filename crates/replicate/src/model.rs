@@ -8,8 +8,7 @@ use std::time::Duration;
 use flocker_base::{BootTime, Epoch, Head, StoreId, VolumeId, WallTime};
 use serde::{Deserialize, Serialize};
 
-use crate::backend::Quiesce;
-use crate::hooks::Hooks;
+use crate::hooks::{Hooks, Quiesce};
 
 /// The identity of a snapshot, the same on every node that holds it. Random, never reused.
 pub type Guid = [u8; 16];

@@ -33,6 +33,7 @@ pub(crate) mod wire;
 #[cfg(test)]
 mod tests;
 
+pub use crate::fence::Reason;
 pub(crate) use give::{Delivered, Right, give, push};
 pub(crate) use outlet::{Ending, Outlet, Source};
 pub(crate) use relay::relay;
@@ -54,25 +55,6 @@ impl Default for SessionConfig {
     fn default() -> Self {
         Self { idle: Duration::from_secs(15), commit: Duration::from_secs(120) }
     }
-}
-
-/// Why a peer refused, for a program to read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum Reason {
-    /// The epoch is over.
-    LowerEpoch,
-    /// The peer speaks another version or stores volumes otherwise.
-    Incompatible,
-    /// The peer is at work on the volume.
-    Busy,
-    /// The peer does not hold what was asked for.
-    NotHeld,
-    /// What was sent is not sound.
-    BadStream,
-    /// The peer's own storage failed.
-    Failed,
-    /// The peer's disk has no room for it, and what came of it was thrown away.
-    Full,
 }
 
 /// Why a session ended without its purpose.
@@ -148,7 +130,7 @@ impl SessionError {
 /// Runs blocking work of the backend where it may block.
 pub(crate) async fn blocking<T: Send + 'static>(
     backend: &Arc<dyn Backend>,
-    work: impl FnOnce(&dyn Backend) -> crate::backend::Result<T> + Send + 'static,
+    work: impl FnOnce(&dyn Backend) -> crate::backend::error::Result<T> + Send + 'static,
 ) -> Result<T, SessionError> {
     let backend = backend.clone();
     match tokio::task::spawn_blocking(move || work(&*backend)).await {

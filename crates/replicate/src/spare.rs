@@ -3,7 +3,8 @@
 
 use std::path::Path;
 
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 
 /// Bytes after which it is looked anew whether there is room for more.
 pub(crate) const STEP: u64 = 32 * 1024 * 1024;

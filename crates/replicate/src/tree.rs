@@ -10,7 +10,8 @@ use std::io::Write;
 
 use serde::{Deserialize, Serialize};
 
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 
 mod copy;
 mod diff;
@@ -19,6 +20,7 @@ mod mount;
 mod print;
 mod remote;
 
+pub use crate::dir::attributes::Attribute;
 pub use copy::{Copied, Restored, restore, write_out};
 pub use diff::{Difference, diff};
 pub use folder::FolderTree;
@@ -100,9 +102,6 @@ impl Write for Piece {
 
 /// Which file it is, among those of one snapshot.
 pub type FileId = [u8; 16];
-
-/// An extended attribute: its name and its value.
-pub type Attribute = (Vec<u8>, Vec<u8>);
 
 /// One file, folder, link or other thing in a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -25,7 +25,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flocker_base::{Clock, Epoch, Head, VolumeId, WallTime};
 
-use crate::backend::{Backend, BackendError, Quiesce, Result};
+use crate::backend::error::Result;
+use crate::backend::{Backend, BackendError};
+use crate::hooks::Quiesce;
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
 use crate::tree::Tree;
@@ -73,7 +75,7 @@ pub struct ZfsBackend {
     pool: Arc<Pool>,
     /// Opened volumes. An entry's lock is held while one is opened, made or destroyed.
     volumes: Mutex<HashMap<VolumeId, Arc<Volume>>>,
-    _lock: crate::dir::Lock,
+    _lock: crate::lock::Lock,
 }
 
 impl ZfsBackend {
@@ -98,7 +100,7 @@ impl ZfsBackend {
         let Some(home) = folder.to_str().filter(|text| plain(text)) else {
             return Err(refuse(format!("ZFS takes no mount point in {}", folder.display())));
         };
-        let lock = crate::dir::lock(&folder)?;
+        let lock = crate::lock::lock(&folder)?;
         let programs = Programs::new(clock);
         let pool_name = dataset.split('/').next().unwrap_or(dataset);
         let abilities = Abilities::of(&programs, pool_name)?;

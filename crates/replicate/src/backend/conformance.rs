@@ -9,7 +9,8 @@ use std::path::Path;
 
 use flocker_base::{Epoch, VolumeId, WallTime};
 
-use super::{Backend, BackendError, Quiesce, Still};
+use super::{Backend, BackendError};
+use crate::hooks::{Quiesce, Still};
 use crate::model::{Destroy, Guid, Keep, SnapshotInfo, StreamHeader, UNKNOWN_LENGTH};
 use crate::retention::Retention;
 use crate::tree::FileKind;

@@ -1,5 +1,6 @@
 //! Why a backend did not do what it was asked for, said so that the reader knows what to do.
 
+use std::fmt::Debug;
 use std::io;
 use std::path::PathBuf;
 
@@ -207,6 +208,9 @@ impl From<flocker_base::durable::DurableError> for BackendError {
         }
     }
 }
+
+/// What a backend answers.
+pub type Result<T> = std::result::Result<T, BackendError>;
 
 #[cfg(test)]
 mod tests {

@@ -11,7 +11,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
 use rustix::io::Errno;
 
-use crate::backend::{Backend, BackendError, Quiesce, Result};
+use crate::backend::error::Result;
+use crate::backend::{Backend, BackendError};
+use crate::hooks::Quiesce;
 use crate::model::{
     Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage, lineage_of,
     short_guid,

@@ -22,7 +22,7 @@ use super::stream::{Command, Time};
 use crate::dir::attributes::{LISTS, removed};
 use crate::dir::beneath::Root;
 use crate::dir::crash;
-use crate::dir::tree::split;
+use crate::path::split;
 
 /// Files that are kept open until their content is on the disk.
 const UNSETTLED_MOST: usize = 32;

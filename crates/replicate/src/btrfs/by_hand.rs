@@ -12,7 +12,8 @@ use flocker_base::Head;
 use super::record::{Live, Record};
 use super::subvolume;
 use super::volume::{Volume, Work};
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::model::{Guid, SnapshotInfo, short_guid};
 
 /// There while `receiving` may hold a part of a stream.

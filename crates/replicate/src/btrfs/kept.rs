@@ -9,7 +9,8 @@ use flocker_base::durable;
 use super::incoming::Partial;
 use super::subvolume;
 use super::volume::Volume;
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 
 const VERSION: u8 = 1;
 /// Largest record of a partial stream, in bytes: its header, and a command that is not whole.

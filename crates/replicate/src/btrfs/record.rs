@@ -23,7 +23,8 @@ use data_encoding::HEXLOWER;
 use flocker_base::{StoreId, VolumeId, WallTime, durable};
 use serde::{Deserialize, Serialize};
 
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::dir::crash;
 use crate::model::{Ancestor, BranchInfo, Guid, SnapshotInfo, StreamHeader, short_guid, thin};
 use crate::retention::Retention;

@@ -6,7 +6,8 @@
 use super::record::{Live, Record};
 use super::volume::{Volume, Work};
 use super::{inner, subvolume};
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::model::{Destroy, Guid, Usage};
 use crate::retention::Retention;
 

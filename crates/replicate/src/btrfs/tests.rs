@@ -9,9 +9,10 @@ use flocker_base::{Epoch, VolumeId, WallTime};
 
 use super::BtrfsBackend;
 use super::pool::Pool;
-use crate::backend::{Backend, BackendError, Still, conformance};
+use crate::backend::{Backend, BackendError, conformance};
 use crate::dir::tests::noise;
 use crate::dir::tests::trees::assert_same;
+use crate::hooks::Still;
 use crate::model::{Guid, Keep, SnapshotInfo, StreamHeader};
 
 mod crashes;

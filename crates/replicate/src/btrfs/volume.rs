@@ -24,7 +24,8 @@ use flocker_base::{Head, VolumeId, durable};
 use super::incoming::Partial;
 use super::record::{Live, Record};
 use super::{inner, kept, subvolume};
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::model::Guid;
 
 /// One volume, opened.

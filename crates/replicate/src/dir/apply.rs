@@ -17,15 +17,15 @@ use rustix::fs::{
     symlinkat, syncfs, unlinkat, utimensat,
 };
 
-use super::attributes;
 use super::beneath::Root;
-use super::crash;
 use super::hole::punch;
 use super::manifest::{self, Change, Manifest, ManifestError};
-use super::scan::{signature, vanished};
+use super::scan::signature;
 use super::store::Source;
-use super::tree::{self, Content, Entry, Extent, FileTime, Kind};
+use super::tree::{Content, Entry, Extent, FileTime, Kind};
+use super::{attributes, crash};
 use crate::backend::BackendError;
+use crate::path::{self, vanished};
 
 /// With more changes than this, one sync of the file system is cheaper than one a file.
 const SYNC_EACH: usize = 64;
@@ -117,7 +117,7 @@ impl Way<'_, '_> {
 
     /// Opens the folder that holds the path, and remembers how to put it back.
     fn parent<'p>(&mut self, path: &'p [u8]) -> Result<Option<(OwnedFd, &'p [u8])>> {
-        let Some((parent, name)) = tree::split(path) else { return Ok(None) };
+        let Some((parent, name)) = path::split(path) else { return Ok(None) };
         let fd = self
             .apply
             .root
@@ -314,7 +314,7 @@ impl Way<'_, '_> {
     }
 
     fn link(&self, folder: &OwnedFd, name: &[u8], path: &[u8], to: &[u8]) -> Result<()> {
-        let (from, first) = tree::split(to).ok_or(ManifestError::Bad("a link to the volume"))?;
+        let (from, first) = path::split(to).ok_or(ManifestError::Bad("a link to the volume"))?;
         let from = self.apply.root.folder(from).map_err(|e| self.failed("open", to, e))?;
         self.retry(folder, name, path, |folder, name| {
             linkat(&from, first, folder, name, AtFlags::empty())

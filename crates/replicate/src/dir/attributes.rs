@@ -8,8 +8,6 @@ use std::os::fd::AsFd;
 use rustix::fs::{XattrFlags, fgetxattr, flistxattr, flistxattr_query, fremovexattr, fsetxattr};
 use rustix::io::Errno;
 
-use crate::tree::Attribute;
-
 /// Largest value, and largest list of names: what the kernel takes.
 const VALUE_MAX: usize = 64 * 1024;
 /// Most bytes of all attributes of one file.
@@ -104,3 +102,6 @@ pub(crate) fn check(all: &[Attribute]) -> Result<(), &'static str> {
 pub(crate) fn weight(all: &[Attribute]) -> usize {
     all.iter().map(|(name, value)| name.len() + value.len() + 4).sum()
 }
+
+/// An extended attribute: its name and its value.
+pub type Attribute = (Vec<u8>, Vec<u8>);

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat, openat2};
 use rustix::io::Errno;
 
-use super::tree;
+use crate::path;
 
 static NO_OPENAT2: AtomicBool = AtomicBool::new(false);
 
@@ -49,7 +49,7 @@ impl Root {
     }
 
     fn open_at(&self, path: &[u8], flags: OFlags, mode: Mode) -> io::Result<OwnedFd> {
-        tree::check_path(path)
+        path::check_path(path)
             .map_err(|reason| io::Error::new(io::ErrorKind::InvalidInput, reason))?;
         let path = if path.is_empty() { b"." } else { path };
         if !NO_OPENAT2.load(Ordering::Relaxed) {
@@ -113,7 +113,7 @@ mod tests {
         assert!(step_by_step(root.fd.as_fd(), b"a/file", OFlags::RDONLY, Mode::empty()).is_ok());
         for bad in [&b"../secret"[..], b"/etc/passwd", b"up/secret", b"over/file", b"leak"] {
             assert!(root.file(bad, OFlags::RDONLY, Mode::empty()).is_err(), "{bad:?}");
-            if tree::check_path(bad).is_ok() {
+            if path::check_path(bad).is_ok() {
                 let way = step_by_step(root.fd.as_fd(), bad, OFlags::RDONLY, Mode::empty());
                 assert!(way.is_err(), "{bad:?}");
             }

@@ -9,12 +9,14 @@ use rustix::fs::{AtFlags, Stat, statat};
 use super::beneath::Root;
 use super::capture::Cached;
 use super::manifest::{Change, own};
-use super::scan::{SeenKind, is_given, kind, signature, vanished};
+use super::scan::{SeenKind, is_given, kind, signature};
 use super::state::{Live, State};
-use super::tree::{Entry, Kind, split};
+use super::tree::{Entry, Kind};
 use super::volume::{Volume, Work};
-use crate::backend::{Result, Still};
+use crate::backend::error::Result;
+use crate::hooks::Still;
 use crate::model::{Guid, Keep, short_guid};
+use crate::path::{split, vanished};
 
 impl Volume {
     /// Leads a standing folder to `to` that was to equal `at` and seems not to. What it holds instead is

@@ -15,9 +15,11 @@ use rustix::fs::{fstat, major, minor, readlinkat};
 use super::attributes;
 use super::beneath::Root;
 use super::reading::{Reading, Taken, Wanted};
-use super::scan::{Seen, SeenKind, Signature, kind, signature, vanished};
-use super::tree::{self, Content, Entry, FileTime, Kind, compare};
-use crate::backend::{BackendError, Result};
+use super::scan::{Seen, SeenKind, Signature, kind, signature};
+use super::tree::{Content, Entry, FileTime, Kind, compare};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
+use crate::path::{self, vanished};
 use crate::{cached, reflink};
 
 /// More than a tick of any kernel's clock: writes closer together may have one change time.
@@ -319,7 +321,7 @@ fn pairs<'a>(seen: &[Seen], cache: &'a [Cached]) -> Vec<Option<&'a Cached>> {
 }
 
 fn target(root: &Root, path: &[u8]) -> io::Result<Vec<u8>> {
-    let (parent, name) = tree::split(path).unwrap_or((b"", b"."));
+    let (parent, name) = path::split(path).unwrap_or((b"", b"."));
     let folder = root.folder(parent)?;
     Ok(readlinkat(&folder, name, Vec::new())?.into_bytes())
 }

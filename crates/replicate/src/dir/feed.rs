@@ -10,7 +10,8 @@ use flocker_base::VolumeId;
 use super::chunk::{self, FRAME_HEADER, FrameHeader};
 use super::crash;
 use super::pack::{MAGIC, Slot};
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::behind::Behind;
 
 /// One stream on its way to disk.

@@ -16,7 +16,8 @@ use super::outgoing::Detail;
 use super::pack::{MAGIC, Slot};
 use super::state::{Kept, Live, State};
 use super::volume::Volume;
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::model::{SnapshotInfo, StreamHeader, short_guid};
 use crate::spare;
 

@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::chunk::{CHUNK_MAX, ChunkHash};
 use super::store::{Source, Writer};
-use super::tree::{Content, DIRECT_MAX, Entry, Extent, Kind, PATH_MAX, compare};
-use crate::backend::Result;
+use super::tree::{Content, DIRECT_MAX, Entry, Extent, Kind, compare};
+use crate::backend::error::Result;
+use crate::path::PATH_MAX;
 
 const VERSION: u8 = 2;
 /// A page is ended early when it weighs more, in bytes.

@@ -13,13 +13,14 @@ use super::beneath::Root;
 use super::by_hand;
 use super::chunk::ChunkHash;
 use super::manifest::{self, Change, Manifest, ManifestError, own};
-use super::scan::vanished;
 use super::state::{Live, State};
 use super::store::{Reader, Source};
-use super::tree::{Content, Entry, Extent, Kind, compare, split};
+use super::tree::{Content, Entry, Extent, Kind, compare};
 use super::volume::{Volume, Work};
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::model::Guid;
+use crate::path::{split, vanished};
 use crate::tree::{Pace, Tree};
 use crate::{cached, spare};
 

@@ -14,7 +14,8 @@ use flocker_base::durable;
 
 use super::chunk::{ChunkHash, FRAME_HEADER, FrameHeader};
 use super::crash;
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::behind::Behind;
 use crate::spare;
 

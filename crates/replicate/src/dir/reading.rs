@@ -21,12 +21,15 @@ use super::beneath::Root;
 use super::capture::{Cached, Shared, older, settled};
 use super::chunk::{ChunkHash, DATA_AVERAGE, DATA_MAX, DATA_MIN};
 use super::manifest::{self, ManifestError};
-use super::scan::{self, Seen, SeenKind, Signature, kind, signature, vanished};
+use super::scan::{self, Seen, SeenKind, Signature, kind, signature};
 use super::store::Writer;
 use super::tree::{Content, Entry, Extent, FileTime, Kind, compare};
-use crate::backend::{BackendError, Quiesce, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::cached;
-use crate::tree::Attribute;
+use crate::dir::attributes::Attribute;
+use crate::hooks::Quiesce;
+use crate::path::vanished;
 
 /// Attempts to read a file that changes meanwhile, before it is taken as it comes.
 const ATTEMPTS: u32 = 3;

@@ -11,7 +11,8 @@ use super::state::{Kept, Live, State};
 use super::store::Source;
 use super::tree::{Content, Entry, Extent, Kind};
 use super::volume::{Volume, Work};
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::spare::{self, Room};
 
 impl Volume {

@@ -9,8 +9,10 @@ use std::path::Path;
 use rustix::fs::{AtFlags, Dir, FileType, Stat, fstat, statat};
 
 use super::beneath::Root;
-use super::tree::{FileTime, PATH_MAX};
-use crate::backend::{BackendError, Result};
+use super::tree::FileTime;
+use crate::backend::BackendError;
+use crate::backend::error::Result;
+use crate::path::{PATH_MAX, vanished};
 
 /// What tells whether a file is still the one that was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,11 +147,6 @@ fn list(root: &Root, path: &[u8]) -> io::Result<Vec<Seen>> {
         }
     }
     Ok(children)
-}
-
-pub(crate) fn vanished(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
-        || error.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error())
 }
 
 /// The file system's idea of now: the change time that it gives to a file touched now. Every

@@ -22,7 +22,9 @@ use super::state::{Kept, Live, State};
 use super::store::ChunkStore;
 use super::tree::Kind;
 use super::volume::{Volume, Work};
-use crate::backend::{BackendError, Quiesce, Result, Still};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
+use crate::hooks::{Quiesce, Still};
 use crate::model::{BranchInfo, Guid, Keep, SnapshotInfo};
 use crate::{reflink, spare};
 

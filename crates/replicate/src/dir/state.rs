@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::chunk::ChunkHash;
 use super::crash;
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::model::{Ancestor, BranchInfo, Guid, SnapshotInfo, thin};
 
 const VERSION: u8 = 1;

@@ -11,7 +11,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::chunk::{self, ChunkHash, FRAME_HEADER, FrameHeader, Packer};
 use super::pack::{self, PackWriter, Slot};
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::cached;
 use crate::spare::Room;
 

@@ -3,9 +3,10 @@
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 
 use super::*;
+use crate::backend::conformance;
 use crate::backend::memory::MemoryBackend;
-use crate::backend::{Still, conformance};
 use crate::btrfs::tests::Disk;
+use crate::hooks::Still;
 
 mod crashes;
 mod hostile;

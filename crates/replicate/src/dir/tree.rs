@@ -10,12 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::attributes;
 use super::chunk::{ChunkHash, DATA_MAX};
-use crate::tree::Attribute;
+use crate::dir::attributes::Attribute;
+use crate::path::{PATH_MAX, check_path, split};
 
-/// Longest path, in bytes: what the system takes, its end mark included.
-pub(crate) const PATH_MAX: usize = 4095;
-/// Longest part of a path, in bytes.
-const NAME_MAX: usize = 255;
 /// A file of up to so many extents has them in its entry; a larger one in pages.
 pub(crate) const DIRECT_MAX: usize = 128;
 
@@ -160,41 +157,10 @@ impl ExtentCheck {
     }
 }
 
-/// Checks that the path stays in the volume.
-pub(crate) fn check_path(path: &[u8]) -> Result<(), &'static str> {
-    if path.is_empty() {
-        return Ok(());
-    }
-    if path.len() > PATH_MAX {
-        return Err("a path is too long");
-    }
-    for part in path.split(|byte| *byte == b'/') {
-        match part {
-            b"" => return Err("a path is absolute or has an empty part"),
-            b"." | b".." => return Err("a path climbs"),
-            part if part.len() > NAME_MAX => return Err("a name is too long"),
-            part if part.contains(&0) => return Err("a path holds a zero byte"),
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
 /// The order of a snapshot: each folder right before what it holds.
 pub(crate) fn compare(a: &[u8], b: &[u8]) -> Ordering {
     let key = |byte: &u8| if *byte == b'/' { 0 } else { *byte };
     a.iter().map(key).cmp(b.iter().map(key))
-}
-
-/// The folder that holds this path, and its last part. `None` for the volume itself.
-pub(crate) fn split(path: &[u8]) -> Option<(&[u8], &[u8])> {
-    if path.is_empty() {
-        return None;
-    }
-    match path.iter().rposition(|byte| *byte == b'/') {
-        Some(at) => Some((&path[..at], &path[at + 1..])),
-        None => Some((b"", path)),
-    }
 }
 
 /// Checks a whole tree, entry by entry, in order.

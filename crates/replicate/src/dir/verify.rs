@@ -14,10 +14,11 @@ use super::outgoing::Detail;
 use super::pack::{self, Slot};
 use super::pages::Pages;
 use super::store::{Reader, Source};
-use super::tree::{Entry, Extent, ExtentCheck, Kind, TreeCheck, compare, split};
+use super::tree::{Entry, Extent, ExtentCheck, Kind, TreeCheck, compare};
 use super::volume::{Volume, Work};
-use crate::backend::Result;
+use crate::backend::error::Result;
 use crate::model::{SnapshotInfo, StreamHeader};
+use crate::path::split;
 
 type Checked<T> = std::result::Result<T, ManifestError>;
 

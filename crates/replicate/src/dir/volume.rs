@@ -19,16 +19,16 @@ use flocker_base::{Clock, Head, VolumeId, durable};
 
 use super::apply::Apply;
 use super::beneath::Root;
-use super::by_hand;
 use super::capture::{Cached, settled};
 use super::chunk::ChunkHash;
 use super::manifest::{self, Manifest, own};
 use super::outgoing::Plan;
-use super::scan;
 use super::state::{Live, State};
 use super::store::{ChunkStore, Reader};
 use super::tree::Kind;
-use crate::backend::{BackendError, Result};
+use super::{by_hand, scan};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::model::{Guid, short_guid};
 use crate::spare;
 

@@ -10,10 +10,11 @@ use tokio::sync::{OwnedMutexGuard, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use super::Inner;
+use crate::fence::Reason;
 use crate::model::SnapshotInfo;
 use crate::session::pipe::Content;
 use crate::session::wire::{Link, Message, Purpose, VERSION, unexpected};
-use crate::session::{self, Admit, Reason, SessionError};
+use crate::session::{self, Admit, SessionError};
 use crate::transport::Stream;
 
 /// One stream a volume comes in at a time; the newest has the right of way.

@@ -12,9 +12,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::schedule::{Command, DutySpec, Event, Schedule, Undelivered};
 use super::{Duties, Inner, ReplicateError};
+use crate::fence::Reason;
 use crate::model::Duty;
 use crate::retention::Scale;
-use crate::session::{Reason, SessionError, blocking};
+use crate::session::{SessionError, blocking};
 
 /// Longest sleep, so that a clock that jumps is noticed.
 const NAP: Duration = Duration::from_secs(1);

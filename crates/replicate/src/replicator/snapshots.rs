@@ -9,8 +9,7 @@ use tokio::sync::oneshot;
 use super::error::into_backend;
 use super::schedule::Event;
 use super::{Inner, ReplicateError, Turn};
-use crate::backend::Quiesce;
-use crate::hooks::Hooks;
+use crate::hooks::{Hooks, Quiesce};
 use crate::model::SnapshotInfo;
 use crate::session::blocking;
 

@@ -16,10 +16,9 @@ use tokio::task::JoinSet;
 
 use super::*;
 use crate::DirBackend;
-use crate::backend::Still;
 use crate::backend::memory::{MemoryBackend, Operation};
 use crate::fence::FenceRefusal;
-use crate::hooks::{Hooks, NoHooks};
+use crate::hooks::{Hooks, NoHooks, Still};
 use crate::model::Keep;
 
 mod causes;

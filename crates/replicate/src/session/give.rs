@@ -7,11 +7,10 @@ use bytes::Bytes;
 use flocker_base::{Epoch, VolumeId};
 
 use super::outlet::{Ending, Outlet, Source};
-use super::pipe;
 use super::wire::{Link, Message, Purpose, VERSION, unexpected};
-use super::{Reason, SessionConfig, SessionError, blocking};
+use super::{SessionConfig, SessionError, blocking, pipe};
 use crate::backend::Backend;
-use crate::fence::Fence;
+use crate::fence::{Fence, Reason};
 use crate::model::{Ancestor, Guid, SnapshotInfo, StreamHeader, UNKNOWN_LENGTH};
 use crate::transport::Stream;
 

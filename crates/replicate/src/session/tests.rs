@@ -8,11 +8,12 @@ use flocker_base::{BootTime, Clock, Epoch, Head, ManualClock, StoreId, VolumeId,
 
 use super::pipe::Content;
 use super::wire::{Frame, Link, Message, Purpose};
-use super::{Admit, Outlet, Reason, SessionConfig, SessionError};
+use super::{Admit, Outlet, SessionConfig, SessionError};
+use crate::backend::Backend;
 use crate::backend::memory::MemoryBackend;
-use crate::backend::{Backend, Still};
 use crate::bandwidth::Bandwidth;
-use crate::fence::{Fence, FenceRefusal};
+use crate::fence::{Fence, FenceRefusal, Reason};
+use crate::hooks::Still;
 use crate::model::{Ancestor, MAX_DETAIL, MAX_LINEAGE, SnapshotInfo, StreamHeader, UNKNOWN_LENGTH};
 
 fn header() -> StreamHeader {

@@ -13,7 +13,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::pipe::Content;
-use super::{Reason, SessionConfig, SessionError};
+use super::{SessionConfig, SessionError};
+use crate::fence::Reason;
 use crate::model::{Ancestor, Guid, StreamHeader};
 use crate::transport::Stream;
 

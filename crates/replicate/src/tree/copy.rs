@@ -22,10 +22,11 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use super::{FileId, FileInfo, FileKind, Tree, below, not_there};
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::dir::attributes::{LISTS, removed};
 use crate::dir::beneath::Root;
-use crate::dir::tree::split;
+use crate::path::split;
 
 mod partial;
 

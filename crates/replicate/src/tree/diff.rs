@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use super::{FileInfo, FileKind, Tree};
-use crate::backend::Result;
+use crate::backend::error::Result;
 
 /// Most entries of a folder that are held at a time; a folder in it gets half, one in that a third,
 /// and so on: even the deepest tree then takes no more than some megabytes.

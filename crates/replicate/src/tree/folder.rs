@@ -12,10 +12,12 @@ use rustix::fs::{
     AtFlags, Dir, FileType, Mode, OFlags, Stat, fgetxattr, flistxattr, fstat, readlinkat, statat,
 };
 
-use super::{Attribute, FileInfo, FileKind, Tree, not_there};
-use crate::backend::{BackendError, Result};
+use super::{FileInfo, FileKind, Tree, not_there};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
+use crate::dir::attributes::Attribute;
 use crate::dir::beneath::Root;
-use crate::dir::tree::{check_path, split};
+use crate::path::{check_path, split};
 use crate::{cached, reflink};
 
 /// Bytes read from a file at a time.
@@ -205,7 +207,7 @@ fn info(name: &[u8], stat: &Stat, kind: FileKind) -> FileInfo {
 
 /// Whether nothing can be at the path: it is gone, leads through a file or a link, or is no path.
 fn missing(error: &io::Error) -> bool {
-    crate::dir::scan::vanished(error)
+    crate::path::vanished(error)
         || matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::InvalidFilename)
 }
 

@@ -21,8 +21,10 @@ use fuser::{
 };
 use rustix::mount::{UnmountFlags, unmount};
 
-use super::{Attribute, FileInfo, FileKind, Tree, below};
-use crate::backend::{BackendError, Result};
+use super::{FileInfo, FileKind, Tree, below};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
+use crate::dir::attributes::Attribute;
 
 mod numbers;
 

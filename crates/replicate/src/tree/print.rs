@@ -4,7 +4,8 @@
 use std::io::{self, Write};
 
 use super::{FileKind, Tree, below};
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 
 /// Entries of a folder read at a time.
 const PAGE: usize = 1024;

@@ -22,8 +22,10 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::{Attribute, FileId, FileInfo, Piece, Tree, not_there};
-use crate::backend::{Backend, BackendError, Result};
+use super::{FileId, FileInfo, Piece, Tree, not_there};
+use crate::backend::error::Result;
+use crate::backend::{Backend, BackendError};
+use crate::dir::attributes::Attribute;
 use crate::model::Guid;
 use crate::transport::{Stream, Transport};
 
@@ -420,8 +422,8 @@ mod tests {
     use tokio::task::JoinSet;
 
     use super::*;
-    use crate::backend::Still;
     use crate::backend::memory::MemoryBackend;
+    use crate::hooks::Still;
 
     const V: VolumeId = VolumeId::from_bytes([9; 16]);
     const PEER: StoreId = StoreId::from_bytes([1; 16]);

@@ -9,7 +9,7 @@ use super::held::Dataset;
 use super::pool::Pool;
 use super::record::Live;
 use super::volume::Volume;
-use crate::backend::Result;
+use crate::backend::error::Result;
 
 /// The datasets to which something was written since their newest snapshots.
 #[derive(Debug)]

@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::program::Programs;
-use crate::backend::Result;
+use crate::backend::error::Result;
 
 /// Most snapshots of one command: their names have to fit on a command line.
 const MOST: usize = 512;

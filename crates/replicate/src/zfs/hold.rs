@@ -3,7 +3,7 @@
 
 use super::held::Held;
 use super::volume::{Volume, Work};
-use crate::backend::Result;
+use crate::backend::error::Result;
 use crate::model::{Guid, SnapshotInfo};
 
 /// What our holds are called.

@@ -4,7 +4,8 @@
 use std::io;
 
 use super::pool::Pool;
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 
 /// Datasets by their names, each with the value of one property.
 pub(crate) type Numbers = Vec<(String, u64)>;

@@ -4,7 +4,8 @@
 use super::pool::Pool;
 use super::program::NO_KEY;
 use super::volume::Volume;
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 
 /// Where the key of the dataset around all volumes comes from.
 pub(crate) struct Key {

@@ -6,7 +6,8 @@ use std::io;
 use super::record::Arriving;
 use super::volume::Volume;
 use super::wants::Wants;
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::model::StreamHeader;
 
 /// What is held of a stream.

@@ -7,7 +7,7 @@ use flocker_base::VolumeId;
 
 use super::gather::Gather;
 use super::program::Programs;
-use crate::backend::Result;
+use crate::backend::error::Result;
 
 /// What all volumes of a backend share.
 #[derive(Debug)]

@@ -11,7 +11,8 @@ use std::time::Duration;
 use flocker_base::{BootTime, Clock};
 use rustix::event::{PollFd, PollFlags, Timespec};
 
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 
 /// Longest time for a command that only looks or changes a few records.
 pub(crate) const QUICK: Duration = Duration::from_secs(300);

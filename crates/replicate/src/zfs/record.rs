@@ -12,7 +12,8 @@ use flocker_base::{StoreId, VolumeId, WallTime, durable};
 use serde::{Deserialize, Serialize};
 
 use super::held::Held;
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::model::{
     Ancestor, BranchInfo, Guid, Keep, SnapshotInfo, StreamHeader, short_guid, thin,
 };

@@ -9,7 +9,8 @@ use super::held::Held;
 use super::name;
 use super::record::Live;
 use super::volume::{START, Volume, Work, record_path};
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::model::{Destroy, Guid, SnapshotInfo, Usage};
 use crate::retention::Retention;
 

@@ -4,7 +4,8 @@ use flocker_base::{Epoch, Head, WallTime};
 
 use super::record::Live;
 use super::volume::{Volume, Work};
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::model::{Guid, Keep, SnapshotInfo};
 
 impl Volume {

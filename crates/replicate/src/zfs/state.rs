@@ -3,7 +3,8 @@
 //! asked where there is none, or where it does not answer.
 
 use super::pool::Pool;
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 
 /// A pool that is fuller than this writes ever more slowly.
 const FULL_PER_CENT: u64 = 90;

@@ -26,7 +26,8 @@ use super::pool::Pool;
 use super::program::{QUICK, Running};
 use super::record::{Live, Record};
 use super::stream::{self, RECORD};
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::model::{BranchInfo, Guid, Keep, SnapshotInfo};
 
 /// The name of a snapshot that shows whether there is a tail, before it counts as one.

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use flocker_base::{Head, StoreId, VolumeId, WallTime};
 
 use super::tree::{Tree, size};
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::model::{Ancestor, BranchInfo, Guid, SnapshotInfo, StreamHeader, thin};
 
 #[derive(Clone, Debug)]

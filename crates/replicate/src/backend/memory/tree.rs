@@ -11,7 +11,8 @@ use std::path::Path;
 use flocker_base::VolumeId;
 use serde::{Deserialize, Serialize};
 
-use crate::backend::{BackendError, Result};
+use crate::backend::BackendError;
+use crate::backend::error::Result;
 use crate::tree::{self, FileInfo, FileKind, not_there};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,7 +4,7 @@
 use std::io;
 
 use super::*;
-use crate::backend::Result;
+use crate::backend::error::Result;
 use crate::dir::crash;
 
 /// What happens after a step failed.

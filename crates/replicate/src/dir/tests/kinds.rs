@@ -6,7 +6,7 @@ use std::os::unix::fs::FileTypeExt;
 use rustix::fs::{CWD, FileType, Mode, XattrFlags, makedev, mknodat, setxattr};
 
 use super::*;
-use crate::tree::Attribute;
+use crate::dir::attributes::Attribute;
 
 /// Writes a byte through a shared mapping, as databases of one file do. The mapping stays.
 #[expect(unsafe_code, reason = "a mapping is what this is about")]

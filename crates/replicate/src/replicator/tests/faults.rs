@@ -1,8 +1,8 @@
 //! Cut streams, fences that close, full disks, hostile peers.
 
 use super::*;
+use crate::fence::Reason;
 use crate::model::StreamHeader;
-use crate::session::Reason;
 use crate::session::pipe::Content;
 use crate::session::wire::{Link, Message, Purpose, VERSION};
 
