@@ -12,19 +12,17 @@ use std::time::Duration;
 
 use flocker_base::{Epoch, VolumeId, WallTime};
 
+use crate::file_tree::{self, Pace, Sound, Tree};
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
-use crate::tree::{self, Pace, Sound, Tree};
 
 #[cfg(any(test, feature = "testing"))]
 pub mod conformance;
 #[cfg(any(test, feature = "testing"))]
 pub mod memory;
 
-pub(crate) mod error;
-
+pub use crate::error::{BackendError, Result};
 pub use crate::hooks::{Quiesce, Still};
-pub use error::{BackendError, Result};
 
 /// Where volumes, their snapshots and their streams live.
 ///
@@ -268,7 +266,7 @@ pub trait Backend: Send + Sync + Debug {
     /// # Errors
     /// What cannot be read ([`BackendError::is_damage`]), [`BackendError::NoSnapshot`], or the pace's.
     fn check(&self, volume: VolumeId, snapshot: Guid, pace: Pace<'_>) -> Result<Sound> {
-        let print = tree::print(&*self.open(volume, snapshot)?, pace)?;
+        let print = file_tree::print(&*self.open(volume, snapshot)?, pace)?;
         Ok(Sound { print, mended: 0 })
     }
 

@@ -24,22 +24,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
 
-use crate::backend::error::Result;
-use crate::backend::{Backend, BackendError};
+use crate::backend::Backend;
+use crate::error::{BackendError, Result};
+use crate::file_tree::{self, FolderTree, Pace, Sound, Tree};
 use crate::hooks::Quiesce;
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
-use crate::tree::{self, FolderTree, Pace, Sound, Tree};
 
 mod apply;
-mod by_hand;
 mod census;
+mod checkpoint;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod incoming;
-mod inner;
 mod ioctl;
-mod kept;
+mod local_changes;
+mod nested;
 mod outgoing;
 mod pool;
 mod record;
@@ -65,7 +65,7 @@ pub struct BtrfsBackend {
     held: File,
     /// Opened volumes. An entry's lock is held while one is opened, made or destroyed.
     volumes: Mutex<HashMap<VolumeId, Arc<Volume>>>,
-    _lock: crate::lock::Lock,
+    _lock: crate::fs::lock::Lock,
 }
 
 impl BtrfsBackend {
@@ -81,7 +81,7 @@ impl BtrfsBackend {
         let held = File::open(&folder).map_err(|e| BackendError::io("open", &folder, e))?;
         ioctl::info(&held)
             .map_err(|e| BackendError::io("use, for it is no folder of a btrfs,", &folder, e))?;
-        let lock = crate::lock::lock(&folder)?;
+        let lock = crate::fs::lock::lock(&folder)?;
         let volumes = folder.join("volumes");
         fs::create_dir_all(&volumes).map_err(|e| BackendError::io("create", &volumes, e))?;
         for entry in fs::read_dir(&volumes).map_err(|e| BackendError::io("list", &volumes, e))? {
@@ -101,7 +101,7 @@ impl BtrfsBackend {
     }
 
     fn is_mounted(&self) -> Result<()> {
-        crate::lock::is_there(&self.folder, &self.held)
+        crate::fs::lock::is_there(&self.folder, &self.held)
     }
 
     fn opened(&self) -> Result<MutexGuard<'_, HashMap<VolumeId, Arc<Volume>>>> {
@@ -304,7 +304,7 @@ impl Backend for BtrfsBackend {
     }
 
     fn check(&self, volume: VolumeId, snapshot: Guid, pace: Pace<'_>) -> Result<Sound> {
-        let print = tree::print(&self.tree(volume, &snapshot)?.uncached(), pace)?;
+        let print = file_tree::print(&self.tree(volume, &snapshot)?.uncached(), pace)?;
         Ok(Sound { print, mended: 0 })
     }
 
@@ -331,15 +331,15 @@ impl Backend for BtrfsBackend {
     }
 
     fn probe(&self) -> Result<()> {
-        crate::lock::probe(&self.folder, &self.held)
+        crate::fs::lock::probe(&self.folder, &self.held)
     }
 
     fn trouble(&self) -> Result<Option<String>> {
         let mut left = Vec::new();
         for volume in self.volumes()? {
-            left.extend(inner::left(&self.path(volume))?);
+            left.extend(nested::left(&self.path(volume))?);
         }
-        Ok(inner::complaint(&left))
+        Ok(nested::complaint(&left))
     }
 }
 

@@ -24,41 +24,37 @@ use std::time::Duration;
 
 use flocker_base::{Clock, Epoch, Head, SystemClock, VolumeId, WallTime, durable};
 
-use crate::backend::error::Result;
-use crate::backend::{Backend, BackendError};
+use crate::backend::Backend;
+use crate::error::{BackendError, Result};
+use crate::file_tree::{self as looks, Pace, Sound, Tree};
+use crate::fs::lock::{Lock, is_there, lock, probe};
 use crate::hooks::Quiesce;
-use crate::lock::{Lock, is_there, lock, probe};
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
-use crate::tree::{self as looks, Pace, Sound, Tree};
 
 mod apply;
-pub(crate) mod attributes;
-mod begun;
-pub(crate) mod beneath;
-mod by_hand;
+mod browse;
 mod capture;
 mod chunk;
-pub(crate) mod crash;
-mod feed;
-mod hole;
+mod extent_index;
+mod frame_reader;
+mod free_space;
 mod incoming;
-mod look;
+mod local_changes;
 mod manifest;
-mod mend;
-mod needed;
 mod outgoing;
 mod pack;
 mod pages;
+mod reachable;
 mod reading;
+mod repair;
 mod retention;
-mod room;
 pub(crate) mod scan;
+mod slots;
 mod snapshot;
 mod state;
 mod store;
 pub(crate) mod tree;
-mod turns;
 mod verify;
 mod volume;
 
@@ -66,8 +62,8 @@ mod volume;
 #[expect(clippy::disallowed_methods, reason = "tests write the files that users would")]
 pub(crate) mod tests;
 
+use self::slots::Turns;
 use state::{Kept, State};
-use turns::Turns;
 use volume::Volume;
 
 /// Snapshots taken at once.
@@ -356,7 +352,7 @@ impl Backend for DirBackend {
     }
 
     fn open(&self, volume: VolumeId, snapshot: Guid) -> Result<Box<dyn Tree>> {
-        Ok(Box::new(look::SnapshotTree::open(self.volume(volume)?, snapshot)?))
+        Ok(Box::new(browse::SnapshotTree::open(self.volume(volume)?, snapshot)?))
     }
 
     fn check(&self, volume: VolumeId, snapshot: Guid, pace: Pace<'_>) -> Result<Sound> {

@@ -16,36 +16,37 @@
 
 pub mod backend;
 pub mod bandwidth;
-mod behind;
 pub mod btrfs;
-mod cached;
 pub mod dir;
+mod error;
 pub mod fence;
+mod file_tree;
+mod fs;
 pub mod hooks;
-mod lock;
 pub mod model;
-mod path;
-mod reflink;
+mod remote_tree;
 pub mod replicator;
 pub mod retention;
 pub mod session;
-mod spare;
 pub mod transport;
 pub mod tree;
 pub mod zfs;
 
-pub use backend::{Backend, BackendError};
+pub use backend::Backend;
 pub use bandwidth::{BandwidthError, BandwidthLimit};
 pub use btrfs::BtrfsBackend;
 pub use dir::DirBackend;
+pub use error::BackendError;
 pub use fence::Reason;
 pub use fence::{Fence, FenceRefusal};
+pub use file_tree::{FileInfo, FileKind, FolderTree, Mounted, Sound, Tree};
 pub use hooks::{Hooks, NoHooks};
 pub use hooks::{Quiesce, Still};
 pub use model::{
     Ancestor, BranchInfo, Destroy, Duty, Guid, Keep, ReplicaProgress, SnapshotInfo, StreamHeader,
     Usage, VolumeProgress, short_guid,
 };
+pub use remote_tree::RemoteTree;
 pub use replicator::{
     BeingRead, Deferred, Heads, Limits, Reading, ReplicateError, Replicator, ReplicatorConfig,
     ScheduleConfig,
@@ -53,5 +54,4 @@ pub use replicator::{
 pub use retention::{Retention, Rule, Scale};
 pub use session::{SessionConfig, SessionError};
 pub use transport::{Stream, Transport};
-pub use tree::{FileInfo, FileKind, FolderTree, Mounted, RemoteTree, Sound, Tree};
 pub use zfs::ZfsBackend;

@@ -22,30 +22,31 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::backend::{Backend, BackendError};
+use crate::backend::Backend;
 use crate::bandwidth::{Bandwidth, BandwidthLimit};
+use crate::error::BackendError;
 use crate::fence::Fence;
 use crate::model::{Duty, Guid, SnapshotInfo, VolumeProgress};
 use crate::retention::Scale;
 use crate::session::{self, Admit, Outlet, SessionConfig, SessionError, blocking};
 use crate::transport::{Stream, Transport};
 
-mod checks;
 mod deferring;
+mod driver;
 mod error;
 mod incoming;
 mod pruning;
-mod refusals;
+mod rejected_bases;
 mod relay;
-mod run;
 mod schedule;
 mod snapshots;
+mod verify;
 
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "tests write the files that users would")]
 mod tests;
 
-pub use checks::{BeingRead, Reading};
+pub use self::verify::{BeingRead, Reading};
 pub use deferring::Deferred;
 pub use error::ReplicateError;
 use incoming::Incoming;
@@ -146,7 +147,7 @@ struct Inner {
     /// Snapshots for which services are readied: each goes on to its end.
     readied: TaskTracker,
     incoming: Incoming,
-    refusals: Mutex<refusals::Refusals>,
+    refusals: Mutex<rejected_bases::Refusals>,
     /// Snapshots that are being read whole.
     read: Mutex<Vec<(VolumeId, Guid)>>,
     /// What people and the agent ask for does not wait for the schedule's places.
@@ -229,7 +230,7 @@ impl Replicator {
 
     /// Runs the schedule until told to stop. A second call returns at once.
     pub async fn run(&self, shutdown: CancellationToken) {
-        run::run(&self.inner, shutdown).await;
+        driver::run(&self.inner, shutdown).await;
     }
 
     /// Says what this node is master of; the whole of it, each time.

@@ -20,24 +20,25 @@ use std::time::Duration;
 
 use flocker_base::{Epoch, Head, VolumeId};
 
-use crate::backend::{Backend, BackendError};
+use crate::backend::Backend;
+use crate::error::BackendError;
 
-mod effort;
-mod give;
+mod compression;
 mod outlet;
 pub(crate) mod pipe;
+mod receive;
 mod relay;
-mod take;
+mod send;
 pub(crate) mod wire;
 
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::receive::{Admit, pull, take};
+pub(crate) use self::send::{Delivered, Right, give, push};
 pub use crate::fence::Reason;
-pub(crate) use give::{Delivered, Right, give, push};
 pub(crate) use outlet::{Ending, Outlet, Source};
 pub(crate) use relay::relay;
-pub(crate) use take::{Admit, pull, take};
 
 /// A stream of more bytes is a long one: some places are left to others.
 pub(crate) const LONG_BYTES: u64 = 64 * 1024 * 1024;
@@ -130,7 +131,7 @@ impl SessionError {
 /// Runs blocking work of the backend where it may block.
 pub(crate) async fn blocking<T: Send + 'static>(
     backend: &Arc<dyn Backend>,
-    work: impl FnOnce(&dyn Backend) -> crate::backend::error::Result<T> + Send + 'static,
+    work: impl FnOnce(&dyn Backend) -> crate::error::Result<T> + Send + 'static,
 ) -> Result<T, SessionError> {
     let backend = backend.clone();
     match tokio::task::spawn_blocking(move || work(&*backend)).await {

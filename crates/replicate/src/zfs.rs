@@ -25,24 +25,25 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flocker_base::{Clock, Epoch, Head, VolumeId, WallTime};
 
-use crate::backend::error::Result;
-use crate::backend::{Backend, BackendError};
+use crate::backend::Backend;
+use crate::error::{BackendError, Result};
+use crate::file_tree::Tree;
 use crate::hooks::Quiesce;
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
-use crate::tree::Tree;
 
-mod by_hand;
+mod batch;
+mod browse;
+mod capabilities;
 mod changes;
-mod gather;
-mod held;
+mod datasets;
 mod hold;
 mod incoming;
 mod inventory;
 mod key;
 #[cfg(feature = "libzfs")]
 mod library;
-mod look;
+mod local_changes;
 mod name;
 mod outgoing;
 mod partial;
@@ -54,15 +55,14 @@ mod snapshot;
 mod state;
 mod stream;
 mod volume;
-mod wants;
 
+use self::batch::Gather;
+use self::capabilities::Wants;
 use changes::Written;
-use gather::Gather;
 use pool::{Abilities, Pool};
 use program::Programs;
 use record::{Live, Record};
 use volume::{Volume, record_path};
-use wants::Wants;
 
 /// What marks the dataset as ours: the folder that its volumes' records lie in.
 const MARK: &str = "flocker:folder";
@@ -75,7 +75,7 @@ pub struct ZfsBackend {
     pool: Arc<Pool>,
     /// Opened volumes. An entry's lock is held while one is opened, made or destroyed.
     volumes: Mutex<HashMap<VolumeId, Arc<Volume>>>,
-    _lock: crate::lock::Lock,
+    _lock: crate::fs::lock::Lock,
 }
 
 impl ZfsBackend {
@@ -100,7 +100,7 @@ impl ZfsBackend {
         let Some(home) = folder.to_str().filter(|text| plain(text)) else {
             return Err(refuse(format!("ZFS takes no mount point in {}", folder.display())));
         };
-        let lock = crate::lock::lock(&folder)?;
+        let lock = crate::fs::lock::lock(&folder)?;
         let programs = Programs::new(clock);
         let pool_name = dataset.split('/').next().unwrap_or(dataset);
         let abilities = Abilities::of(&programs, pool_name)?;
@@ -190,12 +190,12 @@ fn sweep(pool: &Pool) -> Result<()> {
         let Some(rest) = name.strip_prefix(&format!("{}/", pool.dataset)) else { continue };
         let (volume, part) = rest.split_once('/').unwrap_or((rest, ""));
         let half = volume.strip_suffix(FRESH).is_some_and(is_volume) && part.is_empty();
-        let look = is_volume(volume) && part.starts_with(look::PREFIX);
+        let look = is_volume(volume) && part.starts_with(browse::PREFIX);
         if half || look {
             match pool.programs.zfs_when_free("destroy", &["destroy", "-r", name]) {
                 // Somebody is in it still. It holds nothing of its own, and is in no volume's way.
                 Err(error) if look => {
-                    look::avoid(part);
+                    browse::avoid(part);
                     tracing::warn!(dataset = name, %error, "a clone to look into stays until the next start");
                 }
                 gone => drop(gone?),

@@ -9,11 +9,12 @@ use std::path::Path;
 
 use flocker_base::{Epoch, VolumeId, WallTime};
 
-use super::{Backend, BackendError};
+use super::Backend;
+use crate::error::BackendError;
+use crate::file_tree::FileKind;
 use crate::hooks::{Quiesce, Still};
 use crate::model::{Destroy, Guid, Keep, SnapshotInfo, StreamHeader, UNKNOWN_LENGTH};
 use crate::retention::Retention;
-use crate::tree::FileKind;
 
 mod disks;
 mod faults;

@@ -11,8 +11,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
 use rustix::io::Errno;
 
-use crate::backend::error::Result;
-use crate::backend::{Backend, BackendError};
+use crate::backend::Backend;
+use crate::error::{BackendError, Result};
 use crate::hooks::Quiesce;
 use crate::model::{
     Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage, lineage_of,
@@ -426,7 +426,7 @@ impl Backend for MemoryBackend {
         write_tree(into, &kept.tree)
     }
 
-    fn open(&self, volume: VolumeId, snapshot: Guid) -> Result<Box<dyn crate::tree::Tree>> {
+    fn open(&self, volume: VolumeId, snapshot: Guid) -> Result<Box<dyn crate::file_tree::Tree>> {
         let no = BackendError::NoSnapshot { volume, guid: snapshot };
         let kept = self.with(volume, |memory| memory.find(&snapshot).cloned().ok_or(no))?;
         Ok(Box::new(tree::Opened(kept.tree)))

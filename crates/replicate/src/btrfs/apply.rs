@@ -19,10 +19,10 @@ use serde::{Deserialize, Serialize};
 
 use super::ioctl;
 use super::stream::{Command, Time};
-use crate::dir::attributes::{LISTS, removed};
-use crate::dir::beneath::Root;
-use crate::dir::crash;
-use crate::path::split;
+use crate::fs::beneath::Root;
+use crate::fs::failpoint;
+use crate::fs::path::split;
+use crate::fs::xattr::{LISTS, removed};
 
 /// Files that are kept open until their content is on the disk.
 const UNSETTLED_MOST: usize = 32;
@@ -58,7 +58,7 @@ impl Apply {
     /// Waits until all content that was written is on the disk; an error if some of it never will be.
     pub(super) fn settle(&mut self) -> io::Result<()> {
         self.close();
-        crash::point("wait for what is written")?;
+        failpoint::point("wait for what is written")?;
         ioctl::settle(&std::mem::take(&mut self.unsettled))
     }
 

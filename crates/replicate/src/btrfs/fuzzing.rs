@@ -2,7 +2,7 @@
 //! are. For the fuzzer and for tests; never part of a running node.
 
 use super::stream::{self, COMMAND_MAX, Command, HEAD, Head, NEWEST, OPENING};
-use crate::path::check_path;
+use crate::fs::path::check_path;
 
 /// Reads a stream as a receiver does. The checksums are put right first: a peer that is up to no good does
 /// that as well, and what lies behind them would hardly ever be reached.

@@ -14,13 +14,11 @@ use super::apply::{Apply, Origin};
 use super::record::{Live, Record};
 use super::stream::{self, Command, HEAD, OPENING, Time};
 use super::volume::Volume;
-use super::{kept, subvolume};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
-use crate::behind::Behind;
-use crate::dir::crash;
+use super::{checkpoint, subvolume};
+use crate::error::{BackendError, Result};
+use crate::fs::writeback::Behind;
+use crate::fs::{failpoint, reserve};
 use crate::model::{SnapshotInfo, StreamHeader};
-use crate::spare;
 
 /// What is read at a time, and room for the largest command.
 const BUFFER: usize = 2 * stream::COMMAND_MAX;
@@ -139,7 +137,7 @@ impl Volume {
             Ok(Left::Whole) => {}
             Ok(Left::Cut(source)) => {
                 let at = partial.at;
-                if at - partial.kept_at >= kept::AFTER_CUT
+                if at - partial.kept_at >= checkpoint::AFTER_CUT
                     && let Err(error) = self.keep_part(&mut partial)
                 {
                     tracing::warn!(volume = %self.id, %error, "a restart will lose a partial stream");
@@ -202,7 +200,7 @@ impl Volume {
                 buffer.copy_within(used..held, 0);
                 (held, used) = (held - used, 0);
             }
-            if partial.at - partial.kept_at >= kept::EVERY {
+            if partial.at - partial.kept_at >= checkpoint::EVERY {
                 partial.rest = buffer[used..held].to_vec();
                 apply.settle().map_err(lost)?;
                 self.keep_part(partial)?;
@@ -222,8 +220,8 @@ impl Volume {
             if read == 0 {
                 break partial.check_end(&buffer[used..held]).map_err(|why| self.bad(why))?;
             }
-            if partial.at >= roomy_at + spare::STEP {
-                spare::has_room(&receiving, 0)?;
+            if partial.at >= roomy_at + reserve::STEP {
+                reserve::has_room(&receiving, 0)?;
                 roomy_at = partial.at;
             }
             (held, partial.at) = (held + read, partial.at + read as u64);
@@ -278,7 +276,7 @@ impl Volume {
             Command::End => partial.ended = true,
             _ => {}
         }
-        let done = crash::point("do as a stream says").and_then(|()| match command {
+        let done = failpoint::point("do as a stream says").and_then(|()| match command {
             Command::End => apply.finish(partial.top),
             _ => apply.run(origin, command),
         });

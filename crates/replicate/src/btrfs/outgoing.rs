@@ -12,8 +12,7 @@ use super::incoming::Chain;
 use super::stream::{HEAD, Head, NEWEST, OPENING};
 use super::volume::Volume;
 use super::{ioctl, subvolume};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 use crate::model::{Guid, StreamHeader, UNKNOWN_LENGTH, lineage_of};
 
 /// What the kernel may be ahead of the network, in bytes: as much as anyone may ask for.

@@ -23,9 +23,8 @@ use data_encoding::HEXLOWER;
 use flocker_base::{StoreId, VolumeId, WallTime, durable};
 use serde::{Deserialize, Serialize};
 
-use crate::backend::BackendError;
-use crate::backend::error::Result;
-use crate::dir::crash;
+use crate::error::{BackendError, Result};
+use crate::fs::failpoint;
 use crate::model::{Ancestor, BranchInfo, Guid, SnapshotInfo, StreamHeader, short_guid, thin};
 use crate::retention::Retention;
 
@@ -120,7 +119,7 @@ impl Record {
         })?;
         // What failed may have left an entry that would follow this record.
         forget(folder, self.next)?;
-        crash::point("write the record").map_err(|e| BackendError::io("write", &path, e))?;
+        failpoint::point("write the record").map_err(|e| BackendError::io("write", &path, e))?;
         durable::write(&path, VERSION, &bytes)?;
         // It counts from here on. An entry that stays is passed over, and removed another time.
         if let Err(error) = self.clear_journal(folder) {
@@ -153,7 +152,7 @@ impl Record {
         })?;
         // An attempt that failed after its snapshot was taken may have left one.
         forget(folder, self.next)?;
-        crash::point("write an entry")
+        failpoint::point("write an entry")
             .and_then(|()| symlink(target, &path))
             .map_err(|e| BackendError::io("write", &path, e))
     }

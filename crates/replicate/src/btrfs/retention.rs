@@ -5,9 +5,8 @@
 
 use super::record::{Live, Record};
 use super::volume::{Volume, Work};
-use super::{inner, subvolume};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use super::{nested, subvolume};
+use crate::error::{BackendError, Result};
 use crate::model::{Destroy, Guid, Usage};
 use crate::retention::Retention;
 
@@ -81,7 +80,7 @@ impl Volume {
         if let Some(newest) = record.newest().filter(|info| !elsewhere.contains(&info.guid)) {
             return Ok(Some(format!("its snapshot {}", newest.head)));
         }
-        if let Some(left) = inner::left(self.folder())?.first() {
+        if let Some(left) = nested::left(self.folder())?.first() {
             return Ok(Some(format!("subvolumes that its service made, in {},", left.display())));
         }
         if let Live::Writable { base } = record.live {

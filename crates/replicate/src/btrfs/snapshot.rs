@@ -9,8 +9,7 @@ use flocker_base::{Epoch, Head, WallTime};
 use super::record::{Entry, Live, Record};
 use super::volume::{Volume, Work};
 use super::{ioctl, subvolume};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 use crate::model::{BranchInfo, Guid, Keep, SnapshotInfo};
 
 /// Files that may be counted anew for each second since the last snapshot: so that counting never

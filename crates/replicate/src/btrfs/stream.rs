@@ -8,7 +8,7 @@
 //! Versions 1 and 2 are known. An attribute is a kind, a length and content; the content of data in
 //! version 2 is the rest of its command.
 
-use crate::path::check_path;
+use crate::fs::path::check_path;
 
 /// What opens a stream, with its version.
 pub(super) const OPENING: usize = 17;

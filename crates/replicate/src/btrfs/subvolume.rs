@@ -6,9 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::{census, ioctl};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
-use crate::dir::crash;
+use crate::error::{BackendError, Result};
+use crate::fs::failpoint;
 
 /// The number of a subvolume's own folder in it; no other folder has it.
 const TOP: u64 = 256;
@@ -28,7 +27,7 @@ fn place(path: &Path) -> io::Result<(File, &str)> {
 
 /// Makes an empty one, durably.
 pub(super) fn create(path: &Path) -> Result<()> {
-    crash::point("create a subvolume")
+    failpoint::point("create a subvolume")
         .and_then(|()| place(path))
         .and_then(|(folder, name)| ioctl::create(folder, name))
         .map_err(failed("create the subvolume", path))
@@ -37,7 +36,7 @@ pub(super) fn create(path: &Path) -> Result<()> {
 /// Makes a snapshot of `from`, durably.
 pub(super) fn snapshot(from: &Path, to: &Path, read_only: bool) -> Result<()> {
     let source = File::open(from).map_err(failed("open", from))?;
-    crash::point("take a snapshot")
+    failpoint::point("take a snapshot")
         .and_then(|()| place(to))
         .and_then(|(folder, name)| ioctl::snapshot(source, folder, name, read_only))
         .map_err(failed("take the snapshot", to))
@@ -47,7 +46,7 @@ pub(super) fn snapshot(from: &Path, to: &Path, read_only: bool) -> Result<()> {
 /// if there is none.
 pub(super) fn destroy(path: &Path) -> Result<()> {
     let remove = || -> io::Result<()> {
-        crash::point("remove a subvolume")?;
+        failpoint::point("remove a subvolume")?;
         let (folder, name) = place(path)?;
         let number = File::open(path).and_then(ioctl::info).map(|info| info.id);
         match ioctl::destroy(&folder, name) {
@@ -132,7 +131,7 @@ pub(super) fn flush(path: &Path) -> Result<()> {
 
 /// How many files it holds, and their size in bytes.
 pub(super) fn count(path: &Path) -> Result<(u64, u64)> {
-    crash::point("count a subvolume's files")
+    failpoint::point("count a subvolume's files")
         .and_then(|()| File::open(path))
         .and_then(census::count)
         .map_err(failed("look through", path))
@@ -148,14 +147,14 @@ pub(super) fn limit(path: &Path, bytes: Option<u64>) -> Result<()> {
 
 /// Whether there is something at the path.
 pub(super) fn exists(path: &Path) -> Result<bool> {
-    crash::point("look at a subvolume")
+    failpoint::point("look at a subvolume")
         .and_then(|()| path.try_exists())
         .map_err(failed("look at", path))
 }
 
 /// Renames one. Durable with the next commit.
 pub(super) fn rename(from: &Path, to: &Path) -> Result<()> {
-    crash::point("rename a subvolume")
+    failpoint::point("rename a subvolume")
         .and_then(|()| fs::rename(from, to))
         .map_err(failed("rename", from))
 }

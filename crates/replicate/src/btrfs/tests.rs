@@ -9,9 +9,10 @@ use flocker_base::{Epoch, VolumeId, WallTime};
 
 use super::BtrfsBackend;
 use super::pool::Pool;
-use crate::backend::{Backend, BackendError, conformance};
+use crate::backend::{Backend, conformance};
 use crate::dir::tests::noise;
 use crate::dir::tests::trees::assert_same;
+use crate::error::BackendError;
 use crate::hooks::Still;
 use crate::model::{Guid, Keep, SnapshotInfo, StreamHeader};
 
@@ -472,7 +473,7 @@ fn subvolumes_made_by_a_service_stay_when_it_goes() {
         fs::write(live.join("own/a"), [number]).expect("write");
     };
     let left = || {
-        let mut left = super::inner::left(&master.volume()).expect("left");
+        let mut left = super::nested::left(&master.volume()).expect("left");
         left.sort();
         left.iter().map(|folder| read(folder, "own/a")[0]).collect::<Vec<u8>>()
     };
@@ -506,7 +507,7 @@ fn subvolumes_made_by_a_service_stay_when_it_goes() {
     let elsewhere = crate::Destroy::OnlyIfHeldElsewhere(vec![[5; 16]]);
     let refused = master.backend.destroy(V, &elsewhere);
     assert!(matches!(refused, Err(BackendError::Unique { .. })), "{refused:?}");
-    for folder in super::inner::left(&master.volume()).expect("left") {
+    for folder in super::nested::left(&master.volume()).expect("left") {
         fs::remove_dir_all(folder).expect("a person needs no more than this");
     }
     master.backend.destroy(V, &elsewhere).expect("all is held elsewhere");

@@ -23,9 +23,8 @@ use flocker_base::{Head, VolumeId, durable};
 
 use super::incoming::Partial;
 use super::record::{Live, Record};
-use super::{inner, kept, subvolume};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use super::{checkpoint, nested, subvolume};
+use crate::error::{BackendError, Result};
 use crate::model::Guid;
 
 /// One volume, opened.
@@ -361,10 +360,10 @@ pub(super) fn remove(folder: &Path) -> Result<()> {
             subvolume::destroy(&entry.map_err(io)?.path())?;
         }
     }
-    for name in ["live", "receiving", "gone"].iter().chain(&kept::PLACES) {
+    for name in ["live", "receiving", "gone"].iter().chain(&checkpoint::PLACES) {
         subvolume::destroy(&folder.join(name))?;
     }
-    inner::left(folder)?.iter().try_for_each(|path| subvolume::destroy(path))?;
+    nested::left(folder)?.iter().try_for_each(|path| subvolume::destroy(path))?;
     fs::remove_dir_all(folder).map_err(|e| BackendError::io("remove", folder, e))
 }
 

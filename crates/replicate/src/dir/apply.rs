@@ -17,15 +17,15 @@ use rustix::fs::{
     symlinkat, syncfs, unlinkat, utimensat,
 };
 
-use super::beneath::Root;
-use super::hole::punch;
 use super::manifest::{self, Change, Manifest, ManifestError};
 use super::scan::signature;
 use super::store::Source;
 use super::tree::{Content, Entry, Extent, FileTime, Kind};
-use super::{attributes, crash};
-use crate::backend::BackendError;
-use crate::path::{self, vanished};
+use crate::error::BackendError;
+use crate::fs::beneath::Root;
+use crate::fs::path::{self, vanished};
+use crate::fs::sparse::punch;
+use crate::fs::{failpoint, xattr};
 
 /// With more changes than this, one sync of the file system is cheaper than one a file.
 const SYNC_EACH: usize = 64;
@@ -139,7 +139,7 @@ impl Way<'_, '_> {
         let Some(old) = change.old.as_ref().filter(|_| !self.in_place(change)) else {
             return Ok(());
         };
-        crash::point("remove a file").map_err(|e| self.failed("remove", &old.path, e))?;
+        failpoint::point("remove a file").map_err(|e| self.failed("remove", &old.path, e))?;
         let parent = match self.parent(&old.path) {
             Ok(Some(parent)) => parent,
             Ok(None) => return Ok(()),
@@ -196,7 +196,7 @@ impl Way<'_, '_> {
     fn put(&mut self, change: &Change) -> Result<()> {
         let Some(new) = &change.new else { return Ok(()) };
         let in_place = self.in_place(change);
-        crash::point("write a file").map_err(|e| self.failed("write", &new.path, e))?;
+        failpoint::point("write a file").map_err(|e| self.failed("write", &new.path, e))?;
         let Some((folder, name)) = self.parent(&new.path)? else {
             self.folders.push(new.clone());
             return Ok(());
@@ -265,7 +265,7 @@ impl Way<'_, '_> {
 
     /// Sets the attributes of a file or folder, as far as this agent and its disk may.
     fn set_attributes(&self, file: impl AsFd, entry: &Entry) -> Result<()> {
-        let set = attributes::write(file, &entry.attributes, self.superuser)
+        let set = xattr::write(file, &entry.attributes, self.superuser)
             .map_err(|e| self.failed("set the attributes of", &entry.path, e))?;
         if !set {
             let path = self.apply.root.display(&entry.path);
@@ -382,7 +382,7 @@ impl Way<'_, '_> {
                 match extent {
                     _ if same => {}
                     Extent::Data { hash, .. } => {
-                        crash::point("write an extent").map_err(failed)?;
+                        failpoint::point("write an extent").map_err(failed)?;
                         file.write_all_at(&source.read(&hash)?, at).map_err(failed)?;
                     }
                     Extent::Hole { len } if patch => punch(&file, at, len).map_err(failed)?,

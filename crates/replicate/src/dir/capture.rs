@@ -12,15 +12,13 @@ use std::path::Path;
 
 use rustix::fs::{fstat, major, minor, readlinkat};
 
-use super::attributes;
-use super::beneath::Root;
 use super::reading::{Reading, Taken, Wanted};
 use super::scan::{Seen, SeenKind, Signature, kind, signature};
 use super::tree::{Content, Entry, FileTime, Kind, compare};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
-use crate::path::{self, vanished};
-use crate::{cached, reflink};
+use crate::error::{BackendError, Result};
+use crate::fs::beneath::Root;
+use crate::fs::path::{self, vanished};
+use crate::fs::{page_cache, reflink, xattr};
 
 /// More than a tick of any kernel's clock: writes closer together may have one change time.
 const TICK_NANOS: i128 = 20_000_000;
@@ -212,7 +210,7 @@ impl Capture<'_> {
         // One that is mapped could change unseen for as long as the system has not begun to write it.
         let shows = |(_, seen): &(usize, &Seen)| {
             let file = self.reading.open(&seen.path).ok().flatten();
-            file.and_then(cached::begin_writing) == Some(true)
+            file.and_then(page_cache::begin_writing) == Some(true)
         };
         waiting.into_iter().filter(shows).map(|(at, _)| at).collect()
     }
@@ -242,7 +240,7 @@ impl Capture<'_> {
         let mut attributes = Vec::new();
         let kind = match seen.kind {
             SeenKind::Folder => {
-                match root.folder(&seen.path).and_then(attributes::read) {
+                match root.folder(&seen.path).and_then(xattr::read) {
                     Ok(read) => attributes = read,
                     Err(error) if vanished(&error) => return Ok(None),
                     Err(error) => return Err(failed(error)),
@@ -285,7 +283,7 @@ impl Capture<'_> {
             Large::Read | Large::Leave(_, 0) => return Ok(None),
             Large::Leave(folder, left) => {
                 // If it fails the sharing takes longer.
-                let _begun = cached::begin_writing(file);
+                let _begun = page_cache::begin_writing(file);
                 // Where most can be shared, one may be of a kind that cannot: it is read now.
                 if reflink::aside(file, folder).is_none() {
                     return Ok(None);
@@ -304,7 +302,7 @@ impl Capture<'_> {
         let calm = signature(&fstat(file)?) == before;
         let content = Content::Direct(Vec::new());
         let kind = Kind::File { size, links: 1, content };
-        let entry = before.entry(path, attributes::read(file)?, kind);
+        let entry = before.entry(path, xattr::read(file)?, kind);
         let settled = calm && settled(before.ctime, self.reading.mark);
         Ok(Some(Some(Cached { entry, signature: before, settled })))
     }

@@ -11,15 +11,14 @@ use std::path::PathBuf;
 
 use flocker_base::durable;
 
-use super::feed::Feed;
+use super::frame_reader::Feed;
 use super::outgoing::Detail;
 use super::pack::{MAGIC, Slot};
 use super::state::{Kept, Live, State};
 use super::volume::Volume;
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
+use crate::fs::reserve;
 use crate::model::{SnapshotInfo, StreamHeader, short_guid};
-use crate::spare;
 
 const OFFER_VERSION: u8 = 1;
 const OFFER_LIMIT: usize = 64 * 1024;
@@ -94,8 +93,8 @@ impl Volume {
         }
         let left = header.length.saturating_sub(offset);
         // A small one may be what frees some.
-        if left > spare::STEP
-            && let Err(full) = spare::has_room(&self.path("incoming"), left)
+        if left > reserve::STEP
+            && let Err(full) = reserve::has_room(&self.path("incoming"), left)
         {
             // What has come of it takes room that others need.
             self.forget_part()?;
@@ -179,7 +178,7 @@ impl Volume {
         // A folder that is on its way gets to one end of it before it is sent elsewhere.
         if matches!(self.state().live, Live::Changing { .. }) && !work.unbegun {
             self.end_roll_back(&mut work)?;
-            self.end_change(&mut work, spare::room)?;
+            self.end_change(&mut work, reserve::room)?;
         }
         // The line may have moved while the stream came in.
         self.acceptable(header)?;

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::chunk::{CHUNK_MAX, ChunkHash};
 use super::store::{Source, Writer};
 use super::tree::{Content, DIRECT_MAX, Entry, Extent, Kind, compare};
-use crate::backend::error::Result;
-use crate::path::PATH_MAX;
+use crate::error::Result;
+use crate::fs::path::PATH_MAX;
 
 const VERSION: u8 = 2;
 /// A page is ended early when it weighs more, in bytes.
@@ -33,11 +33,11 @@ pub(crate) enum ManifestError {
     /// It is not what was written.
     Bad(&'static str),
     /// The store failed.
-    Store(crate::backend::BackendError),
+    Store(crate::error::BackendError),
 }
 
-impl From<crate::backend::BackendError> for ManifestError {
-    fn from(error: crate::backend::BackendError) -> Self {
+impl From<crate::error::BackendError> for ManifestError {
+    fn from(error: crate::error::BackendError) -> Self {
         Self::Store(error)
     }
 }
@@ -259,7 +259,7 @@ pub(crate) fn own<T>(
 ) -> Result<T> {
     result.map_err(|error| match error {
         ManifestError::Store(error) => error,
-        ManifestError::Bad(reason) => crate::backend::BackendError::Damaged {
+        ManifestError::Bad(reason) => crate::error::BackendError::Damaged {
             path: path.to_owned(),
             reason: format!("a snapshot's tree: {reason}"),
         },

@@ -13,8 +13,7 @@ use super::manifest::{self, Manifest, own};
 use super::pack;
 use super::store::{Place, Reader, frame_len};
 use super::volume::Volume;
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 use crate::model::{Guid, StreamHeader, lineage_of};
 
 /// The frames of one stream, in order.

@@ -13,11 +13,9 @@ use std::path::{Path, PathBuf};
 use flocker_base::durable;
 
 use super::chunk::{ChunkHash, FRAME_HEADER, FrameHeader};
-use super::crash;
-use crate::backend::BackendError;
-use crate::backend::error::Result;
-use crate::behind::Behind;
-use crate::spare;
+use crate::error::{BackendError, Result};
+use crate::fs::writeback::Behind;
+use crate::fs::{failpoint, reserve};
 
 /// What a pack, and a stream kept on disk, begins with. The last byte is the version.
 pub(crate) const MAGIC: &[u8; 8] = b"FLKPACK\x01";
@@ -60,7 +58,7 @@ impl PackWriter {
     /// Begins a pack in this temporary file, whatever it held before.
     pub(crate) fn create(path: PathBuf) -> Result<Self> {
         let io = |e| BackendError::io("create", &path, e);
-        crash::point("create a pack").map_err(io)?;
+        failpoint::point("create a pack").map_err(io)?;
         let file = OpenOptions::new()
             .write(true)
             .create(true)
@@ -78,12 +76,12 @@ impl PackWriter {
 
     /// Appends a frame.
     pub(crate) fn put(&mut self, header: FrameHeader, payload: &[u8]) -> Result<()> {
-        if self.at >= self.roomy_at + spare::STEP {
-            spare::has_room(&self.path.0, 0)?;
+        if self.at >= self.roomy_at + reserve::STEP {
+            reserve::has_room(&self.path.0, 0)?;
             self.roomy_at = self.at;
         }
         let io = |e| BackendError::io("write", &self.path.0, e);
-        crash::point("write a chunk").map_err(io)?;
+        failpoint::point("write a chunk").map_err(io)?;
         self.file.write_all(&header.encode()).map_err(io)?;
         self.file.write_all(payload).map_err(io)?;
         self.behind.wrote(payload.len());
@@ -122,13 +120,13 @@ pub(crate) fn seal(mut file: File, path: &Path, slots: &[Slot], to: &Path) -> Re
     index.extend_from_slice(&len.to_le_bytes());
     index.extend_from_slice(hash.as_bytes());
     file.seek(SeekFrom::End(0)).map_err(|e| io("write", e))?;
-    crash::point("write a pack's index").map_err(|e| io("write", e))?;
+    failpoint::point("write a pack's index").map_err(|e| io("write", e))?;
     file.write_all(&index).map_err(|e| io("write", e))?;
-    crash::point("sync a pack").map_err(|e| io("sync", e))?;
+    failpoint::point("sync a pack").map_err(|e| io("sync", e))?;
     file.sync_all().map_err(|e| io("sync", e))?;
-    crash::point("name a pack").map_err(|e| io("rename", e))?;
+    failpoint::point("name a pack").map_err(|e| io("rename", e))?;
     fs::rename(path, to).map_err(|e| io("rename", e))?;
-    crash::point("sync the folder of packs").map_err(|e| io("sync", e))?;
+    failpoint::point("sync the folder of packs").map_err(|e| io("sync", e))?;
     durable::sync_parent(to)?;
     Ok(())
 }

@@ -16,20 +16,18 @@ use fastcdc::v2020::FastCDC;
 use flocker_base::{BootTime, Clock};
 use rustix::fs::{Mode, OFlags, SeekFrom, fstat, seek};
 
-use super::attributes;
-use super::beneath::Root;
 use super::capture::{Cached, Shared, older, settled};
 use super::chunk::{ChunkHash, DATA_AVERAGE, DATA_MAX, DATA_MIN};
 use super::manifest::{self, ManifestError};
 use super::scan::{self, Seen, SeenKind, Signature, kind, signature};
 use super::store::Writer;
 use super::tree::{Content, Entry, Extent, FileTime, Kind, compare};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
-use crate::cached;
-use crate::dir::attributes::Attribute;
+use crate::error::{BackendError, Result};
+use crate::fs::beneath::Root;
+use crate::fs::page_cache;
+use crate::fs::path::vanished;
+use crate::fs::xattr::{self, Attribute};
 use crate::hooks::Quiesce;
-use crate::path::vanished;
 
 /// Attempts to read a file that changes meanwhile, before it is taken as it comes.
 const ATTEMPTS: u32 = 3;
@@ -216,14 +214,14 @@ impl<'a> Reading<'a> {
         let mut attempt = 0;
         loop {
             attempt += 1;
-            let begun = cached::begin_writing(file);
+            let begun = page_cache::begin_writing(file);
             let before = fstat(file).map_err(|e| failed(e.into()))?;
             if kind(&before) != Some(SeenKind::File) {
                 return Ok(None);
             }
             let before = signature(&before);
             let is_there = self.is_there(before.ctime);
-            let attributes = attributes::read(file).map_err(failed)?;
+            let attributes = xattr::read(file).map_err(failed)?;
             let (content, size) = self.content(file, path, &before, &cuts, buffer)?;
             let after = signature(&fstat(file).map_err(|e| failed(e.into()))?);
             let calm = after == before;

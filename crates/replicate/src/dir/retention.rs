@@ -12,15 +12,14 @@ use std::sync::atomic::Ordering;
 
 use super::chunk::ChunkHash;
 use super::manifest::own;
-use super::needed::{Needed, Twice};
+use super::reachable::{Needed, Twice};
 use super::state::{Kept, Live, State};
 use super::volume::{Volume, Work};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
+use crate::fs::reserve;
 use crate::hooks::{Quiesce, Still};
 use crate::model::{Destroy, Guid, SnapshotInfo, Usage};
 use crate::retention::Retention;
-use crate::spare;
 
 impl Volume {
     pub(crate) fn prune(&self, retention: &Retention) -> Result<usize> {
@@ -43,7 +42,7 @@ impl Volume {
     /// Gives back the room of chunks that no snapshot needs.
     pub(crate) fn reclaim(&self, work: &mut Work) -> Result<()> {
         let used = self.used(work)?;
-        work.store.compact(&used, spare::room)
+        work.store.compact(&used, reserve::room)
     }
 
     /// Gives up packs that hold nothing of this volume: a clone begins with all that its source has. The others
@@ -113,7 +112,7 @@ impl Volume {
 
     pub(crate) fn drop_branch(&self, name: &str) -> Result<()> {
         let mut work = self.work();
-        match self.follow_alone(&mut work, spare::room) {
+        match self.follow_alone(&mut work, reserve::room) {
             // The branch may be what has to go.
             Err(BackendError::Full { .. }) => {}
             followed => followed?,

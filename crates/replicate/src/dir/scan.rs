@@ -8,11 +8,10 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, Dir, FileType, Stat, fstat, statat};
 
-use super::beneath::Root;
 use super::tree::FileTime;
-use crate::backend::BackendError;
-use crate::backend::error::Result;
-use crate::path::{PATH_MAX, vanished};
+use crate::error::{BackendError, Result};
+use crate::fs::beneath::Root;
+use crate::fs::path::{PATH_MAX, vanished};
 
 /// What tells whether a file is still the one that was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

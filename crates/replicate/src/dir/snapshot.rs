@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use flocker_base::{Epoch, Head, WallTime};
 
-use super::beneath::Root;
 use super::capture::{Cached, Capture, LEFT_MOST, Large, looks_the_same, same, unchanged};
 use super::chunk::ChunkHash;
 use super::manifest::{Manifest, ManifestError};
@@ -22,11 +21,11 @@ use super::state::{Kept, Live, State};
 use super::store::ChunkStore;
 use super::tree::Kind;
 use super::volume::{Volume, Work};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
+use crate::fs::beneath::Root;
+use crate::fs::{reflink, reserve};
 use crate::hooks::{Quiesce, Still};
 use crate::model::{BranchInfo, Guid, Keep, SnapshotInfo};
-use crate::{reflink, spare};
 
 /// A folder with more files than this is walked by its own snapshot alone, so that a large one does
 /// not keep others waiting.
@@ -332,7 +331,7 @@ impl Volume {
             (None, None) => return Err(BackendError::NoSnapshot { volume: self.id, guid: to }),
         };
         // Once it is announced it has to be gone through with, and no service runs until then.
-        self.has_room(&work, Some(&before), &target, spare::all_room)?;
+        self.has_room(&work, Some(&before), &target, reserve::all_room)?;
         let parent = newest.as_ref().map(|kept| kept.info.guid);
         let seq = newest.map_or(0, |kept| kept.info.head.seq.0) + 1;
         let info = SnapshotInfo {

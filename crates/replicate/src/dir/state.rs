@@ -10,9 +10,8 @@ use flocker_base::{StoreId, VolumeId, WallTime, durable};
 use serde::{Deserialize, Serialize};
 
 use super::chunk::ChunkHash;
-use super::crash;
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
+use crate::fs::failpoint;
 use crate::model::{Ancestor, BranchInfo, Guid, SnapshotInfo, thin};
 
 const VERSION: u8 = 1;
@@ -88,7 +87,7 @@ impl State {
             path: path.to_owned(),
             reason: format!("it cannot be encoded: {error}"),
         })?;
-        crash::point("write the record").map_err(|e| BackendError::io("write", path, e))?;
+        failpoint::point("write the record").map_err(|e| BackendError::io("write", path, e))?;
         durable::write(path, VERSION, &bytes)?;
         Ok(())
     }

@@ -11,10 +11,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::chunk::{self, ChunkHash, FRAME_HEADER, FrameHeader, Packer};
 use super::pack::{self, PackWriter, Slot};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
-use crate::cached;
-use crate::spare::Room;
+use crate::error::{BackendError, Result};
+use crate::fs::page_cache;
+use crate::fs::reserve::Room;
 
 /// Bytes of packs that are written anew at a time.
 const BATCH: u64 = 1 << 30;
@@ -145,7 +144,7 @@ impl ChunkStore {
     pub(crate) fn forget_cached(&self) {
         // One that cannot be opened is found when it is read.
         let packs = self.packs.keys().filter_map(|pack| File::open(self.pack_path(*pack)).ok());
-        packs.for_each(|pack| cached::forget(&pack));
+        packs.for_each(|pack| page_cache::forget(&pack));
     }
 
     /// Whether what tells after a restart where chunks are can still be read.

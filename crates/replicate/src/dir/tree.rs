@@ -8,10 +8,9 @@ use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
 
-use super::attributes;
 use super::chunk::{ChunkHash, DATA_MAX};
-use crate::dir::attributes::Attribute;
-use crate::path::{PATH_MAX, check_path, split};
+use crate::fs::path::{PATH_MAX, check_path, split};
+use crate::fs::xattr::{self, Attribute};
 
 /// A file of up to so many extents has them in its entry; a larger one in pages.
 pub(crate) const DIRECT_MAX: usize = 128;
@@ -89,7 +88,7 @@ impl Entry {
         if self.mtime.1 >= 1_000_000_000 {
             return Err("a time has too many nanoseconds");
         }
-        attributes::check(&self.attributes)?;
+        xattr::check(&self.attributes)?;
         if !self.attributes.is_empty() && !matches!(self.kind, Kind::Folder | Kind::File { .. }) {
             return Err("what is no file and no folder has attributes");
         }
@@ -126,7 +125,7 @@ impl Entry {
             Kind::Symlink(path) | Kind::Link(path) => path.len(),
             Kind::Folder | Kind::Fifo | Kind::Device { .. } => 0,
         };
-        self.path.len() + attributes::weight(&self.attributes) + kind + 32
+        self.path.len() + xattr::weight(&self.attributes) + kind + 32
     }
 }
 

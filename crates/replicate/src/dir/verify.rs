@@ -16,9 +16,9 @@ use super::pages::Pages;
 use super::store::{Reader, Source};
 use super::tree::{Entry, Extent, ExtentCheck, Kind, TreeCheck, compare};
 use super::volume::{Volume, Work};
-use crate::backend::error::Result;
+use crate::error::Result;
+use crate::fs::path::split;
 use crate::model::{SnapshotInfo, StreamHeader};
-use crate::path::split;
 
 type Checked<T> = std::result::Result<T, ManifestError>;
 

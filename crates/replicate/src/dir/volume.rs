@@ -18,7 +18,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use flocker_base::{Clock, Head, VolumeId, durable};
 
 use super::apply::Apply;
-use super::beneath::Root;
 use super::capture::{Cached, settled};
 use super::chunk::ChunkHash;
 use super::manifest::{self, Manifest, own};
@@ -26,11 +25,11 @@ use super::outgoing::Plan;
 use super::state::{Live, State};
 use super::store::{ChunkStore, Reader};
 use super::tree::Kind;
-use super::{by_hand, scan};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use super::{local_changes, scan};
+use crate::error::{BackendError, Result};
+use crate::fs::beneath::Root;
+use crate::fs::reserve;
 use crate::model::{Guid, short_guid};
-use crate::spare;
 
 /// One volume, opened.
 #[derive(Debug)]
@@ -225,7 +224,7 @@ impl Volume {
         let changes = own(manifest::diff(&mut reader, old.as_ref(), new.as_ref()), &packs)?;
         let live = self.path("live");
         let root = Root::open(&live).map_err(|e| BackendError::io("open", &live, e))?;
-        if trusted && !writable && by_hand::is_touched(&root, &changes) {
+        if trusted && !writable && local_changes::is_touched(&root, &changes) {
             drop(reader);
             return self.replace_written_by_hand(work, from, to);
         }
@@ -284,7 +283,7 @@ impl Volume {
         let mut work = self.work();
         let live = self.path("live");
         self.end_roll_back(&mut work)?;
-        self.follow_alone(&mut work, spare::all_room)?;
+        self.follow_alone(&mut work, reserve::all_room)?;
         let state = self.state();
         let newest = state.newest().map(|kept| kept.info.clone());
         let base = newest.as_ref().map(|info| info.guid);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flocker_base::{StoreId, VolumeId};
 
-use crate::backend::BackendError;
+use crate::error::BackendError;
 use crate::session::SessionError;
 
 /// Why replication did not do what it was asked for.

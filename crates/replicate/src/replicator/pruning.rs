@@ -7,7 +7,7 @@ use std::time::Duration;
 use flocker_base::{BootTime, StoreId, VolumeId, WallTime};
 
 use super::{Inner, Replicator};
-use crate::backend::BackendError;
+use crate::error::BackendError;
 use crate::model::Guid;
 use crate::retention::{Retention, Rule};
 use crate::session::{SessionError, blocking};

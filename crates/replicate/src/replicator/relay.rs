@@ -6,7 +6,7 @@ use std::time::Duration;
 use flocker_base::{StoreId, VolumeId};
 use tokio::time::timeout;
 
-use super::refusals::Refusals;
+use super::rejected_bases::Refusals;
 use super::schedule::Event;
 use super::{Inner, ReplicateError, Replicator, Turn};
 use crate::model::Guid;

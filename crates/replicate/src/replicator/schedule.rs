@@ -21,12 +21,12 @@ use crate::model::{Guid, ReplicaProgress, SnapshotInfo, VolumeProgress};
 pub(crate) use crate::session::Delivered;
 
 mod deferring;
-mod doubts;
 mod late;
-mod looks;
 mod master;
 mod outbox;
+mod polling;
 mod pruning;
+mod recheck;
 mod relay;
 
 use master::{Master, Stage, Target, guid_of, rest_after, spread};

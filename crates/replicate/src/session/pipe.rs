@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use flocker_base::{BootTime, Clock};
 use tokio::sync::mpsc;
 
-use super::effort::{Effort, Spent};
+use super::compression::{Effort, Spent};
 use super::wire::DATA_MAX;
 
 /// Pieces that wait between a stream and the disk.

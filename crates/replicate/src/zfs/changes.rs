@@ -5,11 +5,11 @@ use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs;
 
-use super::held::Dataset;
+use super::datasets::Dataset;
 use super::pool::Pool;
 use super::record::Live;
 use super::volume::Volume;
-use crate::backend::error::Result;
+use crate::error::Result;
 
 /// The datasets to which something was written since their newest snapshots.
 #[derive(Debug)]

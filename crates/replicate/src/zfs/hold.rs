@@ -1,9 +1,9 @@
 //! Holds: ZFS refuses to destroy a snapshot on which one lies, whoever asks. One lies on what
 //! the last stream led to, on either side: the next builds on it, and no person's command turns that into a full copy.
 
-use super::held::Held;
+use super::datasets::Held;
 use super::volume::{Volume, Work};
-use crate::backend::error::Result;
+use crate::error::Result;
 use crate::model::{Guid, SnapshotInfo};
 
 /// What our holds are called.

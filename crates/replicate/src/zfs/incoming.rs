@@ -10,8 +10,7 @@ use super::program::{QUICK, Running};
 use super::record::Arriving;
 use super::stream::{self, RECORD};
 use super::volume::{Volume, Work};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 use crate::model::{SnapshotInfo, StreamHeader};
 
 /// Longest time that ZFS may take to make a stream that has ended durable.

@@ -4,8 +4,7 @@
 use std::io;
 
 use super::pool::Pool;
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 
 /// Datasets by their names, each with the value of one property.
 pub(crate) type Numbers = Vec<(String, u64)>;

@@ -4,8 +4,7 @@
 use super::pool::Pool;
 use super::program::NO_KEY;
 use super::volume::Volume;
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 
 /// Where the key of the dataset around all volumes comes from.
 pub(crate) struct Key {

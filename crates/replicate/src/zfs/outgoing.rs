@@ -3,12 +3,11 @@
 
 use std::io::{Read, Write};
 
+use super::capabilities::Wants;
 use super::program::{QUICK, Running};
 use super::stream::{self, RECORD};
 use super::volume::{Now, Volume};
-use super::wants::Wants;
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 use crate::model::{Guid, SnapshotInfo, StreamHeader, UNKNOWN_LENGTH, lineage_of};
 
 /// The form of the streams that are made here, as their headers tell it.

@@ -3,11 +3,10 @@
 
 use std::io;
 
+use super::capabilities::Wants;
 use super::record::Arriving;
 use super::volume::Volume;
-use super::wants::Wants;
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 use crate::model::StreamHeader;
 
 /// What is held of a stream.

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use flocker_base::VolumeId;
 
-use super::gather::Gather;
+use super::batch::Gather;
 use super::program::Programs;
-use crate::backend::error::Result;
+use crate::error::Result;
 
 /// What all volumes of a backend share.
 #[derive(Debug)]

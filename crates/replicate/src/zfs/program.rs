@@ -11,8 +11,7 @@ use std::time::Duration;
 use flocker_base::{BootTime, Clock};
 use rustix::event::{PollFd, PollFlags, Timespec};
 
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 
 /// Longest time for a command that only looks or changes a few records.
 pub(crate) const QUICK: Duration = Duration::from_secs(300);

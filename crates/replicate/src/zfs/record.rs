@@ -11,9 +11,8 @@ use std::path::Path;
 use flocker_base::{StoreId, VolumeId, WallTime, durable};
 use serde::{Deserialize, Serialize};
 
-use super::held::Held;
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use super::datasets::Held;
+use crate::error::{BackendError, Result};
 use crate::model::{
     Ancestor, BranchInfo, Guid, Keep, SnapshotInfo, StreamHeader, short_guid, thin,
 };

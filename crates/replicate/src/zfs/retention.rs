@@ -5,12 +5,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 
-use super::held::Held;
+use super::datasets::Held;
 use super::name;
 use super::record::Live;
 use super::volume::{START, Volume, Work, record_path};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 use crate::model::{Destroy, Guid, SnapshotInfo, Usage};
 use crate::retention::Retention;
 

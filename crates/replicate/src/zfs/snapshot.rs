@@ -4,8 +4,7 @@ use flocker_base::{Epoch, Head, WallTime};
 
 use super::record::Live;
 use super::volume::{Volume, Work};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 use crate::model::{Guid, Keep, SnapshotInfo};
 
 impl Volume {

@@ -3,8 +3,7 @@
 //! asked where there is none, or where it does not answer.
 
 use super::pool::Pool;
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 
 /// A pool that is fuller than this writes ever more slowly.
 const FULL_PER_CENT: u64 = 90;

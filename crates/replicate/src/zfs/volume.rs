@@ -20,14 +20,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
 
-use super::held::Held;
+use super::datasets::Held;
 use super::name;
 use super::pool::Pool;
 use super::program::{QUICK, Running};
 use super::record::{Live, Record};
 use super::stream::{self, RECORD};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 use crate::model::{BranchInfo, Guid, Keep, SnapshotInfo};
 
 /// The name of a snapshot that shows whether there is a tail, before it counts as one.

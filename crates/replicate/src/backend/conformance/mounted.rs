@@ -8,8 +8,8 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use super::{Backend, BackendError, V, get, guid, keep, put, take};
+use crate::file_tree::{Mounted, sweep};
 use crate::model::Guid;
-use crate::tree::{Mounted, sweep};
 
 /// More than are listed at a time, by the system or by us.
 const MANY: usize = 1200;

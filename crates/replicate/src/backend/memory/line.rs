@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use flocker_base::{Head, StoreId, VolumeId, WallTime};
 
 use super::tree::{Tree, size};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 use crate::model::{Ancestor, BranchInfo, Guid, SnapshotInfo, StreamHeader, thin};
 
 #[derive(Clone, Debug)]

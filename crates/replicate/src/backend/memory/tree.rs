@@ -11,9 +11,8 @@ use std::path::Path;
 use flocker_base::VolumeId;
 use serde::{Deserialize, Serialize};
 
-use crate::backend::BackendError;
-use crate::backend::error::Result;
-use crate::tree::{self, FileInfo, FileKind, not_there};
+use crate::error::{BackendError, Result};
+use crate::file_tree::{self, FileInfo, FileKind, not_there};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Node {
@@ -89,7 +88,7 @@ pub(super) fn write_tree(root: &Path, tree: &Tree) -> Result<()> {
 #[derive(Debug)]
 pub(super) struct Opened(pub(super) Tree);
 
-impl tree::Tree for Opened {
+impl file_tree::Tree for Opened {
     fn look(&self, path: &[u8]) -> Result<Option<FileInfo>> {
         if path.is_empty() {
             return Ok(Some(info(path, &Node::Folder)));

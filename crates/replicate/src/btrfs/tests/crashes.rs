@@ -4,8 +4,8 @@
 use std::io;
 
 use super::*;
-use crate::backend::error::Result;
-use crate::dir::crash;
+use crate::error::Result;
+use crate::fs::failpoint;
 
 /// What happens after a step failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,9 +27,9 @@ fn with_each_step_failing(
     for after in 0..10_000 {
         let mut disk = Disk::new(256);
         let mut node = prepare(&disk);
-        crash::arm(after, io::ErrorKind::Other);
+        failpoint::arm(after, io::ErrorKind::Other);
         let result = work(&node);
-        if !crash::disarm() {
+        if !failpoint::disarm() {
             result.expect("nothing failed");
             return after;
         }
@@ -212,11 +212,11 @@ fn a_roll_back_that_failed_is_ended_before_a_service_gets_the_folder() {
         let disk = Disk::new(256);
         let master = changed_master(&disk);
         master.take(2).expect("second");
-        crash::arm(after, io::ErrorKind::Other);
+        failpoint::arm(after, io::ErrorKind::Other);
         let rolled = master.backend.rollback(V, [1; 16], [8; 16], &keep(9));
         // The disk has not recovered: it is not passed over that the folder is the wrong one.
         let refused = master.backend.live(V);
-        if !crash::disarm() {
+        if !failpoint::disarm() {
             rolled.expect("nothing failed");
             assert!(after > 5, "{after} steps were tried");
             return;
@@ -258,9 +258,9 @@ fn a_volume_whose_roll_back_failed_can_become_a_replica() {
     let master = changed_master(&disk);
     master.take(2).expect("second");
     let steps = (0..).find(|after| {
-        crash::arm(*after, io::ErrorKind::Other);
+        failpoint::arm(*after, io::ErrorKind::Other);
         let _failed = master.backend.rollback(V, [1; 16], [8; 16], &keep(9));
-        crash::disarm();
+        failpoint::disarm();
         master.newest() == Some([8; 16])
     });
     assert!(steps.is_some() && !master.volume().join("receiving").exists());
@@ -282,9 +282,9 @@ fn what_a_snapshot_that_failed_should_have_held_is_in_the_next() {
         fs::write(live.join("a"), noise(after.into(), 10_000)).expect("write");
         let number = 2 + 2 * u8::try_from(after).expect("few");
         let (epoch, now) = (Epoch::new(0, 1), WallTime::default());
-        crash::arm(after, io::ErrorKind::Other);
+        failpoint::arm(after, io::ErrorKind::Other);
         let taken = master.backend.snapshot(V, epoch, now, [number; 16], &Still);
-        if !crash::disarm() {
+        if !failpoint::disarm() {
             taken.expect("nothing failed").expect("it changed");
             assert!(after > 2, "{after} steps were tried");
             return;
@@ -307,9 +307,9 @@ fn a_snapshot_that_cannot_be_looked_at_for_a_moment_is_not_lost() {
     let all = format!("{:?}", held(&master));
     for after in 0..100 {
         master = master.reopen();
-        crash::arm(after, io::ErrorKind::Other);
+        failpoint::arm(after, io::ErrorKind::Other);
         let opened = master.backend.list(V);
-        if !crash::disarm() {
+        if !failpoint::disarm() {
             opened.expect("nothing failed");
             assert!(after > 12, "{after} steps were tried: each snapshot is looked at");
             return;

@@ -4,6 +4,7 @@
 use std::io;
 
 use super::*;
+use crate::fs::failpoint;
 
 /// Runs the work with its first, second, third ... step on the disk failing, until none fails.
 /// After each failure `check` looks at the backend: at the one that failed, and at one opened afresh.
@@ -15,9 +16,9 @@ fn with_each_step_failing(
 ) -> u32 {
     for (after, dies) in (0..10_000).flat_map(|after| [(after, false), (after, true)]) {
         let fresh = prepare();
-        crash::arm(after, kind);
+        failpoint::arm(after, kind);
         let result = work(&fresh);
-        let failed = crash::disarm();
+        let failed = failpoint::disarm();
         if !failed {
             result.expect("nothing failed");
             return after;

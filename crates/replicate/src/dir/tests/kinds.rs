@@ -6,7 +6,7 @@ use std::os::unix::fs::FileTypeExt;
 use rustix::fs::{CWD, FileType, Mode, XattrFlags, makedev, mknodat, setxattr};
 
 use super::*;
-use crate::dir::attributes::Attribute;
+use crate::fs::xattr::{self, Attribute};
 
 /// Writes a byte through a shared mapping, as databases of one file do. The mapping stays.
 #[expect(unsafe_code, reason = "a mapping is what this is about")]
@@ -79,7 +79,7 @@ pub(crate) fn list_for_a_user() -> Vec<u8> {
 }
 
 pub(crate) fn attributes(path: &Path) -> Vec<Attribute> {
-    attributes::read(File::open(path).expect("open")).expect("read")
+    xattr::read(File::open(path).expect("open")).expect("read")
 }
 
 pub(crate) fn set(path: &Path, name: &str, value: &[u8]) {

@@ -2,12 +2,12 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use super::beneath::Root;
 use super::capture::{Cached, Capture, Large};
 use super::chunk::ChunkHash;
 use super::reading::Reading;
 use super::tree::{Content, Extent, Kind};
 use super::*;
+use crate::fs::beneath::Root;
 
 fn holds(cached: &Cached, content: &str) -> bool {
     let hash = ChunkHash::of(content.as_bytes());

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use super::*;
 use crate::backend::conformance::ReadOnly;
-use crate::replicator::refusals::REFUSALS;
+use crate::replicator::rejected_bases::REFUSALS;
 
 /// Those that any backend on a disk has to stand.
 pub(super) const ALL: [fn(); 5] = [

@@ -3,8 +3,7 @@
 
 use std::path::Path;
 
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 
 /// Bytes after which it is looked anew whether there is room for more.
 pub(crate) const STEP: u64 = 32 * 1024 * 1024;

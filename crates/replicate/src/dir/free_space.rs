@@ -3,7 +3,6 @@
 
 use std::collections::HashMap;
 
-use super::beneath::Root;
 use super::chunk::ChunkHash;
 use super::manifest::{self, Change, ManifestError, own};
 use super::scan;
@@ -11,14 +10,14 @@ use super::state::{Kept, Live, State};
 use super::store::Source;
 use super::tree::{Content, Entry, Extent, Kind};
 use super::volume::{Volume, Work};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
-use crate::spare::{self, Room};
+use crate::error::{BackendError, Result};
+use crate::fs::beneath::Root;
+use crate::fs::reserve::{self, Room};
 
 impl Volume {
     /// Brings a standing live folder up to the newest snapshot, unless it would take more than the disk has.
     pub(crate) fn follow(&self) -> Result<()> {
-        self.follow_alone(&mut self.work(), spare::room)
+        self.follow_alone(&mut self.work(), reserve::room)
     }
 
     pub(super) fn follow_alone(&self, work: &mut Work, room: Room) -> Result<()> {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use fuser::{Errno, FileHandle, INodeNo};
 
-use crate::tree::{FileId, FileInfo};
+use crate::file_tree::{FileId, FileInfo};
 
 /// Entries of a folder asked for at a time.
 const PAGE: usize = 500;

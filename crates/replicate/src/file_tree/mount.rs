@@ -22,9 +22,8 @@ use fuser::{
 use rustix::mount::{UnmountFlags, unmount};
 
 use super::{FileInfo, FileKind, Tree, below};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
-use crate::dir::attributes::Attribute;
+use crate::error::{BackendError, Result};
+use crate::fs::xattr::Attribute;
 
 mod numbers;
 

@@ -4,8 +4,7 @@
 use std::io::{self, Write};
 
 use super::{FileKind, Tree, below};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 
 /// Entries of a folder read at a time.
 const PAGE: usize = 1024;

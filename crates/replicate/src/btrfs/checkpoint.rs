@@ -9,8 +9,7 @@ use flocker_base::durable;
 use super::incoming::Partial;
 use super::subvolume;
 use super::volume::Volume;
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 
 const VERSION: u8 = 1;
 /// Largest record of a partial stream, in bytes: its header, and a command that is not whole.

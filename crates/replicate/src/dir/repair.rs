@@ -9,20 +9,19 @@ use std::os::unix::fs::FileExt;
 use rustix::fs::{AtFlags, Mode, OFlags, unlinkat};
 
 use super::apply::Apply;
-use super::beneath::Root;
-use super::by_hand;
 use super::chunk::ChunkHash;
+use super::local_changes;
 use super::manifest::{self, Change, Manifest, ManifestError, own};
 use super::state::{Live, State};
 use super::store::{Reader, Source};
 use super::tree::{Content, Entry, Extent, Kind, compare};
 use super::volume::{Volume, Work};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
+use crate::file_tree::{Pace, Tree};
+use crate::fs::beneath::Root;
+use crate::fs::path::{split, vanished};
+use crate::fs::{page_cache, reserve};
 use crate::model::Guid;
-use crate::path::{split, vanished};
-use crate::tree::{Pace, Tree};
-use crate::{cached, spare};
 
 /// Bytes of the live folder that are compared while nothing else may happen to the volume.
 const STRETCH: u64 = 32 * 1024 * 1024;
@@ -182,7 +181,7 @@ impl Volume {
     fn compare(&self, from: &Place) -> Result<Compared> {
         let mut work = self.work();
         let mut compared = Compared { read: 0, mended: 0, next: None };
-        match self.follow_alone(&mut work, spare::room) {
+        match self.follow_alone(&mut work, reserve::room) {
             // There is nothing that it is to equal.
             Err(BackendError::Full { .. }) => return Ok(compared),
             followed => followed?,
@@ -220,7 +219,7 @@ impl Volume {
             }
         }
         drop(reader);
-        if wrong.iter().any(|entry| by_hand::is_written(&root, entry)) {
+        if wrong.iter().any(|entry| local_changes::is_written(&root, entry)) {
             self.replace_written_by_hand(&mut work, Some(guid), Some(guid))?;
             // What the disk spoilt besides is seen when this stretch is compared again.
             let path = from.path.clone();
@@ -310,7 +309,7 @@ fn look_at(
     if !file.metadata().is_ok_and(|found| found.is_file() && found.len() == *size) {
         return Ok(Seen { same: false, ..seen });
     }
-    cached::forget(&file);
+    page_cache::forget(&file);
     let (mut pages, mut bytes) = (from.pages, Vec::new());
     let mut at = if pages == 0 { 0 } else { from.offset };
     while let Some(part) = part_of(content, pages) {

@@ -22,11 +22,10 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use super::{FileId, FileInfo, FileKind, Tree, below, not_there};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
-use crate::dir::attributes::{LISTS, removed};
-use crate::dir::beneath::Root;
-use crate::path::split;
+use crate::error::{BackendError, Result};
+use crate::fs::beneath::Root;
+use crate::fs::path::split;
+use crate::fs::xattr::{LISTS, removed};
 
 mod partial;
 

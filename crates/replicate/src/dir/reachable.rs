@@ -7,8 +7,7 @@ use super::chunk::ChunkHash;
 use super::manifest::{self, Manifest, ManifestError};
 use super::store::{ChunkStore, Reader, Source};
 use super::tree::{Content, Entry, Extent, Kind};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 
 type Read<T> = std::result::Result<T, ManifestError>;
 

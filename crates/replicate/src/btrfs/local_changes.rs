@@ -12,8 +12,7 @@ use flocker_base::Head;
 use super::record::{Live, Record};
 use super::subvolume;
 use super::volume::{Volume, Work};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 use crate::model::{Guid, SnapshotInfo, short_guid};
 
 /// There while `receiving` may hold a part of a stream.

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::pool::Pool;
 use super::volume::{Volume, is_mounted};
-use crate::backend::error::Result;
-use crate::dir::attributes::Attribute;
+use crate::error::Result;
+use crate::file_tree::{FileInfo, FolderTree, Tree};
+use crate::fs::xattr::Attribute;
 use crate::model::Guid;
-use crate::tree::{FileInfo, FolderTree, Tree};
 
 /// What a clone that is looked into is called, before its number.
 pub(crate) const PREFIX: &str = "look-";

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use super::{FileInfo, FileKind, Tree};
-use crate::backend::error::Result;
+use crate::error::Result;
 
 /// Most entries of a folder that are held at a time; a folder in it gets half, one in that a third,
 /// and so on: even the deepest tree then takes no more than some megabytes.
@@ -130,7 +130,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::tree::not_there;
+    use crate::file_tree::not_there;
 
     /// Files by path, the content being a number.
     #[derive(Clone, Debug, Default)]

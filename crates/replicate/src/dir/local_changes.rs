@@ -6,17 +6,17 @@ use std::io;
 use flocker_base::{Epoch, WallTime};
 use rustix::fs::{AtFlags, Stat, statat};
 
-use super::beneath::Root;
 use super::capture::Cached;
 use super::manifest::{Change, own};
 use super::scan::{SeenKind, is_given, kind, signature};
 use super::state::{Live, State};
 use super::tree::{Entry, Kind};
 use super::volume::{Volume, Work};
-use crate::backend::error::Result;
+use crate::error::Result;
+use crate::fs::beneath::Root;
+use crate::fs::path::{split, vanished};
 use crate::hooks::Still;
 use crate::model::{Guid, Keep, short_guid};
-use crate::path::{split, vanished};
 
 impl Volume {
     /// Leads a standing folder to `to` that was to equal `at` and seems not to. What it holds instead is

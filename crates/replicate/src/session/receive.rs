@@ -10,7 +10,8 @@ use tokio_util::sync::CancellationToken;
 use super::pipe::{self, Piece};
 use super::wire::{Frame, HAVE_MAX, Link, Message, Purpose, VERSION, unexpected};
 use super::{LONG_BYTES, SessionConfig, SessionError, blocking};
-use crate::backend::{Backend, BackendError};
+use crate::backend::Backend;
+use crate::error::BackendError;
 use crate::fence::{Fence, Reason};
 use crate::model::{Ancestor, SnapshotInfo, StreamHeader, UNKNOWN_LENGTH};
 use crate::transport::Stream;
@@ -168,7 +169,7 @@ async fn rounds<S: Stream>(
 
 type Have = (Vec<Ancestor>, Option<(Option<crate::model::Guid>, crate::model::Guid)>);
 
-fn have(backend: &dyn Backend, volume: VolumeId) -> crate::backend::error::Result<Have> {
+fn have(backend: &dyn Backend, volume: VolumeId) -> crate::error::Result<Have> {
     let held: Vec<Ancestor> = match backend.list(volume) {
         Ok(line) => line.iter().rev().take(HAVE_MAX).map(SnapshotInfo::ancestor).collect(),
         Err(BackendError::NoVolume(_)) => return Ok((Vec::new(), None)),

@@ -9,10 +9,11 @@ use flocker_base::{BootTime, Clock, StoreId, VolumeId};
 use tokio_util::sync::CancellationToken;
 
 use super::{Inner, Replicator};
-use crate::backend::{Backend, BackendError};
+use crate::backend::Backend;
+use crate::error::BackendError;
+use crate::file_tree::{Pace, Sound, Tree};
 use crate::model::Guid;
 use crate::session::{SessionError, blocking};
-use crate::tree::{Pace, Sound, Tree};
 
 /// Under whose name snapshots are kept that are being read: no replica's.
 const READERS: StoreId = StoreId::from_bytes([1; 16]);

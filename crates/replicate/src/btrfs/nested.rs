@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::subvolume;
 use super::volume::Volume;
-use crate::backend::BackendError;
-use crate::backend::error::Result;
+use crate::error::{BackendError, Result};
 
 /// How the name of such a folder begins. The subvolume's number follows, which the file system gives once.
 const LEFT: &str = "left-";

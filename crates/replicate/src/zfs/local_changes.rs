@@ -5,7 +5,7 @@
 use super::name;
 use super::record::Live;
 use super::volume::{Size, Volume, Work};
-use crate::backend::error::Result;
+use crate::error::Result;
 use crate::model::{Guid, Keep, SnapshotInfo, short_guid};
 
 impl Volume {

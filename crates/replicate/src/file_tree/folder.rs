@@ -13,12 +13,11 @@ use rustix::fs::{
 };
 
 use super::{FileInfo, FileKind, Tree, not_there};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
-use crate::dir::attributes::Attribute;
-use crate::dir::beneath::Root;
-use crate::path::{check_path, split};
-use crate::{cached, reflink};
+use crate::error::{BackendError, Result};
+use crate::fs::beneath::Root;
+use crate::fs::path::{check_path, split};
+use crate::fs::xattr::Attribute;
+use crate::fs::{page_cache, reflink};
 
 /// Bytes read from a file at a time.
 const PIECE: usize = 256 * 1024;
@@ -116,7 +115,7 @@ impl Tree for FolderTree {
         let file = self.opened(path)?.filter(|file| file.metadata().is_ok_and(|of| of.is_file()));
         let mut file = file.ok_or_else(|| not_there("file", path))?;
         if self.uncached {
-            cached::forget(&file);
+            page_cache::forget(&file);
         }
         file.seek(SeekFrom::Start(offset)).map_err(failed)?;
         let mut piece = vec![0; PIECE];
@@ -207,7 +206,7 @@ fn info(name: &[u8], stat: &Stat, kind: FileKind) -> FileInfo {
 
 /// Whether nothing can be at the path: it is gone, leads through a file or a link, or is no path.
 fn missing(error: &io::Error) -> bool {
-    crate::path::vanished(error)
+    crate::fs::path::vanished(error)
         || matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::InvalidFilename)
 }
 

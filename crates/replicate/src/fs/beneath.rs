@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat, openat2};
 use rustix::io::Errno;
 
-use crate::path;
+use crate::fs::path;
 
 static NO_OPENAT2: AtomicBool = AtomicBool::new(false);
 

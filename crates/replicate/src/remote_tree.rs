@@ -22,10 +22,10 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::{FileId, FileInfo, Piece, Tree, not_there};
-use crate::backend::error::Result;
-use crate::backend::{Backend, BackendError};
-use crate::dir::attributes::Attribute;
+use crate::backend::Backend;
+use crate::error::{BackendError, Result};
+use crate::file_tree::{FileId, FileInfo, Piece, Tree, not_there};
+use crate::fs::xattr::Attribute;
 use crate::model::Guid;
 use crate::transport::{Stream, Transport};
 
@@ -486,11 +486,11 @@ mod tests {
             let refused = tree.read(b"none", 0, &mut read);
             assert!(matches!(refused, Err(BackendError::NotThere { .. })), "{refused:?}");
             let mut differs = 0;
-            let mut count = |_: crate::tree::Difference<'_>| {
+            let mut count = |_: crate::file_tree::Difference<'_>| {
                 differs += 1;
                 std::ops::ControlFlow::Continue(())
             };
-            crate::tree::diff(&tree, &*own, &mut count).expect("diff");
+            crate::file_tree::diff(&tree, &*own, &mut count).expect("diff");
             assert_eq!(differs, 0, "all pages came");
             let unknown = RemoteTree::open(&runtime, &near, PEER, V, [2; 16]).expect_err("refused");
             assert!(unknown.to_string().contains("has no snapshot 02020202"), "{unknown}");

@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 use flocker_base::VolumeId;
 
 use super::chunk::{self, FRAME_HEADER, FrameHeader};
-use super::crash;
 use super::pack::{MAGIC, Slot};
-use crate::backend::BackendError;
-use crate::backend::error::Result;
-use crate::behind::Behind;
+use crate::error::{BackendError, Result};
+use crate::fs::failpoint;
+use crate::fs::writeback::Behind;
 
 /// One stream on its way to disk.
 pub(crate) struct Feed<'a> {
@@ -115,7 +114,7 @@ impl<'a> Feed<'a> {
                 self.kept.read(buffer).map_err(|e| BackendError::io("read", &self.path, e))?
             } else {
                 let read = self.input.read(buffer).map_err(|source| self.cut(source))?;
-                crash::point("write a stream")
+                failpoint::point("write a stream")
                     .and_then(|()| self.out.write_all(&buffer[..read]))
                     .map_err(|e| BackendError::io("write", &self.path, e))?;
                 self.behind.wrote(read);

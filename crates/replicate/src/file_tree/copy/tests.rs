@@ -4,7 +4,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 
 use super::*;
 use crate::dir::tests::kinds::{attributes, list_for_a_user, set};
-use crate::tree::FolderTree;
+use crate::file_tree::FolderTree;
 
 /// A snapshot in a folder, and a live folder.
 struct Bench {

@@ -5,18 +5,17 @@
 use std::io::Write;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::begun::{At, Begun};
+use super::extent_index::{At, Begun};
 use super::manifest::{self, own};
 use super::pages::Pages;
 use super::store::{Reader, Source};
 use super::tree::{Content, Entry, Extent, Kind};
 use super::volume::Volume;
-use crate::backend::BackendError;
-use crate::backend::error::Result;
-use crate::dir::attributes::Attribute;
+use crate::error::{BackendError, Result};
+use crate::file_tree::{FileInfo, FileKind, Tree, not_there};
+use crate::fs::path::{check_path, split};
+use crate::fs::xattr::Attribute;
 use crate::model::Guid;
-use crate::path::{check_path, split};
-use crate::tree::{FileInfo, FileKind, Tree, not_there};
 
 /// Zeros written for a hole at a time.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];

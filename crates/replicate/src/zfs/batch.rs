@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::program::Programs;
-use crate::backend::error::Result;
+use crate::error::Result;
 
 /// Most snapshots of one command: their names have to fit on a command line.
 const MOST: usize = 512;
@@ -97,7 +97,7 @@ mod tests {
         std::os::unix::fs::symlink("/bin/sh", folder.path().join("zfs")).expect("link");
         fs::write(folder.path().join("snapshot"), STAND_IN).expect("write");
         let output = Command::new(env::current_exe().expect("this program"))
-            .args(["--exact", &format!("zfs::gather::tests::{test}")])
+            .args(["--exact", &format!("zfs::batch::tests::{test}")])
             .current_dir(folder.path())
             .env("PATH", folder.path())
             .env(INSIDE, "1")
