@@ -62,7 +62,7 @@ mod volume;
 #[expect(clippy::disallowed_methods, reason = "tests write the files that users would")]
 pub(crate) mod tests;
 
-use self::slots::Turns;
+use self::slots::Slots;
 use state::{Kept, State};
 use volume::Volume;
 
@@ -78,7 +78,7 @@ pub struct DirBackend {
     /// Opened volumes. An entry's lock is held while one is opened, made or destroyed.
     volumes: Mutex<HashMap<VolumeId, Arc<Volume>>>,
     /// Snapshots being taken.
-    snapshots: Turns,
+    snapshots: Slots,
     clock: Arc<dyn Clock>,
     _lock: Lock,
 }
@@ -132,7 +132,7 @@ impl DirBackend {
             folder,
             held,
             volumes: Mutex::new(HashMap::new()),
-            snapshots: Turns::new(SNAPSHOTS),
+            snapshots: Slots::new(SNAPSHOTS),
             clock: Arc::new(SystemClock),
             _lock: lock,
         })

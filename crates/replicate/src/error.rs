@@ -1,4 +1,4 @@
-//! Why a backend did not do what it was asked for, said so that the reader knows what to do.
+//! The errors of storage backends. Each message says what to do about it.
 
 use std::fmt::Debug;
 use std::io;

@@ -1,4 +1,4 @@
-//! A read-only look into one snapshot: its folders, its files' bytes and what is known of them.
+//! Read-only access to one snapshot: its directories, file contents and metadata.
 //!
 //! Paths are bytes, relative to the volume, without `.` or `..`; the empty path is the volume's own
 //! folder. No symbolic link is followed, so that no path leads out of the snapshot. Nothing here

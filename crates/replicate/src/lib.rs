@@ -7,6 +7,20 @@
 //!   backend (trait) ◄── dir, btrfs, zfs                 transport, fence (given by the agent)
 //! ```
 //!
+//! A module imports only from lower lines; modules on one line are independent. In particular, no
+//! backend imports another.
+//!
+//! ```layers
+//! replicator tree
+//! session dir btrfs zfs remote_tree
+//! backend
+//! file_tree
+//! fs
+//! error retention
+//! model
+//! hooks fence bandwidth transport
+//! ```
+//!
 //! Invariants:
 //! - A stream is sent only while the fence says that this node may write, and taken in only while
 //!   the fence admits its epoch; both are asked again before it counts.

@@ -1,15 +1,5 @@
-//! A look into a snapshot that another node holds: the same questions, over one stream on the data
-//! port. The stream stays open for as long as the look lasts.
-//!
-//! ```text
-//!   asks                                   holds
-//!   open(version, volume, snapshot) ─────► opened
-//!   look, list, attributes ──────────────► answer
-//!   read, piece ─────────────────────────► data ... answer
-//! ```
-//!
-//! A frame is a length, a kind byte and its content; a length is checked before anything is
-//! allocated.
+//! Reads a snapshot that another node holds, over one stream on the data port. The stream stays
+//! open until the tree is dropped.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -14,7 +14,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Of the span in which all are kept, so many of the newest are; of those before them the first of
 /// each minute. A volume that is snapshotted ten times a second would else have 36,000 in an hour.
-const ALL_MOST: usize = 1000;
+const MAX_ALL: usize = 1000;
 
 /// The older, the fewer. Each span is counted from now.
 ///
@@ -112,7 +112,7 @@ impl Scale {
             let first_of_minute = minutes.insert(number(taken, MINUTE));
             let first_of_hour = hours.insert(number(taken, HOUR));
             let first_of_day = days.insert(number(taken, DAY));
-            let recent = line.len() - at <= ALL_MOST || first_of_minute;
+            let recent = line.len() - at <= MAX_ALL || first_of_minute;
             (age < self.all && recent)
                 || (age < self.hourly && first_of_hour)
                 || (age < self.daily && first_of_day)
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn a_volume_snapshotted_ten_times_a_second_has_a_bounded_line() {
         let kept = pruned(&line(&vec![100; 50_000]), &by_scale(NOW));
-        assert!((ALL_MOST..ALL_MOST + 70).contains(&kept.len()), "{}", kept.len());
+        assert!((MAX_ALL..MAX_ALL + 70).contains(&kept.len()), "{}", kept.len());
     }
 
     #[test]

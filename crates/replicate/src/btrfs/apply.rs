@@ -25,7 +25,7 @@ use crate::fs::path::split;
 use crate::fs::xattr::{LISTS, removed};
 
 /// Files that are kept open until their content is on the disk.
-const UNSETTLED_MOST: usize = 32;
+const MAX_UNSETTLED: usize = 32;
 /// A new file may inherit one from the folder that a stream makes it in. The stream says itself what it is to have.
 const ACCESS_ACL: &[u8] = LISTS[0];
 
@@ -246,7 +246,7 @@ impl Apply {
             Some(opened) if opened.0 == path => opened,
             other => {
                 self.unsettled.extend(other.map(|(_, file)| file));
-                if self.unsettled.len() >= UNSETTLED_MOST {
+                if self.unsettled.len() >= MAX_UNSETTLED {
                     self.settle()?;
                 }
                 (path.to_vec(), regular(&self.root, path, OFlags::WRONLY)?)

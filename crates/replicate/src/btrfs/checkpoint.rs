@@ -1,4 +1,4 @@
-//! A part of a long stream, kept so that it is not sent again after a restart.
+//! Saves part of a long stream so that it is not sent again after a restart.
 //!
 //! A stream that was cut goes on from memory and from what `receiving` holds. A process that starts
 //! again has neither: what it was writing may be half done. So now and then a snapshot is made of

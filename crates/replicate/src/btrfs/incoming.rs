@@ -16,7 +16,7 @@ use super::stream::{self, Command, HEAD, OPENING, Time};
 use super::volume::Volume;
 use super::{checkpoint, subvolume};
 use crate::error::{BackendError, Result};
-use crate::fs::writeback::Behind;
+use crate::fs::writeback::Writeback;
 use crate::fs::{failpoint, reserve};
 use crate::model::{SnapshotInfo, StreamHeader};
 
@@ -187,7 +187,7 @@ impl Volume {
         let base = partial.header.base.map(|guid| self.snapshot_path(&guid));
         let mut apply = Apply::open(&receiving, base.as_deref())
             .map_err(|e| BackendError::io("open", &receiving, e))?;
-        let mut behind = Behind::file_system(receiving.clone());
+        let mut behind = Writeback::file_system(receiving.clone());
         let mut roomy_at = partial.at;
         let mut buffer = vec![0; BUFFER];
         let mut held = partial.rest.len();

@@ -1,8 +1,5 @@
-//! What someone wrote by hand to a replica: to the subvolume that the next stream goes to, for nothing else
-//! of it can be written to without force. It is kept as a branch before a stream or a service gets the place.
-//!
-//! A stream that did not come to its end leaves that subvolume changed as well. So a folder marks it while
-//! one comes in: the file system commits it no later than anything of the stream.
+//! Detects manual changes to a replica's receiving subvolume, the only one that is writable. They
+//! are saved as a branch before a stream or a service replaces it.
 
 use std::fs;
 use std::io::ErrorKind;

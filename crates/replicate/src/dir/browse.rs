@@ -1,11 +1,10 @@
-//! A look into one snapshot of the `dir` backend: its tree is read page by page as it is asked
-//! for, and never whole. The volume's work lock is held for a page or a chunk at a time, so that a
-//! slow reader holds up no snapshot.
+//! Reads one snapshot of the `dir` backend, page by page on demand. The volume's work lock is held
+//! for one page or chunk at a time, so a slow reader delays no snapshot.
 
 use std::io::Write;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::extent_index::{At, Begun};
+use super::extent_index::{At, ExtentIndex};
 use super::manifest::{self, own};
 use super::pages::Pages;
 use super::store::{Reader, Source};
@@ -26,7 +25,7 @@ pub(super) struct SnapshotTree {
     volume: Arc<Volume>,
     guid: Guid,
     pages: Mutex<Pages>,
-    begun: Mutex<Begun>,
+    begun: Mutex<ExtentIndex>,
 }
 
 impl SnapshotTree {
@@ -182,7 +181,7 @@ impl Tree for SnapshotTree {
 }
 
 impl SnapshotTree {
-    fn begun(&self) -> MutexGuard<'_, Begun> {
+    fn begun(&self) -> MutexGuard<'_, ExtentIndex> {
         self.begun.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -26,9 +26,9 @@ const TICK_NANOS: i128 = 20_000_000;
 /// From this size on a file is not read while the service stands still, if it can be shared instead.
 const LARGE: u64 = 1024 * 1024;
 /// Most files that the first pass leaves to be shared.
-pub(crate) const LEFT_MOST: usize = 24;
+pub(crate) const MAX_LEFT: usize = 24;
 /// Most files that are shared at a time. Each stays open until it is read.
-const SHARED_MOST: usize = 48;
+const MAX_SHARED: usize = 48;
 
 /// To read so many bytes is not worth letting the service run on first, which it may use to write to them.
 const SOON: u64 = 16 * 1024 * 1024;
@@ -291,7 +291,7 @@ impl Capture<'_> {
                 *left -= 1;
                 return Ok(Some(None));
             }
-            Large::Share(_, shared) if shared.len() >= SHARED_MOST => return Ok(None),
+            Large::Share(_, shared) if shared.len() >= MAX_SHARED => return Ok(None),
             Large::Share(folder, shared) => (folder, shared),
         };
         // It waits for what is being written to the file: nothing comes to it later.

@@ -1,5 +1,5 @@
-//! Large files of a snapshot that are read piece by piece: where the lists of their extents begin, as far as they
-//! were read. So no piece costs more than the one before.
+//! Remembers positions in the extent lists of large files that are read piece by piece, so that
+//! later pieces cost no more than earlier ones.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ const FILES: usize = 8;
 
 /// The files read last, the last one first.
 #[derive(Debug, Default)]
-pub(super) struct Begun(VecDeque<File>);
+pub(super) struct ExtentIndex(VecDeque<File>);
 
 #[derive(Debug)]
 struct File {
@@ -29,7 +29,7 @@ pub(super) struct At {
     pub(super) start: u64,
 }
 
-impl Begun {
+impl ExtentIndex {
     /// The last list that is known to begin no later than this byte.
     pub(super) fn find(&self, path: &[u8], offset: u64) -> Option<At> {
         let file = self.0.iter().find(|file| file.path == path)?;
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn a_piece_is_found_from_where_the_one_before_was_and_no_file_pushes_another_out_at_once() {
-        let mut begun = Begun::default();
+        let mut begun = ExtentIndex::default();
         let lists: Arc<[ChunkHash]> = (0..4).map(|number| ChunkHash([number; 32])).collect();
         let at = |number: usize| At { lists: lists.clone(), number, start: number as u64 * 100 };
         assert!(begun.find(b"a", 0).is_none());
@@ -69,7 +69,7 @@ mod tests {
             begun.note(b"a", &at(number));
             begun.note(b"b", &at(0));
         }
-        let found = |begun: &Begun, path: &[u8], offset| {
+        let found = |begun: &ExtentIndex, path: &[u8], offset| {
             begun.find(path, offset).map(|at| (at.number, at.start))
         };
         assert_eq!(found(&begun, b"a", 0), Some((0, 0)));

@@ -1,5 +1,5 @@
-//! Reads the frames of an incoming stream: first those kept from an earlier attempt, then those
-//! that come, which are kept on the way. No length is believed before it is checked.
+//! Reads the frames of an incoming stream: first those saved from an earlier attempt, then new
+//! ones, which it saves too. Every length is checked before it is used.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
@@ -11,22 +11,22 @@ use super::chunk::{self, FRAME_HEADER, FrameHeader};
 use super::pack::{MAGIC, Slot};
 use crate::error::{BackendError, Result};
 use crate::fs::failpoint;
-use crate::fs::writeback::Behind;
+use crate::fs::writeback::Writeback;
 
 /// One stream on its way to disk.
-pub(crate) struct Feed<'a> {
+pub(crate) struct FrameReader<'a> {
     volume: VolumeId,
     path: PathBuf,
     kept: io::Take<BufReader<File>>,
     kept_len: u64,
     input: &'a mut dyn Read,
     out: BufWriter<File>,
-    behind: Behind,
+    behind: Writeback,
     /// Bytes of the stream read so far.
     at: u64,
 }
 
-impl<'a> Feed<'a> {
+impl<'a> FrameReader<'a> {
     /// Goes on with the stream of which the file at `path` holds this many bytes.
     pub(crate) fn open(
         volume: VolumeId,
@@ -45,7 +45,7 @@ impl<'a> Feed<'a> {
             kept_len,
             input,
             out: BufWriter::with_capacity(256 * 1024, file),
-            behind: Behind::file(path.to_owned()),
+            behind: Writeback::file(path.to_owned()),
             at: 0,
         })
     }

@@ -1,5 +1,5 @@
-//! Whether a replica's live folder has room to follow. A snapshot is small where much in it is alike, and its
-//! folder holds all of it as often as it comes: one must not fill the disk that other volumes are on.
+//! Checks that a replica's live directory has space for a snapshot. Snapshots are deduplicated and
+//! the live directory is not, so a small snapshot could fill the disk.
 
 use std::collections::HashMap;
 

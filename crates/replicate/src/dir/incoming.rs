@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use flocker_base::durable;
 
-use super::frame_reader::Feed;
+use super::frame_reader::FrameReader;
 use super::outgoing::Detail;
 use super::pack::{MAGIC, Slot};
 use super::state::{Kept, Live, State};
@@ -157,7 +157,7 @@ impl Volume {
         offset: u64,
         input: &mut dyn Read,
     ) -> Result<Vec<Slot>> {
-        let mut feed = Feed::open(self.id, &self.part_path(), offset, input)?;
+        let mut feed = FrameReader::open(self.id, &self.part_path(), offset, input)?;
         let slots = feed.frames(header.length);
         let flushed = feed.flush();
         // What the disk has lost is told once alone, and not to whoever syncs it after this.

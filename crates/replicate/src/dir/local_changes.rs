@@ -1,5 +1,5 @@
-//! What someone wrote by hand to a replica's live folder, which is to equal a snapshot: it is kept as a
-//! branch, and then replaced. None of it may get into a snapshot of the main line, and none may be lost.
+//! Detects manual changes to a replica's live directory, which should equal a snapshot. They are
+//! saved as a branch before the directory is replaced: none is lost, and none enters the main line.
 
 use std::io;
 

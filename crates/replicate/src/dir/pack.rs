@@ -14,7 +14,7 @@ use flocker_base::durable;
 
 use super::chunk::{ChunkHash, FRAME_HEADER, FrameHeader};
 use crate::error::{BackendError, Result};
-use crate::fs::writeback::Behind;
+use crate::fs::writeback::Writeback;
 use crate::fs::{failpoint, reserve};
 
 /// What a pack, and a stream kept on disk, begins with. The last byte is the version.
@@ -49,7 +49,7 @@ pub(crate) struct PackWriter {
     file: BufWriter<File>,
     /// How much was written when it was last seen that the disk has room for it.
     roomy_at: u64,
-    behind: Behind,
+    behind: Writeback,
     at: u64,
     slots: Vec<Slot>,
 }
@@ -70,7 +70,7 @@ impl PackWriter {
         let io = |e| BackendError::io("create", &path.0, e);
         let mut file = BufWriter::with_capacity(256 * 1024, file);
         file.write_all(MAGIC).map_err(io)?;
-        let behind = Behind::file(path.0.clone());
+        let behind = Writeback::file(path.0.clone());
         Ok(Self { path, file, roomy_at: 0, behind, at: MAGIC.len() as u64, slots: Vec::new() })
     }
 

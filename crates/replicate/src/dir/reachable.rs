@@ -1,5 +1,5 @@
-//! Which chunks the trees of snapshots need. What hangs below a damaged part of a tree can't be known: whoever
-//! asks decides whether that ends it all.
+//! Finds the chunks that snapshots refer to. References below a damaged page are unknown; the
+//! caller decides whether that is an error.
 
 use std::collections::HashSet;
 

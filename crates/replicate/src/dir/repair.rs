@@ -1,6 +1,6 @@
-//! Puts right what the disk has spoilt: chunks, from the same snapshot as another node has it, and the
-//! files of a replica's live folder, from the chunks. A chunk is taken only if it has the hash that it
-//! is known by. A writable live folder is its service's and is never touched.
+//! Repairs disk corruption: chunks from another node's replica of the same snapshot, and the files
+//! in a replica's live directory from the chunks. A chunk is accepted only if its hash matches. A
+//! writable live directory is never touched.
 
 use std::fs::File;
 use std::io::{self, Write};

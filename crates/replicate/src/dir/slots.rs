@@ -1,34 +1,34 @@
-//! Places for work that reads much: more of it at once only makes each piece slower, and keeps
-//! services frozen for longer. Nothing else waits here.
+//! Limits how many read-heavy operations run at once. More would slow each down and keep services
+//! frozen for longer.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 
 /// So many may work at once.
 #[derive(Debug)]
-pub(crate) struct Turns {
+pub(crate) struct Slots {
     free: Mutex<usize>,
     freed: Condvar,
 }
 
 /// A place; given back when dropped.
-pub(crate) struct Turn<'a>(&'a Turns);
+pub(crate) struct SlotGuard<'a>(&'a Slots);
 
-impl Turns {
+impl Slots {
     pub(crate) const fn new(places: usize) -> Self {
         Self { free: Mutex::new(places), freed: Condvar::new() }
     }
 
     /// Blocks until there is a place.
-    pub(crate) fn wait(&self) -> Turn<'_> {
+    pub(crate) fn wait(&self) -> SlotGuard<'_> {
         let free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
         let mut free =
             self.freed.wait_while(free, |free| *free == 0).unwrap_or_else(PoisonError::into_inner);
         *free -= 1;
-        Turn(self)
+        SlotGuard(self)
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for SlotGuard<'_> {
     fn drop(&mut self) {
         *self.0.free.lock().unwrap_or_else(PoisonError::into_inner) += 1;
         self.0.freed.notify_one();

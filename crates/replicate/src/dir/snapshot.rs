@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use flocker_base::{Epoch, Head, WallTime};
 
-use super::capture::{Cached, Capture, LEFT_MOST, Large, looks_the_same, same, unchanged};
+use super::capture::{Cached, Capture, Large, MAX_LEFT, looks_the_same, same, unchanged};
 use super::chunk::ChunkHash;
 use super::manifest::{Manifest, ManifestError};
 use super::pack::PackWriter;
@@ -204,7 +204,7 @@ impl Volume {
         let folder = self.path("");
         let shares =
             File::open(&mark_path).is_ok_and(|mark| reflink::aside(mark, &folder).is_some());
-        let large = if shares { Large::Leave(&folder, LEFT_MOST) } else { Large::Read };
+        let large = if shares { Large::Leave(&folder, MAX_LEFT) } else { Large::Read };
         let found = seen.len();
         let first = Capture { reading, large, later: None }.pass(seen, known.unwrap_or(&[]))?;
         // What was left to the second pass is new, also if nothing was known of it.

@@ -503,7 +503,7 @@ fn master_again(master: &Fresh) -> DirBackend {
         folder: master.folder.path().to_owned(),
         held: File::open(master.folder.path()).expect("open"),
         volumes: Mutex::default(),
-        snapshots: Turns::new(SNAPSHOTS),
+        snapshots: Slots::new(SNAPSHOTS),
         clock: Arc::new(SystemClock),
         _lock: Lock(File::open(master.folder.path().join("lock")).expect("open")),
     }

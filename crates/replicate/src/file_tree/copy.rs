@@ -1,5 +1,4 @@
-//! Writes what a snapshot holds into a folder: out to where a person looks at it, or back into a
-//! live volume.
+//! Copies files out of a snapshot: an export to a directory, or a restore into a live volume.
 //!
 //! Whoever writes to the target folder meanwhile may be hostile: every path is opened beneath it and
 //! no symbolic link is followed. Nothing that is there is overwritten: what was in the way is kept

@@ -1,5 +1,5 @@
-//! What differs between two snapshots, path by path. Both are walked side by side, a page of a
-//! folder at a time, so that memory is bounded whatever they hold. It reads no content.
+//! The differences between two snapshots, path by path. Both are walked together, one page of a
+//! directory at a time, so memory is bounded. No file content is read.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;

@@ -1,5 +1,5 @@
-//! A print of a whole snapshot: the same on every node that holds it as it was taken. Making one reads
-//! every byte, so it takes its time and is slowed down by whoever asks for it.
+//! The digest of a whole snapshot, equal on every node that holds it intact. Computing it reads
+//! every byte, at a pace that the caller sets.
 
 use std::io::{self, Write};
 

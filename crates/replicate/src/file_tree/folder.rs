@@ -1,5 +1,5 @@
-//! A snapshot that is a folder of its own, as on btrfs and ZFS. It is read through one open
-//! directory, beneath which every path is opened; nothing outside it is ever reached.
+//! A snapshot that is a directory, as on btrfs and ZFS. Every path is opened beneath one directory
+//! handle, so nothing outside it can be reached.
 
 use std::collections::BTreeMap;
 use std::ffi::CStr;

@@ -1,6 +1,5 @@
-//! A snapshot as a folder of this machine: a file system that this process serves, and that is only
-//! read. The system asks (FUSE), a [`Tree`] answers: so it does not matter on what storage the snapshot
-//! is, or on which node. It never writes, and never shows anything but the one snapshot.
+//! Mounts a snapshot read-only through FUSE. A [`Tree`] answers the kernel's requests, so the
+//! snapshot can be on any backend and any node.
 //!
 //! A snapshot does not change, so the system may keep for a day what it was told.
 

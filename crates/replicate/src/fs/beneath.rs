@@ -1,7 +1,5 @@
-//! Opens paths beneath one folder and never outside it: no `..`, no absolute path, no symbolic
-//! link on the way, whoever swaps what meanwhile.
-//!
-//! `openat2` does it in the kernel; where it is missing the path is walked part by part.
+//! Opens paths beneath one directory and never outside it. It follows no `..`, absolute path or
+//! symbolic link, even if entries are swapped concurrently.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};

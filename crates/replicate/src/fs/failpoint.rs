@@ -1,5 +1,5 @@
-//! Where tests let a step on the disk fail, as a full disk or a crash would. In production this
-//! is nothing at all, and it must stay so.
+//! Points at which tests make a disk operation fail, as a full disk or a crash would. Outside tests
+//! they compile to nothing.
 
 /// Passes this point. In a test build it fails there if a test asked for it.
 #[cfg(not(test))]

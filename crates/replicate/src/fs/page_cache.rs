@@ -1,5 +1,5 @@
-//! What memory still holds of files. Whoever wants to know what the disk has must not be shown that; and whoever wants
-//! to know when a file changes has to have it written first.
+//! Controls the page cache: drops a file's pages so that a read reaches the disk, and starts
+//! writeback so that the next write is noticed.
 
 use std::os::fd::{AsFd, AsRawFd};
 

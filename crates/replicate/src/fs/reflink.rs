@@ -1,5 +1,5 @@
-//! Files that share their content on the disk until one of them is written to (`FICLONE`): on btrfs, XFS
-//! and some others. Where a file system has none of it, whoever asks copies.
+//! Copy-on-write file clones (`FICLONE`) on btrfs, XFS and some other file systems. Elsewhere the
+//! caller copies.
 
 use std::fs::File;
 use std::os::fd::AsFd;

@@ -1,5 +1,5 @@
-//! Room that is left to others. Volumes, and the agent's own files, share a disk: what comes in from elsewhere and what is
-//! kept of itself must not take the last of it.
+//! The free space that replication leaves alone. Volumes share a disk with the agent's own files,
+//! and neither incoming streams nor snapshots may fill it.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use crate::error::{BackendError, Result};
 pub(crate) const STEP: u64 = 32 * 1024 * 1024;
 /// This part of a disk is left, but never more than is enough for the agent's own files and a moment of any service's.
 const LEFT_PART: u64 = 100;
-const LEFT_MOST: u64 = 256 * 1024 * 1024;
+const MAX_LEFT: u64 = 256 * 1024 * 1024;
 
 /// How many bytes may be written at a path.
 pub(crate) type Room = fn(&Path) -> Result<u64>;
@@ -17,7 +17,7 @@ pub(crate) type Room = fn(&Path) -> Result<u64>;
 /// Without leaving others too little.
 pub(crate) fn room(path: &Path) -> Result<u64> {
     let (free, all) = of_disk(path)?;
-    Ok(free.saturating_sub((all / LEFT_PART).min(LEFT_MOST)))
+    Ok(free.saturating_sub((all / LEFT_PART).min(MAX_LEFT)))
 }
 
 /// All that there is, for what a service waits for.

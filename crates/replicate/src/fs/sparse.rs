@@ -1,4 +1,4 @@
-//! Makes a stretch of a file a hole, or zeros where the file system has none.
+//! Punches a hole in a file, or writes zeros where the file system cannot.
 
 use std::fs::File;
 use std::io;

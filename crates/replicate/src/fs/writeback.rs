@@ -1,6 +1,6 @@
-//! Has the disk write what is still coming in, beside whoever takes it in, so that the sync at the end has
-//! little left to wait for. It is haste and no promise. But what the system could not write it tells once: whoever
-//! relies on a sync of a file that was opened later asks here as well.
+//! Flushes a file in the background while it is written, so that the final sync is short. This
+//! gives no durability by itself. The kernel reports a write error only once, so a caller that
+//! syncs through a descriptor opened later must also check here.
 
 use std::fs::File;
 use std::io;
@@ -15,14 +15,14 @@ const STEP: u64 = 16 * 1024 * 1024;
 type How = fn(&File) -> rustix::io::Result<()>;
 
 /// The thread that syncs. It ends with this.
-pub(crate) struct Behind {
+pub(crate) struct Writeback {
     path: PathBuf,
     sync: How,
     since: u64,
     thread: Option<(SyncSender<()>, JoinHandle<io::Result<()>>)>,
 }
 
-impl Behind {
+impl Writeback {
     /// For the file at this path.
     pub(crate) const fn file(path: PathBuf) -> Self {
         Self { path, sync: |file| rustix::fs::fdatasync(file), since: 0, thread: None }
@@ -73,7 +73,7 @@ impl Behind {
     }
 }
 
-impl Drop for Behind {
+impl Drop for Writeback {
     fn drop(&mut self) {
         if let Some((wake, thread)) = self.thread.take() {
             drop(wake);

@@ -1,6 +1,7 @@
-//! Extended attributes, access control lists among them: which are kept, how they are read and set.
+//! Reads and sets extended attributes, including access control lists.
 //!
-//! What belongs to a machine's own policy (SELinux, integrity measurement) is never read or set.
+//! Attributes that belong to a machine's own policy (SELinux, integrity measurement) are never read
+//! or set.
 
 use std::io;
 use std::os::fd::AsFd;

@@ -1,5 +1,5 @@
-//! The shell of the schedule: one task that waits, steps the core and runs its commands. It
-//! decides nothing.
+//! The driver of the schedule: one task that waits for events, steps the core and runs its
+//! commands. It makes no decisions.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, PoisonError};

@@ -30,7 +30,7 @@ impl Source for Outgoing {
 
     fn keep(&self, base: Option<Guid>, snapshot: Guid) -> Box<dyn Send> {
         if base.is_none() {
-            self.from.inner.tell(Event::Begun(self.volume, self.to, snapshot));
+            self.from.inner.tell(Event::ExtentIndex(self.volume, self.to, snapshot));
         }
         let both = base.into_iter().chain([snapshot]);
         Box::new(both.map(|guid| self.from.keep(self.volume, guid)).collect::<Vec<_>>())

@@ -105,7 +105,7 @@ pub(crate) enum Event {
     /// A stream that was asked for here ended.
     Sent(VolumeId, StoreId, Result<Delivered, Undelivered>),
     /// A replica is being sent all of this snapshot, which need not be the newest.
-    Begun(VolumeId, StoreId, Guid),
+    ExtentIndex(VolumeId, StoreId, Guid),
     /// Someone else took a snapshot; the newest one is this.
     Noticed(VolumeId, Option<SnapshotInfo>),
     /// Someone else brought a replica up to this snapshot.
@@ -207,7 +207,7 @@ impl Schedule {
                 );
                 self.sent(now, jitter, volume, to, result);
             }
-            Event::Begun(volume, to, whole) => {
+            Event::ExtentIndex(volume, to, whole) => {
                 if let Some(target) = self.target(volume, to) {
                     target.begin(now, whole);
                     self.changed.insert(volume);

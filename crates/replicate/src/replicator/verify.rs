@@ -1,5 +1,5 @@
-//! Reading whole copies to see whether they are sound: as slowly as it has to be, and of snapshots that
-//! are kept for as long as it takes.
+//! Verifies replicas by reading them whole, at a limited rate. A snapshot is not pruned while it is
+//! being read.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,9 +1,5 @@
-//! How hard a stream is compressed: the pure core. It goes by what it is told of time and size and
-//! compresses nothing itself.
-//!
-//! The stream goes as fast as the slower of two allows: this machine, which reads and compresses,
-//! and the link, which takes what is left. While the link is what is waited for, more effort pays;
-//! once it is this machine, less does. Content that hardly shrinks is sent as it is.
+//! Chooses the compression level of a stream from measured times and sizes. It compresses nothing
+//! itself.
 
 use std::time::Duration;
 
@@ -18,7 +14,7 @@ const PAUSE: (u64, u64) = (8 * 1024 * 1024, 512 * 1024 * 1024);
 
 /// One stream's effort.
 #[derive(Clone, Debug)]
-pub(crate) struct Effort {
+pub(crate) struct CompressionLevel {
     step: usize,
     raw: u64,
     packed: u64,
@@ -41,7 +37,7 @@ pub(crate) struct Spent {
     pub(crate) waiting: Duration,
 }
 
-impl Effort {
+impl CompressionLevel {
     pub(crate) const fn new() -> Self {
         Self {
             step: FIRST,
@@ -105,7 +101,7 @@ mod tests {
     /// A machine that compresses so many MB/s at each level, and a link. Answers the levels used
     /// for the last pieces and the rate of content, in MB/s, over them.
     fn run(compress: [f64; 6], percent: [usize; 6], link: f64) -> (Vec<Option<i32>>, f64) {
-        let mut effort = Effort::new();
+        let mut effort = CompressionLevel::new();
         let (mut levels, mut time) = (Vec::new(), 0.0);
         for round in 0..800 {
             let level = effort.level();

@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use flocker_base::{BootTime, Clock};
 use tokio::sync::mpsc;
 
-use super::compression::{Effort, Spent};
+use super::compression::{CompressionLevel, Spent};
 use super::wire::DATA_MAX;
 
 /// Pieces that wait between a stream and the disk.
@@ -63,7 +63,7 @@ pub(crate) fn from_backend(clock: Arc<dyn Clock>) -> (PipeWriter, mpsc::Receiver
         sender,
         buffer: BytesMut::with_capacity(DATA_MAX),
         hasher: blake3::Hasher::new(),
-        packer: Packer { effort: Effort::new(), zstd: None },
+        packer: Packer { effort: CompressionLevel::new(), zstd: None },
         last: clock.boot(),
         clock,
     };
@@ -182,7 +182,7 @@ impl Write for PipeWriter {
 }
 
 struct Packer {
-    effort: Effort,
+    effort: CompressionLevel,
     /// The compressor and its level.
     zstd: Option<(i32, zstd::bulk::Compressor<'static>)>,
 }

@@ -1,5 +1,5 @@
-//! The taking side: tells what it has, takes in what is offered, and acknowledges it when it is
-//! durable. The live folder follows after the acknowledgement.
+//! The receiving side: reports what it has, stores what is offered, and acknowledges it once it is
+//! durable. The live directory is updated after the acknowledgement.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The giving side: offers the newest snapshot on top of the newest common base, sends what the
-//! taker lacks, and counts only what the taker acknowledges as durable.
+//! The sending side: offers the newest snapshot on top of the newest common base, sends what the
+//! receiver lacks, and counts only what the receiver acknowledges as durable.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Takes the snapshots that many volumes ask for at the same time with one command: ZFS commits
-//! them together, so that a thousand cost about as much as one.
+//! Takes the snapshots that several volumes request at the same time with one command. ZFS commits
+//! them together, so a thousand cost about as much as one.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -1,5 +1,5 @@
-//! A look into a snapshot: a clone of it, mounted read-only for as long as someone looks. Both
-//! ZFS have that; only one shows snapshots in a folder by itself.
+//! Reads a snapshot through a temporary read-only clone. Clones work on both OpenZFS and zfs-fuse,
+//! which has no snapshot directory.
 
 use std::fs::File;
 use std::io::Write;
@@ -41,19 +41,19 @@ impl Look {
     }
 
     /// The snapshot as a tree.
-    pub(crate) fn into_tree(self) -> Result<LookTree> {
-        Ok(LookTree { tree: FolderTree::new(&self.path)?, _look: self })
+    pub(crate) fn into_tree(self) -> Result<CloneTree> {
+        Ok(CloneTree { tree: FolderTree::new(&self.path)?, _look: self })
     }
 }
 
 /// The same as a tree. Its folder is closed before the clone goes.
 #[derive(Debug)]
-pub(crate) struct LookTree {
+pub(crate) struct CloneTree {
     tree: FolderTree,
     _look: Look,
 }
 
-impl Tree for LookTree {
+impl Tree for CloneTree {
     fn look(&self, path: &[u8]) -> Result<Option<FileInfo>> {
         self.tree.look(path)
     }

@@ -1,5 +1,5 @@
-//! What a receiver says of itself before a stream begins: which streams its pool takes, and where
-//! to go on with one that was cut. Pure; it comes from another node.
+//! What a receiver announces before a stream: the stream features that its pool accepts, and where
+//! to resume an interrupted stream. It is input from another node.
 
 use crate::model::MAX_DETAIL;
 

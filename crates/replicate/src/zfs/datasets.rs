@@ -1,5 +1,5 @@
-//! What ZFS holds of a volume, as one listing tells it, and how its parts descend from one
-//! another. Pure.
+//! The datasets and snapshots of a volume, parsed from one listing, and how they descend from each
+//! other.
 //!
 //! A volume is a dataset that is never mounted, and in it numbered datasets with the snapshots.
 //! Where a snapshot lies says nothing about whether it is on the main line (`record.rs` does):

@@ -1,6 +1,5 @@
-//! What someone wrote by hand to a replica, whose dataset is to equal its newest snapshot: it was made writable and
-//! mounted for that. It is kept as a branch before a stream or a service gets its place, and never gets into the
-//! main line.
+//! Detects manual changes to a replica's dataset, which should equal its newest snapshot. They are
+//! saved as a branch before a stream or a service replaces it, and never enter the main line.
 
 use super::name;
 use super::record::Live;

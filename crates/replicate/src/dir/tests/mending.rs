@@ -167,7 +167,7 @@ fn of_many_large_files_a_few_are_shared_and_all_are_kept() {
     let backend = DirBackend::open(disk.path().join("dir")).expect("opens");
     backend.create(V).expect("create");
     let live = backend.promote(V).expect("promote");
-    let many = capture::LEFT_MOST + 3;
+    let many = capture::MAX_LEFT + 3;
     for number in 0..many {
         fs::write(live.join(number.to_string()), noise(1, 1 << 20)).expect("write");
     }

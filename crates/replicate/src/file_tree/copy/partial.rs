@@ -1,5 +1,5 @@
-//! What comes back is written under a name of its own, beside where it belongs. Nobody ever misses anything of such a
-//! name: the next restore to the same folder removes what a crash left of it.
+//! Temporary names for files that are being restored. The next restore to the same directory
+//! removes any that a crash left behind.
 
 use std::collections::BTreeSet;
 use std::io;

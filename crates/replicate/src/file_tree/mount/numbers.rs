@@ -1,5 +1,5 @@
-//! What the system knows of a mounted snapshot: files by number, and folders that are being listed. It
-//! holds no more than the system does, which says when it forgets a file or closes a folder.
+//! The inode numbers and open directory listings of a mounted snapshot. An entry is dropped when
+//! the kernel forgets the file or closes the directory.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,6 +1,5 @@
-//! When it is found out which volumes changed. A look may cost all of the storage something, and volumes that
-//! change should not pay for those that rest: so these are looked at together, and those that change all the time
-//! get their snapshots without a look. Pure.
+//! Decides when volumes are polled for changes. A poll can load the whole storage, so idle volumes
+//! are polled together, and volumes that change constantly get their snapshots without one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +15,7 @@ const TOGETHER: Duration = Duration::from_secs(1);
 /// A volume in which nothing changed, which took long to see, rests for so many times as long, and for no longer
 /// than the latter.
 const REST: u32 = 10;
-const REST_MOST: Duration = Duration::from_secs(60);
+const MAX_REST: Duration = Duration::from_secs(60);
 
 impl Schedule {
     /// The query about all volumes that are due. Those that change all the time get a snapshot unasked, and those
@@ -74,7 +73,7 @@ impl Schedule {
 
     /// Leaves the disk some rest after a look that took so long for nothing.
     pub(super) fn rest_after(&mut self, now: BootTime, volume: VolumeId, took: Duration) {
-        let until = now + took.saturating_mul(REST).min(REST_MOST);
+        let until = now + took.saturating_mul(REST).min(MAX_REST);
         let stage = self.masters.get(&volume).map(|master| master.stage);
         if matches!(stage, Some(Stage::Rests(due)) if due < until) {
             self.rest(volume, until);

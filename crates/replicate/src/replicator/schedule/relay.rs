@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const FIRST_PATIENCE: Duration = Duration::from_secs(60);
 /// A way that failed is not taken again for so long, and then for twice as long each time up to the latter.
 const AGAIN: Duration = Duration::from_secs(10);
-const AGAIN_AT_MOST: Duration = Duration::from_secs(300);
+const MAX_AGAIN_AT: Duration = Duration::from_secs(300);
 
 /// What is known of a replica's way.
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ enum Next {
 impl Way {
     /// The way failed, or brought nothing: the next stream goes from here.
     pub(super) fn failed(&mut self, now: BootTime) {
-        let pause = AGAIN.saturating_mul(1 << self.failures.min(10)).min(AGAIN_AT_MOST);
+        let pause = AGAIN.saturating_mul(1 << self.failures.min(10)).min(MAX_AGAIN_AT);
         self.failures += 1;
         self.direct_until = now + pause;
     }

@@ -85,7 +85,7 @@ fn what_a_first_copy_is_made_of_is_kept_until_it_is_there() {
     assert_eq!(core.step(at(1), EVEN, taken(1)), [Command::Send(V, A)]);
     core.step(at(2), EVEN, Event::Noticed(V, Some(snapshot(2))));
     // There was a newer one once the replica had answered.
-    core.step(at(3), EVEN, Event::Begun(V, A, [2; 16]));
+    core.step(at(3), EVEN, Event::ExtentIndex(V, A, [2; 16]));
     core.step(at(4), EVEN, Event::Noticed(V, Some(snapshot(3))));
     let pinned = |core: &Schedule| -> BTreeSet<Guid> {
         core.progress(V).expect("known").pinned.into_values().flatten().collect()
