@@ -15,15 +15,15 @@
 //! - A token for a limited number of nodes is redeemed by its issuer alone, which spends a use
 //!   durably before it signs.
 
+mod admission;
 mod client;
-mod door;
-mod doorkeeper;
 mod exchange;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 mod limiter;
 mod reach;
 mod redemptions;
+mod server;
 mod token;
 
 use std::net::SocketAddr;
@@ -31,9 +31,9 @@ use std::net::SocketAddr;
 use flocker_base::StoreId;
 use serde::{Deserialize, Serialize};
 
+pub use self::admission::{Admitted, Preset, Refusal};
+pub use self::server::{BlockedTokens, Doorkeeper, Roster, TokenSource};
 pub use client::{Attempt, JoinError, Joined, Newcomer, join, join_as};
-pub use door::{Admitted, Preset, Refusal};
-pub use doorkeeper::{BlockedTokens, Doorkeeper, Roster, TokenSource};
 pub use exchange::{MAX_REPLY_BYTES, MAX_REQUEST_BYTES, Takes};
 pub use redemptions::{RedeemError, Redemptions};
 pub use token::{DEFAULT_PORT, JoinString, JoinStringError, Seed, Token, TokenError};

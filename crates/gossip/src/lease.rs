@@ -19,25 +19,25 @@ pub mod event;
 pub mod message;
 pub mod record;
 
-mod beat;
 mod candidate;
-mod change;
 mod driver;
-mod floor;
+mod fencing;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 mod handle;
+mod heartbeat;
 mod holder;
 mod outbox;
 mod promotion;
+mod reconfiguration;
 mod release;
+mod rollback_detection;
 mod state;
 mod table;
-mod vitals;
 mod volumes;
 mod voter;
 
-pub use change::MOST_VOTERS;
+pub use self::reconfiguration::MOST_VOTERS;
 pub use config::{LeaseConfig, LeaseConfigError};
 pub use core::LeaseCore;
 pub use driver::{LeaseDriver, StartError, start};

@@ -32,6 +32,7 @@ mod decisions;
 mod edit;
 pub mod encoding;
 mod error;
+pub mod free_space;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 pub mod key;
@@ -40,7 +41,6 @@ pub mod pending;
 pub mod quarantine;
 pub mod record;
 pub mod register;
-pub mod room;
 pub mod stamp;
 pub(crate) mod store;
 pub mod sync;
@@ -56,11 +56,11 @@ pub use key::{Kind, RecordKey};
 pub use view::{Listed, MapView};
 
 use self::change::{Draft, Ended, fit, stored, unreadable};
+use self::free_space::{Disk, Endless};
 use self::outbox::Outbox;
 use self::pending::Pending;
 use self::quarantine::{ATTENDANCE, Attendance, Kept, QuarantineConfig};
 use self::record::Record;
-use self::room::{Disk, Endless};
 use self::stamp::HybridClock;
 use self::store::{MapStore, Side};
 use self::tree::{Hash, HashTree};
@@ -229,7 +229,7 @@ impl Map {
     /// # Errors
     /// [`MapError`]; nothing has changed then.
     pub fn edit(&self, edits: impl AsRef<[Edit]>) -> Result<(), MapError> {
-        room::check(&*self.inner.config.disk)?;
+        free_space::check(&*self.inner.config.disk)?;
         self.change(0, |draft| {
             for edit in edits.as_ref() {
                 let key = edit.key();
@@ -257,14 +257,14 @@ impl Map {
         let key = typed::placement_key(placement.volume);
         let record = Record::Placed(typed::placed(placement));
         fit(&key, &record)?;
-        room::check(&*self.inner.config.disk)?;
+        free_space::check(&*self.inner.config.disk)?;
         self.change(0, |draft| draft.take_in(&key, None, record).map(drop))
     }
 
     /// Whether the disk has the room that a change needs.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        room::check(&*self.inner.config.disk).is_ok()
+        free_space::check(&*self.inner.config.disk).is_ok()
     }
 
     /// Merges a peer's records: those that are sound are on disk when this returns. They are not
@@ -284,7 +284,7 @@ impl Map {
     /// Merges what peers sent, as one change, and passes on what changed if it came fewer than
     /// the most hops.
     fn take_in(&self, arrived: Vec<Arrived>, hops: u8) -> Result<Merged, MapError> {
-        if let Err(full) = room::check(&*self.inner.config.disk) {
+        if let Err(full) = free_space::check(&*self.inner.config.disk) {
             let why = full.to_string();
             let refused = |Arrived { from, key, .. }| Refused { from, key, why: why.clone() };
             let refused = arrived.into_iter().map(refused).collect();
@@ -347,7 +347,7 @@ impl Map {
     /// # Errors
     /// [`MapError`] if the disk fails.
     pub fn note_contact_now(&self) -> Result<(), MapError> {
-        if room::check(&*self.inner.config.disk).is_err() {
+        if free_space::check(&*self.inner.config.disk).is_err() {
             return Ok(());
         }
         let now = self.inner.clock.wall();

@@ -26,20 +26,19 @@ mod chat_id;
 mod config;
 mod core;
 mod detector;
+mod discovery;
+mod driver;
 mod event;
 mod facts;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
-mod guard;
-mod lookout;
 mod pace;
 mod pool;
-mod roll;
 mod roster;
-mod scout;
-mod shell;
 pub mod starts;
 mod transport;
+mod validate;
+mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -50,19 +49,19 @@ use flocker_base::{BootTime, Clock, ClusterId, Incarnation, StoreId};
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use self::shell::{Asked, Desk, Shell};
+use self::driver::{Asked, Desk, Shell};
 use self::transport::Inlet;
 use crate::addresses::{AddressBookStore, AddressError};
 use crate::control::{Handler, Kind, Wire};
 use crate::model::{Load, NodeFacts};
 
 pub use self::config::MembershipConfig;
+pub use self::detector::driver::{Lookout, Scope, lookout};
 pub use self::event::{Event, EventKind};
-pub use self::guard::{
+pub use self::roster::MAX_REGIONS;
+pub use self::validate::{
     MAX_ANNOUNCED_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_STATE_BYTES, MAX_STATES, MAX_VALUE_BYTES,
 };
-pub use self::lookout::{Lookout, Scope, lookout};
-pub use self::roster::MAX_REGIONS;
 
 #[cfg(test)]
 mod live;
@@ -285,7 +284,7 @@ impl Membership {
         };
         let region_inlet = inlet(Kind::Membership, Some(&node.facts.region));
         let between_inlet = inlet(Kind::Bridges, None);
-        let (desk, requests) = mpsc::channel(shell::MAX_REQUESTS);
+        let (desk, requests) = mpsc::channel(driver::MAX_REQUESTS);
         let mut announced = BTreeMap::new();
         announce(&mut announced, KEY_FACTS, facts::encode(&node.facts)?)?;
         let own = Member {
@@ -399,7 +398,7 @@ impl Membership {
     /// # Errors
     /// Any [`ValueError`]; nothing is then changed.
     pub fn set(&self, key: &str, value: impl Into<String>) -> Result<(), ValueError> {
-        if key.len() < 2 || !guard::is_key(key) {
+        if key.len() < 2 || !validate::is_key(key) {
             return Err(ValueError::Key(key.chars().take(80).collect()));
         }
         self.announce(key, value.into())

@@ -25,9 +25,9 @@ use crate::refusals::{Refusal, Refusals};
 use crate::runtime::Batching;
 use crate::{probe, socket, tls};
 
-mod door;
+mod authenticate;
 
-use door::Door;
+use self::authenticate::Door;
 
 /// What the accepting side sends first, so that the dialling side knows that it was accepted: in
 /// TLS 1.3 a client's handshake ends before its certificate is checked.

@@ -8,9 +8,9 @@ use std::time::Duration;
 use flocker_base::{BootTime, ClusterId, Name, StoreId, TokenId, WallTime};
 
 use super::KnownNode;
-use super::door::{Admitted, Door, Knock};
-use super::doorkeeper::{Roster, TokenSource};
+use super::admission::{Admitted, Door, Knock};
 use super::exchange::{Admission, Answer, Claim, MAX_REQUEST_BYTES, Reply, Request, Takes};
+use super::server::{Roster, TokenSource};
 use super::token::{JoinString, Token};
 use crate::identity::{Authority, KeyRequest, NODE_VALIDITY};
 use crate::model::TokenSpec;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flocker_base::{BootTime, Clock, ClusterId, ManualClock, Name, TokenId, WallTime};
 use proptest::prelude::*;
 
-use super::door::{Door, Knock, Passed};
+use super::admission::{Door, Knock, Passed};
 use super::exchange::{Admission, Answer, Claim, Reply, Request};
 use super::limiter::{Limiter, MAX_ADDRESSES, TRIES, WINDOW};
 use super::*;

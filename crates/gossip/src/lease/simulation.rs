@@ -7,11 +7,11 @@
 //! meshes are of the same world: see `a_large_mesh_keeps_one_master_each`.
 
 mod agent;
+mod driver;
 mod faults;
 mod mutants;
 mod network;
 mod node;
-mod shell;
 mod world;
 
 use std::collections::BTreeMap;

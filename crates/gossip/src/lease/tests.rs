@@ -4,7 +4,7 @@
 mod holder;
 mod promotion;
 mod replay;
-mod vitals;
+mod rollback_detection;
 mod voter;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,7 +4,7 @@
 use super::change::{fit, renewed};
 use super::pending::{MAX_PENDING, Pending};
 use super::record::{IntentState, Record, Tombstone};
-use super::{Amendment, Kind, Map, MapError, RecordKey, room};
+use super::{Amendment, Kind, Map, MapError, RecordKey, free_space};
 
 impl Map {
     /// Takes a record out of quarantine into the map, here and, as every edit, everywhere. A
@@ -46,7 +46,7 @@ impl Map {
         if key.kind() == Kind::PLACEMENT {
             return Err(MapError::GoesWithVolume { key: key.clone() });
         }
-        room::check(&*self.inner.config.disk)?;
+        free_space::check(&*self.inner.config.disk)?;
         self.change(0, |draft| {
             let kept = draft.kept(key)?;
             let kept = kept.ok_or_else(|| MapError::NotQuarantined { key: key.clone() })?;
@@ -63,7 +63,7 @@ impl Map {
     /// # Errors
     /// [`MapError::TooManyPending`], or if the disk fails.
     pub fn add_pending(&self, amendment: Amendment) -> Result<u64, MapError> {
-        room::check(&*self.inner.config.disk)?;
+        free_space::check(&*self.inner.config.disk)?;
         let made = self.inner.clock.wall();
         self.change(0, |draft| {
             let same = draft

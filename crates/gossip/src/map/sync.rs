@@ -17,6 +17,7 @@ use super::tree::Hash;
 mod choice;
 pub(crate) mod core;
 mod descent;
+mod driver;
 pub(crate) mod event;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
@@ -25,13 +26,12 @@ pub(crate) mod links;
 mod message;
 mod pull;
 mod refusals;
-mod shell;
 mod waiting;
 pub(crate) mod work;
 
+pub use self::driver::{MapSync, build};
 #[cfg(test)]
 pub(crate) use message::Request;
-pub use shell::{MapSync, build};
 
 /// A live node, as membership sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]

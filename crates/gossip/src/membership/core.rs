@@ -8,14 +8,14 @@ use std::time::Duration;
 use flocker_base::{BootTime, Name, StoreId};
 
 use super::bridge::{Bridge, RegionSight, Step};
-use super::roll::{Changes, Reading, Roll, Sighting};
+use super::discovery::{Scout, Way};
 use super::roster::follow::{Ask, Offer, Rosters};
 use super::roster::message::{
     self, Contact, Greeting, Notice, Reach, Request, Want, decode_digest, decode_notices,
     encode_digest, encode_notices,
 };
 use super::roster::{Part, RegionId};
-use super::scout::{Scout, Way};
+use super::view::{Changes, Reading, Roll, Sighting};
 use super::{KEY_NOTICES, KEY_ROSTER, Liveness, LocalNode, Suspicions, View};
 use crate::join::KnownNode;
 

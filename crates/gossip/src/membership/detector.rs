@@ -29,6 +29,7 @@ mod news;
 mod ring;
 mod watch;
 
+pub(crate) mod driver;
 #[cfg(test)]
 mod simulation;
 

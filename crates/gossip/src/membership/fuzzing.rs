@@ -18,14 +18,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::core::{Core, Sights};
 use super::detector::{Command, Event, Message, Verdict, Watch, WatchConfig};
-use super::guard::{Guard, MAX_VALUE_BYTES};
 use super::roster::message::{
     self, Contact, Greeting, MAX_BRIDGES, MAX_MATES, Request, Want, decode_digest, decode_greeting,
     decode_notices, decode_parts,
 };
 use super::roster::{MAX_REGIONS, Part, RegionId};
-use super::{LocalNode, Membership, MembershipConfig, Suspicions, View, chat_id};
-use super::{facts, pool};
+use super::validate::{Guard, MAX_VALUE_BYTES};
+use super::{LocalNode, Membership, MembershipConfig, Suspicions, View, chat_id, facts, pool};
 use crate::addresses::AddressBookStore;
 use crate::control::{Handler, Kind, MemoryNet};
 use crate::model::NodeFacts;

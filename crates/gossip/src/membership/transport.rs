@@ -15,8 +15,8 @@ use flocker_base::{BootTime, Clock, StoreId};
 use tokio::sync::Notify;
 
 use super::chat_id;
-use super::guard::{Guard, Reject, StateId};
 use super::pace::Pace;
+use super::validate::{Guard, Reject, StateId};
 use crate::control::{Handler, Kind, Wire};
 
 /// The most messages that wait for chitchat, and the most bytes in them.

@@ -2,8 +2,8 @@
 //! a restart, then admitted or dropped everywhere.
 
 use super::*;
+use crate::map::free_space::{Disk, MIN_FREE};
 use crate::map::quarantine::MAX_QUARANTINED;
-use crate::map::room::{Disk, MIN_FREE};
 
 const DAY: Duration = Duration::from_secs(86_400);
 

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::control::Handler;
-use crate::membership::guard::Guard;
-use crate::membership::guard::tests::{Builder, many};
+use crate::membership::validate::Guard;
+use crate::membership::validate::tests::{Builder, many};
 
 /// Keeps what a node sends.
 struct Catcher(Mutex<Vec<Bytes>>);

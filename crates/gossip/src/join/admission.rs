@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use flocker_base::{BootTime, Name, StoreId, TokenId, WallTime};
 
-use super::doorkeeper::{Roster, TokenSource};
 use super::exchange::{Claim, ExchangeError, MAX_REQUEST_BYTES, MAX_TRY_AT, Request};
 use super::limiter::{Limiter, TRIES};
+use super::server::{Roster, TokenSource};
 use crate::model::{NodeSpec, Origin, TokenSpec};
 
 /// Wrong proofs after which a token is refused at this node until it restarts.

@@ -8,8 +8,8 @@ use std::time::Duration;
 use flocker_base::{BootTime, Incarnation, Name, StoreId};
 
 use super::event::{Event, Told};
-use super::guard::StateId;
 use super::roster::{Line, Lines};
+use super::validate::StateId;
 use super::{
     ALARM_STATES, KEY_FACTS, KEY_LEFT, KEY_LOAD, KEY_ROOT, Liveness, Member, OWN_KEYS,
     STEPPED_DOWN, Suspicions, View, chat_id, facts,

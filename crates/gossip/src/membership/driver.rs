@@ -14,11 +14,11 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::core::{Command, Core, Sights};
-use super::guard::StateId;
 use super::pool::{Pool, sightings};
-use super::roll::Sighting;
 use super::roster::RegionId;
 use super::roster::message::{MAX_REQUEST, Request, encode};
+use super::validate::StateId;
+use super::view::Sighting;
 use super::{
     ALARM_STATES, Inner, KEY_FACTS, MAX_STATES, MembershipError, STEPPED_DOWN, STOPPED, Verdicts,
 };

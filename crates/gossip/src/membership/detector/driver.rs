@@ -12,9 +12,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::detector::{Command, Event, Message, Report, Verdict, Watch, WatchConfig};
-use super::{Liveness, Membership, Verdicts, View};
+use super::{Command, Event, Message, Report, Verdict, Watch, WatchConfig};
 use crate::control::{Handler, Kind, Quiet, Wire};
+use crate::membership::{Liveness, Membership, Verdicts, View};
 
 /// The most messages that wait for the watch; what does not fit is dropped.
 const MAX_WAITING: usize = 1024;
@@ -182,7 +182,7 @@ impl Lookout {
             return bridges.clone();
         }
         let region = view.nodes.get(&self.wire.local()).map(|member| &member.facts.region);
-        let watched = |member: &super::Member| {
+        let watched = |member: &crate::membership::Member| {
             member.liveness != Liveness::Left && Some(&member.facts.region) == region
         };
         let members = view.nodes.iter().filter(|(_, member)| watched(member));

@@ -1,4 +1,4 @@
-//! The member's side of a join: reads the clocks, asks the core ([`super::door`]), signs, records
+//! The member's side of a join: reads the clocks, asks the core ([`super::admission`]), signs, records
 //! and replies. It decides nothing by itself, and it answers nothing before the newcomer is
 //! recorded durably.
 
@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::Mutex;
 
 use super::KnownNode;
-use super::door::{Admitted, Door, Knock, Passed, Refusal, Turned};
+use super::admission::{Admitted, Door, Knock, Passed, Refusal, Turned};
 use super::exchange::{Admission, Answer, Claim, MAX_REPLY_BYTES, Reply};
 use super::redemptions::RedeemError;
 use crate::control::JoinHandler;
