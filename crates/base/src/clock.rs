@@ -229,6 +229,12 @@ impl Clock for ManualClock {
     }
 }
 
+/// A duration in whole milliseconds, saturating.
+#[must_use]
+pub fn millis(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -17,6 +17,7 @@ pub mod durable;
 pub mod epoch;
 pub mod ids;
 pub mod protocol;
+pub mod sync;
 
 pub use clock::{BootTime, Clock, ManualClock, SystemClock, WallTime, nap};
 pub use epoch::{Epoch, Head, SnapshotSeq};
