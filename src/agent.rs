@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use flocker_base::sync::locked;
 use flocker_base::{Clock, SystemClock};
 use flocker_gossip::lease::LeaseConfig;
 use flocker_gossip::map::quarantine::QuarantineConfig;
@@ -40,7 +41,9 @@ mod care;
 mod certificate;
 mod changes;
 mod checks;
+pub mod config;
 mod containers;
+mod context;
 mod control_plane;
 mod data_port;
 pub mod deploy;
@@ -62,6 +65,7 @@ mod masters;
 mod mender;
 pub mod mending;
 mod moving;
+mod node;
 mod nodes;
 mod noticing;
 mod observed;
@@ -86,43 +90,53 @@ mod running;
 mod scrub;
 mod secrets;
 mod seeds;
+mod service;
 mod signals;
+mod snapshot;
 mod spread;
+mod state;
 pub mod status;
 pub mod stillness;
 mod storage;
 mod story;
 mod tokens;
 mod upkeep;
+mod volume;
 mod volumes;
 pub mod voting;
 mod waiting;
 mod wake;
 mod world;
 
+use crate::api::server::{ServerConfig, serve};
+use crate::api::socket::ApiSocket;
+use crate::api::{ApiError, ErrorCode};
+use crate::guard::GuardStatus;
+use crate::supervisor::{BackOff, Supervisor};
 use advertised::Advertised;
-use answers::{Answers, Moves};
+use answers::Answers;
 use certificate::Certificate;
+use config::UpOptions;
 use containers::Containers;
-use control_plane::{ControlPlane, ControlThread, Setup};
-use data_port::{DataDialer, DataPort};
+use control_plane::{ControlPlane, ControlThread, in_use};
+use data_port::DataPort;
 use events::EventLog;
 use fence::LeaseFence;
 use guarding::Fencing;
 use home::Home;
-use images::Images;
+use node::data_dialer::DataDialer;
+use node::image_store::Images;
+use node::removed::RemovedFlag;
+use node::setup::Setup;
 use operations::AgentOperations;
 use parts::Parts;
-use revocation::{RemovedFlag, Revocation};
+use ports::links;
+use revocation::Revocation;
+use running::Moves;
+use spread::run;
+use state::{docker_volumes, health, ingress, mounts, verification};
 use storage::Storage;
 use wake::Wake;
-
-use crate::api::server::{ServerConfig, serve};
-use crate::api::socket::ApiSocket;
-use crate::api::{ApiError, ErrorCode};
-use crate::cli::options::UpOptions;
-use crate::guard::GuardStatus;
-use crate::supervisor::{BackOff, Supervisor};
 
 /// Time for each task to end when the agent stops.
 const STOP_EACH: Duration = Duration::from_secs(3);
@@ -219,7 +233,7 @@ impl Agent {
         agent.spawn_api(socket, (authority.fingerprint(), authority.is_outside()));
         observed::spawn(&agent.supervisor, &agent.parts, options.metrics);
         plugin::spawn(&agent.supervisor, &agent.parts);
-        for spawn in [upkeep::spawn, hooks::spawn, scrub::spawn, images::spawn, spread::spawn] {
+        for spawn in [upkeep::spawn, hooks::spawn, scrub::spawn, images::spawn, run::spawn] {
             spawn(&agent.supervisor, &agent.parts);
         }
         Ok(agent)
@@ -271,25 +285,25 @@ impl Agent {
             redemptions: plane.standing.redemptions.clone(),
             blocked: plane.standing.blocked.clone(),
             backend: Arc::clone(&storage.backend),
-            fitness: upkeep::Fitness::default(),
+            fitness: health::Fitness::default(),
             replicator,
             engine: Arc::new(engine),
             guard,
             admitted,
             promoted,
-            plugin: plugin::Plugin::open(options, &home.folder)?,
+            plugin: docker_volumes::Plugin::open(options, &home.folder)?,
             readied: hooks::Readied::open(&home.folder.join("readied"))?,
             masters,
-            checks: checks::Checks::open(&home.folder)?,
+            checks: verification::Checks::open(&home.folder)?,
             board: Mutex::default(),
             hands: hands::Hands::new(Arc::clone(&wake)),
             moves: Arc::new(Moves::default()),
-            mounts: history::mounts::Mounts::none(home.db.store_id()),
+            mounts: mounts::Mounts::none(home.db.store_id()),
             orders: Arc::default(),
             ready: ready::Ready::default(),
             instances: Mutex::default(),
-            spread: spread::Spread::new(home, data_peers.clone()),
-            routing: ports::Routing::default(),
+            spread: state::stateless::Spread::new(home, data_peers.clone()),
+            routing: ingress::Routing::default(),
             containers: Arc::clone(&plane.containers),
             busy: Mutex::default(),
             leaving: AtomicBool::new(false),
@@ -362,7 +376,7 @@ impl Agent {
         let p = Arc::clone(parts);
         self.supervisor.spawn("waiting edits", move |stop| waiting::run(Arc::clone(&p), stop));
         let p = Arc::clone(parts);
-        self.supervisor.spawn("links", move |stop| ports::links::run(Arc::clone(&p), stop));
+        self.supervisor.spawn("links", move |stop| links::run(Arc::clone(&p), stop));
         if let Some((address, listener)) = http {
             self.spawn_doors(address, listener, https_port);
         }
@@ -390,7 +404,7 @@ impl Agent {
         let first = Arc::new(Mutex::new(Some(socket)));
         self.supervisor.spawn("api", move |stop| {
             let (operations, path) = (operations.clone(), path.clone());
-            let taken = parts::locked(&first).take();
+            let taken = locked(&first).take();
             async move {
                 let socket = match taken {
                     Some(socket) => socket,
@@ -486,15 +500,4 @@ fn bind_http(address: Option<SocketAddr>) -> Result<Option<(SocketAddr, StdListe
     listener.set_nonblocking(true).context("cannot use the HTTP socket")?;
     let bound = listener.local_addr().context("cannot use the HTTP socket")?;
     Ok(Some((bound, listener)))
-}
-
-/// A port that is taken, as an error with its own exit code.
-fn in_use(error: flocker_quic::QuicError) -> anyhow::Error {
-    let taken = matches!(error, flocker_quic::QuicError::PortTaken { .. });
-    if taken {
-        return ApiError::new(ErrorCode::AddressInUse, error.to_string())
-            .hint("stop what uses it, or choose others with --control-port and --data-port")
-            .into();
-    }
-    error.into()
 }

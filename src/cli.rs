@@ -8,6 +8,12 @@
 //! Results go to the standard output, all else to the standard error. No command decides
 //! anything about the mesh.
 
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use clap::Parser;
+use clap::error::ErrorKind;
+
 mod args;
 mod care;
 mod care_help;
@@ -32,16 +38,10 @@ pub mod storage;
 pub mod style;
 mod up;
 
-use std::ffi::OsString;
-use std::process::ExitCode;
-
-use clap::Parser;
-use clap::error::ErrorKind;
-
 use crate::api::{ApiError, ErrorCode};
+use crate::demo::DemoOptions;
 use args::{Cli, Command};
 use commands::Context;
-use options::DemoOptions;
 use output::Ended;
 
 /// Exit code of a command whose reader went away: that of a death by SIGPIPE.

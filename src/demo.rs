@@ -11,8 +11,6 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use flocker_base::{Clock, SystemClock};
 
-use crate::cli::options::DemoOptions;
-
 mod failover;
 pub mod load;
 mod network;
@@ -22,6 +20,7 @@ mod show;
 mod steps;
 mod tail;
 
+use crate::cli::style::Style;
 use report::Report;
 use show::Show;
 use steps::Stage;
@@ -140,4 +139,19 @@ impl Drop for Folder {
             tracing::warn!(folder = %self.path.display(), %error, "cannot remove the demo's folder");
         }
     }
+}
+
+/// What `flocker demo` is to do.
+#[derive(Clone, Debug)]
+pub struct DemoOptions {
+    /// Exit after the show instead of going on until Ctrl-C.
+    pub once: bool,
+    /// The folder for everything; a new temporary one if not given.
+    pub dir: Option<PathBuf>,
+    /// Seed of the load and of all that is random in it; from the system if not given.
+    pub seed: Option<u64>,
+    /// Print the report as JSON on stdout.
+    pub json: bool,
+    /// How to colour what is printed.
+    pub style: Style,
 }

@@ -12,25 +12,25 @@ use flocker_gossip::membership::Membership;
 use flocker_gossip::model::{NodeFacts, PublicAddresses};
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::options::{Advertise, UpOptions};
+use crate::agent::config::{Advertise, UpOptions};
 
 /// How often the machine's own address is read, where nobody fixed it.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// Where peers reach this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Advertised {
-    pub(super) control: SocketAddr,
-    pub(super) data: SocketAddr,
+pub(crate) struct Advertised {
+    pub(crate) control: SocketAddr,
+    pub(crate) data: SocketAddr,
     /// Where those of other regions reach it, if that is elsewhere.
-    pub(super) public: Option<PublicAddresses>,
+    pub(crate) public: Option<PublicAddresses>,
     /// What it was read from, if it may change while the node runs.
-    pub(super) follows: Option<IpAddr>,
+    pub(crate) follows: Option<IpAddr>,
 }
 
 impl Advertised {
     /// What is told, or else what the machine's routes say.
-    pub(super) fn of(options: &UpOptions) -> Self {
+    pub(crate) fn of(options: &UpOptions) -> Self {
         let reached = |at: Advertise| PublicAddresses {
             control: SocketAddr::new(at.ip, at.control.unwrap_or(options.control_port)),
             data: SocketAddr::new(at.ip, at.data.unwrap_or(options.data_port)),
@@ -57,12 +57,12 @@ impl Advertised {
     }
 
     /// All control addresses, those for its own region first.
-    pub(super) fn controls(self) -> Vec<SocketAddr> {
+    pub(crate) fn controls(self) -> Vec<SocketAddr> {
         std::iter::once(self.control).chain(self.public.map(|at| at.control)).collect()
     }
 
     /// All data addresses likewise.
-    pub(super) fn datas(self) -> Vec<SocketAddr> {
+    pub(crate) fn datas(self) -> Vec<SocketAddr> {
         std::iter::once(self.data).chain(self.public.map(|at| at.data)).collect()
     }
 
@@ -98,7 +98,7 @@ impl Following {
 }
 
 /// Tells peers when this machine's address changes, until told to stop.
-pub(super) async fn follow(
+pub(crate) async fn follow(
     advertised: Advertised,
     membership: Membership,
     book: AddressBookStore,
@@ -125,7 +125,7 @@ pub(super) async fn follow(
 }
 
 /// What this node says of itself at present.
-pub(super) fn own(membership: &Membership) -> Option<(StoreId, NodeFacts)> {
+pub(crate) fn own(membership: &Membership) -> Option<(StoreId, NodeFacts)> {
     let (me, view) = (membership.local(), membership.view());
     let facts = view.borrow().nodes.get(&me)?.facts.clone();
     Some((me, facts))
@@ -165,7 +165,7 @@ fn loopback_of(bind: IpAddr) -> IpAddr {
 
 /// Where services listen: this machine alone reaches them, through its proxy. A node on a loopback
 /// address of its own keeps to it, so that several nodes fit on one machine.
-pub(super) fn service_address(bind: IpAddr) -> IpAddr {
+pub(crate) fn service_address(bind: IpAddr) -> IpAddr {
     if bind.is_loopback() { bind } else { Ipv4Addr::LOCALHOST.into() }
 }
 

@@ -14,22 +14,16 @@ use futures_util::future::OptionFuture;
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
-use super::checks;
-use super::discarding;
-use super::executor;
-use super::history::{holdings, orders};
-use super::images;
-use super::moving;
-use super::operations::{resolve_move, settling, stats};
-use super::parts::Parts;
-use super::promoting;
-use super::reports::own_page;
-use super::rpc::{self, Reply, Request};
-use super::running::Running;
-use super::scrub;
-use super::spread;
-use super::waiting;
-use crate::api::{ApiError, ErrorCode, MoveReport, MoveRequest};
+use crate::agent::context::lookup::still_master;
+use crate::agent::history::{holdings, orders};
+use crate::agent::moving::start::{resolve_move, start_move};
+use crate::agent::moving::{forecast, trial};
+use crate::agent::operations::{settling, stats};
+use crate::agent::parts::Parts;
+use crate::agent::reports::own_page;
+use crate::agent::rpc::{self, Reply, Request};
+use crate::agent::{checks, discarding, executor, images, promoting, scrub, spread, waiting};
+use crate::api::{ApiError, ErrorCode, MoveRequest};
 
 /// How long this node may take to serve what it was asked to take over; less than what the asker
 /// waits, so that the answer is heard.
@@ -37,45 +31,23 @@ const TAKEOVER: Duration = Duration::from_secs(14);
 /// Most snapshots of one volume that a peer is told of.
 const MAX_SNAPSHOTS: usize = 4_096;
 
-/// Moves that run or ran on this node.
-pub(super) type Moves = Running<MoveReport>;
-
-/// Starts a move on this node, the volume's master, and returns at once.
-pub(super) fn start_move(parts: &Arc<Parts>, request: &MoveRequest) -> Result<u64, ApiError> {
-    let plan = resolve_move(parts, request)?;
-    let text = format!("move {} to {}", request.service, parts.name_of(plan.target));
-    let hand = parts.hands.take(plan.volume.id, text, parts.now()).map_err(|other| {
-        ApiError::new(ErrorCode::Busy, format!("{} is under way ({})", other.text, other.step))
-            .hint("wait for it to end: flocker status")
-    })?;
-    let parts = Arc::clone(parts);
-    let moves = Arc::clone(&parts.moves);
-    Ok(moves.start(move |lines| async move {
-        let outcome = moving::run(&parts, hand, &plan, lines).await;
-        if let Err(error) = &outcome {
-            tracing::warn!(%error, service = %plan.service.name, "the move failed");
-        }
-        outcome
-    }))
-}
-
 /// The handler of agents' requests. The parts come once they are composed; a request before that
 /// is refused. Answers are worked out on the main runtime: the control plane's own thread, which
 /// calls this, must not wait for a disk.
 #[derive(Debug)]
-pub(super) struct Answers {
+pub(crate) struct Answers {
     parts: OnceLock<Arc<Parts>>,
     runtime: Handle,
     tasks: TaskTracker,
 }
 
 impl Answers {
-    pub(super) fn new(runtime: Handle) -> Self {
+    pub(crate) fn new(runtime: Handle) -> Self {
         Self { parts: OnceLock::new(), runtime, tasks: TaskTracker::new() }
     }
 
     /// The parts are there: answers can be given.
-    pub(super) fn ready(&self, parts: Arc<Parts>) {
+    pub(crate) fn ready(&self, parts: Arc<Parts>) {
         // Called once; a second call would keep the first parts.
         drop(self.parts.set(parts));
     }
@@ -107,7 +79,7 @@ impl Handler for Answers {
 
 async fn forecast(parts: &Parts, request: &MoveRequest) -> Result<Reply, ApiError> {
     let plan = resolve_move(parts, request)?;
-    Box::pin(moving::forecast::forecast(parts, &plan)).await.map(Reply::Forecast)
+    Box::pin(forecast::forecast(parts, &plan)).await.map(Reply::Forecast)
 }
 
 async fn have_image(parts: &Arc<Parts>, volume: VolumeId, image: &str) -> Result<Reply, ApiError> {
@@ -221,7 +193,7 @@ async fn take_over(
     on_trial: bool,
 ) -> Result<Reply, ApiError> {
     may_lead(parts)?;
-    let trial = OptionFuture::from(on_trial.then(|| moving::trial::begin(parts, volume, from)));
+    let trial = OptionFuture::from(on_trial.then(|| trial::begin(parts, volume, from)));
     parts.board().invited(volume);
     parts.wake.for_volume(volume);
     let serving = tokio::select! {
@@ -268,17 +240,6 @@ async fn give_up_copy(
     let given_up = discarding::discard(parts, &spec, from, discarding::Why::Damaged).await;
     given_up.map_err(|error| ApiError::new(ErrorCode::Busy, error.to_string()))?;
     Ok(Reply::Done)
-}
-
-pub(super) fn still_master(parts: &Parts, volume: VolumeId) -> Result<(), ApiError> {
-    if parts.holds(volume).is_some() {
-        return Ok(());
-    }
-    Err(ApiError::new(
-        ErrorCode::Fenced,
-        format!("{} is not the master of this volume any more", parts.name),
-    )
-    .hint("try again in a moment"))
 }
 
 fn edit(parts: &Parts, edit: Edit) -> Result<Reply, ApiError> {

@@ -10,8 +10,9 @@ use flocker_gossip::model::{
     NodeSpec, RouteKey, RouteSpec, SecretName, SecretSpec, ServiceSpec, VolumeSpec,
 };
 
-use super::parts::Parts;
-use super::waiting::{self, Outcome, of_map};
+use crate::agent::context::error::of_map;
+use crate::agent::parts::Parts;
+use crate::agent::waiting::{self, Outcome};
 use crate::api::{
     ApiError, Attention, ConflictList, ErrorCode, FieldConflict, FieldValue, MapReply, MapRequest,
     NameConflict, PendingEdit, PendingList, QuarantineList, QuarantinedRecord, Settled, Severity,
@@ -22,7 +23,7 @@ use crate::api::{
 const MAX_LINES: usize = 10;
 
 /// Does what was asked.
-pub(super) async fn handle(parts: &Parts, request: MapRequest) -> Result<MapReply, ApiError> {
+pub(crate) async fn handle(parts: &Parts, request: MapRequest) -> Result<MapReply, ApiError> {
     let view = parts.map_view();
     Ok(match request {
         MapRequest::Conflicts => MapReply::Conflicts(conflicts(parts, &view)),
@@ -99,7 +100,7 @@ async fn rename(
 }
 
 /// What needs a person by the map's own account, for the status.
-pub(super) fn attention(parts: &Parts, view: &MapView) -> Vec<Attention> {
+pub(crate) fn attention(parts: &Parts, view: &MapView) -> Vec<Attention> {
     let mut found = Vec::new();
     let mut say =
         |texts: Vec<(Severity, String, String)>, list: &str| {

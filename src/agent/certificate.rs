@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Clock, WallTime};
 use flocker_gossip::identity::renewal::{Command, Event, LOOK_EVERY, Renewal};
 use flocker_gossip::identity::{NodeIdentity, Validity};
@@ -13,11 +14,10 @@ use flocker_gossip::sealing::SealingKey;
 use flocker_quic::Endpoint;
 use tokio_util::sync::CancellationToken;
 
-use super::home::Home;
-use super::outside;
-use super::parts::locked;
+use crate::agent::config::{OutsideFiles, UpOptions};
+use crate::agent::home::Home;
+use crate::agent::outside;
 use crate::api::{Attention, Severity};
-use crate::cli::options::{OutsideFiles, UpOptions};
 
 /// A certificate that could not be renewed and has less than this left is a danger.
 const DANGER: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -29,7 +29,7 @@ const REREAD_EVERY: Duration = Duration::from_secs(60);
 const AUTHORITY_NOTICE: Duration = Duration::from_secs(2 * 365 * 24 * 3600);
 
 /// The node's certificate, and who shows it.
-pub(super) struct Certificate {
+pub(crate) struct Certificate {
     folder: PathBuf,
     clock: Arc<dyn Clock>,
     endpoints: Vec<Endpoint>,
@@ -50,7 +50,7 @@ struct State {
 
 impl Certificate {
     /// The certificate of this node's folder, or of the files that are kept from outside.
-    pub(super) fn of(
+    pub(crate) fn of(
         home: &Home,
         options: &UpOptions,
         endpoints: Vec<Endpoint>,
@@ -140,7 +140,7 @@ impl Certificate {
     ///
     /// # Errors
     /// Why this node has no such key, in words.
-    pub(super) fn sealing_key(&self) -> Result<SealingKey, String> {
+    pub(crate) fn sealing_key(&self) -> Result<SealingKey, String> {
         let none = "the cluster's authority is outside it, so that its nodes have no key in common to \
                     seal secrets with";
         match &self.files {
@@ -150,7 +150,7 @@ impl Certificate {
     }
 
     /// What a person has to know of it.
-    pub(super) fn attention(&self) -> Vec<Attention> {
+    pub(crate) fn attention(&self) -> Vec<Attention> {
         let state = locked(&self.state);
         let now = self.clock.wall();
         let (own, authority) = (state.identity.validity(), state.identity.authority().validity());
@@ -168,7 +168,7 @@ impl Certificate {
 }
 
 /// Keeps the certificate young until told to stop.
-pub(super) async fn run(certificate: Arc<Certificate>, stop: CancellationToken) -> Result<()> {
+pub(crate) async fn run(certificate: Arc<Certificate>, stop: CancellationToken) -> Result<()> {
     let clock = Arc::clone(&certificate.clock);
     let every = if certificate.files.is_some() { REREAD_EVERY } else { LOOK_EVERY };
     let mut core = Renewal::new(clock.boot(), every);

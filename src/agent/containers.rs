@@ -3,18 +3,19 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::Result;
-use flocker_base::{Clock, StoreId};
+use flocker_base::Clock;
 use flocker_gossip::membership::Membership;
 use flocker_gossip::model::{NodeFacts, ServiceSpec};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::advertised;
-use super::home::Home;
+use crate::agent::advertised;
+use crate::agent::home::Home;
 use crate::engine::docker::{self, DockerConfig};
 
 /// Time between two questions.
@@ -24,8 +25,8 @@ const SILENT_LIMIT: Duration = Duration::from_secs(10);
 
 /// This node's Docker.
 #[derive(Debug)]
-pub(super) struct Containers {
-    pub(super) socket: PathBuf,
+pub(crate) struct Containers {
+    pub(crate) socket: PathBuf,
     answers: watch::Sender<bool>,
     /// Whether it has ever answered this agent.
     was_there: AtomicBool,
@@ -33,14 +34,14 @@ pub(super) struct Containers {
 
 impl Containers {
     /// Looks whether there is one.
-    pub(super) async fn look(socket: PathBuf) -> Arc<Self> {
+    pub(crate) async fn look(socket: PathBuf) -> Arc<Self> {
         let answers = docker::answers(&socket).await;
         let (was_there, answers) = (AtomicBool::new(answers), watch::Sender::new(answers));
         Arc::new(Self { socket, answers, was_there })
     }
 
     /// How the engine reaches it, and what it writes on what is this node's.
-    pub(super) fn config(&self, home: &Home) -> DockerConfig {
+    pub(crate) fn config(&self, home: &Home) -> DockerConfig {
         let mut config = DockerConfig::new(self.socket.clone());
         config.labels = [
             (docker::label::CLUSTER, home.identity.cluster().to_string()),
@@ -51,22 +52,22 @@ impl Containers {
         config
     }
 
-    pub(super) fn answers(&self) -> bool {
+    pub(crate) fn answers(&self) -> bool {
         *self.answers.borrow()
     }
 
     /// Whether it was there and does not answer any more.
-    pub(super) fn lost(&self) -> bool {
+    pub(crate) fn lost(&self) -> bool {
         self.was_there.load(Relaxed) && !self.answers()
     }
 
     /// Whether the service could be started here.
-    pub(super) fn can_run(&self, service: &ServiceSpec) -> bool {
+    pub(crate) fn can_run(&self, service: &ServiceSpec) -> bool {
         service.engine.container().is_none() || self.answers()
     }
 
     /// Asks again and again, until told to stop.
-    pub(super) async fn run(&self, clock: Arc<dyn Clock>, stop: CancellationToken) -> Result<()> {
+    pub(crate) async fn run(&self, clock: Arc<dyn Clock>, stop: CancellationToken) -> Result<()> {
         let mut heard = clock.boot();
         loop {
             tokio::select! {
@@ -94,7 +95,7 @@ impl Containers {
     }
 
     /// Tells the mesh whenever that changes.
-    pub(super) async fn tell(&self, membership: Membership, stop: CancellationToken) -> Result<()> {
+    pub(crate) async fn tell(&self, membership: Membership, stop: CancellationToken) -> Result<()> {
         let mut changes = self.answers.subscribe();
         loop {
             let docker = *changes.borrow_and_update();
@@ -109,11 +110,4 @@ impl Containers {
             }
         }
     }
-}
-
-/// Whether a node said that it can run containers.
-pub(super) fn has_docker(parts: &super::parts::Parts, store: StoreId) -> bool {
-    let members = parts.members.borrow();
-    let told = || members.nodes.get(&store).is_some_and(|member| member.facts.docker);
-    if store == parts.me { parts.containers.answers() } else { told() }
 }

@@ -2,18 +2,16 @@
 //! that moves data or runs services may run here, so that no load delays a heartbeat. The processors serve
 //! it first, where that is allowed.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow};
-use flocker_base::{Clock, Name, StoreId};
+use flocker_base::{Name, StoreId};
 use flocker_gossip::addresses::AddressBookStore;
-use flocker_gossip::control::{Admission, Control, Handler, Kind, Wire};
+use flocker_gossip::control::{Control, Handler, Kind, Wire};
 use flocker_gossip::identity::NodeIdentity;
-use flocker_gossip::join::{BlockedTokens, Doorkeeper, Redemptions, Seed};
-use flocker_gossip::lease::{self, LeaseConfig, LeaseEvent, Leases};
-use flocker_gossip::map::quarantine::QuarantineConfig;
+use flocker_gossip::join::{Doorkeeper, Seed};
+use flocker_gossip::lease::{self, LeaseEvent, Leases};
 use flocker_gossip::map::room::DiskOf;
 use flocker_gossip::map::sync::{self, Peer, PeerView};
 use flocker_gossip::map::{Edit, Map, MapConfig};
@@ -29,70 +27,42 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::advertised::{self, Advertised};
-use super::attendance;
-use super::capacity;
-use super::containers::Containers;
-use super::home::Home;
-use super::records::MeshRecords;
-use super::revocation::{Refused, without_removed};
-use super::role;
-
-/// What the control plane is made from.
-pub(super) struct Setup {
-    pub(super) bind: SocketAddr,
-    pub(super) advertised: Advertised,
-    pub(super) http: Option<SocketAddr>,
-    pub(super) zone: Option<Name>,
-    pub(super) witness: bool,
-    /// Where volumes are: its disk is part of the node's capacity.
-    pub(super) folder: PathBuf,
-    /// The kind of storage that they are on.
-    pub(super) storage: Name,
-    pub(super) quarantine: QuarantineConfig,
-    pub(super) leases: LeaseConfig,
-    pub(super) answers: Arc<dyn Handler>,
-    /// Whether containers can run here is told to the mesh.
-    pub(super) containers: Arc<Containers>,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) seeds: [u64; 2],
-}
+use crate::agent::advertised::{self, Advertised};
+use crate::agent::containers::Containers;
+use crate::agent::home::Home;
+use crate::agent::node::removed::without_removed;
+use crate::agent::node::setup::Setup;
+use crate::agent::records::{MeshRecords, Standing};
+use crate::agent::{attendance, capacity, role};
+use crate::api::{ApiError, ErrorCode};
 
 /// What the rest of the agent uses of it.
-pub(super) struct ControlPlane {
-    pub(super) endpoint: Endpoint,
-    pub(super) wire: Arc<dyn Wire>,
-    pub(super) peers: Peers,
-    pub(super) map: Map,
-    pub(super) leases: Leases,
-    pub(super) lease_events: mpsc::Receiver<LeaseEvent>,
-    pub(super) members: watch::Receiver<Arc<View>>,
-    pub(super) member_events: broadcast::Receiver<membership::Event>,
-    pub(super) book: AddressBookStore,
-    pub(super) standing: Standing,
-    pub(super) containers: Arc<Containers>,
-}
-
-/// What is kept of who may be of the cluster.
-pub(super) struct Standing {
-    pub(super) redemptions: Redemptions,
-    pub(super) blocked: BlockedTokens,
-    pub(super) admission: Arc<dyn Admission>,
-    pub(super) refused: Refused,
+pub(crate) struct ControlPlane {
+    pub(crate) endpoint: Endpoint,
+    pub(crate) wire: Arc<dyn Wire>,
+    pub(crate) peers: Peers,
+    pub(crate) map: Map,
+    pub(crate) leases: Leases,
+    pub(crate) lease_events: mpsc::Receiver<LeaseEvent>,
+    pub(crate) members: watch::Receiver<Arc<View>>,
+    pub(crate) member_events: broadcast::Receiver<membership::Event>,
+    pub(crate) book: AddressBookStore,
+    pub(crate) standing: Standing,
+    pub(crate) containers: Arc<Containers>,
 }
 
 /// The thread that it runs on.
 #[derive(Debug)]
-pub(super) struct ControlThread {
+pub(crate) struct ControlThread {
     stop: CancellationToken,
     /// Says why, when the control plane has ended.
-    pub(super) ended: oneshot::Receiver<Result<()>>,
+    pub(crate) ended: oneshot::Receiver<Result<()>>,
     thread: std::thread::JoinHandle<()>,
 }
 
 impl ControlThread {
     /// Asks it to end and waits for it. It closes its connections, so peers learn at once.
-    pub(super) async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.stop.cancel();
         let thread = self.thread;
         let joined = tokio::task::spawn_blocking(move || thread.join()).await;
@@ -103,7 +73,7 @@ impl ControlThread {
 }
 
 /// Starts it.
-pub(super) async fn start(home: &Home, setup: Setup) -> Result<(ControlPlane, ControlThread)> {
+pub(crate) async fn start(home: &Home, setup: Setup) -> Result<(ControlPlane, ControlThread)> {
     let disk = Arc::new(DiskOf(home.folder.clone()));
     let config = MapConfig { disk, quarantine: setup.quarantine };
     let clock = Arc::clone(&setup.clock);
@@ -285,7 +255,7 @@ impl Builder {
 fn listen(setup: &Setup, identity: &flocker_quic::Identity) -> Result<Endpoint> {
     let config = EndpointConfig { admit_joiners: true, ..EndpointConfig::control(setup.bind) };
     let clock = Arc::clone(&setup.clock);
-    Endpoint::bind_with_clock(&config, identity, clock).map_err(super::in_use)
+    Endpoint::bind_with_clock(&config, identity, clock).map_err(self::in_use)
 }
 
 fn facts(name: Name, region: Name, setup: &Setup) -> NodeFacts {
@@ -441,4 +411,15 @@ impl PeerView for MemberPeers {
     fn region(&self) -> Name {
         self.region.clone()
     }
+}
+
+/// A port that is taken, as an error with its own exit code.
+pub(crate) fn in_use(error: flocker_quic::QuicError) -> anyhow::Error {
+    let taken = matches!(error, flocker_quic::QuicError::PortTaken { .. });
+    if taken {
+        return ApiError::new(ErrorCode::AddressInUse, error.to_string())
+            .hint("stop what uses it, or choose others with --control-port and --data-port")
+            .into();
+    }
+    error.into()
 }

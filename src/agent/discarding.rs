@@ -10,11 +10,11 @@ use flocker_base::{StoreId, WallTime};
 use flocker_gossip::model::{Keeping, VolumeSpec};
 use flocker_replicate::{Destroy, Guid, SnapshotInfo};
 
-use super::executor::StepError;
-use super::history;
-use super::moving::ask;
-use super::parts::Parts;
-use super::rpc::{Reply, Request};
+use crate::agent::context::error::StepError;
+use crate::agent::context::rpc_client::ask;
+use crate::agent::history::holdings;
+use crate::agent::parts::Parts;
+use crate::agent::rpc::{Reply, Request};
 
 /// Time for a master to say which snapshots it has.
 const ASK_WITHIN: Duration = Duration::from_secs(5);
@@ -60,7 +60,7 @@ fn alone<'a>(
 
 /// Why a copy is to go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Why {
+pub(crate) enum Why {
     /// The volume's placement does not name it.
     Unwanted,
     /// Its master wants to make it anew.
@@ -69,7 +69,7 @@ pub(super) enum Why {
 
 /// Gives the room of a copy back that is no longer wanted here, if others have all of it. The caller has
 /// the volume alone, so that it is not made writable meanwhile.
-pub(super) async fn discard(
+pub(crate) async fn discard(
     parts: &Arc<Parts>,
     volume: &VolumeSpec,
     master: StoreId,
@@ -78,7 +78,7 @@ pub(super) async fn discard(
     let id = volume.id;
     let now = parts.replicator.proven_time().ok_or(StepError::TimeUnproven)?;
     let kept = |error: &dyn std::fmt::Display| StepError::Kept(error.to_string());
-    let masters = history::holdings::snapshots(parts, master, id).await.map_err(|e| kept(&e))?;
+    let masters = holdings::snapshots(parts, master, id).await.map_err(|e| kept(&e))?;
     // Only who leads the volume answers this.
     let mut held = match ask(parts, master, &Request::Snapshots { volume: id }, ASK_WITHIN).await {
         Ok(Reply::Snapshots(guids)) => guids,
@@ -107,7 +107,7 @@ pub(super) async fn discard(
             if alone(&line, &elsewhere, &volume.policy.keep, now).is_none() {
                 break;
             }
-            match history::holdings::snapshots(parts, copy, id).await {
+            match holdings::snapshots(parts, copy, id).await {
                 Ok(theirs) => elsewhere.extend(theirs.iter().map(|it| it.taken_at)),
                 Err(error) => {
                     tracing::debug!(copy = %copy.short(), %error, "does not say what it holds");

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use flocker_base::{Clock, Name, ServiceId, WallTime};
 use flocker_gossip::membership::{Event, EventKind};
 use flocker_gossip::model::ServiceSpec;
@@ -12,11 +13,9 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::parts::locked;
-use crate::api::{EventEntry, EventList, ServiceFailure};
-
 mod failures;
 
+use crate::api::{EventEntry, EventList, ServiceFailure};
 use failures::Failures;
 
 /// The most events that are kept; the oldest give way.
@@ -27,7 +26,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(20);
 
 /// The newest events.
 #[derive(Debug)]
-pub(super) struct EventLog {
+pub(crate) struct EventLog {
     ring: Mutex<VecDeque<EventEntry>>,
     /// The number of the newest event.
     newest: watch::Sender<u64>,
@@ -44,7 +43,7 @@ impl Default for EventLog {
 
 impl EventLog {
     /// Adds an event: what kind it is, whom it is about, and a line for people.
-    pub(super) fn add(&self, at: WallTime, kind: &str, subject: &str, text: String) {
+    pub(crate) fn add(&self, at: WallTime, kind: &str, subject: &str, text: String) {
         let mut ring = locked(&self.ring);
         let sequence = ring.back().map_or(0, |last| last.sequence) + 1;
         let (kind, subject) = (kind.to_owned(), subject.to_owned());
@@ -57,7 +56,7 @@ impl EventLog {
     }
 
     /// Adds an event, unless the newest about its subject says the same.
-    pub(super) fn add_news(&self, at: WallTime, kind: &str, subject: &str, text: String) {
+    pub(crate) fn add_news(&self, at: WallTime, kind: &str, subject: &str, text: String) {
         let told = |ring: &VecDeque<EventEntry>| {
             ring.iter().rev().find(|e| e.subject == subject).is_some_and(|e| e.text == text)
         };
@@ -67,24 +66,24 @@ impl EventLog {
     }
 
     /// Adds that a service did not start or did not go on here, and why.
-    pub(super) fn failed(&self, at: WallTime, node: &Name, service: &ServiceSpec, why: &str) {
+    pub(crate) fn failed(&self, at: WallTime, node: &Name, service: &ServiceSpec, why: &str) {
         locked(&self.failures).add(service.id, node, at, why);
         let text = format!("{} on {node}: {why}", service.name);
         self.add_news(at, "service.failed", service.name.as_str(), text);
     }
 
     /// A service's failures, the newest first.
-    pub(super) fn failures_of(&self, service: ServiceId) -> Vec<ServiceFailure> {
+    pub(crate) fn failures_of(&self, service: ServiceId) -> Vec<ServiceFailure> {
         locked(&self.failures).of(service)
     }
 
     /// The newest failure of each service that has any.
-    pub(super) fn newest_failures(&self) -> Vec<(ServiceId, String)> {
+    pub(crate) fn newest_failures(&self) -> Vec<(ServiceId, String)> {
         locked(&self.failures).newest()
     }
 
     /// The events after this number; with none, those that come within the wait.
-    pub(super) async fn after(&self, sequence: u64, wait: Duration) -> EventList {
+    pub(crate) async fn after(&self, sequence: u64, wait: Duration) -> EventList {
         let mut newest = self.newest.subscribe();
         // A number from before a restart is larger than any here: it means all there are.
         let after = if sequence > *newest.borrow() { 0 } else { sequence };
@@ -104,7 +103,7 @@ impl EventLog {
     }
 
     /// Notes what happens to nodes, until told to stop.
-    pub(super) async fn follow(
+    pub(crate) async fn follow(
         &self,
         members: &mut broadcast::Receiver<Event>,
         clock: &dyn Clock,

@@ -1,4 +1,4 @@
-//! Runs the steps that [`super::reconcile`] decided. Each is safe to repeat and to abandon: what a
+//! Runs the steps that [`crate::agent::reconcile`] decided. Each is safe to repeat and to abandon: what a
 //! crash leaves half done, the next look sees and leads on from.
 
 use std::path::PathBuf;
@@ -6,21 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::{Epoch, ServiceId, StoreId, VolumeId};
-use flocker_gossip::lease::LeaseError;
-use flocker_gossip::map::MapError;
-use flocker_gossip::model::{Placement, PlacementState, ServiceSpec, VolumeSpec};
-use flocker_replicate::{BackendError, Keep, Quiesce, ReplicateError};
+use flocker_gossip::model::{ServiceSpec, VolumeSpec};
+use flocker_replicate::{BackendError, Keep, Quiesce};
 
-use super::discarding;
-use super::handing;
-use super::images;
-use super::parts::Parts;
-use super::promoted::PromotedError;
-use super::ready;
-use super::reconcile::Step;
-use super::secrets;
-use super::stillness::Freezer;
-use super::world::heirs;
+use crate::agent::context::error::StepError;
+use crate::agent::context::replicas::heirs;
+use crate::agent::parts::Parts;
+use crate::agent::reconcile::Step;
+use crate::agent::service::secrets;
+use crate::agent::stillness::Freezer;
+use crate::agent::volume::announce::{announce, still_held};
+use crate::agent::{discarding, handing, images, ready};
 use crate::engine::{Container, EngineError, Launch};
 
 /// How long one look at a starting service takes at most, so that a lost lease is noticed between
@@ -43,45 +39,8 @@ const SHUT_WITHIN: Duration = Duration::from_secs(20);
 /// How long a change of voters keeps other steps of its volume waiting.
 const VOTE_WITHIN: Duration = Duration::from_secs(2);
 
-/// Why a step failed. The loop tries again.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum StepError {
-    #[error(transparent)]
-    Backend(#[from] BackendError),
-    #[error(transparent)]
-    Engine(#[from] EngineError),
-    #[error("cannot fetch a fresher snapshot: {0}")]
-    Replicate(#[from] ReplicateError),
-    #[error(transparent)]
-    Promoted(#[from] PromotedError),
-    #[error("cannot write to the map: {0}")]
-    Map(#[from] MapError),
-    #[error(transparent)]
-    Lease(#[from] LeaseError),
-    #[error("a copy that is not wanted here any more is kept: {0}")]
-    Kept(String),
-    #[error("{0}")]
-    Archived(String),
-    #[error("how old its snapshots are is not known: no other node has confirmed the time")]
-    TimeUnproven,
-    #[error("the volume stays here until another node has all of it: {0}")]
-    NotGivenUp(String),
-    #[error("the lease on volume {0} ended before the step was done")]
-    LeaseEnded(VolumeId),
-    #[error("cannot start the container: {0}")]
-    Image(String),
-    #[error("cannot start the service: {0}")]
-    Unfit(String),
-    #[error("cannot start the service: {0}")]
-    Secrets(String),
-    #[error("cannot make or remove an instance's folder: {0}")]
-    Folder(#[from] std::io::Error),
-    #[error("work on the disk was cut short: {0}")]
-    Cut(#[from] tokio::task::JoinError),
-}
-
 /// Runs one step.
-pub(super) async fn run(
+pub(crate) async fn run(
     parts: &Arc<Parts>,
     volume: &VolumeSpec,
     step: Step,
@@ -111,7 +70,7 @@ pub(super) async fn run(
 }
 
 /// Ends a service at once.
-pub(super) async fn kill(parts: &Parts, service: ServiceId) -> Result<(), StepError> {
+pub(crate) async fn kill(parts: &Parts, service: ServiceId) -> Result<(), StepError> {
     parts.ready.forget(service);
     match parts.engine.kill(service).await {
         Ok(_) | Err(EngineError::NotHere { .. }) => Ok(()),
@@ -121,7 +80,7 @@ pub(super) async fn kill(parts: &Parts, service: ServiceId) -> Result<(), StepEr
 
 /// Stops a service in good order: requests in flight finish, new ones wait. If the service is
 /// wanted otherwise, they go to it once it has started again; if it was removed, they are told.
-pub(super) async fn stop(parts: &Parts, volume: VolumeId) -> Result<(), StepError> {
+pub(crate) async fn stop(parts: &Parts, volume: VolumeId) -> Result<(), StepError> {
     let Some(instance) = parts.instance_of(volume) else { return Ok(()) };
     let grace = parts.service_of(volume).map_or(STOP_GRACE, |s| s.stop_grace);
     // If it is to start again, its clients wait for that.
@@ -283,65 +242,10 @@ async fn unnote(parts: &Parts, volume: VolumeId) -> Result<(), StepError> {
     Ok(())
 }
 
-async fn announce(parts: &Arc<Parts>, volume: &VolumeSpec, epoch: Epoch) -> Result<(), StepError> {
-    place(parts, volume, epoch, |replicas| replicas).await?;
-    tracing::info!(volume = %volume.name, %epoch, "announced as master");
-    Ok(())
-}
-
-/// Tells the mesh where the volume is, with the copies that are made of the former ones.
-pub(super) async fn place(
-    parts: &Arc<Parts>,
-    volume: &VolumeSpec,
-    epoch: Epoch,
-    change: impl FnOnce(Vec<StoreId>) -> Vec<StoreId>,
-) -> Result<(), StepError> {
-    let _alone = parts.hands.placing(volume.id).await;
-    still_held(parts, volume.id, epoch)?;
-    let former = parts.placement(volume.id);
-    let mut replicas = change(
-        former.as_ref().map_or_else(|| volume.birth.replicas.clone(), |p| p.replicas.clone()),
-    );
-    replicas.retain(|s| *s != parts.me);
-    replicas.insert(0, parts.me);
-    let sequence = match &former {
-        Some(p) if p.epoch == epoch => p.sequence + 1,
-        _ => 1,
-    };
-    let voters = parts
-        .lease(volume.id)
-        .map(|l| l.config)
-        .or_else(|| former.map(|p| p.voters))
-        .ok_or(StepError::LeaseEnded(volume.id))?;
-    let head = parts.replicator.head(volume.id).map(|(head, _)| head).unwrap_or_default();
-    let placement = Placement {
-        volume: volume.id,
-        epoch,
-        sequence,
-        holder: parts.me,
-        voters,
-        replicas,
-        head,
-        state: state_of(volume),
-    };
-    let map = parts.map.clone();
-    // It waits for the disk.
-    tokio::task::spawn_blocking(move || map.place(placement)).await??;
-    Ok(())
-}
-
-/// What a master that works on the volume says of it.
-pub(super) const fn state_of(volume: &VolumeSpec) -> PlacementState {
-    match volume.policy.trash {
-        Some(_) => PlacementState::Deleted,
-        None => PlacementState::Active,
-    }
-}
-
 async fn start(parts: &Arc<Parts>, spec: &VolumeSpec, epoch: Epoch) -> Result<(), StepError> {
     let volume = spec.id;
     let Some(service) = parts.wanted_with(volume) else { return Ok(()) };
-    let unused = parts.plugin.unused(parts, spec);
+    let unused = parts.plugin.unused(&parts.name, spec);
     unused.map_err(|error| StepError::Unfit(format!("{}; {}", error.message, error.hint)))?;
     let backend = Arc::clone(&parts.backend);
     let live = tokio::task::spawn_blocking(move || backend.live(volume)).await??;
@@ -394,7 +298,7 @@ fn launch(
 }
 
 /// Makes ready what is soon to be started with a volume, under this epoch, if anything is.
-pub(super) async fn prepare(
+pub(crate) async fn prepare(
     parts: &Parts,
     volume: VolumeId,
     epoch: Epoch,
@@ -432,7 +336,7 @@ async fn await_ready(parts: &Arc<Parts>, volume: VolumeId) -> Result<(), StepErr
 }
 
 /// Fetches a fresher snapshot from the peer that has it, so that the campaign can go on.
-pub(super) async fn fetch(parts: &Parts, volume: VolumeId, from: StoreId) -> Result<(), StepError> {
+pub(crate) async fn fetch(parts: &Parts, volume: VolumeId, from: StoreId) -> Result<(), StepError> {
     let fetched = parts.replicator.fetch(volume, from, FETCH_DEADLINE).await;
     parts.board().fetched(volume);
     let head = fetched?;
@@ -440,12 +344,8 @@ pub(super) async fn fetch(parts: &Parts, volume: VolumeId, from: StoreId) -> Res
     Ok(())
 }
 
-fn still_held(parts: &Parts, volume: VolumeId, epoch: Epoch) -> Result<(), StepError> {
-    if parts.holds(volume) == Some(epoch) { Ok(()) } else { Err(StepError::LeaseEnded(volume)) }
-}
-
 /// How to hold a volume's service still for the end of a snapshot.
-pub(super) fn quiesce(
+pub(crate) fn quiesce(
     parts: &Parts,
     volume: VolumeId,
     service: Option<ServiceId>,
@@ -467,6 +367,6 @@ pub(super) fn quiesce(
                 is_alone: Box::new(move || hands.grips(volume) && !is_mounted()),
             })
         }
-        None => parts.plugin.users(parts, volume),
+        None => parts.plugin.users(&parts.backend, volume),
     }
 }

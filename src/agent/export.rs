@@ -6,14 +6,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flocker_base::{Head, VolumeId};
-use flocker_replicate::{Backend, BackendError, Guid};
+use flocker_replicate::{Backend, BackendError, Guid, tree};
 use tokio::sync::mpsc;
 
-use super::parts::Parts;
-use crate::api::{ApiError, ErrorCode, ExportRequest, Exported, Progress, StepState};
+use crate::agent::history::looks::{Found, look};
+use crate::agent::parts::Parts;
+use crate::agent::snapshot::changed;
+use crate::api::{
+    ApiError, ErrorCode, ExportRequest, Exported, FilePath, Progress, StepState, VolumeChanged,
+};
 
 /// Exports.
-pub(super) async fn run(
+pub(crate) async fn run(
     parts: &Arc<Parts>,
     request: ExportRequest,
     progress: &mpsc::Sender<Progress>,
@@ -125,4 +129,29 @@ fn find(
             last.map(|s| (s.guid, s.head)).ok_or(Failed::Empty)
         }
     }
+}
+
+pub(crate) async fn write_out(
+    parts: &Arc<Parts>,
+    found: Found,
+    path: FilePath,
+    into: PathBuf,
+) -> Result<VolumeChanged, ApiError> {
+    if !into.is_absolute() {
+        return Err(ApiError::new(ErrorCode::Usage, "the path to write to must be absolute"));
+    }
+    if into.symlink_metadata().is_ok() {
+        let text = format!("{} is there already", into.display());
+        return Err(ApiError::new(ErrorCode::Usage, text).hint("name a path that does not exist"));
+    }
+    let to = into.clone();
+    let path = path.as_bytes().to_vec();
+    let copied = look(parts, &found, move |tree| tree::write_out(tree, &path, &to)).await?;
+    let text = format!("{} files and folders are in {}", copied.files, into.display());
+    let mut warnings = Vec::new();
+    if copied.left_out > 0 {
+        warnings.push(format!("{} sockets or devices were left out", copied.left_out));
+    }
+    let snapshot = Some(found.snapshot.name());
+    Ok(VolumeChanged { snapshot, warnings, ..changed(&found.volume.spec.name, text) })
 }

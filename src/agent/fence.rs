@@ -4,20 +4,20 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
+use flocker_base::sync::locked;
 use flocker_base::{Clock, Epoch, StoreId, VolumeId};
 use flocker_gossip::lease::Leases;
 use flocker_gossip::map::Map;
 use flocker_replicate::{Fence, FenceRefusal};
 
-use super::control_plane::ControlPlane;
-use super::masters::Masters;
-use super::parts::locked;
-use super::promoted::Promoted;
-use super::wake::Wake;
+use crate::agent::control_plane::ControlPlane;
+use crate::agent::masters::Masters;
+use crate::agent::promoted::Promoted;
+use crate::agent::wake::Wake;
 
 /// The fence. It is handed to the replication before the other parts exist.
 #[derive(Debug)]
-pub(super) struct LeaseFence {
+pub(crate) struct LeaseFence {
     leases: Leases,
     map: Map,
     promoted: Arc<Promoted>,
@@ -29,7 +29,7 @@ pub(super) struct LeaseFence {
 }
 
 impl LeaseFence {
-    pub(super) fn new(
+    pub(crate) fn new(
         plane: &ControlPlane,
         promoted: &Arc<Promoted>,
         masters: &Arc<Masters>,

@@ -1,22 +1,23 @@
 //! Tells the guard until when each service may run. It lets no service with a volume start without a lease, none
 //! at all without a guard, and never promises the guard more than the lease says.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use async_trait::async_trait;
-use flocker_base::{BootTime, Clock, Epoch, ServiceId, VolumeId};
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, Clock, Epoch, VolumeId};
 use flocker_gossip::lease::{LeaseConfig, Leases};
 use tokio_util::sync::CancellationToken;
 
-use super::control_plane::ControlPlane;
-use super::home::Home;
-use super::parts::{Parts, locked};
-use super::stillness::Renewal;
+use crate::agent::config::UpOptions;
+use crate::agent::control_plane::ControlPlane;
+use crate::agent::home::Home;
+use crate::agent::parts::Parts;
+use crate::agent::ready::Admitted;
+use crate::agent::stillness::Renewal;
 use crate::api::{ApiError, ErrorCode};
-use crate::cli::options::UpOptions;
 use crate::engine::process::{ProcessConfig, ProcessEngine};
 use crate::engine::{Launch, LaunchGate, ProcessGroup};
 use crate::guard::{ClientConfig, Guard, GuardError, Protected};
@@ -30,32 +31,28 @@ const ROOM_TO_START: Duration = Duration::from_millis(300);
 
 /// The times of a lease that the guard works by.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Fencing {
+pub(crate) struct Fencing {
     /// How long before its lease's end a service is frozen.
-    pub(super) freeze_lead: Duration,
+    pub(crate) freeze_lead: Duration,
     /// How long it may then stand still, in case the lease is renewed after all.
-    pub(super) frozen_limit: Duration,
+    pub(crate) frozen_limit: Duration,
 }
 
 impl Fencing {
-    pub(super) const fn of(leases: &LeaseConfig) -> Self {
+    pub(crate) const fn of(leases: &LeaseConfig) -> Self {
         Self { freeze_lead: leases.freeze_lead, frozen_limit: leases.frozen_limit }
     }
 }
 
 /// Lets services with volumes start under a lease alone, and puts them under the guard before their first
 /// instruction.
-pub(super) struct LeaseGate {
-    pub(super) leases: Leases,
-    pub(super) guard: Guard,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) freeze_lead: Duration,
-    pub(super) admitted: Admitted,
+pub(crate) struct LeaseGate {
+    pub(crate) leases: Leases,
+    pub(crate) guard: Guard,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) freeze_lead: Duration,
+    pub(crate) admitted: Admitted,
 }
-
-/// The services that were put under the guard here and have not been seen to run yet. Docker may take
-/// longer to start a container than a lease lasts.
-pub(super) type Admitted = Arc<Mutex<BTreeMap<ServiceId, (VolumeId, Epoch)>>>;
 
 #[async_trait]
 impl LaunchGate for LeaseGate {
@@ -82,7 +79,7 @@ impl LaunchGate for LeaseGate {
 }
 
 /// Starts the guard, or finds the one that is there, and opens the engine under it.
-pub(super) async fn engine_and_guard(
+pub(crate) async fn engine_and_guard(
     options: &UpOptions,
     home: &Home,
     plane: &ControlPlane,
@@ -139,7 +136,7 @@ fn lease_end(leases: &Leases, volume: VolumeId, epoch: Epoch, now: BootTime) -> 
 }
 
 /// Moves the guard's deadlines along with the leases, until told to stop.
-pub(super) async fn run(
+pub(crate) async fn run(
     parts: Arc<Parts>,
     fencing: Fencing,
     stop: CancellationToken,

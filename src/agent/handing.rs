@@ -8,26 +8,27 @@ use std::time::Duration;
 use flocker_base::{Epoch, Head, StoreId, VolumeId};
 use flocker_gossip::model::VolumeSpec;
 
-use super::masters::Masters;
-use super::moving;
-use super::parts::Parts;
+use crate::agent::context::rpc_client::{ask, is_unknown};
+use crate::agent::masters::Masters;
+use crate::agent::parts::Parts;
+use crate::agent::rpc::{Reply, Request};
 use crate::api::{ApiError, ErrorCode};
 
 /// Time for a copy to get what it lacks.
 const COPIED_WITHIN: Duration = Duration::from_secs(30);
 
 /// The newest snapshot that a copy is known to have, as far as this node knows as its master.
-pub(super) fn acked(parts: &Parts, volume: VolumeId, store: StoreId) -> Option<Head> {
+pub(crate) fn acked(parts: &Parts, volume: VolumeId, store: StoreId) -> Option<Head> {
     parts.replicator.progress().borrow().get(&volume)?.replicas.get(&store)?.acked
 }
 
 /// Puts the copy first that lacks least.
-pub(super) fn freshest_first(parts: &Parts, volume: VolumeId, stores: &mut [StoreId]) {
+pub(crate) fn freshest_first(parts: &Parts, volume: VolumeId, stores: &mut [StoreId]) {
     stores.sort_by_cached_key(|store| Reverse(acked(parts, volume, *store)));
 }
 
 /// Gives the volume to the first of these that has all of it in time, and waits until that leads it.
-pub(super) async fn hand_on(
+pub(crate) async fn hand_on(
     parts: &Parts,
     volume: &VolumeSpec,
     epoch: Epoch,
@@ -38,8 +39,8 @@ pub(super) async fn hand_on(
     let mut failed = ApiError::new(ErrorCode::Busy, nobody);
     for heir in heirs {
         let ready = async {
-            moving::would_lead(parts, heir).await?;
-            moving::bring_up_to_date(parts, volume, heir, COPIED_WITHIN).await
+            would_lead(parts, heir).await?;
+            bring_up_to_date(parts, volume, heir, COPIED_WITHIN).await
         };
         if let Err(error) = ready.await {
             failed = error;
@@ -52,15 +53,15 @@ pub(super) async fn hand_on(
 
 /// Hands over the lease that this node has under this epoch, and waits until the heir leads. If nobody does, this node
 /// asks for the volume again.
-pub(super) async fn pass(
+pub(crate) async fn pass(
     parts: &Parts,
     volume: &VolumeSpec,
     led: Epoch,
     heir: StoreId,
 ) -> Result<(), ApiError> {
     let taken = async {
-        moving::release(parts, volume, heir).await?;
-        moving::take_over(parts, volume, heir, false).await
+        release(parts, volume, heir).await?;
+        take_over(parts, volume, heir, false).await
     };
     match taken.await {
         Ok(taken) => {
@@ -79,7 +80,7 @@ pub(super) async fn pass(
 
 /// Has this node ask for a volume again that it led under this epoch and released, unless another leads it by now: the
 /// voters would refuse this one again and again.
-pub(super) fn claim_again(parts: &Parts, volume: VolumeId, led: Epoch) {
+pub(crate) fn claim_again(parts: &Parts, volume: VolumeId, led: Epoch) {
     let is_released = parts.holds(volume) != Some(led);
     if is_released && !is_led_since(&parts.masters, volume, parts.me, led) {
         parts.reopen(volume);
@@ -89,6 +90,64 @@ pub(super) fn claim_again(parts: &Parts, volume: VolumeId, led: Epoch) {
 /// Whether another node is known to lead it under a later epoch.
 fn is_led_since(masters: &Masters, volume: VolumeId, me: StoreId, led: Epoch) -> bool {
     masters.another(volume, me).is_some_and(|theirs| theirs > led)
+}
+
+/// Time for the target to claim the lease and start the service.
+pub(crate) const TAKEOVER_DEADLINE: Duration = Duration::from_secs(15);
+
+pub(crate) async fn bring_up_to_date(
+    parts: &Parts,
+    volume: &VolumeSpec,
+    target: StoreId,
+    deadline: Duration,
+) -> Result<(), ApiError> {
+    // Boxed: a session's state is large, and every caller would carry it.
+    Box::pin(parts.replicator.bring_up_to_date(volume.id, target, deadline))
+        .await
+        .map(drop)
+        .map_err(|error| {
+            let text =
+                format!("cannot copy volume {} to {}: {error}", volume.name, parts.name_of(target));
+            ApiError::internal(text).hint("it stays where it was; see the agents' logs")
+        })
+}
+
+pub(crate) async fn release(
+    parts: &Parts,
+    volume: &VolumeSpec,
+    to: StoreId,
+) -> Result<(), ApiError> {
+    let text = format!("{} gives {} to {}", parts.name, volume.name, parts.name_of(to));
+    parts.events.add(parts.clock.wall(), "lease.given", volume.name.as_str(), text);
+    let released = parts.leases.release(volume.id, Some(to)).await;
+    released.map(drop).map_err(|e| {
+        ApiError::new(ErrorCode::Fenced, format!("cannot hand {} over: {e}", volume.name))
+            .hint("see which voters live: flocker status")
+    })
+}
+
+pub(crate) async fn take_over(
+    parts: &Parts,
+    volume: &VolumeSpec,
+    by: StoreId,
+    on_trial: bool,
+) -> Result<Epoch, ApiError> {
+    let request = Request::TakeOver { volume: volume.id, on_trial };
+    match ask(parts, by, &request, TAKEOVER_DEADLINE).await? {
+        Reply::Serving { epoch } => Ok(epoch),
+        other => Err(ApiError::internal(format!("an answer that makes no sense: {other:?}"))),
+    }
+}
+
+/// Time for a node to say whether it would lead.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
+
+/// Asks a node whether it would take over what it is given. One that refuses later keeps everybody else out meanwhile.
+pub(crate) async fn would_lead(parts: &Parts, store: StoreId) -> Result<(), ApiError> {
+    match ask(parts, store, &Request::MayLead, ANSWERED_WITHIN).await {
+        Err(error) if !is_unknown(&error, "MayLead") => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 #[cfg(test)]

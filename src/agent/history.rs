@@ -6,34 +6,34 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_base::{Name, StoreId, VolumeId};
+use flocker_base::clock::millis;
+use flocker_base::{Name, StoreId};
 use flocker_gossip::map::Listed;
 use flocker_gossip::model::{VolumePolicy, VolumeSpec};
-use flocker_replicate::{BackendError, tree};
+use flocker_replicate::tree;
 use tokio::sync::mpsc;
 
-use super::moving::millis;
-use super::operations::{AgentOperations, remote_master};
-use super::parts::Parts;
-use super::revocation;
-use super::rpc::{Holding, Order};
+pub(crate) mod cloning;
+pub(crate) mod holdings;
+pub(crate) mod looks;
+mod mounts;
+pub(crate) mod orders;
+mod removal;
+mod select;
+pub(crate) mod trash;
+
+use crate::agent::context::lookup::{self, find_volume, master};
+use crate::agent::export::write_out;
+use crate::agent::operations::AgentOperations;
+use crate::agent::parts::Parts;
+use crate::agent::rpc::{Holding, Order};
+use crate::agent::snapshot::changed;
 use crate::api::{
     ApiError, BranchEntry, BranchList, ErrorCode, FilePath, Operations, Progress, SnapshotEntry,
     SnapshotList, VolumeChanged, VolumeCopy, VolumeDetails, VolumeReply, VolumeRequest,
 };
 use crate::manifest::{Deployment, PolicyDraft, VolumeDraft, policy};
-
-pub(super) mod cloning;
-pub(super) mod holdings;
-mod looks;
-pub(super) mod mounts;
-pub(super) mod orders;
-mod removal;
-pub(super) mod select;
-pub(super) mod trash;
-
-use looks::{Found, browse, diff, find, look, write_out};
-pub(super) use looks::{file, open};
+use looks::{Found, browse, diff, find, look};
 use select::{Catalogue, Known, id, spelt};
 
 /// Most volumes made of one snapshot at a time.
@@ -42,13 +42,13 @@ const MOST_CLONES: usize = 100;
 const TRASH: std::ops::RangeInclusive<u64> = 1000..=3650 * 86_400_000;
 
 /// Does what was asked.
-pub(super) async fn run(
+pub(crate) async fn run(
     ops: &AgentOperations,
     request: VolumeRequest,
     progress: mpsc::Sender<Progress>,
 ) -> Result<VolumeReply, ApiError> {
     let parts = &ops.parts;
-    revocation::member(parts)?;
+    lookup::member(parts)?;
     let done = match request {
         VolumeRequest::Create { volume, policy } => create(ops, volume, policy).await?,
         VolumeRequest::Set { volume, policy, dry_run } => {
@@ -112,57 +112,6 @@ pub(super) async fn run(
         }
     };
     Ok(VolumeReply::Changed(done))
-}
-
-fn changed(volume: &Name, text: String) -> VolumeChanged {
-    VolumeChanged {
-        volume: volume.to_string(),
-        text,
-        snapshot: None,
-        kept: None,
-        warnings: Vec::new(),
-        dry_run: false,
-    }
-}
-
-fn find_volume(parts: &Parts, name: &Name) -> Result<Arc<Listed<VolumeSpec>>, ApiError> {
-    parts.map_view().volume_named(name).cloned().ok_or_else(|| {
-        let error = ApiError::not_found(format!("there is no volume {name}"));
-        let in_trash = trash::listed(&parts.map_view()).iter().any(|it| it.name == *name);
-        error.hint(if in_trash {
-            format!("one of that name is in the trash: flocker volume undelete {name}")
-        } else {
-            "list them: flocker volume ls".to_owned()
-        })
-    })
-}
-
-pub(super) fn master(parts: &Parts, volume: VolumeId) -> Result<StoreId, ApiError> {
-    if parts.holds(volume).is_some() {
-        return Ok(parts.me);
-    }
-    remote_master(parts, volume).filter(|master| parts.lives(*master)).ok_or_else(|| {
-        ApiError::new(ErrorCode::Fenced, "the volume has no master at the moment")
-            .hint("see what it waits for: flocker status")
-    })
-}
-
-/// What storage says, as the caller of the API reads it.
-fn of_backend(error: &BackendError) -> ApiError {
-    let code = match error {
-        BackendError::NotThere { .. }
-        | BackendError::NoSnapshot { .. }
-        | BackendError::NoBranch { .. }
-        | BackendError::NoVolume(_) => ErrorCode::NotFound,
-        BackendError::Unique { .. } | BackendError::Busy(_) => ErrorCode::Busy,
-        BackendError::NotWritable(_) | BackendError::Superseded { .. } => ErrorCode::Fenced,
-        _ => ErrorCode::Internal,
-    };
-    let message = error.to_string();
-    match message.split_once(": ") {
-        Some((what, hint)) if code == ErrorCode::NotFound => ApiError::new(code, what).hint(hint),
-        _ => ApiError::new(code, message).hint("nothing is lost; see flocker status"),
-    }
 }
 
 async fn create(
@@ -418,7 +367,7 @@ fn entries(parts: &Parts, volume: &Name, catalogue: &Catalogue) -> Vec<BranchEnt
 }
 
 /// Why a branch of this name was kept. Whoever sets one aside names it so.
-pub(super) fn why(branch: &str) -> &'static str {
+pub(crate) fn why(branch: &str) -> &'static str {
     if branch.starts_with("before-") {
         "the state before a roll-back"
     } else if branch.starts_with("by-hand-") {

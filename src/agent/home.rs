@@ -13,10 +13,10 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 
-use super::advertised::Advertised;
-use super::{outside, seeds};
+use crate::agent::advertised::Advertised;
+use crate::agent::config::UpOptions;
+use crate::agent::{outside, seeds};
 use crate::api::{ApiError, ErrorCode};
-use crate::cli::options::UpOptions;
 
 const SETTINGS_VERSION: u8 = 1;
 const MAX_SETTINGS: usize = 4096;
@@ -24,18 +24,18 @@ const DEFAULT_REGION: &str = "default";
 
 /// A node's folder, opened.
 #[derive(Debug)]
-pub(super) struct Home {
-    pub(super) folder: PathBuf,
-    pub(super) db: StateDb,
-    pub(super) identity: NodeIdentity,
-    pub(super) name: Name,
-    pub(super) region: Name,
+pub(crate) struct Home {
+    pub(crate) folder: PathBuf,
+    pub(crate) db: StateDb,
+    pub(crate) identity: NodeIdentity,
+    pub(crate) name: Name,
+    pub(crate) region: Name,
     /// Nodes that the join told of.
-    pub(super) known: Vec<KnownNode>,
+    pub(crate) known: Vec<KnownNode>,
     /// Where others are sought that are at no address in the book.
-    pub(super) seeds: Vec<Seed>,
+    pub(crate) seeds: Vec<Seed>,
     /// Whether this start made the cluster.
-    pub(super) founded: bool,
+    pub(crate) founded: bool,
 }
 
 /// What a node keeps of its command line.
@@ -47,7 +47,7 @@ struct Settings {
 
 impl Home {
     /// Opens the folder; makes or joins a cluster if it has none.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         options: &UpOptions,
         clock: &dyn Clock,
         random: &mut StdRng,

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use anyhow::Result;
 use async_trait::async_trait;
+use flocker_base::sync::locked;
 use flocker_base::{Name, VolumeId};
 use flocker_gossip::model::SnapshotHooks;
 use flocker_replicate::Hooks;
 use tokio_util::sync::CancellationToken;
 
-use super::parts::{Parts, locked};
-use super::promoted::{Promoted, PromotedError};
+use crate::agent::parts::Parts;
+use crate::agent::promoted::{Promoted, PromotedError};
 use crate::engine::{EngineError, Instance};
 use crate::supervisor::Supervisor;
 
@@ -23,14 +24,14 @@ const AGAIN: Duration = Duration::from_millis(200);
 
 /// The services that are readied for a snapshot, with the epochs that they run under.
 #[derive(Debug)]
-pub(super) struct Readied {
+pub(crate) struct Readied {
     notes: Promoted,
     /// Those that an agent before this one has left so.
     left: Mutex<HashSet<VolumeId>>,
 }
 
 impl Readied {
-    pub(super) fn open(folder: &Path) -> Result<Self, PromotedError> {
+    pub(crate) fn open(folder: &Path) -> Result<Self, PromotedError> {
         let notes = Promoted::open(folder)?;
         let left = notes.volumes().into_iter().collect();
         Ok(Self { notes, left: Mutex::new(left) })
@@ -38,7 +39,7 @@ impl Readied {
 }
 
 /// Ends what an agent before this one has begun and not ended.
-pub(super) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
+pub(crate) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
     let parts = Arc::clone(parts);
     supervisor.spawn("snapshot commands", move |stop: CancellationToken| {
         let parts = Arc::clone(&parts);
@@ -57,7 +58,7 @@ pub(super) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
 }
 
 /// What is run round the snapshots of this volume, as its policy says at the time.
-pub(super) fn of(parts: &Arc<Parts>, volume: VolumeId) -> Arc<dyn Hooks> {
+pub(crate) fn of(parts: &Arc<Parts>, volume: VolumeId) -> Arc<dyn Hooks> {
     Arc::new(OfVolume { parts: Arc::downgrade(parts), volume })
 }
 

@@ -11,30 +11,22 @@
 //!
 //! No peer is told to take an image; it asks.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::io;
-use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Epoch, StoreId, VolumeId};
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
-use flocker_quic::frame;
-use flocker_replicate::Transport;
-use futures_util::{StreamExt as _, stream};
-use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::parts::{Parts, locked};
-use super::world::{copies, others_can};
-use crate::engine::docker::images::LocalImages;
-use crate::supervisor::Supervisor;
+pub(crate) mod layers;
 
-mod layers;
+use crate::agent::context::replicas::{copies, others_can};
+use crate::agent::node::image_store::{Answer, Wanted};
+use crate::agent::parts::Parts;
+use crate::supervisor::Supervisor;
 
 /// Time between two looks at what is wanted here.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -44,12 +36,6 @@ const KNOWN_FOR: Duration = Duration::from_secs(60);
 const RETRY: [Duration; 2] = [Duration::from_secs(15), Duration::from_secs(600)];
 /// In between it is so many times what the try took: that is work for others, too.
 const RETRY_RATIO: u32 = 4;
-/// A peer says in this time whether it has an image.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
-/// The first piece comes in this time, or none does: a peer's Docker has written all to its disk before it.
-const FIRST_PIECE_DEADLINE: Duration = Duration::from_secs(1800);
-/// The same for each further one.
-const PIECE_DEADLINE: Duration = Duration::from_secs(60);
 /// Time for a registry to give an image.
 const PULL_DEADLINE: Duration = Duration::from_secs(1800);
 /// A service waits so long for its image before its start has failed.
@@ -60,191 +46,10 @@ const COMES_EVERY: Duration = Duration::from_millis(500);
 const MOST_LOOKS: usize = 4;
 /// Most peers that are asked for one.
 const MOST_ASKED: usize = 16;
-/// Images that are given to peers at the same time.
-const MOST_GIVEN: usize = 2;
-/// The longest question and answer. The digests of as many layers as Docker takes are 9 KiB.
-const MOST_WORDS: usize = 16 << 10;
-/// Time for the asker to look which layers it has.
-const COMPARED_WITHIN: Duration = Duration::from_secs(15);
-/// The longest piece of an image.
-const MOST_PIECE: usize = 1 << 20;
-/// The largest image.
-const MOST_IMAGE: u64 = 64 << 30;
-
-/// What one node asks another for.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Wanted {
-    image: String,
-    /// What the asker's Docker runs.
-    architecture: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Answer {
-    /// It follows.
-    Here,
-    /// It is not here, or for other machines.
-    NotHere,
-    /// It is here, and others are being given images.
-    Busy,
-}
-
-/// This node's images, and the way to those of others.
-pub(super) struct Images {
-    local: LocalImages,
-    peers: Arc<dyn Transport>,
-    given: Semaphore,
-    /// What was here when it was last looked for.
-    at_hand: Mutex<BTreeSet<String>>,
-    /// One fetches an image; who wants the same one waits.
-    turns: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
-}
-
-impl Images {
-    pub(super) fn new(docker: &Path, peers: Arc<dyn Transport>) -> Arc<Self> {
-        let (local, given) = (LocalImages(docker.to_owned()), Semaphore::new(MOST_GIVEN));
-        let (at_hand, turns) = (Mutex::default(), Mutex::default());
-        Arc::new(Self { local, peers, given, at_hand, turns })
-    }
-
-    /// Whether the service could start here without waiting for an image, as far as is known.
-    pub(super) fn suffice_for(&self, service: &ServiceSpec) -> bool {
-        let container = service.engine.container();
-        container.is_none_or(|container| locked(&self.at_hand).contains(&container.image))
-    }
-
-    /// Notes whether an image is here; says whether it has come.
-    fn note(&self, image: &str, is_here: bool) -> bool {
-        let mut at_hand = locked(&self.at_hand);
-        if is_here {
-            return at_hand.insert(image.to_owned());
-        }
-        at_hand.remove(image);
-        false
-    }
-
-    fn turn(&self, image: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = locked(&self.turns);
-        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-        Arc::clone(turns.entry(image.to_owned()).or_default())
-    }
-
-    /// Answers a peer that wants an image.
-    pub(super) async fn serve<S>(&self, stream: &mut S) -> io::Result<()>
-    where
-        S: AsyncRead + AsyncWrite + Send + Unpin,
-    {
-        let wanted = tokio::time::timeout(ANSWER_DEADLINE, read::<Wanted>(stream)).await??;
-        let known = is_name(&wanted.image);
-        let here = if known { self.local.architecture_of(&wanted.image).await } else { Ok(None) };
-        if here.map_err(io::Error::other)?.as_deref() != Some(wanted.architecture.as_str()) {
-            return write(stream, &Answer::NotHere).await;
-        }
-        let Ok(_one) = self.given.try_acquire() else {
-            return write(stream, &Answer::Busy).await;
-        };
-        let layers = self.local.layers_of(&wanted.image, layers::MOST_FILE).await;
-        write(stream, &Answer::Here).await?;
-        write(stream, &layers.map_err(io::Error::other)?).await?;
-        let there = tokio::time::timeout(COMPARED_WITHIN, read::<u16>(stream)).await??;
-        let save = async || self.local.save(&wanted.image).await.map_err(io::Error::other);
-        let left_out = match there {
-            0 => BTreeSet::new(),
-            there => layers::first(save().await?, there.into()).await?,
-        };
-        let mut filter = layers::Filter::new(|file| !left_out.contains(file.name()));
-        let mut pieces = Box::pin(save().await?);
-        while let Some(piece) = pieces.next().await {
-            let piece = piece?;
-            let piece = if left_out.is_empty() { piece } else { Bytes::from(filter.pass(&piece)?) };
-            for piece in piece.chunks(MOST_PIECE) {
-                let sent = frame::write_frame(stream, piece);
-                tokio::time::timeout(PIECE_DEADLINE, sent).await?.map_err(io::Error::other)?;
-            }
-        }
-        frame::write_frame(stream, &[]).await.map_err(io::Error::other)?;
-        stream.shutdown().await
-    }
-
-    /// Gets it from this peer, but for the layers that are here; says whether the peer had it.
-    async fn fetch(&self, from: StoreId, wanted: &Wanted, whole: bool) -> io::Result<Answer> {
-        let asked = async {
-            let mut stream = self.peers.open(from).await?;
-            write(&mut stream, wanted).await?;
-            Ok::<_, io::Error>((read::<Answer>(&mut stream).await?, stream))
-        };
-        let (answer, mut stream) = tokio::time::timeout(ANSWER_DEADLINE, asked).await??;
-        if answer == Answer::Here {
-            let layers = read::<Vec<String>>(&mut stream);
-            let layers = tokio::time::timeout(ANSWER_DEADLINE, layers).await??;
-            // Whatever keeps from knowing, all of it is enough.
-            let here = if whole { 0 } else { self.local.has_of(&layers).await.unwrap_or(0) };
-            let here = u16::try_from(here).unwrap_or(0);
-            write(&mut stream, &here).await?;
-            let loaded = self.local.load(pieces(stream)).await;
-            if let Err(why) = &loaded
-                && here > 0
-            {
-                tracing::info!(
-                    image = wanted.image,
-                    why,
-                    "Docker wants the layers that it has, too"
-                );
-                return Box::pin(self.fetch(from, wanted, true)).await;
-            }
-            loaded.map_err(io::Error::other)?;
-            tracing::info!(
-                image = wanted.image,
-                here,
-                of = layers.len(),
-                "layers were here before"
-            );
-            let here = self.local.architecture_of(&wanted.image).await.map_err(io::Error::other)?;
-            here.ok_or_else(|| io::Error::other("what came has another name"))?;
-        }
-        Ok(answer)
-    }
-}
-
-async fn read<T: for<'a> Deserialize<'a>>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
-    let bytes = frame::read_frame(stream, MOST_WORDS).await.map_err(io::Error::other)?;
-    frame::decode(&bytes).map_err(io::Error::other)
-}
-
-async fn write<T: Serialize>(stream: &mut (impl AsyncWrite + Unpin), word: &T) -> io::Result<()> {
-    let bytes = frame::encode(word).map_err(io::Error::other)?;
-    frame::write_frame(stream, &bytes).await.map_err(io::Error::other)?;
-    stream.flush().await
-}
-
-/// What could be an image's name, and no other path of Docker's interface.
-fn is_name(text: &str) -> bool {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:@".contains(&byte);
-    text.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && text.bytes().all(plain)
-        && !text.split('/').any(|part| part.is_empty() || part == "..")
-}
-
-/// The pieces of an image up to its last one; an error if that does not come.
-fn pieces<S>(from: S) -> impl futures_util::Stream<Item = io::Result<Bytes>> + Send + 'static
-where
-    S: AsyncRead + Send + Unpin + 'static,
-{
-    stream::try_unfold((from, 0_u64), |(mut from, taken)| async move {
-        let within = if taken == 0 { FIRST_PIECE_DEADLINE } else { PIECE_DEADLINE };
-        let piece = frame::read_frame(&mut from, MOST_PIECE);
-        let piece = tokio::time::timeout(within, piece).await?.map_err(io::Error::other)?;
-        let taken = taken + piece.len() as u64;
-        if taken > MOST_IMAGE {
-            return Err(io::Error::other("the image is larger than any may be"));
-        }
-        Ok((!piece.is_empty()).then_some((piece, (from, taken))))
-    })
-}
 
 /// Sees that an image is here that a container needs, with this volume if it has one; `Err` says who was asked
 /// in vain.
-pub(super) async fn have(
+pub(crate) async fn have(
     parts: &Parts,
     volume: Option<VolumeId>,
     image: &str,
@@ -299,7 +104,7 @@ pub(super) async fn have(
 /// keeps images at hand anyway. Says whether the service is still to start here.
 ///
 /// Who has taken over does not wait if another node may have the image.
-pub(super) async fn await_for(
+pub(crate) async fn await_for(
     parts: &Parts,
     spec: &VolumeSpec,
     service: &ServiceSpec,
@@ -344,7 +149,7 @@ fn likely(parts: &Parts, volume: Option<VolumeId>) -> Vec<StoreId> {
 }
 
 /// Keeps what is wanted here at hand.
-pub(super) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
+pub(crate) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
     let parts = Arc::clone(parts);
     supervisor.spawn("images", move |stop| run(Arc::clone(&parts), stop));
 }

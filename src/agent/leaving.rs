@@ -9,20 +9,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Head, StoreId, VolumeId};
 use flocker_gossip::model::VolumeSpec;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::containers::has_docker;
-use super::handing;
-use super::hands::{Hand, Hands};
-use super::history::mounts::Mounts;
-use super::moving::{self, Move};
-use super::parts::{Parts, locked};
-use super::spread;
-use super::world::copies;
+use crate::agent::config::LONGEST_GRACE;
+use crate::agent::context::nodes::has_docker;
+use crate::agent::context::replicas::copies;
+use crate::agent::handing;
+use crate::agent::hands::{Hand, Hands};
+use crate::agent::moving::{self, Move};
+use crate::agent::parts::Parts;
+use crate::agent::spread::work;
+use crate::agent::state::mounts::Mounts;
 use crate::api::ApiError;
 use crate::engine::{EngineError, Instance};
 
@@ -34,13 +36,11 @@ const HANDED_OVER_WITHIN: Duration = Duration::from_secs(10);
 const SAVED_AT_ONCE: usize = 8;
 /// Time between two looks at what is about to start, or is in another's hand.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Longest grace of a service while its agent ends: who stops the agent waits for it, as `systemd` does for a minute.
-pub(super) const LONGEST_GRACE: Duration = Duration::from_secs(40);
 /// The grace of a service that was removed and with it its own.
 const STOP_GRACE: Duration = Duration::from_secs(4);
 
 /// Ends when standard input does: the parent holds its other end.
-pub(super) async fn parent_gone() {
+pub(crate) async fn parent_gone() {
     use tokio::io::AsyncReadExt as _;
     let mut input = tokio::io::stdin();
     let mut ignored = [0; 64];
@@ -60,12 +60,12 @@ async fn told_again() {
 
 /// Leaves. Services side by side. As long as what it answers is there, none of them is started anew.
 #[must_use]
-pub(super) async fn leave(parts: &Arc<Parts>, hand_over: bool) -> Vec<Hand> {
+pub(crate) async fn leave(parts: &Arc<Parts>, hand_over: bool) -> Vec<Hand> {
     parts.leaving.store(true, Ordering::Relaxed);
     let mut leaving = JoinSet::new();
     let many = Arc::clone(parts);
     leaving.spawn(async move {
-        spread::leave(&many, hand_over).await;
+        work::leave(&many, hand_over).await;
         None
     });
     if hand_over {
@@ -118,7 +118,7 @@ fn is_starting(parts: &Parts) -> bool {
 }
 
 /// Hands over what can go elsewhere, one after the other, and lets the rest run: this node should not lead.
-pub(super) async fn shed(parts: &Arc<Parts>) {
+pub(crate) async fn shed(parts: &Arc<Parts>) {
     let instances = locked(&parts.instances).clone();
     for instance in instances {
         let Some(plan) = destinations(parts, &instance).into_iter().next() else { continue };
@@ -234,7 +234,7 @@ async fn save_last(parts: &Parts, volume: VolumeId, plans: &[Move]) {
             return handing::hand_on(parts, spec, epoch, heirs).await.map(drop);
         }
         match heir(parts, spec) {
-            Some(to) => moving::bring_up_to_date(parts, spec, to, HANDED_OVER_WITHIN).await,
+            Some(to) => handing::bring_up_to_date(parts, spec, to, HANDED_OVER_WITHIN).await,
             None => Ok(()),
         }
     };

@@ -1,33 +1,29 @@
 //! Looks now and then whether the volumes that this node leads are kept as they are wanted, and has
-//! changed what is not. What to change is [`super::mending`]'s affair.
+//! changed what is not. What to change is [`crate::agent::mending`]'s affair.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::{BootTime, Epoch, StoreId, VolumeId, WallTime};
-use flocker_gossip::membership::Liveness;
 use flocker_gossip::model::{Placement, PlacementState, VolumeSpec};
 use flocker_replicate::{ReplicaProgress, VolumeProgress};
 
-use super::allocate::Candidate;
-use super::containers::has_docker;
-use super::executor::{self, StepError};
-use super::mending::{Due, Kept, Mend, Mesh, Node, Presence};
-use super::parts::Parts;
+use crate::agent::context::error::StepError;
+use crate::agent::context::nodes::nodes;
+use crate::agent::mending::{Due, Kept, Mend, Mesh};
+use crate::agent::parts::Parts;
+use crate::agent::volume::announce;
 
 /// Time between two looks at the mesh. Its nodes are gone through for each volume.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-
-/// What is told of the share of a disk that is in use may be off by so many hundredths.
-const LOAD_STEP: u8 = 5;
 
 /// How long a change of voters keeps other steps of its volume waiting.
 const CHANGE_WITHIN: Duration = Duration::from_secs(2);
 
 /// The mesh as last looked at, and what has been wanted since when.
 #[derive(Debug, Default)]
-pub(super) struct Mender {
+pub(crate) struct Mender {
     mesh: Option<Mesh>,
     next: BootTime,
     wanted: HashMap<VolumeId, (Mend, BootTime)>,
@@ -47,7 +43,7 @@ struct Seen {
 impl Mender {
     /// To be called before volumes are gone through. Says whether the mesh has changed, so that other
     /// things may be wanted of any volume.
-    pub(super) fn look(&mut self, parts: &Parts) -> bool {
+    pub(crate) fn look(&mut self, parts: &Parts) -> bool {
         let now = parts.now();
         if now < self.next {
             return false;
@@ -64,12 +60,12 @@ impl Mender {
     }
 
     /// When a change of this volume is due that is wanted and not due yet.
-    pub(super) fn due_at(&self, parts: &Parts, volume: VolumeId) -> Option<BootTime> {
+    pub(crate) fn due_at(&self, parts: &Parts, volume: VolumeId) -> Option<BootTime> {
         self.wanted.get(&volume).map(|(_, since)| *since + parts.replace_after)
     }
 
     /// What is to be changed now about a volume that this node leads and that is at rest.
-    pub(super) fn due(
+    pub(crate) fn due(
         &mut self,
         parts: &Parts,
         spec: &VolumeSpec,
@@ -150,69 +146,8 @@ fn is_near(
             .is_some_and(|at| now.saturating_since(at) <= spec.policy.lag_limit)
 }
 
-/// The nodes of the map, and those that have joined so lately that it does not list them yet.
-pub(super) fn nodes(parts: &Parts) -> Vec<Node> {
-    let members = Arc::clone(&parts.members.borrow());
-    let loads = parts.loads();
-    let view = parts.map_view();
-    let now = parts.now();
-    let member_presence = |store: &StoreId| match members.nodes.get(store) {
-        _ if *store == parts.me => Presence::Live,
-        Some(m) if m.liveness == Liveness::Live => Presence::Live,
-        Some(m) => Presence::Away(now.saturating_since(m.since)),
-        None => Presence::Away(now.saturating_since(parts.started)),
-    };
-    let candidate = |store: StoreId, region: flocker_base::Name, witness: bool| Candidate {
-        store,
-        region,
-        witness,
-        zone: match members.nodes.get(&store) {
-            _ if store == parts.me => parts.zone.clone(),
-            member => member.and_then(|m| m.facts.zone.clone()),
-        },
-        load: loads.get(&store).copied().unwrap_or(0),
-        storage: match members.nodes.get(&store) {
-            _ if store == parts.me => Some(parts.storage.clone()),
-            member => member.and_then(|m| m.facts.storage.clone()),
-        },
-        docker: has_docker(parts, store),
-    };
-    let room = |store: &StoreId| {
-        let member = members.nodes.get(store)?;
-        let (capacity, load) = (member.facts.capacity.as_ref()?, member.load?);
-        // A node with ZFS tells of the disk that its records are on, not of its pool.
-        let is_told = member.facts.storage.as_ref().is_some_and(|kind| kind.as_str() != "zfs");
-        // It is told in steps: the most that there may be counts.
-        let free = 100_u8.saturating_sub(load.disk).saturating_add(LOAD_STEP);
-        is_told.then(|| capacity.disk / 100 * u64::from(free))
-    };
-    let mut nodes: Vec<Node> = view
-        .nodes()
-        .map(|listed| Node {
-            candidate: candidate(
-                listed.spec.store,
-                listed.spec.region.clone(),
-                listed.spec.witness,
-            ),
-            presence: if listed.spec.removed {
-                Presence::Removed
-            } else {
-                member_presence(&listed.spec.store)
-            },
-            room: room(&listed.spec.store),
-        })
-        .collect();
-    let unlisted = members.nodes.iter().filter(|(store, _)| view.node(store).is_none());
-    nodes.extend(unlisted.map(|(store, member)| Node {
-        candidate: candidate(*store, member.facts.region.clone(), false),
-        presence: member_presence(store),
-        room: room(store),
-    }));
-    nodes
-}
-
 /// Makes the change.
-pub(super) async fn mend(
+pub(crate) async fn mend(
     parts: &Arc<Parts>,
     volume: &VolumeSpec,
     epoch: Epoch,
@@ -225,7 +160,7 @@ pub(super) async fn mend(
     match mend {
         Mend::Replicas(replicas) => {
             let text = format!("the copies of {} are now on {}", volume.name, names(&replicas));
-            executor::place(parts, volume, epoch, move |_| replicas).await?;
+            announce::place(parts, volume, epoch, move |_| replicas).await?;
             tracing::info!(volume = %volume.name, "{text}");
             parts.events.add(parts.clock.wall(), "copies.changed", volume.name.as_str(), text);
             Ok(())

@@ -5,29 +5,27 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use flocker_base::clock::millis;
 use flocker_base::{BootTime, Epoch, StoreId};
-use flocker_gossip::control::Kind;
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 use flocker_proxy::Drained;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, OptionFuture};
 use tokio::sync::mpsc;
 
-use super::executor;
-use super::handing;
-use super::hands::Hand;
-use super::leaving::LONGEST_GRACE;
-use super::parts::Parts;
-use super::rpc::{self, Reply, Request};
-use super::world::copies;
+pub(crate) mod forecast;
+pub(crate) mod start;
+mod target;
+pub(crate) mod trial;
+
+use crate::agent::config::LONGEST_GRACE;
+use crate::agent::context::replicas::copies;
+use crate::agent::handing::{self, bring_up_to_date, release, take_over, would_lead};
+use crate::agent::hands::Hand;
+use crate::agent::parts::Parts;
+use crate::agent::volume::announce;
 use crate::api::{ApiError, ErrorCode, MoveReport, Progress, StepState};
 use crate::engine::EngineError;
-
-pub(super) mod forecast;
-mod target;
-pub(super) mod trial;
-
-pub(super) use target::would_lead;
 use target::{have_container, have_image};
 
 /// Time for a full first copy.
@@ -46,8 +44,6 @@ const DRAIN_DEADLINE: Duration = Duration::from_secs(5);
 const LAST_DEADLINE: Duration = Duration::from_secs(10);
 /// A target that has fallen silent is taken for gone if it can't be reached anew within this time.
 const REACHED_WITHIN: Duration = Duration::from_secs(1);
-/// Time for the target to claim the lease and start the service.
-const TAKEOVER_DEADLINE: Duration = Duration::from_secs(15);
 /// Time for the engine to clear up after a service of which nothing runs any more.
 const CLEARING_LIMIT: Duration = Duration::from_secs(2);
 /// Time for the service to serve here again after a failed move.
@@ -55,14 +51,14 @@ const UNDO_DEADLINE: Duration = Duration::from_secs(20);
 
 /// What is moved, and where to.
 #[derive(Clone, Debug)]
-pub(super) struct Move {
-    pub(super) service: ServiceSpec,
-    pub(super) volume: VolumeSpec,
-    pub(super) target: StoreId,
+pub(crate) struct Move {
+    pub(crate) service: ServiceSpec,
+    pub(crate) volume: VolumeSpec,
+    pub(crate) target: StoreId,
 }
 
 /// Moves the service. From the switch on the hand keeps the reconcile loop off its volume.
-pub(super) async fn run(
+pub(crate) async fn run(
     parts: &Arc<Parts>,
     hand: Hand,
     plan: &Move,
@@ -110,7 +106,7 @@ async fn until_leaving(parts: &Parts) -> ApiError {
 }
 
 /// The same for an agent that ends: on failure nothing is undone.
-pub(super) async fn hand_over(
+pub(crate) async fn hand_over(
     parts: &Arc<Parts>,
     hand: &Hand,
     plan: &Move,
@@ -178,7 +174,7 @@ async fn prepare(
 
 /// Has the map name a node as one with a copy, if it does not: who is none may not lead the volume, and
 /// throws away what it is sent.
-pub(super) async fn count_in(
+pub(crate) async fn count_in(
     parts: &Arc<Parts>,
     volume: &VolumeSpec,
     to: StoreId,
@@ -191,7 +187,7 @@ pub(super) async fn count_in(
         replicas.push(to);
         replicas
     };
-    let placed = executor::place(parts, volume, epoch, with).await;
+    let placed = announce::place(parts, volume, epoch, with).await;
     placed.map_err(|error| ApiError::internal(error.to_string()))
 }
 
@@ -219,23 +215,6 @@ async fn pre_copy(parts: &Parts, volume: &VolumeSpec, to: StoreId) -> Result<(),
     Ok(())
 }
 
-pub(super) async fn bring_up_to_date(
-    parts: &Parts,
-    volume: &VolumeSpec,
-    target: StoreId,
-    deadline: Duration,
-) -> Result<(), ApiError> {
-    // Boxed: a session's state is large, and every caller would carry it.
-    Box::pin(parts.replicator.bring_up_to_date(volume.id, target, deadline))
-        .await
-        .map(drop)
-        .map_err(|error| {
-            let text =
-                format!("cannot copy volume {} to {}: {error}", volume.name, parts.name_of(target));
-            ApiError::internal(text).hint("it stays where it was; see the agents' logs")
-        })
-}
-
 /// The part during which requests are held.
 async fn switch(
     parts: &Parts,
@@ -245,7 +224,7 @@ async fn switch(
 ) -> Result<Switched, ApiError> {
     steps.hand.grip();
     parts.settled(plan.volume.id).await;
-    parts.plugin.unused(parts, &plan.volume)?;
+    parts.plugin.unused(&parts.name, &plan.volume)?;
     parts.proxy.hold(plan.service.id);
     let drained = drain(parts, plan, steps.is_leaving);
     let drained = steps.run("drain", "letting the requests in flight finish", drained).await?;
@@ -341,36 +320,9 @@ async fn until_silent(parts: &Parts, plan: &Move) -> ApiError {
         .hint("see which nodes live: flocker status")
 }
 
-pub(super) async fn release(
-    parts: &Parts,
-    volume: &VolumeSpec,
-    to: StoreId,
-) -> Result<(), ApiError> {
-    let text = format!("{} gives {} to {}", parts.name, volume.name, parts.name_of(to));
-    parts.events.add(parts.clock.wall(), "lease.given", volume.name.as_str(), text);
-    let released = parts.leases.release(volume.id, Some(to)).await;
-    released.map(drop).map_err(|e| {
-        ApiError::new(ErrorCode::Fenced, format!("cannot hand {} over: {e}", volume.name))
-            .hint("see which voters live: flocker status")
-    })
-}
-
-pub(super) async fn take_over(
-    parts: &Parts,
-    volume: &VolumeSpec,
-    by: StoreId,
-    on_trial: bool,
-) -> Result<Epoch, ApiError> {
-    let request = Request::TakeOver { volume: volume.id, on_trial };
-    match ask(parts, by, &request, TAKEOVER_DEADLINE).await? {
-        Reply::Serving { epoch } => Ok(epoch),
-        other => Err(ApiError::internal(format!("an answer that makes no sense: {other:?}"))),
-    }
-}
-
 /// Hands a volume that no service runs with to a node, which may have nothing of it yet. Once it is in hand,
 /// `unused` says whether it may go.
-pub(super) async fn give(
+pub(crate) async fn give(
     parts: &Parts,
     hand: &Hand,
     (volume, to): (&VolumeSpec, StoreId),
@@ -386,25 +338,6 @@ pub(super) async fn give(
     bring_up_to_date(parts, volume, to, LAST_DEADLINE).await?;
     let led = leads(parts, volume)?;
     handing::pass(parts, volume, led, to).await
-}
-
-/// Asks another agent, and makes its refusal ours.
-pub(super) async fn ask(
-    parts: &Parts,
-    to: StoreId,
-    request: &Request,
-    deadline: Duration,
-) -> Result<Reply, ApiError> {
-    let bytes = rpc::encode(request).map_err(|e| ApiError::internal(e.to_string()))?;
-    let answer = parts.wire.call(to, Kind::Agent, bytes, deadline).await.map_err(|e| {
-        ApiError::internal(format!("node {} does not answer: {e}", parts.name_of(to)))
-            .hint("see which nodes live: flocker status")
-    })?;
-    match rpc::decode(&answer) {
-        Ok(Reply::Refused(error)) => Err(error),
-        Ok(reply) => Ok(reply),
-        Err(e) => Err(ApiError::internal(format!("node {} answers: {e}", parts.name_of(to)))),
-    }
 }
 
 /// Waits until the service serves again, wherever that is, and lets the held requests go on.
@@ -474,8 +407,4 @@ impl Steps<'_> {
             tracing::debug!(%error, "nobody reads the progress");
         }
     }
-}
-
-pub(super) fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }

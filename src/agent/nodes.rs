@@ -1,19 +1,19 @@
 //! The cluster's nodes: listing, labelling and removing them. A removal is a mark in the map that
-//! every node heeds by itself; what follows from it on each is [`super::revocation`]'s affair.
+//! every node heeds by itself; what follows from it on each is [`crate::agent::revocation`]'s affair.
 
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
+use flocker_base::clock::millis;
 use flocker_base::{Name, StoreId};
 use flocker_gossip::map::{Edit, MapError, MapView, NodeChange};
 use flocker_gossip::membership::Liveness;
 use flocker_gossip::model::{LabelKey, NodeSpec, Placement, Removal, VolumeSpec, Voters};
 
-use super::lookup::by_id;
-use super::moving::millis;
-use super::operations::AgentOperations;
-use super::parts::Parts;
-use super::revocation::member;
+use crate::agent::context::lookup::member;
+use crate::agent::lookup::by_id;
+use crate::agent::operations::AgentOperations;
+use crate::agent::parts::Parts;
 use crate::api::{
     ApiError, ErrorCode, NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList,
     NodeOperations, NodeRemove, NodeRemoved, NodeState, NodeVolume,
@@ -255,9 +255,10 @@ fn outcome<'a>(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use flocker_base::{Epoch, Head, VolumeId};
     use flocker_gossip::model::{Birth, PlacementState, VolumePolicy, VoterConfig};
+
+    use super::*;
 
     fn store(id: u8) -> StoreId {
         StoreId::from_bytes([id; 16])

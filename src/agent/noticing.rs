@@ -4,18 +4,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use flocker_base::sync::locked;
 use flocker_base::{Epoch, ServiceId, StoreId, VolumeId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::membership::Liveness;
 use flocker_replicate::{Heads, VolumeProgress};
 
-use super::agenda::Agenda;
-use super::changes;
-use super::parts::{Parts, locked};
+use crate::agent::agenda::Agenda;
+use crate::agent::changes;
+use crate::agent::parts::Parts;
 
 /// What the last pass saw.
 #[derive(Debug, Default)]
-pub(super) struct Noticed {
+pub(crate) struct Noticed {
     map: Arc<MapView>,
     heads: Arc<Heads>,
     progress: Arc<BTreeMap<VolumeId, VolumeProgress>>,
@@ -27,7 +28,7 @@ pub(super) struct Noticed {
 impl Noticed {
     /// Puts what is new since the last call on the agenda. Says whether the map is another: where requests go
     /// follows from more of it than the volumes.
-    pub(super) fn look(&mut self, parts: &Parts, agenda: &mut Agenda) -> bool {
+    pub(crate) fn look(&mut self, parts: &Parts, agenda: &mut Agenda) -> bool {
         let map = parts.map_view();
         let other_map = !Arc::ptr_eq(&map, &self.map);
         if other_map {
@@ -70,7 +71,7 @@ impl Noticed {
     }
 
     /// Whether the disk has room.
-    pub(super) const fn has_room(&self) -> bool {
+    pub(crate) const fn has_room(&self) -> bool {
         self.has_room
     }
 }

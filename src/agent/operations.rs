@@ -6,42 +6,38 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use flocker_base::{Name, StoreId, VolumeId};
+use flocker_base::{Name, StoreId};
 use flocker_gossip::map::{Amendment, Edit, MapView};
-use flocker_gossip::model::{RouteKey, ServiceSpec, VolumeSpec};
+use flocker_gossip::model::{RouteKey, ServiceSpec};
 use tokio::sync::mpsc;
 
-use super::allocate::Candidate;
-use super::answers::start_move;
-use super::care;
-use super::containers::has_docker;
-use super::deploy::{self, Existing};
-use super::history;
-use super::mender;
-use super::mending::Presence;
-use super::moving::{Move, ask, forecast};
-use super::parts::Parts;
-use super::promoting;
-use super::reports::gather;
-use super::revocation;
-use super::rpc::{Reply, Request};
-use super::secrets;
-use super::status;
-use super::waiting::{self, Outcome};
+pub(crate) mod attaching;
+mod definition;
+mod services;
+pub(crate) mod settling;
+pub(crate) mod stats;
+
+use crate::agent::context::lookup::{self, find_service, remote_master};
+use crate::agent::context::nodes::candidates;
+use crate::agent::context::rpc_client::{ask, nonsense};
+use crate::agent::deploy::{self, Existing};
+use crate::agent::history::{self, looks};
+use crate::agent::moving::forecast;
+use crate::agent::moving::start::{mounted, resolve_move, start_move};
+use crate::agent::parts::Parts;
+use crate::agent::reports::gather;
+use crate::agent::routing::editing;
+use crate::agent::rpc::{Reply, Request};
+use crate::agent::waiting::{self, Outcome, waits};
+use crate::agent::{care, export, promoting, revocation, secrets, status};
 use crate::api::{
-    ApiError, AttachRequest, DeployReply, Destination, Duplex, ErrorCode, EventList, EventQuery,
-    ExportRequest, Exported, FileRequest, Forecast, MapReply, MapRequest, MoveReport, MoveRequest,
-    Operations, PlanReply, Progress, PromoteRequest, Promoted, Removed, RouteChanged, RouteRequest,
+    ApiError, AttachRequest, DeployReply, Duplex, ErrorCode, EventList, EventQuery, ExportRequest,
+    Exported, FileRequest, Forecast, MapReply, MapRequest, MoveReport, MoveRequest, Operations,
+    PlanReply, Progress, PromoteRequest, Promoted, Removed, RouteChanged, RouteRequest,
     SecretReply, SecretRequest, ServiceList, ServiceReply, ServiceRequest, Status, Version,
     VolumeList, VolumeReply, VolumeRequest,
 };
-use crate::manifest::{Deployment, did_you_mean};
-
-pub(super) mod attaching;
-mod definition;
-mod services;
-pub(super) mod settling;
-pub(super) mod stats;
+use crate::manifest::Deployment;
 
 /// Time for a master to take in an edit.
 const EDIT_DEADLINE: Duration = Duration::from_secs(5);
@@ -52,10 +48,10 @@ const WATCH_PATIENCE: u32 = 100;
 
 /// The agent's operations.
 #[derive(Clone, Debug)]
-pub(super) struct AgentOperations {
-    pub(super) parts: Arc<Parts>,
+pub(crate) struct AgentOperations {
+    pub(crate) parts: Arc<Parts>,
     /// SHA-256 of the authority's certificate, which a token pins, and whether that is outside.
-    pub(super) authority: ([u8; 32], bool),
+    pub(crate) authority: ([u8; 32], bool),
 }
 
 #[async_trait]
@@ -68,7 +64,7 @@ impl Operations for AgentOperations {
 
     async fn deploy(&self, deployment: Deployment) -> Result<DeployReply, ApiError> {
         let parts = &self.parts;
-        revocation::member(parts)?;
+        lookup::member(parts)?;
         let existing = existing(parts);
         let (now, candidates) = (parts.clock.wall(), candidates(parts));
         let (secrets, mut changes) = secrets::deployed(parts, &deployment)?;
@@ -152,7 +148,7 @@ impl Operations for AgentOperations {
 
     async fn remove_service(&self, service: Name) -> Result<Removed, ApiError> {
         let parts = &self.parts;
-        revocation::member(parts)?;
+        lookup::member(parts)?;
         remove(parts, &find_service(parts, &service)?).await
     }
 
@@ -164,7 +160,7 @@ impl Operations for AgentOperations {
 
     async fn forecast(&self, request: MoveRequest) -> Result<Forecast, ApiError> {
         let parts = &self.parts;
-        revocation::member(parts)?;
+        lookup::member(parts)?;
         let spec = find_service(parts, &request.service)?;
         let Some(master) = remote_master(parts, mounted(&spec)?) else {
             return Box::pin(forecast::forecast(parts, &resolve_move(parts, &request)?)).await;
@@ -181,7 +177,7 @@ impl Operations for AgentOperations {
         progress: mpsc::Sender<Progress>,
     ) -> Result<MoveReport, ApiError> {
         let parts = &self.parts;
-        revocation::member(parts)?;
+        lookup::member(parts)?;
         let spec = find_service(parts, &request.service)?;
         let master = remote_master(parts, mounted(&spec)?).unwrap_or(parts.me);
         let operation = if master == parts.me {
@@ -204,7 +200,7 @@ impl Operations for AgentOperations {
     }
 
     async fn route(&self, request: RouteRequest) -> Result<RouteChanged, ApiError> {
-        super::routing::editing::handle(&self.parts, request)
+        editing::handle(&self.parts, request)
     }
 
     async fn export(
@@ -212,7 +208,7 @@ impl Operations for AgentOperations {
         request: ExportRequest,
         progress: mpsc::Sender<Progress>,
     ) -> Result<Exported, ApiError> {
-        super::export::run(&self.parts, request, &progress).await
+        export::run(&self.parts, request, &progress).await
     }
 
     async fn volume(
@@ -227,7 +223,7 @@ impl Operations for AgentOperations {
         &self,
         request: FileRequest,
     ) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, ApiError> {
-        history::file(&self.parts, request).await
+        looks::file(&self.parts, request).await
     }
 
     async fn version(&self) -> Version {
@@ -288,15 +284,6 @@ async fn shrink(parts: &Parts, member: &ServiceSpec) -> Result<String, ApiError>
     }
 }
 
-/// The volume that a service goes with.
-fn mounted(service: &ServiceSpec) -> Result<VolumeId, ApiError> {
-    service.volume_id().ok_or_else(|| {
-        let text = format!("{} has no volume: its instances are where they may be", service.name);
-        ApiError::new(ErrorCode::CannotPlace, text)
-            .hint("they leave a node whose agent is stopped, and serve elsewhere first")
-    })
-}
-
 /// Follows a move to its end, wherever it runs.
 async fn watch(
     parts: &Arc<Parts>,
@@ -339,121 +326,6 @@ async fn watch(
     }
 }
 
-/// Checks a move on the master and says where it leads.
-pub(super) fn resolve_move(parts: &Parts, request: &MoveRequest) -> Result<Move, ApiError> {
-    let service = find_service(parts, &request.service)?;
-    let id = mounted(&service)?;
-    let view = parts.map_view();
-    let volume: VolumeSpec = view
-        .volume(&id)
-        .map(|v| v.spec.clone())
-        .ok_or_else(|| ApiError::not_found(format!("the volume of {} is gone", service.name)))?;
-    if parts.holds(id).is_none() {
-        return Err(ApiError::new(
-            ErrorCode::Fenced,
-            format!("{} does not hold volume {} at the moment", parts.name, volume.name),
-        )
-        .hint("see where it is: flocker status"));
-    }
-    let replicas =
-        parts.placement(id).map_or_else(|| volume.birth.replicas.clone(), |p| p.replicas);
-    let can_run = |store: StoreId| service.engine.container().is_none() || has_docker(parts, store);
-    let target = choose_target(parts, &request.to, &replicas, can_run)?;
-    if !can_run(target) {
-        let what = format!("node {} has no Docker that answers", parts.name_of(target));
-        return Err(ApiError::new(ErrorCode::CannotPlace, what)
-            .hint("start dockerd there, or name another node"));
-    }
-    if target == parts.me {
-        return Err(ApiError::new(
-            ErrorCode::CannotPlace,
-            format!("{} is on {} already", service.name, parts.name),
-        )
-        .hint("name another node or region"));
-    }
-    Ok(Move { service, volume, target })
-}
-
-/// The node that is meant: of a region the one whose copy is there already, if one is.
-fn choose_target(
-    parts: &Parts,
-    to: &Destination,
-    replicas: &[StoreId],
-    can_run: impl Fn(StoreId) -> bool,
-) -> Result<StoreId, ApiError> {
-    let names: Vec<_> = replicas.iter().map(|s| parts.name_of(*s).to_string()).collect();
-    let holders = format!("copies are on: {}", names.join(", "));
-    let cannot = |text: String, hint: &str| {
-        Err(ApiError::new(ErrorCode::CannotPlace, text).hint(hint.to_owned()))
-    };
-    // No kind of storage reads what another sends.
-    let can_keep = |it: &Candidate| !it.witness && it.storage.as_ref() == Some(&parts.storage);
-    match to {
-        Destination::Node(name) => {
-            let view = parts.map_view();
-            let node = view.node_named(name).map(|n| n.spec.store).ok_or_else(|| {
-                ApiError::not_found(format!("there is no node {name}")).hint(holders.clone())
-            })?;
-            match candidates(parts).into_iter().find(|it| it.store == node) {
-                None => cannot(
-                    format!("node {name} does not answer"),
-                    "wait for it, or name another: flocker status",
-                ),
-                Some(found) if !can_keep(&found) => {
-                    let what = if found.witness { "only votes" } else { "has other storage" };
-                    cannot(format!("node {name} {what}"), &holders)
-                }
-                Some(_) => Ok(node),
-            }
-        }
-        Destination::Region(region) => {
-            let others = candidates(parts).into_iter().filter(|it| it.store != parts.me);
-            others
-                .filter(|it| it.region == *region && can_keep(it) && can_run(it.store))
-                .min_by_key(|it| (!replicas.contains(&it.store), it.load, it.store))
-                .map(|it| it.store)
-                .ok_or_else(|| {
-                    let text = format!("no other live node of region {region} can keep the volume");
-                    ApiError::new(ErrorCode::CannotPlace, text).hint(holders)
-                })
-        }
-    }
-}
-
-pub(super) fn find_service(parts: &Parts, name: &Name) -> Result<ServiceSpec, ApiError> {
-    let view = parts.map_view();
-    view.service_named(name).map(|s| s.spec.clone()).ok_or_else(|| {
-        let near = did_you_mean(name.as_str(), view.services().map(|s| s.spec.name.as_str()));
-        let hint = near.map_or_else(String::new, |near| format!("{near} "));
-        ApiError::not_found(format!("there is no service {name}"))
-            .hint(format!("{hint}list them: flocker service ls"))
-    })
-}
-
-/// The volume's master, if it is another node.
-pub(super) fn remote_master(parts: &Parts, volume: VolumeId) -> Option<StoreId> {
-    if parts.holds(volume).is_some() {
-        return None;
-    }
-    parts.masters.of(volume).map(|(_, store)| store).filter(|s| *s != parts.me)
-}
-
-/// What to tell of an edit that waits.
-pub(super) fn waits(outcome: Outcome, what: &str) -> Option<String> {
-    match outcome {
-        Outcome::Made => None,
-        Outcome::Waits { number, why } => Some(format!(
-            "{what}: the change waits for the master as edit {number}, because {why}; see \
-             'flocker pending ls'"
-        )),
-    }
-}
-
-pub(super) fn nonsense(reply: &Reply) -> ApiError {
-    ApiError::internal(format!("an answer that makes no sense: {reply:?}"))
-        .hint("are all nodes of one version? flocker status")
-}
-
 fn existing(parts: &Parts) -> Existing {
     let view = parts.map_view();
     Existing {
@@ -465,10 +337,4 @@ fn existing(parts: &Parts) -> Existing {
         services: view.services().map(|s| (s.spec.name.clone(), s.spec.clone())).collect(),
         routes: view.routes().map(|r| (r.spec.key.clone(), r.spec.clone())).collect(),
     }
-}
-
-/// The nodes that may take a volume: those that live.
-fn candidates(parts: &Parts) -> Vec<Candidate> {
-    let nodes = mender::nodes(parts).into_iter();
-    nodes.filter(|n| n.presence == Presence::Live).map(|n| n.candidate).collect()
 }

@@ -13,10 +13,10 @@ use flocker_gossip::identity::{NodeIdentity, Outside, OutsideCluster};
 use flocker_gossip::sealing::SealingKey;
 use zeroize::Zeroizing;
 
-use crate::cli::options::OutsideFiles;
+use crate::agent::config::OutsideFiles;
 
 /// Reads and checks the files.
-pub(super) fn read(files: &OutsideFiles, store: StoreId, now: WallTime) -> Result<Outside> {
+pub(crate) fn read(files: &OutsideFiles, store: StoreId, now: WallTime) -> Result<Outside> {
     let authority = content(&files.ca_cert)?;
     let chain = content(&files.cert)?;
     let key = content(&files.key)?;
@@ -37,14 +37,14 @@ pub(super) fn read(files: &OutsideFiles, store: StoreId, now: WallTime) -> Resul
 }
 
 /// The key for secrets, from its file.
-pub(super) fn sealing_key(path: &Path) -> Result<SealingKey, String> {
+pub(crate) fn sealing_key(path: &Path) -> Result<SealingKey, String> {
     let read = content(path).map_err(|error| format!("{error:#}"))?;
     SealingKey::from_file(&read).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// The identity that the folder has, if it has one: with the certificate that is given, where the
 /// authority is outside.
-pub(super) fn find(
+pub(crate) fn find(
     folder: &Path,
     given: Option<&Outside>,
     store: StoreId,

@@ -1,12 +1,13 @@
 //! The parts of a running agent, held together for those who use several of them. Composing them
-//! is [`super`]'s affair; deciding is [`super::reconcile`]'s.
+//! is [`super`]'s affair; deciding is [`crate::agent::reconcile`]'s.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use flocker_base::{
     BootTime, Clock, ClusterId, Epoch, Incarnation, Name, ServiceId, StoreId, VolumeId,
 };
@@ -23,30 +24,28 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
 
-use super::answers::Moves;
-use super::certificate::Certificate;
-use super::checks::Checks;
-use super::containers::Containers;
-use super::data_port::DataDialer;
-use super::events::EventLog;
-use super::guarding::Admitted;
-use super::hands::Hands;
-use super::history::mounts::Mounts;
-use super::hooks::Readied;
-use super::images::Images;
-use super::masters::Masters;
-use super::plugin::Plugin;
-use super::ports::Routing;
-use super::promoted::Promoted;
-use super::ready::{self, Ready};
-use super::revocation::RemovedFlag;
-use super::routing::{Known, Serving, route_table};
-use super::running::Running;
-use super::signals::Board;
-use super::spread::Spread;
-use super::stillness::Snapshotting;
-use super::upkeep::Fitness;
-use super::wake::Wake;
+use crate::agent::certificate::Certificate;
+use crate::agent::containers::Containers;
+use crate::agent::events::EventLog;
+use crate::agent::hands::Hands;
+use crate::agent::hooks::Readied;
+use crate::agent::masters::Masters;
+use crate::agent::node::data_dialer::DataDialer;
+use crate::agent::node::image_store::Images;
+use crate::agent::node::removed::RemovedFlag;
+use crate::agent::promoted::Promoted;
+use crate::agent::ready::{self, Admitted, Ready};
+use crate::agent::routing::{Known, Serving, route_table};
+use crate::agent::running::{Moves, Running};
+use crate::agent::signals::Board;
+use crate::agent::state::docker_volumes::Plugin;
+use crate::agent::state::health::Fitness;
+use crate::agent::state::ingress::Routing;
+use crate::agent::state::mounts::Mounts;
+use crate::agent::state::stateless::Spread;
+use crate::agent::state::verification::Checks;
+use crate::agent::stillness::Snapshotting;
+use crate::agent::wake::Wake;
 use crate::api::VolumeChanged;
 use crate::engine::{Engine, Instance};
 use crate::guard::Guard;
@@ -55,77 +54,77 @@ use crate::guard::Guard;
 const MAP_WITHIN: Duration = Duration::from_secs(2);
 
 /// The parts.
-pub(super) struct Parts {
-    pub(super) me: StoreId,
-    pub(super) name: Name,
-    pub(super) region: Name,
-    pub(super) zone: Option<Name>,
+pub(crate) struct Parts {
+    pub(crate) me: StoreId,
+    pub(crate) name: Name,
+    pub(crate) region: Name,
+    pub(crate) zone: Option<Name>,
     /// The kind of storage that volumes here are on.
-    pub(super) storage: Name,
-    pub(super) cluster: ClusterId,
+    pub(crate) storage: Name,
+    pub(crate) cluster: ClusterId,
     /// The address that services listen on.
-    pub(super) host: IpAddr,
+    pub(crate) host: IpAddr,
     /// What a join line names first: this node's own control address.
-    pub(super) seeds: Vec<String>,
-    pub(super) clock: Arc<dyn Clock>,
+    pub(crate) seeds: Vec<String>,
+    pub(crate) clock: Arc<dyn Clock>,
     /// When this agent started.
-    pub(super) started: BootTime,
+    pub(crate) started: BootTime,
     /// How long a node may be away before its copies are made again elsewhere.
-    pub(super) replace_after: Duration,
+    pub(crate) replace_after: Duration,
     /// What happened, for people.
-    pub(super) events: EventLog,
-    pub(super) certificate: Arc<Certificate>,
-    pub(super) map: Map,
-    pub(super) leases: Leases,
-    pub(super) members: watch::Receiver<Arc<View>>,
-    pub(super) wire: Arc<dyn Wire>,
-    pub(super) control_peers: Peers,
-    pub(super) redemptions: Redemptions,
-    pub(super) blocked: BlockedTokens,
-    pub(super) backend: Arc<dyn Backend>,
+    pub(crate) events: EventLog,
+    pub(crate) certificate: Arc<Certificate>,
+    pub(crate) map: Map,
+    pub(crate) leases: Leases,
+    pub(crate) members: watch::Receiver<Arc<View>>,
+    pub(crate) wire: Arc<dyn Wire>,
+    pub(crate) control_peers: Peers,
+    pub(crate) redemptions: Redemptions,
+    pub(crate) blocked: BlockedTokens,
+    pub(crate) backend: Arc<dyn Backend>,
     /// Whether this node is fit to lead volumes.
-    pub(super) fitness: Fitness,
+    pub(crate) fitness: Fitness,
     /// Opens streams to other nodes: to look into snapshots that they hold, for logs and commands.
-    pub(super) streams: DataDialer,
-    pub(super) images: Arc<Images>,
-    pub(super) replicator: Replicator,
-    pub(super) proxy: Proxy,
-    pub(super) engine: Arc<dyn Engine>,
-    pub(super) guard: Guard,
-    pub(super) admitted: Admitted,
-    pub(super) promoted: Arc<Promoted>,
+    pub(crate) streams: DataDialer,
+    pub(crate) images: Arc<Images>,
+    pub(crate) replicator: Replicator,
+    pub(crate) proxy: Proxy,
+    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) guard: Guard,
+    pub(crate) admitted: Admitted,
+    pub(crate) promoted: Arc<Promoted>,
     /// What Docker has of its volumes.
-    pub(super) plugin: Plugin,
-    pub(super) readied: Readied,
-    pub(super) checks: Checks,
-    pub(super) masters: Arc<Masters>,
-    pub(super) board: Mutex<Board>,
-    pub(super) hands: Hands,
-    pub(super) moves: Arc<Moves>,
+    pub(crate) plugin: Plugin,
+    pub(crate) readied: Readied,
+    pub(crate) checks: Checks,
+    pub(crate) masters: Arc<Masters>,
+    pub(crate) board: Mutex<Board>,
+    pub(crate) hands: Hands,
+    pub(crate) moves: Arc<Moves>,
     /// The snapshots that are shown as folders here.
-    pub(super) mounts: Mounts,
+    pub(crate) mounts: Mounts,
     /// What is done here with snapshots.
-    pub(super) orders: Arc<Running<VolumeChanged>>,
-    pub(super) ready: Ready,
+    pub(crate) orders: Arc<Running<VolumeChanged>>,
+    pub(crate) ready: Ready,
     /// What runs here with volumes.
-    pub(super) instances: Mutex<Vec<Instance>>,
+    pub(crate) instances: Mutex<Vec<Instance>>,
     /// What runs without volumes, here and elsewhere.
-    pub(super) spread: Spread,
-    pub(super) routing: Routing,
-    pub(super) containers: Arc<Containers>,
+    pub(crate) spread: Spread,
+    pub(crate) routing: Routing,
+    pub(crate) containers: Arc<Containers>,
     /// The volumes for which a step of the reconcile loop is under way, or which someone has alone.
-    pub(super) busy: Mutex<HashSet<VolumeId>>,
+    pub(crate) busy: Mutex<HashSet<VolumeId>>,
     /// Whether this agent is about to end: it takes nothing over any more.
-    pub(super) leaving: AtomicBool,
+    pub(crate) leaving: AtomicBool,
     /// Whether this node was removed from the cluster and has heard of it.
-    pub(super) removed: RemovedFlag,
+    pub(crate) removed: RemovedFlag,
     /// The services that are frozen for a snapshot at this moment.
-    pub(super) snapshotting: Snapshotting,
+    pub(crate) snapshotting: Snapshotting,
     /// Wakes the reconcile loop.
-    pub(super) wake: Arc<Wake>,
+    pub(crate) wake: Arc<Wake>,
     /// Told after each pass of the reconcile loop, for those who wait for what it brings about.
-    pub(super) passed: watch::Sender<u64>,
-    pub(super) random: Mutex<StdRng>,
+    pub(crate) passed: watch::Sender<u64>,
+    pub(crate) random: Mutex<StdRng>,
 }
 
 impl std::fmt::Debug for Parts {
@@ -138,7 +137,7 @@ impl std::fmt::Debug for Parts {
 }
 
 /// Keeps the reconcile loop from a volume for as long as it lives.
-pub(super) struct Alone<'a>(&'a Parts, VolumeId);
+pub(crate) struct Alone<'a>(&'a Parts, VolumeId);
 
 impl Drop for Alone<'_> {
     fn drop(&mut self) {
@@ -148,16 +147,16 @@ impl Drop for Alone<'_> {
 }
 
 impl Parts {
-    pub(super) fn board(&self) -> MutexGuard<'_, Board> {
+    pub(crate) fn board(&self) -> MutexGuard<'_, Board> {
         locked(&self.board)
     }
 
-    pub(super) fn map_view(&self) -> Arc<MapView> {
+    pub(crate) fn map_view(&self) -> Arc<MapView> {
         self.map.view()
     }
 
     /// A node's name; of a node that is in no list, its short id.
-    pub(super) fn name_of(&self, store: StoreId) -> Name {
+    pub(crate) fn name_of(&self, store: StoreId) -> Name {
         if store == self.me {
             return self.name.clone();
         }
@@ -165,7 +164,7 @@ impl Parts {
         listed.or_else(|| Name::new(store.short()).ok()).unwrap_or_else(|| self.name.clone())
     }
 
-    pub(super) fn region_of(&self, store: StoreId) -> Option<Name> {
+    pub(crate) fn region_of(&self, store: StoreId) -> Option<Name> {
         if store == self.me {
             return Some(self.region.clone());
         }
@@ -173,27 +172,27 @@ impl Parts {
     }
 
     /// A node's zone within its region, if it names one.
-    pub(super) fn zone_of(&self, store: StoreId) -> Option<Name> {
+    pub(crate) fn zone_of(&self, store: StoreId) -> Option<Name> {
         if store == self.me {
             return self.zone.clone();
         }
         self.members.borrow().nodes.get(&store).and_then(|m| m.facts.zone.clone())
     }
 
-    pub(super) fn lives(&self, store: StoreId) -> bool {
+    pub(crate) fn lives(&self, store: StoreId) -> bool {
         let view = self.members.borrow();
         store == self.me || view.nodes.get(&store).is_some_and(|m| m.liveness == Liveness::Live)
     }
 
     /// The count of starts of a node that lives.
-    pub(super) fn incarnation_of(&self, store: StoreId) -> Option<Incarnation> {
+    pub(crate) fn incarnation_of(&self, store: StoreId) -> Option<Incarnation> {
         let view = self.members.borrow();
         let member = view.nodes.get(&store).filter(|m| m.liveness == Liveness::Live)?;
         Some(member.incarnation)
     }
 
     /// Whether it is suspected to be dead; one that nobody has heard of yet is not.
-    pub(super) fn is_suspected(&self, store: StoreId) -> bool {
+    pub(crate) fn is_suspected(&self, store: StoreId) -> bool {
         let view = self.members.borrow();
         view.nodes.get(&store).is_some_and(|m| m.liveness == Liveness::Suspected)
     }
@@ -206,61 +205,61 @@ impl Parts {
     }
 
     /// The other nodes that live.
-    pub(super) fn live_peers(&self) -> Vec<StoreId> {
+    pub(crate) fn live_peers(&self) -> Vec<StoreId> {
         let view = self.members.borrow();
         let live = |member: &flocker_gossip::membership::Member| member.liveness == Liveness::Live;
         view.nodes.iter().filter(|(s, m)| **s != self.me && live(m)).map(|(s, _)| *s).collect()
     }
 
     /// Ten random bytes, for an id.
-    pub(super) fn random10(&self) -> [u8; 10] {
+    pub(crate) fn random10(&self) -> [u8; 10] {
         let mut bytes = [0; 10];
         locked(&self.random).fill_bytes(&mut bytes);
         bytes
     }
 
     /// A new identity for a snapshot.
-    pub(super) fn guid(&self) -> Guid {
+    pub(crate) fn guid(&self) -> Guid {
         let mut bytes = [0; 16];
         locked(&self.random).fill_bytes(&mut bytes);
         bytes
     }
 
     /// A secret.
-    pub(super) fn random32(&self) -> [u8; 32] {
+    pub(crate) fn random32(&self) -> [u8; 32] {
         let mut bytes = [0; 32];
         locked(&self.random).fill_bytes(&mut bytes);
         bytes
     }
 
     /// The round trip to a peer on the control port, if there is a connection.
-    pub(super) fn control_rtt(&self, store: StoreId) -> Option<Duration> {
+    pub(crate) fn control_rtt(&self, store: StoreId) -> Option<Duration> {
         self.control_peers.existing(store).map(|c| c.rtt())
     }
 
     /// The epoch that this node holds the volume under at this instant.
-    pub(super) fn holds(&self, volume: VolumeId) -> Option<Epoch> {
+    pub(crate) fn holds(&self, volume: VolumeId) -> Option<Epoch> {
         self.leases.held(volume, self.clock.boot())
     }
 
-    pub(super) fn lease(&self, volume: VolumeId) -> Option<LeaseView> {
+    pub(crate) fn lease(&self, volume: VolumeId) -> Option<LeaseView> {
         self.leases.view(volume)
     }
 
-    pub(super) fn placement(&self, volume: VolumeId) -> Option<Placement> {
+    pub(crate) fn placement(&self, volume: VolumeId) -> Option<Placement> {
         self.map_view().placement(&volume).map(|p| Placement::clone(p))
     }
 
-    pub(super) fn service_of(&self, volume: VolumeId) -> Option<ServiceSpec> {
+    pub(crate) fn service_of(&self, volume: VolumeId) -> Option<ServiceSpec> {
         self.map_view().service_with(&volume).map(|s| s.spec.clone())
     }
 
     /// The same, unless it is stopped: what is to run with the volume.
-    pub(super) fn wanted_with(&self, volume: VolumeId) -> Option<ServiceSpec> {
+    pub(crate) fn wanted_with(&self, volume: VolumeId) -> Option<ServiceSpec> {
         self.service_of(volume).filter(|service| !service.stopped)
     }
 
-    pub(super) fn instance_of(&self, volume: VolumeId) -> Option<Instance> {
+    pub(crate) fn instance_of(&self, volume: VolumeId) -> Option<Instance> {
         locked(&self.instances).iter().find(|i| i.volume == volume).cloned()
     }
 
@@ -275,7 +274,7 @@ impl Parts {
     }
 
     /// Gives the proxy the routes as they are now.
-    pub(super) fn refresh_routes(&self) {
+    pub(crate) fn refresh_routes(&self) {
         let mut certificates = locked(&self.routing.certificates);
         let view = self.map_view();
         let known = Known {
@@ -295,12 +294,12 @@ impl Parts {
     }
 
     /// Whether the service was started as it is now wanted, with the secrets that there are now.
-    pub(super) fn is_current(&self, service: &ServiceSpec) -> bool {
+    pub(crate) fn is_current(&self, service: &ServiceSpec) -> bool {
         self.ready.is_current(service.id, &ready::wanted_as(&self.map_view(), service))
     }
 
     /// Reads again what runs here.
-    pub(super) async fn refresh_instances(&self) {
+    pub(crate) async fn refresh_instances(&self) {
         let mut fresh = self.engine.instances().await;
         fresh.retain(|instance| instance.one_of.is_none());
         for (instance, wanted) in fresh.iter().filter_map(|it| Some((it, it.wanted_as.as_ref()?))) {
@@ -310,14 +309,14 @@ impl Parts {
     }
 
     /// This node's release of the volume was not taken up: it may claim it again.
-    pub(super) fn reopen(&self, volume: VolumeId) {
+    pub(crate) fn reopen(&self, volume: VolumeId) {
         self.board().reopened(volume);
         self.wake.for_volume(volume);
     }
 
     /// Waits a moment for this node's map to say what someone is about to be told of another node's
     /// doing: their next command may come here.
-    pub(super) async fn until_map(&self, holds: impl Fn(&MapView) -> bool) {
+    pub(crate) async fn until_map(&self, holds: impl Fn(&MapView) -> bool) {
         let mut map = self.map.watch();
         let known = async { map.wait_for(|view| holds(view)).await.map(drop) };
         // If it takes longer, it is true all the same.
@@ -325,7 +324,7 @@ impl Parts {
     }
 
     /// Has the volume for the caller alone; `None` while a step is under way for it.
-    pub(super) fn alone(&self, volume: VolumeId) -> Option<Alone<'_>> {
+    pub(crate) fn alone(&self, volume: VolumeId) -> Option<Alone<'_>> {
         let free = locked(&self.busy).insert(volume);
         // Made only then: its end would free what is another's.
         if free { Some(Alone(self, volume)) } else { None }
@@ -333,7 +332,7 @@ impl Parts {
 
     /// Waits until no step of the reconcile loop is under way for the volume. The volume has to be
     /// gripped, or a next one follows.
-    pub(super) async fn settled(&self, volume: VolumeId) {
+    pub(crate) async fn settled(&self, volume: VolumeId) {
         let mut passed = self.passed.subscribe();
         while locked(&self.busy).contains(&volume) {
             if passed.changed().await.is_err() {
@@ -343,7 +342,7 @@ impl Parts {
     }
 
     /// Waits until the service is served, here or by another master; answers where.
-    pub(super) async fn until_served(
+    pub(crate) async fn until_served(
         &self,
         service: ServiceId,
         volume: VolumeId,
@@ -366,7 +365,7 @@ impl Parts {
     }
 
     /// Waits until this node serves what runs with the volume, under a lease; answers the epoch.
-    pub(super) async fn until_serving_here(
+    pub(crate) async fn until_serving_here(
         &self,
         volume: VolumeId,
         deadline: Duration,
@@ -384,7 +383,7 @@ impl Parts {
     }
 
     /// The epoch under which this node is a working master: the service, if there is one, answers.
-    pub(super) fn serves(&self, volume: VolumeId) -> Option<Epoch> {
+    pub(crate) fn serves(&self, volume: VolumeId) -> Option<Epoch> {
         let epoch = self.holds(volume)?;
         if self.promoted.epoch(volume) != Some(epoch) {
             return None;
@@ -398,7 +397,7 @@ impl Parts {
     }
 
     /// How many volumes each node is master of.
-    pub(super) fn loads(&self) -> BTreeMap<StoreId, usize> {
+    pub(crate) fn loads(&self) -> BTreeMap<StoreId, usize> {
         let view = self.map_view();
         let mut loads = BTreeMap::new();
         for placement in view.placements() {
@@ -407,11 +406,7 @@ impl Parts {
         loads
     }
 
-    pub(super) fn now(&self) -> BootTime {
+    pub(crate) fn now(&self) -> BootTime {
         self.clock.boot()
     }
-}
-
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,17 +8,13 @@
 //! It must never ask Docker anything: Docker waits for its answers.
 
 use std::convert::Infallible;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
 use axum::body::Body;
 use axum::http::{Method, Request as HttpRequest, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use flocker_base::VolumeId;
-use flocker_gossip::model::VolumeSpec;
-use flocker_replicate::Quiesce;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -26,23 +22,18 @@ use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::parts::Parts;
-use crate::api::socket::ApiSocket;
-use crate::api::{ApiError, ErrorCode};
-use crate::cli::options::UpOptions;
-use crate::engine::{docker, outsiders};
-use crate::supervisor::Supervisor;
-
-mod mounts;
-mod names;
+pub(crate) mod mounts;
+pub(crate) mod names;
 mod options;
 mod protocol;
-mod stillness;
+pub(crate) mod stillness;
 mod volumes;
 
-use mounts::Mounts;
+use crate::agent::parts::Parts;
+use crate::api::socket::ApiSocket;
+use crate::engine::docker;
+use crate::supervisor::Supervisor;
 use protocol::{Call, MOST_BYTES, Reply, Request};
-use stillness::Users;
 
 /// Time from one look whether there is a Docker to the next.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -60,67 +51,8 @@ const REVIVALS: u32 = 40;
 /// What Docker wants answers to be.
 const KIND: &str = "application/vnd.docker.plugins.v1.1+json";
 
-/// This node's volumes as its Docker has them.
-#[derive(Debug)]
-pub(super) struct Plugin {
-    /// Where Docker looks for it, if it is to.
-    socket: Option<PathBuf>,
-    /// Where Docker itself listens.
-    docker: PathBuf,
-    mounts: Arc<Mounts>,
-    /// The guard's folder.
-    guard: PathBuf,
-}
-
-impl Plugin {
-    /// With what an earlier agent has noted in this folder.
-    pub(super) fn open(options: &UpOptions, folder: &Path) -> Result<Self> {
-        let guard = folder.join("guard");
-        // An agent that died may have held some.
-        outsiders::let_go(&guard);
-        let (socket, docker) = (options.plugin.clone(), options.docker.clone());
-        Ok(Self { socket, docker, mounts: Arc::new(Mounts::open(folder)?), guard })
-    }
-
-    /// How to hold still whatever Docker runs with the volume.
-    pub(super) fn users(&self, parts: &Parts, volume: VolumeId) -> Arc<dyn Quiesce> {
-        Arc::new(Users {
-            mounts: Arc::clone(&self.mounts),
-            backend: Arc::clone(&parts.backend),
-            volume,
-            guard: self.guard.clone(),
-            held: Mutex::default(),
-        })
-    }
-
-    /// Whether Docker has the volume mounted here.
-    pub(super) fn has_mounted(&self, volume: VolumeId) -> bool {
-        self.mounts.count(volume) > 0
-    }
-
-    /// The same, whenever it is asked.
-    pub(super) fn watch_mounts(&self, volume: VolumeId) -> impl Fn() -> bool + use<> {
-        let mounts = Arc::clone(&self.mounts);
-        move || mounts.count(volume) > 0
-    }
-
-    /// Refuses what a volume is not for while Docker has it mounted here.
-    pub(super) fn unused(&self, parts: &Parts, volume: &VolumeSpec) -> Result<(), ApiError> {
-        if !self.has_mounted(volume.id) {
-            return Ok(());
-        }
-        let docker = names::to_docker(&volume.name);
-        let text =
-            format!("volume {docker} is used by a container that Docker runs on {}", parts.name);
-        Err(ApiError::new(ErrorCode::Busy, text).hint(format!(
-            "stop that first: 'docker ps --filter volume={docker}' on {} names it",
-            parts.name
-        )))
-    }
-}
-
 /// Serves the plugin for as long as there is a Docker that may ask.
-pub(super) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
+pub(crate) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
     let Some(socket) = parts.plugin.socket.clone() else { return };
     let parts = Arc::clone(parts);
     supervisor.spawn("docker plugin", move |stop| {

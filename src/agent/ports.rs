@@ -4,40 +4,26 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use flocker_base::Protocol;
+use flocker_base::sync::locked;
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::RouteKey;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::parts::{Parts, locked};
-
-use certificates::Certificates;
-pub(super) use certificates::Credential;
-
-mod certificates;
-pub(super) mod links;
+pub(crate) mod certificates;
+pub(crate) mod links;
 mod local;
+
+use crate::agent::parts::Parts;
 
 /// The pause before a port that something else has is tried again.
 const RETRY: Duration = Duration::from_secs(1);
-
-/// What routes need of this node.
-#[derive(Debug, Default)]
-pub(super) struct Routing {
-    pub(super) closed: ClosedPorts,
-    /// Held while the proxy is given routes, so that older ones never replace newer.
-    pub(super) certificates: Mutex<Certificates>,
-}
-
-/// Why this node does not listen where routes want it to.
-#[derive(Debug, Default)]
-pub(super) struct ClosedPorts(Mutex<BTreeMap<u16, String>>, Mutex<Option<String>>);
 
 /// What a port is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,34 +36,8 @@ enum Use {
     Tls,
 }
 
-impl ClosedPorts {
-    /// The ports and the reasons.
-    pub(super) fn list(&self) -> BTreeMap<u16, String> {
-        locked(&self.0).clone()
-    }
-
-    /// Why links don't work here, if they should.
-    pub(super) fn links(&self) -> Option<String> {
-        locked(&self.1).clone()
-    }
-
-    fn note_links(&self, trouble: Option<String>) {
-        let mut noted = locked(&self.1);
-        if let Some(why) = trouble.as_ref().filter(|why| noted.as_ref() != Some(*why)) {
-            tracing::warn!(why, "links between containers don't work here");
-        }
-        *noted = trouble;
-    }
-
-    fn close(&self, port: u16, why: &str) {
-        if locked(&self.0).insert(port, why.to_owned()).is_none_or(|before| before != why) {
-            tracing::warn!(port, why, "cannot listen on a port that a route needs");
-        }
-    }
-}
-
 /// Keeps the listeners as the map wants them, until told to stop. `tls` is the port for TLS routes.
-pub(super) async fn run(
+pub(crate) async fn run(
     parts: Arc<Parts>,
     address: IpAddr,
     tls: u16,

@@ -9,10 +9,10 @@ use flocker_base::{Epoch, Name, StoreId};
 use flocker_gossip::lease::{CampaignFailure, LeaseError, MOST_VOTERS};
 use flocker_gossip::model::{Placement, VolumeSpec, Voters};
 
-use super::moving::ask;
-use super::parts::Parts;
-use super::revocation;
-use super::rpc::{Reply, Request};
+use crate::agent::context::lookup;
+use crate::agent::context::rpc_client::ask;
+use crate::agent::parts::Parts;
+use crate::agent::rpc::{Reply, Request};
 use crate::api::{ApiError, ErrorCode, PromoteRequest, Promoted};
 
 /// How long the answer may wait for the service to serve here.
@@ -21,8 +21,8 @@ const SERVED_WITHIN: Duration = Duration::from_secs(15);
 const ASKED_WITHIN: Duration = Duration::from_secs(50);
 
 /// Promotes here, or has the node that is named do it.
-pub(super) async fn run(parts: &Arc<Parts>, request: PromoteRequest) -> Result<Promoted, ApiError> {
-    revocation::member(parts)?;
+pub(crate) async fn run(parts: &Arc<Parts>, request: PromoteRequest) -> Result<Promoted, ApiError> {
+    lookup::member(parts)?;
     let view = parts.map_view();
     let Some(node) = &request.node else { return here(parts, request).await };
     let known = view.node_named(node).map(|found| found.spec.store);
@@ -40,11 +40,11 @@ pub(super) async fn run(parts: &Arc<Parts>, request: PromoteRequest) -> Result<P
 }
 
 /// Promotes this node's copy.
-pub(super) async fn here(
+pub(crate) async fn here(
     parts: &Arc<Parts>,
     request: PromoteRequest,
 ) -> Result<Promoted, ApiError> {
-    revocation::member(parts)?;
+    lookup::member(parts)?;
     let view = parts.map_view();
     let name = &request.volume;
     let volume = view.volume_named(name).map(|found| found.spec.clone()).ok_or_else(|| {
@@ -153,7 +153,7 @@ fn voters(
 
 /// Whose absence keeps a volume from having a master by election.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Missed {
+pub(crate) enum Missed {
     /// Its last master.
     Master(StoreId),
     /// Voters, of a volume that the node which is asked led last.
@@ -161,7 +161,7 @@ pub(super) enum Missed {
 }
 
 /// Whom a person has to name as gone to promote the copy on `at` by force.
-pub(super) fn missed(
+pub(crate) fn missed(
     at: StoreId,
     master: StoreId,
     voters: &BTreeSet<StoreId>,

@@ -1,16 +1,16 @@
 //! Which services with volumes answer here, since when, and what they were wanted as when they were started.
 
-use std::collections::{HashMap, HashSet};
-use std::sync::Mutex;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use flocker_base::{BootTime, Epoch, ServiceId};
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, Epoch, ServiceId, VolumeId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::map::typed::Typed as _;
 use flocker_gossip::model::ServiceSpec;
 
-use super::parts::locked;
-use super::secrets;
+use crate::agent::spread::choice::number_of;
 use crate::engine::WantedAs;
 
 /// A service gets at most 2 to this times as long as at first to answer.
@@ -20,28 +20,23 @@ const MOST_DOUBLED: u32 = 6;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// What the service is wanted as now.
-pub(super) fn wanted_as(view: &MapView, service: &ServiceSpec) -> WantedAs {
+pub(crate) fn wanted_as(view: &MapView, service: &ServiceSpec) -> WantedAs {
     let mut hasher = blake3::Hasher::new();
     add_fields(&mut hasher, service, &[]);
-    let (definition, secrets) = (number_of(&hasher.finalize()), secrets::revision(view, service));
+    let (definition, secrets) = (number_of(&hasher.finalize()), revision(view, service));
     WantedAs { definition, secrets, version: VERSION.to_owned() }
 }
 
 /// Adds what a service is to be, but for these of its fields.
-pub(super) fn add_fields(hasher: &mut blake3::Hasher, service: &ServiceSpec, but: &[u16]) {
+pub(crate) fn add_fields(hasher: &mut blake3::Hasher, service: &ServiceSpec, but: &[u16]) {
     for (field, bytes) in service.fields().into_iter().filter(|(field, _)| !but.contains(field)) {
         hasher.update(&field.to_le_bytes()).update(&bytes.len().to_le_bytes()).update(&bytes);
     }
 }
 
-/// A hash as a number, for what only has to be told apart.
-pub(super) fn number_of(hash: &blake3::Hash) -> u64 {
-    hash.as_bytes().iter().take(8).fold(0, |all, byte| all << 8 | u64::from(*byte))
-}
-
 /// Which instances have answered their health check, and what they were started as.
 #[derive(Debug, Default)]
-pub(super) struct Ready {
+pub(crate) struct Ready {
     set: Mutex<HashSet<(ServiceId, Epoch)>>,
     /// What each service was wanted as when it was started. Of one that was started by an agent that did not write that
     /// down, it is what its map says when this one first looks.
@@ -57,7 +52,7 @@ pub(super) struct Ready {
 }
 
 impl Ready {
-    pub(super) fn note(&self, service: ServiceId, epoch: Epoch, now: BootTime) {
+    pub(crate) fn note(&self, service: ServiceId, epoch: Epoch, now: BootTime) {
         let is_new = locked(&self.set).insert((service, epoch));
         locked(&self.late).remove(&service);
         if let Some((began, took @ None)) =
@@ -69,33 +64,33 @@ impl Ready {
 
     /// How long a service may take to answer: at least so long, and twice as long each time that it was not enough. A
     /// database that works through its log would else begin anew for ever.
-    pub(super) fn patience(&self, service: ServiceId, least: Duration) -> Duration {
+    pub(crate) fn patience(&self, service: ServiceId, least: Duration) -> Duration {
         let late = locked(&self.late).get(&service).copied().unwrap_or_default();
         least.saturating_mul(1 << late.min(MOST_DOUBLED))
     }
 
     /// It did not start, or ended by itself.
-    pub(super) fn failed(&self, service: ServiceId) {
+    pub(crate) fn failed(&self, service: ServiceId) {
         *locked(&self.failures).entry(service).or_default() += 1;
     }
 
     /// How often it has.
-    pub(super) fn failures(&self, service: ServiceId) -> u64 {
+    pub(crate) fn failures(&self, service: ServiceId) -> u64 {
         locked(&self.failures).get(&service).copied().unwrap_or_default()
     }
 
     /// It was ended because it did not answer in time.
-    pub(super) fn was_late(&self, service: ServiceId) {
+    pub(crate) fn was_late(&self, service: ServiceId) {
         *locked(&self.late).entry(service).or_default() += 1;
     }
 
     /// How long a service took to answer when it was started here last, if it was.
-    pub(super) fn took(&self, service: ServiceId) -> Option<Duration> {
+    pub(crate) fn took(&self, service: ServiceId) -> Option<Duration> {
         locked(&self.starts).get(&service).and_then(|(_, took)| *took)
     }
 
     /// How long it has answered since it was started last; what an earlier agent started, for long.
-    pub(super) fn served_for(&self, service: ServiceId, now: BootTime) -> Duration {
+    pub(crate) fn served_for(&self, service: ServiceId, now: BootTime) -> Duration {
         match locked(&self.starts).get(&service) {
             None => Duration::MAX,
             Some((_, None)) => Duration::ZERO,
@@ -103,41 +98,61 @@ impl Ready {
         }
     }
 
-    pub(super) fn launched(&self, service: ServiceId, wanted: WantedAs, now: BootTime) {
+    pub(crate) fn launched(&self, service: ServiceId, wanted: WantedAs, now: BootTime) {
         locked(&self.starts).insert(service, (now, None));
         locked(&self.restarting).remove(&service);
         locked(&self.launched).insert(service, wanted);
     }
 
     /// Learns what a service was wanted as that an earlier agent started.
-    pub(super) fn adopt(&self, service: ServiceId, wanted: &WantedAs) {
+    pub(crate) fn adopt(&self, service: ServiceId, wanted: &WantedAs) {
         if wanted.version == VERSION {
             locked(&self.launched).entry(service).or_insert_with(|| wanted.clone());
         }
     }
 
     /// Whether the service was started as it is now wanted, as far as is known.
-    pub(super) fn is_current(&self, service: ServiceId, now: &WantedAs) -> bool {
+    pub(crate) fn is_current(&self, service: ServiceId, now: &WantedAs) -> bool {
         let mut launched = locked(&self.launched);
         let then = launched.entry(service).or_insert_with(|| now.clone());
         // One that has lost a secret runs on with what it read.
-        let reads_the_same = now.secrets == then.secrets || now.secrets == secrets::NONE;
+        let reads_the_same = now.secrets == then.secrets || now.secrets == NONE;
         let same = then.definition == now.definition && reads_the_same;
         same && !locked(&self.restarting).contains(&service)
     }
 
     /// Whatever runs of the service counts as outdated from now on.
-    pub(super) fn restart(&self, service: ServiceId) {
+    pub(crate) fn restart(&self, service: ServiceId) {
         locked(&self.restarting).insert(service);
     }
 
-    pub(super) fn has(&self, service: ServiceId, epoch: Epoch) -> bool {
+    pub(crate) fn has(&self, service: ServiceId, epoch: Epoch) -> bool {
         locked(&self.set).contains(&(service, epoch))
     }
 
-    pub(super) fn forget(&self, service: ServiceId) {
+    pub(crate) fn forget(&self, service: ServiceId) {
         locked(&self.set).retain(|(s, _)| *s != service);
     }
+}
+
+/// The services that were put under the guard here and have not been seen to run yet. Docker may take
+/// longer to start a container than a lease lasts.
+pub(crate) type Admitted = Arc<Mutex<BTreeMap<ServiceId, (VolumeId, Epoch)>>>;
+
+/// The revision of the secrets of a service that has none, or not all that it reads.
+pub(crate) const NONE: u64 = 0;
+
+/// Tells apart what the secrets of a service are at different times.
+pub(crate) fn revision(view: &MapView, service: &ServiceSpec) -> u64 {
+    if service.secrets.is_empty() {
+        return NONE;
+    }
+    let mut hasher = blake3::Hasher::new();
+    for wanted in &service.secrets {
+        let Some(secret) = view.secret(&wanted.secret) else { return NONE };
+        hasher.update(blake3::hash(&secret.spec.sealed).as_bytes());
+    }
+    number_of(&hasher.finalize())
 }
 
 #[cfg(test)]
@@ -166,7 +181,7 @@ mod tests {
         let ready = Ready::default();
         ready.adopt(service, &wanted(1, 5));
         assert!(ready.is_current(service, &wanted(1, 5)));
-        assert!(ready.is_current(service, &wanted(1, secrets::NONE)), "it has read them");
+        assert!(ready.is_current(service, &wanted(1, NONE)), "it has read them");
         assert!(!ready.is_current(service, &wanted(2, 5)));
         assert!(!ready.is_current(service, &wanted(1, 6)));
         // What another version worked out says nothing: such a service is left as it is.

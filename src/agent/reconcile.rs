@@ -5,9 +5,11 @@
 //! a crash can leave behind is one that this function must lead out of.
 
 use flocker_base::{BootTime, Epoch, StoreId};
-use flocker_gossip::model::{
-    Failover, Placement, PlacementState, ServiceSpec, VolumeSpec, VoterConfig,
-};
+use flocker_gossip::model::{Placement, PlacementState, ServiceSpec, VolumeSpec, VoterConfig};
+
+use crate::agent::volume::failover::reason_to_campaign;
+
+pub use crate::agent::volume::failover::{Distance, foreseen, takeover_rank};
 
 /// Everything that the decision for one volume rests on.
 #[derive(Clone, Debug)]
@@ -228,19 +230,6 @@ pub fn next_step(world: &VolumeWorld<'_>) -> Step {
     if repeated && world.now < retry_at { Step::Wait(retry_at) } else { step }
 }
 
-/// The epoch under which this node is to take the volume over once its voters give up a master that seems dead.
-/// What takes long can be done before.
-#[must_use]
-pub fn foreseen(world: &VolumeWorld<'_>) -> Option<Epoch> {
-    if !world.master_suspected || world.lease != Lease::None {
-        return None;
-    }
-    let given_up = VolumeWorld { master_silent: true, ..world.clone() };
-    let takes_over = Step::Campaign { rank: 0, reason: CampaignReason::MasterSilent };
-    let known = world.others_epoch.filter(|_| next_step(&given_up) == takes_over);
-    known.map(Epoch::next)
-}
-
 fn as_master(world: &VolumeWorld<'_>, epoch: Epoch) -> Step {
     if world.tries.disk_dead && world.others_can {
         return Step::GiveUp { epoch };
@@ -287,7 +276,7 @@ fn announced(world: &VolumeWorld<'_>, epoch: Epoch) -> bool {
     world.placement.is_some_and(|p| {
         p.epoch == epoch
             && p.holder == world.me
-            && p.state == super::executor::state_of(world.spec)
+            && p.state == self::state_of(world.spec)
             && world.voters.is_none_or(|voters| *voters == p.voters)
     })
 }
@@ -338,68 +327,12 @@ fn unwanted(world: &VolumeWorld<'_>) -> Option<StoreId> {
     .then_some(placed.holder)
 }
 
-fn reason_to_campaign(world: &VolumeWorld<'_>) -> Option<CampaignReason> {
-    let holds_copy = match world.placement {
-        Some(p) => p.replicas.contains(&world.me),
-        None => world.spec.birth.replicas.contains(&world.me),
-    };
-    // A replica that has not received anything yet knows nothing: to lead it would be to lose all
-    // that the master has. Before the first announcement there is nothing to lose.
-    let knows_nothing = !world.copy.has_snapshot && world.copy.promoted.is_none();
-    let unable = world.late || world.tries.unable || (!world.can_run && world.others_can);
-    if !holds_copy || unable || (world.placement.is_some() && knows_nothing) {
-        return None;
+/// What a master that works on the volume says of it.
+pub(crate) const fn state_of(volume: &VolumeSpec) -> PlacementState {
+    match volume.policy.trash {
+        Some(_) => PlacementState::Deleted,
+        None => PlacementState::Active,
     }
-    let by_itself = match world.spec.policy.failover {
-        Failover::Auto => true,
-        Failover::InRegion => world.in_masters_region,
-        Failover::Manual => false,
-    };
-    match world.released {
-        Released::ToMe => return Some(CampaignReason::Released),
-        Released::ToAnyone if by_itself => return Some(CampaignReason::Released),
-        Released::ToAnother => return None,
-        Released::ToAnyone | Released::No => {}
-    }
-    let last_master = world.placement.map_or(world.spec.birth.master, |p| p.holder);
-    if last_master == world.me {
-        let born = world.placement.is_some();
-        return Some(if born { CampaignReason::Mine } else { CampaignReason::Birth });
-    }
-    (world.master_silent && by_itself).then_some(CampaignReason::MasterSilent)
-}
-
-/// How far a node is from a volume's last master.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Distance {
-    /// In the same zone.
-    Zone,
-    /// In the same region.
-    Region,
-    /// Further.
-    Far,
-}
-
-/// The order in which a volume's other replicas start to campaign when its master is silent: the nearest to
-/// it first, those as near by store id. A wrong rank costs time, never safety. How fresh a copy is does not
-/// count here, for nobody knows it of the others: a voter with a fresher one refuses, and says where it is.
-#[must_use]
-pub fn takeover_rank(
-    me: StoreId,
-    last_master: StoreId,
-    replicas: &[StoreId],
-    distance: impl Fn(StoreId) -> Distance,
-    lives: impl Fn(StoreId) -> bool,
-) -> u32 {
-    if me == last_master {
-        return 0;
-    }
-    let key = |store: StoreId| (distance(store), store);
-    let ahead = replicas
-        .iter()
-        .filter(|&&r| r != last_master && r != me && lives(r) && key(r) < key(me))
-        .count();
-    u32::try_from(ahead).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

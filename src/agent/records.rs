@@ -15,12 +15,12 @@ use flocker_gossip::map::{Edit, Map, TokenChange};
 use flocker_gossip::model::TokenSpec;
 use flocker_gossip::store::StateDb;
 
-use super::advertised::Advertised;
-use super::control_plane::{Setup, Standing};
-use super::revocation::Refused;
+use crate::agent::advertised::Advertised;
+use crate::agent::node::removed::Refused;
+use crate::agent::node::setup::Setup;
 
 /// The map and the address book as admission and joining see them.
-pub(super) struct MeshRecords {
+pub(crate) struct MeshRecords {
     me: StoreId,
     /// Whether the authority is outside the cluster.
     outside: bool,
@@ -33,7 +33,7 @@ pub(super) struct MeshRecords {
 }
 
 impl MeshRecords {
-    pub(super) fn of(
+    pub(crate) fn of(
         setup: &Setup,
         db: &StateDb,
         node: &NodeIdentity,
@@ -52,7 +52,7 @@ impl MeshRecords {
         }
     }
 
-    pub(super) fn standing(self: &Arc<Self>, blocked: BlockedTokens) -> Standing {
+    pub(crate) fn standing(self: &Arc<Self>, blocked: BlockedTokens) -> Standing {
         Standing {
             redemptions: self.redemptions.clone(),
             blocked,
@@ -139,4 +139,12 @@ impl Roster for MeshRecords {
             .map(drop)
             .map_err(|e| e.to_string())
     }
+}
+
+/// What is kept of who may be of the cluster.
+pub(crate) struct Standing {
+    pub(crate) redemptions: Redemptions,
+    pub(crate) blocked: BlockedTokens,
+    pub(crate) admission: Arc<dyn Admission>,
+    pub(crate) refused: Refused,
 }

@@ -5,16 +5,19 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_base::clock::millis;
+use flocker_base::sync::locked;
 use flocker_base::{ServiceId, StoreId, VolumeId};
 use flocker_gossip::membership::{self, Member};
 use flocker_replicate::VolumeProgress;
 use tokio::task::JoinSet;
 
-use super::care;
-use super::moving::{ask, millis};
-use super::parts::{Parts, locked};
-use super::rpc::{CopyReport, InstanceReport, ReplicaReport, Reply, Report, Request};
-use super::status::Sources;
+use crate::agent::care;
+use crate::agent::context::lookup;
+use crate::agent::context::rpc_client::ask;
+use crate::agent::parts::Parts;
+use crate::agent::rpc::{CopyReport, InstanceReport, ReplicaReport, Reply, Report, Request};
+use crate::agent::status::Sources;
 use crate::api::{Liveness, NodeStatus, OperationStatus};
 
 /// Time for a peer to report, beside two round trips. A status is to be there within 200 ms where all are near.
@@ -42,7 +45,7 @@ async fn own_report(parts: &Arc<Parts>) -> Report {
 }
 
 /// A page of it: from the volume after this one on, as much as fits into an answer.
-pub(super) async fn own_page(parts: &Arc<Parts>, after: Option<VolumeId>) -> Report {
+pub(crate) async fn own_page(parts: &Arc<Parts>, after: Option<VolumeId>) -> Report {
     let view = parts.map_view();
     let progress = Arc::clone(&parts.replicator.progress().borrow());
     let volumes = view.volumes().map(|v| v.spec.id).filter(|id| after.is_none_or(|at| *id > at));
@@ -190,7 +193,7 @@ async fn add_branches(parts: &Arc<Parts>, copies: &mut [CopyReport]) {
 }
 
 /// All that a status is made of, within its deadline.
-pub(super) async fn gather(parts: &Arc<Parts>) -> Sources {
+pub(crate) async fn gather(parts: &Arc<Parts>) -> Sources {
     let view = parts.map_view();
     let mut reports = peer_reports(parts).await;
     reports.insert(parts.me, own_report(parts).await);
@@ -215,7 +218,7 @@ pub(super) async fn gather(parts: &Arc<Parts>) -> Sources {
             .filter(|v| v.spec.policy.trash.is_none())
             .map(|v| (v.spec.clone(), parts.placement(v.spec.id)))
             .collect(),
-        trash: super::history::trash::listed(&view),
+        trash: lookup::listed(&view),
         services: view.services().map(|s| s.spec.clone()).collect(),
         routes: view.routes().map(|r| r.spec.clone()).collect(),
         conflicts: care::attention(parts, &view),

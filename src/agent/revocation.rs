@@ -5,22 +5,20 @@
 //! answering its own people, so that they see why.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::{BootTime, StoreId};
 use flocker_gossip::addresses::AddressBookStore;
-use flocker_gossip::map::{Edit, Map, MapView, NodeChange};
-use flocker_gossip::membership::View;
+use flocker_gossip::map::{Edit, MapView, NodeChange};
 use flocker_gossip::model::Removal;
 use flocker_quic::Peers;
-use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::leaving;
-use super::parts::{Parts, locked};
-use crate::api::{ApiError, Attention, ErrorCode, Liveness, Severity, Status};
+use crate::agent::leaving;
+use crate::agent::node::removed::{Refused, is_removed};
+use crate::agent::parts::Parts;
+use crate::api::{Attention, Liveness, Severity, Status};
 
 /// The longest time between two looks: gossip may bring a removed node's addresses back.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -29,31 +27,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const SURE_AFTER: Duration = Duration::from_secs(5);
 /// Time for a lease to be given back. Its voters refuse this node, so none may answer.
 const GIVE_BACK: Duration = Duration::from_secs(2);
-
-/// The peers that refused this node as removed. A clone is the same.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Refused {
-    by: Arc<Mutex<BTreeSet<StoreId>>>,
-    heard: Arc<Notify>,
-}
-
-impl Refused {
-    /// A peer has refused this node.
-    pub(super) fn hear(&self, by: StoreId) {
-        if locked(&self.by).insert(by) {
-            tracing::error!(
-                peer = %by,
-                "a peer refuses this node: it was removed from the cluster; move its state folder \
-                 away and join as a new node"
-            );
-            self.heard.notify_one();
-        }
-    }
-
-    fn all(&self) -> BTreeSet<StoreId> {
-        locked(&self.by).clone()
-    }
-}
 
 /// Decides when refusals are this node's removal. Pure.
 #[derive(Debug, Default)]
@@ -80,15 +53,15 @@ impl Sentence {
 }
 
 /// What the task works on.
-pub(super) struct Revocation {
-    pub(super) parts: Arc<Parts>,
-    pub(super) data_peers: Peers,
-    pub(super) book: AddressBookStore,
-    pub(super) refused: Refused,
+pub(crate) struct Revocation {
+    pub(crate) parts: Arc<Parts>,
+    pub(crate) data_peers: Peers,
+    pub(crate) book: AddressBookStore,
+    pub(crate) refused: Refused,
 }
 
 /// Heeds removals until told to stop.
-pub(super) async fn run(this: Arc<Revocation>, stop: CancellationToken) -> anyhow::Result<()> {
+pub(crate) async fn run(this: Arc<Revocation>, stop: CancellationToken) -> anyhow::Result<()> {
     let parts = &this.parts;
     let mut map = parts.map.watch();
     let mut sentence = Sentence::default();
@@ -150,10 +123,6 @@ fn tell(parts: &Parts, view: &MapView, told: &mut BTreeSet<StoreId>) {
     }
 }
 
-fn is_removed(view: &MapView, store: StoreId) -> bool {
-    view.node(&store).is_some_and(|n| n.spec.removed)
-}
-
 /// This node was removed: it stops its services and gives its leases back. The reconcile loop takes
 /// nothing up any more from when the flag is set.
 async fn wind_down(parts: &Arc<Parts>) {
@@ -182,32 +151,8 @@ async fn wind_down(parts: &Arc<Parts>) {
     parts.wake.for_all();
 }
 
-/// Whether this node was removed.
-#[derive(Debug, Default)]
-pub(super) struct RemovedFlag(AtomicBool);
-
-impl RemovedFlag {
-    fn set(&self) {
-        self.0.store(true, Ordering::Release);
-    }
-
-    pub(super) fn is_set(&self) -> bool {
-        self.0.load(Ordering::Acquire)
-    }
-}
-
-/// Refuses what only a member may do.
-pub(super) fn member(parts: &Parts) -> Result<(), ApiError> {
-    if !is_removed(&parts.map_view(), parts.me) {
-        return Ok(());
-    }
-    let text = format!("{} was removed from the cluster and changes nothing in it", parts.name);
-    Err(ApiError::new(ErrorCode::NotPermitted, text)
-        .hint("run this on another node; to use this machine again, move its state folder away and join as a new node"))
-}
-
 /// Leaves removed nodes out of the status, and says of this one that it was removed before all else.
-pub(super) fn attend(parts: &Parts, status: &mut Status) {
+pub(crate) fn attend(parts: &Parts, status: &mut Status) {
     status.nodes.retain(|n| n.liveness != Liveness::Removed || n.is_self);
     if is_removed(&parts.map_view(), parts.me) {
         let text = format!(
@@ -217,44 +162,6 @@ pub(super) fn attend(parts: &Parts, status: &mut Status) {
         );
         status.attention.insert(0, Attention { severity: Severity::Critical, text, command: None });
     }
-}
-
-/// The members without those that were removed, as both change.
-pub(super) fn without_removed(
-    me: StoreId,
-    members: watch::Receiver<Arc<View>>,
-    map: &Map,
-) -> (watch::Receiver<Arc<View>>, impl Future<Output = anyhow::Result<()>> + use<>) {
-    let mut removals = map.watch();
-    let mut members = members;
-    let first = filtered(me, &members.borrow_and_update(), &removals.borrow_and_update());
-    let (shown, seen) = watch::channel(first);
-    let follow = async move {
-        loop {
-            tokio::select! {
-                // Membership or the map has ended, and with it the control plane.
-                changed = members.changed() => if changed.is_err() { return Ok(()) },
-                changed = removals.changed() => if changed.is_err() { return Ok(()) },
-            }
-            let next = filtered(me, &members.borrow_and_update(), &removals.borrow_and_update());
-            shown.send_if_modified(|present| {
-                let differs = **present != *next;
-                *present = next;
-                differs
-            });
-        }
-    };
-    (seen, follow)
-}
-
-fn filtered(me: StoreId, members: &Arc<View>, map: &MapView) -> Arc<View> {
-    let gone = |store: &StoreId| *store != me && is_removed(map, *store);
-    if !members.nodes.keys().any(gone) {
-        return Arc::clone(members);
-    }
-    let mut view = View::clone(members);
-    view.nodes.retain(|store, _| !gone(store));
-    Arc::new(view)
 }
 
 #[cfg(test)]
@@ -280,13 +187,5 @@ mod tests {
         assert_eq!(sentence.look(at(110), &one, &[]), None);
         assert_eq!(sentence.look(at(114), &one, &[store(2)]), None, "who refuses does not count");
         assert_eq!(sentence.look(at(115), &one, &[]), Some(store(2)));
-    }
-
-    #[test]
-    fn a_peer_is_heard_once() {
-        let refused = Refused::default();
-        refused.hear(store(2));
-        refused.hear(store(2));
-        assert_eq!(refused.all().len(), 1);
     }
 }

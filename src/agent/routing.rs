@@ -7,22 +7,22 @@ use flocker_base::{Epoch, ServiceId, StoreId, VolumeId};
 use flocker_gossip::model::{RouteKey, RouteSpec, SecretName, ServiceSpec};
 use flocker_proxy::{Callers, ForwardedPolicy, Place, ProxyConfig, RouteTable};
 
-use super::ports::Credential;
-use crate::cli::options::UpOptions;
+pub(crate) mod editing;
 
-pub(super) mod editing;
+use crate::agent::config::UpOptions;
+use crate::agent::ports::certificates::Credential;
 
 /// A ready instance on this node, under a lease that holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Serving {
+pub(crate) struct Serving {
     /// Where it listens.
-    pub(super) address: SocketAddr,
+    pub(crate) address: SocketAddr,
     /// Its epoch.
-    pub(super) epoch: Epoch,
+    pub(crate) epoch: Epoch,
 }
 
 /// How the proxy treats those who connect.
-pub(super) fn config(options: &UpOptions) -> ProxyConfig {
+pub(crate) fn config(options: &UpOptions) -> ProxyConfig {
     let believed = options.forwarded_from.clone();
     let forwarded = match believed[..] {
         [] => ForwardedPolicy::Replace,
@@ -49,21 +49,21 @@ pub(super) fn config(options: &UpOptions) -> ProxyConfig {
 }
 
 /// What the routes lead to, as this node knows it.
-pub(super) struct Known<'a> {
+pub(crate) struct Known<'a> {
     /// The ready instances of services with volumes here.
-    pub(super) serving: &'a HashMap<ServiceId, Serving>,
+    pub(crate) serving: &'a HashMap<ServiceId, Serving>,
     /// Where services without volumes are served, a place an instance.
-    pub(super) shared: HashMap<ServiceId, Vec<Place>>,
+    pub(crate) shared: HashMap<ServiceId, Vec<Place>>,
     /// The nodes that answer nobody.
-    pub(super) silent: HashSet<StoreId>,
+    pub(crate) silent: HashSet<StoreId>,
     /// What this node can prove itself with.
-    pub(super) certificates: HashMap<SecretName, Credential>,
+    pub(crate) certificates: HashMap<SecretName, Credential>,
 }
 
 /// Makes the table. A service with a volume is local where it serves, else with the newest master known; while
 /// that is this node and nothing serves, its requests are held. One without is wherever an instance is. One
 /// that is stopped is nowhere.
-pub(super) fn route_table<'a>(
+pub(crate) fn route_table<'a>(
     me: StoreId,
     routes: impl Iterator<Item = &'a RouteSpec>,
     services: impl Iterator<Item = &'a ServiceSpec>,

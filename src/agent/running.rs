@@ -4,26 +4,26 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
+use flocker_base::sync::locked;
 use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 
-use super::parts::locked;
-use crate::api::{ApiError, Progress};
+use crate::api::{ApiError, MoveReport, Progress};
 
 /// Lines of progress kept of one operation.
-pub(super) const MAX_LINES: usize = 256;
+pub(crate) const MAX_LINES: usize = 256;
 /// Operations whose outcome is kept for those who watch them.
 const MAX_KEPT: usize = 64;
 
 /// How an operation ended; nothing while it runs.
-pub(super) type Outcome<T> = Option<Result<T, ApiError>>;
+pub(crate) type Outcome<T> = Option<Result<T, ApiError>>;
 
 /// The operations, each of which ends in a `T`.
 #[derive(Debug)]
-pub(super) struct Running<T> {
+pub(crate) struct Running<T> {
     known: Mutex<HashMap<u64, Watched<T>>>,
     order: Mutex<(u64, VecDeque<u64>)>,
-    pub(super) tasks: TaskTracker,
+    pub(crate) tasks: TaskTracker,
 }
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl<T> Default for Running<T> {
 
 impl<T: Clone + Send + 'static> Running<T> {
     /// Starts an operation and answers its number. It is given where to tell its steps.
-    pub(super) fn start<Fut>(
+    pub(crate) fn start<Fut>(
         self: &Arc<Self>,
         work: impl FnOnce(mpsc::Sender<Progress>) -> Fut,
     ) -> u64
@@ -58,7 +58,7 @@ impl<T: Clone + Send + 'static> Running<T> {
     }
 
     /// What it said from this line on, and its end once that has come; `None` if it is not known.
-    pub(super) fn watch(&self, number: u64, from: u32) -> Option<(Vec<Progress>, Outcome<T>)> {
+    pub(crate) fn watch(&self, number: u64, from: u32) -> Option<(Vec<Progress>, Outcome<T>)> {
         let known = locked(&self.known);
         let watched = known.get(&number)?;
         let from = usize::try_from(from).unwrap_or(usize::MAX).min(watched.lines.len());
@@ -116,3 +116,6 @@ impl<T: Clone + Send + 'static> Running<T> {
         }
     }
 }
+
+/// Moves that run or ran on this node.
+pub(crate) type Moves = Running<MoveReport>;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Head, StoreId, VolumeId, WallTime};
 use flocker_gossip::model::VolumeSpec;
 use flocker_replicate::Guid;
@@ -16,17 +17,16 @@ use rand::Rng as _;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::checks;
-use super::history::holdings;
-use super::moving::ask;
-use super::parts::{Parts, locked};
-use super::rpc::{Finding, Look, Reply, Request};
-use super::world::copies;
-use crate::api::{ApiError, CopyCheck, ErrorCode};
-use crate::supervisor::Supervisor;
-
 mod verdict;
 
+use crate::agent::checks;
+use crate::agent::context::replicas::copies;
+use crate::agent::context::rpc_client::ask;
+use crate::agent::history::holdings;
+use crate::agent::parts::Parts;
+use crate::agent::rpc::{Finding, Look, Reply, Request};
+use crate::api::{ApiError, CopyCheck, ErrorCode};
+use crate::supervisor::Supervisor;
 use verdict::{Verdict, is_unmended, is_wrong, judge};
 
 /// Time between two looks for a volume whose turn it is.
@@ -48,7 +48,7 @@ const GIVE_UP_WITHIN: Duration = Duration::from_secs(60);
 const COPY_WITHIN: Duration = Duration::from_secs(30 * 86_400);
 
 /// Has each volume that this node leads read in its turn, for as long as the agent runs.
-pub(super) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
+pub(crate) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
     let parts = Arc::clone(parts);
     supervisor.spawn("scrub", move |stop| run(Arc::clone(&parts), stop));
 }
@@ -115,7 +115,7 @@ fn leads(parts: &Parts, volume: VolumeId) -> bool {
 
 /// Compares the copies of a volume that this node leads, and sees to those that are damaged. Answers what
 /// was found, a sentence each; the first sums it up.
-pub(super) async fn volume(parts: &Arc<Parts>, spec: &VolumeSpec) -> Result<Vec<String>, ApiError> {
+pub(crate) async fn volume(parts: &Arc<Parts>, spec: &VolumeSpec) -> Result<Vec<String>, ApiError> {
     let busy = |text: String| ApiError::new(ErrorCode::Busy, text).hint("try again later");
     if !leads(parts, spec.id) {
         let text = format!("{} does not lead volume {} at the moment", parts.name, spec.name);
@@ -344,7 +344,7 @@ fn print(finding: &Finding) -> Option<&str> {
 }
 
 /// Remembers what a volume's master thinks of the copy here.
-pub(super) async fn note(
+pub(crate) async fn note(
     parts: &Arc<Parts>,
     volume: VolumeId,
     check: CopyCheck,

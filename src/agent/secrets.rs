@@ -5,26 +5,23 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use flocker_base::Protocol;
+use flocker_base::clock::millis;
 use flocker_gossip::map::{Edit, MapView};
 use flocker_gossip::model::{RouteKey, RouteSpec, SecretName, SecretSpec, ServiceSpec};
-use flocker_gossip::sealing::SealError;
 use flocker_proxy::{Certificate, SshKey};
 
-use super::moving::millis;
-use super::parts::Parts;
-use super::ready::number_of;
-use super::revocation::member;
+use crate::agent::context::lookup::member;
+use crate::agent::parts::Parts;
 use crate::api::{
     ApiError, Change, ChangeKind, ChangedRecord, ErrorCode, SecretChanged, SecretList, SecretReply,
     SecretRequest, SecretStatus,
 };
-use crate::engine::SecretFile;
 use crate::manifest::{
     Deployment, RouteDraft, SecretDraft, SecretSource, SecretValue, did_you_mean,
 };
 
 /// What is asked about secrets.
-pub(super) fn handle(parts: &Parts, request: SecretRequest) -> Result<SecretReply, ApiError> {
+pub(crate) fn handle(parts: &Parts, request: SecretRequest) -> Result<SecretReply, ApiError> {
     member(parts)?;
     let view = parts.map_view();
     let (name, change) = match request {
@@ -54,7 +51,7 @@ pub(super) fn handle(parts: &Parts, request: SecretRequest) -> Result<SecretRepl
 }
 
 /// Writes these edits, if there are any.
-pub(super) fn write(parts: &Parts, edits: Vec<Edit>) -> Result<(), ApiError> {
+pub(crate) fn write(parts: &Parts, edits: Vec<Edit>) -> Result<(), ApiError> {
     if !edits.is_empty() {
         parts.map.edit(edits).map_err(|e| ApiError::internal(e.to_string()))?;
     }
@@ -125,7 +122,7 @@ fn unknown(view: &MapView, name: &SecretName) -> ApiError {
 }
 
 /// What a deployment does to secrets. Its services read none that is nowhere.
-pub(super) fn deployed(
+pub(crate) fn deployed(
     parts: &Parts,
     deployment: &Deployment,
 ) -> Result<(Vec<Edit>, Vec<Change>), ApiError> {
@@ -194,7 +191,7 @@ fn check_certificate(
 }
 
 /// The same for a secret that there is already.
-pub(super) fn check_stored(
+pub(crate) fn check_stored(
     parts: &Parts,
     view: &MapView,
     name: &SecretName,
@@ -208,7 +205,7 @@ pub(super) fn check_stored(
 
 /// Refuses a route whose clients see another key than those of the port's other routes: they see it before they
 /// say whom they want.
-pub(super) fn check_key<'a>(
+pub(crate) fn check_key<'a>(
     route: &RouteKey,
     secret: Option<&SecretName>,
     mut others: impl Iterator<Item = &'a RouteSpec>,
@@ -253,45 +250,4 @@ fn fits(name: &SecretName, value: &[u8], route: &RouteKey) -> Result<(), ApiErro
 fn no_certificate(name: &SecretName, route: &RouteKey, why: &dyn Display) -> ApiError {
     ApiError::new(ErrorCode::BadManifest, format!("{route}: secret {name}: {why}"))
         .hint("the secret is a text in PEM: the certificate, those above it, and the private key")
-}
-
-/// The revision of the secrets of a service that has none, or not all that it reads.
-pub(super) const NONE: u64 = 0;
-
-/// Tells apart what the secrets of a service are at different times.
-pub(super) fn revision(view: &MapView, service: &ServiceSpec) -> u64 {
-    if service.secrets.is_empty() {
-        return NONE;
-    }
-    let mut hasher = blake3::Hasher::new();
-    for wanted in &service.secrets {
-        let Some(secret) = view.secret(&wanted.secret) else { return NONE };
-        hasher.update(blake3::hash(&secret.spec.sealed).as_bytes());
-    }
-    number_of(&hasher.finalize())
-}
-
-/// The files that a service reads its secrets from.
-pub(super) fn files(
-    parts: &Parts,
-    view: &MapView,
-    service: &ServiceSpec,
-) -> Result<Vec<SecretFile>, String> {
-    if service.secrets.is_empty() {
-        return Ok(Vec::new());
-    }
-    let key = parts.certificate.sealing_key()?;
-    let file = |wanted: &flocker_gossip::model::SecretUse| {
-        let name = &wanted.secret;
-        let secret = view.secret(name).ok_or_else(|| {
-            format!("there is no secret {name}: set it with 'flocker secret set {name}'")
-        })?;
-        let value = key.open(name, &secret.spec.sealed).map_err(|error| match error {
-            SealError::OtherKey => format!("cannot read secret {name}: {error}, see --secrets-key"),
-            error => format!("cannot read secret {name}: {error}; set it again"),
-        })?;
-        let (target, uid, gid, mode) = (wanted.target.clone(), wanted.uid, wanted.gid, wanted.mode);
-        Ok(SecretFile { target, value, uid, gid, mode })
-    };
-    service.secrets.iter().map(file).collect()
 }

@@ -7,14 +7,14 @@ use anyhow::{Context as _, Result};
 use flocker_base::durable;
 use flocker_gossip::join::{JoinString, Seed};
 
-use crate::cli::options::UpOptions;
+use crate::agent::config::UpOptions;
 
 const FILE: &str = "seeds";
 const VERSION: u8 = 1;
 const MAX_BYTES: usize = 64 * 1024;
 
 /// The seeds of this start. Those of a join line are kept, and count at each later start.
-pub(super) fn of(folder: &Path, options: &UpOptions) -> Result<Vec<Seed>> {
+pub(crate) fn of(folder: &Path, options: &UpOptions) -> Result<Vec<Seed>> {
     gather(folder, options.join.as_deref(), &options.seeds)
 }
 

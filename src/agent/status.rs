@@ -3,19 +3,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flocker_base::clock::millis;
 use flocker_base::{ClusterId, Epoch, Name, StoreId, WallTime};
 use flocker_gossip::model::{Placement, PlacementState, RouteSpec, ServiceSpec, VolumeSpec};
 
-use super::rpc::{CopyReport, InstanceReport, Report};
+mod failover;
+mod instances;
+
+use crate::agent::rpc::{CopyReport, InstanceReport, Report};
 use crate::api::{
     Attention, BranchStatus, ClusterStatus, Liveness, NodeStatus, OperationStatus, ReplicaStatus,
     RouteStatus, ServiceState, ServiceStatus, Severity, Status, TrashStatus, VolumeState,
     VolumeStatus,
 };
-
-mod failover;
-mod instances;
-
 use failover::{Late, can_fail_over, late, promotion};
 
 /// What the status is made of.
@@ -170,7 +170,7 @@ fn volume_status(
         state,
         // The lease of a volume's only voter has no end.
         lease_left_ms: holder.map(|(_, left, ..)| left).filter(|left| *left != u64::MAX),
-        snapshot_every_ms: super::moving::millis(volume.policy.snapshot_interval),
+        snapshot_every_ms: millis(volume.policy.snapshot_interval),
         voters: voters.iter().map(|s| sources.name(*s)).collect(),
         replicas,
         branches,

@@ -14,10 +14,10 @@
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
 
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Epoch, ServiceId};
 use flocker_replicate::Quiesce;
 
-use super::parts::locked;
 use crate::engine::{Engine, EngineError, Hold, Stop};
 use crate::guard::{Extension, Guard, GuardError};
 

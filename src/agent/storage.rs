@@ -9,29 +9,29 @@ use flocker_base::{Clock, Name, StoreId, durable};
 use flocker_replicate::btrfs::{POOL_MIN_BYTES, Pool, is_btrfs};
 use flocker_replicate::{Backend, BtrfsBackend, DirBackend, ReplicatorConfig, ZfsBackend};
 
+use crate::agent::config::UpOptions;
+use crate::agent::config::storage::StorageChoice;
 use crate::api::{ApiError, ErrorCode};
-use crate::cli::options::UpOptions;
-use crate::cli::storage::StorageChoice;
 
 const VERSION: u8 = 1;
 const LIMIT: usize = 8192;
 
 /// The volumes' place, opened.
 #[derive(Debug)]
-pub(super) struct Storage {
-    pub(super) backend: Arc<dyn Backend>,
+pub(crate) struct Storage {
+    pub(crate) backend: Arc<dyn Backend>,
     /// Its kind, as peers are told: copies of a volume are kept on one kind.
-    pub(super) kind: Name,
+    pub(crate) kind: Name,
     /// A folder of its disk.
-    pub(super) folder: PathBuf,
+    pub(crate) folder: PathBuf,
     /// What it is, for people.
-    pub(super) shown: String,
+    pub(crate) shown: String,
     /// The file system that this node mounted for it.
-    pub(super) pool: Option<Pool>,
+    pub(crate) pool: Option<Pool>,
 }
 
 /// How what is stored here is sent to others.
-pub(super) fn replication(options: &UpOptions) -> ReplicatorConfig {
+pub(crate) fn replication(options: &UpOptions) -> ReplicatorConfig {
     let bandwidth = options.bandwidth.clone();
     ReplicatorConfig { bandwidth, clock_unproven: true, ..ReplicatorConfig::default() }
 }
@@ -48,7 +48,7 @@ struct Opening<'a> {
 
 impl Storage {
     /// Opens what the node has, or what was asked for if it has none.
-    pub(super) fn open(
+    pub(crate) fn open(
         home: &Path,
         options: &UpOptions,
         store: StoreId,
@@ -75,7 +75,7 @@ impl Storage {
     }
 
     /// Ends its use: the file system goes with this process, which may still have files of it open.
-    pub(super) fn close(pool: Pool) {
+    pub(crate) fn close(pool: Pool) {
         let folder = pool.folder().to_owned();
         if let Err(error) = pool.detach() {
             tracing::info!(folder = %folder.display(), "the volumes stay mounted: {error}");

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use flocker_base::clock::millis;
 use flocker_base::{StoreId, TokenId, WallTime};
 use flocker_gossip::join::Token;
 use flocker_gossip::map::{Edit, MapView, TokenChange};
@@ -13,11 +14,10 @@ use flocker_gossip::membership::Liveness;
 use flocker_gossip::model::{MAX_NOTE_BYTES, MAX_USES, TokenSpec};
 use tokio_util::sync::CancellationToken;
 
-use super::lookup::by_id;
-use super::moving::millis;
-use super::operations::AgentOperations;
-use super::parts::Parts;
-use super::revocation::member;
+use crate::agent::context::lookup::member;
+use crate::agent::lookup::by_id;
+use crate::agent::operations::AgentOperations;
+use crate::agent::parts::Parts;
 use crate::api::{
     ApiError, ErrorCode, TokenCreate, TokenCreated, TokenList, TokenOperations, TokenRevoke,
     TokenState, TokenStatus, TokensRevoked,
@@ -186,7 +186,7 @@ fn edit(parts: &Parts, edits: Vec<Edit>) -> Result<(), ApiError> {
 }
 
 /// Clears tokens away a day after their end, until told to stop.
-pub(super) async fn clear(parts: Arc<Parts>, stop: CancellationToken) -> anyhow::Result<()> {
+pub(crate) async fn clear(parts: Arc<Parts>, stop: CancellationToken) -> anyhow::Result<()> {
     loop {
         let live: BTreeSet<StoreId> = {
             let members = parts.members.borrow();
@@ -221,10 +221,11 @@ fn stale(view: &MapView, me: StoreId, live: &BTreeSet<StoreId>, now: WallTime) -
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use flocker_base::{BootTime, ManualClock};
     use flocker_gossip::map::Map;
     use flocker_gossip::store::StateDb;
+
+    use super::*;
 
     fn store(id: u8) -> StoreId {
         StoreId::from_bytes([id; 16])

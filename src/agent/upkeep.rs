@@ -11,23 +11,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use flocker_base::sync::locked;
 use flocker_base::{Epoch, VolumeId};
 use flocker_gossip::map::{Amendment, Edit, MapView};
 use flocker_gossip::model::{PlacementState, VolumeSpec};
 use flocker_replicate::{BackendError, Destroy, Scale};
 use tokio_util::sync::CancellationToken;
 
-use super::history::cloning;
-use super::moving::ask;
-use super::parts::{Parts, locked};
-use super::rpc::{Reply, Request};
-use crate::supervisor::Supervisor;
-
 mod fitness;
 mod pace;
 mod wall;
 
-pub(super) use fitness::Fitness;
+use crate::agent::context::rpc_client::ask;
+use crate::agent::history::cloning;
+use crate::agent::parts::Parts;
+use crate::agent::rpc::{Reply, Request};
+use crate::supervisor::Supervisor;
 use wall::Wall;
 
 /// Time between two looks.
@@ -41,7 +40,7 @@ const ASK_WITHIN: Duration = Duration::from_secs(2);
 type Limits = HashMap<VolumeId, (Option<u64>, Option<Epoch>)>;
 
 /// Has the node see to it for as long as the agent runs.
-pub(super) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
+pub(crate) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
     let [one, disk, clock] = [0; 3].map(|_| Arc::clone(parts));
     supervisor.spawn("upkeep", move |stop| run(Arc::clone(&one), stop));
     supervisor.spawn("disk", move |stop| fitness::watch_disk(Arc::clone(&disk), stop));

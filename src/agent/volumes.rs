@@ -1,5 +1,5 @@
-//! The reconcile loop: looks at each volume that something concerns ([`super::agenda`]), asks
-//! [`super::reconcile`] for the next step, has it run, looks again. One step a volume at a time; steps of
+//! The reconcile loop: looks at each volume that something concerns ([`crate::agent::agenda`]), asks
+//! [`crate::agent::reconcile`] for the next step, has it run, looks again. One step a volume at a time; steps of
 //! different volumes run side by side.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Epoch, ServiceId, VolumeId};
 use flocker_gossip::lease::{LeaseEvent, VolumeFacts};
 use flocker_gossip::model::{Placement, VolumeSpec, VoterConfig};
@@ -16,20 +17,20 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::agenda::{Agenda, Next};
-use super::executor::{self, StepError};
-use super::hooks;
-use super::mender::{self, Mender};
-use super::mending::Mend;
-use super::noticing::Noticed;
-use super::parts::{Parts, locked};
-use super::reconcile::{Lease, Step, Tries, foreseen, next_step};
-use super::relays::relays;
-use super::story;
-use super::world::{copies, observe};
-
 mod crashes;
 
+use crate::agent::agenda::{Agenda, Next};
+use crate::agent::context::error::StepError;
+use crate::agent::context::replicas::copies;
+use crate::agent::mender::{self, Mender};
+use crate::agent::mending::Mend;
+use crate::agent::noticing::Noticed;
+use crate::agent::parts::Parts;
+use crate::agent::reconcile::{Lease, Step, Tries, next_step};
+use crate::agent::relays::relays;
+use crate::agent::volume::failover::foreseen;
+use crate::agent::world::observe;
+use crate::agent::{executor, hooks, story};
 use crashes::{Crashes, Retry};
 
 /// The longest time between two passes when nothing wakes the loop.
@@ -68,7 +69,7 @@ struct Loop {
 }
 
 /// Runs the loop until told to stop. Steps under way are then abandoned: each is safe to repeat.
-pub(super) async fn run(
+pub(crate) async fn run(
     parts: Arc<Parts>,
     events: &mut mpsc::Receiver<LeaseEvent>,
     stop: CancellationToken,

@@ -15,9 +15,10 @@ use flocker_gossip::map::{Amendment, Edit, Kind, MapError};
 use flocker_gossip::model::{Failover, ServiceSpec, Trash, VolumeSpec};
 use tokio_util::sync::CancellationToken;
 
-use super::moving::ask;
-use super::parts::Parts;
-use super::rpc::{Reply, Request};
+use crate::agent::context::error::of_map;
+use crate::agent::context::rpc_client::ask;
+use crate::agent::parts::Parts;
+use crate::agent::rpc::{Reply, Request};
 use crate::api::{ApiError, ErrorCode};
 
 /// Time for a master to take in an edit.
@@ -33,7 +34,7 @@ const SEE_FIRST: &str = "look at what there is now with 'flocker status', then r
 
 /// What became of an edit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     /// It is made.
     Made,
     /// It waits under this number, because of this.
@@ -63,7 +64,7 @@ enum NotMade {
 
 /// Has the master of the service's volume make the edit, or keeps it until that can be. A service without a
 /// volume has no master: the edit is made here.
-pub(super) async fn amend_service(
+pub(crate) async fn amend_service(
     parts: &Parts,
     service: &ServiceSpec,
     amendment: Amendment,
@@ -79,7 +80,7 @@ pub(super) async fn amend_service(
 }
 
 /// Has the volume's master make the edit, or keeps it until that can be.
-pub(super) async fn amend(
+pub(crate) async fn amend(
     parts: &Parts,
     volume: VolumeId,
     amendment: Amendment,
@@ -96,7 +97,7 @@ pub(super) async fn amend(
 }
 
 /// Answers a node that asks this one, as the volume's master, to make an edit.
-pub(super) fn answer(parts: &Parts, amendment: Amendment) -> Result<Reply, ApiError> {
+pub(crate) fn answer(parts: &Parts, amendment: Amendment) -> Result<Reply, ApiError> {
     let Some(volume) = volume_of(parts, &amendment) else {
         return Ok(Reply::Outdated { why: format!("{} is not known here", amendment.key()) });
     };
@@ -112,7 +113,7 @@ pub(super) fn answer(parts: &Parts, amendment: Amendment) -> Result<Reply, ApiEr
 }
 
 /// Sends what waits whenever its master can be reached, until the shutdown.
-pub(super) async fn run(parts: Arc<Parts>, stop: CancellationToken) -> Result<()> {
+pub(crate) async fn run(parts: Arc<Parts>, stop: CancellationToken) -> Result<()> {
     let mut looks = tokio::time::interval(LOOK_EVERY);
     looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -205,7 +206,7 @@ fn place_of(parts: &Parts, volume: VolumeId) -> Place {
 }
 
 /// The master that an edit of the volume waits for: the newest known, else who was to be first.
-pub(super) fn master_of(parts: &Parts, volume: VolumeId) -> Option<StoreId> {
+pub(crate) fn master_of(parts: &Parts, volume: VolumeId) -> Option<StoreId> {
     let known = parts.masters.of(volume).map(|(_, store)| store);
     known
         .or_else(|| parts.placement(volume).map(|placement| placement.holder))
@@ -230,7 +231,7 @@ fn make(parts: &Parts, mut amendment: Amendment) -> Result<(), NotMade> {
         let failover = volume.policy.failover;
         let fails_over = failover != Failover::Manual && seen != Some(failover);
         if (is_trashed || fails_over)
-            && let Err(used) = parts.plugin.unused(parts, &volume)
+            && let Err(used) = parts.plugin.unused(&parts.name, &volume)
         {
             return Err(NotMade::Refused(format!("{}; {}", used.message, used.hint)));
         }
@@ -263,7 +264,7 @@ fn trashed_now(amendment: &Amendment, trashed: Option<Trash>, now: WallTime) -> 
 }
 
 /// The volume whose master decides on this edit, if the record is known.
-pub(super) fn volume_of(parts: &Parts, amendment: &Amendment) -> Option<VolumeId> {
+pub(crate) fn volume_of(parts: &Parts, amendment: &Amendment) -> Option<VolumeId> {
     match amendment.key().kind() {
         Kind::VOLUME => VolumeSpec::id_of(amendment.key()),
         Kind::SERVICE => {
@@ -279,17 +280,15 @@ fn service_of(amendment: &Amendment) -> Option<ServiceId> {
     ServiceSpec::id_of(key).filter(|_| key.kind() == Kind::SERVICE)
 }
 
-/// An error of the map, for the caller of the API.
-pub(super) fn of_map(error: &MapError) -> ApiError {
-    let code = match error {
-        MapError::Unknown { .. }
-        | MapError::NotPending { .. }
-        | MapError::NotQuarantined { .. } => ErrorCode::NotFound,
-        MapError::ChangedMeanwhile { .. } | MapError::NoSuchValue { .. } => ErrorCode::Busy,
-        MapError::GoesWithVolume { .. } | MapError::NameTaken { .. } => ErrorCode::Usage,
-        _ => ErrorCode::Internal,
-    };
-    ApiError::new(code, error.to_string()).hint("nothing was changed")
+/// What to tell of an edit that waits.
+pub(crate) fn waits(outcome: Outcome, what: &str) -> Option<String> {
+    match outcome {
+        Outcome::Made => None,
+        Outcome::Waits { number, why } => Some(format!(
+            "{what}: the change waits for the master as edit {number}, because {why}; see \
+             'flocker pending ls'"
+        )),
+    }
 }
 
 #[cfg(test)]

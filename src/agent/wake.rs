@@ -5,46 +5,45 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use flocker_base::VolumeId;
+use flocker_base::sync::locked;
 use tokio::sync::Notify;
-
-use super::parts::locked;
 
 /// What the loop was woken for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Woken {
+pub(crate) struct Woken {
     /// These volumes.
-    pub(super) volumes: BTreeSet<VolumeId>,
+    pub(crate) volumes: BTreeSet<VolumeId>,
     /// Every volume.
-    pub(super) all: bool,
+    pub(crate) all: bool,
 }
 
 /// Wakes the loop.
 #[derive(Debug, Default)]
-pub(super) struct Wake {
+pub(crate) struct Wake {
     notify: Notify,
     woken: Mutex<Woken>,
 }
 
 impl Wake {
     /// Something concerns this volume.
-    pub(super) fn for_volume(&self, volume: VolumeId) {
+    pub(crate) fn for_volume(&self, volume: VolumeId) {
         locked(&self.woken).volumes.insert(volume);
         self.notify.notify_one();
     }
 
     /// Something may concern any volume.
-    pub(super) fn for_all(&self) {
+    pub(crate) fn for_all(&self) {
         locked(&self.woken).all = true;
         self.notify.notify_one();
     }
 
     /// Returns once the loop was woken since it last returned. Cancel safe.
-    pub(super) async fn woken(&self) {
+    pub(crate) async fn woken(&self) {
         self.notify.notified().await;
     }
 
     /// What it was woken for since this was last asked.
-    pub(super) fn take(&self) -> Woken {
+    pub(crate) fn take(&self) -> Woken {
         std::mem::take(&mut locked(&self.woken))
     }
 }

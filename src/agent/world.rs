@@ -2,21 +2,15 @@
 
 use flocker_base::{Epoch, StoreId};
 use flocker_gossip::lease::LeaseView;
-use flocker_gossip::model::{Failover, Placement, ServiceSpec, VolumeSpec};
+use flocker_gossip::model::{Placement, ServiceSpec, VolumeSpec};
 
-use super::containers::has_docker;
-use super::parts::Parts;
-use super::reconcile::{
-    Distance, Lease, LocalCopy, Released, RunningInstance, Tries, VolumeWorld, takeover_rank,
-};
-
-/// The stores that hold copies of the volume, or are to.
-pub(super) fn copies<'a>(spec: &'a VolumeSpec, placement: Option<&'a Placement>) -> &'a [StoreId] {
-    placement.map_or(&spec.birth.replicas, |p| &p.replicas)
-}
+use crate::agent::context::replicas::{copies, others_can};
+use crate::agent::parts::Parts;
+use crate::agent::reconcile::{Lease, LocalCopy, Released, RunningInstance, Tries, VolumeWorld};
+use crate::agent::volume::failover::{Distance, takeover_rank};
 
 /// Gathers what the decision rests on.
-pub(super) fn observe<'a>(
+pub(crate) fn observe<'a>(
     parts: &Parts,
     spec: &'a VolumeSpec,
     placement: Option<&'a Placement>,
@@ -109,37 +103,6 @@ fn distance(parts: &Parts, from: StoreId, to: StoreId) -> Distance {
     }
     let zone = parts.zone_of(to);
     if zone.is_some() && parts.zone_of(from) == zone { Distance::Zone } else { Distance::Region }
-}
-
-/// Whether another live node holds a copy, could run the service, and would lead if this one gave up.
-pub(super) fn others_can(
-    parts: &Parts,
-    spec: &VolumeSpec,
-    placement: Option<&Placement>,
-    service: Option<&ServiceSpec>,
-) -> bool {
-    heirs(parts, spec, placement, service).next().is_some()
-}
-
-/// Those nodes, in no order. What Docker's own containers use here is nobody's to take.
-pub(super) fn heirs<'a>(
-    parts: &Parts,
-    spec: &'a VolumeSpec,
-    placement: Option<&'a Placement>,
-    service: Option<&ServiceSpec>,
-) -> impl Iterator<Item = StoreId> {
-    let contained = service.is_some_and(|s| s.engine.container().is_some());
-    let is_mounted = parts.plugin.has_mounted(spec.id);
-    copies(spec, placement).iter().copied().filter(move |s| {
-        let near = || parts.region_of(*s).as_ref() == Some(&parts.region);
-        let would = match spec.policy.failover {
-            Failover::Auto => true,
-            Failover::InRegion => near(),
-            Failover::Manual => false,
-        };
-        let able = || !contained || has_docker(parts, *s);
-        would && !is_mounted && *s != parts.me && parts.lives(*s) && able()
-    })
 }
 
 /// What this node knows of the volume as one of its voters. What it promised when it was one says

@@ -10,16 +10,16 @@ use flocker_base::Name;
 use flocker_proxy::TrustedNet;
 use flocker_replicate::BandwidthLimit;
 
-use super::help;
-use super::options::{self, Advertise};
-use super::storage::StorageChoice;
-use super::style::ColourChoice;
-
 pub(super) mod history;
 mod members;
 pub(super) mod routes;
 pub(super) mod secrets;
 pub(super) mod services;
+
+use super::style::ColourChoice;
+use super::{help, options};
+use crate::agent::config::Advertise;
+use crate::agent::config::storage::StorageChoice;
 
 pub(super) use members::{Node, NodeLabel, NodeRm, Token, TokenCreate, TokenRevoke};
 pub(super) use services::{Deploy, Service};

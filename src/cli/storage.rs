@@ -1,66 +1,6 @@
 //! What `flocker up --storage` and `--pool-size` may say. A node keeps the same words on its disk.
 
-use std::fmt;
-use std::path::PathBuf;
-use std::str::FromStr;
-
-/// Where a node's volumes are to be.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum StorageChoice {
-    /// The best that the machine has; what the node has already, if it was started before.
-    #[default]
-    Auto,
-    /// Plain folders in the state folder.
-    Dir,
-    /// A btrfs in a file in the state folder, made and mounted by the node.
-    Pool,
-    /// This folder of a btrfs.
-    Btrfs(PathBuf),
-    /// This dataset of a ZFS pool.
-    Zfs(String),
-}
-
-/// Why a text names no storage.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoStorage;
-
-impl std::error::Error for NoStorage {}
-
-impl fmt::Display for NoStorage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(
-            "write auto, dir, btrfs (a file system that is made in a file), btrfs:FOLDER with an \
-             absolute path on a btrfs, or zfs:POOL/DATASET",
-        )
-    }
-}
-
-impl FromStr for StorageChoice {
-    type Err = NoStorage;
-
-    fn from_str(text: &str) -> Result<Self, NoStorage> {
-        match text.split_once(':') {
-            None if text == "auto" => Ok(Self::Auto),
-            None if text == "dir" => Ok(Self::Dir),
-            None if text == "btrfs" => Ok(Self::Pool),
-            Some(("btrfs", folder)) if folder.starts_with('/') => Ok(Self::Btrfs(folder.into())),
-            Some(("zfs", dataset)) if dataset.contains('/') => Ok(Self::Zfs(dataset.to_owned())),
-            _ => Err(NoStorage),
-        }
-    }
-}
-
-impl fmt::Display for StorageChoice {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Auto => f.write_str("auto"),
-            Self::Dir => f.write_str("dir"),
-            Self::Pool => f.write_str("btrfs"),
-            Self::Btrfs(folder) => write!(f, "btrfs:{}", folder.display()),
-            Self::Zfs(dataset) => write!(f, "zfs:{dataset}"),
-        }
-    }
-}
+pub use crate::agent::config::storage::{NoStorage, StorageChoice};
 
 /// Reads a size such as `200G`: a whole number of KiB, MiB, GiB or TiB.
 ///
@@ -79,17 +19,6 @@ pub(super) fn size(text: &str) -> Result<u64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn what_is_read_is_written_the_same_and_the_rest_is_refused() {
-        for text in ["auto", "dir", "btrfs", "btrfs:/srv/volumes", "zfs:tank/flocker"] {
-            let choice: StorageChoice = text.parse().expect("a choice");
-            assert_eq!(choice.to_string(), text);
-        }
-        for text in ["", "Dir", "btrfs:", "btrfs:relative", "dir:/x", "zfs", "zfs:tank", "auto "] {
-            assert!(text.parse::<StorageChoice>().is_err(), "{text}");
-        }
-    }
 
     #[test]
     fn sizes_have_units() {

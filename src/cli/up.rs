@@ -9,8 +9,8 @@ use rustix::process::Resource;
 
 use super::args::{self, Http};
 use super::commands::Context;
-use super::options::{OutsideFiles, UpOptions};
 use super::{failure, joining, place};
+use crate::agent::config::{OutsideFiles, UpOptions};
 use crate::api::{ApiError, ErrorCode};
 
 /// Largest seed or join file.

@@ -7,10 +7,10 @@ use flocker_gossip::map::Edit;
 use flocker_gossip::model::{Birth, VolumePolicy, VolumeSpec};
 use flocker_replicate::{BackendError, Destroy, Guid};
 
-use super::changed;
 use super::orders::{blocking, spec};
+use crate::agent::context::error::of_map;
 use crate::agent::parts::Parts;
-use crate::agent::waiting::of_map;
+use crate::agent::snapshot::changed;
 use crate::api::{ApiError, VolumeChanged};
 
 pub(super) async fn clone(
@@ -59,7 +59,7 @@ async fn note(parts: &Arc<Parts>, id: VolumeId, of: Option<Guid>) -> Result<(), 
 }
 
 /// Gives the room of clones back that an earlier agent did not get to name: nobody ever used them.
-pub(in crate::agent) async fn clear_unborn(parts: &Arc<Parts>) {
+pub(crate) async fn clear_unborn(parts: &Arc<Parts>) {
     for id in parts.checks.clones.found.iter().copied() {
         let view = parts.map_view();
         let is_known = view.volume(&id).is_some()

@@ -10,10 +10,11 @@ use flocker_replicate::{BackendError, Guid, SnapshotInfo};
 use tokio::task::JoinSet;
 
 use super::select::{Catalogue, Known};
-use crate::agent::moving::ask;
+use crate::agent::context::lookup;
+use crate::agent::context::replicas::copies;
+use crate::agent::context::rpc_client::ask;
 use crate::agent::parts::Parts;
 use crate::agent::rpc::{BranchHolding, Holding, Reply, Request};
-use crate::agent::world::copies;
 use crate::api::ApiError;
 
 /// Snapshots in one answer: their JSON stays well within a frame.
@@ -26,7 +27,7 @@ const WITHIN: Duration = Duration::from_secs(5);
 const AT_ONCE: usize = 64;
 
 /// What this node has, a page at a time.
-pub(in crate::agent) async fn own(
+pub(crate) async fn own(
     parts: &Arc<Parts>,
     volume: VolumeId,
     before: Option<Head>,
@@ -71,7 +72,7 @@ fn cut(snapshots: &mut Vec<SnapshotInfo>, before: Option<Head>) -> bool {
 }
 
 /// What all have, and what each says besides.
-pub(in crate::agent) async fn gather(
+pub(crate) async fn gather(
     parts: &Arc<Parts>,
     volume: VolumeId,
 ) -> (Catalogue, Vec<(StoreId, Holding)>) {
@@ -114,7 +115,7 @@ pub(in crate::agent) async fn gather(
     let silent = view.volume(&volume).map_or_else(Vec::new, |listed| {
         silent(copies(&listed.spec, parts.placement(volume).as_ref()), &answered)
     });
-    let master = super::master(parts, volume).ok();
+    let master = lookup::master(parts, volume).ok();
     let unheard = master.filter(|it| !answered.contains(it) && parts.lives(*it));
     let unheard = unheard.map(|it| parts.name_of(it));
     (Catalogue { line: line.into_values().collect(), branches, silent, unheard }, holders)
@@ -126,7 +127,7 @@ pub(super) fn silent(copies: &[StoreId], answered: &BTreeSet<StoreId>) -> Vec<St
 }
 
 /// The main line as this node has it, the newest snapshot first.
-pub(in crate::agent) async fn snapshots(
+pub(crate) async fn snapshots(
     parts: &Arc<Parts>,
     node: StoreId,
     volume: VolumeId,

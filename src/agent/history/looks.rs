@@ -3,7 +3,6 @@
 
 use std::io;
 use std::ops::ControlFlow;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,12 +13,13 @@ use flocker_replicate::{BackendError, FileInfo, FileKind, Guid, RemoteTree, Tree
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
+use super::holdings;
 use super::select::{Known, choose};
-use super::{changed, find_volume, holdings, of_backend};
+use crate::agent::context::error::of_backend;
+use crate::agent::context::lookup::find_volume;
 use crate::agent::parts::Parts;
 use crate::api::{
-    ApiError, DiffReport, EntryKind, ErrorCode, FileChange, FileEntry, FilePath, FileRequest,
-    Listing, Totals, VolumeChanged,
+    ApiError, DiffReport, EntryKind, FileChange, FileEntry, FilePath, FileRequest, Listing, Totals,
 };
 
 /// Most entries of a folder, and most differences, in one answer.
@@ -47,7 +47,7 @@ pub(super) async fn find(
 }
 
 /// Opens a snapshot, here if it is here. Blocks.
-pub(in crate::agent) fn open(
+pub(crate) fn open(
     parts: &Parts,
     runtime: &Handle,
     volume: VolumeId,
@@ -83,31 +83,6 @@ pub(super) async fn look<T: Send + 'static>(
     });
     let done = task.await.map_err(|e| ApiError::internal(format!("it was cut short: {e}")))?;
     done.map_err(|e| of_backend(&e))
-}
-
-pub(super) async fn write_out(
-    parts: &Arc<Parts>,
-    found: Found,
-    path: FilePath,
-    into: PathBuf,
-) -> Result<VolumeChanged, ApiError> {
-    if !into.is_absolute() {
-        return Err(ApiError::new(ErrorCode::Usage, "the path to write to must be absolute"));
-    }
-    if into.symlink_metadata().is_ok() {
-        let text = format!("{} is there already", into.display());
-        return Err(ApiError::new(ErrorCode::Usage, text).hint("name a path that does not exist"));
-    }
-    let to = into.clone();
-    let path = path.as_bytes().to_vec();
-    let copied = look(parts, &found, move |tree| tree::write_out(tree, &path, &to)).await?;
-    let text = format!("{} files and folders are in {}", copied.files, into.display());
-    let mut warnings = Vec::new();
-    if copied.left_out > 0 {
-        warnings.push(format!("{} sockets or devices were left out", copied.left_out));
-    }
-    let snapshot = Some(found.snapshot.name());
-    Ok(VolumeChanged { snapshot, warnings, ..changed(&found.volume.spec.name, text) })
 }
 
 pub(super) async fn diff(
@@ -212,7 +187,7 @@ fn file_entry(info: FileInfo) -> FileEntry {
 }
 
 /// Opens a file of a snapshot; its bytes come piece by piece.
-pub(in crate::agent) async fn file(
+pub(crate) async fn file(
     parts: &Arc<Parts>,
     request: FileRequest,
 ) -> Result<mpsc::Receiver<io::Result<Bytes>>, ApiError> {

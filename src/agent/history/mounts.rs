@@ -1,91 +1,21 @@
 //! Snapshots and branches that are mounted on this node, for people and programs to read as folders.
 //! They go with this agent; what one left that was killed, the next one takes away.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use flocker_base::{Name, StoreId};
-use flocker_replicate::tree::{self, MOUNTING, Mounted};
-use flocker_replicate::{BackendError, Guid};
+use flocker_base::sync::locked;
+use flocker_replicate::BackendError;
+use flocker_replicate::tree::{MOUNTING, Mounted};
 use tokio::runtime::Handle;
 
 use super::looks::{Found, open};
-use super::{changed, of_backend};
-use crate::agent::parts::{Parts, locked};
+use crate::agent::context::error::of_backend;
+use crate::agent::parts::Parts;
+use crate::agent::snapshot::changed;
+use crate::agent::state::mounts::Shown;
 use crate::api::{ApiError, ErrorCode, VolumeChanged};
-
-/// Most at a time: each has threads of its own.
-const MOST: usize = 64;
-
-/// What is mounted here, by folder.
-#[derive(Debug, Default)]
-pub(in crate::agent) struct Mounts(Mutex<BTreeMap<PathBuf, Shown>>);
-
-#[derive(Debug)]
-struct Shown {
-    volume: Name,
-    snapshot: Guid,
-    /// Nothing while it is being mounted.
-    mounted: Option<Mounted>,
-}
-
-impl Shown {
-    /// Whether it has to be counted: someone may have unmounted it by the system's own means.
-    fn lasts(&self) -> bool {
-        self.mounted.as_ref().is_none_or(|mounted| !mounted.is_over())
-    }
-}
-
-impl Mounts {
-    /// None yet: what an agent of this node left that is gone is taken away.
-    pub(in crate::agent) fn none(me: StoreId) -> Self {
-        Self::sweep(me);
-        Self::default()
-    }
-
-    /// Takes all away that this node shows, or showed. Who still reads a file holds nobody up. Blocks.
-    pub(in crate::agent) fn sweep(me: StoreId) {
-        match tree::sweep(&me.to_string()) {
-            Ok(at) if at.is_empty() => {}
-            Ok(at) => tracing::info!(?at, "mounted snapshots are taken away"),
-            Err(error) => tracing::warn!(%error, "a mounted snapshot stays"),
-        }
-    }
-
-    /// Takes the folder for a snapshot, for as long as it is not taken back.
-    fn take(&self, at: &Path, volume: &Name, snapshot: Guid) -> Result<(), ApiError> {
-        let mut shown = locked(&self.0);
-        shown.retain(|_, it| it.lasts());
-        if shown.contains_key(at) {
-            let text = format!("a snapshot is mounted at {} already", at.display());
-            return Err(ApiError::new(ErrorCode::Usage, text).hint("name another folder"));
-        }
-        if shown.len() >= MOST {
-            let text = format!("{MOST} snapshots are mounted on this node already");
-            return Err(ApiError::new(ErrorCode::Busy, text).hint(
-                "unmount one: flocker snapshot unmount FOLDER; 'findmnt -t fuse' lists them",
-            ));
-        }
-        shown.insert(at.to_owned(), Shown { volume: volume.clone(), snapshot, mounted: None });
-        Ok(())
-    }
-
-    /// An error if the snapshot is mounted here, so that it must not go.
-    pub(super) fn check_unused(&self, snapshot: Guid) -> Result<(), ApiError> {
-        let mut shown = locked(&self.0);
-        shown.retain(|_, it| it.lasts());
-        match shown.iter().find(|(_, it)| it.snapshot == snapshot) {
-            None => Ok(()),
-            Some((at, _)) => {
-                let at = at.display();
-                Err(ApiError::new(ErrorCode::Busy, format!("it is mounted at {at}"))
-                    .hint(format!("unmount it there first: flocker snapshot unmount {at}")))
-            }
-        }
-    }
-}
 
 /// Checks that a snapshot may be mounted at this folder.
 fn check_folder(at: &Path) -> Result<(), ApiError> {

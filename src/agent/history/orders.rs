@@ -4,20 +4,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_base::clock::millis;
 use flocker_base::{StoreId, VolumeId};
 use flocker_gossip::model::VolumeSpec;
 use flocker_replicate::{Backend, BackendError, Guid, Keep, ReplicateError, tree};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
+use super::looks::open;
 use super::select::spelt;
-use super::{changed, cloning, of_backend, open};
-use crate::agent::executor;
+use super::{cloning, trash};
+use crate::agent::context::error::of_backend;
+use crate::agent::context::rpc_client::{ask, nonsense};
 use crate::agent::hands::Hand;
-use crate::agent::moving::{self, ask, millis};
 use crate::agent::parts::Parts;
 use crate::agent::rpc::{Order, Reply, Request};
-use crate::agent::scrub;
+use crate::agent::snapshot::changed;
+use crate::agent::{executor, moving, scrub};
 use crate::api::{ApiError, ErrorCode, Progress, StepState, VolumeChanged};
 
 /// Time for a node to take an order or to say how it fares.
@@ -31,7 +34,7 @@ const PATIENCE: u32 = 100;
 const SERVED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Has a node carry it out, and tells its steps as they come.
-pub(in crate::agent) async fn at(
+pub(crate) async fn at(
     parts: &Arc<Parts>,
     node: StoreId,
     order: Order,
@@ -82,13 +85,8 @@ pub(in crate::agent) async fn at(
     }
 }
 
-fn nonsense(reply: &Reply) -> ApiError {
-    ApiError::internal(format!("an answer that makes no sense: {reply:?}"))
-        .hint("are all nodes of one version? flocker status")
-}
-
 /// Starts to carry it out here.
-pub(in crate::agent) fn start(parts: &Arc<Parts>, order: Order) -> u64 {
+pub(crate) fn start(parts: &Arc<Parts>, order: Order) -> u64 {
     let parts = Arc::clone(parts);
     let orders = Arc::clone(&parts.orders);
     orders.start(move |progress| async move {
@@ -199,7 +197,7 @@ async fn lend(
     let volume = spec(parts, volume)?;
     leads(parts, &volume)?;
     let unused =
-        || super::trash::unused(parts, &volume).and_then(|()| parts.plugin.unused(parts, &volume));
+        || trash::unused(parts, &volume).and_then(|()| parts.plugin.unused(&parts.name, &volume));
     unused()?;
     let name = parts.name_of(to);
     let storage = parts.members.borrow().nodes.get(&to).and_then(|it| it.facts.storage.clone());
@@ -237,7 +235,7 @@ async fn rollback(
     hand.grip();
     parts.settled(volume.id).await;
     parts.refresh_instances().await;
-    parts.plugin.unused(parts, &volume)?;
+    parts.plugin.unused(&parts.name, &volume)?;
     let service = parts.service_of(volume.id);
     // What was removed a moment ago may run on.
     if service.is_some() || parts.instance_of(volume.id).is_some() {

@@ -7,10 +7,12 @@ use flocker_base::{Name, StoreId, WallTime};
 use flocker_replicate::tree;
 use tokio::sync::mpsc;
 
-use super::select::{Catalogue, Known, choose};
-use super::{changed, find_volume, holdings, orders};
+use super::select::{self, Catalogue, Known, choose};
+use super::{holdings, orders};
+use crate::agent::context::lookup::find_volume;
 use crate::agent::parts::Parts;
 use crate::agent::rpc::Order;
+use crate::agent::snapshot::changed;
 use crate::api::{ApiError, ErrorCode, Progress, VolumeChanged};
 
 pub(super) async fn drop_branch(
@@ -70,7 +72,7 @@ pub(super) async fn remove_snapshot(
     if dry_run {
         let nodes = names(&known.nodes);
         let text = format!("snapshot {name} of {volume} would be removed on {nodes}");
-        let snapshot = Some(super::select::id(&known.info.guid));
+        let snapshot = Some(select::id(&known.info.guid));
         return Ok(VolumeChanged { dry_run, snapshot, warnings, ..changed(volume, text) });
     }
     let mut gone = Vec::new();

@@ -7,27 +7,12 @@ use flocker_base::{Name, VolumeId};
 use flocker_gossip::map::{Amendment, Listed, MapView};
 use flocker_gossip::model::{Trash, VolumePolicy, VolumeSpec};
 
-use super::{changed, find_volume};
-use crate::agent::operations::waits;
-use crate::agent::parts::Parts;
-use crate::agent::waiting;
-use crate::api::{ApiError, ErrorCode, TrashStatus, VolumeChanged};
-
 use super::select::spelt;
-
-/// What lies in the trash, by name.
-pub(in crate::agent) fn listed(view: &MapView) -> Vec<TrashStatus> {
-    let mut all: Vec<TrashStatus> = view
-        .volumes()
-        .filter_map(|volume| {
-            let Trash { since, until } = volume.spec.policy.trash?;
-            let (name, id) = (volume.spec.name.clone(), volume.spec.id);
-            Some(TrashStatus { name, id, since, until })
-        })
-        .collect();
-    all.sort_by(|a, b| (&a.name, a.since).cmp(&(&b.name, b.since)));
-    all
-}
+use crate::agent::context::lookup::find_volume;
+use crate::agent::parts::Parts;
+use crate::agent::snapshot::changed;
+use crate::agent::waiting::{self, waits};
+use crate::api::{ApiError, ErrorCode, VolumeChanged};
 
 /// Refuses what a volume with a service is not for.
 pub(super) fn unused(parts: &Parts, volume: &VolumeSpec) -> Result<(), ApiError> {
@@ -38,7 +23,7 @@ pub(super) fn unused(parts: &Parts, volume: &VolumeSpec) -> Result<(), ApiError>
 }
 
 /// Puts a volume into the trash.
-pub(in crate::agent) async fn remove(
+pub(crate) async fn remove(
     parts: &Parts,
     name: &Name,
     keep: Duration,
@@ -108,7 +93,7 @@ fn find_trashed<'a>(view: &'a MapView, which: &str) -> Result<&'a Listed<VolumeS
 }
 
 /// Has the volume's master make the change, or lets it wait and says so.
-pub(in crate::agent) async fn amend(
+pub(crate) async fn amend(
     parts: &Parts,
     seen: &Listed<VolumeSpec>,
     wanted: &VolumeSpec,

@@ -1,10 +1,18 @@
 //! What a peer may send instead of an image.
 
-use flocker_replicate::Stream;
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+use flocker_quic::frame;
+use flocker_replicate::{Stream, Transport};
 use futures_util::TryStreamExt as _;
 use proptest::prelude::*;
 
 use super::*;
+use crate::agent::node::image_store::{
+    FIRST_PIECE_DEADLINE, Images, MOST_PIECE, MOST_WORDS, is_name, pieces, read, write,
+};
 
 fn run<T>(future: impl Future<Output = T>) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();

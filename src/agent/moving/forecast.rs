@@ -3,16 +3,19 @@
 
 use std::time::Duration;
 
-use super::{Move, bring_up_to_date, millis};
+use flocker_base::clock::millis;
+
+use super::Move;
+use crate::agent::handing::bring_up_to_date;
 use crate::agent::parts::Parts;
 use crate::api::{ApiError, Forecast};
 
 /// Time for a copy to catch up, and again for the little that has changed meanwhile.
 const ROUND_DEADLINE: Duration = Duration::from_secs(4);
 /// Time for another node to answer.
-pub(in crate::agent) const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
+pub(crate) const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
 
-pub(in crate::agent) async fn forecast(parts: &Parts, plan: &Move) -> Result<Forecast, ApiError> {
+pub(crate) async fn forecast(parts: &Parts, plan: &Move) -> Result<Forecast, ApiError> {
     let Move { service, volume, target } = plan;
     let copies = parts.placement(volume.id).map(|it| it.replicas);
     let has_copy = copies.as_ref().unwrap_or(&volume.birth.replicas).contains(target);

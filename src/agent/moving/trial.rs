@@ -9,8 +9,7 @@ use flocker_base::{ServiceId, StoreId, VolumeId};
 use flocker_gossip::model::ServiceSpec;
 use tokio::sync::oneshot;
 
-use super::{TAKEOVER_DEADLINE, would_lead};
-use crate::agent::handing;
+use crate::agent::handing::{self, TAKEOVER_DEADLINE, would_lead};
 use crate::agent::parts::Parts;
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::EngineError;
@@ -24,7 +23,7 @@ const AGAIN: Duration = Duration::from_millis(100);
 
 /// Watches the start of what comes with a volume from another node. The answer comes only if it is given back, and before
 /// that is done: the other node leaves the volume alone for as long as it waits for one.
-pub(in crate::agent) fn begin(
+pub(crate) fn begin(
     parts: &Arc<Parts>,
     volume: VolumeId,
     from: StoreId,

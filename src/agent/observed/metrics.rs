@@ -14,6 +14,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use flocker_base::sync::locked;
 use flocker_proxy::RouteStats;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
@@ -29,7 +30,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::parts::{Parts, locked};
+use crate::agent::parts::Parts;
 
 /// The form of the text: OpenMetrics.
 const FORM: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

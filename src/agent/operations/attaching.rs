@@ -9,11 +9,10 @@ use flocker_gossip::model::ServiceSpec;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
-use super::find_service;
-use crate::agent::history;
+use crate::agent::context::lookup::{self, find_service};
 use crate::agent::parts::Parts;
-use crate::agent::spread;
 use crate::agent::waiting::master_of;
+use crate::agent::{spread, state};
 use crate::api::attach::{PeerRequest, Said, hear, say};
 use crate::api::{ApiError, AttachRequest, AttachTo, Duplex, ErrorCode};
 use crate::engine::beside::{Attached, Input};
@@ -58,7 +57,7 @@ pub(super) async fn run(parts: &Arc<Parts>, request: AttachRequest, mut stream: 
 }
 
 /// Answers a peer.
-pub(in crate::agent) async fn serve(engine: &dyn Engine, mut stream: impl Duplex) {
+pub(crate) async fn serve(engine: &dyn Engine, mut stream: impl Duplex) {
     let asked = async {
         let words = flocker_quic::frame::read_frame(&mut stream, crate::api::attach::MOST_BYTES);
         serde_json::from_slice::<PeerRequest>(&words.await.ok()?).ok()
@@ -105,7 +104,7 @@ async fn id_there(
 
 /// The id that an instance of the service has on the node, unless several are there.
 fn instance_on(node: StoreId, spec: &ServiceSpec) -> Option<ServiceId> {
-    spec.volume.is_none().then(|| spread::id_of(node, spec.id, 0))
+    spec.volume.is_none().then(|| state::stateless::id_of(node, spec.id, 0))
 }
 
 /// Where the service is, or was last.
@@ -282,7 +281,7 @@ async fn command(
     }
     let node = match (node, spec.volume_id()) {
         (Some(node), _) => node,
-        (None, Some(volume)) => history::master(parts, volume)?,
+        (None, Some(volume)) => lookup::master(parts, volume)?,
         (None, None) => place_of(parts, spec).ok_or_else(|| {
             ApiError::new(ErrorCode::Fenced, format!("service {} runs nowhere", spec.name))
                 .hint(format!("see what it waits for: flocker service show {}", spec.name))

@@ -11,15 +11,15 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::definition::{Line, changes, of_service, of_volume};
-use super::{AgentOperations, candidates, existing, find_service, settling, stats};
+use super::{AgentOperations, existing, settling, stats};
+use crate::agent::context::lookup::{self, find_service};
+use crate::agent::context::nodes::candidates;
+use crate::agent::context::replicas::copies;
+use crate::agent::context::rpc_client::{self, ask};
 use crate::agent::deploy::{self, Existing, Plan};
-use crate::agent::history;
-use crate::agent::moving::ask;
 use crate::agent::parts::Parts;
-use crate::agent::revocation;
 use crate::agent::rpc::{Reply, Request, Standing};
 use crate::agent::waiting::{self, Outcome, master_of};
-use crate::agent::world::copies;
 use crate::agent::{secrets, spread};
 use crate::api::{
     ApiError, Change, ChangeKind, ChangedRecord, ErrorCode, FieldChange, Operations as _,
@@ -46,7 +46,7 @@ pub(super) async fn run(
     progress: mpsc::Sender<Progress>,
 ) -> Result<ServiceReply, ApiError> {
     let parts = &ops.parts;
-    revocation::member(parts)?;
+    lookup::member(parts)?;
     let changed = match request {
         ServiceRequest::Show { service } => {
             return details(ops, &service).await.map(Box::new).map(ServiceReply::Details);
@@ -94,13 +94,13 @@ async fn restart(
     let Some(volume) = spec.volume_id() else {
         return replace_all(parts, spec, progress).await;
     };
-    let master = history::master(parts, volume)?;
+    let master = lookup::master(parts, volume)?;
     if master == parts.me {
         settling::restart(parts, spec.id)?;
     } else {
         match ask(parts, master, &Request::Restart(spec.id), ASK_WITHIN).await? {
             Reply::Done => {}
-            other => return Err(super::nonsense(&other)),
+            other => return Err(rpc_client::nonsense(&other)),
         }
     }
     settling::wait(parts, &[spec], SETTLED_WITHIN, progress).await?;
@@ -313,7 +313,7 @@ async fn standings(parts: &Arc<Parts>, spec: &ServiceSpec) -> Vec<Standing> {
 
 /// What the deployment would do now.
 pub(super) fn plan(parts: &Parts, deployment: &Deployment) -> Result<PlanReply, ApiError> {
-    revocation::member(parts)?;
+    lookup::member(parts)?;
     let existing = existing(parts);
     let (now, candidates) = (parts.clock.wall(), candidates(parts));
     let (_, secrets) = secrets::deployed(parts, deployment)?;

@@ -5,16 +5,18 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_base::clock::millis;
+use flocker_base::sync::locked;
 use flocker_base::{Name, ServiceId, StoreId};
 use flocker_gossip::model::ServiceSpec;
 use tokio::sync::mpsc;
 
-use super::remote_master;
-use crate::agent::answers::still_master;
-use crate::agent::moving::{ask, millis};
-use crate::agent::parts::{Parts, locked};
+use crate::agent::context::lookup::{remote_master, still_master};
+use crate::agent::context::rpc_client::{self, ask};
+use crate::agent::parts::Parts;
 use crate::agent::rpc::{Reply, Request, Running, Standing};
 use crate::agent::spread::{self, Count};
+use crate::agent::state;
 use crate::api::{ApiError, ErrorCode, Progress, StepState};
 
 /// Time between two looks.
@@ -27,7 +29,7 @@ const ASKED_AT_ONCE: usize = 200;
 const NAMED: usize = 5;
 
 /// Stops and starts a service that this node leads. It happens soon, in good order.
-pub(in crate::agent) fn restart(parts: &Parts, service: ServiceId) -> Result<(), ApiError> {
+pub(crate) fn restart(parts: &Parts, service: ServiceId) -> Result<(), ApiError> {
     let volume = parts.map_view().service(&service).and_then(|s| s.spec.volume_id());
     let volume = volume.ok_or_else(|| ApiError::not_found("the service is gone"))?;
     still_master(parts, volume)?;
@@ -37,7 +39,7 @@ pub(in crate::agent) fn restart(parts: &Parts, service: ServiceId) -> Result<(),
 }
 
 /// How these services stand here.
-pub(in crate::agent) fn own(parts: &Parts, asked: &[ServiceId]) -> Vec<Standing> {
+pub(crate) fn own(parts: &Parts, asked: &[ServiceId]) -> Vec<Standing> {
     let (view, now) = (parts.map_view(), parts.now());
     let instances: HashMap<_, _> =
         locked(&parts.instances).iter().map(|i| (i.service, i.clone())).collect();
@@ -75,7 +77,7 @@ pub(super) async fn with(
         }
         match ask(parts, node, &Request::Standings(some.to_vec()), ASK_WITHIN).await? {
             Reply::Standings(standings) => all.extend(standings),
-            other => return Err(super::nonsense(&other)),
+            other => return Err(rpc_client::nonsense(&other)),
         }
     }
     Ok(all)
@@ -145,7 +147,11 @@ async fn reasons<'a>(
     let mut reasons = BTreeMap::new();
     for spec in wanted {
         let Some(volume) = spec.volume_id() else {
-            let count = spread::count(parts, spec.id, spread::definition(&parts.map_view(), spec));
+            let count = spread::count(
+                parts,
+                spec.id,
+                state::stateless::definition(&parts.map_view(), spec),
+            );
             let unable = spread::unable(parts, spec.id);
             let unable: Vec<Name> = unable.into_iter().map(|node| parts.name_of(node)).collect();
             reasons.extend(reason_of_many(spec, count, &unable).map(|why| (spec.id, why)));

@@ -8,8 +8,8 @@ use flocker_base::{BootTime, Name, ServiceId, StoreId};
 use futures_util::{StreamExt as _, stream};
 use tokio::task::JoinSet;
 
-use super::find_service;
-use crate::agent::moving::ask;
+use crate::agent::context::lookup::find_service;
+use crate::agent::context::rpc_client::ask;
 use crate::agent::parts::Parts;
 use crate::agent::rpc::{Reply, Request};
 use crate::api::{ApiError, InstanceStats, ServiceStats};
@@ -60,7 +60,7 @@ pub(super) async fn everywhere(
 }
 
 /// What the services on this node take.
-pub(in crate::agent) async fn own(parts: &Arc<Parts>) -> Vec<InstanceStats> {
+pub(crate) async fn own(parts: &Arc<Parts>) -> Vec<InstanceStats> {
     let before = look(parts).await;
     tokio::time::sleep(SPAN).await;
     let (after, view) = (look(parts).await, parts.map_view());

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::{Context as _, Result, bail};
+use flocker_base::sync::locked;
 use flocker_base::{VolumeId, durable};
 use serde::{Deserialize, Serialize};
 
-use crate::agent::parts::locked;
 use crate::engine::boot_id;
 
 const VERSION: u8 = 1;

@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use flocker_base::VolumeId;
+use flocker_base::sync::locked;
 use flocker_replicate::{Backend, Quiesce};
 
 use super::mounts::Mounts;
-use crate::agent::parts::locked;
 use crate::engine::outsiders::{self, Held};
 
 /// Time for them to stand still.

@@ -13,11 +13,10 @@ use tokio::sync::mpsc;
 
 use super::protocol::{Call, Reply, Request, Volume};
 use super::{names, options};
-use crate::agent::history::{self, orders, trash};
-use crate::agent::mender;
+use crate::agent::context::{lookup, nodes};
+use crate::agent::history::{orders, trash};
 use crate::agent::mending::Presence;
 use crate::agent::parts::Parts;
-use crate::agent::revocation;
 use crate::agent::rpc::Order;
 use crate::api::{ApiError, ErrorCode};
 
@@ -36,7 +35,7 @@ pub(super) async fn answer(parts: &Arc<Parts>, call: Call, request: Request) -> 
         match call {
             Call::Activate => return Ok(Reply::activated()),
             Call::Capabilities => return Ok(Reply::capable()),
-            _ => revocation::member(parts).map_err(|error| words(&error))?,
+            _ => lookup::member(parts).map_err(|error| words(&error))?,
         }
         if call == Call::List {
             let volumes = list(parts).await;
@@ -90,7 +89,7 @@ async fn list(parts: &Arc<Parts>) -> Vec<Volume> {
 
 async fn shown(parts: &Arc<Parts>, volume: &Listed<VolumeSpec>) -> Volume {
     let spec = &volume.spec;
-    let master = history::master(parts, spec.id).map(|store| parts.name_of(store).to_string());
+    let master = lookup::master(parts, spec.id).map(|store| parts.name_of(store).to_string());
     let mut status = BTreeMap::from([
         ("volume".to_owned(), spec.name.to_string()),
         ("master".to_owned(), master.unwrap_or_else(|_none| "none at the moment".to_owned())),
@@ -132,7 +131,7 @@ async fn unmount(parts: &Arc<Parts>, volume: VolumeId, id: String) -> Result<Rep
 fn create(parts: &Parts, name: Name, options: &BTreeMap<String, String>) -> Result<Reply, String> {
     let wanted = options::read(options)?;
     let region = wanted.region.as_ref().unwrap_or(&parts.region);
-    let nodes = mender::nodes(parts).into_iter().filter(|node| node.presence == Presence::Live);
+    let nodes = nodes::nodes(parts).into_iter().filter(|node| node.presence == Presence::Live);
     let fit = nodes.map(|node| node.candidate).filter(|it| !it.witness && it.region == *region);
     let first = fit.min_by_key(|it| (it.store != parts.me, !it.docker, it.load, it.store));
     let first = first.ok_or_else(|| {
@@ -173,7 +172,7 @@ async fn mount(parts: &Arc<Parts>, name: &Name, id: String) -> Result<Reply, Str
                 return Ok(Reply::at(folder.display().to_string()));
             }
         } else if let Some(master) =
-            history::master(parts, volume.id).ok().filter(|store| *store != parts.me)
+            lookup::master(parts, volume.id).ok().filter(|store| *store != parts.me)
         {
             let (progress, _nobody_reads) = mpsc::channel(1);
             let order = Order::Lend { volume: volume.id, to: parts.me };

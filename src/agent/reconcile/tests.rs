@@ -7,6 +7,7 @@ use flocker_gossip::model::{Birth, EngineKind, Failover, VolumeMount, VolumePoli
 use proptest::prelude::*;
 
 use super::*;
+use crate::agent::volume::failover::{Distance, foreseen, takeover_rank};
 
 const fn store(n: u8) -> StoreId {
     StoreId::from_bytes([n; 16])

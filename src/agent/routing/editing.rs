@@ -3,18 +3,14 @@
 use flocker_gossip::map::Edit;
 use flocker_gossip::model::{RouteKey, RouteSpec};
 
-use crate::agent::operations::find_service;
+use crate::agent::context::lookup::{find_service, member};
 use crate::agent::parts::Parts;
-use crate::agent::revocation::member;
 use crate::agent::secrets;
 use crate::api::{ApiError, ChangeKind, ErrorCode, RouteChanged, RouteRequest};
 use crate::manifest::route;
 
 /// Does what is asked of a route.
-pub(in crate::agent) fn handle(
-    parts: &Parts,
-    request: RouteRequest,
-) -> Result<RouteChanged, ApiError> {
+pub(crate) fn handle(parts: &Parts, request: RouteRequest) -> Result<RouteChanged, ApiError> {
     member(parts)?;
     match request {
         RouteRequest::Add { route, service, certificate, told, replace } => {

@@ -6,8 +6,6 @@ use std::collections::{BTreeMap, HashMap};
 
 use flocker_base::{Name, ServiceId, StoreId};
 
-use crate::agent::ready::number_of;
-
 /// A node that takes instances.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Site {
@@ -56,6 +54,11 @@ fn weight(service: ServiceId, store: StoreId) -> u64 {
     let both = [*service.as_bytes(), *store.as_bytes()].concat();
     let hash = blake3::hash(&both);
     number_of(&hash)
+}
+
+/// A hash as a number, for what only has to be told apart.
+pub(crate) fn number_of(hash: &blake3::Hash) -> u64 {
+    hash.as_bytes().iter().take(8).fold(0, |all, byte| all << 8 | u64::from(*byte))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Incarnation, ServiceId, StoreId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::map::view::Listed;
@@ -20,12 +21,13 @@ use tokio_util::sync::CancellationToken;
 use super::choice::{self, Site};
 use super::retry::Retry;
 use super::steps::{self, Act};
-use super::{Own, work};
-use crate::agent::executor::StepError;
-use crate::agent::moving::ask;
-use crate::agent::parts::{Parts, locked};
+use super::work;
+use crate::agent::context::error::StepError;
+use crate::agent::context::rpc_client::ask;
+use crate::agent::parts::Parts;
 use crate::agent::rpc::{Reply, Request, Word};
-use crate::agent::secrets;
+use crate::agent::state::stateless::Own;
+use crate::agent::{ready, state};
 use crate::engine::Exit;
 use crate::supervisor::Supervisor;
 
@@ -53,7 +55,7 @@ const HOPELESS_AFTER: Duration = Duration::from_secs(60);
 const STABLE: Duration = Duration::from_secs(10);
 
 /// Starts the loop.
-pub(in crate::agent) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
+pub(crate) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
     let parts = Arc::clone(parts);
     supervisor.spawn("instances", move |stop| run(Arc::clone(&parts), stop));
 }
@@ -228,7 +230,7 @@ impl Loop {
     fn target(&mut self, service: &Arc<Listed<ServiceSpec>>) -> (u64, Arc<BTreeMap<StoreId, u16>>) {
         let spec = &service.spec;
         let view = self.parts.map_view();
-        let secrets = secrets::revision(&view, spec);
+        let secrets = ready::revision(&view, spec);
         let known = self.targets.get(&spec.id);
         let is_same = |it: &&Target| Arc::ptr_eq(&it.of, service) && it.secrets == secrets;
         if let Some(known) = known.filter(is_same) {
@@ -236,7 +238,7 @@ impl Loop {
         }
         let contained = spec.engine.container().is_some();
         let counts = Arc::new(choice::spread(spec.id, spec.instances, contained, &self.sites));
-        let definition = work::definition(&view, spec);
+        let definition = state::stateless::definition(&view, spec);
         if self.targets.get(&spec.id).is_some_and(|known| known.definition != definition) {
             // That the former one failed says nothing of this one.
             self.unable.remove(&spec.id);
@@ -349,7 +351,8 @@ impl Loop {
         self.lacking.remove(&spec.id);
         let id = {
             let mut state = locked(&parts.spread.state);
-            let mut ids = (0..u16::MAX).map(|place| work::id_of(parts.me, spec.id, place));
+            let mut ids =
+                (0..u16::MAX).map(|place| state::stateless::id_of(parts.me, spec.id, place));
             let id = ids.find(|id| !state.own.contains_key(id))?;
             let own = Own {
                 service: spec.id,

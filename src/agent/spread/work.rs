@@ -5,18 +5,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_base::{Epoch, ServiceId, StoreId, VolumeId};
-use flocker_gossip::map::MapView;
-use flocker_gossip::map::typed::{INSTANCES, NAME};
+use flocker_base::sync::locked;
+use flocker_base::{Epoch, ServiceId, VolumeId};
 use flocker_gossip::model::ServiceSpec;
 use tokio::task::JoinSet;
 
-use super::{Own, place_of};
-use crate::agent::executor::StepError;
-use crate::agent::leaving::LONGEST_GRACE;
-use crate::agent::parts::{Parts, locked};
-use crate::agent::ready::{add_fields, number_of};
-use crate::agent::secrets;
+use crate::agent::config::LONGEST_GRACE;
+use crate::agent::context::error::StepError;
+use crate::agent::parts::Parts;
+use crate::agent::service::secrets;
+use crate::agent::state::stateless::{Own, definition, place_of};
 use crate::engine::{Container, EngineError, Launch, OneOf};
 
 /// Time between two looks at an instance that answers.
@@ -33,26 +31,6 @@ const DRAIN_DEADLINE: Duration = Duration::from_secs(10);
 const STOP_GRACE: Duration = Duration::from_secs(10);
 /// Time for others to serve in place of a node that stops.
 const REPLACED_WITHIN: Duration = Duration::from_secs(6);
-
-/// Tells definitions apart that instances are started by: everything but the name and how many there are.
-/// What its secrets are counts as a part of it.
-pub(in crate::agent) fn definition(view: &MapView, service: &ServiceSpec) -> u64 {
-    let mut hasher = blake3::Hasher::new();
-    if !service.secrets.is_empty() {
-        hasher.update(&secrets::revision(view, service).to_le_bytes());
-    }
-    add_fields(&mut hasher, service, &[NAME, INSTANCES]);
-    number_of(&hasher.finalize())
-}
-
-/// The id of an instance in one of the places that a node has for a service. The next one there has the same, so
-/// that logs and folders do not pile up.
-pub(in crate::agent) fn id_of(node: StoreId, service: ServiceId, place: u16) -> ServiceId {
-    let all = [&node.as_bytes()[..], service.as_bytes(), &place.to_le_bytes()].concat();
-    let mut id = [0; 16];
-    id.copy_from_slice(&blake3::hash(&all).as_bytes()[..16]);
-    ServiceId::from_bytes(id)
-}
 
 /// Starts an instance; it may not answer yet.
 pub(super) async fn start(
@@ -164,7 +142,7 @@ async fn end(parts: &Parts, id: ServiceId, grace: Duration) -> Result<(), StepEr
 }
 
 /// What an agent does with its instances before it ends by wish. If others can, they serve first.
-pub(in crate::agent) async fn leave(parts: &Arc<Parts>, hand_over: bool) {
+pub(crate) async fn leave(parts: &Arc<Parts>, hand_over: bool) {
     parts.spread.wake();
     if hand_over && !parts.live_peers().is_empty() {
         let replaced = async {
@@ -189,50 +167,4 @@ pub(in crate::agent) async fn leave(parts: &Arc<Parts>, hand_over: bool) {
         });
     }
     ending.join_all().await;
-}
-
-#[cfg(test)]
-mod tests {
-    use flocker_base::Name;
-    use flocker_gossip::model::EngineKind;
-
-    use super::*;
-
-    #[test]
-    fn another_command_is_another_definition_and_another_number_is_not() {
-        let service = ServiceSpec {
-            id: ServiceId::from_bytes([1; 16]),
-            name: Name::new("web").expect("a name"),
-            command: vec!["serve".into()],
-            environment: [("A".into(), "1".into())].into(),
-            volume: None,
-            health_path: None,
-            stop_grace: Duration::from_secs(1),
-            engine: EngineKind::Process,
-            instances: 1,
-            member: None,
-            stopped: false,
-            restarts: 0,
-            secrets: Vec::new(),
-        };
-        let (name, view) = (Name::new("shop").expect("a name"), MapView::default());
-        let more = ServiceSpec { instances: 7, name, ..service.clone() };
-        assert_eq!(definition(&view, &more), definition(&view, &service));
-        let other = ServiceSpec { command: vec!["serve".into(), "-v".into()], ..service.clone() };
-        assert_ne!(definition(&view, &other), definition(&view, &service));
-    }
-
-    #[test]
-    fn each_place_of_each_node_has_an_id_of_its_own() {
-        let (node, service) =
-            (|n| StoreId::from_bytes([n; 16]), |n| ServiceId::from_bytes([n; 16]));
-        let ids = [
-            id_of(node(1), service(1), 0),
-            id_of(node(1), service(1), 1),
-            id_of(node(2), service(1), 0),
-            id_of(node(1), service(2), 0),
-        ];
-        let distinct: std::collections::BTreeSet<_> = ids.iter().collect();
-        assert_eq!(distinct.len(), ids.len());
-    }
 }

@@ -4,7 +4,7 @@
 //! A heartbeat says that a node lives and that its own records can be written. It says nothing of the
 //! disk that volumes are on, which may be another one.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -12,7 +12,7 @@ use flocker_replicate::BackendError;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
-use super::super::parts::{Parts, locked};
+use crate::agent::parts::Parts;
 
 /// Time between two writes that show whether the disk works.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -20,45 +20,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 /// So many writes must fail in a row.
 const MOST_FAILURES: u32 = 3;
-
-/// What is wrong with this node, as far as it keeps it from leading.
-#[derive(Debug, Default)]
-pub(in crate::agent) struct Fitness {
-    disk: Mutex<Option<String>>,
-    clock: Mutex<Option<String>>,
-    /// What was last found wrong with the disks below the volumes, for a person to mend. It keeps the node
-    /// from nothing.
-    pub(super) trouble: Mutex<Option<String>>,
-}
-
-impl Fitness {
-    /// Whether the disk below the volumes takes no writes.
-    pub(in crate::agent) fn is_disk_dead(&self) -> bool {
-        locked(&self.disk).is_some()
-    }
-
-    /// Whether this node may take volumes over.
-    pub(in crate::agent) fn may_lead(&self) -> bool {
-        !self.is_disk_dead() && locked(&self.clock).is_none()
-    }
-
-    /// What a person has to know of it, the worst first.
-    pub(in crate::agent) fn complaint(&self) -> Option<String> {
-        let all = [&self.disk, &self.clock, &self.trouble];
-        let said: Vec<String> = all.into_iter().filter_map(|one| locked(one).clone()).collect();
-        (!said.is_empty()).then(|| said.join("; "))
-    }
-
-    pub(super) fn set_clock(&self, wrong: Option<String>) {
-        *locked(&self.clock) = wrong;
-    }
-
-    /// Whether that is news.
-    fn set_disk(&self, dead: Option<String>) -> bool {
-        let before = std::mem::replace(&mut *locked(&self.disk), dead);
-        before.is_some() != self.is_disk_dead()
-    }
-}
 
 /// What the last writes showed.
 #[derive(Debug, Default)]
@@ -154,20 +115,5 @@ mod tests {
         assert!(pulse.feel(failed(Errno::IO)).is_some(), "it stays dead");
         assert_eq!(pulse.feel(failed(Errno::NOSPC)), None);
         assert_eq!(pulse.feel(failed(Errno::IO)), None);
-    }
-
-    #[test]
-    fn what_keeps_a_node_from_leading_is_told_before_what_does_not() {
-        let fitness = Fitness::default();
-        assert!(fitness.may_lead() && fitness.complaint().is_none());
-        *locked(&fitness.trouble) = Some("the pool is degraded".to_owned());
-        assert!(fitness.may_lead());
-        fitness.set_clock(Some("its clock is slow".to_owned()));
-        assert!(!fitness.may_lead() && !fitness.is_disk_dead());
-        assert!(fitness.set_disk(Some("no writes".to_owned())));
-        assert!(!fitness.set_disk(Some("still none".to_owned())), "no news");
-        let said = fitness.complaint().expect("much");
-        assert_eq!(said, "still none; its clock is slow; the pool is degraded");
-        assert!(fitness.set_disk(None));
     }
 }

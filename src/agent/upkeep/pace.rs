@@ -12,10 +12,10 @@ use flocker_base::{BootTime, StoreId};
 use flocker_gossip::lease::LeaseConfig;
 use tokio_util::sync::CancellationToken;
 
-use super::super::leaving;
-use super::super::moving::ask;
-use super::super::parts::Parts;
-use super::super::rpc::{Reply, Request};
+use crate::agent::context::rpc_client::ask;
+use crate::agent::leaving;
+use crate::agent::parts::Parts;
+use crate::agent::rpc::{Reply, Request};
 
 /// Time between two rounds of readings. What a reading is late by counts for less the longer it is.
 const READ_EVERY: Duration = Duration::from_secs(120);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use flocker_base::{BootTime, WallTime};
 
 use super::{ASK_WITHIN, has_peers};
-use crate::agent::moving::ask;
+use crate::agent::context::rpc_client::ask;
 use crate::agent::parts::Parts;
 use crate::agent::rpc::{Reply, Request};
 

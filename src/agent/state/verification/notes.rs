@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 
 use anyhow::{Context as _, Result};
+use flocker_base::sync::locked;
 use flocker_base::{VolumeId, durable};
 use flocker_replicate::Guid;
-
-use crate::agent::parts::locked;
 
 const VERSION: u8 = 1;
 /// Largest record: a million notes.
@@ -16,16 +15,16 @@ const MAX_RECORD: usize = 32 * 1024 * 1024;
 
 /// The notes of one kind, all in one file.
 #[derive(Debug)]
-pub(in crate::agent) struct Notes {
+pub(crate) struct Notes {
     path: PathBuf,
     known: Mutex<BTreeMap<VolumeId, Guid>>,
     /// Of which volumes an earlier agent left notes.
-    pub(in crate::agent) found: Vec<VolumeId>,
+    pub(crate) found: Vec<VolumeId>,
 }
 
 impl Notes {
     /// Reads the notes.
-    pub(in crate::agent) fn open(path: PathBuf) -> Result<Self> {
+    pub(crate) fn open(path: PathBuf) -> Result<Self> {
         let known: BTreeMap<VolumeId, Guid> = match durable::read(&path, VERSION, MAX_RECORD)? {
             Some((_, bytes)) => postcard::from_bytes(&bytes)
                 .with_context(|| format!("{} is unreadable: move it away", path.display()))?,
@@ -36,12 +35,12 @@ impl Notes {
     }
 
     /// The snapshot that is noted for the volume.
-    pub(in crate::agent) fn of(&self, volume: VolumeId) -> Option<Guid> {
+    pub(crate) fn of(&self, volume: VolumeId) -> Option<Guid> {
         locked(&self.known).get(&volume).copied()
     }
 
     /// Notes a snapshot, durably, or that there is none any more. Answers whether that is new. Blocks.
-    pub(in crate::agent) fn note(&self, volume: VolumeId, snapshot: Option<Guid>) -> Result<bool> {
+    pub(crate) fn note(&self, volume: VolumeId, snapshot: Option<Guid>) -> Result<bool> {
         let mut known = locked(&self.known);
         let mut all = known.clone();
         match snapshot {

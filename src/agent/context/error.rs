@@ -1,0 +1,78 @@
+//! The error of a reconcile step, and conversions of storage and map errors to API errors.
+
+use flocker_base::VolumeId;
+use flocker_gossip::lease::LeaseError;
+use flocker_gossip::map::MapError;
+use flocker_replicate::{BackendError, ReplicateError};
+
+use crate::agent::promoted::PromotedError;
+use crate::api::{ApiError, ErrorCode};
+use crate::engine::EngineError;
+
+/// Why a step failed. The loop tries again.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StepError {
+    #[error(transparent)]
+    Backend(#[from] BackendError),
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    #[error("cannot fetch a fresher snapshot: {0}")]
+    Replicate(#[from] ReplicateError),
+    #[error(transparent)]
+    Promoted(#[from] PromotedError),
+    #[error("cannot write to the map: {0}")]
+    Map(#[from] MapError),
+    #[error(transparent)]
+    Lease(#[from] LeaseError),
+    #[error("a copy that is not wanted here any more is kept: {0}")]
+    Kept(String),
+    #[error("{0}")]
+    Archived(String),
+    #[error("how old its snapshots are is not known: no other node has confirmed the time")]
+    TimeUnproven,
+    #[error("the volume stays here until another node has all of it: {0}")]
+    NotGivenUp(String),
+    #[error("the lease on volume {0} ended before the step was done")]
+    LeaseEnded(VolumeId),
+    #[error("cannot start the container: {0}")]
+    Image(String),
+    #[error("cannot start the service: {0}")]
+    Unfit(String),
+    #[error("cannot start the service: {0}")]
+    Secrets(String),
+    #[error("cannot make or remove an instance's folder: {0}")]
+    Folder(#[from] std::io::Error),
+    #[error("work on the disk was cut short: {0}")]
+    Cut(#[from] tokio::task::JoinError),
+}
+
+/// What storage says, as the caller of the API reads it.
+pub(crate) fn of_backend(error: &BackendError) -> ApiError {
+    let code = match error {
+        BackendError::NotThere { .. }
+        | BackendError::NoSnapshot { .. }
+        | BackendError::NoBranch { .. }
+        | BackendError::NoVolume(_) => ErrorCode::NotFound,
+        BackendError::Unique { .. } | BackendError::Busy(_) => ErrorCode::Busy,
+        BackendError::NotWritable(_) | BackendError::Superseded { .. } => ErrorCode::Fenced,
+        _ => ErrorCode::Internal,
+    };
+    let message = error.to_string();
+    match message.split_once(": ") {
+        Some((what, hint)) if code == ErrorCode::NotFound => ApiError::new(code, what).hint(hint),
+        _ => ApiError::new(code, message).hint("nothing is lost; see flocker status"),
+    }
+}
+
+/// An error of the map, for the caller of the API.
+pub(crate) fn of_map(error: &MapError) -> ApiError {
+    let code = match error {
+        MapError::Unknown { .. }
+        | MapError::NotPending { .. }
+        | MapError::NotQuarantined { .. } => ErrorCode::NotFound,
+        MapError::ChangedMeanwhile { .. } | MapError::NoSuchValue { .. } => ErrorCode::Busy,
+        MapError::GoesWithVolume { .. } | MapError::NameTaken { .. } => ErrorCode::Usage,
+        _ => ErrorCode::Internal,
+    };
+    ApiError::new(code, error.to_string()).hint("nothing was changed")
+}

@@ -1,0 +1,87 @@
+//! The mesh's nodes as placement sees them: liveness, load, free space, storage and Docker.
+
+use std::sync::Arc;
+
+use flocker_base::StoreId;
+use flocker_gossip::membership::Liveness;
+
+use crate::agent::allocate::Candidate;
+use crate::agent::mending::{Node, Presence};
+use crate::agent::parts::Parts;
+
+/// Whether a node said that it can run containers.
+pub(crate) fn has_docker(parts: &Parts, store: StoreId) -> bool {
+    let members = parts.members.borrow();
+    let told = || members.nodes.get(&store).is_some_and(|member| member.facts.docker);
+    if store == parts.me { parts.containers.answers() } else { told() }
+}
+
+/// What is told of the share of a disk that is in use may be off by so many hundredths.
+const LOAD_STEP: u8 = 5;
+
+/// The nodes of the map, and those that have joined so lately that it does not list them yet.
+pub(crate) fn nodes(parts: &Parts) -> Vec<Node> {
+    let members = Arc::clone(&parts.members.borrow());
+    let loads = parts.loads();
+    let view = parts.map_view();
+    let now = parts.now();
+    let member_presence = |store: &StoreId| match members.nodes.get(store) {
+        _ if *store == parts.me => Presence::Live,
+        Some(m) if m.liveness == Liveness::Live => Presence::Live,
+        Some(m) => Presence::Away(now.saturating_since(m.since)),
+        None => Presence::Away(now.saturating_since(parts.started)),
+    };
+    let candidate = |store: StoreId, region: flocker_base::Name, witness: bool| Candidate {
+        store,
+        region,
+        witness,
+        zone: match members.nodes.get(&store) {
+            _ if store == parts.me => parts.zone.clone(),
+            member => member.and_then(|m| m.facts.zone.clone()),
+        },
+        load: loads.get(&store).copied().unwrap_or(0),
+        storage: match members.nodes.get(&store) {
+            _ if store == parts.me => Some(parts.storage.clone()),
+            member => member.and_then(|m| m.facts.storage.clone()),
+        },
+        docker: has_docker(parts, store),
+    };
+    let room = |store: &StoreId| {
+        let member = members.nodes.get(store)?;
+        let (capacity, load) = (member.facts.capacity.as_ref()?, member.load?);
+        // A node with ZFS tells of the disk that its records are on, not of its pool.
+        let is_told = member.facts.storage.as_ref().is_some_and(|kind| kind.as_str() != "zfs");
+        // It is told in steps: the most that there may be counts.
+        let free = 100_u8.saturating_sub(load.disk).saturating_add(LOAD_STEP);
+        is_told.then(|| capacity.disk / 100 * u64::from(free))
+    };
+    let mut nodes: Vec<Node> = view
+        .nodes()
+        .map(|listed| Node {
+            candidate: candidate(
+                listed.spec.store,
+                listed.spec.region.clone(),
+                listed.spec.witness,
+            ),
+            presence: if listed.spec.removed {
+                Presence::Removed
+            } else {
+                member_presence(&listed.spec.store)
+            },
+            room: room(&listed.spec.store),
+        })
+        .collect();
+    let unlisted = members.nodes.iter().filter(|(store, _)| view.node(store).is_none());
+    nodes.extend(unlisted.map(|(store, member)| Node {
+        candidate: candidate(*store, member.facts.region.clone(), false),
+        presence: member_presence(store),
+        room: room(store),
+    }));
+    nodes
+}
+
+/// The nodes that may take a volume: those that live.
+pub(crate) fn candidates(parts: &Parts) -> Vec<Candidate> {
+    let nodes = nodes(parts).into_iter();
+    nodes.filter(|n| n.presence == Presence::Live).map(|n| n.candidate).collect()
+}

@@ -1,0 +1,43 @@
+//! Which nodes hold a volume's replicas, and which of them are failover candidates.
+
+use flocker_base::StoreId;
+use flocker_gossip::model::{Failover, Placement, ServiceSpec, VolumeSpec};
+
+use super::nodes::has_docker;
+use crate::agent::parts::Parts;
+
+/// The stores that hold copies of the volume, or are to.
+pub(crate) fn copies<'a>(spec: &'a VolumeSpec, placement: Option<&'a Placement>) -> &'a [StoreId] {
+    placement.map_or(&spec.birth.replicas, |p| &p.replicas)
+}
+
+/// Whether another live node holds a copy, could run the service, and would lead if this one gave up.
+pub(crate) fn others_can(
+    parts: &Parts,
+    spec: &VolumeSpec,
+    placement: Option<&Placement>,
+    service: Option<&ServiceSpec>,
+) -> bool {
+    heirs(parts, spec, placement, service).next().is_some()
+}
+
+/// Those nodes, in no order. What Docker's own containers use here is nobody's to take.
+pub(crate) fn heirs<'a>(
+    parts: &Parts,
+    spec: &'a VolumeSpec,
+    placement: Option<&'a Placement>,
+    service: Option<&ServiceSpec>,
+) -> impl Iterator<Item = StoreId> {
+    let contained = service.is_some_and(|s| s.engine.container().is_some());
+    let is_mounted = parts.plugin.has_mounted(spec.id);
+    copies(spec, placement).iter().copied().filter(move |s| {
+        let near = || parts.region_of(*s).as_ref() == Some(&parts.region);
+        let would = match spec.policy.failover {
+            Failover::Auto => true,
+            Failover::InRegion => near(),
+            Failover::Manual => false,
+        };
+        let able = || !contained || has_docker(parts, *s);
+        would && !is_mounted && *s != parts.me && parts.lives(*s) && able()
+    })
+}

@@ -1,0 +1,61 @@
+//! Calls another agent over the control port and turns a refusal into an error.
+
+use std::time::Duration;
+
+use flocker_base::StoreId;
+use flocker_gossip::control::Kind;
+
+use crate::agent::parts::Parts;
+use crate::agent::rpc::{self, Reply, Request};
+use crate::api::ApiError;
+
+/// Asks another agent, and makes its refusal ours.
+pub(crate) async fn ask(
+    parts: &Parts,
+    to: StoreId,
+    request: &Request,
+    deadline: Duration,
+) -> Result<Reply, ApiError> {
+    let bytes = rpc::encode(request).map_err(|e| ApiError::internal(e.to_string()))?;
+    let answer = parts.wire.call(to, Kind::Agent, bytes, deadline).await.map_err(|e| {
+        ApiError::internal(format!("node {} does not answer: {e}", parts.name_of(to)))
+            .hint("see which nodes live: flocker status")
+    })?;
+    match rpc::decode(&answer) {
+        Ok(Reply::Refused(error)) => Err(error),
+        Ok(reply) => Ok(reply),
+        Err(e) => Err(ApiError::internal(format!("node {} answers: {e}", parts.name_of(to)))),
+    }
+}
+
+/// Whether it says that the other agent does not know this request.
+pub(crate) fn is_unknown(error: &ApiError, request: &str) -> bool {
+    error.message.contains(&format!("unknown variant `{request}`"))
+}
+
+pub(crate) fn nonsense(reply: &Reply) -> ApiError {
+    ApiError::internal(format!("an answer that makes no sense: {reply:?}"))
+        .hint("are all nodes of one version? flocker status")
+}
+
+#[cfg(test)]
+mod tests {
+    use flocker_base::{VolumeId, WallTime};
+
+    use super::*;
+
+    #[test]
+    fn an_older_agent_is_known_by_how_it_refuses() {
+        #[derive(Debug, serde::Deserialize)]
+        enum Older {
+            Report,
+        }
+        let volume = VolumeId::new(WallTime::from_millis(1), [1; 10]);
+        let request = Request::HaveImage { volume, image: "postgres:17".to_owned() };
+        let bytes = rpc::encode(&request).expect("encodes");
+        let said = rpc::decode::<Older>(&bytes).expect_err("it is newer").to_string();
+        let told = ApiError::internal(format!("node b does not answer: {said}"));
+        assert!(is_unknown(&told, "HaveImage") && !is_unknown(&told, "MayLead"));
+        assert!(!is_unknown(&ApiError::internal("node b does not answer"), "HaveImage"));
+    }
+}

@@ -1,0 +1,33 @@
+//! The settings that the control plane is started with.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use flocker_base::{Clock, Name};
+use flocker_gossip::control::Handler;
+use flocker_gossip::lease::LeaseConfig;
+use flocker_gossip::map::quarantine::QuarantineConfig;
+
+use crate::agent::advertised::Advertised;
+use crate::agent::containers::Containers;
+
+/// What the control plane is made from.
+pub(crate) struct Setup {
+    pub(crate) bind: SocketAddr,
+    pub(crate) advertised: Advertised,
+    pub(crate) http: Option<SocketAddr>,
+    pub(crate) zone: Option<Name>,
+    pub(crate) witness: bool,
+    /// Where volumes are: its disk is part of the node's capacity.
+    pub(crate) folder: PathBuf,
+    /// The kind of storage that they are on.
+    pub(crate) storage: Name,
+    pub(crate) quarantine: QuarantineConfig,
+    pub(crate) leases: LeaseConfig,
+    pub(crate) answers: Arc<dyn Handler>,
+    /// Whether containers can run here is told to the mesh.
+    pub(crate) containers: Arc<Containers>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) seeds: [u64; 2],
+}

@@ -1,0 +1,73 @@
+//! Which volumes Docker's own containers use on this node, through the volume plugin.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use anyhow::Result;
+use flocker_base::{Name, VolumeId};
+use flocker_gossip::model::VolumeSpec;
+use flocker_replicate::{Backend, Quiesce};
+
+use crate::agent::config::UpOptions;
+use crate::agent::plugin::mounts::Mounts;
+use crate::agent::plugin::names;
+use crate::agent::plugin::stillness::Users;
+use crate::api::{ApiError, ErrorCode};
+use crate::engine::outsiders;
+
+/// This node's volumes as its Docker has them.
+#[derive(Debug)]
+pub(crate) struct Plugin {
+    /// Where Docker looks for it, if it is to.
+    pub(crate) socket: Option<PathBuf>,
+    /// Where Docker itself listens.
+    pub(crate) docker: PathBuf,
+    pub(crate) mounts: Arc<Mounts>,
+    /// The guard's folder.
+    guard: PathBuf,
+}
+
+impl Plugin {
+    /// With what an earlier agent has noted in this folder.
+    pub(crate) fn open(options: &UpOptions, folder: &Path) -> Result<Self> {
+        let guard = folder.join("guard");
+        // An agent that died may have held some.
+        outsiders::let_go(&guard);
+        let (socket, docker) = (options.plugin.clone(), options.docker.clone());
+        Ok(Self { socket, docker, mounts: Arc::new(Mounts::open(folder)?), guard })
+    }
+
+    /// How to hold still whatever Docker runs with the volume.
+    pub(crate) fn users(&self, backend: &Arc<dyn Backend>, volume: VolumeId) -> Arc<dyn Quiesce> {
+        Arc::new(Users {
+            mounts: Arc::clone(&self.mounts),
+            backend: Arc::clone(backend),
+            volume,
+            guard: self.guard.clone(),
+            held: Mutex::default(),
+        })
+    }
+
+    /// Whether Docker has the volume mounted here.
+    pub(crate) fn has_mounted(&self, volume: VolumeId) -> bool {
+        self.mounts.count(volume) > 0
+    }
+
+    /// The same, whenever it is asked.
+    pub(crate) fn watch_mounts(&self, volume: VolumeId) -> impl Fn() -> bool + use<> {
+        let mounts = Arc::clone(&self.mounts);
+        move || mounts.count(volume) > 0
+    }
+
+    /// Refuses what a volume is not for while Docker has it mounted here.
+    pub(crate) fn unused(&self, node: &Name, volume: &VolumeSpec) -> Result<(), ApiError> {
+        if !self.has_mounted(volume.id) {
+            return Ok(());
+        }
+        let docker = names::to_docker(&volume.name);
+        let text = format!("volume {docker} is used by a container that Docker runs on {node}");
+        Err(ApiError::new(ErrorCode::Busy, text).hint(format!(
+            "stop that first: 'docker ps --filter volume={docker}' on {node} names it"
+        )))
+    }
+}

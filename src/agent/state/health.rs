@@ -1,0 +1,65 @@
+//! Whether this node is healthy enough to be a master: its disk accepts writes and its clock does
+//! not drift.
+
+use std::sync::Mutex;
+
+use flocker_base::sync::locked;
+
+/// What is wrong with this node, as far as it keeps it from leading.
+#[derive(Debug, Default)]
+pub(crate) struct Fitness {
+    disk: Mutex<Option<String>>,
+    clock: Mutex<Option<String>>,
+    /// What was last found wrong with the disks below the volumes, for a person to mend. It keeps the node
+    /// from nothing.
+    pub(crate) trouble: Mutex<Option<String>>,
+}
+
+impl Fitness {
+    /// Whether the disk below the volumes takes no writes.
+    pub(crate) fn is_disk_dead(&self) -> bool {
+        locked(&self.disk).is_some()
+    }
+
+    /// Whether this node may take volumes over.
+    pub(crate) fn may_lead(&self) -> bool {
+        !self.is_disk_dead() && locked(&self.clock).is_none()
+    }
+
+    /// What a person has to know of it, the worst first.
+    pub(crate) fn complaint(&self) -> Option<String> {
+        let all = [&self.disk, &self.clock, &self.trouble];
+        let said: Vec<String> = all.into_iter().filter_map(|one| locked(one).clone()).collect();
+        (!said.is_empty()).then(|| said.join("; "))
+    }
+
+    pub(crate) fn set_clock(&self, wrong: Option<String>) {
+        *locked(&self.clock) = wrong;
+    }
+
+    /// Whether that is news.
+    pub(crate) fn set_disk(&self, dead: Option<String>) -> bool {
+        let before = std::mem::replace(&mut *locked(&self.disk), dead);
+        before.is_some() != self.is_disk_dead()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_keeps_a_node_from_leading_is_told_before_what_does_not() {
+        let fitness = Fitness::default();
+        assert!(fitness.may_lead() && fitness.complaint().is_none());
+        *locked(&fitness.trouble) = Some("the pool is degraded".to_owned());
+        assert!(fitness.may_lead());
+        fitness.set_clock(Some("its clock is slow".to_owned()));
+        assert!(!fitness.may_lead() && !fitness.is_disk_dead());
+        assert!(fitness.set_disk(Some("no writes".to_owned())));
+        assert!(!fitness.set_disk(Some("still none".to_owned())), "no news");
+        let said = fitness.complaint().expect("much");
+        assert_eq!(said, "still none; its clock is slow; the pool is degraded");
+        assert!(fitness.set_disk(None));
+    }
+}

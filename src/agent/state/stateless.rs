@@ -1,0 +1,361 @@
+//! The instances of stateless services on this node, and the latest report from each peer.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use flocker_base::clock::millis;
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, Epoch, Incarnation, ServiceId, StoreId};
+use flocker_gossip::map::MapView;
+use flocker_gossip::map::typed::{INSTANCES, NAME};
+use flocker_gossip::model::ServiceSpec;
+use flocker_proxy::Place;
+use flocker_quic::Peers;
+use tokio::sync::{Notify, watch};
+
+use crate::agent::home::Home;
+use crate::agent::ready::{self, add_fields};
+use crate::agent::rpc::{InstanceReport, Runs, Word};
+use crate::agent::spread::choice::number_of;
+use crate::engine::Instance;
+
+/// Most instances that one node is believed to run.
+const MOST_INSTANCES: u32 = 20_000;
+
+/// A look at what runs takes no longer.
+const JUST: Duration = Duration::from_secs(1);
+
+/// An instance on this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Own {
+    pub(crate) service: ServiceId,
+    pub(crate) definition: u64,
+    /// How it is reached; nothing while it is being started.
+    pub(crate) place: Option<Place>,
+    pub(crate) pid: u32,
+    pub(crate) ready: bool,
+    /// Whether it has ever been.
+    pub(crate) served: bool,
+    /// The time that its health check gives it until it is.
+    pub(crate) may_take: Duration,
+    /// Since when it is ready, or is not.
+    pub(crate) since: BootTime,
+    /// It is to end: others are told that it does not serve.
+    pub(crate) ends: bool,
+    /// Nobody is sent there any more.
+    pub(crate) left: bool,
+}
+
+/// What is known of them.
+#[derive(Debug)]
+pub(crate) struct Spread {
+    /// Where each instance has an empty folder.
+    pub(crate) folder: PathBuf,
+    data_peers: Peers,
+    incarnation: Incarnation,
+    pub(crate) state: Mutex<State>,
+    /// Wakes the loop.
+    pub(crate) woken: Notify,
+    /// The newest of this node's words that each peer has heard.
+    pub(crate) told: watch::Sender<BTreeMap<StoreId, u64>>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    /// The instances here, by their own ids.
+    pub(crate) own: BTreeMap<ServiceId, Own>,
+    pub(crate) words: BTreeMap<StoreId, Word>,
+    /// What this node last said.
+    pub(crate) said: Word,
+    /// Whether it is known what runs here.
+    pub(crate) begun: bool,
+    pub(crate) takes: bool,
+    pub(crate) unable: BTreeSet<ServiceId>,
+    /// The services of which this node is to run some.
+    pub(crate) wanted: BTreeSet<ServiceId>,
+}
+
+impl Spread {
+    pub(crate) fn new(home: &Home, data_peers: Peers) -> Self {
+        Self {
+            folder: home.folder.join("instances"),
+            data_peers,
+            incarnation: home.db.incarnation(),
+            state: Mutex::default(),
+            woken: Notify::new(),
+            told: watch::Sender::new(BTreeMap::new()),
+        }
+    }
+
+    pub(crate) fn wake(&self) {
+        self.woken.notify_one();
+    }
+
+    /// Whether this node is to run some of the service.
+    pub(crate) fn wants(&self, service: ServiceId) -> bool {
+        locked(&self.state).wanted.contains(&service)
+    }
+
+    /// What this node says, its agent having run for so long. Nothing before it knows what runs here: others would
+    /// serve in place of what does.
+    pub(crate) fn word(&self, up: Duration) -> Option<Word> {
+        let mut state = locked(&self.state);
+        if !state.begun {
+            return None;
+        }
+        let mut runs: BTreeMap<(ServiceId, u64), Runs> = BTreeMap::new();
+        for own in state.own.values().filter(|own| !own.ends) {
+            let (service, definition) = (own.service, own.definition);
+            let empty = Runs { service, definition, ready: 0, all: 0 };
+            let some = runs.entry((service, definition)).or_insert(empty);
+            some.all = some.all.saturating_add(1);
+            some.ready = some.ready.saturating_add(u16::from(own.ready));
+        }
+        let number = (self.incarnation.0, state.said.number.1);
+        let mut word = Word {
+            number,
+            up_ms: 0,
+            takes: state.takes,
+            unable: state.unable.iter().copied().collect(),
+            runs: runs.into_values().collect(),
+        };
+        if word != state.said {
+            word.number.1 += 1;
+            state.said = word.clone();
+        }
+        Some(Word { up_ms: millis(up), ..word })
+    }
+
+    /// Whether the peer has said what it runs since this start of its, if it lives.
+    pub(crate) fn has_spoken(&self, peer: StoreId, start: Option<Incarnation>) -> bool {
+        let state = locked(&self.state);
+        let word = state.words.get(&peer);
+        start.is_none_or(|start| word.is_some_and(|word| word.number.0 == start.0))
+    }
+
+    /// Keeps a peer's word if it is newer; says whether it is.
+    pub(crate) fn take_in(&self, from: StoreId, word: Word, now: BootTime) -> bool {
+        let word = believable(word);
+        let mut state = locked(&self.state);
+        let known = state.words.get(&from).map(|known| known.number);
+        if known >= Some(word.number) {
+            return false;
+        }
+        if known.is_none_or(|(start, _)| start < word.number.0) {
+            let began = now.saturating_sub(Duration::from_millis(word.up_ms));
+            self.data_peers.drop_older(from, began);
+        }
+        state.words.insert(from, word);
+        true
+    }
+
+    /// Where each service is served, a place an instance. `start_of` gives the count of starts of a node that lives:
+    /// what it said before its last start is past.
+    pub(crate) fn places(
+        &self,
+        start_of: impl Fn(StoreId) -> Option<Incarnation>,
+    ) -> HashMap<ServiceId, Vec<Place>> {
+        let state = locked(&self.state);
+        let mut places: HashMap<ServiceId, Vec<Place>> = HashMap::new();
+        for own in state.own.values().filter(|own| own.ready && !own.left) {
+            places.entry(own.service).or_default().extend(own.place);
+        }
+        for (node, word) in &state.words {
+            if start_of(*node) != Some(Incarnation(word.number.0)) {
+                continue;
+            }
+            for runs in &word.runs {
+                let there = std::iter::repeat_n(Place::Remote { node: *node }, runs.ready.into());
+                places.entry(runs.service).or_default().extend(there);
+            }
+        }
+        places
+    }
+
+    /// The services of which an instance answers here.
+    pub(crate) fn serving(&self) -> BTreeSet<ServiceId> {
+        let state = locked(&self.state);
+        state.own.values().filter(|own| own.ready).map(|own| own.service).collect()
+    }
+
+    /// What this node reports for a status.
+    pub(crate) fn reports(&self) -> Vec<InstanceReport> {
+        let state = locked(&self.state);
+        let reports = state.own.values().filter_map(|own| match own.place {
+            Some(Place::Local { address, .. }) => Some(InstanceReport {
+                service: own.service,
+                pid: own.pid,
+                address,
+                epoch: Epoch::ZERO,
+                ready: own.ready,
+                frozen: false,
+                held: own.ends,
+                unhealthy: own.served && !own.ready,
+            }),
+            _ => None,
+        });
+        reports.collect()
+    }
+
+    /// Takes in what runs here; the agent may just have started.
+    pub(crate) fn runs(&self, running: &[Instance], now: BootTime) {
+        let mut state = locked(&self.state);
+        for instance in running {
+            let Some(many) = instance.one_of else { continue };
+            let place = Some(place_of(instance));
+            let fresh = Own {
+                service: many.service,
+                definition: many.definition,
+                place,
+                pid: instance.pid,
+                ready: false,
+                served: false,
+                may_take: instance.may_take,
+                since: now,
+                ends: false,
+                left: false,
+            };
+            let own = state.own.entry(instance.service).or_insert(fresh);
+            (own.place, own.pid, own.may_take) = (place, instance.pid, instance.may_take);
+        }
+        let runs = |id: &ServiceId| running.iter().any(|instance| instance.service == *id);
+        // What has just begun may not have been there when it was looked.
+        let begins = |own: &Own| own.place.is_none() || now.saturating_since(own.since) < JUST;
+        state.own.retain(|id, own| begins(own) || runs(id));
+    }
+
+    /// Notes whether an instance answers; says whether that is news.
+    pub(crate) fn answers(&self, id: ServiceId, ready: bool, now: BootTime) -> bool {
+        let mut state = locked(&self.state);
+        let Some(own) = state.own.get_mut(&id).filter(|own| own.ready != ready) else {
+            return false;
+        };
+        (own.ready, own.served, own.since) = (ready, own.served || ready, now);
+        true
+    }
+
+    /// Waits until these peers, as far as they speak of instances, have heard all that this node says now, at most
+    /// that long.
+    pub(crate) async fn until_told(&self, peers: &[StoreId], within: Duration) {
+        let Some(word) = self.word(Duration::ZERO) else { return };
+        let number = word.number.1;
+        let speak = {
+            let state = locked(&self.state);
+            let speak = peers.iter().filter(|peer| state.words.contains_key(peer));
+            speak.copied().collect::<Vec<_>>()
+        };
+        self.wake();
+        let mut told = self.told.subscribe();
+        let all = told.wait_for(|told| speak.iter().all(|peer| told.get(peer) >= Some(&number)));
+        if tokio::time::timeout(within, all).await.is_err() {
+            tracing::debug!("not every peer has heard that an instance ends");
+        }
+    }
+}
+
+/// The start tells one instance from the next at the same address.
+pub(crate) fn place_of(instance: &Instance) -> Place {
+    let epoch = Epoch::new(0, instance.start_ticks);
+    Place::Local { address: instance.address, epoch }
+}
+
+/// No more instances than a node can run, whatever it says.
+fn believable(mut word: Word) -> Word {
+    let mut left = MOST_INSTANCES;
+    word.runs.retain(|runs| {
+        let fits = u32::from(runs.ready) <= left && runs.ready <= runs.all;
+        left -= if fits { u32::from(runs.ready) } else { 0 };
+        fits
+    });
+    word
+}
+
+/// Tells definitions apart that instances are started by: everything but the name and how many there are.
+/// What its secrets are counts as a part of it.
+pub(crate) fn definition(view: &MapView, service: &ServiceSpec) -> u64 {
+    let mut hasher = blake3::Hasher::new();
+    if !service.secrets.is_empty() {
+        hasher.update(&ready::revision(view, service).to_le_bytes());
+    }
+    add_fields(&mut hasher, service, &[NAME, INSTANCES]);
+    number_of(&hasher.finalize())
+}
+
+/// The id of an instance in one of the places that a node has for a service. The next one there has the same, so
+/// that logs and folders do not pile up.
+pub(crate) fn id_of(node: StoreId, service: ServiceId, place: u16) -> ServiceId {
+    let all = [&node.as_bytes()[..], service.as_bytes(), &place.to_le_bytes()].concat();
+    let mut id = [0; 16];
+    id.copy_from_slice(&blake3::hash(&all).as_bytes()[..16]);
+    ServiceId::from_bytes(id)
+}
+
+#[cfg(test)]
+mod tests {
+    use flocker_base::Name;
+    use flocker_gossip::model::EngineKind;
+
+    use super::*;
+
+    #[test]
+    fn a_peer_cannot_claim_more_than_a_node_can_run() {
+        let runs = |service: u8, ready, all| Runs {
+            service: ServiceId::from_bytes([service; 16]),
+            definition: 0,
+            ready,
+            all,
+        };
+        let word = Word {
+            runs: vec![
+                runs(1, 3, 4),
+                runs(2, u16::MAX, u16::MAX),
+                runs(3, 2, 1),
+                runs(4, 20_000, 20_000),
+                runs(5, 7, 7),
+            ],
+            ..Word::default()
+        };
+        let kept: Vec<_> = believable(word).runs.iter().map(|runs| runs.ready).collect();
+        assert_eq!(kept, [3, 7]);
+    }
+
+    #[test]
+    fn another_command_is_another_definition_and_another_number_is_not() {
+        let service = ServiceSpec {
+            id: ServiceId::from_bytes([1; 16]),
+            name: Name::new("web").expect("a name"),
+            command: vec!["serve".into()],
+            environment: [("A".into(), "1".into())].into(),
+            volume: None,
+            health_path: None,
+            stop_grace: Duration::from_secs(1),
+            engine: EngineKind::Process,
+            instances: 1,
+            member: None,
+            stopped: false,
+            restarts: 0,
+            secrets: Vec::new(),
+        };
+        let (name, view) = (Name::new("shop").expect("a name"), MapView::default());
+        let more = ServiceSpec { instances: 7, name, ..service.clone() };
+        assert_eq!(definition(&view, &more), definition(&view, &service));
+        let other = ServiceSpec { command: vec!["serve".into(), "-v".into()], ..service.clone() };
+        assert_ne!(definition(&view, &other), definition(&view, &service));
+    }
+
+    #[test]
+    fn each_place_of_each_node_has_an_id_of_its_own() {
+        let (node, service) =
+            (|n| StoreId::from_bytes([n; 16]), |n| ServiceId::from_bytes([n; 16]));
+        let ids = [
+            id_of(node(1), service(1), 0),
+            id_of(node(1), service(1), 1),
+            id_of(node(2), service(1), 0),
+            id_of(node(1), service(2), 0),
+        ];
+        let distinct: BTreeSet<_> = ids.iter().collect();
+        assert_eq!(distinct.len(), ids.len());
+    }
+}

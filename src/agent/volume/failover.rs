@@ -1,0 +1,84 @@
+//! Decides when a replica campaigns to become master, and in which order the replicas try. Pure. It
+//! only decides when to ask: the voters grant the lease.
+
+use flocker_base::{Epoch, StoreId};
+use flocker_gossip::model::Failover;
+
+use crate::agent::reconcile::{CampaignReason, Lease, Released, Step, VolumeWorld, next_step};
+
+/// The epoch under which this node is to take the volume over once its voters give up a master that seems dead.
+/// What takes long can be done before.
+#[must_use]
+pub fn foreseen(world: &VolumeWorld<'_>) -> Option<Epoch> {
+    if !world.master_suspected || world.lease != Lease::None {
+        return None;
+    }
+    let given_up = VolumeWorld { master_silent: true, ..world.clone() };
+    let takes_over = Step::Campaign { rank: 0, reason: CampaignReason::MasterSilent };
+    let known = world.others_epoch.filter(|_| next_step(&given_up) == takes_over);
+    known.map(Epoch::next)
+}
+
+pub(crate) fn reason_to_campaign(world: &VolumeWorld<'_>) -> Option<CampaignReason> {
+    let holds_copy = match world.placement {
+        Some(p) => p.replicas.contains(&world.me),
+        None => world.spec.birth.replicas.contains(&world.me),
+    };
+    // A replica that has not received anything yet knows nothing: to lead it would be to lose all
+    // that the master has. Before the first announcement there is nothing to lose.
+    let knows_nothing = !world.copy.has_snapshot && world.copy.promoted.is_none();
+    let unable = world.late || world.tries.unable || (!world.can_run && world.others_can);
+    if !holds_copy || unable || (world.placement.is_some() && knows_nothing) {
+        return None;
+    }
+    let by_itself = match world.spec.policy.failover {
+        Failover::Auto => true,
+        Failover::InRegion => world.in_masters_region,
+        Failover::Manual => false,
+    };
+    match world.released {
+        Released::ToMe => return Some(CampaignReason::Released),
+        Released::ToAnyone if by_itself => return Some(CampaignReason::Released),
+        Released::ToAnother => return None,
+        Released::ToAnyone | Released::No => {}
+    }
+    let last_master = world.placement.map_or(world.spec.birth.master, |p| p.holder);
+    if last_master == world.me {
+        let born = world.placement.is_some();
+        return Some(if born { CampaignReason::Mine } else { CampaignReason::Birth });
+    }
+    (world.master_silent && by_itself).then_some(CampaignReason::MasterSilent)
+}
+
+/// How far a node is from a volume's last master.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Distance {
+    /// In the same zone.
+    Zone,
+    /// In the same region.
+    Region,
+    /// Further.
+    Far,
+}
+
+/// The order in which a volume's other replicas start to campaign when its master is silent: the nearest to
+/// it first, those as near by store id. A wrong rank costs time, never safety. How fresh a copy is does not
+/// count here, for nobody knows it of the others: a voter with a fresher one refuses, and says where it is.
+#[must_use]
+pub fn takeover_rank(
+    me: StoreId,
+    last_master: StoreId,
+    replicas: &[StoreId],
+    distance: impl Fn(StoreId) -> Distance,
+    lives: impl Fn(StoreId) -> bool,
+) -> u32 {
+    if me == last_master {
+        return 0;
+    }
+    let key = |store: StoreId| (distance(store), store);
+    let ahead = replicas
+        .iter()
+        .filter(|&&r| r != last_master && r != me && lives(r) && key(r) < key(me))
+        .count();
+    u32::try_from(ahead).unwrap_or(u32::MAX)
+}
