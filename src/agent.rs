@@ -31,112 +31,66 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-mod advertised;
-mod agenda;
-pub mod allocate;
-mod answers;
-mod attendance;
-mod capacity;
-mod care;
-mod certificate;
-mod changes;
-mod checks;
+mod api;
+mod catalog;
 pub mod config;
-mod containers;
 mod context;
-mod control_plane;
-mod data_port;
 pub mod deploy;
-mod discarding;
-mod events;
-mod executor;
-mod export;
-mod fence;
-mod guarding;
-mod handing;
-mod hands;
-mod history;
-mod home;
-mod hooks;
-mod images;
-mod leaving;
-mod lookup;
-mod masters;
-mod mender;
-pub mod mending;
-mod moving;
+mod ingress;
+mod maintenance;
+mod migration;
 mod node;
-mod nodes;
-mod noticing;
-mod observed;
-mod operations;
-mod outside;
-mod parts;
+mod peer;
+mod placement;
 mod plugin;
-mod ports;
-mod promoted;
-mod promoting;
-mod ready;
-pub mod reconcile;
-mod records;
-mod relays;
-pub mod repair;
-mod reports;
-mod revocation;
-mod role;
 mod routing;
 pub mod rpc;
-mod running;
-mod scrub;
-mod secrets;
-mod seeds;
 mod service;
-mod signals;
 mod snapshot;
-mod spread;
 mod state;
-pub mod status;
-pub mod stillness;
-mod storage;
-mod story;
-mod tokens;
-mod upkeep;
+mod telemetry;
 mod volume;
-mod volumes;
-pub mod voting;
-mod waiting;
-mod wake;
-mod world;
 
 use crate::api::server::{ServerConfig, serve};
 use crate::api::socket::ApiSocket;
 use crate::api::{ApiError, ErrorCode};
 use crate::guard::GuardStatus;
 use crate::supervisor::{BackOff, Supervisor};
-use advertised::Advertised;
-use answers::Answers;
-use certificate::Certificate;
+use api::{AgentOperations, tokens};
 use config::UpOptions;
-use containers::Containers;
-use control_plane::{ControlPlane, ControlThread, in_use};
-use data_port::DataPort;
-use events::EventLog;
-use fence::LeaseFence;
-use guarding::Fencing;
-use home::Home;
+use context::Parts;
+use ingress::links;
+use maintenance::node_removal::{self, Revocation};
+use migration::evacuate;
+use node::address::{self, Advertised};
+use node::certificate::{self, Certificate};
+use node::control_plane::{self, ControlPlane, ControlThread, in_use};
 use node::data_dialer::DataDialer;
+use node::docker::Containers;
 use node::image_store::Images;
 use node::removed::RemovedFlag;
 use node::setup::Setup;
-use operations::AgentOperations;
-use parts::Parts;
-use ports::links;
-use revocation::Revocation;
-use running::Moves;
-use spread::run;
-use state::{docker_volumes, health, ingress, mounts, verification};
-use storage::Storage;
-use wake::Wake;
+use node::state_dir::Home;
+use node::storage::{self, Storage};
+use peer::data_port::{self, DataPort};
+use peer::rpc_server::Answers;
+use service::deadlines::{self, Fencing};
+use service::images;
+use service::stateless::controller;
+use snapshot::scrub;
+use state::events::EventLog;
+use state::operations::Moves;
+use state::wakeups::Wake;
+use state::{docker_volumes, health, locks, masters, mounts, promoted, readiness, verification};
+use volume::fence::LeaseFence;
+use volume::{hooks, pending_edits};
+
+// The paths under which these modules were first released.
+pub use api::status;
+pub use node::map_repair as repair;
+pub use placement::{allocate, repair as mending, voters as voting};
+pub use state::quiesce as stillness;
+pub use volume::reconcile;
 
 /// Time for each task to end when the agent stops.
 const STOP_EACH: Duration = Duration::from_secs(3);
@@ -231,9 +185,11 @@ impl Agent {
         agent.spawn_tasks(plane, data, (http, options.https_port), fencing);
         let authority = home.identity.authority();
         agent.spawn_api(socket, (authority.fingerprint(), authority.is_outside()));
-        observed::spawn(&agent.supervisor, &agent.parts, options.metrics);
+        telemetry::spawn(&agent.supervisor, &agent.parts, options.metrics);
         plugin::spawn(&agent.supervisor, &agent.parts);
-        for spawn in [upkeep::spawn, hooks::spawn, scrub::spawn, images::spawn, run::spawn] {
+        for spawn in
+            [maintenance::spawn, hooks::spawn, scrub::spawn, images::spawn, controller::spawn]
+        {
             spawn(&agent.supervisor, &agent.parts);
         }
         Ok(agent)
@@ -259,7 +215,7 @@ impl Agent {
         let (seed, backend) = (random.random(), Arc::clone(&storage.backend));
         let replicator = Replicator::new(config, backend, fence, peers, Arc::clone(&clock), seed)?;
         let (engine, guard, admitted) =
-            guarding::engine_and_guard(options, home, plane, supervisor, &clock, fencing).await?;
+            deadlines::engine_and_guard(options, home, plane, supervisor, &clock, fencing).await?;
         let parts = Parts {
             streams: dialer.clone(),
             images: Images::new(&options.docker, dialer.images()),
@@ -270,7 +226,7 @@ impl Agent {
             zone: options.zone.clone(),
             storage: storage.kind.clone(),
             cluster: home.identity.cluster(),
-            host: advertised::service_address(options.bind),
+            host: address::service_address(options.bind),
             seeds: vec![Advertised::of(options).control.to_string()],
             certificate: Arc::new(Certificate::of(home, options, endpoints, Arc::clone(&clock))),
             started: clock.boot(),
@@ -296,14 +252,14 @@ impl Agent {
             masters,
             checks: verification::Checks::open(&home.folder)?,
             board: Mutex::default(),
-            hands: hands::Hands::new(Arc::clone(&wake)),
+            hands: locks::Hands::new(Arc::clone(&wake)),
             moves: Arc::new(Moves::default()),
             mounts: mounts::Mounts::none(home.db.store_id()),
             orders: Arc::default(),
-            ready: ready::Ready::default(),
+            ready: readiness::Ready::default(),
             instances: Mutex::default(),
             spread: state::stateless::Spread::new(home, data_peers.clone()),
-            routing: ingress::Routing::default(),
+            routing: state::ingress::Routing::default(),
             containers: Arc::clone(&plane.containers),
             busy: Mutex::default(),
             leaving: AtomicBool::new(false),
@@ -331,7 +287,7 @@ impl Agent {
             refused: plane.standing.refused.clone(),
         });
         self.supervisor
-            .spawn("revocation", move |stop| revocation::run(Arc::clone(&revocation), stop));
+            .spawn("revocation", move |stop| node_removal::run(Arc::clone(&revocation), stop));
         let (p, e, admission) = (Arc::clone(parts), endpoint, plane.standing.admission);
         self.supervisor.spawn("data port", move |stop| {
             let (p, e, peers) = (Arc::clone(&p), e.clone(), peers.clone());
@@ -355,14 +311,14 @@ impl Agent {
         });
         let p = Arc::clone(parts);
         self.supervisor
-            .spawn("guard deadlines", move |stop| guarding::run(Arc::clone(&p), fencing, stop));
+            .spawn("guard deadlines", move |stop| deadlines::run(Arc::clone(&p), fencing, stop));
         let p = Arc::clone(parts);
         self.supervisor.spawn("tokens", move |stop| tokens::clear(Arc::clone(&p), stop));
         let events = Arc::new(tokio::sync::Mutex::new(plane.lease_events));
         let p = Arc::clone(parts);
         self.supervisor.spawn("volumes", move |stop| {
             let (p, events) = (Arc::clone(&p), Arc::clone(&events));
-            async move { volumes::run(p, &mut *events.lock().await, stop).await }
+            async move { volume::controller::run(p, &mut *events.lock().await, stop).await }
         });
         let members = Arc::new(tokio::sync::Mutex::new(plane.member_events));
         let p = Arc::clone(parts);
@@ -374,7 +330,8 @@ impl Agent {
             }
         });
         let p = Arc::clone(parts);
-        self.supervisor.spawn("waiting edits", move |stop| waiting::run(Arc::clone(&p), stop));
+        self.supervisor
+            .spawn("waiting edits", move |stop| pending_edits::run(Arc::clone(&p), stop));
         let p = Arc::clone(parts);
         self.supervisor.spawn("links", move |stop| links::run(Arc::clone(&p), stop));
         if let Some((address, listener)) = http {
@@ -385,8 +342,9 @@ impl Agent {
     /// The ports that clients come to.
     fn spawn_doors(&self, address: SocketAddr, listener: StdListener, https_port: u16) {
         let p = Arc::clone(&self.parts);
-        self.supervisor
-            .spawn("ports", move |stop| ports::run(Arc::clone(&p), address.ip(), https_port, stop));
+        self.supervisor.spawn("ports", move |stop| {
+            ingress::run(Arc::clone(&p), address.ip(), https_port, stop)
+        });
         let p = Arc::clone(&self.parts);
         self.supervisor.spawn("http proxy", move |stop| {
             let listener = listener.try_clone().and_then(TcpListener::from_std);
@@ -454,7 +412,7 @@ impl Agent {
         tokio::select! {
             _ = int.recv() => tracing::info!("SIGINT: stopping"),
             _ = term.recv() => tracing::info!("SIGTERM: stopping"),
-            () = leaving::parent_gone(), if options.exit_with_parent => {
+            () = evacuate::parent_gone(), if options.exit_with_parent => {
                 tracing::info!("the parent is gone: stopping");
                 return Ok(End::ParentGone);
             }
@@ -471,7 +429,7 @@ impl Agent {
     }
 
     async fn stop(mut self, hand_over: bool) {
-        let _hands = leaving::leave(&self.parts, hand_over).await;
+        let _hands = evacuate::leave(&self.parts, hand_over).await;
         let aborted = self.supervisor.shutdown(STOP_EACH).await;
         if !aborted.is_empty() {
             tracing::warn!(?aborted, "tasks that did not end in time");

@@ -15,34 +15,24 @@ use clap::Parser;
 use clap::error::ErrorKind;
 
 mod args;
-mod care;
-mod care_help;
 mod commands;
-mod events;
-mod failure;
+mod defaults;
+mod error;
 mod help;
-mod history;
-mod history_help;
-mod identity;
-mod joining;
 mod log;
-mod members;
 pub mod options;
 mod output;
-mod place;
-pub mod render;
-mod routes;
-mod secrets;
-mod services;
 pub mod storage;
-pub mod style;
-mod up;
 
 use crate::api::{ApiError, ErrorCode};
 use crate::demo::DemoOptions;
 use args::{Cli, Command};
-use commands::Context;
+use commands::{
+    Context, conflicts, events, identity, nodes, routes, secrets, services, snapshots, up,
+};
 use output::Ended;
+
+pub use crate::{render, style};
 
 /// Exit code of a command whose reader went away: that of a death by SIGPIPE.
 const READER_GONE: u8 = 141;
@@ -52,7 +42,7 @@ const READER_GONE: u8 = 141;
 pub fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     if let Some(outcome) = own_use(&arguments) {
-        return outcome.unwrap_or_else(|error| failed(&failure::of_any(&error), false));
+        return outcome.unwrap_or_else(|error| failed(&error::of_any(&error), false));
     }
     let cli = match Cli::try_parse_from(&arguments) {
         Ok(cli) => cli,
@@ -68,7 +58,7 @@ pub fn main() -> ExitCode {
 }
 
 fn failed(error: &ApiError, json: bool) -> ExitCode {
-    output::note(&failure::line(error, json));
+    output::note(&error::line(error, json));
     ExitCode::from(error.code.exit_code())
 }
 
@@ -100,10 +90,10 @@ fn not_run(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
         }
         // A variable of the environment counts as an argument to clap, hence the second kind.
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand | ErrorKind::MissingSubcommand => {
-            output::note(failure::help_of(arguments).trim_end());
+            output::note(error::help_of(arguments).trim_end());
             ExitCode::from(ErrorCode::Usage.exit_code())
         }
-        _ => failed(&failure::of_usage(error, arguments), wants_json(arguments)),
+        _ => failed(&error::of_usage(error, arguments), wants_json(arguments)),
     }
 }
 
@@ -116,7 +106,7 @@ fn wants_json(arguments: &[OsString]) -> bool {
 
 fn run(context: &Context, command: Command) -> Result<ExitCode, Ended> {
     let long = |outcome: anyhow::Result<()>| {
-        outcome.map(|()| ExitCode::SUCCESS).map_err(|error| failure::of_any(&error).into())
+        outcome.map(|()| ExitCode::SUCCESS).map_err(|error| error::of_any(&error).into())
     };
     match command {
         Command::Up(args) => {
@@ -130,7 +120,7 @@ fn run(context: &Context, command: Command) -> Result<ExitCode, Ended> {
             identity::csr(context, &args)?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Repair(command) => care::repair(context, command).map(|()| ExitCode::SUCCESS),
+        Command::Repair(command) => conflicts::repair(context, command).map(|()| ExitCode::SUCCESS),
         Command::Tally => {
             let _log = log::to_stderr("info", args::LogFormat::Text, false)?;
             long(crate::tally::TallyOptions::from_environment().and_then(|options| {
@@ -151,16 +141,16 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
         Command::Deploy(args) => services::deploy(context, &args).await,
         Command::Service(args) => commands::service(context, &args).await,
         Command::Volume(args) => commands::volume(context, args).await,
-        Command::Snapshot(command) => history::snapshot(context, command).await,
+        Command::Snapshot(command) => snapshots::snapshot(context, command).await,
         Command::Events(args) => events::events(context, &args).await,
         Command::Move(args) => commands::relocate(context, args).await,
         Command::Route(command) => routes::route(context, command).await,
         Command::Secret(command) => secrets::secret(context, command).await,
-        Command::Token(args) => members::token(context, &args).await,
-        Command::Node(args) => members::node(context, &args).await,
-        Command::Conflict(command) => care::conflict(context, command).await,
-        Command::Quarantine(command) => care::quarantine(context, command).await,
-        Command::Pending(command) => care::pending(context, command).await,
+        Command::Token(args) => nodes::token(context, &args).await,
+        Command::Node(args) => nodes::node(context, &args).await,
+        Command::Conflict(command) => conflicts::conflict(context, command).await,
+        Command::Quarantine(command) => conflicts::quarantine(context, command).await,
+        Command::Pending(command) => conflicts::pending(context, command).await,
         _ => commands::version(context).await,
     }
 }
@@ -175,7 +165,7 @@ fn demo(context: &Context, args: args::Demo) -> Result<ExitCode, Ended> {
         style: context.style(),
     };
     let outcome = runtime()?.block_on(Box::pin(crate::demo::run(options)));
-    outcome.map_err(|error| failure::of_any(&error).into())
+    outcome.map_err(|error| error::of_any(&error).into())
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, ApiError> {

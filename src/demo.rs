@@ -20,7 +20,7 @@ mod show;
 mod steps;
 mod tail;
 
-use crate::cli::style::Style;
+use crate::style::Style;
 use report::Report;
 use show::Show;
 use steps::Stage;

@@ -19,5 +19,7 @@ pub mod engine;
 pub mod fuzzing;
 pub mod guard;
 pub mod manifest;
+pub mod render;
+pub mod style;
 pub mod supervisor;
 pub mod tally;

@@ -14,7 +14,7 @@ use flocker_replicate::BandwidthLimit;
 
 pub mod storage;
 
-use crate::cli::style::Style;
+use crate::style::Style;
 use storage::StorageChoice;
 
 /// Longest grace of a service while its agent ends: who stops the agent waits for it, as `systemd` does for a minute.

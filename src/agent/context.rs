@@ -1,8 +1,418 @@
-//! The handles and shared state that several layers of the agent need, with the queries over them.
-//! State that only one task uses belongs to that task instead.
+//! The parts of a running agent, held together for those who use several of them. Composing them
+//! is [`super`]'s affair; deciding is [`crate::agent::volume::reconcile`]'s.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::net::IpAddr;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use flocker_base::sync::locked;
+use flocker_base::{
+    BootTime, Clock, ClusterId, Epoch, Incarnation, Name, ServiceId, StoreId, VolumeId,
+};
+use flocker_gossip::control::Wire;
+use flocker_gossip::join::{BlockedTokens, Redemptions};
+use flocker_gossip::lease::{LeaseView, Leases};
+use flocker_gossip::map::{Map, MapView};
+use flocker_gossip::membership::{Liveness, View};
+use flocker_gossip::model::{Placement, ServiceSpec};
+use flocker_proxy::Proxy;
+use flocker_quic::Peers;
+use flocker_replicate::{Backend, Guid, Replicator};
+use rand::Rng as _;
+use rand::rngs::StdRng;
+use tokio::sync::watch;
 
 pub(crate) mod error;
 pub(crate) mod lookup;
 pub(crate) mod nodes;
 pub(crate) mod replicas;
 pub(crate) mod rpc_client;
+
+use crate::agent::node::certificate::Certificate;
+use crate::agent::node::data_dialer::DataDialer;
+use crate::agent::node::docker::Containers;
+use crate::agent::node::image_store::Images;
+use crate::agent::node::removed::RemovedFlag;
+use crate::agent::routing::{Known, Serving, route_table};
+use crate::agent::state::docker_volumes::Plugin;
+use crate::agent::state::elections::Board;
+use crate::agent::state::events::EventLog;
+use crate::agent::state::health::Fitness;
+use crate::agent::state::ingress::Routing;
+use crate::agent::state::locks::Hands;
+use crate::agent::state::masters::Masters;
+use crate::agent::state::mounts::Mounts;
+use crate::agent::state::operations::{Moves, Running};
+use crate::agent::state::promoted::Promoted;
+use crate::agent::state::quiesce::Snapshotting;
+use crate::agent::state::readiness::{self, Admitted, Ready};
+use crate::agent::state::stateless::Spread;
+use crate::agent::state::verification::Checks;
+use crate::agent::state::wakeups::Wake;
+use crate::agent::volume::hooks::Readied;
+use crate::api::VolumeChanged;
+use crate::engine::{Engine, Instance};
+use crate::guard::Guard;
+
+/// How long a change made elsewhere may take to reach this node's map before nobody waits for it.
+const MAP_WITHIN: Duration = Duration::from_secs(2);
+
+/// The parts.
+pub(crate) struct Parts {
+    pub(crate) me: StoreId,
+    pub(crate) name: Name,
+    pub(crate) region: Name,
+    pub(crate) zone: Option<Name>,
+    /// The kind of storage that volumes here are on.
+    pub(crate) storage: Name,
+    pub(crate) cluster: ClusterId,
+    /// The address that services listen on.
+    pub(crate) host: IpAddr,
+    /// What a join line names first: this node's own control address.
+    pub(crate) seeds: Vec<String>,
+    pub(crate) clock: Arc<dyn Clock>,
+    /// When this agent started.
+    pub(crate) started: BootTime,
+    /// How long a node may be away before its copies are made again elsewhere.
+    pub(crate) replace_after: Duration,
+    /// What happened, for people.
+    pub(crate) events: EventLog,
+    pub(crate) certificate: Arc<Certificate>,
+    pub(crate) map: Map,
+    pub(crate) leases: Leases,
+    pub(crate) members: watch::Receiver<Arc<View>>,
+    pub(crate) wire: Arc<dyn Wire>,
+    pub(crate) control_peers: Peers,
+    pub(crate) redemptions: Redemptions,
+    pub(crate) blocked: BlockedTokens,
+    pub(crate) backend: Arc<dyn Backend>,
+    /// Whether this node is fit to lead volumes.
+    pub(crate) fitness: Fitness,
+    /// Opens streams to other nodes: to look into snapshots that they hold, for logs and commands.
+    pub(crate) streams: DataDialer,
+    pub(crate) images: Arc<Images>,
+    pub(crate) replicator: Replicator,
+    pub(crate) proxy: Proxy,
+    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) guard: Guard,
+    pub(crate) admitted: Admitted,
+    pub(crate) promoted: Arc<Promoted>,
+    /// What Docker has of its volumes.
+    pub(crate) plugin: Plugin,
+    pub(crate) readied: Readied,
+    pub(crate) checks: Checks,
+    pub(crate) masters: Arc<Masters>,
+    pub(crate) board: Mutex<Board>,
+    pub(crate) hands: Hands,
+    pub(crate) moves: Arc<Moves>,
+    /// The snapshots that are shown as folders here.
+    pub(crate) mounts: Mounts,
+    /// What is done here with snapshots.
+    pub(crate) orders: Arc<Running<VolumeChanged>>,
+    pub(crate) ready: Ready,
+    /// What runs here with volumes.
+    pub(crate) instances: Mutex<Vec<Instance>>,
+    /// What runs without volumes, here and elsewhere.
+    pub(crate) spread: Spread,
+    pub(crate) routing: Routing,
+    pub(crate) containers: Arc<Containers>,
+    /// The volumes for which a step of the reconcile loop is under way, or which someone has alone.
+    pub(crate) busy: Mutex<HashSet<VolumeId>>,
+    /// Whether this agent is about to end: it takes nothing over any more.
+    pub(crate) leaving: AtomicBool,
+    /// Whether this node was removed from the cluster and has heard of it.
+    pub(crate) removed: RemovedFlag,
+    /// The services that are frozen for a snapshot at this moment.
+    pub(crate) snapshotting: Snapshotting,
+    /// Wakes the reconcile loop.
+    pub(crate) wake: Arc<Wake>,
+    /// Told after each pass of the reconcile loop, for those who wait for what it brings about.
+    pub(crate) passed: watch::Sender<u64>,
+    pub(crate) random: Mutex<StdRng>,
+}
+
+impl std::fmt::Debug for Parts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Parts")
+            .field("me", &self.me)
+            .field("name", &self.name)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Keeps the reconcile loop from a volume for as long as it lives.
+pub(crate) struct Alone<'a>(&'a Parts, VolumeId);
+
+impl Drop for Alone<'_> {
+    fn drop(&mut self) {
+        locked(&self.0.busy).remove(&self.1);
+        self.0.wake.for_volume(self.1);
+    }
+}
+
+impl Parts {
+    pub(crate) fn board(&self) -> MutexGuard<'_, Board> {
+        locked(&self.board)
+    }
+
+    pub(crate) fn map_view(&self) -> Arc<MapView> {
+        self.map.view()
+    }
+
+    /// A node's name; of a node that is in no list, its short id.
+    pub(crate) fn name_of(&self, store: StoreId) -> Name {
+        if store == self.me {
+            return self.name.clone();
+        }
+        let listed = self.map_view().node(&store).map(|n| n.spec.name.clone());
+        listed.or_else(|| Name::new(store.short()).ok()).unwrap_or_else(|| self.name.clone())
+    }
+
+    pub(crate) fn region_of(&self, store: StoreId) -> Option<Name> {
+        if store == self.me {
+            return Some(self.region.clone());
+        }
+        self.map_view().node(&store).map(|n| n.spec.region.clone())
+    }
+
+    /// A node's zone within its region, if it names one.
+    pub(crate) fn zone_of(&self, store: StoreId) -> Option<Name> {
+        if store == self.me {
+            return self.zone.clone();
+        }
+        self.members.borrow().nodes.get(&store).and_then(|m| m.facts.zone.clone())
+    }
+
+    pub(crate) fn lives(&self, store: StoreId) -> bool {
+        let view = self.members.borrow();
+        store == self.me || view.nodes.get(&store).is_some_and(|m| m.liveness == Liveness::Live)
+    }
+
+    /// The count of starts of a node that lives.
+    pub(crate) fn incarnation_of(&self, store: StoreId) -> Option<Incarnation> {
+        let view = self.members.borrow();
+        let member = view.nodes.get(&store).filter(|m| m.liveness == Liveness::Live)?;
+        Some(member.incarnation)
+    }
+
+    /// Whether it is suspected to be dead; one that nobody has heard of yet is not.
+    pub(crate) fn is_suspected(&self, store: StoreId) -> bool {
+        let view = self.members.borrow();
+        view.nodes.get(&store).is_some_and(|m| m.liveness == Liveness::Suspected)
+    }
+
+    /// The nodes that are suspected to be dead.
+    fn silent(&self) -> HashSet<StoreId> {
+        let view = self.members.borrow();
+        let silent = view.nodes.iter().filter(|(_, m)| m.liveness == Liveness::Suspected);
+        silent.map(|(store, _)| *store).collect()
+    }
+
+    /// The other nodes that live.
+    pub(crate) fn live_peers(&self) -> Vec<StoreId> {
+        let view = self.members.borrow();
+        let live = |member: &flocker_gossip::membership::Member| member.liveness == Liveness::Live;
+        view.nodes.iter().filter(|(s, m)| **s != self.me && live(m)).map(|(s, _)| *s).collect()
+    }
+
+    /// Ten random bytes, for an id.
+    pub(crate) fn random10(&self) -> [u8; 10] {
+        let mut bytes = [0; 10];
+        locked(&self.random).fill_bytes(&mut bytes);
+        bytes
+    }
+
+    /// A new identity for a snapshot.
+    pub(crate) fn guid(&self) -> Guid {
+        let mut bytes = [0; 16];
+        locked(&self.random).fill_bytes(&mut bytes);
+        bytes
+    }
+
+    /// A secret.
+    pub(crate) fn random32(&self) -> [u8; 32] {
+        let mut bytes = [0; 32];
+        locked(&self.random).fill_bytes(&mut bytes);
+        bytes
+    }
+
+    /// The round trip to a peer on the control port, if there is a connection.
+    pub(crate) fn control_rtt(&self, store: StoreId) -> Option<Duration> {
+        self.control_peers.existing(store).map(|c| c.rtt())
+    }
+
+    /// The epoch that this node holds the volume under at this instant.
+    pub(crate) fn holds(&self, volume: VolumeId) -> Option<Epoch> {
+        self.leases.held(volume, self.clock.boot())
+    }
+
+    pub(crate) fn lease(&self, volume: VolumeId) -> Option<LeaseView> {
+        self.leases.view(volume)
+    }
+
+    pub(crate) fn placement(&self, volume: VolumeId) -> Option<Placement> {
+        self.map_view().placement(&volume).map(|p| Placement::clone(p))
+    }
+
+    pub(crate) fn service_of(&self, volume: VolumeId) -> Option<ServiceSpec> {
+        self.map_view().service_with(&volume).map(|s| s.spec.clone())
+    }
+
+    /// The same, unless it is stopped: what is to run with the volume.
+    pub(crate) fn wanted_with(&self, volume: VolumeId) -> Option<ServiceSpec> {
+        self.service_of(volume).filter(|service| !service.stopped)
+    }
+
+    pub(crate) fn instance_of(&self, volume: VolumeId) -> Option<Instance> {
+        locked(&self.instances).iter().find(|i| i.volume == volume).cloned()
+    }
+
+    /// The ready instances under leases that hold.
+    fn serving(&self) -> HashMap<ServiceId, Serving> {
+        locked(&self.instances)
+            .iter()
+            .filter(|i| self.ready.has(i.service, i.epoch))
+            .filter(|i| self.holds(i.volume) == Some(i.epoch))
+            .map(|i| (i.service, Serving { address: i.address, epoch: i.epoch }))
+            .collect()
+    }
+
+    /// Gives the proxy the routes as they are now.
+    pub(crate) fn refresh_routes(&self) {
+        let mut certificates = locked(&self.routing.certificates);
+        let view = self.map_view();
+        let known = Known {
+            serving: &self.serving(),
+            shared: self.spread.places(|store| self.incarnation_of(store)),
+            silent: self.silent(),
+            certificates: certificates.of(&view, || self.certificate.sealing_key()),
+        };
+        let table = route_table(
+            self.me,
+            view.routes().map(|r| &r.spec),
+            view.services().map(|s| &s.spec),
+            known,
+            |volume| self.masters.of(volume),
+        );
+        self.proxy.set_routes(&table);
+    }
+
+    /// Whether the service was started as it is now wanted, with the secrets that there are now.
+    pub(crate) fn is_current(&self, service: &ServiceSpec) -> bool {
+        self.ready.is_current(service.id, &readiness::wanted_as(&self.map_view(), service))
+    }
+
+    /// Reads again what runs here.
+    pub(crate) async fn refresh_instances(&self) {
+        let mut fresh = self.engine.instances().await;
+        fresh.retain(|instance| instance.one_of.is_none());
+        for (instance, wanted) in fresh.iter().filter_map(|it| Some((it, it.wanted_as.as_ref()?))) {
+            self.ready.adopt(instance.service, wanted);
+        }
+        *locked(&self.instances) = fresh;
+    }
+
+    /// This node's release of the volume was not taken up: it may claim it again.
+    pub(crate) fn reopen(&self, volume: VolumeId) {
+        self.board().reopened(volume);
+        self.wake.for_volume(volume);
+    }
+
+    /// Waits a moment for this node's map to say what someone is about to be told of another node's
+    /// doing: their next command may come here.
+    pub(crate) async fn until_map(&self, holds: impl Fn(&MapView) -> bool) {
+        let mut map = self.map.watch();
+        let known = async { map.wait_for(|view| holds(view)).await.map(drop) };
+        // If it takes longer, it is true all the same.
+        let _in_time = tokio::time::timeout(MAP_WITHIN, known).await;
+    }
+
+    /// Has the volume for the caller alone; `None` while a step is under way for it.
+    pub(crate) fn alone(&self, volume: VolumeId) -> Option<Alone<'_>> {
+        let free = locked(&self.busy).insert(volume);
+        // Made only then: its end would free what is another's.
+        if free { Some(Alone(self, volume)) } else { None }
+    }
+
+    /// Waits until no step of the reconcile loop is under way for the volume. The volume has to be
+    /// gripped, or a next one follows.
+    pub(crate) async fn settled(&self, volume: VolumeId) {
+        let mut passed = self.passed.subscribe();
+        while locked(&self.busy).contains(&volume) {
+            if passed.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Waits until the service is served, here or by another master; answers where.
+    pub(crate) async fn until_served(
+        &self,
+        service: ServiceId,
+        volume: VolumeId,
+        deadline: Duration,
+    ) -> Option<StoreId> {
+        let served = async {
+            let mut passed = self.passed.subscribe();
+            loop {
+                if self.serving().contains_key(&service) {
+                    return Some(self.me);
+                }
+                let elsewhere = self.masters.of(volume).filter(|(_, store)| *store != self.me);
+                if let Some((_, store)) = elsewhere {
+                    return Some(store);
+                }
+                passed.changed().await.ok()?;
+            }
+        };
+        tokio::time::timeout(deadline, served).await.ok().flatten()
+    }
+
+    /// Waits until this node serves what runs with the volume, under a lease; answers the epoch.
+    pub(crate) async fn until_serving_here(
+        &self,
+        volume: VolumeId,
+        deadline: Duration,
+    ) -> Option<Epoch> {
+        let serving = async {
+            let mut passed = self.passed.subscribe();
+            loop {
+                if let Some(epoch) = self.serves(volume) {
+                    return Some(epoch);
+                }
+                passed.changed().await.ok()?;
+            }
+        };
+        tokio::time::timeout(deadline, serving).await.ok().flatten()
+    }
+
+    /// The epoch under which this node is a working master: the service, if there is one, answers.
+    pub(crate) fn serves(&self, volume: VolumeId) -> Option<Epoch> {
+        let epoch = self.holds(volume)?;
+        if self.promoted.epoch(volume) != Some(epoch) {
+            return None;
+        }
+        match self.wanted_with(volume) {
+            None => Some(epoch),
+            Some(service) => {
+                self.serving().get(&service.id).filter(|s| s.epoch == epoch).map(|s| s.epoch)
+            }
+        }
+    }
+
+    /// How many volumes each node is master of.
+    pub(crate) fn loads(&self) -> BTreeMap<StoreId, usize> {
+        let view = self.map_view();
+        let mut loads = BTreeMap::new();
+        for placement in view.placements() {
+            *loads.entry(placement.holder).or_default() += 1;
+        }
+        loads
+    }
+
+    pub(crate) fn now(&self) -> BootTime {
+        self.clock.boot()
+    }
+}

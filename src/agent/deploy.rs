@@ -9,10 +9,10 @@ use flocker_gossip::model::{RouteKey, RouteSpec, ServiceSpec, VolumeMount, Volum
 mod linking;
 mod sets;
 
-use self::sets::{Expanded, apart_from, expand};
-use super::allocate::{Candidate, allocate};
+use crate::agent::placement::allocate::{Candidate, allocate};
 use crate::api::{ApiError, Change, ChangeKind, ChangedRecord, ErrorCode};
 use crate::manifest::{Deployment, ServiceDraft, VolumeDraft, policy, route};
+use sets::{Expanded, apart_from, expand};
 
 /// What there is already, by name.
 #[derive(Clone, Debug, Default)]

@@ -1,7 +1,20 @@
 //! What this node is made of: its state directory, identity, addresses, storage, Docker and control
 //! plane. Nothing here knows about the reconcile loop or requests.
 
+pub(crate) mod address;
+mod admission;
+mod capacity;
+pub(crate) mod certificate;
+pub(crate) mod control_plane;
 pub(crate) mod data_dialer;
+pub(crate) mod docker;
+mod external_ca;
 pub(crate) mod image_store;
+mod last_contact;
+pub mod map_repair;
 pub(crate) mod removed;
+mod role;
+mod seeds;
 pub(crate) mod setup;
+pub(crate) mod state_dir;
+pub(crate) mod storage;

@@ -22,14 +22,11 @@ use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) mod mounts;
-pub(crate) mod names;
 mod options;
 mod protocol;
-pub(crate) mod stillness;
 mod volumes;
 
-use crate::agent::parts::Parts;
+use crate::agent::context::Parts;
 use crate::api::socket::ApiSocket;
 use crate::engine::docker;
 use crate::supervisor::Supervisor;

@@ -7,10 +7,10 @@ use flocker_base::{Epoch, ServiceId, StoreId, VolumeId};
 use flocker_gossip::model::{RouteKey, RouteSpec, SecretName, ServiceSpec};
 use flocker_proxy::{Callers, ForwardedPolicy, Place, ProxyConfig, RouteTable};
 
-pub(crate) mod editing;
+pub(crate) mod certificates;
 
 use crate::agent::config::UpOptions;
-use crate::agent::ports::certificates::Credential;
+use certificates::Credential;
 
 /// A ready instance on this node, under a lease that holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,14 +13,14 @@ use flocker_gossip::model::{ServiceSpec, VolumePolicy, VolumeSpec};
 use flocker_replicate::{Guid, SnapshotInfo, Usage};
 use serde::{Deserialize, Serialize};
 
+mod service_report;
+
 use crate::api::{
     ApiError, CopyCheck, Forecast, InstanceStats, MoveReport, MoveRequest, Progress,
     PromoteRequest, Promoted, VolumeChanged,
 };
 
-mod standing;
-
-pub use standing::{Running, Standing};
+pub use service_report::{Running, Standing};
 
 /// The first byte of every message.
 const VERSION: u8 = 1;

@@ -3,6 +3,15 @@
 
 use flocker_base::Name;
 
+pub(crate) mod clone;
+pub(crate) mod delete;
+pub(crate) mod export;
+pub(crate) mod mount;
+pub(crate) mod operations;
+pub(crate) mod scrub;
+pub(crate) mod trash;
+pub(crate) mod verify;
+
 use crate::api::VolumeChanged;
 
 pub(crate) fn changed(volume: &Name, text: String) -> VolumeChanged {

@@ -2,8 +2,17 @@
 //! runs a loop or depends on the context.
 
 pub(crate) mod docker_volumes;
+pub(crate) mod elections;
+pub(crate) mod events;
 pub(crate) mod health;
 pub(crate) mod ingress;
+pub(crate) mod locks;
+pub(crate) mod masters;
 pub(crate) mod mounts;
+pub(crate) mod operations;
+pub(crate) mod promoted;
+pub mod quiesce;
+pub(crate) mod readiness;
 pub(crate) mod stateless;
 pub(crate) mod verification;
+pub(crate) mod wakeups;

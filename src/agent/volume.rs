@@ -2,4 +2,19 @@
 //! fails over when a master is lost.
 
 pub(crate) mod announce;
-pub mod failover;
+mod backoff;
+pub(crate) mod controller;
+mod diff;
+mod election_events;
+pub(crate) mod executor;
+mod failover;
+pub(crate) mod fence;
+pub(crate) mod handover;
+pub(crate) mod hooks;
+mod observe;
+pub(crate) mod pending_edits;
+mod queue;
+pub mod reconcile;
+mod repair;
+pub(crate) mod replica_gc;
+mod triggers;

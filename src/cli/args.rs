@@ -1,4 +1,4 @@
-//! The arguments, as clap reads them. What they mean is in [`super::commands`] and [`super::up`].
+//! The arguments, as clap reads them. What they mean is in [`super::commands`] and [`super::commands::up`].
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -10,18 +10,18 @@ use flocker_base::Name;
 use flocker_proxy::TrustedNet;
 use flocker_replicate::BandwidthLimit;
 
-pub(super) mod history;
-mod members;
+mod nodes;
 pub(super) mod routes;
 pub(super) mod secrets;
 pub(super) mod services;
+pub(crate) mod snapshots;
 
-use super::style::ColourChoice;
 use super::{help, options};
 use crate::agent::config::Advertise;
 use crate::agent::config::storage::StorageChoice;
+use crate::style::ColourChoice;
 
-pub(super) use members::{Node, NodeLabel, NodeRm, Token, TokenCreate, TokenRevoke};
+pub(super) use nodes::{Node, NodeLabel, NodeRm, Token, TokenCreate, TokenRevoke};
 pub(super) use services::{Deploy, Service};
 
 /// A masterless mesh of identical servers. Services run with their volumes, and the volumes
@@ -130,7 +130,7 @@ pub(super) enum Command {
     Volume(Volume),
     /// Look into a volume's past, and bring it back: files, folders or all of it.
     #[command(subcommand, arg_required_else_help = true)]
-    Snapshot(history::Snapshot),
+    Snapshot(snapshots::Snapshot),
     /// Make services reachable under names and ports: add, list and remove routes.
     #[command(subcommand, arg_required_else_help = true)]
     Route(routes::Route),
@@ -154,16 +154,16 @@ pub(super) enum Command {
     Node(Node),
     /// List and settle what two sides wrote into the placement map.
     #[command(subcommand, arg_required_else_help = true)]
-    Conflict(super::care::Conflict),
+    Conflict(super::commands::conflicts::Conflict),
     /// Decide on what a node brought after a long absence.
     #[command(subcommand, arg_required_else_help = true)]
-    Quarantine(super::care::Quarantine),
+    Quarantine(super::commands::conflicts::Quarantine),
     /// List and drop edits that wait for a volume's master.
     #[command(subcommand, arg_required_else_help = true)]
-    Pending(super::care::Pending),
+    Pending(super::commands::conflicts::Pending),
     /// Repair what a stopped node's disk damaged.
     #[command(subcommand, arg_required_else_help = true)]
-    Repair(super::care::Repair),
+    Repair(super::commands::conflicts::Repair),
     /// See it work: three agents on this machine, a move and a failover under load.
     #[command(long_about = help::DEMO, after_long_help = help::demo())]
     Demo(Demo),
@@ -217,11 +217,11 @@ pub(super) struct Up {
     pub(super) witness: bool,
     /// How long this node's leases are, from `1s` to `10m`. Shorter: its services come back sooner
     /// elsewhere when it dies, and stop sooner when its network stalls.
-    #[arg(long, value_name = "TIME", default_value = "3s", value_parser = members::lease)]
+    #[arg(long, value_name = "TIME", default_value = "3s", value_parser = nodes::lease)]
     pub(super) lease: Duration,
     /// How long a node may be away before copies of the volumes that this one leads are made again
     /// elsewhere, from `10s` to `30d`; a tenth of it before its votes are given to others.
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = members::replacement)]
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = nodes::replacement)]
     pub(super) replace_after: Duration,
     /// The socket of the Docker that containers run on. A node without one takes other services.
     #[arg(long, value_name = "SOCKET", default_value = "/var/run/docker.sock")]
@@ -240,7 +240,7 @@ pub(super) struct Up {
     pub(super) watchdog: Option<PathBuf>,
     /// How long a node may have been away before what only it still knows is put in quarantine, for
     /// a person to decide: from `1d` to `3650d`.
-    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = members::absence)]
+    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = nodes::absence)]
     pub(super) quarantine_after: Duration,
     /// Where all state is kept [default: /var/lib/flocker, or ~/.local/state/flocker].
     #[arg(long, env = "FLOCKER_STATE_DIR", hide_env_values = true, value_name = "FOLDER")]
@@ -298,7 +298,7 @@ pub(super) struct Up {
     #[arg(long, value_name = "SIZE", value_parser = super::storage::size)]
     pub(super) max_body: Option<u64>,
     /// How long a service may take to begin its answer to an HTTP request, from `1s` to `1d`.
-    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = members::response)]
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = nodes::response)]
     pub(super) response_timeout: Duration,
     /// The address that peers reach this node at, if it is behind address translation; with the
     /// outer ports where they differ from the bound ones.
@@ -399,7 +399,7 @@ pub(super) enum Volume {
     #[command(visible_alias = "list", long_about = help::VOLUME_LS, after_long_help = help::volume_ls())]
     Ls(VolumeLs),
     #[command(flatten)]
-    One(history::Volume),
+    One(snapshots::Volume),
     /// Write a volume's newest snapshot, or a branch, into a new folder.
     #[command(long_about = help::VOLUME_EXPORT, after_long_help = help::volume_export())]
     Export(VolumeExport),

@@ -7,15 +7,26 @@ use std::time::Duration;
 use flocker_base::Name;
 use serde::{Deserialize, Serialize};
 
+pub(crate) mod conflicts;
+pub(crate) mod events;
+pub(crate) mod identity;
+mod join;
+pub(crate) mod nodes;
+pub(crate) mod routes;
+pub(crate) mod secrets;
+pub(crate) mod services;
+pub(crate) mod snapshots;
+pub(crate) mod up;
+
 use super::args::{self, Format, Global};
+use super::defaults;
 use super::output::{self, Ended};
-use super::style::Style;
-use super::{history, place, render, services};
 use crate::api::client::Client;
 use crate::api::{
     ApiError, Destination, ErrorCode, ExportRequest, MoveEvent, MoveRequest, PromoteRequest,
     Schema, TrashList, Version,
 };
+use crate::style::Style;
 
 /// Time for commands that only read.
 pub(super) const READING: Duration = Duration::from_secs(10);
@@ -52,7 +63,7 @@ impl Context {
     }
 
     pub(super) fn socket(&self) -> std::path::PathBuf {
-        self.global.socket.clone().unwrap_or_else(place::socket)
+        self.global.socket.clone().unwrap_or_else(defaults::socket)
     }
 
     /// How long the user wants to wait, if that was said.
@@ -88,7 +99,7 @@ pub(super) async fn status(context: &Context, args: &args::Status) -> Result<(),
     if context.json() {
         output::document(status)?;
     } else if !context.quiet() {
-        output::result(&render::status(&status, &context.style))?;
+        output::result(&crate::render::status(&status, &context.style))?;
     }
     if args.check && needed > 0 {
         let text = if needed == 1 { "1 thing needs" } else { &format!("{needed} things need") };
@@ -109,7 +120,7 @@ pub(super) async fn service(context: &Context, args: &args::Service) -> Result<(
             } else if context.quiet() {
                 output::result(&names(list.services.iter().map(|service| &service.name)))
             } else {
-                output::result(&render::services(&list.services, &context.style))
+                output::result(&crate::render::services(&list.services, &context.style))
             }
         }
         args::Service::Show(one) => services::show(context, one).await,
@@ -135,7 +146,7 @@ async fn remove_service(context: &Context, args: &args::services::ServiceRm) -> 
     } else if context.quiet() {
         Ok(())
     } else {
-        output::result(&render::removed(&removed))
+        output::result(&crate::render::removed(&removed))
     }
 }
 
@@ -159,7 +170,7 @@ pub(super) async fn volume(context: &Context, args: args::Volume) -> Result<(), 
     match args {
         args::Volume::Export(args) => return export(context, &args).await,
         args::Volume::Promote(args) => return promote(context, &args).await,
-        args::Volume::One(command) => return history::volume(context, command).await,
+        args::Volume::One(command) => return snapshots::volume(context, command).await,
         args::Volume::Ls(args::VolumeLs { trash: true }) => return trash(context).await,
         args::Volume::Ls(_) => {}
     }
@@ -170,7 +181,7 @@ pub(super) async fn volume(context: &Context, args: args::Volume) -> Result<(), 
     } else if context.quiet() {
         output::result(&names(list.volumes.iter().map(|volume| &volume.name)))
     } else {
-        output::result(&render::volumes(&list.volumes, &context.style))
+        output::result(&crate::render::volumes(&list.volumes, &context.style))
     }
 }
 
@@ -182,7 +193,7 @@ async fn trash(context: &Context) -> Result<(), Ended> {
     } else if context.quiet() {
         output::result(&names(trash.iter().map(|volume| &volume.name)))
     } else {
-        output::result(&render::trash(&trash, &context.style))
+        output::result(&crate::render::trash(&trash, &context.style))
     }
 }
 
@@ -192,7 +203,7 @@ async fn export(context: &Context, args: &args::VolumeExport) -> Result<(), Ende
         ApiError::new(ErrorCode::Usage, format!("cannot use {}: {error}", args.to.display()))
     })?;
     let request = ExportRequest { volume: args.volume.clone(), branch: args.branch.clone(), into };
-    let (doing, client) = (history::Doing::default(), context.client(history::LONG));
+    let (doing, client) = (snapshots::Doing::default(), context.client(snapshots::LONG));
     let exporting = client.export(&request, |step| doing.is(step));
     let exported = doing.said_during(context, unless_interrupted(exporting, MAY_GO_ON)).await?;
     if context.json() {
@@ -220,7 +231,7 @@ async fn promote(context: &Context, args: &args::VolumePromote) -> Result<(), En
     } else if context.quiet() {
         Ok(())
     } else {
-        output::result(&render::promoted(&promoted))
+        output::result(&crate::render::promoted(&promoted))
     }
 }
 
@@ -240,7 +251,7 @@ pub(super) async fn relocate(context: &Context, args: args::Move) -> Result<(), 
         return if context.json() {
             output::document(found)
         } else {
-            output::result(&render::forecast(&found))
+            output::result(&crate::render::forecast(&found))
         };
     }
     let client = context.client(MOVING);
@@ -249,7 +260,7 @@ pub(super) async fn relocate(context: &Context, args: args::Move) -> Result<(), 
         if context.json() && reader.is_ok() {
             reader = output::document(MoveEvent::Step(step.clone()));
         } else if !context.json() && !context.quiet() {
-            output::note(&render::step(step, &context.style));
+            output::note(&crate::render::step(step, &context.style));
         }
     });
     let moved =
@@ -266,7 +277,7 @@ pub(super) async fn relocate(context: &Context, args: args::Move) -> Result<(), 
     } else if context.quiet() {
         Ok(())
     } else {
-        output::result(&render::moved(&report))
+        output::result(&crate::render::moved(&report))
     }
 }
 

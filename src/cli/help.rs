@@ -2,21 +2,24 @@
 
 use std::fmt::Write as _;
 
-use crate::api::ErrorCode;
-
 use ErrorCode::{
     AddressInUse, AlreadyRunning, Busy, CannotPlace, Degraded, Fenced, FileMissing, NoAgent,
     NotFound, TimedOut,
 };
 
+pub(crate) mod conflicts;
 mod deploy;
-mod members;
+mod nodes;
 mod routes;
 mod secrets;
 mod services;
+pub(crate) mod snapshots;
+
+use crate::api::ErrorCode;
 
 pub(super) use deploy::*;
-pub(super) use members::*;
+
+pub(super) use nodes::*;
 pub(super) use routes::*;
 pub(super) use secrets::*;
 pub(super) use services::*;

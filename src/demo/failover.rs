@@ -15,7 +15,6 @@ use super::show::Show;
 use super::steps::{HOST, PATIENCE, Stage, millis, running};
 use super::tail::{self, Tail};
 use crate::api::{ExportRequest, Liveness, Status};
-use crate::cli::render;
 
 /// Largest log read back, in bytes.
 const MAX_LOG: usize = 64 * 1024 * 1024;
@@ -190,7 +189,7 @@ impl Stage {
         show.step("The mesh now");
         let status = self.nodes[0].client().status().await?;
         show.command("flocker status");
-        show.block(&render::status(&status, show.style()));
+        show.block(&crate::render::status(&status, show.style()));
         let broken = report.promises.iter().filter(|p| !p.held).count();
         show.line("");
         show.line(&if report.all_held() {

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use super::report::{Promise, Report};
 use crate::api::{Envelope, Schema as _};
-use crate::cli::style::Style;
+use crate::style::Style;
 
 /// The demo's voice.
 #[derive(Debug)]

@@ -16,7 +16,6 @@ use super::report::{MOVE_WAIT_LIMIT_MS, MoveFigures, Report, SNAPSHOT_EVERY_MS};
 use super::show::Show;
 use super::tail::Tail;
 use crate::api::{Destination, Liveness, MoveRequest, ServiceState, Status, TokenCreate};
-use crate::cli::render;
 
 pub(super) const HOST: &str = "tally.demo";
 const CLIENTS_A_NODE: usize = 2;
@@ -101,7 +100,7 @@ impl Stage {
             .await?;
         report.startup_ms = millis(self.clock.boot() - self.began);
         show.command(&format!("flocker status        (in {} ms)", report.startup_ms));
-        show.block(&render::status(&status, show.style()));
+        show.block(&crate::render::status(&status, show.style()));
         let held =
             self.nodes.iter().all(|n| status.nodes.iter().any(|s| s.name.as_str() == n.name));
         show.promise(&report.promise("the nodes found each other through the seeds", held));
@@ -234,7 +233,7 @@ impl Stage {
         }
         let seen = last.map_or_else(
             || "no answer at all".to_owned(),
-            |s| render::status(&s, &crate::cli::style::Style::default()),
+            |s| crate::render::status(&s, &crate::style::Style::default()),
         );
         bail!("waited {} s in vain until {what}; last seen:\n{seen}", PATIENCE.as_secs())
     }

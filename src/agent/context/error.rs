@@ -5,7 +5,7 @@ use flocker_gossip::lease::LeaseError;
 use flocker_gossip::map::MapError;
 use flocker_replicate::{BackendError, ReplicateError};
 
-use crate::agent::promoted::PromotedError;
+use crate::agent::state::promoted::PromotedError;
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::EngineError;
 

@@ -7,8 +7,8 @@ use flocker_base::{Name, StoreId, VolumeId};
 use flocker_gossip::map::{Listed, MapView};
 use flocker_gossip::model::{ServiceSpec, Trash, VolumeSpec};
 
+use super::Parts;
 use crate::agent::node::removed::is_removed;
-use crate::agent::parts::Parts;
 use crate::api::{ApiError, ErrorCode, TrashStatus};
 use crate::manifest::did_you_mean;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use flocker_base::StoreId;
 use flocker_gossip::membership::Liveness;
 
-use crate::agent::allocate::Candidate;
-use crate::agent::mending::{Node, Presence};
-use crate::agent::parts::Parts;
+use super::Parts;
+use crate::agent::placement::allocate::Candidate;
+use crate::agent::placement::repair::{Node, Presence};
 
 /// Whether a node said that it can run containers.
 pub(crate) fn has_docker(parts: &Parts, store: StoreId) -> bool {

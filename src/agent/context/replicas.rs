@@ -3,8 +3,8 @@
 use flocker_base::StoreId;
 use flocker_gossip::model::{Failover, Placement, ServiceSpec, VolumeSpec};
 
+use super::Parts;
 use super::nodes::has_docker;
-use crate::agent::parts::Parts;
 
 /// The stores that hold copies of the volume, or are to.
 pub(crate) fn copies<'a>(spec: &'a VolumeSpec, placement: Option<&'a Placement>) -> &'a [StoreId] {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use flocker_base::StoreId;
 use flocker_gossip::control::Kind;
 
-use crate::agent::parts::Parts;
+use super::Parts;
 use crate::agent::rpc::{self, Reply, Request};
 use crate::api::ApiError;
 

@@ -8,7 +8,7 @@ use flocker_base::{Name, StoreId};
 use flocker_gossip::model::{RouteKey, ServiceSpec, SetMember};
 
 use super::{Existing, bad};
-use crate::agent::allocate::Candidate;
+use crate::agent::placement::allocate::Candidate;
 use crate::api::ApiError;
 use crate::manifest::{Deployment, RouteDraft, ServiceDraft, VolumeDraft};
 

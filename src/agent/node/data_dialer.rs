@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::runtime::Handle;
 use tokio_util::context::TokioContext;
 
-use crate::agent::control_plane::ControlPlane;
+use super::control_plane::ControlPlane;
 use crate::api::Duplex;
 
 /// Time for a connection to a peer to stand.

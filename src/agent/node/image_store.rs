@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 
-use crate::agent::images::layers;
+mod layers;
+
 use crate::engine::docker::images::LocalImages;
 
 /// A peer says in this time whether it has an image.
@@ -227,3 +228,6 @@ where
         Ok((!piece.is_empty()).then_some((piece, (from, taken))))
     })
 }
+
+#[cfg(test)]
+mod tests;

@@ -9,8 +9,8 @@ use flocker_gossip::control::Handler;
 use flocker_gossip::lease::LeaseConfig;
 use flocker_gossip::map::quarantine::QuarantineConfig;
 
-use crate::agent::advertised::Advertised;
-use crate::agent::containers::Containers;
+use super::address::Advertised;
+use super::docker::Containers;
 
 /// What the control plane is made from.
 pub(crate) struct Setup {

@@ -11,13 +11,13 @@ use flocker_gossip::map::{Edit, Listed, MapView};
 use flocker_gossip::model::{Birth, Failover, VolumePolicy, VolumeSpec};
 use tokio::sync::mpsc;
 
+use super::options;
 use super::protocol::{Call, Reply, Request, Volume};
-use super::{names, options};
-use crate::agent::context::{lookup, nodes};
-use crate::agent::history::{orders, trash};
-use crate::agent::mending::Presence;
-use crate::agent::parts::Parts;
+use crate::agent::context::{Parts, lookup, nodes};
+use crate::agent::placement::repair::Presence;
 use crate::agent::rpc::Order;
+use crate::agent::snapshot::{operations, trash};
+use crate::agent::state::docker_volumes::names;
 use crate::api::{ApiError, ErrorCode};
 
 /// Docker gives up on an answer after two minutes.
@@ -176,7 +176,7 @@ async fn mount(parts: &Arc<Parts>, name: &Name, id: String) -> Result<Reply, Str
         {
             let (progress, _nobody_reads) = mpsc::channel(1);
             let order = Order::Lend { volume: volume.id, to: parts.me };
-            let lent = orders::at(parts, master, order, &progress);
+            let lent = operations::at(parts, master, order, &progress);
             match tokio::time::timeout(MOUNTED_WITHIN.saturating_sub(waited), lent).await {
                 // It may have had another master for a moment.
                 Ok(Err(error)) if error.code == ErrorCode::Fenced && waited < LED_WITHIN => {}

@@ -5,7 +5,7 @@ use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 use flocker_gossip::sealing::SealError;
 
-use crate::agent::parts::Parts;
+use crate::agent::context::Parts;
 use crate::engine::SecretFile;
 
 /// The files that a service reads its secrets from.

@@ -8,12 +8,15 @@ use flocker_base::{Name, VolumeId};
 use flocker_gossip::model::VolumeSpec;
 use flocker_replicate::{Backend, Quiesce};
 
+mod mounts;
+pub(crate) mod names;
+mod quiesce;
+
 use crate::agent::config::UpOptions;
-use crate::agent::plugin::mounts::Mounts;
-use crate::agent::plugin::names;
-use crate::agent::plugin::stillness::Users;
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::outsiders;
+use mounts::Mounts;
+use quiesce::Users;
 
 /// This node's volumes as its Docker has them.
 #[derive(Debug)]

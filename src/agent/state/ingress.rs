@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use flocker_base::sync::locked;
 
-use crate::agent::ports::certificates::Certificates;
+use crate::agent::routing::certificates::Certificates;
 
 /// What routes need of this node.
 #[derive(Debug, Default)]

@@ -15,10 +15,10 @@ use flocker_proxy::Place;
 use flocker_quic::Peers;
 use tokio::sync::{Notify, watch};
 
-use crate::agent::home::Home;
-use crate::agent::ready::{self, add_fields};
+use super::readiness::{self, add_fields};
+use crate::agent::node::state_dir::Home;
+use crate::agent::placement::instances::number_of;
 use crate::agent::rpc::{InstanceReport, Runs, Word};
-use crate::agent::spread::choice::number_of;
 use crate::engine::Instance;
 
 /// Most instances that one node is believed to run.
@@ -277,7 +277,7 @@ fn believable(mut word: Word) -> Word {
 pub(crate) fn definition(view: &MapView, service: &ServiceSpec) -> u64 {
     let mut hasher = blake3::Hasher::new();
     if !service.secrets.is_empty() {
-        hasher.update(&ready::revision(view, service).to_le_bytes());
+        hasher.update(&readiness::revision(view, service).to_le_bytes());
     }
     add_fields(&mut hasher, service, &[NAME, INSTANCES]);
     number_of(&hasher.finalize())

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use flocker_base::{Epoch, StoreId, VolumeId};
 use flocker_gossip::model::{Placement, VolumeSpec};
 
+use super::reconcile::state_of;
+use crate::agent::context::Parts;
 use crate::agent::context::error::StepError;
-use crate::agent::parts::Parts;
-use crate::agent::reconcile::state_of;
 
 pub(crate) async fn announce(
     parts: &Arc<Parts>,

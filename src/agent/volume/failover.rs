@@ -4,7 +4,7 @@
 use flocker_base::{Epoch, StoreId};
 use flocker_gossip::model::Failover;
 
-use crate::agent::reconcile::{CampaignReason, Lease, Released, Step, VolumeWorld, next_step};
+use super::reconcile::{CampaignReason, Lease, Released, Step, VolumeWorld, next_step};
 
 /// The epoch under which this node is to take the volume over once its voters give up a master that seems dead.
 /// What takes long can be done before.

@@ -1,0 +1,349 @@
+//! What the API's requests do. An edit of something that has a master goes to that master; any
+//! other is made here and spreads by itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use flocker_base::{Name, StoreId};
+use flocker_gossip::map::{Amendment, Edit, MapView};
+use flocker_gossip::model::{RouteKey, ServiceSpec};
+use tokio::sync::mpsc;
+
+mod conflicts;
+pub(crate) mod exec;
+mod id_prefix;
+mod nodes;
+pub(crate) mod reports;
+pub(crate) mod rollout;
+mod routes;
+mod secrets;
+mod services;
+mod spec_diff;
+pub(crate) mod stats;
+pub mod status;
+pub(crate) mod tokens;
+mod volumes;
+
+use crate::agent::catalog::browse;
+use crate::agent::context::Parts;
+use crate::agent::context::lookup::{self, find_service, remote_master};
+use crate::agent::context::nodes::candidates;
+use crate::agent::context::rpc_client::{ask, nonsense};
+use crate::agent::deploy::{self, Existing};
+use crate::agent::maintenance::node_removal;
+use crate::agent::migration::start::{mounted, resolve_move, start_move};
+use crate::agent::migration::{estimate, promote};
+use crate::agent::rpc::{Reply, Request};
+use crate::agent::snapshot::export;
+use crate::agent::volume::pending_edits::{self, Outcome, waits};
+use crate::api::{
+    ApiError, AttachRequest, DeployReply, Duplex, ErrorCode, EventList, EventQuery, ExportRequest,
+    Exported, FileRequest, Forecast, MapReply, MapRequest, MoveReport, MoveRequest, Operations,
+    PlanReply, Progress, PromoteRequest, Promoted, Removed, RouteChanged, RouteRequest,
+    SecretReply, SecretRequest, ServiceList, ServiceReply, ServiceRequest, Status, Version,
+    VolumeList, VolumeReply, VolumeRequest,
+};
+use crate::manifest::Deployment;
+use reports::gather;
+
+/// Time for a master to take in an edit.
+const EDIT_DEADLINE: Duration = Duration::from_secs(5);
+/// Time between two looks at a move that runs on another node.
+const WATCH_EVERY: Duration = Duration::from_millis(50);
+/// How long a peer that runs a move may be silent before the watcher gives up on it.
+const WATCH_PATIENCE: u32 = 100;
+
+/// The agent's operations.
+#[derive(Clone, Debug)]
+pub(crate) struct AgentOperations {
+    pub(crate) parts: Arc<Parts>,
+    /// SHA-256 of the authority's certificate, which a token pins, and whether that is outside.
+    pub(crate) authority: ([u8; 32], bool),
+}
+
+#[async_trait]
+impl Operations for AgentOperations {
+    async fn status(&self) -> Result<Status, ApiError> {
+        let mut status = status::build(&gather(&self.parts).await);
+        node_removal::attend(&self.parts, &mut status);
+        Ok(status)
+    }
+
+    async fn deploy(&self, deployment: Deployment) -> Result<DeployReply, ApiError> {
+        let parts = &self.parts;
+        lookup::member(parts)?;
+        let existing = existing(parts);
+        let (now, candidates) = (parts.clock.wall(), candidates(parts));
+        let (secrets, mut changes) = secrets::deployed(parts, &deployment)?;
+        let plan = deploy::plan(&deployment, &existing, &candidates, now, || parts.random10())?;
+        // They come before those who read them.
+        secrets::write(parts, secrets)?;
+        changes.extend(plan.changes);
+        for shortfall in &plan.shortfalls {
+            tracing::warn!("{shortfall}");
+        }
+        // Volumes first: a service whose volume is not known would have nowhere to run.
+        let mut here = Vec::new();
+        let view = parts.map_view();
+        let mut warnings = plan.shortfalls;
+        for volume in plan.volumes {
+            match view.volume(&volume.id) {
+                Some(seen) => {
+                    let amendment = Amendment::to(seen, &volume);
+                    let outcome = pending_edits::amend(parts, volume.id, amendment).await?;
+                    warnings.extend(waits(outcome, &format!("volume {}", volume.name)));
+                }
+                None => here.push(Edit::PutVolume(volume)),
+            }
+        }
+        for service in plan.services {
+            match view.service(&service.id) {
+                Some(seen) => {
+                    let amendment = Amendment::to(seen, &service);
+                    let outcome = pending_edits::amend_service(parts, &service, amendment).await?;
+                    if outcome == Outcome::Made {
+                        let is_so = |map: &MapView| {
+                            map.service(&service.id).is_none_or(|it| it.spec == service)
+                        };
+                        parts.until_map(is_so).await;
+                    }
+                    warnings.extend(waits(outcome, &format!("service {}", service.name)));
+                }
+                None => here.push(Edit::PutService(service)),
+            }
+        }
+        here.extend(plan.routes.into_iter().map(Edit::PutRoute));
+        if !here.is_empty() {
+            parts.map.edit(here).map_err(|e| ApiError::internal(e.to_string()))?;
+        }
+        for member in plan.surplus {
+            warnings.push(shrink(parts, &member).await?);
+        }
+        parts.wake.for_all();
+        Ok(DeployReply { changes, warnings })
+    }
+
+    async fn plan(&self, deployment: Deployment) -> Result<PlanReply, ApiError> {
+        services::plan(&self.parts, &deployment)
+    }
+
+    async fn service(
+        &self,
+        request: ServiceRequest,
+        progress: mpsc::Sender<Progress>,
+    ) -> Result<ServiceReply, ApiError> {
+        Box::pin(services::run(self, request, progress)).await
+    }
+
+    async fn attach(&self, request: AttachRequest, stream: Box<dyn Duplex>) {
+        Box::pin(exec::run(&self.parts, request, stream)).await;
+    }
+
+    async fn promote(&self, request: PromoteRequest) -> Result<Promoted, ApiError> {
+        Box::pin(promote::run(&self.parts, request)).await
+    }
+
+    async fn events(&self, query: EventQuery) -> Result<EventList, ApiError> {
+        Ok(self.parts.events.after(query.after, query.wait()).await)
+    }
+
+    async fn services(&self) -> Result<ServiceList, ApiError> {
+        let mut services = self.status().await?.services;
+        services.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(ServiceList { services })
+    }
+
+    async fn remove_service(&self, service: Name) -> Result<Removed, ApiError> {
+        let parts = &self.parts;
+        lookup::member(parts)?;
+        remove(parts, &find_service(parts, &service)?).await
+    }
+
+    async fn volumes(&self) -> Result<VolumeList, ApiError> {
+        let mut volumes = self.status().await?.volumes;
+        volumes.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(VolumeList { volumes })
+    }
+
+    async fn forecast(&self, request: MoveRequest) -> Result<Forecast, ApiError> {
+        let parts = &self.parts;
+        lookup::member(parts)?;
+        let spec = find_service(parts, &request.service)?;
+        let Some(master) = remote_master(parts, mounted(&spec)?) else {
+            return Box::pin(estimate::forecast(parts, &resolve_move(parts, &request)?)).await;
+        };
+        match ask(parts, master, &Request::Forecast(request), estimate::ANSWER_DEADLINE).await? {
+            Reply::Forecast(forecast) => Ok(forecast),
+            other => Err(nonsense(&other)),
+        }
+    }
+
+    async fn move_service(
+        &self,
+        request: MoveRequest,
+        progress: mpsc::Sender<Progress>,
+    ) -> Result<MoveReport, ApiError> {
+        let parts = &self.parts;
+        lookup::member(parts)?;
+        let spec = find_service(parts, &request.service)?;
+        let master = remote_master(parts, mounted(&spec)?).unwrap_or(parts.me);
+        let operation = if master == parts.me {
+            start_move(parts, &request)?
+        } else {
+            match ask(parts, master, &Request::StartMove(request), EDIT_DEADLINE).await? {
+                Reply::Started { operation } => operation,
+                other => return Err(nonsense(&other)),
+            }
+        };
+        watch(parts, master, operation, &progress).await
+    }
+
+    async fn map(&self, request: MapRequest) -> Result<MapReply, ApiError> {
+        conflicts::handle(&self.parts, request).await
+    }
+
+    async fn secret(&self, request: SecretRequest) -> Result<SecretReply, ApiError> {
+        secrets::handle(&self.parts, request)
+    }
+
+    async fn route(&self, request: RouteRequest) -> Result<RouteChanged, ApiError> {
+        routes::handle(&self.parts, request)
+    }
+
+    async fn export(
+        &self,
+        request: ExportRequest,
+        progress: mpsc::Sender<Progress>,
+    ) -> Result<Exported, ApiError> {
+        export::run(&self.parts, request, &progress).await
+    }
+
+    async fn volume(
+        &self,
+        request: VolumeRequest,
+        progress: mpsc::Sender<Progress>,
+    ) -> Result<VolumeReply, ApiError> {
+        Box::pin(volumes::run(self, request, progress)).await
+    }
+
+    async fn file(
+        &self,
+        request: FileRequest,
+    ) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, ApiError> {
+        browse::file(&self.parts, request).await
+    }
+
+    async fn version(&self) -> Version {
+        Version { version: env!("CARGO_PKG_VERSION").to_owned(), node: self.parts.name.clone() }
+    }
+}
+
+/// Forgets a service with its routes. Its volume stays.
+async fn remove(parts: &Parts, spec: &ServiceSpec) -> Result<Removed, ApiError> {
+    let (view, service) = (parts.map_view(), spec.name.clone());
+    if let Some(user) = view.services().map(|s| &s.spec).find(|user| links_to(user, spec)) {
+        let text = format!("{} links to {service}", user.name);
+        return Err(ApiError::new(ErrorCode::Busy, text)
+            .hint(format!("remove {0} first, or deploy {0} without the link", user.name)));
+    }
+    let keys: Vec<RouteKey> =
+        view.routes().filter(|r| r.spec.service == spec.id).map(|r| r.spec.key.clone()).collect();
+    let seen = view.service(&spec.id).map_or_else(|| spec.clone(), |s| s.written());
+    let outcome = pending_edits::amend_service(parts, spec, Amendment::deletion(&seen)).await?;
+    if let Outcome::Waits { number, why } = outcome {
+        let text = format!("service {service} stays until its volume's master removes it: {why}");
+        return Err(ApiError::new(ErrorCode::TimedOut, text).hint(format!(
+            "the removal waits as edit {number}: flocker pending ls, flocker pending drop {number}"
+        )));
+    }
+    // Whoever deploys it again here must not find it unchanged.
+    parts.until_map(|map| map.service(&spec.id).is_none()).await;
+    let edits = keys.iter().cloned().map(Edit::DeleteRoute).collect::<Vec<_>>();
+    if !edits.is_empty() {
+        parts.map.edit(edits).map_err(|e| ApiError::internal(e.to_string()))?;
+    }
+    parts.wake.for_all();
+    let routes = keys.iter().map(RouteKey::to_string).collect();
+    let volume = spec.volume_id().and_then(|id| view.volume(&id).map(|v| v.spec.name.clone()));
+    Ok(Removed { service, routes, volume_kept: volume })
+}
+
+/// Whether a service would miss this one. Members of one set come and go together.
+fn links_to(user: &ServiceSpec, service: &ServiceSpec) -> bool {
+    let set = |it: &ServiceSpec| it.member.as_ref().map(|member| member.set.clone());
+    let together = user.id == service.id || (set(user).is_some() && set(user) == set(service));
+    let links = user.engine.container().into_iter().flat_map(|container| container.links.values());
+    !together && links.into_iter().any(|link| link.service == service.id)
+}
+
+/// Removes a member that its set no longer has, and says what became of its volume.
+async fn shrink(parts: &Parts, member: &ServiceSpec) -> Result<String, ApiError> {
+    match remove(parts, member).await {
+        Ok(Removed { service, volume_kept: Some(volume), .. }) => Ok(format!(
+            "{service} is removed, and its volume {volume} stays with all its data: a larger set takes it \
+             up again, 'flocker volume rm {volume}' throws it away"
+        )),
+        Ok(Removed { service, .. }) => Ok(format!("{service} is removed")),
+        Err(error) if error.code == ErrorCode::TimedOut => {
+            Ok(format!("{}; {}", error.message, error.hint))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Follows a move to its end, wherever it runs.
+async fn watch(
+    parts: &Arc<Parts>,
+    master: StoreId,
+    operation: u64,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<MoveReport, ApiError> {
+    let mut from = 0u32;
+    let mut failures = 0;
+    loop {
+        let reply = if master == parts.me {
+            let watched = parts.moves.watch(operation, from);
+            watched
+                .map(|(lines, outcome)| Reply::Progress { lines, outcome })
+                .ok_or_else(|| ApiError::not_found("no such move"))
+        } else {
+            ask(parts, master, &Request::WatchMove { operation, from }, EDIT_DEADLINE).await
+        };
+        match reply {
+            Ok(Reply::Progress { lines, outcome }) => {
+                failures = 0;
+                from = from.saturating_add(u32::try_from(lines.len()).unwrap_or(u32::MAX));
+                for line in lines {
+                    // A caller that is slow or gone misses lines.
+                    drop(progress.try_send(line));
+                }
+                if let Some(outcome) = outcome {
+                    return outcome;
+                }
+            }
+            Ok(other) => return Err(nonsense(&other)),
+            Err(error) => {
+                failures += 1;
+                if failures >= WATCH_PATIENCE || error.code == ErrorCode::NotFound {
+                    return Err(error);
+                }
+            }
+        }
+        tokio::time::sleep(WATCH_EVERY).await;
+    }
+}
+
+fn existing(parts: &Parts) -> Existing {
+    let view = parts.map_view();
+    Existing {
+        volumes: view
+            .volumes()
+            .filter(|v| v.spec.policy.trash.is_none())
+            .map(|v| (v.spec.name.clone(), v.spec.clone()))
+            .collect(),
+        services: view.services().map(|s| (s.spec.name.clone(), s.spec.clone())).collect(),
+        routes: view.routes().map(|r| (r.spec.key.clone(), r.spec.clone())).collect(),
+    }
+}

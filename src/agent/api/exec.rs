@@ -1,0 +1,372 @@
+//! Logs and commands of services, for people at any node. The node that has the service speaks with its
+//! engine; the others pass words on. Whoever goes away ends what they began.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::{Name, ServiceId, StoreId};
+use flocker_gossip::model::ServiceSpec;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::mpsc;
+
+use crate::agent::context::Parts;
+use crate::agent::context::lookup::{self, find_service};
+use crate::agent::service::stateless;
+use crate::agent::state;
+use crate::agent::volume::pending_edits::master_of;
+use crate::api::attach::{PeerRequest, Said, hear, say};
+use crate::api::{ApiError, AttachRequest, AttachTo, Duplex, ErrorCode};
+use crate::engine::beside::{Attached, Input};
+use crate::engine::{Engine, EngineError, LogQuery, Order};
+
+/// Words of a log that wait to be taken.
+const QUEUE: usize = 16;
+/// Time for a node to be reached.
+const OPEN_WITHIN: Duration = Duration::from_secs(5);
+/// Time for a peer's request to come.
+const REQUEST_WITHIN: Duration = Duration::from_secs(10);
+/// A service is frozen for a moment at each snapshot: a command waits for so long, looking so often.
+const FROZEN_WITHIN: Duration = Duration::from_secs(10);
+const FROZEN_LOOK: Duration = Duration::from_millis(50);
+/// Time between two looks at where a service is whose log is followed.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Of a log on the node that a service has moved to, what was written in this time comes first.
+const MOVED_WITHIN: Duration = Duration::from_secs(10);
+/// A node whose log broke off is asked again after this.
+const AGAIN: Duration = Duration::from_secs(2);
+
+/// Attaches somebody to a service, wherever that is.
+pub(super) async fn run(parts: &Arc<Parts>, request: AttachRequest, mut stream: Box<dyn Duplex>) {
+    let begun = find_service(parts, &request.service).and_then(|spec| match &request.node {
+        Some(node) => named(parts, node).map(|node| (spec, Some(node))),
+        None => Ok((spec, None)),
+    });
+    let refused = match (begun, request.to) {
+        (Ok((spec, node)), AttachTo::Log(query)) => {
+            return deliver(stream, |said| logs(parts, spec, node, query, said)).await;
+        }
+        (Ok((spec, node)), AttachTo::Command(order)) => {
+            match command(parts, &spec, node, order, &mut stream).await {
+                Ok(()) => return,
+                Err(error) => error,
+            }
+        }
+        (Err(error), _) => error,
+    };
+    // Who is gone does not want to know.
+    drop(say(&mut stream, &Said::failed(&refused)).await);
+}
+
+/// Answers a peer.
+pub(crate) async fn serve(engine: &dyn Engine, mut stream: impl Duplex) {
+    let asked = async {
+        let words = flocker_quic::frame::read_frame(&mut stream, crate::api::attach::MOST_BYTES);
+        serde_json::from_slice::<PeerRequest>(&words.await.ok()?).ok()
+    };
+    let Ok(Some(request)) = tokio::time::timeout(REQUEST_WITHIN, asked).await else {
+        tracing::warn!("a peer asks for something that is no log and no command");
+        let error = ApiError::new(ErrorCode::Usage, "the request makes no sense to this node")
+            .hint("are all nodes of one version? flocker status");
+        return drop(say(&mut stream, &Said::failed(&error)).await);
+    };
+    match request.to {
+        AttachTo::Log(query) => {
+            let service = id_there(engine, request.service, request.instance).await;
+            deliver(stream, |said| async move { own_log(engine, service, query, &said).await })
+                .await;
+        }
+        AttachTo::Command(order) => {
+            let service = id_there(engine, request.service, request.instance).await;
+            if let Err(error) = own_command(engine, service, &order, &mut stream).await {
+                drop(say(&mut stream, &Said::failed(&error)).await);
+            }
+        }
+    }
+}
+
+fn named(parts: &Parts, name: &Name) -> Result<StoreId, ApiError> {
+    let view = parts.map_view();
+    let node = view.node_named(name).map(|listed| listed.spec.store);
+    node.ok_or_else(|| {
+        ApiError::not_found(format!("there is no node {name}")).hint("list them: flocker node ls")
+    })
+}
+
+/// The id by which the engine knows the service: of one without a volume, that of an instance.
+async fn id_there(
+    engine: &dyn Engine,
+    service: ServiceId,
+    instance: Option<ServiceId>,
+) -> ServiceId {
+    let all = engine.instances().await;
+    let one = all.iter().find(|it| it.one_of.is_some_and(|many| many.service == service));
+    one.map(|one| one.service).or(instance).unwrap_or(service)
+}
+
+/// The id that an instance of the service has on the node, unless several are there.
+fn instance_on(node: StoreId, spec: &ServiceSpec) -> Option<ServiceId> {
+    spec.volume.is_none().then(|| state::stateless::id_of(node, spec.id, 0))
+}
+
+/// Where the service is, or was last.
+fn place_of(parts: &Parts, spec: &ServiceSpec) -> Option<StoreId> {
+    match spec.volume_id() {
+        Some(volume) => master_of(parts, volume),
+        None => stateless::nodes_of(parts, spec.id).first().copied(),
+    }
+}
+
+/// Opens a stream to a node and asks for this.
+async fn ask(
+    parts: &Parts,
+    node: StoreId,
+    spec: &ServiceSpec,
+    to: AttachTo,
+) -> Result<impl Duplex + use<>, ApiError> {
+    let (service, instance) = (spec.id, instance_on(node, spec));
+    let opened = async {
+        let mut stream = parts.streams.attach(node).await?;
+        let request = serde_json::to_vec(&PeerRequest { service, instance, to })?;
+        let sent = flocker_quic::frame::write_frame(&mut stream, &request).await;
+        sent.map_err(std::io::Error::other)?;
+        Ok::<_, std::io::Error>(stream)
+    };
+    let opened = tokio::time::timeout(OPEN_WITHIN, opened).await;
+    opened.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
+        let text = format!("node {} cannot be reached: {error}", parts.name_of(node));
+        ApiError::internal(text).hint("see which nodes live: flocker status")
+    })
+}
+
+/// Writes what is said until there is no more, or until the other side is gone.
+async fn deliver<S: Duplex, Fut: Future<Output = Result<(), ApiError>>>(
+    stream: S,
+    work: impl FnOnce(mpsc::Sender<Said>) -> Fut,
+) {
+    let (mut reader, mut writer) = tokio::io::split(stream);
+    let (said, mut heard) = mpsc::channel(QUEUE);
+    let work = work(said.clone());
+    let saying = async move {
+        let last = work.await.map_or_else(|error| Said::failed(&error), |()| Said::Ended(0));
+        drop(said.send(last).await);
+    };
+    let writing = async move {
+        while let Some(word) = heard.recv().await {
+            if say(&mut writer, &word).await.is_err() {
+                return;
+            }
+        }
+        drop(writer.shutdown().await);
+    };
+    tokio::select! {
+        _ = async { tokio::join!(saying, writing) } => {}
+        () = until_gone(&mut reader) => {}
+    }
+}
+
+/// Nothing is expected from the other side but its end.
+async fn until_gone(reader: &mut (impl AsyncRead + Unpin)) {
+    let mut ignored = [0; 64];
+    while matches!(reader.read(&mut ignored).await, Ok(1..)) {}
+}
+
+/// Sends a service's log from where the service is, and goes after it if the log is followed.
+async fn logs(
+    parts: &Arc<Parts>,
+    spec: ServiceSpec,
+    only: Option<StoreId>,
+    mut query: LogQuery,
+    said: mpsc::Sender<Said>,
+) -> Result<(), ApiError> {
+    let place = || only.or_else(|| place_of(parts, &spec));
+    let mut node = place().ok_or_else(|| {
+        ApiError::new(ErrorCode::Fenced, "the service has not run anywhere yet")
+            .hint(format!("see what it waits for: flocker service show {}", spec.name))
+    })?;
+    let note = async |text: String| drop(said.send(Said::Note(text)).await);
+    let mut is_lost = false;
+    loop {
+        let moved = async {
+            loop {
+                tokio::time::sleep(LOOK_EVERY).await;
+                if let Some(now) = place().filter(|now| *now != node && parts.lives(*now)) {
+                    return now;
+                }
+            }
+        };
+        let sending = async {
+            let sent = log_of(parts, node, &spec, query, &said).await;
+            match sent {
+                Err(error) if query.follow => {
+                    if !is_lost {
+                        note(format!("nothing more comes from {}: {error}", parts.name_of(node)))
+                            .await;
+                    }
+                    tokio::time::sleep(AGAIN).await;
+                    None
+                }
+                sent => Some(sent),
+            }
+        };
+        tokio::select! {
+            sent = sending => match sent {
+                Some(sent) => return sent,
+                None => (is_lost, query.tail, query.since) = (true, Some(0), None),
+            },
+            now = moved, if query.follow => {
+                note(format!("{} is on {} now", spec.name, parts.name_of(now))).await;
+                (node, is_lost) = (now, false);
+                (query.tail, query.since) = (None, Some(MOVED_WITHIN));
+            }
+        }
+    }
+}
+
+/// Sends the log that a node has.
+async fn log_of(
+    parts: &Parts,
+    node: StoreId,
+    spec: &ServiceSpec,
+    query: LogQuery,
+    said: &mpsc::Sender<Said>,
+) -> Result<(), ApiError> {
+    if node == parts.me {
+        let service = id_there(&*parts.engine, spec.id, instance_on(node, spec)).await;
+        return own_log(&*parts.engine, service, query, said).await;
+    }
+    let mut stream = ask(parts, node, spec, AttachTo::Log(query)).await?;
+    loop {
+        match hear::<Said>(&mut stream).await {
+            Ok(Some(Said::Ended(_))) => return Ok(()),
+            Ok(Some(Said::Failed(text))) => return Err(Said::error_of(&text)),
+            Ok(Some(word)) => {
+                if said.send(word).await.is_err() {
+                    return Ok(());
+                }
+            }
+            Ok(None) => return Err(ApiError::internal("the node went away")),
+            Err(error) => return Err(ApiError::internal(error.to_string())),
+        }
+    }
+}
+
+async fn own_log(
+    engine: &dyn Engine,
+    service: ServiceId,
+    query: LogQuery,
+    said: &mpsc::Sender<Said>,
+) -> Result<(), ApiError> {
+    let mut pieces = engine.logs(service, query).await;
+    while let Some(piece) = pieces.recv().await {
+        let piece =
+            piece.map_err(|e| ApiError::internal(format!("its log cannot be read: {e}")))?;
+        if said.send(Said::Out(piece)).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Runs a command beside the service, and carries its words here if that is elsewhere.
+async fn command(
+    parts: &Arc<Parts>,
+    spec: &ServiceSpec,
+    node: Option<StoreId>,
+    order: Order,
+    stream: &mut Box<dyn Duplex>,
+) -> Result<(), ApiError> {
+    if spec.stopped {
+        let text = format!("service {} is stopped, so nothing can run beside it", spec.name);
+        return Err(ApiError::new(ErrorCode::Usage, text)
+            .hint(format!("start it: flocker service start {}", spec.name)));
+    }
+    let node = match (node, spec.volume_id()) {
+        (Some(node), _) => node,
+        (None, Some(volume)) => lookup::master(parts, volume)?,
+        (None, None) => place_of(parts, spec).ok_or_else(|| {
+            ApiError::new(ErrorCode::Fenced, format!("service {} runs nowhere", spec.name))
+                .hint(format!("see what it waits for: flocker service show {}", spec.name))
+        })?,
+    };
+    if node == parts.me {
+        let service = id_there(&*parts.engine, spec.id, None).await;
+        return own_command(&*parts.engine, service, &order, stream).await;
+    }
+    let peer = ask(parts, node, spec, AttachTo::Command(order)).await?;
+    let ((mut from_peer, mut to_peer), (mut from_here, mut to_here)) =
+        (tokio::io::split(peer), tokio::io::split(stream));
+    let answer = async {
+        // Either side may end it, and the other sees that.
+        drop(tokio::io::copy(&mut from_peer, &mut to_here).await);
+        drop(to_here.shutdown().await);
+    };
+    let input = async {
+        drop(tokio::io::copy(&mut from_here, &mut to_peer).await);
+        // The peer ends the command when its input ends without a word, and its answer ends then.
+        drop(to_peer.shutdown().await);
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        () = answer => {}
+        () = input => {}
+    }
+    Ok(())
+}
+
+async fn own_command(
+    engine: &dyn Engine,
+    service: ServiceId,
+    order: &Order,
+    stream: &mut impl Duplex,
+) -> Result<(), ApiError> {
+    let Attached { input, mut output } = begin(engine, service, order).await?;
+    let (mut reader, mut writer) = tokio::io::split(stream);
+    let listening = async {
+        while let Ok(Some(word)) = hear::<Input>(&mut reader).await {
+            if input.send(word).await.is_err() {
+                // It has ended, and what it said is still on its way.
+                std::future::pending::<()>().await;
+            }
+        }
+    };
+    let saying = async {
+        while let Some(word) = output.recv().await {
+            if say(&mut writer, &Said::from(word)).await.is_err() {
+                return;
+            }
+        }
+        drop(writer.shutdown().await);
+    };
+    tokio::select! {
+        () = saying => {}
+        () = listening => {}
+    }
+    Ok(())
+}
+
+async fn begin(
+    engine: &dyn Engine,
+    service: ServiceId,
+    order: &Order,
+) -> Result<Attached, ApiError> {
+    let begun = async {
+        loop {
+            match engine.attach(service, order).await {
+                Err(EngineError::Frozen { .. }) => tokio::time::sleep(FROZEN_LOOK).await,
+                begun => return begun,
+            }
+        }
+    };
+    let begun = tokio::time::timeout(FROZEN_WITHIN, begun).await;
+    begun.unwrap_or(Err(EngineError::Frozen { service })).map_err(|error| match error {
+        EngineError::Command { command, reason, .. } => {
+            ApiError::new(ErrorCode::NotFound, format!("'{command}' cannot be run: {reason}"))
+                .hint("it needs a program that is where the service is")
+        }
+        error => ApiError::new(ErrorCode::Fenced, error.to_string())
+            .hint("see what it is doing: flocker service ls"),
+    })
+}
+
+#[cfg(test)]
+mod tests;

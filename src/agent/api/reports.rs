@@ -1,0 +1,336 @@
+//! What this node reports of itself, and how the reports of all are gathered for a status. A peer
+//! that does not answer in time is left out, and the status says so.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::clock::millis;
+use flocker_base::sync::locked;
+use flocker_base::{ServiceId, StoreId, VolumeId};
+use flocker_gossip::membership::{self, Member};
+use flocker_replicate::VolumeProgress;
+use tokio::task::JoinSet;
+
+use super::conflicts;
+use super::status::Sources;
+use crate::agent::context::rpc_client::ask;
+use crate::agent::context::{Parts, lookup};
+use crate::agent::rpc::{CopyReport, InstanceReport, ReplicaReport, Reply, Report, Request};
+use crate::api::{Liveness, NodeStatus, OperationStatus};
+
+/// Time for a peer to report, beside two round trips. A status is to be there within 200 ms where all are near.
+const REPORT_DEADLINE: Duration = Duration::from_millis(150);
+/// Peers asked at the same time.
+const ASKED_AT_ONCE: usize = 64;
+
+/// Most volumes in one page of a report.
+const PAGE: usize = 1_000;
+/// Most bytes of one, so that it fits into an answer.
+const PAGE_BYTES: usize = 768 * 1024;
+/// Most services of which a report says why they don't run, and the characters of each reason.
+const MOST_FAILING: usize = 100;
+const MOST_REASON: usize = 400;
+/// Most branches of one volume that a report names.
+const MAX_BRANCHES: usize = 256;
+
+/// What this node holds and runs.
+async fn own_report(parts: &Arc<Parts>) -> Report {
+    let mut report = own_page(parts, None).await;
+    while let Some(after) = report.more_after {
+        add(&mut report, own_page(parts, Some(after)).await);
+    }
+    report
+}
+
+/// A page of it: from the volume after this one on, as much as fits into an answer.
+pub(crate) async fn own_page(parts: &Arc<Parts>, after: Option<VolumeId>) -> Report {
+    let view = parts.map_view();
+    let progress = Arc::clone(&parts.replicator.progress().borrow());
+    let volumes = view.volumes().map(|v| v.spec.id).filter(|id| after.is_none_or(|at| *id > at));
+    let mut copies: Vec<CopyReport> =
+        volumes.filter_map(|id| copy_report(parts, id, &progress)).take(PAGE + 1).collect();
+    let mut more_after = None;
+    if copies.len() > PAGE {
+        copies.truncate(PAGE);
+        more_after = copies.last().map(|copy| copy.volume);
+    }
+    add_branches(parts, &mut copies).await;
+    while copies.len() > 1 && serde_json::to_vec(&copies).is_ok_and(|b| b.len() > PAGE_BYTES) {
+        copies.truncate(copies.len() / 2);
+        more_after = copies.last().map(|copy| copy.volume);
+    }
+    let is_here =
+        |id: VolumeId| after.is_none_or(|at| id > at) && more_after.is_none_or(|end| id <= end);
+    // All in the first page: they are of no volume.
+    let spread = if after.is_none() { parts.spread.reports() } else { Vec::new() };
+    let instances = locked(&parts.instances)
+        .iter()
+        .filter(|i| is_here(i.volume))
+        .map(|i| InstanceReport {
+            service: i.service,
+            pid: i.pid,
+            address: i.address,
+            epoch: i.epoch,
+            ready: parts.ready.has(i.service, i.epoch),
+            frozen: i.frozen && parts.holds(i.volume).is_none(),
+            held: parts.hands.grips(i.volume),
+            unhealthy: i.unhealthy,
+        })
+        .chain(spread)
+        .collect();
+    Report {
+        copies,
+        instances,
+        disk_full: !parts.map.has_room(),
+        closed_ports: parts.routing.closed.list(),
+        closed_links: parts.routing.closed.links(),
+        closed_names: locked(&parts.routing.certificates).trouble(&parts.map_view()),
+        failing: if after.is_none() { failing(parts) } else { BTreeMap::new() },
+        docker_lost: parts.containers.lost(),
+        storage_trouble: parts.fitness.complaint(),
+        condemned: parts.leases.is_condemned(),
+        more_after,
+    }
+}
+
+/// Why services that are to run here do not.
+fn failing(parts: &Parts) -> BTreeMap<ServiceId, String> {
+    let view = parts.map_view();
+    let serving = parts.spread.serving();
+    let fails = |service: &ServiceId| {
+        let Some(spec) = view.service(service).map(|listed| &listed.spec) else { return false };
+        let is_due = match spec.volume_id() {
+            Some(volume) => {
+                let runs = parts.instance_of(volume);
+                parts.holds(volume).is_some()
+                    && !runs.is_some_and(|it| parts.ready.has(it.service, it.epoch))
+            }
+            None => parts.spread.wants(*service) && !serving.contains(service),
+        };
+        is_due && !spec.stopped
+    };
+    let failures = parts.events.newest_failures().into_iter().filter(|(service, _)| fails(service));
+    let shorten = |text: String| text.chars().take(MOST_REASON).collect();
+    failures.take(MOST_FAILING).map(|(service, why)| (service, shorten(why))).collect()
+}
+
+/// Puts the next page behind what is there.
+fn add(report: &mut Report, next: Report) {
+    report.copies.extend(next.copies);
+    report.instances.extend(next.instances);
+    // A page that leads back would lead round for ever.
+    report.more_after = next.more_after.filter(|after| Some(*after) > report.more_after);
+}
+
+fn copy_report(
+    parts: &Parts,
+    volume: VolumeId,
+    progress: &BTreeMap<VolumeId, VolumeProgress>,
+) -> Option<CopyReport> {
+    let lease = parts.lease(volume);
+    let held = lease.as_ref().and_then(|l| l.held);
+    let head = parts.replicator.head(volume);
+    let signals = parts.board().of(volume);
+    if head.is_none() && held.is_none() && signals.needs_decision.is_none() {
+        return None;
+    }
+    let now = parts.now();
+    let replicas = progress.get(&volume).filter(|_| held.is_some()).map_or_else(Vec::new, |p| {
+        p.replicas
+            .iter()
+            .map(|(store, r)| ReplicaReport {
+                store: *store,
+                acked: r.acked,
+                lag_ms: p.lag(r, now).map(millis),
+                error: r.error.clone(),
+            })
+            .collect()
+    });
+    Some(CopyReport {
+        volume,
+        head: head.map(|(head, _)| head),
+        lease: held.map(|h| (h.epoch, millis(h.until.saturating_since(now)))),
+        frozen: held.is_some_and(|h| h.frozen),
+        replicas,
+        branches: Vec::new(),
+        needs_decision: signals.needs_decision,
+        damage: parts.checks.damage(volume),
+        snapshot_error: progress.get(&volume).and_then(|p| p.snapshot_error.clone()),
+    })
+}
+
+async fn add_branches(parts: &Arc<Parts>, copies: &mut [CopyReport]) {
+    let backend = Arc::clone(&parts.backend);
+    let volumes: Vec<_> = copies.iter().filter(|c| c.head.is_some()).map(|c| c.volume).collect();
+    let read = tokio::task::spawn_blocking(move || {
+        let list = |volume: VolumeId| {
+            let branches = backend.branches(volume)?;
+            let heads = branches
+                .into_iter()
+                .filter_map(|b| b.snapshots.last().map(|s| (b.name.clone(), s.head)));
+            Ok::<_, flocker_replicate::BackendError>(heads.take(MAX_BRANCHES).collect::<Vec<_>>())
+        };
+        volumes.into_iter().map(|volume| (volume, list(volume))).collect::<HashMap<_, _>>()
+    });
+    let mut listed = match read.await {
+        Ok(listed) => listed,
+        Err(error) => {
+            tracing::warn!(%error, "cannot list branches");
+            return;
+        }
+    };
+    for copy in copies {
+        match listed.remove(&copy.volume) {
+            Some(Ok(branches)) => copy.branches = branches,
+            Some(Err(error)) => {
+                tracing::warn!(volume = %copy.volume, %error, "cannot list its branches");
+            }
+            None => {}
+        }
+    }
+}
+
+/// All that a status is made of, within its deadline.
+pub(crate) async fn gather(parts: &Arc<Parts>) -> Sources {
+    let view = parts.map_view();
+    let mut reports = peer_reports(parts).await;
+    reports.insert(parts.me, own_report(parts).await);
+    let operations = parts
+        .hands
+        .all()
+        .into_iter()
+        .map(|o| OperationStatus {
+            id: o.number.to_string(),
+            text: o.text,
+            step: o.step,
+            elapsed_ms: millis(parts.now() - o.began),
+        })
+        .collect();
+    Sources {
+        me: parts.me,
+        at: parts.clock.wall(),
+        cluster: parts.cluster,
+        nodes: nodes(parts),
+        volumes: view
+            .volumes()
+            .filter(|v| v.spec.policy.trash.is_none())
+            .map(|v| (v.spec.clone(), parts.placement(v.spec.id)))
+            .collect(),
+        trash: lookup::listed(&view),
+        services: view.services().map(|s| s.spec.clone()).collect(),
+        routes: view.routes().map(|r| r.spec.clone()).collect(),
+        conflicts: conflicts::attention(parts, &view),
+        certificate: parts.certificate.attention(),
+        reports,
+        operations,
+    }
+}
+
+async fn peer_reports(parts: &Arc<Parts>) -> BTreeMap<StoreId, Report> {
+    let mut waiting = parts.live_peers().into_iter();
+    let mut asked = JoinSet::new();
+    let mut reports = BTreeMap::new();
+    loop {
+        while asked.len() < ASKED_AT_ONCE
+            && let Some(peer) = waiting.next()
+        {
+            let parts = Arc::clone(parts);
+            asked.spawn(async move { (peer, report_of(&parts, peer).await) });
+        }
+        match asked.join_next().await {
+            None => return reports,
+            Some(Ok((peer, report))) => drop(report.map(|report| reports.insert(peer, report))),
+            Some(Err(error)) => tracing::warn!(%error, "a question for a report was cut short"),
+        }
+    }
+}
+
+/// What a peer reports, as much of it as comes in time.
+async fn report_of(parts: &Parts, peer: StoreId) -> Option<Report> {
+    let began = parts.now();
+    let within = REPORT_DEADLINE + parts.control_rtt(peer).unwrap_or_default() * 2;
+    let mut whole: Option<Report> = None;
+    loop {
+        let request = match whole.as_ref().map(|report| report.more_after) {
+            None => Request::Report,
+            Some(Some(after)) => Request::ReportAfter(after),
+            Some(None) => break,
+        };
+        let left = within.saturating_sub(parts.now().saturating_since(began));
+        match (ask(parts, peer, &request, left).await, &mut whole) {
+            (Ok(Reply::Report(first)), None) => whole = Some(first),
+            (Ok(Reply::Report(next)), Some(report)) => add(report, next),
+            (other, _) => {
+                tracing::debug!(peer = %peer.short(), ?other, "no report, or not all of it");
+                break;
+            }
+        }
+    }
+    if let Some(report) = &mut whole {
+        report.copies.sort_by_key(|copy| copy.volume);
+    }
+    whole
+}
+
+fn nodes(parts: &Parts) -> Vec<NodeStatus> {
+    let members = parts.members.borrow().clone();
+    let view = parts.map_view();
+    let mut nodes: BTreeMap<StoreId, NodeStatus> = BTreeMap::new();
+    for listed in view.nodes() {
+        let spec = &listed.spec;
+        let mut node = blank(parts, spec.store, &spec.name, &spec.region);
+        if spec.removed {
+            node.liveness = Liveness::Removed;
+        }
+        node.witness = spec.witness;
+        nodes.insert(spec.store, node);
+    }
+    for (store, member) in &members.nodes {
+        let node = nodes
+            .entry(*store)
+            .or_insert_with(|| blank(parts, *store, &member.facts.name, &member.facts.region));
+        fill(parts, node, member);
+    }
+    let mut nodes: Vec<NodeStatus> = nodes.into_values().collect();
+    nodes.sort_by(|a, b| (&a.region, &a.name).cmp(&(&b.region, &b.name)));
+    nodes
+}
+
+fn blank(
+    parts: &Parts,
+    store: StoreId,
+    name: &flocker_base::Name,
+    region: &flocker_base::Name,
+) -> NodeStatus {
+    NodeStatus {
+        store,
+        name: name.clone(),
+        region: region.clone(),
+        witness: false,
+        liveness: if store == parts.me { Liveness::Live } else { Liveness::Unknown },
+        suspected_for_ms: None,
+        control: None,
+        data: None,
+        http: None,
+        version: None,
+        storage: None,
+        is_self: store == parts.me,
+        rtt_ms: parts.control_rtt(store).map(millis),
+    }
+}
+
+fn fill(parts: &Parts, node: &mut NodeStatus, member: &Member) {
+    if node.liveness != Liveness::Removed {
+        let live = node.is_self || member.liveness == membership::Liveness::Live;
+        node.liveness = if live { Liveness::Live } else { Liveness::Suspected };
+        if !live {
+            node.suspected_for_ms = Some(millis(parts.now().saturating_since(member.since)));
+        }
+    }
+    node.control = Some(member.facts.control);
+    node.data = Some(member.facts.data);
+    node.http = member.facts.http;
+    node.version = Some(member.facts.version.clone());
+    node.storage.clone_from(&member.facts.storage);
+}

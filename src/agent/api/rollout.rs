@@ -1,0 +1,316 @@
+//! Waiting until services are as they are wanted. The node that leads a service's volume says how it
+//! stands; here it is only asked, and told to people.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::clock::millis;
+use flocker_base::sync::locked;
+use flocker_base::{Name, ServiceId, StoreId};
+use flocker_gossip::model::ServiceSpec;
+use tokio::sync::mpsc;
+
+use crate::agent::context::Parts;
+use crate::agent::context::lookup::{remote_master, still_master};
+use crate::agent::context::rpc_client::{self, ask};
+use crate::agent::rpc::{Reply, Request, Running, Standing};
+use crate::agent::service::stateless::{self, Count};
+use crate::agent::state;
+use crate::api::{ApiError, ErrorCode, Progress, StepState};
+
+/// Time between two looks.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Time for a node to say how its services stand.
+const ASK_WITHIN: Duration = Duration::from_secs(2);
+/// Services asked for at a time.
+const ASKED_AT_ONCE: usize = 200;
+/// Services that are named with what is the matter when the time is over.
+const NAMED: usize = 5;
+
+/// Stops and starts a service that this node leads. It happens soon, in good order.
+pub(crate) fn restart(parts: &Parts, service: ServiceId) -> Result<(), ApiError> {
+    let volume = parts.map_view().service(&service).and_then(|s| s.spec.volume_id());
+    let volume = volume.ok_or_else(|| ApiError::not_found("the service is gone"))?;
+    still_master(parts, volume)?;
+    parts.ready.restart(service);
+    parts.wake.for_volume(volume);
+    Ok(())
+}
+
+/// How these services stand here.
+pub(crate) fn own(parts: &Parts, asked: &[ServiceId]) -> Vec<Standing> {
+    let (view, now) = (parts.map_view(), parts.now());
+    let instances: HashMap<_, _> =
+        locked(&parts.instances).iter().map(|i| (i.service, i.clone())).collect();
+    let standing = |service: &ServiceId| {
+        let spec = view.service(service).map(|listed| &listed.spec);
+        let runs = instances.get(service).map(|instance| Running {
+            for_ms: millis(now.saturating_since(instance.started)),
+            ready: parts.ready.has(*service, instance.epoch),
+            current: spec.is_some_and(|spec| parts.is_current(spec)),
+        });
+        Standing {
+            service: *service,
+            known: spec.is_some(),
+            leads: spec
+                .and_then(ServiceSpec::volume_id)
+                .is_some_and(|volume| parts.holds(volume).is_some()),
+            runs,
+            failures: parts.events.failures_of(*service),
+        }
+    };
+    asked.iter().take(ASKED_AT_ONCE).map(standing).collect()
+}
+
+/// How these services stand with a node.
+pub(super) async fn with(
+    parts: &Parts,
+    node: StoreId,
+    services: &[ServiceId],
+) -> Result<Vec<Standing>, ApiError> {
+    let mut all = Vec::new();
+    for some in services.chunks(ASKED_AT_ONCE) {
+        if node == parts.me {
+            all.extend(own(parts, some));
+            continue;
+        }
+        match ask(parts, node, &Request::Standings(some.to_vec()), ASK_WITHIN).await? {
+            Reply::Standings(standings) => all.extend(standings),
+            other => return Err(rpc_client::nonsense(&other)),
+        }
+    }
+    Ok(all)
+}
+
+/// Waits until each service is as it is wanted, and tells what is waited for whenever that changes.
+pub(super) async fn wait(
+    parts: &Arc<Parts>,
+    wanted: &[ServiceSpec],
+    within: Duration,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<(), ApiError> {
+    let began = parts.now();
+    let mut left: BTreeMap<ServiceId, (&ServiceSpec, String)> =
+        wanted.iter().map(|spec| (spec.id, (spec, String::new()))).collect();
+    loop {
+        let elapsed = parts.now().saturating_since(began);
+        let tell = |service: &Name, text: &str, state| {
+            let (step, text) = (service.to_string(), text.to_owned());
+            // A caller that is slow or gone misses lines.
+            drop(progress.try_send(Progress { step, text, state, elapsed_ms: millis(elapsed) }));
+        };
+        let reasons = reasons(parts, left.values().map(|(spec, _)| *spec)).await;
+        left.retain(|id, (spec, said)| match reasons.get(id) {
+            Some(why) => {
+                if said != why {
+                    tell(&spec.name, why, StepState::Started);
+                    said.clone_from(why);
+                }
+                true
+            }
+            None => {
+                let text = if spec.stopped { "is stopped" } else { "answers" };
+                tell(&spec.name, text, StepState::Done);
+                false
+            }
+        });
+        if left.is_empty() {
+            return Ok(());
+        }
+        if elapsed >= within {
+            return Err(late(within, left.values().map(|(spec, why)| (&spec.name, why.as_str()))));
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+fn late<'a>(within: Duration, left: impl Iterator<Item = (&'a Name, &'a str)> + Clone) -> ApiError {
+    let named: Vec<_> =
+        left.clone().take(NAMED).map(|(name, why)| format!("{name}: {why}")).collect();
+    let more = left.clone().count().saturating_sub(NAMED);
+    let more = if more == 0 { String::new() } else { format!("; and {more} more") };
+    let within = humantime::format_duration(within);
+    let text = format!("not as it is wanted after {within}: {}{more}", named.join("; "));
+    let name = left.map(|(name, _)| name.as_str()).next().unwrap_or("NAME");
+    ApiError::new(ErrorCode::TimedOut, text).hint(format!(
+        "it is tried on; see flocker service show {name}, flocker service logs {name}"
+    ))
+}
+
+/// What each service that is not as it is wanted waits for.
+async fn reasons<'a>(
+    parts: &Parts,
+    wanted: impl Iterator<Item = &'a ServiceSpec>,
+) -> BTreeMap<ServiceId, String> {
+    let mut at: BTreeMap<StoreId, Vec<&'a ServiceSpec>> = BTreeMap::new();
+    let mut reasons = BTreeMap::new();
+    for spec in wanted {
+        let Some(volume) = spec.volume_id() else {
+            let count = stateless::count(
+                parts,
+                spec.id,
+                state::stateless::definition(&parts.map_view(), spec),
+            );
+            let unable = stateless::unable(parts, spec.id);
+            let unable: Vec<Name> = unable.into_iter().map(|node| parts.name_of(node)).collect();
+            reasons.extend(reason_of_many(spec, count, &unable).map(|why| (spec.id, why)));
+            continue;
+        };
+        let here = parts.holds(volume).map(|_| parts.me);
+        match here.or_else(|| remote_master(parts, volume)) {
+            Some(master) => at.entry(master).or_default().push(spec),
+            None => drop(reasons.insert(spec.id, "no node leads its volume yet".to_owned())),
+        }
+    }
+    for (node, specs) in at {
+        let ids: Vec<ServiceId> = specs.iter().map(|spec| spec.id).collect();
+        let (name, standings) = (parts.name_of(node), with(parts, node, &ids).await);
+        for spec in specs {
+            let why = match &standings {
+                Ok(all) => reason(spec, &name, all.iter().find(|it| it.service == spec.id)),
+                Err(error) => Some(error.message.clone()),
+            };
+            reasons.extend(why.map(|why| (spec.id, why)));
+        }
+    }
+    reasons
+}
+
+/// The same of a service without a volume. `unable` are the nodes that failed to run it.
+fn reason_of_many(
+    wanted: &ServiceSpec,
+    Count { serving, others }: Count,
+    unable: &[Name],
+) -> Option<String> {
+    if wanted.stopped {
+        let left = serving.saturating_add(others);
+        return (left > 0).then(|| format!("{left} instances are being stopped"));
+    }
+    let all = wanted.instances;
+    if serving < all {
+        let failed = unable.iter().take(NAMED).map(Name::as_str).collect::<Vec<_>>().join(", ");
+        let failed = if failed.is_empty() { failed } else { format!("; it fails on {failed}") };
+        return Some(format!("{serving} of {all} instances answer as is wanted{failed}"));
+    }
+    (others > 0).then(|| format!("{others} more are being stopped"))
+}
+
+/// Why a service is not as it is wanted, as the node that leads its volume sees it.
+fn reason(wanted: &ServiceSpec, node: &Name, standing: Option<&Standing>) -> Option<String> {
+    let Some(standing) = standing.filter(|standing| standing.known) else {
+        return Some(format!("{node} has not heard of it yet"));
+    };
+    let failure = standing.failures.first().map(|failure| failure.text.as_str());
+    match standing.runs {
+        None if wanted.stopped => None,
+        Some(_) if wanted.stopped => Some(format!("it is being stopped on {node}")),
+        _ if !standing.leads => Some(format!("{node} has no lease of its volume at the moment")),
+        Some(Running { current: false, .. }) => Some(format!("it is to be started anew on {node}")),
+        Some(Running { ready: true, .. }) => None,
+        Some(_) => Some(match failure {
+            Some(why) => format!("it started on {node} and does not answer yet; before: {why}"),
+            None => format!("it started on {node} and does not answer yet"),
+        }),
+        None => Some(match failure {
+            Some(why) => format!("it does not run on {node}: {why}"),
+            None => format!("it is about to start on {node}"),
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flocker_base::{VolumeId, WallTime};
+    use flocker_gossip::model::{EngineKind, VolumeMount};
+
+    use super::*;
+    use crate::api::ServiceFailure;
+
+    fn spec(stopped: bool) -> ServiceSpec {
+        ServiceSpec {
+            id: ServiceId::from_bytes([1; 16]),
+            name: Name::new("tally").expect("a name"),
+            command: Vec::new(),
+            environment: BTreeMap::new(),
+            volume: Some(VolumeMount {
+                volume: VolumeId::from_bytes([2; 16]),
+                path: "/data".into(),
+            }),
+            health_path: None,
+            stop_grace: Duration::ZERO,
+            engine: EngineKind::Process,
+            instances: 3,
+            member: None,
+            stopped,
+            restarts: 0,
+            secrets: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn instances_are_waited_for_until_all_are_as_they_are_wanted() {
+        let why = |stopped, serving, others| {
+            let many = ServiceSpec { volume: None, ..spec(stopped) };
+            reason_of_many(&many, Count { serving, others }, &[]).unwrap_or_default()
+        };
+        assert_eq!(why(false, 2, 1), "2 of 3 instances answer as is wanted");
+        assert_eq!(why(false, 3, 1), "1 more are being stopped");
+        assert_eq!(why(false, 3, 0), "");
+        assert_eq!(why(true, 1, 1), "2 instances are being stopped");
+        assert_eq!(why(true, 0, 0), "");
+        let (many, failed) = (ServiceSpec { volume: None, ..spec(false) }, ["eu-1", "us-1"]);
+        let failed = failed.map(|name| Name::new(name).expect("a name"));
+        assert_eq!(
+            reason_of_many(&many, Count { serving: 1, others: 0 }, &failed).as_deref(),
+            Some("1 of 3 instances answer as is wanted; it fails on eu-1, us-1")
+        );
+    }
+
+    #[test]
+    fn each_reason_to_wait_is_told() {
+        let node = Name::new("eu-1").expect("a name");
+        let runs = |ready, current| Some(Running { for_ms: 1, ready, current });
+        let failure = ServiceFailure {
+            at: WallTime::from_millis(1),
+            node: node.clone(),
+            times: 1,
+            text: "no such program".to_owned(),
+        };
+        let standing = |leads, runs, failed: bool| Standing {
+            service: spec(false).id,
+            known: true,
+            leads,
+            runs,
+            failures: failed.then(|| failure.clone()).into_iter().collect(),
+        };
+        for (stopped, standing, says) in [
+            (false, standing(true, runs(true, true), true), None),
+            (false, standing(true, None, false), Some("about to start")),
+            (false, standing(true, None, true), Some("does not run on eu-1: no such program")),
+            (false, standing(true, runs(false, true), false), Some("does not answer yet")),
+            (false, standing(true, runs(true, false), false), Some("started anew")),
+            (false, standing(false, runs(true, true), false), Some("no lease")),
+            (true, standing(true, runs(true, true), false), Some("being stopped")),
+            (true, standing(false, None, false), None),
+        ] {
+            let why = reason(&spec(stopped), &node, Some(&standing));
+            match says {
+                Some(says) => assert!(why.as_deref().is_some_and(|w| w.contains(says)), "{why:?}"),
+                None => assert_eq!(why, None),
+            }
+        }
+        assert!(reason(&spec(false), &node, None).is_some_and(|why| why.contains("not heard")));
+    }
+
+    #[test]
+    fn a_wait_in_vain_says_what_stands_in_the_way_and_not_endlessly() {
+        let name = |n: usize| Name::new(format!("s{n}")).expect("a name");
+        let names: Vec<Name> = (0..50).map(name).collect();
+        let error = late(Duration::from_secs(5), names.iter().map(|name| (name, "no image")));
+        assert_eq!(error.code, ErrorCode::TimedOut);
+        assert!(error.message.contains("after 5s: s0: no image; s1: no image"), "{error}");
+        assert!(error.message.ends_with("and 45 more"), "{error}");
+        assert!(error.hint.contains("flocker service logs s0"), "{}", error.hint);
+    }
+}

@@ -1,0 +1,81 @@
+//! Routes that people add and remove by hand, beside those of deployments.
+
+use flocker_gossip::map::Edit;
+use flocker_gossip::model::{RouteKey, RouteSpec};
+
+use super::secrets;
+use crate::agent::context::Parts;
+use crate::agent::context::lookup::{find_service, member};
+use crate::api::{ApiError, ChangeKind, ErrorCode, RouteChanged, RouteRequest};
+use crate::manifest::route;
+
+/// Does what is asked of a route.
+pub(crate) fn handle(parts: &Parts, request: RouteRequest) -> Result<RouteChanged, ApiError> {
+    member(parts)?;
+    match request {
+        RouteRequest::Add { route, service, certificate, told, replace } => {
+            let key = parse(&route)?;
+            let route = key.to_string();
+            let id = find_service(parts, &service)?.id;
+            let spec = RouteSpec { key, service: id, certificate, told };
+            let change = add(parts, spec, replace)?;
+            Ok(RouteChanged { route, service: Some(service), change })
+        }
+        RouteRequest::Remove { route } => remove(parts, &route),
+    }
+}
+
+fn parse(text: &str) -> Result<RouteKey, ApiError> {
+    route::parse(text).map_err(|it| ApiError::new(ErrorCode::Usage, it.to_string()).hint(it.hint))
+}
+
+fn add(parts: &Parts, new: RouteSpec, replace: bool) -> Result<ChangeKind, ApiError> {
+    let (view, key) = (parts.map_view(), &new.key);
+    let usage = |text: String, hint: &str| Err(ApiError::new(ErrorCode::Usage, text).hint(hint));
+    match &new.certificate {
+        Some(_) if !route::may_be_tls(key) && !route::is_ssh(key) => {
+            return usage(format!("{key} has no use for a certificate"), "leave it out");
+        }
+        Some(name) => secrets::check_stored(parts, &view, name, key)?,
+        None if route::is_ssh(key) => {
+            let text = format!("{key} needs a key that the nodes prove themselves with");
+            return usage(text, "name the secret that has one: --ssh-key NAME");
+        }
+        None if route::needs_certificate(key) => {
+            let text = format!("{key} is within TLS, and there is no certificate for it");
+            return usage(text, "name the secret that has one: --certificate NAME");
+        }
+        None => {}
+    }
+    let others = view.routes().map(|it| &it.spec).filter(|it| it.key != *key);
+    secrets::check_key(key, new.certificate.as_ref(), others)?;
+    if let Some(other) = route::contested(key, view.routes().map(|it| &it.spec.key)) {
+        return Err(ApiError::new(ErrorCode::Busy, format!("{key} needs the port of {other}"))
+            .hint(format!("give it another, or remove that one: flocker route rm {other}")));
+    }
+    let change = match view.route(key).map(|it| &it.spec) {
+        None => ChangeKind::Created,
+        Some(there) if *there == new => return Ok(ChangeKind::Unchanged),
+        Some(there) if there.service != new.service && !replace => {
+            let of = view.service(&there.service).map(|it| it.spec.name.to_string());
+            let of = of.as_deref().unwrap_or("a service that is gone");
+            return Err(ApiError::new(ErrorCode::Busy, format!("{key} leads to {of}"))
+                .hint("have it lead elsewhere from now on with --replace"));
+        }
+        Some(_) => ChangeKind::Changed,
+    };
+    secrets::write(parts, vec![Edit::PutRoute(new)])?;
+    Ok(change)
+}
+
+fn remove(parts: &Parts, text: &str) -> Result<RouteChanged, ApiError> {
+    let (view, key) = (parts.map_view(), parse(text)?);
+    let there = view.route(&key).ok_or_else(|| {
+        ApiError::not_found(format!("there is no route {key}"))
+            .hint("see which there are: flocker route ls")
+    })?;
+    let service = view.service(&there.spec.service).map(|it| it.spec.name.clone());
+    let route = key.to_string();
+    secrets::write(parts, vec![Edit::DeleteRoute(key)])?;
+    Ok(RouteChanged { route, service, change: ChangeKind::Removed })
+}

@@ -1,0 +1,253 @@
+//! Secrets: what people ask about them, and their values for the services that start here. A value leaves
+//! this module only towards an engine. No answer, event, error or line of the log may have one in it.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use flocker_base::Protocol;
+use flocker_base::clock::millis;
+use flocker_gossip::map::{Edit, MapView};
+use flocker_gossip::model::{RouteKey, RouteSpec, SecretName, SecretSpec, ServiceSpec};
+use flocker_proxy::{Certificate, SshKey};
+
+use crate::agent::context::Parts;
+use crate::agent::context::lookup::member;
+use crate::api::{
+    ApiError, Change, ChangeKind, ChangedRecord, ErrorCode, SecretChanged, SecretList, SecretReply,
+    SecretRequest, SecretStatus,
+};
+use crate::manifest::{
+    Deployment, RouteDraft, SecretDraft, SecretSource, SecretValue, did_you_mean,
+};
+
+/// What is asked about secrets.
+pub(crate) fn handle(parts: &Parts, request: SecretRequest) -> Result<SecretReply, ApiError> {
+    member(parts)?;
+    let view = parts.map_view();
+    let (name, change) = match request {
+        SecretRequest::List => return Ok(SecretReply::Secrets(list(parts, &view))),
+        SecretRequest::Set { name, value } => {
+            for route in ending_tls(&view, &name) {
+                fits(&name, value.bytes(), &route.key)?;
+            }
+            let (edit, change) = set(parts, &view, &name, &value)?;
+            write(parts, edit.into_iter().collect())?;
+            (name, change)
+        }
+        SecretRequest::Remove { name } => {
+            view.secret(&name).ok_or_else(|| unknown(&view, &name))?;
+            let users = users(&view, &name);
+            if !users.is_empty() {
+                let text = format!("secret {name} is used by {}", users.join(", "));
+                return Err(ApiError::new(ErrorCode::Busy, text)
+                    .hint("remove these first, or deploy them without it"));
+            }
+            write(parts, vec![Edit::DeleteSecret(name.clone())])?;
+            (name, ChangeKind::Removed)
+        }
+    };
+    let services = readers(&view, &name).collect();
+    Ok(SecretReply::Changed(SecretChanged { secret: name, change, services }))
+}
+
+/// Writes these edits, if there are any.
+pub(crate) fn write(parts: &Parts, edits: Vec<Edit>) -> Result<(), ApiError> {
+    if !edits.is_empty() {
+        parts.map.edit(edits).map_err(|e| ApiError::internal(e.to_string()))?;
+    }
+    Ok(())
+}
+
+fn list(parts: &Parts, view: &MapView) -> SecretList {
+    let now = parts.clock.wall();
+    let status = |spec: &SecretSpec| SecretStatus {
+        name: spec.name.clone(),
+        changed_ms_ago: millis(now.saturating_since(spec.changed)),
+        services: users(view, &spec.name),
+    };
+    SecretList { secrets: view.secrets().map(|it| status(&it.spec)).collect() }
+}
+
+/// The services that read a secret.
+fn readers(view: &MapView, name: &SecretName) -> impl Iterator<Item = String> {
+    let reads = |service: &ServiceSpec| service.secrets.iter().any(|it| it.secret == *name);
+    view.services().map(|it| &it.spec).filter(move |it| reads(it)).map(|it| it.name.to_string())
+}
+
+/// The routes whose certificate a secret is.
+fn ending_tls<'a>(view: &'a MapView, name: &'a SecretName) -> impl Iterator<Item = &'a RouteSpec> {
+    view.routes().map(|it| &it.spec).filter(move |it| it.certificate.as_ref() == Some(name))
+}
+
+/// The services that read a secret, or have routes whose certificate it is.
+fn users(view: &MapView, name: &SecretName) -> Vec<String> {
+    let routed = ending_tls(view, name).filter_map(|route| view.service(&route.service));
+    let routed = routed.map(|it| it.spec.name.to_string());
+    readers(view, name).chain(routed).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// The edit that gives a secret this value; none if it has it.
+fn set(
+    parts: &Parts,
+    view: &MapView,
+    name: &SecretName,
+    value: &SecretValue,
+) -> Result<(Option<Edit>, ChangeKind), ApiError> {
+    let key = parts.certificate.sealing_key().map_err(no_key)?;
+    let present = view.secret(name);
+    // One that can't be opened any more is replaced like any other.
+    let opened = present.and_then(|it| key.open(name, &it.spec.sealed).ok());
+    if opened.is_some_and(|opened| *opened == *value.bytes()) {
+        return Ok((None, ChangeKind::Unchanged));
+    }
+    let sealed = key.seal(name, value.bytes(), parts.random32()).map_err(|error| {
+        ApiError::new(ErrorCode::Usage, format!("secret {name}: {error}"))
+            .hint("put what is larger into the service's volume or image")
+    })?;
+    let change = if present.is_some() { ChangeKind::Changed } else { ChangeKind::Created };
+    let spec = SecretSpec { name: name.clone(), sealed, changed: parts.clock.wall() };
+    Ok((Some(Edit::PutSecret(spec)), change))
+}
+
+fn no_key(why: String) -> ApiError {
+    ApiError::new(ErrorCode::NotPermitted, why)
+        .hint("start every node with the same --secrets-key FILE: see 'flocker help up'")
+}
+
+fn unknown(view: &MapView, name: &SecretName) -> ApiError {
+    let near = did_you_mean(name.as_str(), view.secrets().map(|it| it.spec.name.as_str()));
+    let near = near.map_or_else(String::new, |near| format!("{near} "));
+    ApiError::not_found(format!("there is no secret {name}"))
+        .hint(format!("{near}set it with 'flocker secret set {name}'"))
+}
+
+/// What a deployment does to secrets. Its services read none that is nowhere.
+pub(crate) fn deployed(
+    parts: &Parts,
+    deployment: &Deployment,
+) -> Result<(Vec<Edit>, Vec<Change>), ApiError> {
+    let view = parts.map_view();
+    let (mut edits, mut changes) = (Vec::new(), Vec::new());
+    for SecretDraft { name, source } in &deployment.secrets {
+        let change = match source {
+            SecretSource::External => {
+                view.secret(name).ok_or_else(|| unknown(&view, name))?;
+                continue;
+            }
+            SecretSource::Value(value) => {
+                let goes = |it: &RouteSpec| {
+                    let of = view.service(&it.service).map(|it| &it.spec.name);
+                    deployment.services.iter().any(|it| Some(&it.name) == of)
+                };
+                for route in ending_tls(&view, name).filter(|it| !goes(it)) {
+                    fits(name, value.bytes(), &route.key)?;
+                }
+                let (edit, change) = set(parts, &view, name, value)?;
+                edits.extend(edit);
+                change
+            }
+            SecretSource::File(_) | SecretSource::Environment(_) => {
+                let text = format!("secret {name} comes without its value");
+                return Err(ApiError::new(ErrorCode::Usage, text).hint(
+                    "who reads a deployment file puts the values in: 'flocker deploy' does",
+                ));
+            }
+        };
+        changes.push(Change { record: ChangedRecord::Secret, name: name.to_string(), change });
+    }
+    for route in &deployment.routes {
+        check_certificate(parts, &view, deployment, route)?;
+        let stays = |it: &&RouteSpec| {
+            let of = view.service(&it.service).map(|it| &it.spec.name);
+            !deployment.services.iter().any(|it| Some(&it.name) == of)
+        };
+        let others = view.routes().map(|it| &it.spec).filter(stays);
+        check_key(&route.key, route.certificate.as_ref(), others)?;
+    }
+    let known = |name: &SecretName| deployment.secrets.iter().any(|it| it.name == *name);
+    let mut used = deployment.services.iter().flat_map(|it| &it.secrets).map(|it| &it.secret);
+    match used.find(|name| !known(name) && view.secret(name).is_none()) {
+        Some(name) => Err(unknown(&view, name)),
+        None => Ok((edits, changes)),
+    }
+}
+
+/// Refuses a route with a certificate that no client would take, or that is none.
+fn check_certificate(
+    parts: &Parts,
+    view: &MapView,
+    deployment: &Deployment,
+    route: &RouteDraft,
+) -> Result<(), ApiError> {
+    let Some(name) = &route.certificate else { return Ok(()) };
+    let mut given = deployment.secrets.iter().filter(|it| it.name == *name);
+    match given.find_map(|it| match &it.source {
+        SecretSource::Value(value) => Some(value.bytes()),
+        _ => None,
+    }) {
+        Some(value) => fits(name, value, &route.key),
+        None => check_stored(parts, view, name, &route.key),
+    }
+}
+
+/// The same for a secret that there is already.
+pub(crate) fn check_stored(
+    parts: &Parts,
+    view: &MapView,
+    name: &SecretName,
+    route: &RouteKey,
+) -> Result<(), ApiError> {
+    let secret = view.secret(name).ok_or_else(|| unknown(view, name))?;
+    let key = parts.certificate.sealing_key().map_err(no_key)?;
+    let value = key.open(name, &secret.spec.sealed);
+    fits(name, &value.map_err(|e| no_certificate(name, route, &e))?, route)
+}
+
+/// Refuses a route whose clients see another key than those of the port's other routes: they see it before they
+/// say whom they want.
+pub(crate) fn check_key<'a>(
+    route: &RouteKey,
+    secret: Option<&SecretName>,
+    mut others: impl Iterator<Item = &'a RouteSpec>,
+) -> Result<(), ApiError> {
+    let RouteKey::Said { protocol: Protocol::Ssh, port, .. } = route else { return Ok(()) };
+    let differs = |it: &&RouteSpec| {
+        let is_there = matches!(&it.key, RouteKey::Said { protocol: Protocol::Ssh, port: other, .. } if other == port);
+        is_there && it.certificate.as_ref() != secret
+    };
+    let Some(RouteSpec { key, certificate: Some(name), .. }) = others.find(differs) else {
+        return Ok(());
+    };
+    let text = format!("{route}: the clients of port {port} see another key");
+    Err(ApiError::new(ErrorCode::BadManifest, text).hint(format!(
+        "name the secret {name}, as {key} does, or take another port, such as with 'ssh://anna@:2222'"
+    )))
+}
+
+/// Refuses the value of a secret that nodes can't prove themselves with to the clients of this route.
+fn fits(name: &SecretName, value: &[u8], route: &RouteKey) -> Result<(), ApiError> {
+    let certificate = match route {
+        RouteKey::Said { protocol: Protocol::Ssh, .. } => {
+            return SshKey::from_openssh(value).map(drop).map_err(|error| {
+                let text = format!("{route}: secret {name}: {error}");
+                ApiError::new(ErrorCode::BadManifest, text).hint(
+                    "the secret is the file that 'ssh-keygen -t ed25519 -N \"\" -f FILE' writes",
+                )
+            });
+        }
+        RouteKey::HttpHost(_) | RouteKey::TcpPort(_) => return Ok(()),
+        RouteKey::TlsName(_) | RouteKey::Said { .. } => Certificate::from_pem(value),
+    };
+    match (certificate, route) {
+        (Ok(certificate), RouteKey::TlsName(host)) if !certificate.is_for(host) => {
+            Err(no_certificate(name, route, &format!("its certificate is not for {host}")))
+        }
+        (Ok(_), _) => Ok(()),
+        (Err(error), _) => Err(no_certificate(name, route, &error)),
+    }
+}
+
+fn no_certificate(name: &SecretName, route: &RouteKey, why: &dyn Display) -> ApiError {
+    ApiError::new(ErrorCode::BadManifest, format!("{route}: secret {name}: {why}"))
+        .hint("the secret is a text in PEM: the certificate, those above it, and the private key")
+}

@@ -1,0 +1,469 @@
+//! What people ask of one service, from any node, and what a deployment would change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::{Name, StoreId, VolumeId};
+use flocker_gossip::map::Amendment;
+use flocker_gossip::model::{RouteKey, ServiceSpec};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::spec_diff::{Line, changes, of_service, of_volume};
+use super::{AgentOperations, existing, rollout, secrets, stats};
+use crate::agent::context::Parts;
+use crate::agent::context::lookup::{self, find_service};
+use crate::agent::context::nodes::candidates;
+use crate::agent::context::replicas::copies;
+use crate::agent::context::rpc_client::{self, ask};
+use crate::agent::deploy::{self, Existing, Plan};
+use crate::agent::rpc::{Reply, Request, Standing};
+use crate::agent::service::stateless;
+use crate::agent::volume::pending_edits::{self, Outcome, master_of};
+use crate::api::{
+    ApiError, Change, ChangeKind, ChangedRecord, ErrorCode, FieldChange, Operations as _,
+    PlanReply, PlannedChange, Progress, ServiceChanged, ServiceDetails, ServiceReply,
+    ServiceRequest,
+};
+use crate::manifest::{Deployment, MAX_INSTANCES};
+
+/// Time for a node to take an order.
+const ASK_WITHIN: Duration = Duration::from_secs(5);
+/// Time for a service to stop, beside its own grace, or to answer once it is to run.
+const SETTLED_WITHIN: Duration = Duration::from_secs(90);
+/// The longest that anybody may wait for services.
+const LONGEST_WAIT: Duration = Duration::from_secs(86_400);
+/// About so many instances end at the same time.
+const AT_ONCE: u16 = 16;
+/// The most failures told.
+const MOST_FAILURES: usize = 5;
+
+/// Does what was asked.
+pub(super) async fn run(
+    ops: &AgentOperations,
+    request: ServiceRequest,
+    progress: mpsc::Sender<Progress>,
+) -> Result<ServiceReply, ApiError> {
+    let parts = &ops.parts;
+    lookup::member(parts)?;
+    let changed = match request {
+        ServiceRequest::Show { service } => {
+            return details(ops, &service).await.map(Box::new).map(ServiceReply::Details);
+        }
+        ServiceRequest::Stats { services } => {
+            return stats::everywhere(parts, services).await.map(ServiceReply::Stats);
+        }
+        ServiceRequest::Await { services, within_ms } => {
+            // Of a set there are the members alone.
+            let named = services.iter().map(|name| match &members_of(parts, name)[..] {
+                [] => find_service(parts, name).map(|it| vec![it]),
+                members => Ok(members.to_vec()),
+            });
+            let specs = named.collect::<Result<Vec<_>, _>>()?.concat();
+            let within = Duration::from_millis(within_ms).min(LONGEST_WAIT);
+            rollout::wait(parts, &specs, within, &progress).await?;
+            let stopped = specs.iter().filter(|spec| spec.stopped).count();
+            let text = match (specs.len() - stopped, stopped) {
+                (running, 0) => format!("{running} of {running} services answer"),
+                (running, stopped) => format!("{running} services answer, {stopped} are stopped"),
+            };
+            ServiceChanged { services, text }
+        }
+        ServiceRequest::Restart { service } => restart(parts, &service, &progress).await?,
+        ServiceRequest::Stop { service } => set_stopped(parts, &service, true, &progress).await?,
+        ServiceRequest::Start { service } => set_stopped(parts, &service, false, &progress).await?,
+        ServiceRequest::Scale { service, instances } => {
+            scale(parts, &service, instances, &progress).await?
+        }
+    };
+    Ok(ServiceReply::Changed(changed))
+}
+
+async fn restart(
+    parts: &Arc<Parts>,
+    name: &Name,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<ServiceChanged, ApiError> {
+    let spec = find_service(parts, name)?;
+    if spec.stopped {
+        let text = format!("service {name} is stopped");
+        return Err(ApiError::new(ErrorCode::Usage, text)
+            .hint(format!("start it: flocker service start {name}")));
+    }
+    let Some(volume) = spec.volume_id() else {
+        return replace_all(parts, spec, progress).await;
+    };
+    let master = lookup::master(parts, volume)?;
+    if master == parts.me {
+        rollout::restart(parts, spec.id)?;
+    } else {
+        match ask(parts, master, &Request::Restart(spec.id), ASK_WITHIN).await? {
+            Reply::Done => {}
+            other => return Err(rpc_client::nonsense(&other)),
+        }
+    }
+    rollout::wait(parts, &[spec], SETTLED_WITHIN, progress).await?;
+    let text = format!("service {name} was started anew on {}", parts.name_of(master));
+    Ok(ServiceChanged { services: vec![name.clone()], text })
+}
+
+/// Has every instance of a service without a volume replaced, one after the other.
+async fn replace_all(
+    parts: &Arc<Parts>,
+    spec: ServiceSpec,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<ServiceChanged, ApiError> {
+    let wanted = ServiceSpec { restarts: spec.restarts.wrapping_add(1), ..spec };
+    amend(parts, &wanted).await?;
+    let replacing = wanted.stop_grace.saturating_add(SETTLED_WITHIN);
+    let within = replacing.saturating_mul(wanted.instances.into()).min(LONGEST_WAIT);
+    let name = wanted.name.clone();
+    rollout::wait(parts, &[wanted], within, progress).await?;
+    let text = format!("every instance of {name} was started anew");
+    Ok(ServiceChanged { services: vec![name], text })
+}
+
+/// Has the service's definition changed, and waits until this node knows it.
+async fn amend(parts: &Arc<Parts>, wanted: &ServiceSpec) -> Result<(), ApiError> {
+    let (view, name) = (parts.map_view(), &wanted.name);
+    let listed = view.service(&wanted.id).ok_or_else(|| ApiError::not_found("it is gone"))?;
+    let outcome =
+        pending_edits::amend_service(parts, wanted, Amendment::to(listed, wanted)).await?;
+    if let Outcome::Waits { number, why } = outcome {
+        let text = format!("service {name} stays as it is until its volume's master knows: {why}");
+        return Err(ApiError::new(ErrorCode::TimedOut, text).hint(format!(
+            "the order waits as edit {number}: flocker pending ls, flocker pending drop {number}"
+        )));
+    }
+    let is_so = |it: &ServiceSpec| {
+        (it.stopped, it.restarts, it.instances)
+            == (wanted.stopped, wanted.restarts, wanted.instances)
+    };
+    parts.until_map(|map| map.service(&wanted.id).is_none_or(|it| is_so(&it.spec))).await;
+    parts.wake.for_all();
+    Ok(())
+}
+
+async fn set_stopped(
+    parts: &Arc<Parts>,
+    name: &Name,
+    stopped: bool,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<ServiceChanged, ApiError> {
+    let spec = find_service(parts, name)?;
+    let services = vec![name.clone()];
+    if spec.stopped == stopped {
+        let state = if stopped { "stopped already" } else { "not stopped" };
+        return Ok(ServiceChanged { services, text: format!("service {name} is {state}") });
+    }
+    let wanted = ServiceSpec { stopped, ..spec };
+    amend(parts, &wanted).await?;
+    let within = SETTLED_WITHIN + if stopped { wanted.stop_grace } else { Duration::ZERO };
+    let has_volume = wanted.volume.is_some();
+    rollout::wait(parts, &[wanted], within, progress).await?;
+    let text = if stopped && has_volume {
+        format!("service {name} is stopped; its volume is kept and replicated as ever")
+    } else if stopped {
+        format!("service {name} is stopped")
+    } else {
+        format!("service {name} answers")
+    };
+    Ok(ServiceChanged { services, text })
+}
+
+/// Has so many instances of a service run, and waits until they do.
+async fn scale(
+    parts: &Arc<Parts>,
+    name: &Name,
+    instances: u32,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<ServiceChanged, ApiError> {
+    let instances = number_of(name, instances)?;
+    let size = members_of(parts, name).len();
+    if size > 0 {
+        let text = format!("{name} is a set of {size}, each with a volume of its own");
+        return Err(ApiError::new(ErrorCode::Usage, text).hint(format!(
+            "write 'instances: {instances}' into 'x-flocker' of {name} in its file, and deploy that"
+        )));
+    }
+    let spec = find_service(parts, name)?;
+    check_without_volume(&spec)?;
+    let services = vec![name.clone()];
+    let changed = spec.instances.abs_diff(instances);
+    let wanted = ServiceSpec { instances, ..spec };
+    if changed > 0 {
+        amend(parts, &wanted).await?;
+    }
+    if wanted.stopped {
+        let text = format!(
+            "service {name} is stopped; once it is started, {instances} of it run: flocker service \
+             start {name}"
+        );
+        return Ok(ServiceChanged { services, text });
+    }
+    // Those that end finish what they have, some at a time.
+    let once = SETTLED_WITHIN.saturating_add(wanted.stop_grace);
+    let within = once.saturating_mul(u32::from(1 + changed / AT_ONCE)).min(LONGEST_WAIT);
+    rollout::wait(parts, &[wanted], within, progress).await?;
+    let text = match instances {
+        1 => format!("1 instance of {name} answers"),
+        _ => format!("{instances} instances of {name} answer"),
+    };
+    Ok(ServiceChanged { services, text })
+}
+
+fn number_of(name: &Name, instances: u32) -> Result<u16, ApiError> {
+    let usage = |text: String| ApiError::new(ErrorCode::Usage, text);
+    if instances == 0 {
+        return Err(usage(format!("0 instances of {name} would be none at all")).hint(format!(
+            "stop it until you start it again: flocker service stop {name}; or forget it: flocker \
+             service rm {name}"
+        )));
+    }
+    u16::try_from(instances).ok().filter(|number| *number <= MAX_INSTANCES).ok_or_else(|| {
+        usage(format!("{instances} instances of {name} are too many"))
+            .hint(format!("at most {MAX_INSTANCES} of one service run"))
+    })
+}
+
+/// The members of the set of this name; none if there is no such set.
+fn members_of(parts: &Parts, name: &Name) -> Vec<ServiceSpec> {
+    let of_set = |it: &ServiceSpec| it.member.as_ref().is_some_and(|member| member.set == *name);
+    let view = parts.map_view();
+    view.services().map(|it| &it.spec).filter(|it| of_set(it)).cloned().collect()
+}
+
+fn check_without_volume(service: &ServiceSpec) -> Result<(), ApiError> {
+    let name = &service.name;
+    let (text, hint) = match (&service.member, &service.volume) {
+        (Some(member), _) => (
+            format!(
+                "{name} is one of the set {0}, each of which has a volume of its own",
+                member.set
+            ),
+            format!(
+                "say how many there are in 'instances' of {0} in its file, and deploy that",
+                member.set
+            ),
+        ),
+        (None, Some(_)) => (
+            format!("service {name} has a volume, and that is used in one place at a time"),
+            format!(
+                "with a volume each it can run several times: remove it (flocker service rm {name}, its \
+                 volume stays), and deploy it with 'instances' in 'x-flocker'"
+            ),
+        ),
+        (None, None) => return Ok(()),
+    };
+    Err(ApiError::new(ErrorCode::Usage, text).hint(hint))
+}
+
+async fn details(ops: &AgentOperations, name: &Name) -> Result<ServiceDetails, ApiError> {
+    let parts = &ops.parts;
+    let spec = find_service(parts, name)?;
+    let (status, standings) = tokio::join!(ops.status(), standings(parts, &spec));
+    let mut status = status?;
+    let at = status.services.iter().position(|it| it.id == spec.id);
+    let service = at.map(|at| status.services.swap_remove(at));
+    let service = service.ok_or_else(|| ApiError::not_found(format!("{name} is gone")))?;
+    let running_for_ms = standings.iter().filter_map(|it| it.runs).map(|runs| runs.for_ms).min();
+    let mut failures: Vec<_> = standings.into_iter().flat_map(|it| it.failures).collect();
+    failures.sort_by_key(|failure| std::cmp::Reverse(failure.at));
+    failures.truncate(MOST_FAILURES);
+    let lines = of_service(&spec, service.volume.as_ref().map_or("?", Name::as_str));
+    let routes = status.routes.into_iter().filter(|route| route.service == service.name);
+    Ok(ServiceDetails {
+        stopped: spec.stopped,
+        running_for_ms,
+        definition: lines.into_iter().map(Line::shown).collect(),
+        routes: routes.map(|route| route.route).collect(),
+        volume: status.volumes.into_iter().find(|it| Some(it.id) == spec.volume_id()),
+        failures,
+        status: service,
+    })
+}
+
+/// How the service stands with each node that may run it or did: each has its own failures.
+async fn standings(parts: &Arc<Parts>, spec: &ServiceSpec) -> Vec<Standing> {
+    let view = parts.map_view();
+    let nodes: Vec<StoreId> = match spec.volume_id() {
+        None => {
+            let failed = stateless::unable(parts, spec.id).into_iter();
+            stateless::nodes_of(parts, spec.id)
+                .into_iter()
+                .chain(failed)
+                .chain([parts.me])
+                .collect()
+        }
+        Some(id) => {
+            let (placement, volume) = (parts.placement(id), view.volume(&id));
+            let holders = volume.map(|volume| copies(&volume.spec, placement.as_ref()).to_vec());
+            holders.into_iter().flatten().chain(master_of(parts, id)).collect()
+        }
+    };
+    let mut asked = JoinSet::new();
+    for node in nodes
+        .into_iter()
+        .collect::<BTreeSet<StoreId>>()
+        .into_iter()
+        .filter(|node| parts.lives(*node))
+    {
+        let (parts, service) = (Arc::clone(parts), spec.id);
+        asked.spawn(async move { rollout::with(&parts, node, &[service]).await });
+    }
+    // Who does not answer says nothing.
+    asked.join_all().await.into_iter().flatten().flatten().collect()
+}
+
+/// What the deployment would do now.
+pub(super) fn plan(parts: &Parts, deployment: &Deployment) -> Result<PlanReply, ApiError> {
+    lookup::member(parts)?;
+    let existing = existing(parts);
+    let (now, candidates) = (parts.clock.wall(), candidates(parts));
+    let (_, secrets) = secrets::deployed(parts, deployment)?;
+    let plan = deploy::plan(deployment, &existing, &candidates, now, || parts.random10())?;
+    let places = |stores: &[StoreId]| {
+        let names: Vec<String> = stores.iter().map(|it| parts.name_of(*it).to_string()).collect();
+        names.join(", ")
+    };
+    let mut reply = compared(&existing, plan, places);
+    let planned = secrets.into_iter().map(|Change { record, name, change }| PlannedChange {
+        record,
+        name,
+        change,
+        fields: Vec::new(),
+    });
+    reply.changes.splice(0..0, planned);
+    Ok(reply)
+}
+
+/// Compares what there is with what would be.
+fn compared(existing: &Existing, plan: Plan, places: impl Fn(&[StoreId]) -> String) -> PlanReply {
+    let volumes = existing.volumes.values().chain(&plan.volumes);
+    let volumes: BTreeMap<VolumeId, &Name> = volumes.map(|it| (it.id, &it.name)).collect();
+    let volume_of = |service: &ServiceSpec| {
+        let name = service.volume_id().and_then(|id| volumes.get(&id));
+        name.map_or("?", |name| name.as_str())
+    };
+    let services = existing.services.values().chain(&plan.services);
+    let services: BTreeMap<_, &Name> = services.map(|it| (it.id, &it.name)).collect();
+    let leads_to = |service| services.get(&service).map(|name| name.to_string());
+    let mut fields: BTreeMap<(u8, String), Vec<FieldChange>> = BTreeMap::new();
+    for new in &plan.volumes {
+        let old = existing.volumes.get(&new.name);
+        let before = old.map(|old| of_volume(&old.policy)).unwrap_or_default();
+        let mut differs = changes(&before, &of_volume(&new.policy));
+        if old.is_none() {
+            let after = Some(places(&new.birth.replicas));
+            differs.push(FieldChange { field: "copies on".to_owned(), before: None, after });
+        }
+        fields.insert((kind(ChangedRecord::Volume), new.name.to_string()), differs);
+    }
+    for new in &plan.services {
+        let old = existing.services.get(&new.name);
+        let before = old.map(|old| of_service(old, volume_of(old))).unwrap_or_default();
+        let differs = changes(&before, &of_service(new, volume_of(new)));
+        fields.insert((kind(ChangedRecord::Service), new.name.to_string()), differs);
+    }
+    for new in &plan.routes {
+        let before = existing.routes.get(&new.key).and_then(|old| leads_to(old.service));
+        let after = leads_to(new.service);
+        let differs = vec![FieldChange { field: "leads to".to_owned(), before, after }];
+        fields.insert((kind(ChangedRecord::Route), RouteKey::to_string(&new.key)), differs);
+    }
+    let removed = removed(existing, &plan);
+    let planned = plan.changes.into_iter().map(|change| {
+        let fields = fields.remove(&(kind(change.record), change.name.clone()));
+        debug_assert!(fields.is_some() == (change.change != ChangeKind::Unchanged));
+        let fields = fields.unwrap_or_default();
+        PlannedChange { record: change.record, name: change.name, change: change.change, fields }
+    });
+    PlanReply { changes: planned.chain(removed).collect(), warnings: plan.shortfalls }
+}
+
+/// The members that a smaller set loses, each with its routes.
+fn removed(existing: &Existing, plan: &Plan) -> Vec<PlannedChange> {
+    let gone = |record, name| {
+        let fields = Vec::new();
+        PlannedChange { record, name, change: ChangeKind::Removed, fields }
+    };
+    let of = |service: &ServiceSpec| {
+        let stays = |key: &RouteKey| plan.routes.iter().any(|route| route.key == *key);
+        let routes = existing.routes.values().filter(|it| it.service == service.id);
+        let routes = routes.filter(|it| !stays(&it.key)).map(|it| it.key.to_string());
+        let routes = routes.map(|name| gone(ChangedRecord::Route, name));
+        [gone(ChangedRecord::Service, service.name.to_string())].into_iter().chain(routes).collect()
+    };
+    plan.surplus.iter().flat_map(|service| -> Vec<_> { of(service) }).collect()
+}
+
+const fn kind(record: ChangedRecord) -> u8 {
+    record as u8
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use flocker_base::ServiceId;
+    use flocker_gossip::model::{EngineKind, RouteSpec, SetMember, VolumeMount};
+
+    use super::*;
+
+    fn web() -> ServiceSpec {
+        ServiceSpec {
+            id: ServiceId::from_bytes([1; 16]),
+            name: Name::new("web").expect("a name"),
+            command: vec!["serve".into()],
+            environment: BTreeMap::new(),
+            volume: None,
+            health_path: None,
+            stop_grace: Duration::ZERO,
+            engine: EngineKind::Process,
+            instances: 1,
+            member: None,
+            stopped: false,
+            restarts: 0,
+            secrets: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_scaled_is_refused_with_what_can_be_done() {
+        let name = web().name;
+        assert_eq!(number_of(&name, 1000), Ok(1000));
+        for (number, hint) in
+            [(0, "flocker service stop web"), (1001, "at most 1000"), (70_000, "at most 1000")]
+        {
+            let error = number_of(&name, number).expect_err("refused");
+            assert!(error.code == ErrorCode::Usage && error.hint.contains(hint), "{error:?}");
+        }
+        assert_eq!(check_without_volume(&web()), Ok(()));
+        let mount = VolumeMount { volume: VolumeId::from_bytes([2; 16]), path: String::new() };
+        let alone = ServiceSpec { volume: Some(mount), ..web() };
+        let error = check_without_volume(&alone).expect_err("refused");
+        assert!(error.hint.contains("flocker service rm web"), "{error:?}");
+        let member = Some(SetMember { set: Name::new("db").expect("a name"), number: 2 });
+        let error = check_without_volume(&ServiceSpec { member, ..alone }).expect_err("refused");
+        assert!(error.hint.contains("'instances' of db"), "{error:?}");
+    }
+
+    #[test]
+    fn a_plan_names_what_a_smaller_set_loses() {
+        let key = |port| RouteKey::TcpPort(port);
+        let to =
+            |port, service| RouteSpec { key: key(port), service, certificate: None, told: None };
+        let gone = ServiceSpec { name: Name::new("db-3").expect("a name"), ..web() };
+        let other = ServiceId::from_bytes([9; 16]);
+        let routes = [(1, gone.id), (2, gone.id), (3, other)]
+            .map(|(port, service)| (key(port), to(port, service)));
+        let existing = Existing { routes: routes.into(), ..Existing::default() };
+        // The second one leads elsewhere from then on.
+        let plan = Plan { surplus: vec![gone], routes: vec![to(2, other)], ..Plan::default() };
+        let told = removed(&existing, &plan);
+        assert!(told.iter().all(|it| it.change == ChangeKind::Removed));
+        let names: Vec<_> = told.iter().map(|it| it.name.as_str()).collect();
+        assert_eq!(names, ["db-3", &key(1).to_string()]);
+    }
+}

@@ -1,0 +1,137 @@
+//! What services take of their machines. Each node looks at its own, twice, and the difference is told.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::{BootTime, Name, ServiceId, StoreId};
+use futures_util::{StreamExt as _, stream};
+use tokio::task::JoinSet;
+
+use crate::agent::context::Parts;
+use crate::agent::context::lookup::find_service;
+use crate::agent::context::rpc_client::ask;
+use crate::agent::rpc::{Reply, Request};
+use crate::api::{ApiError, InstanceStats, ServiceStats};
+use crate::engine::Stats;
+
+/// Between the two looks.
+const SPAN: Duration = Duration::from_millis(500);
+/// Services looked at at the same time: each is a question to Docker.
+const AT_ONCE: usize = 8;
+/// Time for a node to look at all of its own.
+const ASK_WITHIN: Duration = Duration::from_secs(15);
+
+/// What these services take, or all if none is named, on every node that lives.
+pub(super) async fn everywhere(
+    parts: &Arc<Parts>,
+    services: Vec<Name>,
+) -> Result<ServiceStats, ApiError> {
+    for service in &services {
+        find_service(parts, service)?;
+    }
+    let nodes: Vec<StoreId> = parts.members.borrow().nodes.keys().copied().collect();
+    let mut asked = JoinSet::new();
+    for node in nodes.into_iter().filter(|node| *node == parts.me || parts.lives(*node)) {
+        let parts = Arc::clone(parts);
+        asked.spawn(async move {
+            if node == parts.me {
+                return (node, Some(own(&parts).await));
+            }
+            match ask(&parts, node, &Request::Stats, ASK_WITHIN).await {
+                Ok(Reply::Stats(instances)) => (node, Some(instances)),
+                // One of an older version does not know the question.
+                Ok(_) | Err(_) => (node, None),
+            }
+        });
+    }
+    let mut all = ServiceStats::default();
+    for (node, instances) in asked.join_all().await {
+        match instances {
+            Some(instances) => all.instances.extend(instances),
+            None => all.silent.push(parts.name_of(node)),
+        }
+    }
+    let wanted: BTreeSet<Name> = services.into_iter().collect();
+    all.instances.retain(|it| wanted.is_empty() || wanted.contains(&it.service));
+    all.instances.sort();
+    all.silent.sort();
+    Ok(all)
+}
+
+/// What the services on this node take.
+pub(crate) async fn own(parts: &Arc<Parts>) -> Vec<InstanceStats> {
+    let before = look(parts).await;
+    tokio::time::sleep(SPAN).await;
+    let (after, view) = (look(parts).await, parts.map_view());
+    let told = after.into_iter().filter_map(|(instance, (of, at, now))| {
+        let (_, then, before) = before.get(&instance)?;
+        let service = view.service(&of)?.spec.name.clone();
+        Some(between(service, parts.name.clone(), at.saturating_since(*then), before, &now))
+    });
+    told.collect()
+}
+
+/// By instance: the service, when it was looked at, and what it had taken by then.
+async fn look(parts: &Arc<Parts>) -> BTreeMap<ServiceId, (ServiceId, BootTime, Stats)> {
+    let instances = parts.engine.instances().await;
+    let looked = stream::iter(instances).map(async |instance| {
+        let stats = parts.engine.stats(instance.service).await;
+        let of = instance.one_of.map_or(instance.service, |one_of| one_of.service);
+        match stats {
+            Ok(stats) => Some((instance.service, (of, parts.now(), stats))),
+            Err(error) => {
+                tracing::debug!(service = %of, %error, "nobody knows what it takes");
+                None
+            }
+        }
+    });
+    looked.buffer_unordered(AT_ONCE).filter_map(std::future::ready).collect().await
+}
+
+fn between(
+    service: Name,
+    node: Name,
+    span: Duration,
+    before: &Stats,
+    after: &Stats,
+) -> InstanceStats {
+    let nanos = span.as_nanos().max(1);
+    // One that was started anew between the looks has less than before.
+    let rate = |more: u128, per: u128| u64::try_from(more * per / nanos).unwrap_or(u64::MAX);
+    let bytes = |of: fn((u64, u64)) -> u64| {
+        let (before, after) = (before.network?, after.network?);
+        Some(rate(of(after).saturating_sub(of(before)).into(), 1_000_000_000))
+    };
+    InstanceStats {
+        service,
+        node,
+        cpu_milli: rate(after.cpu.saturating_sub(before.cpu).as_nanos(), 1000),
+        memory_bytes: after.memory,
+        received_bytes_per_s: bytes(|it| it.0),
+        sent_bytes_per_s: bytes(|it| it.1),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_looks_give_rates_and_a_new_start_gives_none() {
+        let name = |text| Name::new(text).expect("a name");
+        let stats = |cpu, received| Stats {
+            cpu: Duration::from_millis(cpu),
+            memory: 9,
+            network: Some((received, 0)),
+        };
+        let span = Duration::from_millis(500);
+        let told = between(name("db"), name("eu-1"), span, &stats(100, 10), &stats(350, 20));
+        assert_eq!((told.cpu_milli, told.memory_bytes), (500, 9));
+        assert_eq!((told.received_bytes_per_s, told.sent_bytes_per_s), (Some(20), Some(0)));
+        let anew = between(name("db"), name("eu-1"), span, &stats(100, 10), &stats(1, 0));
+        assert_eq!((anew.cpu_milli, anew.received_bytes_per_s), (0, Some(0)));
+        let at_once = between(name("db"), name("eu-1"), Duration::ZERO, &stats(0, 0), &stats(1, 0));
+        assert!(at_once.cpu_milli > 0);
+    }
+}

@@ -1,0 +1,198 @@
+//! What each live node has of a volume, gathered into one catalogue. A node that does not answer in
+//! time is left out; what it alone has is then not found.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::{Head, StoreId, VolumeId};
+use flocker_replicate::{BackendError, Guid, SnapshotInfo};
+use tokio::task::JoinSet;
+
+use super::selector::{Catalogue, Known};
+use crate::agent::context::replicas::copies;
+use crate::agent::context::rpc_client::ask;
+use crate::agent::context::{Parts, lookup};
+use crate::agent::rpc::{BranchHolding, Holding, Reply, Request};
+use crate::api::ApiError;
+
+/// Snapshots in one answer: their JSON stays well within a frame.
+const PAGE: usize = 1000;
+/// Most snapshots taken from one node: far more than any scale leaves.
+const MOST: usize = 50_000;
+/// Time for a node to read its list.
+const WITHIN: Duration = Duration::from_secs(5);
+/// Nodes asked at the same time.
+const AT_ONCE: usize = 64;
+
+/// What this node has, a page at a time.
+pub(crate) async fn own(
+    parts: &Arc<Parts>,
+    volume: VolumeId,
+    before: Option<Head>,
+) -> Result<Holding, ApiError> {
+    let backend = Arc::clone(&parts.backend);
+    let read = tokio::task::spawn_blocking(move || {
+        let mut snapshots = match backend.list(volume) {
+            Ok(line) => line,
+            Err(BackendError::NoVolume(_)) => return Ok(Holding::default()),
+            Err(error) => return Err(error),
+        };
+        let more = cut(&mut snapshots, before);
+        if before.is_some() {
+            return Ok(Holding { snapshots, more, ..Holding::default() });
+        }
+        let branches = backend.branches(volume)?.into_iter().filter_map(|branch| {
+            Some(BranchHolding {
+                tip: branch.snapshots.last()?.clone(),
+                snapshots: branch.snapshots.len() as u64,
+                name: branch.name,
+                kept_at: branch.kept_at,
+            })
+        });
+        let branches = branches.take(PAGE).collect();
+        let usage = backend.usage(volume)?;
+        Ok(Holding { snapshots, more, branches, usage, ..Holding::default() })
+    });
+    let read = read.await.map_err(|e| ApiError::internal(e.to_string()))?;
+    let held = read.map_err(|e| ApiError::internal(e.to_string()))?;
+    let progress = parts.replicator.progress().borrow().get(&volume).cloned();
+    let snapshot_error = progress.and_then(|it| it.snapshot_error);
+    Ok(Holding { snapshot_error, check: parts.checks.of(volume), ..held })
+}
+
+/// Leaves the newest page of those before this one, the newest first. Answers whether more follow.
+fn cut(snapshots: &mut Vec<SnapshotInfo>, before: Option<Head>) -> bool {
+    snapshots.retain(|info| before.is_none_or(|before| info.head < before));
+    snapshots.reverse();
+    let more = snapshots.len() > PAGE;
+    snapshots.truncate(PAGE);
+    more
+}
+
+/// What all have, and what each says besides.
+pub(crate) async fn gather(
+    parts: &Arc<Parts>,
+    volume: VolumeId,
+) -> (Catalogue, Vec<(StoreId, Holding)>) {
+    let mut waiting = std::iter::once(parts.me).chain(parts.live_peers());
+    let mut asked = JoinSet::new();
+    let mut line: BTreeMap<(Head, Guid), Known> = BTreeMap::new();
+    let (mut branches, mut holders) = (Vec::new(), Vec::new());
+    let mut answered = BTreeSet::new();
+    loop {
+        while asked.len() < AT_ONCE
+            && let Some(node) = waiting.next()
+        {
+            let parts = Arc::clone(parts);
+            asked.spawn(async move { (node, all_of(&parts, node, volume).await) });
+        }
+        match asked.join_next().await {
+            None => break,
+            Some(Ok((node, Ok(mut holding)))) => {
+                answered.insert(node);
+                let own = std::mem::take(&mut holding.branches);
+                branches.extend(own.into_iter().map(|branch| (node, branch)));
+                let snapshots = std::mem::take(&mut holding.snapshots);
+                if holding.usage.snapshots > 0 {
+                    holders.push((node, holding));
+                }
+                for info in snapshots {
+                    let fresh = || Known { info: info.clone(), nodes: Vec::new(), branch: None };
+                    line.entry((info.head, info.guid)).or_insert_with(fresh).nodes.push(node);
+                }
+            }
+            Some(Ok((node, Err(error)))) => {
+                tracing::debug!(node = %node.short(), %error, "a node does not say what it holds");
+            }
+            Some(Err(error)) => tracing::warn!(%error, "a question for snapshots was cut short"),
+        }
+    }
+    branches.sort_by(|a, b| (&a.1.name, a.0).cmp(&(&b.1.name, b.0)));
+    holders.sort_by_key(|(node, _)| *node);
+    let view = parts.map_view();
+    let silent = view.volume(&volume).map_or_else(Vec::new, |listed| {
+        silent(copies(&listed.spec, parts.placement(volume).as_ref()), &answered)
+    });
+    let master = lookup::master(parts, volume).ok();
+    let unheard = master.filter(|it| !answered.contains(it) && parts.lives(*it));
+    let unheard = unheard.map(|it| parts.name_of(it));
+    (Catalogue { line: line.into_values().collect(), branches, silent, unheard }, holders)
+}
+
+/// Those of these nodes that did not answer.
+pub(crate) fn silent(copies: &[StoreId], answered: &BTreeSet<StoreId>) -> Vec<StoreId> {
+    copies.iter().copied().filter(|node| !answered.contains(node)).collect()
+}
+
+/// The main line as this node has it, the newest snapshot first.
+pub(crate) async fn snapshots(
+    parts: &Arc<Parts>,
+    node: StoreId,
+    volume: VolumeId,
+) -> Result<Vec<SnapshotInfo>, ApiError> {
+    all_of(parts, node, volume).await.map(|holding| holding.snapshots)
+}
+
+async fn all_of(parts: &Arc<Parts>, node: StoreId, volume: VolumeId) -> Result<Holding, ApiError> {
+    let mut all = page(parts, node, volume, None).await?;
+    while all.more && all.snapshots.len() < MOST {
+        let before = all.snapshots.last().map(|info| info.head);
+        let next = page(parts, node, volume, before).await?;
+        all.more = next.more && !next.snapshots.is_empty();
+        all.snapshots.extend(next.snapshots);
+    }
+    Ok(all)
+}
+
+async fn page(
+    parts: &Arc<Parts>,
+    node: StoreId,
+    volume: VolumeId,
+    before: Option<Head>,
+) -> Result<Holding, ApiError> {
+    if node == parts.me {
+        return own(parts, volume, before).await;
+    }
+    match ask(parts, node, &Request::Holding { volume, before }, WITHIN).await? {
+        Reply::Holding(holding) => Ok(holding),
+        other => Err(ApiError::internal(format!("an answer that makes no sense: {other:?}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flocker_base::{Epoch, WallTime};
+
+    use super::*;
+    use crate::agent::rpc;
+
+    #[test]
+    fn ten_thousand_snapshots_come_in_pages_that_fit_into_a_frame() {
+        let info = |seq: u64| SnapshotInfo {
+            volume: VolumeId::from_bytes([255; 16]),
+            head: Head::new(Epoch::new(u32::MAX, u64::MAX), seq),
+            guid: [255; 16],
+            parent: Some([255; 16]),
+            taken_at: WallTime::from_millis(u64::MAX),
+            bytes: u64::MAX,
+            files: u64::MAX,
+        };
+        let line: Vec<SnapshotInfo> = (1..=10_000).map(info).collect();
+        let (mut seen, mut before, mut more) = (Vec::new(), None, true);
+        while more {
+            let mut page = line.clone();
+            more = cut(&mut page, before);
+            before = page.last().map(|info| info.head);
+            seen.extend(page.iter().map(|info| info.head.seq.0));
+            let holding = Holding { snapshots: page, more, ..Holding::default() };
+            let bytes = rpc::encode(&Reply::Holding(holding)).expect("encodes");
+            assert!(
+                bytes.len() < flocker_gossip::control::Kind::Agent.max_frame(),
+                "{}",
+                bytes.len()
+            );
+        }
+        assert_eq!(seen, (1..=10_000).rev().collect::<Vec<u64>>());
+    }
+}

@@ -1,0 +1,118 @@
+//! Listens on the ports that routes need, on every node, wherever the services are: those that belong
+//! to one service, and one for TLS once a route asks for it. What comes in is the proxy's affair. A
+//! port that this node can't have is tried again, and reported.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use flocker_base::Protocol;
+use flocker_base::sync::locked;
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::RouteKey;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) mod links;
+mod local_route;
+
+use crate::agent::context::Parts;
+
+/// The pause before a port that something else has is tried again.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// What a port is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Use {
+    /// One service.
+    Service,
+    /// Services that clients name by this protocol.
+    Callers(Protocol),
+    /// All TLS routes.
+    Tls,
+}
+
+/// Keeps the listeners as the map wants them, until told to stop. `tls` is the port for TLS routes.
+pub(crate) async fn run(
+    parts: Arc<Parts>,
+    address: IpAddr,
+    tls: u16,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
+    let mut map = parts.map.watch();
+    let mut open: BTreeMap<u16, (Use, CancellationToken)> = BTreeMap::new();
+    let mut serving = JoinSet::new();
+    loop {
+        let (wanted, contested) = wanted(&map.borrow_and_update(), tls);
+        open.retain(|port, (was, listening)| {
+            let stays = wanted.get(port) == Some(was);
+            if !stays {
+                listening.cancel();
+            }
+            stays
+        });
+        locked(&parts.routing.closed.0).retain(|port, _| wanted.contains_key(port));
+        for (port, what) in wanted {
+            if open.contains_key(&port) {
+                continue;
+            }
+            match TcpListener::bind(SocketAddr::new(address, port)).await {
+                Ok(listener) => {
+                    locked(&parts.routing.closed.0).remove(&port);
+                    let (listening, stop) = (CancellationToken::new(), stop.clone());
+                    let proxy = parts.proxy.clone();
+                    open.insert(port, (what, listening.clone()));
+                    serving.spawn(async move {
+                        match what {
+                            Use::Service | Use::Callers(_) => {
+                                proxy.serve_port(port, listener, listening, stop).await;
+                            }
+                            Use::Tls => proxy.serve_tls(listener, listening, stop).await,
+                        }
+                    });
+                }
+                Err(error) => parts.routing.closed.close(port, &error.to_string()),
+            }
+        }
+        for (port, why) in contested {
+            parts.routing.closed.close(port, why);
+        }
+        let some_closed = !locked(&parts.routing.closed.0).is_empty();
+        tokio::select! {
+            () = stop.cancelled() => break,
+            changed = map.changed() => changed.context("the map is gone")?,
+            () = tokio::time::sleep(RETRY), if some_closed => {}
+            Some(ended) = serving.join_next() => ended.context("a port's listener")?,
+        }
+    }
+    while let Some(ended) = serving.join_next().await {
+        ended.context("a port's listener")?;
+    }
+    Ok(())
+}
+
+/// The ports that the routes need, and those that two uses want, with what becomes of the second.
+fn wanted(view: &MapView, tls: u16) -> (BTreeMap<u16, Use>, BTreeMap<u16, &'static str>) {
+    let (mut wanted, mut contested) = (BTreeMap::new(), BTreeMap::new());
+    let keys = || view.routes().map(|route| &route.spec.key);
+    if keys().any(|key| matches!(key, RouteKey::TlsName(_))) {
+        wanted.insert(tls, Use::Tls);
+    }
+    for key in keys() {
+        let Some((port, protocol)) = key.port() else { continue };
+        let what = protocol.map_or(Use::Service, Use::Callers);
+        let has = *wanted.entry(port).or_insert(what);
+        if has != what {
+            let why = match has {
+                Use::Tls => "the https routes have it: see 'up --https-port'",
+                Use::Service => "a tcp route has it: give the other a port of its own",
+                Use::Callers(_) => "another protocol's routes have it: give each a port of its own",
+            };
+            contested.insert(port, why);
+        }
+    }
+    (wanted, contested)
+}

@@ -1,0 +1,163 @@
+//! Links: what a container reaches by the name of another service. A service that others link to has an
+//! address of its own, the same on every node and each machine's own, at which the agent takes connections
+//! and passes them to wherever the service is. So a move of either end changes nothing for the other.
+//!
+//! Only containers of services that have the link get through: it is no public door.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use flocker_base::ServiceId;
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::{Link, ServiceSpec};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use super::{RETRY, local_route};
+use crate::agent::context::Parts;
+
+/// A container may connect before its address is known here: it is looked for so often.
+const LOOKS: u32 = 10;
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The pause after a connection that could not be accepted.
+const PAUSE: Duration = Duration::from_millis(50);
+/// Refused connections are told of once in this time.
+const TELL_EVERY: Duration = Duration::from_secs(10);
+
+/// Keeps the listeners as the map wants them, until told to stop.
+pub(crate) async fn run(parts: Arc<Parts>, stop: CancellationToken) -> anyhow::Result<()> {
+    let mut map = parts.map.watch();
+    let mut open: BTreeMap<SocketAddr, (ServiceId, CancellationToken)> = BTreeMap::new();
+    let mut serving = JoinSet::new();
+    // Whether the addresses are this machine's.
+    let mut taken = false;
+    loop {
+        let wanted = wanted(&map.borrow_and_update());
+        open.retain(|at, (service, listening)| {
+            let stays = wanted.get(at) == Some(service);
+            if !stays {
+                listening.cancel();
+            }
+            stays
+        });
+        let mut trouble = None;
+        // Containers run on while their Docker is away.
+        if !taken && !wanted.is_empty() && parts.containers.answers() {
+            let done = tokio::task::spawn_blocking(|| local_route::take(Link::NETWORK, Link::BITS));
+            match done.await.context("taking addresses")? {
+                Ok(()) => taken = true,
+                Err(error) => {
+                    trouble = Some(format!("their addresses can't be this machine's: {error}"));
+                }
+            }
+        }
+        for (at, service) in &wanted {
+            if !taken || open.contains_key(at) {
+                continue;
+            }
+            match TcpListener::bind(at).await {
+                Ok(listener) => {
+                    let listening = stop.child_token();
+                    open.insert(*at, (*service, listening.clone()));
+                    serving.spawn(serve(Arc::clone(&parts), *service, listener, listening));
+                }
+                Err(error) => trouble = Some(format!("cannot listen on {at}: {error}")),
+            }
+        }
+        parts.routing.closed.note_links(trouble);
+        tokio::select! {
+            () = stop.cancelled() => break,
+            changed = map.changed() => changed.context("the map is gone")?,
+            () = tokio::time::sleep(RETRY), if open.len() < wanted.len() => {}
+            Some(ended) = serving.join_next() => ended.context("a link's listener")?,
+        }
+    }
+    while let Some(ended) = serving.join_next().await {
+        ended.context("a link's listener")?;
+    }
+    Ok(())
+}
+
+/// Where something links to which service.
+fn wanted(view: &MapView) -> BTreeMap<SocketAddr, ServiceId> {
+    let links = view.services().flat_map(|service| links_of(&service.spec));
+    let there = links.filter(|link| view.service(&link.service).is_some());
+    there.map(|link| (link.at().into(), link.service)).collect()
+}
+
+fn links_of(service: &ServiceSpec) -> impl Iterator<Item = &Link> {
+    service.engine.container().into_iter().flat_map(|container| container.links.values())
+}
+
+async fn serve(
+    parts: Arc<Parts>,
+    service: ServiceId,
+    listener: TcpListener,
+    stop: CancellationToken,
+) {
+    let mut connections: JoinSet<Option<IpAddr>> = JoinSet::new();
+    let mut told = None;
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = stop.cancelled() => break,
+            Some(ended) = connections.join_next(), if !connections.is_empty() => {
+                let now = parts.now();
+                if let Ok(Some(from)) = ended
+                    && told.is_none_or(|told| now - told > TELL_EVERY)
+                {
+                    told = Some(now);
+                    tracing::warn!(%from, %service, "refused a connection to a service that nothing there links to");
+                }
+                continue;
+            }
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok((client, from)) => {
+                connections.spawn(carry(Arc::clone(&parts), service, client, from, stop.clone()));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "accepting a link's connection failed; pausing");
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+    while connections.join_next().await.is_some() {}
+}
+
+/// Carries a connection if it may come. Who was refused.
+async fn carry(
+    parts: Arc<Parts>,
+    service: ServiceId,
+    client: TcpStream,
+    from: SocketAddr,
+    stop: CancellationToken,
+) -> Option<IpAddr> {
+    for look in 0..LOOKS {
+        if look > 0 {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        if has_link(&parts, from.ip(), service).await {
+            parts.proxy.serve_link(service, client, from, &stop).await;
+            return None;
+        }
+    }
+    Some(from.ip())
+}
+
+/// Whether this is the address of a container here whose service links to that one.
+async fn has_link(parts: &Parts, from: IpAddr, to: ServiceId) -> bool {
+    let view = parts.map_view();
+    let all = parts.engine.instances().await;
+    let mut here = all.iter().filter(|instance| instance.address.ip() == from);
+    here.any(|instance| {
+        let id = instance.one_of.map_or(instance.service, |many| many.service);
+        let service = view.service(&id);
+        service.is_some_and(|it| links_of(&it.spec).any(|link| link.service == to))
+    })
+}

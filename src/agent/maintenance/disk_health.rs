@@ -1,0 +1,119 @@
+//! Whether this node is fit to lead volumes: the disk below them takes writes, and its clock runs as those of
+//! others do. One that is not gives up what others can lead, and takes nothing over.
+//!
+//! A heartbeat says that a node lives and that its own records can be written. It says nothing of the
+//! disk that volumes are on, which may be another one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use flocker_replicate::BackendError;
+use tokio::task::JoinError;
+use tokio_util::sync::CancellationToken;
+
+use crate::agent::context::Parts;
+
+/// Time between two writes that show whether the disk works.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// A disk that has not taken a few bytes by then is as good as dead. A busy one may take seconds.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
+/// So many writes must fail in a row.
+const MOST_FAILURES: u32 = 3;
+
+/// What the last writes showed.
+#[derive(Debug, Default)]
+struct Pulse {
+    failures: u32,
+}
+
+impl Pulse {
+    /// Takes in how a write went; says what is wrong with the disk, if it is dead. A full one is not: what is
+    /// on it can be served, and room be made.
+    fn feel(&mut self, wrote: std::result::Result<(), BackendError>) -> Option<String> {
+        match wrote {
+            Ok(()) | Err(BackendError::Full { .. }) => self.failures = 0,
+            Err(error) => {
+                self.failures += 1;
+                if self.failures >= MOST_FAILURES {
+                    return Some(format!("the disk below its volumes takes no writes: {error}"));
+                }
+            }
+        }
+        None
+    }
+}
+
+/// Watches the disk until told to stop.
+pub(super) async fn watch_disk(parts: Arc<Parts>, stop: CancellationToken) -> Result<()> {
+    let mut looks = tokio::time::interval(LOOK_EVERY);
+    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut pulse = Pulse::default();
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return Ok(()),
+            _ = looks.tick() => {}
+        }
+        let backend = Arc::clone(&parts.backend);
+        let mut writing = tokio::task::spawn_blocking(move || backend.probe());
+        let wrote = tokio::select! {
+            () = stop.cancelled() => return Ok(()),
+            wrote = &mut writing => wrote,
+            () = tokio::time::sleep(ANSWERS_WITHIN) => {
+                let seconds = ANSWERS_WITHIN.as_secs();
+                let why = format!("the disk below its volumes has taken no write for {seconds} s");
+                note(&parts, Some(why));
+                // Another one would hang as well.
+                tokio::select! {
+                    () = stop.cancelled() => return Ok(()),
+                    wrote = &mut writing => wrote,
+                }
+            }
+        };
+        match wrote {
+            Ok(wrote) => note(&parts, pulse.feel(wrote)),
+            Err(error) => unseen(&error),
+        }
+    }
+}
+
+fn unseen(error: &JoinError) {
+    tracing::warn!(%error, "whether the disk takes writes is not known");
+}
+
+fn note(parts: &Parts, dead: Option<String>) {
+    if !parts.fitness.set_disk(dead.clone()) {
+        return;
+    }
+    let text = match dead {
+        Some(why) => {
+            tracing::error!("{why}");
+            format!("{} leads nothing that others can lead: {why}", parts.name)
+        }
+        None => format!("the disk below the volumes of {} takes writes again", parts.name),
+    };
+    parts.events.add(parts.clock.wall(), "node.disk", parts.name.as_str(), text);
+    parts.wake.for_all();
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn a_disk_is_dead_after_several_failures_in_a_row_and_a_full_one_lives() {
+        let failed = |errno: Errno| Err(BackendError::io("write", "/x", errno));
+        let mut pulse = Pulse::default();
+        assert_eq!(pulse.feel(failed(Errno::IO)), None);
+        assert_eq!(pulse.feel(failed(Errno::ROFS)), None);
+        assert_eq!(pulse.feel(Ok(())), None, "it begins anew");
+        assert_eq!(pulse.feel(failed(Errno::IO)), None);
+        assert_eq!(pulse.feel(failed(Errno::IO)), None);
+        assert!(pulse.feel(failed(Errno::IO)).is_some_and(|why| why.contains("/x")));
+        assert!(pulse.feel(failed(Errno::IO)).is_some(), "it stays dead");
+        assert_eq!(pulse.feel(failed(Errno::NOSPC)), None);
+        assert_eq!(pulse.feel(failed(Errno::IO)), None);
+    }
+}

@@ -1,0 +1,72 @@
+//! Whether this node's wall clock shows the time, as far as others can tell. Snapshots go by their age: a clock
+//! that is set a month ahead must not thin out a month.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::{BootTime, WallTime};
+
+use super::{ASK_WITHIN, has_peers};
+use crate::agent::context::Parts;
+use crate::agent::context::rpc_client::ask;
+use crate::agent::rpc::{Reply, Request};
+
+/// Clocks may be so far apart. It is little against what is kept.
+const APART: Duration = Duration::from_secs(60);
+/// Most nodes that are asked. One that agrees is enough, for its own clock may be the one that is late.
+const ASKED: usize = 3;
+/// Who has had nobody to ask for so long goes by its own clock: until then it may have been set right.
+const ALONE: Duration = Duration::from_secs(3600);
+
+/// What has come of asking.
+#[derive(Debug, Default)]
+pub(super) struct Wall {
+    /// Since when there is nobody to ask.
+    alone: Option<BootTime>,
+    /// Whether it was told that others do not agree.
+    disputed: bool,
+}
+
+impl Wall {
+    /// Asks others what time it is, if the clock was set ahead since they last agreed.
+    pub(super) async fn look(&mut self, parts: &Arc<Parts>) {
+        if parts.replicator.proven_time().is_some() {
+            return;
+        }
+        let (wall, boot) = (parts.clock.wall(), parts.now());
+        let peers = parts.live_peers();
+        let mut agree = false;
+        let mut answered = false;
+        if peers.is_empty() {
+            let alone = boot.saturating_since(*self.alone.get_or_insert(boot));
+            agree = !has_peers(parts) || alone >= ALONE;
+        } else {
+            self.alone = None;
+        }
+        let span = u64::try_from(APART.as_millis()).unwrap_or_default();
+        let time = WallTime::from_millis(wall.as_millis().saturating_sub(span));
+        for peer in peers.into_iter().take(ASKED) {
+            match ask(parts, peer, &Request::IsPast { time }, ASK_WITHIN).await {
+                Ok(Reply::Done) => {
+                    agree = true;
+                    break;
+                }
+                Ok(_) => answered = true,
+                Err(_) => {}
+            }
+        }
+        if agree {
+            *self = Self::default();
+            parts.replicator.agree_on_time(wall, boot);
+        } else if answered && !self.disputed {
+            self.disputed = true;
+            let text = format!(
+                "the clock of {} is ahead of all others that were asked: until they agree no snapshot \
+                 goes for its age there (have all clocks set by NTP)",
+                parts.name
+            );
+            tracing::warn!("{text}");
+            parts.events.add(wall, "clock.ahead", parts.name.as_str(), text);
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! What a move would take, found out without one: the copy there is brought up to date, as replication would
+//! do by itself, and then once more, which is what the last snapshot of a move takes. The rest is remembered.
+
+use std::time::Duration;
+
+use flocker_base::clock::millis;
+
+use super::Move;
+use crate::agent::context::Parts;
+use crate::agent::volume::handover::bring_up_to_date;
+use crate::api::{ApiError, Forecast};
+
+/// Time for a copy to catch up, and again for the little that has changed meanwhile.
+const ROUND_DEADLINE: Duration = Duration::from_secs(4);
+/// Time for another node to answer.
+pub(crate) const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
+
+pub(crate) async fn forecast(parts: &Parts, plan: &Move) -> Result<Forecast, ApiError> {
+    let Move { service, volume, target } = plan;
+    let copies = parts.placement(volume.id).map(|it| it.replicas);
+    let has_copy = copies.as_ref().unwrap_or(&volume.birth.replicas).contains(target);
+    let last = if has_copy { last_snapshot(parts, plan).await } else { None };
+    let start = parts.ready.took(service.id);
+    Ok(Forecast {
+        service: service.name.clone(),
+        from: parts.name.clone(),
+        to: parts.name_of(*target),
+        has_copy,
+        last_snapshot_ms: last.map(millis),
+        start_ms: start.map(millis),
+        stop_within_ms: millis(service.stop_grace),
+    })
+}
+
+/// How long it takes to snapshot and send what changes within a moment.
+async fn last_snapshot(parts: &Parts, plan: &Move) -> Option<Duration> {
+    let round = || bring_up_to_date(parts, &plan.volume, plan.target, ROUND_DEADLINE);
+    round().await.ok()?;
+    let began = parts.clock.boot();
+    round().await.ok()?;
+    Some(parts.clock.boot() - began)
+}

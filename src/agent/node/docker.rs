@@ -1,0 +1,113 @@
+//! Whether this node can run containers: its Docker is asked now and then, and the mesh is told.
+//! It decides nothing about services, and a node without Docker misses nothing else.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use anyhow::Result;
+use flocker_base::Clock;
+use flocker_gossip::membership::Membership;
+use flocker_gossip::model::{NodeFacts, ServiceSpec};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::address;
+use super::state_dir::Home;
+use crate::engine::docker::{self, DockerConfig};
+
+/// Time between two questions.
+const ASK_EVERY: Duration = Duration::from_secs(2);
+/// A Docker that was there may be silent for this long: it is being restarted.
+const SILENT_LIMIT: Duration = Duration::from_secs(10);
+
+/// This node's Docker.
+#[derive(Debug)]
+pub(crate) struct Containers {
+    pub(crate) socket: PathBuf,
+    answers: watch::Sender<bool>,
+    /// Whether it has ever answered this agent.
+    was_there: AtomicBool,
+}
+
+impl Containers {
+    /// Looks whether there is one.
+    pub(crate) async fn look(socket: PathBuf) -> Arc<Self> {
+        let answers = docker::answers(&socket).await;
+        let (was_there, answers) = (AtomicBool::new(answers), watch::Sender::new(answers));
+        Arc::new(Self { socket, answers, was_there })
+    }
+
+    /// How the engine reaches it, and what it writes on what is this node's.
+    pub(crate) fn config(&self, home: &Home) -> DockerConfig {
+        let mut config = DockerConfig::new(self.socket.clone());
+        config.labels = [
+            (docker::label::CLUSTER, home.identity.cluster().to_string()),
+            (docker::label::STORE, home.db.store_id().to_string()),
+        ]
+        .map(|(name, value)| (name.to_owned(), value))
+        .into();
+        config
+    }
+
+    pub(crate) fn answers(&self) -> bool {
+        *self.answers.borrow()
+    }
+
+    /// Whether it was there and does not answer any more.
+    pub(crate) fn lost(&self) -> bool {
+        self.was_there.load(Relaxed) && !self.answers()
+    }
+
+    /// Whether the service could be started here.
+    pub(crate) fn can_run(&self, service: &ServiceSpec) -> bool {
+        service.engine.container().is_none() || self.answers()
+    }
+
+    /// Asks again and again, until told to stop.
+    pub(crate) async fn run(&self, clock: Arc<dyn Clock>, stop: CancellationToken) -> Result<()> {
+        let mut heard = clock.boot();
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return Ok(()),
+                () = tokio::time::sleep(ASK_EVERY) => {}
+            }
+            let answers = docker::answers(&self.socket).await;
+            if answers {
+                heard = clock.boot();
+                self.was_there.store(true, Relaxed);
+            }
+            let there = answers || (self.answers() && clock.boot() - heard < SILENT_LIMIT);
+            let changed =
+                self.answers.send_if_modified(|old| std::mem::replace(old, there) != there);
+            let socket = self.socket.display();
+            if changed && there {
+                tracing::info!(%socket, "Docker is there");
+            } else if changed {
+                tracing::warn!(
+                    %socket,
+                    "Docker does not answer: containers that run go on, and none is started here"
+                );
+            }
+        }
+    }
+
+    /// Tells the mesh whenever that changes.
+    pub(crate) async fn tell(&self, membership: Membership, stop: CancellationToken) -> Result<()> {
+        let mut changes = self.answers.subscribe();
+        loop {
+            let docker = *changes.borrow_and_update();
+            if let Some((_, said)) = address::own(&membership)
+                && said.docker != docker
+            {
+                membership.set_facts(&NodeFacts { docker, ..said })?;
+            }
+            tokio::select! {
+                () = stop.cancelled() => return Ok(()),
+                changed = changes.changed() => changed?,
+            }
+        }
+    }
+}

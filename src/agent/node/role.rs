@@ -1,0 +1,46 @@
+//! Whether this node is a witness, which only votes, or a full node, and how it becomes the other. Pure.
+
+use flocker_gossip::map::{Edit, MapView, NodeChange};
+use flocker_gossip::model::NodeSpec;
+
+use crate::api::{ApiError, ErrorCode};
+
+/// Most volumes that an error names.
+const NAMED: usize = 5;
+
+/// What has to be written so that a node that the map lists is what it was started as.
+///
+/// # Errors
+/// If it is to be a witness and holds copies: nobody would keep them.
+pub(crate) fn change(
+    view: &MapView,
+    listed: &NodeSpec,
+    witness: bool,
+) -> Result<Vec<Edit>, ApiError> {
+    if listed.witness == witness {
+        return Ok(Vec::new());
+    }
+    let held: Vec<&str> = view
+        .volumes()
+        .filter(|volume| {
+            let placement = view.placement(&volume.spec.id);
+            let copies = placement.map_or(&volume.spec.birth.replicas, |p| &p.replicas);
+            copies.contains(&listed.store)
+        })
+        .map(|volume| volume.spec.name.as_str())
+        .collect();
+    if !witness || held.is_empty() {
+        return Ok(vec![Edit::ChangeNode(listed.store, NodeChange::Witness(witness))]);
+    }
+    let mut names = held.iter().take(NAMED).copied().collect::<Vec<_>>().join(", ");
+    if held.len() > NAMED {
+        names.push_str(&format!(" and {} more", held.len() - NAMED));
+    }
+    let text =
+        format!("{} cannot become a witness: it holds copies of volumes ({names})", listed.name);
+    Err(ApiError::new(ErrorCode::Usage, text).hint(format!(
+        "start it without --witness; or have its copies made elsewhere by 'flocker node rm {}' on \
+         another node, and let it join as a new node with another --state-dir",
+        listed.name
+    )))
+}

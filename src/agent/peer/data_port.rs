@@ -1,0 +1,167 @@
+//! The data port (4524/udp): one QUIC endpoint for replication and forwarded requests, apart from
+//! the control port so that no amount of data delays a heartbeat. It moves streams and never looks
+//! into them beyond their first byte.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_gossip::control::Admission;
+use flocker_proxy::Proxy;
+use flocker_quic::{Accepted, CloseCode, Connection, Endpoint, Peers, REMOVED};
+use flocker_replicate::{Backend, Replicator};
+use tokio::io::AsyncReadExt as _;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::agent::api::exec;
+use crate::agent::context::Parts;
+use crate::agent::node::data_dialer::{DataStream, Use};
+use crate::agent::node::image_store::Images;
+use crate::engine::Engine;
+
+/// Time for a stream's first byte to come.
+const FIRST_BYTE_DEADLINE: Duration = Duration::from_secs(10);
+
+/// Who takes what arrives on the data port, and from whom nothing is taken.
+pub(crate) struct DataPort {
+    replicator: Replicator,
+    backend: Arc<dyn Backend>,
+    proxy: Proxy,
+    images: Arc<Images>,
+    engine: Arc<dyn Engine>,
+    admission: Arc<dyn Admission>,
+}
+
+impl DataPort {
+    pub(crate) fn of(parts: &Parts, admission: &Arc<dyn Admission>) -> Self {
+        Self {
+            replicator: parts.replicator.clone(),
+            backend: Arc::clone(&parts.backend),
+            proxy: parts.proxy.clone(),
+            images: Arc::clone(&parts.images),
+            engine: Arc::clone(&parts.engine),
+            admission: Arc::clone(admission),
+        }
+    }
+
+    /// Whether the peer is of the cluster; if it was removed, its connection is closed.
+    fn counts(&self, connection: &Connection) -> bool {
+        if self.admission.is_stranger(connection.peer()) {
+            connection.close(CloseCode::Busy, "this node was not told of your admission yet");
+            return false;
+        }
+        let removed = self.admission.is_removed(connection.peer());
+        if removed {
+            tracing::warn!(
+                peer = %connection.peer(), remote = %connection.remote_addr(),
+                "refused a data connection: this node was removed from the cluster"
+            );
+            connection.close(CloseCode::NotAMember, REMOVED);
+        }
+        !removed
+    }
+}
+
+/// Serves the data port until told to stop.
+pub(crate) async fn run(endpoint: Endpoint, peers: Peers, port: DataPort, stop: CancellationToken) {
+    let mut connections = JoinSet::new();
+    let services = Arc::new(port);
+    loop {
+        let connection = tokio::select! {
+            () = stop.cancelled() => return,
+            Some(done) = connections.join_next() => {
+                if let Err(error) = done {
+                    tracing::error!(%error, "a data connection's task failed");
+                }
+                continue;
+            }
+            accepted = endpoint.accept() => match accepted {
+                Some(Accepted::Peer(connection)) => {
+                    if !services.counts(&connection) {
+                        continue;
+                    }
+                    peers.adopt(connection.clone());
+                    connection
+                }
+                Some(Accepted::Joiner(_)) => {
+                    tracing::warn!("a join on the data port: refused");
+                    continue;
+                }
+                None => return,
+            },
+            connection = peers.dialled() => connection,
+        };
+        connections.spawn(serve(connection, Arc::clone(&services)));
+    }
+}
+
+/// Serves the streams that a peer opens on one connection. Their number is bounded by the
+/// endpoint's configuration.
+async fn serve(connection: Connection, services: Arc<DataPort>) {
+    let from = connection.peer();
+    let mut streams = JoinSet::new();
+    loop {
+        let accepted = tokio::select! {
+            accepted = connection.accept_bi() => accepted,
+            Some(done) = streams.join_next() => {
+                if let Err(error) = done {
+                    tracing::error!(%error, "a data stream's task failed");
+                }
+                continue;
+            }
+        };
+        match accepted {
+            Ok(_) if !services.counts(&connection) => return,
+            Ok((send, recv)) => {
+                let (services, connection) = (Arc::clone(&services), connection.clone());
+                streams.spawn(async move {
+                    serve_stream(&connection, DataStream { send, recv }, &services).await;
+                });
+            }
+            Err(reason) => {
+                tracing::debug!(from = %from.short(), %reason, "a data connection ended");
+                if connection.refused_as_no_member() {
+                    services.admission.refused_by(from);
+                }
+                return;
+            }
+        }
+    }
+}
+
+async fn serve_stream(connection: &Connection, mut stream: DataStream, services: &DataPort) {
+    let from = connection.peer();
+    let first = tokio::time::timeout(FIRST_BYTE_DEADLINE, stream.recv.read_u8()).await;
+    let first = first.map(|first| first.map(|byte| Use::of(byte).ok_or(byte)));
+    if let Ok(Ok(Ok(known))) = &first {
+        known.prepare(connection, &stream.send);
+    }
+    match first {
+        Ok(Ok(Ok(Use::Replicate))) => {
+            services.replicator.serve(from, Box::new(stream)).await;
+        }
+        Ok(Ok(Ok(Use::Forward))) => {
+            services.proxy.serve_forwarded(from, Box::new(stream)).await;
+        }
+        Ok(Ok(Ok(Use::Look))) => {
+            let (backend, replicator) = (Arc::clone(&services.backend), &services.replicator);
+            let keep = |volume, snapshot| replicator.keep(volume, snapshot);
+            let served = flocker_replicate::tree::serve(backend, keep, Box::new(stream));
+            if let Err(error) = served.await {
+                tracing::debug!(from = %from.short(), %error, "a look into a snapshot broke off");
+            }
+        }
+        Ok(Ok(Ok(Use::Image))) => {
+            if let Err(error) = services.images.serve(&mut stream).await {
+                tracing::debug!(from = %from.short(), %error, "an image was not given");
+            }
+        }
+        Ok(Ok(Ok(Use::Attach))) => exec::serve(&*services.engine, stream).await,
+        Ok(Ok(Err(other))) => {
+            tracing::warn!(from = %from.short(), other, "a data stream of no known use: refused");
+            stream.send.reset(CloseCode::Protocol);
+        }
+        Ok(Err(error)) => tracing::debug!(from = %from.short(), %error, "an empty data stream"),
+        Err(_late) => tracing::warn!(from = %from.short(), "a data stream said nothing: closed"),
+    }
+}

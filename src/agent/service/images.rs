@@ -1,0 +1,252 @@
+//! The images of containers, brought to where they are wanted before they are: a node with a copy of a
+//! volume has the image of what runs with it. One that is missing comes from a peer, and from a registry if
+//! no peer has it, so that all copies of a service run the same.
+//!
+//! ```text
+//!   asker ── Wanted ─▶ peer          one stream on the data port
+//!         ◀─ Answer, and its layers
+//!         ── how many of them, from the lowest, are there ─▶
+//!         ◀─ pieces of `docker save` without these, then an empty one: all of it came
+//! ```
+//!
+//! No peer is told to take an image; it asks.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, Epoch, StoreId, VolumeId};
+use flocker_gossip::model::{ServiceSpec, VolumeSpec};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::agent::context::Parts;
+use crate::agent::context::replicas::{copies, others_can};
+use crate::agent::node::image_store::{Answer, Wanted};
+use crate::supervisor::Supervisor;
+
+/// Time between two looks at what is wanted here.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// An image that is here is looked for again after this: somebody may have removed it.
+const KNOWN_FOR: Duration = Duration::from_secs(60);
+/// The wait after nobody gave one, the shortest and the longest.
+const RETRY: [Duration; 2] = [Duration::from_secs(15), Duration::from_secs(600)];
+/// In between it is so many times what the try took: that is work for others, too.
+const RETRY_RATIO: u32 = 4;
+/// Time for a registry to give an image.
+const PULL_DEADLINE: Duration = Duration::from_secs(1800);
+/// A service waits so long for its image before its start has failed.
+const COMES_WITHIN: Duration = Duration::from_secs(600);
+/// Meanwhile it is asked so often whether it is here.
+const COMES_EVERY: Duration = Duration::from_millis(500);
+/// Images that are looked for at the same time: a slow one does not hold up all others.
+const MOST_LOOKS: usize = 4;
+/// Most peers that are asked for one.
+const MOST_ASKED: usize = 16;
+
+/// Sees that an image is here that a container needs, with this volume if it has one; `Err` says who was asked
+/// in vain.
+pub(crate) async fn have(
+    parts: &Parts,
+    volume: Option<VolumeId>,
+    image: &str,
+) -> Result<(), String> {
+    let images = &parts.images;
+    if images.local.architecture_of(image).await?.is_some() {
+        return Ok(());
+    }
+    let turn = images.turn(image);
+    let _turn = turn.lock().await;
+    if images.local.architecture_of(image).await?.is_some() {
+        return Ok(());
+    }
+    let architecture = images.local.architecture().await?;
+    let wanted = Wanted { image: image.to_owned(), architecture };
+    let began = parts.now();
+    // What a peer gives has its tags, and no digest to find it by.
+    let peers = if image.contains('@') { Vec::new() } else { likely(parts, volume) };
+    let mut busy = false;
+    for peer in &peers {
+        match Box::pin(images.fetch(*peer, &wanted, false)).await {
+            Ok(Answer::Here) => {
+                let took = (parts.now() - began).as_millis();
+                let text = format!("{} got {image} from {}", parts.name, parts.name_of(*peer));
+                tracing::info!(took_ms = took, "{text}");
+                parts.events.add(parts.clock.wall(), "image.fetched", image, text);
+                return Ok(());
+            }
+            Ok(Answer::NotHere) => {}
+            Ok(Answer::Busy) => busy = true,
+            Err(error) => {
+                tracing::warn!(peer = %peer.short(), image, %error, "no image from a peer");
+            }
+        }
+    }
+    if busy {
+        return Err(format!("nodes that have image '{image}' give others to others now"));
+    }
+    let pulled = tokio::time::timeout(PULL_DEADLINE, images.local.pull(image)).await;
+    pulled.unwrap_or_else(|_late| Err("its registry takes too long".to_owned())).map_err(|why| {
+        let text = format!(
+            "none of {} other nodes gives image '{image}', and it cannot be pulled ({why}): load or \
+             pull it on any node",
+            peers.len()
+        );
+        parts.events.add_news(parts.clock.wall(), "image.missing", image, text.clone());
+        text
+    })
+}
+
+/// Waits until the image is here that a service is to start with under this epoch: it is fetched by who
+/// keeps images at hand anyway. Says whether the service is still to start here.
+///
+/// Who has taken over does not wait if another node may have the image.
+pub(crate) async fn await_for(
+    parts: &Parts,
+    spec: &VolumeSpec,
+    service: &ServiceSpec,
+    epoch: Epoch,
+) -> Result<bool, String> {
+    let Some(container) = service.engine.container() else { return Ok(true) };
+    let (image, late) = (&container.image, parts.now() + COMES_WITHIN);
+    while parts.images.local.architecture_of(image).await?.is_none() {
+        let is_wanted = parts.holds(spec.id) == Some(epoch)
+            && !parts.hands.grips(spec.id)
+            && parts.service_of(spec.id).as_ref() == Some(service);
+        if !is_wanted {
+            return Ok(false);
+        }
+        let placement = parts.placement(spec.id);
+        let has_taken_over = placement.as_ref().is_some_and(|placed| placed.holder != parts.me);
+        if has_taken_over && others_can(parts, spec, placement.as_ref(), Some(service)) {
+            return Err(format!("image '{image}' is not here, and another node may have it"));
+        }
+        if parts.now() > late {
+            return Err(format!("image '{image}' does not come: load or pull it on any node"));
+        }
+        tokio::time::sleep(COMES_EVERY).await;
+    }
+    Ok(true)
+}
+
+/// The peers to ask: those with copies of the volume first, for they have had the same service.
+fn likely(parts: &Parts, volume: Option<VolumeId>) -> Vec<StoreId> {
+    let view = parts.map_view();
+    let placement = volume.and_then(|volume| parts.placement(volume));
+    let spec = volume.and_then(|volume| view.volume(&volume));
+    let holders = spec.map(|v| copies(&v.spec, placement.as_ref()).to_vec());
+    let holders = holders.unwrap_or_default();
+    let mut peers = parts.live_peers();
+    peers.sort_by_key(|peer| {
+        let near = parts.region_of(*peer).as_ref() == Some(&parts.region);
+        (!holders.contains(peer), !near, *peer)
+    });
+    peers.truncate(MOST_ASKED);
+    peers
+}
+
+/// Keeps what is wanted here at hand.
+pub(crate) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
+    let parts = Arc::clone(parts);
+    supervisor.spawn("images", move |stop| run(Arc::clone(&parts), stop));
+}
+
+async fn run(parts: Arc<Parts>, stop: CancellationToken) -> anyhow::Result<()> {
+    let mut later: HashMap<String, BootTime> = HashMap::new();
+    let mut looked_for: HashSet<String> = HashSet::new();
+    let mut looks: JoinSet<(String, Duration)> = JoinSet::new();
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return Ok(()),
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+            Some(ended) = looks.join_next() => {
+                let (image, pause) = ended?;
+                looked_for.remove(&image);
+                later.insert(image, parts.now() + pause);
+            }
+        }
+        if !parts.containers.answers() || parts.removed.is_set() {
+            continue;
+        }
+        let now = parts.now();
+        later.retain(|_, at| now < *at);
+        let wanted = wanted_here(&parts);
+        locked(&parts.images.at_hand).retain(|image| wanted.contains_key(image));
+        for (image, volume) in wanted {
+            let is_due = !later.contains_key(&image) && !looked_for.contains(&image);
+            if is_due && looks.len() < MOST_LOOKS {
+                looked_for.insert(image.clone());
+                looks.spawn(look(Arc::clone(&parts), volume, image));
+            }
+        }
+    }
+}
+
+/// Sees that one image is here; says after which wait to look again.
+async fn look(parts: Arc<Parts>, volume: Option<VolumeId>, image: String) -> (String, Duration) {
+    let began = parts.now();
+    let had = have(&parts, volume, &image).await;
+    if parts.images.note(&image, had.is_ok()) {
+        // Services that run as they were go on until it is here.
+        parts.wake.for_all();
+    }
+    let pause = match had {
+        Ok(()) => KNOWN_FOR,
+        Err(why) => {
+            tracing::warn!("a service could not be started here: {why}");
+            for service in waiting_for(&parts, &image) {
+                parts.events.failed(parts.clock.wall(), &parts.name, &service, &why);
+            }
+            pause_after(parts.now() - began)
+        }
+    };
+    (image, pause)
+}
+
+/// The services that are to run here with this image.
+fn waiting_for(parts: &Parts, image: &str) -> Vec<ServiceSpec> {
+    let view = parts.map_view();
+    let services = view.services().map(|listed| &listed.spec);
+    let with = services.filter(|it| it.engine.container().is_some_and(|it| it.image == image));
+    let here = with.filter(|it| match it.volume_id() {
+        Some(volume) => parts.holds(volume).is_some(),
+        None => parts.spread.wants(it.id),
+    });
+    here.cloned().collect()
+}
+
+/// The wait after a try in vain that took so long.
+fn pause_after(took: Duration) -> Duration {
+    let [shortest, longest] = RETRY;
+    took.saturating_mul(RETRY_RATIO).clamp(shortest, longest)
+}
+
+/// The images of services whose volumes have a copy here, each with one such volume, and of those that are to
+/// run here without one.
+fn wanted_here(parts: &Parts) -> BTreeMap<String, Option<VolumeId>> {
+    let view = parts.map_view();
+    let services = view.services().filter_map(|service| {
+        let image = service.spec.engine.container()?.image.clone();
+        let Some(volume) = service.spec.volume_id() else {
+            return parts.spread.wants(service.spec.id).then_some((image, None));
+        };
+        let volume = view.volume(&volume)?;
+        let placement = view.placement(&volume.spec.id);
+        let copies = copies(&volume.spec, placement.map(|placed| &**placed));
+        let is_here = copies.contains(&parts.me) || parts.holds(volume.spec.id).is_some();
+        is_here.then_some((image, Some(volume.spec.id)))
+    });
+    services.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_dear_in_vain_is_tried_the_more_seldom() {
+        let seconds = |took| pause_after(Duration::from_secs(took)).as_secs();
+        assert_eq!([0, 3, 60, 1800].map(seconds), [15, 15, 240, 600]);
+    }
+}

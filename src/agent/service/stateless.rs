@@ -1,0 +1,78 @@
+//! Services without volumes: as many instances as asked, on any nodes, spread apart. There is no master: each node
+//! works out from the map and from what others say which instances are its own, and starts and stops those.
+//!
+//! ```text
+//!   map, peers' words ─▶ choice (which nodes) ─▶ steps (what next, here) ─▶ work: start, watch, drain, stop
+//!                  ▲                                                             │
+//!                  └───────────────── word: what runs here and answers ◀─────────┘ ─▶ every node's routes
+//! ```
+//!
+//! An instance is nobody's authority: two too many do no harm, and none is stopped before others serve in its
+//! place. This file keeps what is known and decides nothing.
+
+use flocker_base::sync::locked;
+use flocker_base::{ServiceId, StoreId};
+
+mod backoff;
+pub(crate) mod controller;
+pub(crate) mod executor;
+mod reconcile;
+
+use crate::agent::context::Parts;
+use crate::agent::rpc::Word;
+
+/// Takes in what a peer says, and sends requests accordingly from now on.
+pub(crate) fn hear(parts: &Parts, from: StoreId, word: Word) {
+    if parts.spread.take_in(from, word, parts.now()) {
+        parts.refresh_routes();
+        parts.spread.wake();
+    }
+}
+
+/// How often a service runs in the whole mesh, as far as is known here.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Count {
+    /// Instances that were started as is wanted now and answer.
+    pub(crate) serving: u16,
+    /// All others.
+    pub(crate) others: u16,
+}
+
+/// The nodes that run some of a service, this one first, then always in the same order.
+pub(crate) fn nodes_of(parts: &Parts, service: ServiceId) -> Vec<StoreId> {
+    let state = locked(&parts.spread.state);
+    let here = state.own.values().any(|own| own.service == service && own.place.is_some());
+    let runs = |word: &Word| word.runs.iter().any(|runs| runs.service == service);
+    let there = state.words.iter().filter(|(_, word)| runs(word)).map(|(node, _)| *node);
+    let there = there.filter(|node| parts.lives(*node));
+    here.then_some(parts.me).into_iter().chain(there).collect()
+}
+
+/// The live nodes that failed to run a service lately, as they say, so that others are to.
+pub(crate) fn unable(parts: &Parts, service: ServiceId) -> Vec<StoreId> {
+    let state = locked(&parts.spread.state);
+    let here = state.unable.contains(&service).then_some(parts.me);
+    let there = state.words.iter().filter(|(_, word)| word.unable.contains(&service));
+    let there = there.map(|(node, _)| *node).filter(|node| parts.lives(*node));
+    here.into_iter().chain(there).collect()
+}
+
+/// Counts a service's instances on the nodes that live.
+pub(crate) fn count(parts: &Parts, service: ServiceId, definition: u64) -> Count {
+    let state = locked(&parts.spread.state);
+    let mut count = Count::default();
+    let mut add = |is_current: bool, ready: u16, all: u16| {
+        let serving = if is_current { ready } else { 0 };
+        count.serving = count.serving.saturating_add(serving);
+        count.others = count.others.saturating_add(all.saturating_sub(serving));
+    };
+    for own in state.own.values().filter(|own| own.service == service) {
+        add(own.definition == definition, u16::from(own.ready && !own.ends), 1);
+    }
+    for (_, word) in state.words.iter().filter(|(node, _)| parts.lives(**node)) {
+        for runs in word.runs.iter().filter(|runs| runs.service == service) {
+            add(runs.definition == definition, runs.ready, runs.all);
+        }
+    }
+    count
+}

@@ -1,0 +1,503 @@
+//! The loop of services without volumes: looks at what runs and what others say, has [`super::reconcile`] decide and
+//! [`super::executor`] do it, and tells peers. It starts nothing before it has heard who else lives, or it would begin
+//! to run everything alone.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, Incarnation, ServiceId, StoreId};
+use flocker_gossip::map::MapView;
+use flocker_gossip::map::view::Listed;
+use flocker_gossip::membership::Liveness;
+use flocker_gossip::model::ServiceSpec;
+use flocker_proxy::Place;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use super::backoff::Retry;
+use super::executor;
+use super::reconcile::{self, Act};
+use crate::agent::context::Parts;
+use crate::agent::context::error::StepError;
+use crate::agent::context::rpc_client::ask;
+use crate::agent::placement::instances::{self, Site};
+use crate::agent::rpc::{Reply, Request, Word};
+use crate::agent::state::stateless::Own;
+use crate::agent::state::{self, readiness};
+use crate::engine::Exit;
+use crate::supervisor::Supervisor;
+
+/// The longest time between two looks while there is something to look after.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The same while there is nothing.
+const REST: Duration = Duration::from_secs(30);
+/// For so long a node that has just come may still have to say what it runs.
+const WORD_WITHIN: Duration = Duration::from_secs(3);
+/// Time for a peer to answer.
+const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
+/// Peers that are told at the same time.
+const MOST_TOLD: usize = 64;
+/// Instances that are started and stopped at the same time.
+const MOST_STEPS: usize = 16;
+/// After so many failures in a row others are to run the service.
+const MOST_FAILURES: u32 = 3;
+/// They are for so long.
+const UNABLE_FOR: Duration = Duration::from_secs(60);
+/// An image that does not come in this time is such a failure.
+const IMAGE_WITHIN: Duration = Duration::from_secs(20);
+/// An instance that does not answer for so long is replaced, unless its health check gives it more.
+const HOPELESS_AFTER: Duration = Duration::from_secs(60);
+/// One that ended sooner than this after its start counts as a failure.
+const STABLE: Duration = Duration::from_secs(10);
+
+/// Starts the loop.
+pub(crate) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
+    let parts = Arc::clone(parts);
+    supervisor.spawn("instances", move |stop| run(Arc::clone(&parts), stop));
+}
+
+struct Loop {
+    parts: Arc<Parts>,
+    steps: JoinSet<(ServiceId, ServiceId, Result<(), StepError>)>,
+    telling: JoinSet<(StoreId, u64, Option<Word>)>,
+    asked: BTreeSet<StoreId>,
+    watches: JoinSet<ServiceId>,
+    watched: BTreeSet<ServiceId>,
+    /// Failures of services, and of peers to answer.
+    failed: HashMap<ServiceId, Retry>,
+    silent: HashMap<StoreId, Retry>,
+    /// Since when an image is missing, and until when others are to run the service.
+    lacking: HashMap<ServiceId, BootTime>,
+    unable: HashMap<ServiceId, BootTime>,
+    /// The nodes that take instances, and what follows for each service.
+    sites: Vec<Site>,
+    targets: HashMap<ServiceId, Target>,
+    shown: HashMap<ServiceId, Vec<Place>>,
+}
+
+/// How often each node is to run a service, as long as nodes and service are the same.
+struct Target {
+    of: Arc<Listed<ServiceSpec>>,
+    /// What its secrets are.
+    secrets: u64,
+    definition: u64,
+    counts: Arc<BTreeMap<StoreId, u16>>,
+}
+
+async fn run(parts: Arc<Parts>, stop: CancellationToken) -> anyhow::Result<()> {
+    let (mut map, mut members) = (parts.map.watch(), parts.members.clone());
+    let mut exits = parts.engine.exits();
+    let mut state = Loop {
+        parts: Arc::clone(&parts),
+        steps: JoinSet::new(),
+        telling: JoinSet::new(),
+        asked: BTreeSet::new(),
+        watches: JoinSet::new(),
+        watched: BTreeSet::new(),
+        failed: HashMap::new(),
+        silent: HashMap::new(),
+        lacking: HashMap::new(),
+        unable: HashMap::new(),
+        sites: Vec::new(),
+        targets: HashMap::new(),
+        shown: HashMap::new(),
+    };
+    // What an earlier run of this loop had begun is found again among what runs.
+    locked(&parts.spread.state).own.clear();
+    loop {
+        let pause = state.look().await;
+        tokio::select! {
+            () = stop.cancelled() => return Ok(()),
+            () = parts.spread.woken.notified() => {}
+            changed = map.changed() => changed?,
+            changed = members.changed() => changed.context("membership is gone")?,
+            Some(done) = state.steps.join_next() => state.finished(done?),
+            Some(told) = state.telling.join_next() => state.told(told?),
+            Some(ended) = state.watches.join_next() => drop(state.watched.remove(&ended?)),
+            Ok(exit) = exits.recv() => state.ended(&exit),
+            () = tokio::time::sleep(pause) => {}
+        }
+    }
+}
+
+impl Loop {
+    /// Looks, and starts what is to be done. Answers when to look again.
+    async fn look(&mut self) -> Duration {
+        let (parts, now) = (Arc::clone(&self.parts), self.parts.now());
+        let running: Vec<_> =
+            parts.engine.instances().await.into_iter().filter(|i| i.one_of.is_some()).collect();
+        parts.spread.runs(&running, now);
+        for id in running.iter().map(|instance| instance.service) {
+            if self.watched.insert(id) {
+                self.watches.spawn(executor::watch(Arc::clone(&parts), id));
+            }
+        }
+        let view = parts.map_view();
+        let many = view.services().filter(|s| s.spec.volume.is_none()).cloned().collect::<Vec<_>>();
+        let settled = self.place(&view);
+        self.targets.retain(|id, _| view.service(id).is_some());
+        let own = self.own();
+        let mut wanted = BTreeSet::new();
+        for service in &many {
+            if service.spec.stopped {
+                let left = own.get(&service.spec.id).filter(|_| settled);
+                left.into_iter().flatten().for_each(|(id, _)| self.stop(service.spec.id, *id));
+                continue;
+            }
+            let target = self.target(service);
+            if target.1.contains_key(&parts.me) {
+                wanted.insert(service.spec.id);
+            }
+            let here = own.get(&service.spec.id).map_or(&[][..], Vec::as_slice);
+            self.act(&service.spec, &target, here, settled);
+        }
+        for (service, left) in own.iter().filter(|(id, _)| settled && view.service(id).is_none()) {
+            left.iter().for_each(|(id, _)| self.stop(*service, *id));
+        }
+        {
+            let mut state = locked(&parts.spread.state);
+            state.wanted = wanted;
+            state.unable = self.unable.keys().copied().collect();
+            state.begun = true;
+        }
+        self.tell(&view);
+        let places = parts.spread.places(|store| parts.incarnation_of(store));
+        if places != self.shown {
+            self.shown = places;
+            parts.refresh_routes();
+        }
+        let at_rest = many.is_empty() && own.is_empty() && settled && self.silent.is_empty();
+        if at_rest { REST } else { LOOK_EVERY }
+    }
+
+    /// Finds out which nodes take instances. Says whether all that live have said what they run, or had the time.
+    fn place(&mut self, view: &MapView) -> bool {
+        let (parts, now) = (&self.parts, self.parts.now());
+        self.unable.retain(|_, until| now < *until);
+        let witness = view.node(&parts.me).is_some_and(|node| node.spec.witness);
+        let leaves = parts.leaving.load(Ordering::Relaxed) || parts.removed.is_set();
+        let members = parts.members.borrow().clone();
+        let mut state = locked(&parts.spread.state);
+        state.takes = !witness && !leaves;
+        let mut sites = Vec::new();
+        if state.takes {
+            sites.push(Site {
+                store: parts.me,
+                region: parts.region.clone(),
+                zone: parts.zone.clone(),
+                docker: parts.containers.answers(),
+                unable: self.unable.keys().copied().collect::<BTreeSet<_>>().into_iter().collect(),
+            });
+        }
+        let mut all_spoke = true;
+        let mut heard = BTreeSet::from([parts.me]);
+        for (store, member) in members.nodes.iter().filter(|(store, _)| **store != parts.me) {
+            if member.liveness != Liveness::Live {
+                continue;
+            }
+            let word = state.words.get(store);
+            match word.filter(|word| Incarnation(word.number.0) == member.incarnation) {
+                None => all_spoke &= now.saturating_since(member.since) >= WORD_WITHIN,
+                Some(word) => {
+                    heard.insert(*store);
+                    let facts = &member.facts;
+                    sites.extend(word.takes.then(|| Site {
+                        store: *store,
+                        region: facts.region.clone(),
+                        zone: facts.zone.clone(),
+                        docker: facts.docker,
+                        unable: word.unable.clone(),
+                    }));
+                }
+            }
+        }
+        drop(state);
+        if sites != self.sites {
+            self.sites = sites;
+            self.targets.clear();
+        }
+        let mut nodes = view.nodes().filter(|node| !node.spec.removed).map(|node| node.spec.store);
+        let has_others = view.nodes().count() > 1;
+        let began = now.saturating_since(parts.started) >= WORD_WITHIN;
+        all_spoke && (began || (has_others && nodes.all(|node| heard.contains(&node))))
+    }
+
+    /// The definition of a service, and how many instances each node is to run.
+    fn target(&mut self, service: &Arc<Listed<ServiceSpec>>) -> (u64, Arc<BTreeMap<StoreId, u16>>) {
+        let spec = &service.spec;
+        let view = self.parts.map_view();
+        let secrets = readiness::revision(&view, spec);
+        let known = self.targets.get(&spec.id);
+        let is_same = |it: &&Target| Arc::ptr_eq(&it.of, service) && it.secrets == secrets;
+        if let Some(known) = known.filter(is_same) {
+            return (known.definition, Arc::clone(&known.counts));
+        }
+        let contained = spec.engine.container().is_some();
+        let counts = Arc::new(instances::spread(spec.id, spec.instances, contained, &self.sites));
+        let definition = state::stateless::definition(&view, spec);
+        if self.targets.get(&spec.id).is_some_and(|known| known.definition != definition) {
+            // That the former one failed says nothing of this one.
+            self.unable.remove(&spec.id);
+            self.failed.remove(&spec.id);
+        }
+        let (of, shared) = (Arc::clone(service), Arc::clone(&counts));
+        let target = Target { of, secrets, definition, counts: shared };
+        self.targets.insert(spec.id, target);
+        (definition, counts)
+    }
+
+    /// The instances here that are not ending, by service.
+    fn own(&self) -> HashMap<ServiceId, Vec<(ServiceId, Own)>> {
+        let mut all: HashMap<ServiceId, Vec<(ServiceId, Own)>> = HashMap::new();
+        let state = locked(&self.parts.spread.state);
+        for (id, own) in state.own.iter().filter(|(_, own)| !own.ends) {
+            all.entry(own.service).or_default().push((*id, *own));
+        }
+        all
+    }
+
+    /// Starts and stops what is due of one service.
+    fn act(
+        &mut self,
+        spec: &ServiceSpec,
+        (definition, counts): &(u64, Arc<BTreeMap<StoreId, u16>>),
+        here: &[(ServiceId, Own)],
+        settled: bool,
+    ) {
+        let (parts, now) = (Arc::clone(&self.parts), self.parts.now());
+        if !settled || (here.is_empty() && !counts.contains_key(&parts.me)) {
+            return;
+        }
+        let lasts = |own: &Own| {
+            own.ready && own.definition == *definition && now.saturating_since(own.since) >= STABLE
+        };
+        if here.iter().any(|(_, own)| lasts(own)) {
+            self.failed.remove(&spec.id);
+        }
+        let mut own: Vec<reconcile::Own> = here
+            .iter()
+            .map(|(id, own)| reconcile::Own {
+                id: *id,
+                current: own.definition == *definition,
+                ready: own.ready,
+                hopeless: !own.ready
+                    && own.place.is_some()
+                    && now.saturating_since(own.since) >= HOPELESS_AFTER.max(own.may_take),
+            })
+            .collect();
+        let others = self.others(spec.id, *definition, counts);
+        let runs = |store| others.get(&store).copied().unwrap_or_default();
+        while self.steps.len() < MOST_STEPS {
+            match reconcile::next(parts.me, counts, runs, &own) {
+                None => return,
+                Some(Act::Stop(id)) => {
+                    if own.iter().any(|it| it.id == id && it.hopeless) {
+                        self.fail(spec.id, "it does not answer");
+                    }
+                    own.retain(|it| it.id != id);
+                    self.stop(spec.id, id);
+                }
+                Some(Act::Start) => {
+                    let Some(id) = self.start(spec, *definition) else { return };
+                    own.push(reconcile::Own { id, current: true, ready: false, hopeless: false });
+                }
+            }
+        }
+    }
+
+    /// What other nodes run of a service, by their word.
+    fn others(
+        &self,
+        service: ServiceId,
+        definition: u64,
+        counts: &BTreeMap<StoreId, u16>,
+    ) -> BTreeMap<StoreId, reconcile::Runs> {
+        let state = locked(&self.parts.spread.state);
+        let of = |store: &StoreId| {
+            let mut all = reconcile::Runs::default();
+            let runs = state.words.get(store).into_iter().flat_map(|word| &word.runs);
+            for runs in runs.filter(|runs| runs.service == service) {
+                all.ready = all.ready.saturating_add(runs.ready);
+                if runs.definition == definition {
+                    all.current = all.current.saturating_add(runs.ready);
+                } else {
+                    all.old = all.old.saturating_add(runs.all);
+                }
+            }
+            all
+        };
+        counts.keys().map(|store| (*store, of(store))).collect()
+    }
+
+    /// Starts an instance, if that can be now.
+    fn start(&mut self, spec: &ServiceSpec, definition: u64) -> Option<ServiceId> {
+        let (parts, now) = (&self.parts, self.parts.now());
+        if self.failed.get(&spec.id).is_some_and(|retry| now < retry.at) {
+            return None;
+        }
+        if !parts.images.suffice_for(spec) {
+            let since = *self.lacking.entry(spec.id).or_insert(now);
+            if now.saturating_since(since) >= IMAGE_WITHIN {
+                self.lacking.remove(&spec.id);
+                // Who looks for images says why.
+                self.count_failure(spec.id);
+            }
+            return None;
+        }
+        self.lacking.remove(&spec.id);
+        let id = {
+            let mut state = locked(&parts.spread.state);
+            let mut ids =
+                (0..u16::MAX).map(|place| state::stateless::id_of(parts.me, spec.id, place));
+            let id = ids.find(|id| !state.own.contains_key(id))?;
+            let own = Own {
+                service: spec.id,
+                definition,
+                place: None,
+                pid: 0,
+                ready: false,
+                served: false,
+                may_take: Duration::ZERO,
+                since: now,
+                ends: false,
+                left: false,
+            };
+            state.own.insert(id, own);
+            id
+        };
+        let (parts, spec) = (Arc::clone(parts), spec.clone());
+        self.steps.spawn(async move {
+            let service = spec.id;
+            let started = executor::start(&parts, id, spec).await;
+            if started.is_err() {
+                locked(&parts.spread.state).own.remove(&id);
+            }
+            (service, id, started)
+        });
+        Some(id)
+    }
+
+    /// Stops an instance in good order.
+    fn stop(&mut self, service: ServiceId, id: ServiceId) {
+        if let Some(own) = locked(&self.parts.spread.state).own.get_mut(&id) {
+            own.ends = true;
+        }
+        let parts = Arc::clone(&self.parts);
+        self.steps.spawn(async move {
+            let stopped = executor::stop(&parts, id).await;
+            if stopped.is_err()
+                && let Some(own) = locked(&parts.spread.state).own.get_mut(&id)
+            {
+                // It is found again and stopped anew.
+                (own.ends, own.left) = (false, false);
+            }
+            (service, id, stopped)
+        });
+    }
+
+    fn finished(&mut self, (service, id, result): (ServiceId, ServiceId, Result<(), StepError>)) {
+        if let Err(error) = result {
+            tracing::warn!(%service, instance = %id, %error, "a step of an instance failed");
+            self.fail(service, &error.to_string());
+        }
+    }
+
+    fn fail(&mut self, service: ServiceId, why: &str) {
+        let parts = &self.parts;
+        if let Some(listed) = parts.map_view().service(&service) {
+            parts.events.failed(parts.clock.wall(), &parts.name, &listed.spec, why);
+        }
+        self.count_failure(service);
+    }
+
+    /// After some in a row others are to run it.
+    fn count_failure(&mut self, service: ServiceId) {
+        let (parts, now) = (Arc::clone(&self.parts), self.parts.now());
+        let retry = self.failed.entry(service).or_default();
+        retry.fail(now);
+        // What serves here by a former definition stays, however bad the new one is.
+        let state = locked(&parts.spread.state);
+        let serves = state.own.values().any(|own| own.service == service && own.ready);
+        if retry.failures >= MOST_FAILURES && !serves {
+            self.unable.insert(service, now + UNABLE_FOR);
+        }
+    }
+
+    fn ended(&mut self, exit: &Exit) {
+        let gone = {
+            let mut state = locked(&self.parts.spread.state);
+            let gone = state.own.get(&exit.service).filter(|own| !own.ends).copied();
+            if gone.is_some() {
+                state.own.remove(&exit.service);
+            }
+            gone
+        };
+        let Some(own) = gone else { return };
+        let lasted = own.ready && self.parts.now().saturating_since(own.since) >= STABLE;
+        if lasted {
+            self.failed.remove(&own.service);
+        } else {
+            self.fail(own.service, &format!("it ended by itself: {}", exit.how));
+        }
+    }
+
+    /// Tells peers what is new here, and asks those that have not said what they run.
+    fn tell(&mut self, view: &MapView) {
+        let (parts, now) = (Arc::clone(&self.parts), self.parts.now());
+        let up = now.saturating_since(parts.started);
+        let Some(word) = parts.spread.word(up) else { return };
+        let live = parts.live_peers();
+        let begins = up < WORD_WITHIN;
+        self.silent.retain(|peer, _| begins || live.contains(peer));
+        let mut peers: BTreeSet<StoreId> = live.into_iter().collect();
+        if begins {
+            // Whoever was there before this start must not send requests to the process that is gone.
+            let nodes =
+                view.nodes().filter(|node| !node.spec.removed && node.spec.store != parts.me);
+            peers.extend(nodes.map(|node| node.spec.store));
+        }
+        for peer in peers {
+            let number = word.number.1;
+            let heard = parts.spread.told.borrow().get(&peer) >= Some(&number);
+            let rests = self.silent.get(&peer).is_some_and(|retry| now < retry.at);
+            if (heard && parts.spread.has_spoken(peer, parts.incarnation_of(peer)))
+                || rests
+                || self.asked.contains(&peer)
+                || self.telling.len() >= MOST_TOLD
+            {
+                continue;
+            }
+            self.asked.insert(peer);
+            let (parts, request) = (Arc::clone(&parts), Request::Instances(Box::new(word.clone())));
+            self.telling.spawn(async move {
+                let answer = ask(&parts, peer, &request, ANSWER_DEADLINE).await;
+                let word = match answer {
+                    Ok(Reply::Instances(word)) => Some(*word),
+                    _ => None,
+                };
+                (peer, number, word)
+            });
+        }
+    }
+
+    fn told(&mut self, (peer, number, answer): (StoreId, u64, Option<Word>)) {
+        self.asked.remove(&peer);
+        let parts = Arc::clone(&self.parts);
+        let Some(word) = answer else {
+            return self.silent.entry(peer).or_default().fail(parts.now());
+        };
+        self.silent.remove(&peer);
+        parts.spread.told.send_modify(|told| {
+            told.insert(peer, number);
+        });
+        super::hear(&parts, peer, word);
+        if !parts.spread.has_spoken(peer, parts.incarnation_of(peer)) {
+            // Membership has not seen its new start yet.
+            self.silent.entry(peer).or_default().fail(parts.now());
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Writes a volume's newest snapshot, or a branch, into a folder for people to look at. It reads
+//! what is held on this node alone and never writes into a folder that is there already. The folder has its name
+//! only once all of it is there.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use flocker_base::{Head, VolumeId};
+use flocker_replicate::{Backend, BackendError, Guid, tree};
+use tokio::sync::mpsc;
+
+use super::changed;
+use crate::agent::catalog::browse::{Found, look};
+use crate::agent::context::Parts;
+use crate::api::{
+    ApiError, ErrorCode, ExportRequest, Exported, FilePath, Progress, StepState, VolumeChanged,
+};
+
+/// Exports.
+pub(crate) async fn run(
+    parts: &Arc<Parts>,
+    request: ExportRequest,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<Exported, ApiError> {
+    let view = parts.map_view();
+    let volume = view.volume_named(&request.volume).map(|v| v.spec.id).ok_or_else(|| {
+        ApiError::not_found(format!("there is no volume {}", request.volume))
+            .hint("list them: flocker volume ls")
+    })?;
+    if !request.into.is_absolute() {
+        return Err(ApiError::new(ErrorCode::Usage, "the folder to export into must be absolute"));
+    }
+    let backend = Arc::clone(&parts.backend);
+    let ExportRequest { volume: name, branch, into } = request;
+    let to = into.clone();
+    let found =
+        tokio::task::spawn_blocking(move || find(&*backend, volume, branch.as_deref(), &to))
+            .await
+            .map_err(|e| ApiError::internal(format!("the export was cut short: {e}")))?;
+    let done = async {
+        let (snapshot, head) = found?;
+        let text = format!("writing {head} of {name} to {}", into.display());
+        let (step, state) = ("export".to_owned(), StepState::Started);
+        // Nobody who listens is no reason to stop.
+        drop(progress.try_send(Progress { step, text, state, elapsed_ms: 0 }));
+        let unique = data_encoding::HEXLOWER.encode(&parts.random10());
+        let partial = into.with_file_name(format!(".flocker-export-{unique}"));
+        let written = parts.replicator.export(volume, snapshot, partial.clone()).await;
+        let to = into.clone();
+        let placing = tokio::task::spawn_blocking(move || {
+            let placed = written.map_err(Failed::from).and_then(|()| place(&partial, &to));
+            if placed.is_err() {
+                std::fs::remove_dir_all(&partial).ok();
+            }
+            placed
+        });
+        placing.await.map_err(|e| Failed::Cut(e.to_string()))??;
+        Ok(Exported { into, head })
+    };
+    done.await.map_err(|error| match error {
+        Failed::NoBranch(branch) => {
+            ApiError::not_found(format!("volume {name} has no branch {branch} on {}", parts.name))
+                .hint("branches are on the node that status names: run this there")
+        }
+        Failed::Empty => {
+            ApiError::not_found(format!("volume {name} has no snapshot on {}", parts.name)).hint(
+                "wait for its first snapshot, or run this on a node with a copy: flocker status",
+            )
+        }
+        Failed::There(path) => {
+            ApiError::new(ErrorCode::Usage, format!("{} is there already", path.display()))
+                .hint("name a folder that does not exist")
+        }
+        Failed::Backend(BackendError::NoVolume(_)) => {
+            ApiError::not_found(format!("{} holds no copy of volume {name}", parts.name))
+                .hint("run this on a node that does: flocker volume ls -o wide")
+        }
+        Failed::Backend(e) => ApiError::internal(e.to_string()),
+        Failed::Cut(why) => ApiError::internal(format!("the export was cut short: {why}")),
+    })
+}
+
+enum Failed {
+    NoBranch(String),
+    Empty,
+    There(PathBuf),
+    Backend(BackendError),
+    Cut(String),
+}
+
+impl From<BackendError> for Failed {
+    fn from(error: BackendError) -> Self {
+        Self::Backend(error)
+    }
+}
+
+/// Gives it its name, unless something has that by now.
+fn place(partial: &Path, into: &Path) -> Result<(), Failed> {
+    let kept = rustix::fs::RenameFlags::NOREPLACE;
+    match rustix::fs::renameat_with(rustix::fs::CWD, partial, rustix::fs::CWD, into, kept) {
+        Ok(()) => Ok(()),
+        Err(rustix::io::Errno::EXIST) => Err(Failed::There(into.to_owned())),
+        // Some file systems do not know the flag.
+        Err(rustix::io::Errno::INVAL) if !into.exists() => std::fs::rename(partial, into)
+            .map_err(|e| BackendError::io("rename", partial, e).into()),
+        Err(e) => Err(BackendError::io("rename", partial, e).into()),
+    }
+}
+
+/// The snapshot to export.
+fn find(
+    backend: &dyn Backend,
+    volume: VolumeId,
+    branch: Option<&str>,
+    into: &Path,
+) -> Result<(Guid, Head), Failed> {
+    if into.exists() {
+        return Err(Failed::There(into.to_owned()));
+    }
+    match branch {
+        Some(name) => {
+            let branches = backend.branches(volume)?;
+            let found = branches.iter().find(|b| b.name == name);
+            let last = found.and_then(|b| b.snapshots.last());
+            last.map(|s| (s.guid, s.head)).ok_or_else(|| Failed::NoBranch(name.to_owned()))
+        }
+        None => {
+            let last = backend.list(volume)?.pop();
+            last.map(|s| (s.guid, s.head)).ok_or(Failed::Empty)
+        }
+    }
+}
+
+pub(crate) async fn write_out(
+    parts: &Arc<Parts>,
+    found: Found,
+    path: FilePath,
+    into: PathBuf,
+) -> Result<VolumeChanged, ApiError> {
+    if !into.is_absolute() {
+        return Err(ApiError::new(ErrorCode::Usage, "the path to write to must be absolute"));
+    }
+    if into.symlink_metadata().is_ok() {
+        let text = format!("{} is there already", into.display());
+        return Err(ApiError::new(ErrorCode::Usage, text).hint("name a path that does not exist"));
+    }
+    let to = into.clone();
+    let path = path.as_bytes().to_vec();
+    let copied = look(parts, &found, move |tree| tree::write_out(tree, &path, &to)).await?;
+    let text = format!("{} files and folders are in {}", copied.files, into.display());
+    let mut warnings = Vec::new();
+    if copied.left_out > 0 {
+        warnings.push(format!("{} sockets or devices were left out", copied.left_out));
+    }
+    let snapshot = Some(found.snapshot.name());
+    Ok(VolumeChanged { snapshot, warnings, ..changed(&found.volume.spec.name, text) })
+}

@@ -1,0 +1,117 @@
+//! Snapshots and branches that are mounted on this node, for people and programs to read as folders.
+//! They go with this agent; what one left that was killed, the next one takes away.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use flocker_base::sync::locked;
+use flocker_replicate::BackendError;
+use flocker_replicate::tree::{MOUNTING, Mounted};
+use tokio::runtime::Handle;
+
+use super::changed;
+use crate::agent::catalog::browse::{Found, open};
+use crate::agent::context::Parts;
+use crate::agent::context::error::of_backend;
+use crate::agent::state::mounts::Shown;
+use crate::api::{ApiError, ErrorCode, VolumeChanged};
+
+/// Checks that a snapshot may be mounted at this folder.
+fn check_folder(at: &Path) -> Result<(), ApiError> {
+    let refused = |what: &str, hint: String| {
+        let text = format!("{} {what}", at.display());
+        Err(ApiError::new(ErrorCode::Usage, text).hint(hint))
+    };
+    if !at.is_absolute() {
+        return refused(
+            "is not an absolute path",
+            "write it from the top, such as /mnt/old".into(),
+        );
+    }
+    match at.read_dir().map(|mut entries| entries.next().is_none()) {
+        Ok(true) => Ok(()),
+        Ok(false) => {
+            refused("is not empty", "name an empty folder, so that nothing is hidden".into())
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            refused("does not exist", format!("make it first: mkdir -p {}", at.display()))
+        }
+        Err(error) => refused("cannot be used", format!("the system says: {error}")),
+    }
+}
+
+pub(crate) async fn mount(
+    parts: &Arc<Parts>,
+    found: Found,
+    at: PathBuf,
+) -> Result<VolumeChanged, ApiError> {
+    let (all, runtime) = (Arc::clone(parts), Handle::current());
+    let task = tokio::task::spawn_blocking(move || mount_here(&all, &runtime, &found, &at));
+    task.await.map_err(|e| ApiError::internal(format!("it was cut short: {e}")))?
+}
+
+fn mount_here(
+    parts: &Arc<Parts>,
+    runtime: &Handle,
+    found: &Found,
+    at: &Path,
+) -> Result<VolumeChanged, ApiError> {
+    check_folder(at)?;
+    // By one name only, whatever links lead to it.
+    let at = at.canonicalize().map_err(|e| of_backend(&BackendError::io("look at", at, e)))?;
+    let (spec, known) = (&found.volume.spec, found.snapshot.clone());
+    let (volume, snapshot) = (spec.id, known.info.guid);
+    let name = known.name();
+    parts.mounts.take(&at, &spec.name, snapshot)?;
+    let (runtime, weak) = (runtime.clone(), Arc::downgrade(parts));
+    let kept = parts.replicator.keep(volume, snapshot);
+    let opener = move || {
+        // It lasts as long as what is mounted does, which has this.
+        let _kept = &kept;
+        let gone = || BackendError::NoSnapshot { volume, guid: snapshot };
+        let parts: Arc<Parts> = weak.upgrade().ok_or_else(gone)?;
+        open(&parts, &runtime, volume, snapshot, &known.nodes)
+    };
+    let source = format!("{}@{name}", spec.name);
+    let mounted = Mounted::new(Box::new(opener), &at, &parts.me.to_string(), &source);
+    let mut shown = locked(&parts.mounts.0);
+    let mounted = mounted.inspect_err(|_| drop(shown.remove(&at))).map_err(|error| match error {
+        BackendError::Io { action: MOUNTING, .. } => {
+            ApiError::new(ErrorCode::Internal, error.to_string()).hint(
+                "it needs /dev/fuse (modprobe fuse) and, if the agent is not root, Debian's package \
+                 fuse3; 'flocker snapshot restore ... --to' copies files out without it",
+            )
+        }
+        error => of_backend(&error),
+    })?;
+    let text = format!("{name} of {} can be read at {}", spec.name, at.display());
+    shown.insert(at, Shown { volume: spec.name.clone(), snapshot, mounted: Some(mounted) });
+    Ok(VolumeChanged { snapshot: Some(name), ..changed(&spec.name, text) })
+}
+
+pub(crate) async fn unmount(parts: &Arc<Parts>, at: PathBuf) -> Result<VolumeChanged, ApiError> {
+    let parts = Arc::clone(parts);
+    let task = tokio::task::spawn_blocking(move || {
+        // The folder cannot be asked for its name if what it shows does not answer.
+        let folder = at.parent().and_then(|parent| parent.canonicalize().ok());
+        let whole = folder.zip(at.file_name()).map(|(folder, name)| folder.join(name));
+        let shown = {
+            let mut shown = locked(&parts.mounts.0);
+            let at = if shown.contains_key(&at) { Some(&at) } else { whole.as_ref() };
+            at.and_then(|at| shown.remove(at))
+        };
+        let at = at.display();
+        let Some(Shown { volume, mounted: Some(mounted), .. }) = shown else {
+            let text = format!("no snapshot is mounted at {at} on {}", parts.name);
+            return Err(ApiError::not_found(text).hint("'findmnt -t fuse' lists those that are"));
+        };
+        if !mounted.is_over() {
+            mounted.unmount().map_err(|e| {
+                ApiError::internal(format!("cannot unmount {at}: {e}")).hint(format!("umount {at}"))
+            })?;
+        }
+        Ok(changed(&volume, format!("nothing of {volume} is shown at {at} any more")))
+    });
+    task.await.map_err(|e| ApiError::internal(format!("it was cut short: {e}")))?
+}

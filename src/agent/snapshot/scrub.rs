@@ -1,0 +1,444 @@
+//! Sees to it that a volume's copies hold what they are to hold: its master has each read the same snapshot
+//! whole, compares what they found, and has a damaged one mended, or made anew, from the sound ones.
+//!
+//! A copy is given up only if it is a replica's and two others are sound. A master's own is mended where
+//! each piece proves itself, and is else only reported: nobody but a person takes a service's data away.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, Head, StoreId, VolumeId, WallTime};
+use flocker_gossip::model::VolumeSpec;
+use flocker_replicate::Guid;
+use rand::Rng as _;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+mod verdict;
+
+use super::verify;
+use crate::agent::catalog::inventory;
+use crate::agent::context::Parts;
+use crate::agent::context::replicas::copies;
+use crate::agent::context::rpc_client::ask;
+use crate::agent::rpc::{Finding, Look, Reply, Request};
+use crate::api::{ApiError, CopyCheck, ErrorCode};
+use crate::supervisor::Supervisor;
+use verdict::{Verdict, is_unmended, is_wrong, judge};
+
+/// Time between two looks for a volume whose turn it is.
+const LOOK_EVERY: Duration = Duration::from_secs(60);
+/// Each volume is read so often, and sooner while something is wrong with it.
+const EVERY: Duration = Duration::from_secs(7 * 86_400);
+const EVERY_DAMAGED: Duration = Duration::from_secs(86_400);
+/// One that nothing could be said of waits so long, for it would be the first to be read for ever.
+const AGAIN: Duration = Duration::from_secs(6 * 3600);
+/// Time for a node to say how far it is.
+const ASK_WITHIN: Duration = Duration::from_secs(5);
+/// The pauses between two such questions, the first and the longest.
+const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(2)];
+/// How many may fail one after the other.
+const PATIENCE: u32 = 30;
+/// Time for a node to remove its copy.
+const GIVE_UP_WITHIN: Duration = Duration::from_secs(60);
+/// Time to make a copy anew.
+const COPY_WITHIN: Duration = Duration::from_secs(30 * 86_400);
+
+/// Has each volume that this node leads read in its turn, for as long as the agent runs.
+pub(crate) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
+    let parts = Arc::clone(parts);
+    supervisor.spawn("scrub", move |stop| run(Arc::clone(&parts), stop));
+}
+
+async fn run(parts: Arc<Parts>, stop: CancellationToken) -> Result<()> {
+    let scrubbing = async {
+        let mut tried: BTreeMap<VolumeId, BootTime> = BTreeMap::new();
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            let now = parts.now();
+            tried.retain(|_, at| now.saturating_since(*at) < AGAIN);
+            let Some(spec) = due(&parts, &tried) else { continue };
+            tried.insert(spec.id, now);
+            if let Err(error) = volume(&parts, &spec).await {
+                tracing::warn!(volume = %spec.name, %error, "its copies were not compared");
+            }
+        }
+    };
+    tokio::select! {
+        () = stop.cancelled() => {}
+        () = scrubbing => {}
+    }
+    // A thread that reads would keep the agent from ending.
+    parts.checks.stop.cancel();
+    Ok(())
+}
+
+/// The volume led here whose turn it is.
+fn due(parts: &Parts, tried: &BTreeMap<VolumeId, BootTime>) -> Option<VolumeSpec> {
+    let view = parts.map_view();
+    let led = view.volumes().map(|listed| listed.spec.id).filter(|id| leads(parts, *id));
+    let known = led.map(|id| (id, parts.checks.of(id), parts.checks.unmended.of(id).is_some()));
+    let id = longest_unread(known, tried, parts.clock.wall())?;
+    view.volume(&id).map(|listed| listed.spec.clone())
+}
+
+/// Of these volumes, each with what the copy here was last found to be and whether any is still to be mended,
+/// the one that was not read for the longest time, if that is long enough, but for those that were tried lately.
+/// Pure.
+fn longest_unread(
+    known: impl IntoIterator<Item = (VolumeId, Option<CopyCheck>, bool)>,
+    tried: &BTreeMap<VolumeId, BootTime>,
+    now: WallTime,
+) -> Option<VolumeId> {
+    let waiting = known.into_iter().filter_map(|(id, check, unmended)| {
+        let is_damaged = unmended || check.as_ref().is_some_and(|check| check.damage.is_some());
+        let every = if is_damaged { EVERY_DAMAGED } else { EVERY };
+        let at = check.map_or_else(|| born(id), |check| check.at);
+        (now.saturating_since(at) >= every && !tried.contains_key(&id)).then_some((at, id))
+    });
+    waiting.min().map(|(_, id)| id)
+}
+
+/// When the volume was made: its id begins with that.
+fn born(volume: VolumeId) -> WallTime {
+    let millis = volume.as_bytes()[..6].iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+    WallTime::from_millis(millis)
+}
+
+fn leads(parts: &Parts, volume: VolumeId) -> bool {
+    let held = parts.holds(volume);
+    held.is_some() && parts.promoted.epoch(volume) == held
+}
+
+/// Compares the copies of a volume that this node leads, and sees to those that are damaged. Answers what
+/// was found, a sentence each; the first sums it up.
+pub(crate) async fn volume(parts: &Arc<Parts>, spec: &VolumeSpec) -> Result<Vec<String>, ApiError> {
+    let busy = |text: String| ApiError::new(ErrorCode::Busy, text).hint("try again later");
+    if !leads(parts, spec.id) {
+        let text = format!("{} does not lead volume {} at the moment", parts.name, spec.name);
+        return Err(ApiError::new(ErrorCode::Fenced, text).hint("see flocker status"));
+    }
+    let Some(_turn) = Turn::take(parts, spec.id) else {
+        return Err(busy(format!("the copies of {} are being compared already", spec.name)));
+    };
+    let (snapshot, head, nodes) = common(parts, spec).await.ok_or_else(|| {
+        busy(format!("volume {} has no snapshot yet that could be compared", spec.name))
+    })?;
+    let scrub = Scrub { parts, spec, snapshot, head };
+    let looks = nodes.iter().map(|node| (*node, Vec::new())).collect();
+    let found = scrub.look(looks).await;
+    let mut verdicts = judge(&found);
+    let mut said = scrub.tell(&verdicts, &found);
+    // Before anything is mended, for that may take long.
+    scrub.note(&verdicts).await;
+    let mended = scrub.mend(&mut verdicts, &found).await;
+    if !mended.is_empty() {
+        scrub.note(&verdicts).await;
+        said.extend(mended);
+    }
+    let sound = verdicts.values().filter(|verdict| **verdict == Verdict::Sound).count();
+    let text = format!(
+        "{sound} of {} copies of {} are sound (compared: snapshot {head})",
+        copies(spec, parts.placement(spec.id).as_ref()).len(),
+        spec.name
+    );
+    tracing::info!(volume = %spec.name, "{text}");
+    said.insert(0, text);
+    Ok(said)
+}
+
+/// The newest snapshot that the most copies have, this node's own among them.
+async fn common(parts: &Arc<Parts>, spec: &VolumeSpec) -> Option<(Guid, Head, Vec<StoreId>)> {
+    let (catalogue, _) = inventory::gather(parts, spec.id).await;
+    let placement = parts.placement(spec.id);
+    let wanted = copies(spec, placement.as_ref());
+    let shared = catalogue.line.into_iter().filter_map(|known| {
+        let nodes: Vec<_> = known.nodes.into_iter().filter(|node| wanted.contains(node)).collect();
+        nodes.contains(&parts.me).then_some((known.info.guid, known.info.head, nodes))
+    });
+    // Of those that as many have the last one counts, and the line ends with the newest.
+    shared.max_by_key(|(_, _, nodes)| nodes.len())
+}
+
+/// One comparison of a volume at a time.
+struct Turn<'a>(&'a Parts, VolumeId);
+
+impl<'a> Turn<'a> {
+    fn take(parts: &'a Parts, volume: VolumeId) -> Option<Self> {
+        let free = locked(&parts.checks.compared).insert(volume);
+        // Made only then: its end would free what is another's.
+        if free { Some(Self(parts, volume)) } else { None }
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        locked(&self.0.checks.compared).remove(&self.1);
+    }
+}
+
+struct Scrub<'a> {
+    parts: &'a Arc<Parts>,
+    spec: &'a VolumeSpec,
+    snapshot: Guid,
+    head: Head,
+}
+
+impl Scrub<'_> {
+    /// Has these nodes read their copies, all at the same time, and mend them first from the nodes given.
+    async fn look(&self, nodes: BTreeMap<StoreId, Vec<StoreId>>) -> BTreeMap<StoreId, Finding> {
+        let mut looking = JoinSet::new();
+        for (node, mend_from) in nodes {
+            let number = locked(&self.parts.random).next_u64();
+            let (volume, snapshot) = (self.spec.id, self.snapshot);
+            let look = Look { volume, snapshot, number, mend_from };
+            let parts = Arc::clone(self.parts);
+            looking.spawn(async move { (node, found_by(&parts, node, look).await) });
+        }
+        let mut found = BTreeMap::new();
+        while let Some(ended) = looking.join_next().await {
+            match ended {
+                Ok((node, finding)) => drop(found.insert(node, finding)),
+                Err(error) => tracing::warn!(%error, "a look at a copy was cut short"),
+            }
+        }
+        found
+    }
+
+    /// Mends what is damaged, as far as others are sound. Says what was done.
+    async fn mend(
+        &self,
+        verdicts: &mut BTreeMap<StoreId, Verdict>,
+        found: &BTreeMap<StoreId, Finding>,
+    ) -> Vec<String> {
+        let is_sound = |(_, verdict): &(&StoreId, &Verdict)| **verdict == Verdict::Sound;
+        let sound: Vec<StoreId> = verdicts.iter().filter(is_sound).map(|(node, _)| *node).collect();
+        let Some(right) = sound.first().and_then(|node| found.get(node)).and_then(print) else {
+            return Vec::new();
+        };
+        let damaged = verdicts.iter().filter(|(_, it)| matches!(it, Verdict::Damaged(_)));
+        let damaged: Vec<StoreId> = damaged.map(|(node, _)| *node).collect();
+        let looks = damaged.iter().map(|node| (*node, sound.clone())).collect();
+        let again = self.look(looks).await;
+        let mut said = Vec::new();
+        for node in damaged {
+            // Two others are sound, one of them here, from where the new one comes.
+            let spare = node != self.parts.me && sound.len() > 1 && sound.contains(&self.parts.me);
+            let spare = spare && again.get(&node).is_some_and(|found| is_wrong(found, right));
+            let how = if again.get(&node).and_then(print) == Some(right) {
+                "mended from another"
+            } else if spare && self.make_anew(node).await {
+                "made anew"
+            } else {
+                continue;
+            };
+            verdicts.insert(node, Verdict::Sound);
+            let text =
+                format!("the copy of {} on {} is {how}", self.spec.name, self.parts.name_of(node));
+            self.event("copy.mended", &text);
+            said.push(text);
+        }
+        said
+    }
+
+    fn event(&self, kind: &str, text: &str) {
+        let (parts, volume) = (self.parts, self.spec.name.as_str());
+        tracing::warn!(volume, "{text}");
+        parts.events.add_news(parts.clock.wall(), kind, volume, text.to_owned());
+    }
+
+    /// Has a replica give its copy up, and sends it a new one.
+    async fn make_anew(&self, node: StoreId) -> bool {
+        let (parts, volume) = (self.parts, self.spec.id);
+        // The looks took their time: whoever leads it now, or is about to, may need that copy.
+        let text = format!("make the copy of {} on {} anew", self.spec.name, parts.name_of(node));
+        let Ok(hand) = parts.hands.take(volume, text, parts.now()) else { return false };
+        if !leads(parts, volume) {
+            return false;
+        }
+        let given_up = ask(parts, node, &Request::GiveUpCopy { volume }, GIVE_UP_WITHIN).await;
+        drop(hand);
+        if !matches!(given_up, Ok(Reply::Done)) {
+            tracing::warn!(volume = %self.spec.name, node = %parts.name_of(node), ?given_up, "a damaged copy is kept");
+            return false;
+        }
+        let sent = Box::pin(parts.replicator.bring_up_to_date(volume, node, COPY_WITHIN)).await;
+        if let Err(error) = &sent {
+            tracing::warn!(%volume, %error, "a copy is not made anew yet");
+            // What it acknowledged it has no more: the schedule is to find that out.
+            parts.replicator.returned(node);
+        }
+        sent.is_ok()
+    }
+
+    /// Says what is thought of each copy, as events and to whoever asked.
+    fn tell(
+        &self,
+        verdicts: &BTreeMap<StoreId, Verdict>,
+        found: &BTreeMap<StoreId, Finding>,
+    ) -> Vec<String> {
+        let (parts, volume) = (self.parts, &self.spec.name);
+        let mut said = Vec::new();
+        for (node, verdict) in verdicts {
+            let of = format!("the copy of {volume} on {}", parts.name_of(*node));
+            let (kind, text) = match (verdict, found.get(node)) {
+                (Verdict::Sound, Some(Finding::Sound { mended: 1.., .. })) => {
+                    ("copy.mended", format!("{of} had damaged files: they are written anew"))
+                }
+                (Verdict::Sound, _) => continue,
+                (Verdict::Damaged(why), _) => ("copy.damaged", format!("{of} is damaged: {why}")),
+                (Verdict::Differs(why), _) => ("copy.differs", format!("{of}: {why}")),
+                (Verdict::Unknown(why), _) => {
+                    said.push(format!("{of} was not read: {why}"));
+                    continue;
+                }
+            };
+            self.event(kind, &text);
+            said.push(text);
+        }
+        said
+    }
+
+    /// Has each node remember what is thought of its copy: it is what it goes by in an election.
+    async fn note(&self, verdicts: &BTreeMap<StoreId, Verdict>) {
+        let (parts, volume) = (self.parts, self.spec.id);
+        if let Err(error) = self.note_unmended(verdicts).await {
+            tracing::warn!(%volume, %error, "whether a copy is still to be mended is not noted");
+        }
+        for (node, verdict) in verdicts {
+            let damage = match verdict {
+                Verdict::Sound => None,
+                Verdict::Damaged(why) | Verdict::Differs(why) => Some(why.clone()),
+                Verdict::Unknown(_) => continue,
+            };
+            let check = CopyCheck { at: parts.clock.wall(), snapshot: self.head, damage };
+            let noted = if *node == parts.me {
+                note(parts, volume, check).await
+            } else {
+                ask(parts, *node, &Request::NoteCheck { volume, check }, ASK_WITHIN).await
+            };
+            if let Err(error) = noted {
+                tracing::warn!(%volume, %error, "a node does not know what is thought of its copy");
+            }
+        }
+    }
+
+    /// Remembers here whether any copy is still to be mended: the volume's next turn comes sooner then.
+    async fn note_unmended(&self, verdicts: &BTreeMap<StoreId, Verdict>) -> Result<bool> {
+        let (parts, volume) = (Arc::clone(self.parts), self.spec.id);
+        let was = parts.checks.unmended.of(volume).is_some();
+        let wanted = copies(self.spec, parts.placement(volume).as_ref()).len();
+        let snapshot = is_unmended(was, verdicts, wanted).then_some(self.snapshot);
+        tokio::task::spawn_blocking(move || parts.checks.unmended.note(volume, snapshot)).await?
+    }
+}
+
+fn print(finding: &Finding) -> Option<&str> {
+    match finding {
+        Finding::Sound { print, .. } => Some(print),
+        _ => None,
+    }
+}
+
+/// Remembers what a volume's master thinks of the copy here.
+pub(crate) async fn note(
+    parts: &Arc<Parts>,
+    volume: VolumeId,
+    check: CopyCheck,
+) -> Result<Reply, ApiError> {
+    let noting = Arc::clone(parts);
+    let noted = tokio::task::spawn_blocking(move || noting.checks.note(volume, Some(check))).await;
+    noted
+        .map_err(|error| ApiError::internal(error.to_string()))?
+        .map_err(|error| ApiError::internal(error.to_string()))?;
+    Ok(Reply::Done)
+}
+
+/// Asks a node until it has read its copy.
+async fn found_by(parts: &Arc<Parts>, node: StoreId, look: Look) -> Finding {
+    let [mut pause, longest] = PAUSES;
+    let mut failures = 0;
+    loop {
+        let told = if node == parts.me {
+            Ok(verify::look(parts, &look))
+        } else {
+            match ask(parts, node, &Request::Look(look.clone()), ASK_WITHIN).await {
+                Ok(Reply::Looked(found)) => Ok(found),
+                Ok(other) => Err(format!("an answer that makes no sense: {other:?}")),
+                Err(error) => Err(error.to_string()),
+            }
+        };
+        match told {
+            Ok(Some(found)) => return found,
+            Ok(None) => failures = 0,
+            Err(why) if failures >= PATIENCE || !parts.lives(node) => {
+                return Finding::Unread { why };
+            }
+            Err(_) => failures += 1,
+        }
+        if !leads(parts, look.volume) {
+            return Finding::Unread { why: "another node leads the volume now".to_owned() };
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(longest);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn day(number: u64) -> WallTime {
+        WallTime::from_millis(1_800_000_000_000 + number * 86_400_000)
+    }
+
+    fn made_on(number: u64) -> VolumeId {
+        VolumeId::new(day(number), [1; 10])
+    }
+
+    fn read_on(number: u64, damage: Option<&str>) -> CopyCheck {
+        CopyCheck { at: day(number), snapshot: Head::NONE, damage: damage.map(str::to_owned) }
+    }
+
+    #[test]
+    fn a_volume_is_due_a_week_after_it_was_made_or_read_and_a_damaged_one_after_a_day() {
+        let is_due = |check: Option<CopyCheck>, today| {
+            longest_unread([(made_on(0), check, false)], &BTreeMap::new(), day(today)).is_some()
+        };
+        assert!(!is_due(None, 6) && is_due(None, 7));
+        let sound = || Some(read_on(10, None));
+        assert!(!is_due(sound(), 16) && is_due(sound(), 17));
+        let damaged = || Some(read_on(10, Some("a chunk")));
+        assert!(!is_due(damaged(), 10) && is_due(damaged(), 11));
+        assert!(!is_due(damaged(), 8), "the clock was set back");
+    }
+
+    #[test]
+    fn a_volume_with_an_unmended_replica_is_due_after_a_day_though_the_copy_here_is_sound() {
+        let is_due = |today| {
+            let known = [(made_on(0), Some(read_on(10, None)), true)];
+            longest_unread(known, &BTreeMap::new(), day(today)).is_some()
+        };
+        assert!(!is_due(10) && is_due(11));
+    }
+
+    #[test]
+    fn what_waits_longest_is_first_and_what_was_tried_keeps_no_other_waiting() {
+        let [old, unread, fresh] = [0, 3, 1].map(made_on);
+        let known = [
+            (old, Some(read_on(5, None)), false),
+            (unread, None, false),
+            (fresh, Some(read_on(19, None)), false),
+        ];
+        let next = |tried: &[VolumeId]| {
+            let tried = tried.iter().map(|id| (*id, BootTime::from_millis(0))).collect();
+            longest_unread(known.clone(), &tried, day(20))
+        };
+        assert_eq!(next(&[]), Some(unread));
+        assert_eq!(next(&[unread]), Some(old));
+        assert_eq!(next(&[unread, old]), None);
+    }
+}

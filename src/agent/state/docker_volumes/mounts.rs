@@ -1,0 +1,129 @@
+//! Which volumes Docker has mounted here, by the ids that it counts its mounts with. It is durable before Docker is
+//! told: an agent that restarts knows what its volumes are used for. Nothing outlasts a boot of the machine.
+//!
+//! Who uses a volume so is no service of flocker's. Nobody freezes or ends it when a lease is late, so such a volume
+//! must never go to another master by itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use anyhow::{Context as _, Result, bail};
+use flocker_base::sync::locked;
+use flocker_base::{VolumeId, durable};
+use serde::{Deserialize, Serialize};
+
+use crate::engine::boot_id;
+
+const VERSION: u8 = 1;
+const MOST_BYTES: usize = 16 << 20;
+/// Most mounts of one volume.
+const MOST_MOUNTS: usize = 4096;
+
+/// The mounts of each volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Counted {
+    boot: String,
+    volumes: BTreeMap<VolumeId, BTreeSet<String>>,
+}
+
+/// What Docker has mounted.
+#[derive(Debug)]
+pub(crate) struct Mounts {
+    file: PathBuf,
+    counted: Mutex<Counted>,
+}
+
+impl Mounts {
+    /// Reads what an earlier agent wrote down.
+    pub(crate) fn open(folder: &Path) -> Result<Self> {
+        Self::of_boot(folder, boot_id().context("cannot tell one boot from another")?)
+    }
+
+    fn of_boot(folder: &Path, boot: String) -> Result<Self> {
+        let file = folder.join("mounts");
+        let counted = match durable::read(&file, VERSION, MOST_BYTES)? {
+            Some((_, bytes)) => serde_json::from_slice(&bytes).with_context(|| {
+                format!("{} is no list of Docker's mounts: move it away", file.display())
+            })?,
+            None => Counted::default(),
+        };
+        let counted =
+            if counted.boot == boot { counted } else { Counted { boot, ..Counted::default() } };
+        Ok(Self { file, counted: Mutex::new(counted) })
+    }
+
+    /// How many mounts there are of a volume.
+    pub(crate) fn count(&self, volume: VolumeId) -> usize {
+        locked(&self.counted).volumes.get(&volume).map_or(0, BTreeSet::len)
+    }
+
+    /// Counts a mount; the same one once. Waits for the disk.
+    pub(crate) fn add(&self, volume: VolumeId, id: &str) -> Result<()> {
+        self.change(|volumes| {
+            let mounts = volumes.entry(volume).or_default();
+            if mounts.len() >= MOST_MOUNTS && !mounts.contains(id) {
+                bail!("the volume is mounted {MOST_MOUNTS} times already");
+            }
+            mounts.insert(id.to_owned());
+            Ok(())
+        })
+    }
+
+    /// Forgets a mount, if it is known. Waits for the disk.
+    pub(crate) fn remove(&self, volume: VolumeId, id: &str) -> Result<()> {
+        self.change(|volumes| {
+            if let Some(mounts) = volumes.get_mut(&volume) {
+                mounts.remove(id);
+            }
+            volumes.retain(|_, mounts| !mounts.is_empty());
+            Ok(())
+        })
+    }
+
+    fn change(
+        &self,
+        make: impl FnOnce(&mut BTreeMap<VolumeId, BTreeSet<String>>) -> Result<()>,
+    ) -> Result<()> {
+        let mut counted = locked(&self.counted);
+        let mut changed = counted.clone();
+        make(&mut changed.volumes)?;
+        if changed != *counted {
+            durable::write(&self.file, VERSION, &serde_json::to_vec(&changed)?)?;
+            *counted = changed;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mounts_are_counted_over_a_restart_and_not_over_a_boot() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let open = |boot: &str| Mounts::of_boot(folder.path(), boot.to_owned()).expect("opens");
+        let (volume, other) = (VolumeId::from_bytes([1; 16]), VolumeId::from_bytes([2; 16]));
+        let mounts = open("a");
+        for id in ["x", "y", "x"] {
+            mounts.add(volume, id).expect("counted");
+        }
+        assert_eq!((mounts.count(volume), mounts.count(other)), (2, 0));
+        drop(mounts);
+        let mounts = open("a");
+        assert_eq!(mounts.count(volume), 2);
+        for id in ["x", "x", "z"] {
+            mounts.remove(volume, id).expect("forgotten");
+        }
+        mounts.remove(other, "x").expect("it is none");
+        assert_eq!(open("a").count(volume), 1);
+        assert_eq!(open("b").count(volume), 0);
+        for id in 1..MOST_MOUNTS {
+            locked(&mounts.counted).volumes.entry(volume).or_default().insert(id.to_string());
+        }
+        assert!(mounts.add(volume, "more").is_err() && mounts.add(volume, "y").is_ok());
+        durable::write(&folder.path().join("mounts"), VERSION, b"else").expect("written");
+        assert!(Mounts::of_boot(folder.path(), "a".to_owned()).is_err());
+    }
+}

@@ -1,0 +1,152 @@
+//! Which volumes an exclusive operation has in hand. One operation a volume; once it grips the
+//! volume, the reconcile loop leaves that alone. A hand opens when its guard is dropped, however
+//! the operation ended.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use flocker_base::{BootTime, VolumeId};
+
+use super::wakeups::Wake;
+
+/// What has a volume in hand.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Operation {
+    /// Its number, unique on this node since its start.
+    pub(crate) number: u64,
+    /// What it is, with its subject, for people.
+    pub(crate) text: String,
+    /// The step that it is at.
+    pub(crate) step: String,
+    /// When it began.
+    pub(crate) began: BootTime,
+    /// Whether the reconcile loop has to leave the volume alone.
+    pub(crate) grips: bool,
+}
+
+/// The volumes in hand.
+#[derive(Clone, Debug)]
+pub(crate) struct Hands {
+    held: Arc<Mutex<Held>>,
+    wake: Arc<Wake>,
+    placing: Arc<[tokio::sync::Mutex<()>; PLACING]>,
+}
+
+/// Volumes share so many locks: each is held for as long as the map takes to write.
+const PLACING: usize = 64;
+
+#[derive(Debug, Default)]
+struct Held {
+    volumes: HashMap<VolumeId, Operation>,
+    next: u64,
+}
+
+impl Hands {
+    /// No volume is in hand. `wake` is told when a hand opens.
+    pub(crate) fn new(wake: Arc<Wake>) -> Self {
+        let placing = Arc::new(std::array::from_fn(|_| tokio::sync::Mutex::default()));
+        Self { held: Arc::default(), wake, placing }
+    }
+
+    /// Waits until nobody else on this node is telling the mesh where the volume is: two that began from the same
+    /// announcement would give the next one's number to different words.
+    pub(crate) async fn placing(&self, volume: VolumeId) -> tokio::sync::MutexGuard<'_, ()> {
+        let last = volume.as_bytes().last().copied().unwrap_or_default();
+        self.placing[usize::from(last) % PLACING].lock().await
+    }
+
+    /// Takes the volume, or says what has it.
+    pub(crate) fn take(
+        &self,
+        volume: VolumeId,
+        text: String,
+        now: BootTime,
+    ) -> Result<Hand, Operation> {
+        let mut held = self.lock();
+        if let Some(other) = held.volumes.get(&volume) {
+            return Err(other.clone());
+        }
+        held.next += 1;
+        let operation = Operation {
+            number: held.next,
+            text,
+            step: "starting".to_owned(),
+            began: now,
+            grips: false,
+        };
+        held.volumes.insert(volume, operation);
+        drop(held);
+        Ok(Hand { hands: self.clone(), volume })
+    }
+
+    /// Whether the volume has to be left alone.
+    pub(crate) fn grips(&self, volume: VolumeId) -> bool {
+        self.lock().volumes.get(&volume).is_some_and(|o| o.grips)
+    }
+
+    /// Whether an operation has the volume in hand, whatever it lets happen to it meanwhile.
+    pub(crate) fn have(&self, volume: VolumeId) -> bool {
+        self.lock().volumes.contains_key(&volume)
+    }
+
+    pub(crate) fn all(&self) -> Vec<Operation> {
+        let mut all: Vec<_> = self.lock().volumes.values().cloned().collect();
+        all.sort_by_key(|o| o.number);
+        all
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, Held> {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A volume in hand, until dropped.
+#[derive(Debug)]
+pub(crate) struct Hand {
+    hands: Hands,
+    volume: VolumeId,
+}
+
+impl Hand {
+    /// From now on the reconcile loop leaves the volume alone.
+    pub(crate) fn grip(&self) {
+        if let Some(operation) = self.hands.lock().volumes.get_mut(&self.volume) {
+            operation.grips = true;
+        }
+    }
+
+    pub(crate) fn at(&self, step: &str) {
+        if let Some(operation) = self.hands.lock().volumes.get_mut(&self.volume) {
+            step.clone_into(&mut operation.step);
+        }
+    }
+}
+
+impl Drop for Hand {
+    fn drop(&mut self) {
+        self.hands.lock().volumes.remove(&self.volume);
+        self.hands.wake.for_volume(self.volume);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flocker_base::WallTime;
+
+    use super::*;
+
+    #[test]
+    fn a_volume_is_in_one_hand_until_that_opens() {
+        let hands = Hands::new(Arc::default());
+        let volume = VolumeId::new(WallTime::from_millis(1), [1; 10]);
+        let hand = hands.take(volume, "move a".into(), BootTime::ZERO).expect("free");
+        hand.at("draining");
+        let other = hands.take(volume, "move b".into(), BootTime::ZERO).expect_err("taken");
+        assert_eq!((other.text.as_str(), other.step.as_str()), ("move a", "draining"));
+        assert!(!hands.grips(volume));
+        hand.grip();
+        assert!(hands.grips(volume));
+        drop(hand);
+        assert!(!hands.grips(volume) && hands.all().is_empty());
+    }
+}

@@ -1,0 +1,62 @@
+//! Services with a volume that end by themselves soon after their start: each is started ever later, whatever else
+//! goes well for its volume. Nothing else waits for it.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use flocker_base::{BootTime, VolumeId};
+
+use crate::agent::context::Parts;
+use crate::engine::Exit;
+
+/// A service that answered for so long may end without being suspected of doing so always.
+const STABLE: Duration = Duration::from_secs(1);
+
+/// The first wait after a failed step; it doubles with each further failure.
+const FIRST_RETRY: Duration = Duration::from_millis(100);
+/// The longest wait after a failed step.
+const LONGEST_RETRY: Duration = Duration::from_secs(10);
+
+/// How often something failed in a row, and when it is tried again.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Retry {
+    failures: u32,
+    pub(crate) at: BootTime,
+}
+
+impl Retry {
+    /// Counts one more, and answers how long to wait.
+    pub(crate) fn fail(&mut self, now: BootTime) -> Duration {
+        let wait = FIRST_RETRY.saturating_mul(1 << self.failures.min(10)).min(LONGEST_RETRY);
+        self.failures = self.failures.saturating_add(1);
+        self.at = now + wait;
+        wait
+    }
+}
+
+/// How often they did so in a row.
+#[derive(Debug, Default)]
+pub(crate) struct Crashes(HashMap<VolumeId, Retry>);
+
+impl Crashes {
+    /// Takes note of an end that nobody asked for.
+    pub(crate) fn note(&mut self, parts: &Parts, exit: &Exit) {
+        if parts.holds(exit.volume) != Some(exit.epoch) {
+            // The guard ends what has no lease any more.
+            return;
+        }
+        let now = parts.now();
+        if parts.ready.served_for(exit.service, now) >= STABLE {
+            self.0.remove(&exit.volume);
+        } else {
+            self.0.entry(exit.volume).or_default().fail(now);
+        }
+    }
+
+    /// When the volume's service may be started again. One that was changed since may at once.
+    pub(crate) fn wait_until(&self, parts: &Parts, volume: VolumeId) -> BootTime {
+        let Some(retry) = self.0.get(&volume) else { return BootTime::ZERO };
+        let same = parts.wanted_with(volume).is_some_and(|service| parts.is_current(&service));
+        if same { retry.at } else { BootTime::ZERO }
+    }
+}

@@ -1,0 +1,177 @@
+//! Gathers what the decision for one volume rests on, from the map, the leases and this node.
+
+use flocker_base::{Epoch, StoreId};
+use flocker_gossip::lease::LeaseView;
+use flocker_gossip::model::{Placement, ServiceSpec, VolumeSpec};
+
+use super::failover::{Distance, takeover_rank};
+use super::reconcile::{Lease, LocalCopy, Released, RunningInstance, Tries, VolumeWorld};
+use crate::agent::context::Parts;
+use crate::agent::context::replicas::{copies, others_can};
+
+/// Gathers what the decision rests on.
+pub(crate) fn observe<'a>(
+    parts: &Parts,
+    spec: &'a VolumeSpec,
+    placement: Option<&'a Placement>,
+    service: Option<&'a ServiceSpec>,
+    lease: Option<&'a LeaseView>,
+    tries: Tries,
+) -> VolumeWorld<'a> {
+    let signals = parts.board().of(spec.id);
+    // A copy that is known to be damaged comes after all others.
+    let last =
+        if parts.checks.damage(spec.id).is_some() { copies(spec, placement).len() } else { 0 };
+    let last_master = placement.map_or(spec.birth.master, |p| p.holder);
+    let replicas = copies(spec, placement);
+    let home = parts.region_of(last_master);
+    let vote = as_voter(parts.me, lease);
+    let released = match vote {
+        _ if signals.invited => Released::ToMe,
+        _ if signals.reopened => Released::ToAnyone,
+        Some(l) if l.released => match l.successor {
+            Some(store) if store == parts.me => Released::ToMe,
+            Some(_) => Released::ToAnother,
+            None => Released::ToAnyone,
+        },
+        _ => Released::No,
+    };
+    VolumeWorld {
+        me: parts.me,
+        now: parts.now(),
+        spec,
+        placement,
+        service,
+        lease: match parts.holds(spec.id) {
+            Some(epoch) => Lease::Held { epoch },
+            None if lease.is_some_and(|l| l.campaigning) => Lease::Campaigning,
+            None => Lease::None,
+        },
+        others_epoch: parts.masters.another(spec.id, parts.me),
+        in_masters_region: home.as_ref() == Some(&parts.region),
+        master_silent: is_silent(parts.me, parts.lives(last_master), vote),
+        master_suspected: parts.is_suspected(last_master) && can_elect(parts, lease),
+        released,
+        voters: lease.map(|l| &l.config),
+        lone_voter_elsewhere: lease.is_some_and(|l| {
+            l.config.joint.is_none()
+                && l.config.voters.len() == 1
+                && !l.config.voters.contains(&parts.me)
+        }),
+        copy: LocalCopy {
+            has_snapshot: parts.replicator.head(spec.id).is_some(),
+            promoted: parts.promoted.epoch(spec.id),
+        },
+        instance: parts.instance_of(spec.id).map(|i| RunningInstance {
+            epoch: i.epoch,
+            ready: parts.ready.has(i.service, i.epoch),
+            // One that is to have another image runs on as it is until that is here.
+            current: service.is_none_or(|s| {
+                let waits = parts.containers.can_run(s) && !parts.images.suffice_for(s);
+                // Another service may have come in the place of the one that runs.
+                i.service == s.id && (parts.is_current(s) || waits)
+            }),
+        }),
+        in_hand: parts.hands.grips(spec.id),
+        late: lease.is_some_and(|l| l.held.is_some_and(|held| parts.now() >= held.until)),
+        tries,
+        others_can: others_can(parts, spec, placement, service),
+        can_run: service.is_none_or(|s| parts.containers.can_run(s)),
+        rank: takeover_rank(
+            parts.me,
+            last_master,
+            replicas,
+            |s| distance(parts, s, last_master),
+            |s| parts.lives(s),
+        )
+        .saturating_add(u32::try_from(last).unwrap_or(u32::MAX)),
+    }
+}
+
+/// Whether enough of the volume's voters live.
+fn can_elect(parts: &Parts, lease: Option<&LeaseView>) -> bool {
+    lease.is_some_and(|lease| {
+        let members = lease.config.members().into_iter();
+        lease.config.is_quorum(&members.filter(|store| parts.lives(*store)).collect())
+    })
+}
+
+fn distance(parts: &Parts, from: StoreId, to: StoreId) -> Distance {
+    let region = parts.region_of(to);
+    if region.is_none() || parts.region_of(from) != region {
+        return Distance::Far;
+    }
+    let zone = parts.zone_of(to);
+    if zone.is_some() && parts.zone_of(from) == zone { Distance::Zone } else { Distance::Region }
+}
+
+/// What this node knows of the volume as one of its voters. What it promised when it was one says
+/// nothing of the master now: nobody renews it, and nobody tells that it ended.
+fn as_voter(me: StoreId, lease: Option<&LeaseView>) -> Option<&LeaseView> {
+    lease.filter(|lease| lease.config.members().contains(&me))
+}
+
+/// Whether nothing is heard of the volume's master; `lives` is membership's word on it.
+fn is_silent(me: StoreId, lives: bool, vote: Option<&LeaseView>) -> bool {
+    // In the middle of an election: what this voter granted to this node, or to another that is not
+    // confirmed, says nothing of the master before.
+    let unsettled = |(to, _, confirmed): (StoreId, Epoch, bool)| to == me || !confirmed;
+    match vote {
+        Some(l) if l.campaigning && l.grantee.is_some_and(unsettled) => true,
+        // A voter goes by its own promise, so that the rank, and not who suspected first, says who
+        // asks first. A replica that does not vote has membership's word alone.
+        Some(l) if l.grantee.is_some() => l.silent,
+        _ => !lives,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flocker_base::VolumeId;
+    use flocker_gossip::model::VoterConfig;
+
+    use super::*;
+
+    const fn store(number: u8) -> StoreId {
+        StoreId::from_bytes([number; 16])
+    }
+
+    /// What node 2 knows, which granted the volume to node 1, of a volume with these voters.
+    fn granted(voters: [u8; 3]) -> LeaseView {
+        LeaseView {
+            volume: VolumeId::from_bytes([9; 16]),
+            config: VoterConfig::birth(voters.map(store)),
+            max_epoch_seen: Epoch::new(0, 4),
+            held: None,
+            grantee: Some((store(1), Epoch::new(0, 4), true)),
+            released: false,
+            successor: None,
+            silent: false,
+            hint: None,
+            campaigning: false,
+        }
+    }
+
+    fn silent(lives: bool, lease: &LeaseView) -> bool {
+        is_silent(store(2), lives, as_voter(store(2), Some(lease)))
+    }
+
+    #[test]
+    fn a_voter_goes_by_its_own_promise() {
+        let mut lease = granted([1, 2, 3]);
+        assert!(!silent(false, &lease), "suspected, and promised to");
+        lease.silent = true;
+        assert!(silent(true, &lease));
+    }
+
+    /// It may have the only copy left, and its old promise never ends.
+    #[test]
+    fn one_that_votes_no_more_goes_by_membership() {
+        let mut lease = granted([1, 3, 4]);
+        lease.grantee = Some((store(1), Epoch::new(0, 4), false));
+        assert!(silent(false, &lease));
+        assert!(!silent(true, &lease));
+        lease.campaigning = true;
+        assert!(!silent(true, &lease), "the master lives: it stands down");
+    }
+}

@@ -1,0 +1,328 @@
+//! Edits of volumes and of services with volumes: they go through the volume's master, so that
+//! they are in order. What its master cannot take now waits here on disk, is shown, and is sent
+//! when the master can be reached; what it refuses is kept until a person drops it. An edit must
+//! never be made over another one that its author did not see.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use flocker_base::{ServiceId, StoreId, VolumeId, WallTime};
+use flocker_gossip::map::pending::Pending;
+use flocker_gossip::map::typed::Typed as _;
+use flocker_gossip::map::{Amendment, Edit, Kind, MapError};
+use flocker_gossip::model::{Failover, ServiceSpec, Trash, VolumeSpec};
+use tokio_util::sync::CancellationToken;
+
+use crate::agent::context::Parts;
+use crate::agent::context::error::of_map;
+use crate::agent::context::rpc_client::ask;
+use crate::agent::rpc::{Reply, Request};
+use crate::api::{ApiError, ErrorCode};
+
+/// Time for a master to take in an edit.
+const EDIT_DEADLINE: Duration = Duration::from_secs(5);
+/// Time from one look at the waiting edits to the next.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Clocks of nodes may differ by less.
+const WAITED_MILLIS: u64 = 60_000;
+
+/// What to do after a refusal.
+const SEE_FIRST: &str = "look at what there is now with 'flocker status', then repeat it";
+
+/// What became of an edit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// It is made.
+    Made,
+    /// It waits under this number, because of this.
+    Waits {
+        /// Its number.
+        number: u64,
+        /// Why.
+        why: String,
+    },
+}
+
+/// Where an edit of a volume belongs.
+enum Place {
+    Here,
+    There(StoreId),
+    /// Nowhere at the moment, and why.
+    Nowhere(String),
+}
+
+/// Why an edit was not made.
+enum NotMade {
+    /// It can be made later.
+    Later(String),
+    /// It never will.
+    Refused(String),
+}
+
+/// Has the master of the service's volume make the edit, or keeps it until that can be. A service without a
+/// volume has no master: the edit is made here.
+pub(crate) async fn amend_service(
+    parts: &Parts,
+    service: &ServiceSpec,
+    amendment: Amendment,
+) -> Result<Outcome, ApiError> {
+    if let Some(volume) = service.volume_id() {
+        return amend(parts, volume, amendment).await;
+    }
+    match make(parts, amendment) {
+        Ok(()) => Ok(Outcome::Made),
+        Err(NotMade::Refused(why)) => Err(ApiError::new(ErrorCode::Busy, why).hint(SEE_FIRST)),
+        Err(NotMade::Later(why)) => Err(ApiError::internal(why).hint("nothing was changed")),
+    }
+}
+
+/// Has the volume's master make the edit, or keeps it until that can be.
+pub(crate) async fn amend(
+    parts: &Parts,
+    volume: VolumeId,
+    amendment: Amendment,
+) -> Result<Outcome, ApiError> {
+    match send(parts, volume, &amendment).await {
+        Ok(()) => Ok(Outcome::Made),
+        Err(NotMade::Refused(why)) => Err(ApiError::new(ErrorCode::Busy, why).hint(SEE_FIRST)),
+        Err(NotMade::Later(why)) => {
+            let number = parts.map.add_pending(amendment).map_err(|e| of_map(&e))?;
+            tracing::info!(%volume, number, why, "an edit waits for the volume's master");
+            Ok(Outcome::Waits { number, why })
+        }
+    }
+}
+
+/// Answers a node that asks this one, as the volume's master, to make an edit.
+pub(crate) fn answer(parts: &Parts, amendment: Amendment) -> Result<Reply, ApiError> {
+    let Some(volume) = volume_of(parts, &amendment) else {
+        return Ok(Reply::Outdated { why: format!("{} is not known here", amendment.key()) });
+    };
+    if parts.holds(volume).is_none() {
+        let text = format!("{} is not the master of this volume at the moment", parts.name);
+        return Err(ApiError::new(ErrorCode::Fenced, text).hint("try again in a moment"));
+    }
+    match make(parts, amendment) {
+        Ok(()) => Ok(Reply::Done),
+        Err(NotMade::Refused(why)) => Ok(Reply::Outdated { why }),
+        Err(NotMade::Later(why)) => Err(ApiError::internal(why)),
+    }
+}
+
+/// Sends what waits whenever its master can be reached, until the shutdown.
+pub(crate) async fn run(parts: Arc<Parts>, stop: CancellationToken) -> Result<()> {
+    let mut looks = tokio::time::interval(LOOK_EVERY);
+    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return Ok(()),
+            _ = looks.tick() => look(&parts).await?,
+        }
+    }
+}
+
+/// One look: the edits of one volume in their order, up to the first that has to wait on.
+async fn look(parts: &Parts) -> Result<(), MapError> {
+    let view = parts.map_view();
+    let mut waits = BTreeSet::new();
+    for (number, edit) in view.pending().filter(|(_, edit)| edit.refused.is_none()) {
+        let Some(volume) = volume_of(parts, &edit.amendment) else {
+            parts.map.refuse_pending(number, "the record is gone".to_owned())?;
+            continue;
+        };
+        if waits.contains(&volume) {
+            continue;
+        }
+        match send(parts, volume, &edit.amendment).await {
+            Ok(()) => made(parts, number, edit)?,
+            Err(NotMade::Later(_)) => drop(waits.insert(volume)),
+            Err(NotMade::Refused(why)) => {
+                tracing::warn!(number, why, "a waiting edit was refused by the volume's master");
+                unless_replaced(parts.map.refuse_pending(number, why))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn made(parts: &Parts, number: u64, edit: &Pending) -> Result<(), MapError> {
+    tracing::info!(number, record = %edit.amendment.key(), "a waiting edit was made");
+    if edit.amendment.deletes()
+        && let Some(service) = service_of(&edit.amendment)
+    {
+        // The routes went with the service when its removal was asked for.
+        let view = parts.map_view();
+        let routes = view.routes().filter(|route| route.spec.service == service);
+        let edits: Vec<Edit> = routes.map(|r| Edit::DeleteRoute(r.spec.key.clone())).collect();
+        if !edits.is_empty() {
+            parts.map.edit(edits)?;
+        }
+    }
+    unless_replaced(parts.map.remove_pending(number))?;
+    parts.wake.for_all();
+    Ok(())
+}
+
+/// A newer edit of the same record may have taken its place meanwhile.
+fn unless_replaced(done: Result<(), MapError>) -> Result<(), MapError> {
+    match done {
+        Err(MapError::NotPending { .. }) => Ok(()),
+        done => done,
+    }
+}
+
+async fn send(parts: &Parts, volume: VolumeId, amendment: &Amendment) -> Result<(), NotMade> {
+    match place_of(parts, volume) {
+        Place::Here => make(parts, amendment.clone()),
+        Place::Nowhere(why) => Err(NotMade::Later(why)),
+        Place::There(master) if !parts.lives(master) => {
+            let why = format!("its master {} does not answer", parts.name_of(master));
+            Err(NotMade::Later(why))
+        }
+        Place::There(master) => {
+            let request = Request::Amend(amendment.clone());
+            match ask(parts, master, &request, EDIT_DEADLINE).await {
+                Ok(Reply::Done) => Ok(()),
+                Ok(Reply::Outdated { why }) => Err(NotMade::Refused(why)),
+                Ok(other) => Err(NotMade::Later(format!("an answer without sense: {other:?}"))),
+                Err(error) => Err(NotMade::Later(error.message)),
+            }
+        }
+    }
+}
+
+fn place_of(parts: &Parts, volume: VolumeId) -> Place {
+    if parts.holds(volume).is_some() {
+        return Place::Here;
+    }
+    match master_of(parts, volume) {
+        Some(master) if master != parts.me => Place::There(master),
+        Some(_) => Place::Nowhere(format!("{} has no lease of it at the moment", parts.name)),
+        None => Place::Nowhere("no master of it is known".to_owned()),
+    }
+}
+
+/// The master that an edit of the volume waits for: the newest known, else who was to be first.
+pub(crate) fn master_of(parts: &Parts, volume: VolumeId) -> Option<StoreId> {
+    let known = parts.masters.of(volume).map(|(_, store)| store);
+    known
+        .or_else(|| parts.placement(volume).map(|placement| placement.holder))
+        .or_else(|| parts.map_view().volume(&volume).map(|v| v.spec.birth.master))
+}
+
+fn make(parts: &Parts, mut amendment: Amendment) -> Result<(), NotMade> {
+    let is_trashed = |volume: VolumeSpec| {
+        parts.map_view().volume(&volume.id).and_then(|listed| listed.spec.policy.trash)
+    };
+    let trashed = amendment.wanted::<VolumeSpec>().and_then(is_trashed);
+    if let Some(later) = trashed_now(&amendment, trashed, parts.clock.wall()) {
+        amendment = later;
+    }
+    if let Some(volume) = amendment.wanted::<VolumeSpec>() {
+        let is_trashed = volume.policy.trash.is_some();
+        if is_trashed && let Some(service) = parts.service_of(volume.id) {
+            return Err(NotMade::Refused(format!("service {} uses {}", service.name, volume.name)));
+        }
+        // Nobody ends Docker's containers when another node takes their volume over.
+        let seen = amendment.seen::<VolumeSpec>().map(|seen| seen.policy.failover);
+        let failover = volume.policy.failover;
+        let fails_over = failover != Failover::Manual && seen != Some(failover);
+        if (is_trashed || fails_over)
+            && let Err(used) = parts.plugin.unused(&parts.name, &volume)
+        {
+            return Err(NotMade::Refused(format!("{}; {}", used.message, used.hint)));
+        }
+    }
+    match parts.map.edit([Edit::Amend(amendment)]) {
+        Ok(()) => {
+            parts.wake.for_all();
+            Ok(())
+        }
+        Err(error @ (MapError::ClockBehind { .. } | MapError::NoRoom { .. })) => {
+            Err(NotMade::Later(error.to_string()))
+        }
+        Err(error) if error.is_fatal() => Err(NotMade::Later(error.to_string())),
+        Err(error) => Err(NotMade::Refused(error.to_string())),
+    }
+}
+
+/// The same edit with the time in the trash begun anew, if it puts a volume there and has waited for that: it may be over
+/// already, and somebody is to have it to think again. If it is `trashed` already, the edit was made before, and nobody
+/// heard of it.
+fn trashed_now(amendment: &Amendment, trashed: Option<Trash>, now: WallTime) -> Option<Amendment> {
+    let (seen, mut wanted) = (amendment.seen::<VolumeSpec>()?, amendment.wanted::<VolumeSpec>()?);
+    let trash = wanted.policy.trash.filter(|trash| seen.policy.trash != Some(*trash))?;
+    if now.as_millis().abs_diff(trash.since.as_millis()) < WAITED_MILLIS {
+        return None;
+    }
+    let until = now + trash.until.saturating_since(trash.since);
+    wanted.policy.trash = trashed.or(Some(Trash { since: now, until }));
+    Some(Amendment::change(&seen, &wanted))
+}
+
+/// The volume whose master decides on this edit, if the record is known.
+pub(crate) fn volume_of(parts: &Parts, amendment: &Amendment) -> Option<VolumeId> {
+    match amendment.key().kind() {
+        Kind::VOLUME => VolumeSpec::id_of(amendment.key()),
+        Kind::SERVICE => {
+            let service = service_of(amendment)?;
+            parts.map_view().service(&service)?.spec.volume_id()
+        }
+        _ => None,
+    }
+}
+
+fn service_of(amendment: &Amendment) -> Option<ServiceId> {
+    let key = amendment.key();
+    ServiceSpec::id_of(key).filter(|_| key.kind() == Kind::SERVICE)
+}
+
+/// What to tell of an edit that waits.
+pub(crate) fn waits(outcome: Outcome, what: &str) -> Option<String> {
+    match outcome {
+        Outcome::Made => None,
+        Outcome::Waits { number, why } => Some(format!(
+            "{what}: the change waits for the master as edit {number}, because {why}; see \
+             'flocker pending ls'"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flocker_gossip::model::{Birth, VolumePolicy};
+
+    use super::*;
+
+    #[test]
+    fn the_time_in_the_trash_begins_when_a_volume_is_put_there() {
+        let at = |hours: u64| WallTime::from_millis(hours * 3_600_000);
+        let store = StoreId::from_bytes([1; 16]);
+        let seen = VolumeSpec {
+            id: VolumeId::from_bytes([1; 16]),
+            name: flocker_base::Name::new("data").expect("a name"),
+            birth: Birth {
+                master: store,
+                replicas: vec![store],
+                voters: std::iter::once(store).collect(),
+            },
+            policy: VolumePolicy::default(),
+        };
+        let mut wanted = seen.clone();
+        wanted.policy.trash = Some(Trash { since: at(100), until: at(124) });
+        let amendment = Amendment::change(&seen, &wanted);
+        assert_eq!(trashed_now(&amendment, None, at(100)), None, "it was asked for just now");
+        let late = trashed_now(&amendment, None, at(150)).expect("it has waited");
+        let of = |made: &Amendment| made.wanted::<VolumeSpec>().and_then(|it| it.policy.trash);
+        let trash = of(&late);
+        assert_eq!(trash, Some(Trash { since: at(150), until: at(174) }));
+        let again = trashed_now(&amendment, trash, at(160)).expect("it waited on");
+        assert_eq!(of(&again), trash, "it was made, though nobody heard of it");
+        // Other changes of what is in the trash leave its time alone, and so does taking it out.
+        assert_eq!(trashed_now(&Amendment::change(&wanted, &wanted), None, at(150)), None);
+        assert_eq!(trashed_now(&Amendment::change(&wanted, &seen), None, at(150)), None);
+    }
+}

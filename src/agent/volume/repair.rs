@@ -1,0 +1,179 @@
+//! Looks now and then whether the volumes that this node leads are kept as they are wanted, and has
+//! changed what is not. What to change is [`crate::agent::placement::repair`]'s affair.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::{BootTime, Epoch, StoreId, VolumeId, WallTime};
+use flocker_gossip::model::{Placement, PlacementState, VolumeSpec};
+use flocker_replicate::{ReplicaProgress, VolumeProgress};
+
+use super::announce;
+use crate::agent::context::Parts;
+use crate::agent::context::error::StepError;
+use crate::agent::context::nodes::nodes;
+use crate::agent::placement::repair::{Due, Kept, Mend, Mesh};
+
+/// Time between two looks at the mesh. Its nodes are gone through for each volume.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// How long a change of voters keeps other steps of its volume waiting.
+const CHANGE_WITHIN: Duration = Duration::from_secs(2);
+
+/// The mesh as last looked at, and what has been wanted since when.
+#[derive(Debug, Default)]
+pub(crate) struct Mender {
+    mesh: Option<Mesh>,
+    next: BootTime,
+    wanted: HashMap<VolumeId, (Mend, BootTime)>,
+    /// What each volume was as it should be with: as long as all of it is the same, so is the answer.
+    good: HashMap<VolumeId, Seen>,
+}
+
+/// What the decision for one volume rests on, briefly.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Seen {
+    mesh: u64,
+    placed: (Epoch, u64),
+    whole: Vec<StoreId>,
+    wanted: (u8, u8),
+}
+
+impl Mender {
+    /// To be called before volumes are gone through. Says whether the mesh has changed, so that other
+    /// things may be wanted of any volume.
+    pub(crate) fn look(&mut self, parts: &Parts) -> bool {
+        let now = parts.now();
+        if now < self.next {
+            return false;
+        }
+        self.next = now + LOOK_EVERY;
+        self.wanted.retain(|volume, _| parts.holds(*volume).is_some());
+        let mesh = Mesh::new(nodes(parts), parts.replace_after);
+        let changed = self.mesh.as_ref().is_none_or(|before| before.stamp() != mesh.stamp());
+        self.mesh = Some(mesh);
+        if changed {
+            self.good.retain(|volume, _| parts.holds(*volume).is_some());
+        }
+        changed
+    }
+
+    /// When a change of this volume is due that is wanted and not due yet.
+    pub(crate) fn due_at(&self, parts: &Parts, volume: VolumeId) -> Option<BootTime> {
+        self.wanted.get(&volume).map(|(_, since)| *since + parts.replace_after)
+    }
+
+    /// What is to be changed now about a volume that this node leads and that is at rest.
+    pub(crate) fn due(
+        &mut self,
+        parts: &Parts,
+        spec: &VolumeSpec,
+        placement: Option<&Placement>,
+    ) -> Option<(Epoch, Mend)> {
+        let mesh = self.mesh.as_ref()?;
+        let placement = placement.filter(|p| p.state == PlacementState::Active)?;
+        let lease = parts.lease(spec.id)?;
+        let epoch = parts.holds(spec.id).filter(|epoch| *epoch == placement.epoch)?;
+        // One change of voters at a time.
+        if lease.config.joint.is_some() || lease.config != placement.voters {
+            return None;
+        }
+        let whole: Vec<StoreId> =
+            parts.replicator.progress().borrow().get(&spec.id).map_or_else(Vec::new, |progress| {
+                let near = |r: &ReplicaProgress| is_near(progress, r, spec, parts.clock.wall());
+                progress.replicas.iter().filter(|(_, r)| near(r)).map(|(s, _)| *s).collect()
+            });
+        let seen = Seen {
+            mesh: mesh.stamp(),
+            placed: (placement.epoch, placement.sequence),
+            whole: whole.clone(),
+            wanted: (spec.policy.local_replicas, spec.policy.remote_replicas),
+        };
+        if self.good.get(&spec.id) == Some(&seen) {
+            return None;
+        }
+        let progress = parts.replicator.progress();
+        let newest = progress.borrow().get(&spec.id).and_then(|progress| progress.newest.clone());
+        let bytes = newest.map_or(0, |newest| newest.bytes);
+        let service = parts.service_of(spec.id);
+        let contained = service.is_some_and(|service| service.engine.container().is_some());
+        let found = mesh.mend(&Kept {
+            master: parts.me,
+            policy: &spec.policy,
+            replicas: &placement.replicas,
+            whole: &whole,
+            voters: &lease.config.voters,
+            contained,
+            bytes,
+        });
+        let now = parts.now();
+        match found {
+            None => {
+                self.wanted.remove(&spec.id);
+                let wanted = usize::from(seen.wanted.0) + usize::from(seen.wanted.1) + 1;
+                if placement.replicas.len() >= wanted {
+                    // Else a node may have room for another one soon, which is no other mesh.
+                    self.good.insert(spec.id, seen);
+                }
+                None
+            }
+            Some((mend, Due::Now)) => Some((epoch, mend)),
+            Some((mend, Due::Later)) => {
+                let (known, since) =
+                    self.wanted.entry(spec.id).or_insert_with(|| (mend.clone(), now));
+                if *known != mend {
+                    (*known, *since) = (mend, now);
+                    return None;
+                }
+                (now.saturating_since(*since) >= parts.replace_after).then_some((epoch, mend))
+            }
+        }
+    }
+}
+
+/// Whether a replica has what a master must have: all there is, or what the lag limit asks for.
+fn is_near(
+    progress: &VolumeProgress,
+    replica: &ReplicaProgress,
+    spec: &VolumeSpec,
+    now: WallTime,
+) -> bool {
+    let Some(acked) = replica.acked else { return false };
+    progress.newest.as_ref().is_some_and(|newest| newest.head == acked)
+        || replica
+            .acked_taken_at
+            .is_some_and(|at| now.saturating_since(at) <= spec.policy.lag_limit)
+}
+
+/// Makes the change.
+pub(crate) async fn mend(
+    parts: &Arc<Parts>,
+    volume: &VolumeSpec,
+    epoch: Epoch,
+    mend: Mend,
+) -> Result<(), StepError> {
+    let names = |stores: &[StoreId]| {
+        let names: Vec<_> = stores.iter().map(|s| parts.name_of(*s).to_string()).collect();
+        names.join(", ")
+    };
+    match mend {
+        Mend::Replicas(replicas) => {
+            let text = format!("the copies of {} are now on {}", volume.name, names(&replicas));
+            announce::place(parts, volume, epoch, move |_| replicas).await?;
+            tracing::info!(volume = %volume.name, "{text}");
+            parts.events.add(parts.clock.wall(), "copies.changed", volume.name.as_str(), text);
+            Ok(())
+        }
+        Mend::Voters(voters) => {
+            tracing::info!(volume = %volume.name, voters = names(&voters), "changing the voters");
+            // The new ones are announced by the loop, and told among the events by the lease.
+            let change = parts.leases.change_voters(volume.id, voters);
+            match tokio::time::timeout(CHANGE_WITHIN, change).await {
+                Ok(changed) => changed.map(drop).map_err(Into::into),
+                // It goes on by itself, and the volume is not to wait for it.
+                Err(_late) => Ok(()),
+            }
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! Gives the room of a copy back that its volume's placement does not name any more: once others hold all of
+//! it, its past included. A new copy begins with the newest snapshot, so the old one may alone have what was
+//! before; it stays, and gets nothing more, until that has gone by the volume's own scale.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::{StoreId, WallTime};
+use flocker_gossip::model::{Keeping, VolumeSpec};
+use flocker_replicate::{Destroy, Guid, SnapshotInfo};
+
+use crate::agent::catalog::inventory;
+use crate::agent::context::Parts;
+use crate::agent::context::error::StepError;
+use crate::agent::context::rpc_client::ask;
+use crate::agent::rpc::{Reply, Request};
+
+/// Time for a master to say which snapshots it has.
+const ASK_WITHIN: Duration = Duration::from_secs(5);
+
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3600);
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// Whether this snapshot was on the line of the master that holds these, and is pruned there. Those of one epoch
+/// follow one another; what was taken back is on a branch of its own.
+fn is_followed(newest: &SnapshotInfo, masters: &[SnapshotInfo]) -> bool {
+    let follows = |info: &SnapshotInfo| {
+        info.head.epoch == newest.head.epoch && info.head.seq > newest.head.seq
+    };
+    masters.iter().any(follows)
+}
+
+/// The first snapshot of a copy that still has its place on the scale and has none like it elsewhere: none as near
+/// to it in time as snapshots of its age are kept.
+fn alone<'a>(
+    line: &'a [SnapshotInfo],
+    elsewhere: &BTreeSet<WallTime>,
+    keep: &Keeping,
+    now: WallTime,
+) -> Option<&'a SnapshotInfo> {
+    line.iter().find(|info| {
+        let taken = info.taken_at;
+        let age = now.saturating_since(taken);
+        let near = if age < keep.all {
+            MINUTE.min(keep.all / 60)
+        } else if age < keep.hourly {
+            HOUR
+        } else if age < keep.daily {
+            DAY
+        } else {
+            return false;
+        };
+        let after = elsewhere.range(taken..).next().map(|at| at.saturating_since(taken));
+        let before = elsewhere.range(..taken).next_back().map(|at| taken.saturating_since(*at));
+        !after.into_iter().chain(before).any(|apart| apart <= near)
+    })
+}
+
+/// Why a copy is to go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Why {
+    /// The volume's placement does not name it.
+    Unwanted,
+    /// Its master wants to make it anew.
+    Damaged,
+}
+
+/// Gives the room of a copy back that is no longer wanted here, if others have all of it. The caller has
+/// the volume alone, so that it is not made writable meanwhile.
+pub(crate) async fn discard(
+    parts: &Arc<Parts>,
+    volume: &VolumeSpec,
+    master: StoreId,
+    why: Why,
+) -> Result<(), StepError> {
+    let id = volume.id;
+    let now = parts.replicator.proven_time().ok_or(StepError::TimeUnproven)?;
+    let kept = |error: &dyn std::fmt::Display| StepError::Kept(error.to_string());
+    let masters = inventory::snapshots(parts, master, id).await.map_err(|e| kept(&e))?;
+    // Only who leads the volume answers this.
+    let mut held = match ask(parts, master, &Request::Snapshots { volume: id }, ASK_WITHIN).await {
+        Ok(Reply::Snapshots(guids)) => guids,
+        Ok(other) => return Err(StepError::Kept(format!("{other:?}"))),
+        Err(error) => return Err(kept(&error)),
+    };
+    let backend = Arc::clone(&parts.backend);
+    let line = tokio::task::spawn_blocking(move || backend.list(id)).await??;
+    if parts.promoted.epoch(id).is_some() || parts.holds(id).is_some() {
+        return Err(StepError::Kept(format!("{} leads it, or did and wrote to it", parts.name)));
+    }
+    if parts.replicator.is_read(id) {
+        return Err(StepError::Kept("someone reads one of its snapshots".to_owned()));
+    }
+    let newest = line.last().filter(|newest| {
+        held.contains(&newest.guid)
+            || parts.checks.archives.of(id) == Some(newest.guid)
+            || is_followed(newest, &masters)
+    });
+    if let Some(newest) = newest {
+        held.push(newest.guid);
+        let mut elsewhere: BTreeSet<WallTime> = masters.iter().map(|it| it.taken_at).collect();
+        let placement = parts.placement(id);
+        let copies = placement.iter().flat_map(|placement| &placement.replicas).copied();
+        for copy in copies.filter(|it| *it != master && *it != parts.me && parts.lives(*it)) {
+            if alone(&line, &elsewhere, &volume.policy.keep, now).is_none() {
+                break;
+            }
+            match inventory::snapshots(parts, copy, id).await {
+                Ok(theirs) => elsewhere.extend(theirs.iter().map(|it| it.taken_at)),
+                Err(error) => {
+                    tracing::debug!(copy = %copy.short(), %error, "does not say what it holds");
+                }
+            }
+        }
+        if let Some(first) = alone(&line, &elsewhere, &volume.policy.keep, now) {
+            return Err(match why {
+                Why::Unwanted => archive(parts, volume, newest.guid, first).await,
+                Why::Damaged => StepError::Kept(format!("no other has one like {}", first.head)),
+            });
+        }
+    }
+    let (backend, mode) = (Arc::clone(&parts.backend), Destroy::OnlyIfHeldElsewhere(held));
+    let destroyed = tokio::task::spawn_blocking(move || backend.destroy(id, &mode)).await?;
+    destroyed.map_err(|error| kept(&error))?;
+    let text = format!(
+        "the copy of {} on {} is discarded: {} and others hold all of it",
+        volume.name,
+        parts.name,
+        parts.name_of(master)
+    );
+    tracing::info!(volume = %volume.name, "{text}");
+    parts.events.add(parts.clock.wall(), "copy.discarded", volume.name.as_str(), text);
+    forget(parts, volume).await
+}
+
+/// Forgets what was known of a copy that is gone.
+async fn forget(parts: &Arc<Parts>, volume: &VolumeSpec) -> Result<(), StepError> {
+    let id = volume.id;
+    parts.replicator.refresh(id).await?;
+    // It must not stand for election with what it had.
+    parts.leases.clear_local_head(id);
+    // What was thought of it says nothing of one that comes later.
+    let clearing = Arc::clone(parts);
+    let forgotten = tokio::task::spawn_blocking(move || {
+        clearing.checks.note(id, None)?;
+        clearing.checks.unmended.note(id, None)?;
+        clearing.checks.archives.note(id, None)
+    });
+    if let Err(error) = forgotten.await? {
+        tracing::warn!(volume = %volume.name, %error, "what was thought of its copy is still noted");
+    }
+    Ok(())
+}
+
+/// Keeps the copy for its past, and says so once.
+async fn archive(
+    parts: &Arc<Parts>,
+    volume: &VolumeSpec,
+    newest: Guid,
+    first: &SnapshotInfo,
+) -> StepError {
+    let (noting, id) = (Arc::clone(parts), volume.id);
+    let noted =
+        tokio::task::spawn_blocking(move || noting.checks.archives.note(id, Some(newest))).await;
+    let text = format!(
+        "the copy of {} on {} stays for its older snapshots: no other has one like {}",
+        volume.name, parts.name, first.head
+    );
+    match noted {
+        Ok(Ok(true)) => {
+            parts.events.add(
+                parts.clock.wall(),
+                "copy.archived",
+                volume.name.as_str(),
+                text.clone(),
+            );
+        }
+        Ok(Ok(false)) => {}
+        Ok(Err(error)) => return StepError::Kept(format!("{text}; that is not noted: {error:#}")),
+        Err(error) => return error.into(),
+    }
+    StepError::Archived(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use flocker_base::{Epoch, Head, VolumeId};
+
+    use super::*;
+
+    const NOW: u64 = 1_800_000_000_000;
+
+    /// Taken so long ago, under this epoch.
+    fn snapshot(epoch: u64, seq: u64, ago: Duration) -> SnapshotInfo {
+        let mut guid = [0; 16];
+        guid[..8].copy_from_slice(&epoch.to_be_bytes());
+        guid[8..].copy_from_slice(&seq.to_be_bytes());
+        SnapshotInfo {
+            volume: VolumeId::from_bytes([1; 16]),
+            head: Head::new(Epoch::new(0, epoch), seq),
+            guid,
+            parent: None,
+            taken_at: ago_at(ago),
+            bytes: 0,
+            files: 0,
+        }
+    }
+
+    fn ago_at(ago: Duration) -> WallTime {
+        WallTime::from_millis(NOW - u64::try_from(ago.as_millis()).expect("fits"))
+    }
+
+    /// The age of what the copy that was taken at these ages has alone.
+    fn alone_of(here: &[Duration], elsewhere: &[Duration]) -> Option<Duration> {
+        let line: Vec<_> = (1..).zip(here).map(|(seq, ago)| snapshot(1, seq, *ago)).collect();
+        let elsewhere = elsewhere.iter().map(|ago| ago_at(*ago)).collect();
+        let now = WallTime::from_millis(NOW);
+        let first = alone(&line, &elsewhere, &Keeping::default(), now);
+        first.map(|info| now.saturating_since(info.taken_at))
+    }
+
+    #[test]
+    fn a_copy_stays_for_what_it_alone_has_of_the_past() {
+        let month = [25 * DAY, 10 * DAY, 3 * DAY, 5 * HOUR, 2 * MINUTE];
+        assert_eq!(alone_of(&month, &[MINUTE]), Some(25 * DAY), "moved a minute ago");
+        assert_eq!(alone_of(&month, &month), None);
+        // It was away in between, or led it before and leads it again.
+        let gap = [25 * DAY, 5 * HOUR, 2 * MINUTE];
+        assert_eq!(alone_of(&month, &gap), Some(10 * DAY));
+    }
+
+    #[test]
+    fn snapshots_near_one_another_stand_for_each_other() {
+        assert_eq!(alone_of(&[90 * MINUTE], &[40 * MINUTE]), None);
+        assert_eq!(alone_of(&[50 * MINUTE], &[40 * MINUTE]), Some(50 * MINUTE));
+        assert_eq!(alone_of(&[50 * MINUTE], &[51 * MINUTE]), None);
+        assert_eq!(alone_of(&[5 * DAY], &[4 * DAY]), None);
+        assert_eq!(alone_of(&[5 * DAY], &[3 * DAY]), Some(5 * DAY));
+    }
+
+    #[test]
+    fn what_has_no_place_on_the_scale_keeps_no_copy() {
+        assert_eq!(alone_of(&[31 * DAY], &[MINUTE]), None, "the newest that was left");
+        assert_eq!(alone_of(&[], &[]), None);
+    }
+
+    #[test]
+    fn a_snapshot_is_on_the_line_if_later_ones_of_its_epoch_are() {
+        let newest = snapshot(3, 7, DAY);
+        assert!(is_followed(&newest, &[snapshot(3, 9, HOUR), snapshot(4, 1, MINUTE)]));
+        // The next master may have begun without it.
+        assert!(!is_followed(&newest, &[snapshot(3, 6, DAY), snapshot(4, 1, MINUTE)]));
+    }
+}

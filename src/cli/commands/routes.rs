@@ -1,0 +1,46 @@
+//! `flocker route`.
+
+use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, unless_interrupted};
+use crate::api::{ChangeKind, RouteChanged, RouteList, RouteRequest, RouteStatus};
+use crate::cli::args::routes::{Add, Route};
+use crate::cli::output::{self, Ended};
+use crate::render::values;
+
+pub(in crate::cli) async fn route(context: &Context, command: Route) -> Result<(), Ended> {
+    let request = match command {
+        Route::Ls => return list(context).await,
+        Route::Add(Add { route, service, certificate, proxy_protocol: told, replace }) => {
+            RouteRequest::Add { route, service, certificate, told, replace }
+        }
+        Route::Rm(rm) => RouteRequest::Remove { route: rm.route },
+    };
+    let client = context.client(CHANGING);
+    let done = unless_interrupted(client.route(&request), MAY_GO_ON).await?;
+    if context.json() {
+        return output::document(done);
+    }
+    if context.quiet() {
+        return Ok(());
+    }
+    let RouteChanged { route, service, change } = done;
+    let route = values::clean(&route);
+    let to = service.map_or_else(|| "a service that is gone".to_owned(), |it| it.to_string());
+    output::result(&match change {
+        ChangeKind::Created | ChangeKind::Changed => format!("{route} leads to {to}\n"),
+        ChangeKind::Unchanged => format!("{route} leads to {to} already\n"),
+        ChangeKind::Removed => format!("{route} removed; it led to {to}\n"),
+    })
+}
+
+async fn list(context: &Context) -> Result<(), Ended> {
+    let client = context.client(READING);
+    let status = unless_interrupted(client.status(), NOTHING_CHANGED).await?;
+    if context.json() {
+        output::document(RouteList { routes: status.routes })
+    } else if context.quiet() {
+        let line = |it: &RouteStatus| format!("{}\n", values::clean(&it.route));
+        output::result(&status.routes.iter().map(line).collect::<String>())
+    } else {
+        output::result(&crate::render::routes(&status, &context.style()))
+    }
+}

@@ -1,0 +1,403 @@
+//! `flocker deploy`, and what `flocker service` does with one service. Each is a call of the client and a
+//! rendering; a log and a command go on for as long as somebody is here.
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal as _, Read as _, Write as _};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flocker_base::Name;
+use rustix::termios::{OptionalActions, Termios};
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWrite;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::mpsc;
+
+use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, relocate, unless_interrupted};
+use crate::api::attach::{Said, hear, say};
+use crate::api::client::Client;
+use crate::api::{
+    ApiError, AttachRequest, AttachTo, ErrorCode, NodeStatus, Schema, ServiceReply, ServiceRequest,
+    ServiceStatus,
+};
+use crate::cli::args::Move;
+use crate::cli::args::services::{Deploy, Exec, Logs, One, Scale, Stats, Tail};
+use crate::cli::error;
+use crate::cli::output::{self, Ended};
+use crate::engine::beside::{Input, Window};
+use crate::engine::{LogQuery, Order};
+use crate::manifest::{self, Deployment};
+use crate::render::Harmless;
+use crate::render::values::clean;
+
+/// How long services are waited for after a deployment.
+const WAITING: Duration = Duration::from_secs(300);
+/// The agent ends its waits itself; what it says of them gets so much longer.
+const ANSWER: Duration = Duration::from_secs(15);
+/// Time for a service to stop or start. The agent gives up sooner.
+const SETTLING: Duration = Duration::from_secs(3600);
+/// The longest line of a log that is one document.
+const MOST_LINE: usize = 64 * 1024;
+
+pub(in crate::cli) async fn deploy(context: &Context, args: &Deploy) -> Result<(), Ended> {
+    let loaded = match &args.places {
+        Some(places) => manifest::load_placed(&args.file, places),
+        None => manifest::load(&args.file).map(|deployment| (deployment, BTreeMap::new())),
+    };
+    let (deployment, places) = loaded.map_err(|error| error::of_manifest(&error))?;
+    let places = nodes_of(context, &deployment, places).await?;
+    if args.plan {
+        return plan(context, deployment).await;
+    }
+    let services: Vec<Name> = deployment.services.iter().map(|it| it.name.clone()).collect();
+    let client = context.client(CHANGING);
+    let reply = unless_interrupted(client.deploy(deployment), MAY_GO_ON).await?;
+    if context.json() {
+        output::document(reply)?;
+    } else {
+        warn(&reply.warnings);
+        if !context.quiet() {
+            output::result(&crate::render::changes(&reply))?;
+        }
+    }
+    if services.is_empty() || (!args.wait && places.is_empty()) {
+        return Ok(());
+    }
+    let within = context.timeout().unwrap_or(WAITING);
+    let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
+    let client = Client::new(context.socket(), within.saturating_add(ANSWER));
+    change(context, &client, ServiceRequest::Await { services, within_ms }).await?;
+    bring(context, places).await
+}
+
+/// The nodes on which services with volumes are to be, each given by its name or address.
+async fn nodes_of(
+    context: &Context,
+    deployment: &Deployment,
+    places: BTreeMap<Name, String>,
+) -> Result<Vec<(Name, Name)>, Ended> {
+    if places.is_empty() {
+        return Ok(Vec::new());
+    }
+    let status = unless_interrupted(context.client(READING).status(), NOTHING_CHANGED).await?;
+    let mut found = Vec::new();
+    for (service, at) in places {
+        let address = at.parse::<IpAddr>().ok();
+        let is_meant = |node: &&NodeStatus| {
+            let mut own = [node.control, node.data, node.http].into_iter().flatten();
+            node.name.as_str() == at || own.any(|own| Some(own.ip()) == address)
+        };
+        let Some(node) = status.nodes.iter().find(is_meant) else {
+            return Err(ApiError::not_found(format!("no node has the name or address {at}"))
+                .hint("see 'flocker node ls'")
+                .into());
+        };
+        // One without a volume runs anywhere.
+        if deployment.services.iter().any(|it| it.name == service && it.volume.is_some()) {
+            found.push((service, node.name.clone()));
+        }
+    }
+    Ok(found)
+}
+
+/// Moves services to where they are to be.
+async fn bring(context: &Context, places: Vec<(Name, Name)>) -> Result<(), Ended> {
+    if places.is_empty() {
+        return Ok(());
+    }
+    let status = unless_interrupted(context.client(READING).status(), MAY_GO_ON).await?;
+    for (service, node) in places {
+        let is_there = |it: &ServiceStatus| it.name == service && it.node.as_ref() == Some(&node);
+        if !status.services.iter().any(is_there) {
+            relocate(context, Move { service, to: Some(node), region: None, dry_run: false })
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+fn warn(warnings: &[String]) {
+    for warning in warnings {
+        output::note(&format!("warning: {}", clean(warning)));
+    }
+}
+
+async fn plan(context: &Context, deployment: Deployment) -> Result<(), Ended> {
+    let client = context.client(READING);
+    let plan = unless_interrupted(client.plan(deployment), NOTHING_CHANGED).await?;
+    let changes = plan.changed() > 0;
+    if context.json() {
+        output::document(plan)?;
+    } else {
+        warn(&plan.warnings);
+        if !context.quiet() {
+            output::result(&crate::render::plan(&plan, &context.style()))?;
+        }
+    }
+    if changes { Err(Ended::Code(ErrorCode::Changes.exit_code())) } else { Ok(()) }
+}
+
+/// Has something done and says what is waited for meanwhile.
+async fn change(context: &Context, client: &Client, request: ServiceRequest) -> Result<(), Ended> {
+    let asking = client.service(&request, |step| {
+        if !context.json() && !context.quiet() {
+            output::note(&crate::render::step(step, &context.style()));
+        }
+    });
+    let ServiceReply::Changed(done) = unless_interrupted(asking, MAY_GO_ON).await? else {
+        return Err(nonsense());
+    };
+    if context.json() {
+        output::document(done)
+    } else if context.quiet() {
+        Ok(())
+    } else {
+        output::result(&format!("{}\n", clean(&done.text)))
+    }
+}
+
+fn nonsense() -> Ended {
+    ApiError::internal("the agent answers something else than was asked")
+        .hint("compare 'flocker version' with the agent's")
+        .into()
+}
+
+pub(in crate::cli) async fn restart(context: &Context, One { service }: &One) -> Result<(), Ended> {
+    let request = ServiceRequest::Restart { service: service.clone() };
+    change(context, &context.client(SETTLING), request).await
+}
+
+pub(in crate::cli) async fn stop(context: &Context, One { service }: &One) -> Result<(), Ended> {
+    let request = ServiceRequest::Stop { service: service.clone() };
+    change(context, &context.client(SETTLING), request).await
+}
+
+pub(in crate::cli) async fn start(context: &Context, One { service }: &One) -> Result<(), Ended> {
+    let request = ServiceRequest::Start { service: service.clone() };
+    change(context, &context.client(SETTLING), request).await
+}
+
+pub(in crate::cli) async fn scale(context: &Context, args: &Scale) -> Result<(), Ended> {
+    let request = ServiceRequest::Scale { service: args.service.clone(), instances: args.count };
+    change(context, &context.client(SETTLING), request).await
+}
+
+pub(in crate::cli) async fn show(context: &Context, One { service }: &One) -> Result<(), Ended> {
+    let client = context.client(READING);
+    let request = ServiceRequest::Show { service: service.clone() };
+    match unless_interrupted(client.service(&request, |_| {}), NOTHING_CHANGED).await? {
+        ServiceReply::Details(details) if context.json() => output::document(*details),
+        ServiceReply::Details(details) => {
+            output::result(&crate::render::service(&details, &context.style()))
+        }
+        _ => Err(nonsense()),
+    }
+}
+
+pub(in crate::cli) async fn stats(context: &Context, args: &Stats) -> Result<(), Ended> {
+    let client = context.client(READING);
+    let request = ServiceRequest::Stats { services: args.services.clone() };
+    match unless_interrupted(client.service(&request, |_| {}), NOTHING_CHANGED).await? {
+        ServiceReply::Stats(stats) if context.json() => output::document(stats),
+        ServiceReply::Stats(stats) => {
+            for node in &stats.silent {
+                output::note(&format!("{node} does not say what runs there"));
+            }
+            output::result(&crate::render::stats(&stats.instances, &context.style()))
+        }
+        _ => Err(nonsense()),
+    }
+}
+
+/// A line of a log, for programs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct LogLine {
+    /// The line, without its end. What is no UTF-8 is replaced.
+    line: String,
+}
+
+impl Schema for LogLine {
+    const SCHEMA: &'static str = "flocker.log-line/1";
+}
+
+pub(in crate::cli) async fn logs(context: &Context, args: &Logs) -> Result<(), Ended> {
+    let tail = match args.tail {
+        Tail::All => None,
+        Tail::Lines(lines) => Some(lines),
+    };
+    let query = LogQuery { tail, since: args.since, follow: args.follow };
+    let (service, node) = (args.service.clone(), args.node.clone());
+    let request = AttachRequest { service, node, to: AttachTo::Log(query) };
+    let client = context.client(READING);
+    let mut stream = unless_interrupted(client.attach(&request), NOTHING_CHANGED).await?;
+    let mut printer = Printer {
+        json: context.json(),
+        terminal: io::stdout().is_terminal().then(Harmless::default),
+        line: Vec::new(),
+    };
+    loop {
+        let hearing = async { hear::<Said>(&mut stream).await.map_err(|e| broken(&e)) };
+        match unless_interrupted(hearing, NOTHING_CHANGED).await? {
+            Some(Said::Out(bytes) | Said::Err(bytes)) => printer.print(&bytes)?,
+            Some(Said::Note(text)) => output::note(&clean(&text)),
+            Some(Said::Ended(_)) => return printer.end(),
+            Some(Said::Failed(text)) => return Err(Said::error_of(&text).into()),
+            None => return Err(gone().into()),
+        }
+    }
+}
+
+fn broken(error: &io::Error) -> ApiError {
+    ApiError::internal(format!("what the agent sends cannot be understood: {error}"))
+        .hint("compare 'flocker version' with the agent's")
+}
+
+fn gone() -> ApiError {
+    ApiError::new(ErrorCode::NoAgent, "the agent went away in the middle of it")
+        .hint("see whether it restarts with 'flocker status'")
+}
+
+/// Prints a log as it comes: as it is, fit for a terminal, or a document a line.
+struct Printer {
+    json: bool,
+    terminal: Option<Harmless>,
+    line: Vec<u8>,
+}
+
+impl Printer {
+    fn print(&mut self, bytes: &[u8]) -> Result<(), Ended> {
+        if !self.json {
+            let harmless = self.terminal.as_mut().map(|terminal| terminal.pass(bytes));
+            return output::bytes(harmless.as_deref().unwrap_or(bytes));
+        }
+        for byte in bytes {
+            if *byte != b'\n' {
+                self.line.push(*byte);
+            }
+            if *byte == b'\n' || self.line.len() >= MOST_LINE {
+                self.document()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn document(&mut self) -> Result<(), Ended> {
+        let line = String::from_utf8_lossy(&std::mem::take(&mut self.line)).into_owned();
+        output::document(LogLine { line })
+    }
+
+    fn end(&mut self) -> Result<(), Ended> {
+        if self.line.is_empty() { Ok(()) } else { self.document() }
+    }
+}
+
+pub(in crate::cli) async fn exec(context: &Context, args: &Exec) -> Result<(), Ended> {
+    let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal() && !args.no_tty;
+    let terminal = has_terminal.then(window);
+    let order = Order { command: args.command.clone(), terminal };
+    let to = AttachTo::Command(order);
+    let request = AttachRequest { service: args.service.clone(), node: None, to };
+    let stream = context.client(READING).attach(&request).await?;
+    let (mut reader, writer) = tokio::io::split(stream);
+    let system = |e: io::Error| ApiError::internal(format!("cannot use this terminal: {e}"));
+    let resized = signal(SignalKind::window_change()).map_err(system)?;
+    let mut ended = signal(SignalKind::terminate()).map_err(system)?;
+    let raw = if has_terminal { Some(Raw::enter().map_err(system)?) } else { None };
+    let outcome = tokio::select! {
+        outcome = listen(&mut reader) => outcome,
+        () = speak(writer, resized, has_terminal) => Err(gone().into()),
+        _ = ended.recv() => Err(ApiError::new(ErrorCode::Interrupted, "interrupted").into()),
+    };
+    // Before anything else is printed.
+    drop(raw);
+    match outcome? {
+        0 => Ok(()),
+        code => Err(Ended::Code(code)),
+    }
+}
+
+/// Prints what the command says, and answers its exit code.
+async fn listen(reader: &mut (impl tokio::io::AsyncRead + Unpin)) -> Result<u8, Ended> {
+    loop {
+        match hear::<Said>(reader).await.map_err(|e| broken(&e))? {
+            Some(Said::Out(bytes)) => output::bytes(&bytes)?,
+            Some(Said::Err(bytes)) => {
+                // Nobody who reads it is no reason to stop.
+                drop(io::stderr().lock().write_all(&bytes));
+            }
+            Some(Said::Note(text)) => output::note(&clean(&text)),
+            Some(Said::Ended(code)) => return Ok(code),
+            Some(Said::Failed(text)) => return Err(Said::error_of(&text).into()),
+            None => return Err(gone().into()),
+        }
+    }
+}
+
+/// Sends what comes on the standard input, and the terminal's size when that changes. It never ends: when
+/// nobody listens any more, the command has ended, and how is on its way.
+async fn speak(mut writer: impl AsyncWrite + Unpin, mut resized: Signal, has_terminal: bool) {
+    let mut input = read_input();
+    let mut is_open = true;
+    loop {
+        let word = tokio::select! {
+            piece = input.recv(), if is_open => match piece {
+                Some(bytes) => Input::Bytes(bytes),
+                None => {
+                    is_open = false;
+                    Input::End
+                }
+            },
+            _ = resized.recv(), if has_terminal => Input::Window(window()),
+            else => break,
+        };
+        if say(&mut writer, &word).await.is_err() {
+            break;
+        }
+    }
+    std::future::pending::<()>().await;
+}
+
+/// The standard input, read by a thread that may wait for it beyond this program's last word.
+fn read_input() -> mpsc::Receiver<Bytes> {
+    let (pieces, input) = mpsc::channel(4);
+    let reading = std::thread::Builder::new().name("input".to_owned()).spawn(move || {
+        let (mut stdin, mut buffer) = (io::stdin().lock(), vec![0; 16 * 1024]);
+        while let Ok(read @ 1..) = stdin.read(&mut buffer) {
+            if pieces.blocking_send(Bytes::copy_from_slice(&buffer[..read])).is_err() {
+                return;
+            }
+        }
+    });
+    if let Err(error) = reading {
+        output::note(&format!("the standard input is not read: {error}"));
+    }
+    input
+}
+
+/// This terminal's size.
+fn window() -> Window {
+    let size = rustix::termios::tcgetwinsize(io::stdout());
+    let (rows, columns) = size.map_or((24, 80), |size| (size.ws_row, size.ws_col));
+    Window { rows, columns }
+}
+
+/// This terminal as the command's own: keys go there as they are. Dropped, it is as it was.
+struct Raw(Termios);
+
+impl Raw {
+    fn enter() -> io::Result<Self> {
+        let before = rustix::termios::tcgetattr(io::stdin())?;
+        let mut raw = before.clone();
+        raw.make_raw();
+        rustix::termios::tcsetattr(io::stdin(), OptionalActions::Now, &raw)?;
+        Ok(Self(before))
+    }
+}
+
+impl Drop for Raw {
+    fn drop(&mut self) {
+        // A terminal that is gone needs no care.
+        rustix::termios::tcsetattr(io::stdin(), OptionalActions::Now, &self.0).ok();
+    }
+}

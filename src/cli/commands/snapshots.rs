@@ -1,0 +1,339 @@
+//! `flocker snapshot`, and what `flocker volume` does beside listing and promoting. Each is one call
+//! of the client and one rendering; what cannot be taken back asks first.
+
+use std::io::Write as _;
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use flocker_base::Name;
+
+use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, confirm, unless_interrupted};
+use crate::api::{
+    ApiError, ErrorCode, FilePath, FileRequest, Listing, Progress, VolumeChanged, VolumeReply,
+    VolumeRequest,
+};
+use crate::cli::args::snapshots::{
+    Branch, BranchDrop, BranchLs, BranchOne, One, Snapshot, SnapshotBrowse, SnapshotChange,
+    SnapshotDiff, SnapshotLs, SnapshotMount, SnapshotRestore, SnapshotUnmount, Volume, VolumeClone,
+    VolumeCreate, VolumeDiff, VolumeResize, VolumeRm, VolumeSet, VolumeUndelete,
+};
+use crate::cli::output::{self, Ended};
+use crate::manifest::PolicyDraft;
+use crate::render::values::clean;
+
+/// Time for what may copy or compare a whole volume.
+pub(in crate::cli) const LONG: Duration = Duration::from_secs(3600);
+/// What takes longer than this says what it is doing.
+const SILENT: Duration = Duration::from_secs(1);
+/// Entries of a folder asked for at a time.
+const PAGE: u32 = 5000;
+
+/// A path in a volume as people write it: with or without a slash at either end.
+fn inside(path: Option<PathBuf>) -> Result<FilePath, ApiError> {
+    let bytes = path.unwrap_or_default().into_os_string().into_vec();
+    let mut parts = Vec::new();
+    for part in bytes.split(|byte| *byte == b'/') {
+        match part {
+            b"" | b"." => {}
+            b".." => {
+                return Err(ApiError::new(
+                    ErrorCode::Usage,
+                    "a path in a volume has no '..' in it",
+                )
+                .hint("write it from the volume's top, such as etc/app.conf"));
+            }
+            part => parts.push(part),
+        }
+    }
+    Ok(parts.join(&b'/').into())
+}
+
+/// Asks, and says what is being done if it takes long.
+async fn ask(
+    context: &Context,
+    request: &VolumeRequest,
+    after: &str,
+) -> Result<VolumeReply, ApiError> {
+    let (doing, client) = (Doing::default(), context.client(LONG));
+    let asking = client.volume(request, |step| doing.is(step));
+    doing.said_during(context, unless_interrupted(asking, after)).await
+}
+
+/// What the agent is doing, as it says.
+#[derive(Default)]
+pub(in crate::cli) struct Doing(Mutex<String>);
+
+impl Doing {
+    pub(in crate::cli) fn is(&self, step: &Progress) {
+        clean(&step.text).clone_into(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Waits for the end, and says what is being done if that takes long.
+    pub(in crate::cli) async fn said_during<T>(
+        &self,
+        context: &Context,
+        asking: impl Future<Output = T>,
+    ) -> T {
+        let mut asking = std::pin::pin!(asking);
+        let mut said = String::new();
+        loop {
+            tokio::select! {
+                reply = &mut asking => return reply,
+                () = tokio::time::sleep(SILENT) => {
+                    let now = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                    if now != said && !context.quiet() && !context.json() {
+                        output::note(&format!("{now} ..."));
+                        said = now;
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn nonsense() -> Ended {
+    ApiError::internal("the agent answers something else than was asked")
+        .hint("compare 'flocker version' with the agent's")
+        .into()
+}
+
+/// Has something changed and says what was done.
+async fn change(context: &Context, request: VolumeRequest) -> Result<(), Ended> {
+    let VolumeReply::Changed(done) = ask(context, &request, MAY_GO_ON).await? else {
+        return Err(nonsense());
+    };
+    if context.json() {
+        return output::document(done);
+    }
+    for warning in &done.warnings {
+        output::note(&format!("warning: {}", clean(warning)));
+    }
+    if context.quiet() { Ok(()) } else { output::result(&format!("{}\n", clean(&done.text))) }
+}
+
+/// The same for what a person should have seen first: tells what would be done, and asks. The request is made for
+/// just the snapshot that was told of: what was asked for, such as '10m ago', may be another by then.
+async fn change_if_sure(
+    context: &Context,
+    sure: bool,
+    request: impl Fn(bool, Option<String>) -> VolumeRequest,
+) -> Result<(), Ended> {
+    let mut seen = None;
+    if !sure {
+        let VolumeReply::Changed(VolumeChanged { text, snapshot, .. }) =
+            ask(context, &request(true, None), NOTHING_CHANGED).await?
+        else {
+            return Err(nonsense());
+        };
+        confirm(&format!("{}. Go on?", clean(&text)))?;
+        seen = snapshot;
+    }
+    change(context, request(false, seen)).await
+}
+
+pub(in crate::cli) async fn volume(context: &Context, command: Volume) -> Result<(), Ended> {
+    match command {
+        Volume::Create(VolumeCreate { name: volume, size, policy }) => {
+            change(context, VolumeRequest::Create { volume, policy: policy.draft(size) }).await
+        }
+        Volume::Set(VolumeSet { volume, policy, dry_run }) => {
+            let policy = policy.draft(None);
+            change(context, VolumeRequest::Set { volume, policy, dry_run }).await
+        }
+        Volume::Scrub(One { volume }) => change(context, VolumeRequest::Scrub { volume }).await,
+        Volume::Resize(VolumeResize { volume, size }) => {
+            let policy = PolicyDraft { size: Some(size), ..PolicyDraft::default() };
+            change(context, VolumeRequest::Set { volume, policy, dry_run: false }).await
+        }
+        Volume::Rm(VolumeRm { volume, keep: keep_ms, yes, dry_run }) => {
+            change_if_sure(context, yes || dry_run, |asks, _| VolumeRequest::Remove {
+                volume: volume.clone(),
+                keep_ms,
+                dry_run: dry_run || asks,
+            })
+            .await
+        }
+        Volume::Undelete(VolumeUndelete { volume, name }) => {
+            change(context, VolumeRequest::Undelete { volume, name }).await
+        }
+        Volume::Clone(args) => clone(context, args).await,
+        Volume::Show(One { volume }) => {
+            match ask(context, &VolumeRequest::Show { volume }, NOTHING_CHANGED).await? {
+                VolumeReply::Details(details) if context.json() => output::document(*details),
+                VolumeReply::Details(details) => {
+                    output::result(&crate::render::volume(&details, &context.style()))
+                }
+                _ => Err(nonsense()),
+            }
+        }
+        Volume::Diff(VolumeDiff { volume, branch, limit: most }) => {
+            let to = Some(branch);
+            diff(context, VolumeRequest::Diff { volume, from: "newest".to_owned(), to, most }).await
+        }
+        Volume::Branch(command) => branch(context, command).await,
+    }
+}
+
+async fn clone(context: &Context, args: VolumeClone) -> Result<(), Ended> {
+    let (volume, snapshot) = match args.from.split_once('@') {
+        Some((volume, snapshot)) => (volume, Some(snapshot.to_owned())),
+        None => (args.from.as_str(), None),
+    };
+    let volume = Name::new(volume).map_err(|error| {
+        ApiError::new(ErrorCode::Usage, error.to_string())
+            .hint("write VOLUME or VOLUME@SNAPSHOT, such as 'data@10m ago'")
+    })?;
+    let (names, policy) = (args.names, args.policy.draft(None));
+    change(context, VolumeRequest::Clone { volume, snapshot, names, policy }).await
+}
+
+async fn branch(context: &Context, command: Branch) -> Result<(), Ended> {
+    let (volume, one) = match command {
+        Branch::Drop(BranchDrop { one: BranchOne { volume, branch }, yes, dry_run }) => {
+            return change_if_sure(context, yes || dry_run, |asks, _| VolumeRequest::DropBranch {
+                volume: volume.clone(),
+                branch: branch.clone(),
+                dry_run: dry_run || asks,
+            })
+            .await;
+        }
+        Branch::Ls(BranchLs { volume }) => (volume, None),
+        Branch::Show(BranchOne { volume, branch }) => (Some(volume), Some(branch)),
+    };
+    let request = VolumeRequest::Branches { volume };
+    let VolumeReply::Branches(mut list) = ask(context, &request, NOTHING_CHANGED).await? else {
+        return Err(nonsense());
+    };
+    if let Some(one) = &one {
+        list.branches.retain(|branch| branch.name == *one);
+        if list.branches.is_empty() {
+            return Err(ApiError::not_found(format!("there is no branch {}", clean(one)))
+                .hint("list them: flocker volume branch ls")
+                .into());
+        }
+    }
+    if context.json() {
+        output::document(list)
+    } else if context.quiet() {
+        let lines = list.branches.iter().map(|it| format!("{} {}\n", it.volume, clean(&it.name)));
+        output::result(&lines.collect::<String>())
+    } else if one.is_some() {
+        output::result(&list.branches.iter().map(crate::render::branch).collect::<String>())
+    } else {
+        output::result(&crate::render::branches(&list, &context.style()))
+    }
+}
+
+pub(in crate::cli) async fn snapshot(context: &Context, command: Snapshot) -> Result<(), Ended> {
+    match command {
+        Snapshot::Ls(SnapshotLs { volume, limit: most }) => {
+            let request = VolumeRequest::Snapshots { volume, most };
+            match ask(context, &request, NOTHING_CHANGED).await? {
+                VolumeReply::Snapshots(list) if context.json() => output::document(list),
+                VolumeReply::Snapshots(list) if context.quiet() => {
+                    let names = list.snapshots.iter().map(|it| format!("{}\n", it.name));
+                    output::result(&names.collect::<String>())
+                }
+                VolumeReply::Snapshots(list) => {
+                    output::result(&crate::render::snapshots(&list, &context.style()))
+                }
+                _ => Err(nonsense()),
+            }
+        }
+        Snapshot::Create(One { volume }) => {
+            change(context, VolumeRequest::Snapshot { volume }).await
+        }
+        Snapshot::Rm(SnapshotChange { volume, snapshot, yes, dry_run }) => {
+            change_if_sure(context, yes || dry_run, |asks, seen| VolumeRequest::RemoveSnapshot {
+                volume: volume.clone(),
+                snapshot: seen.unwrap_or_else(|| snapshot.clone()),
+                dry_run: dry_run || asks,
+            })
+            .await
+        }
+        Snapshot::Rollback(SnapshotChange { volume, snapshot, yes, dry_run }) => {
+            change_if_sure(context, yes || dry_run, |asks, seen| VolumeRequest::Rollback {
+                volume: volume.clone(),
+                snapshot: seen.unwrap_or_else(|| snapshot.clone()),
+                dry_run: dry_run || asks,
+            })
+            .await
+        }
+        Snapshot::Diff(SnapshotDiff { volume, from, to, limit: most }) => {
+            diff(context, VolumeRequest::Diff { volume, from, to, most }).await
+        }
+        Snapshot::Browse(args) => browse(context, args).await,
+        Snapshot::Restore(SnapshotRestore { volume, snapshot, path, to, dry_run }) => {
+            let path = inside(Some(path))?;
+            let into = to.map(absolute).transpose()?;
+            change(context, VolumeRequest::Restore { volume, snapshot, path, into, dry_run }).await
+        }
+        Snapshot::Mount(SnapshotMount { volume, snapshot, at }) => {
+            let at = absolute(at)?;
+            change(context, VolumeRequest::Mount { volume, snapshot, at }).await
+        }
+        Snapshot::Unmount(SnapshotUnmount { at }) => {
+            change(context, VolumeRequest::Unmount { at: absolute(at)? }).await
+        }
+    }
+}
+
+/// The same path for the agent, whose working folder is not the caller's.
+fn absolute(path: PathBuf) -> Result<PathBuf, ApiError> {
+    std::path::absolute(path)
+        .map_err(|error| ApiError::new(ErrorCode::Usage, format!("cannot use that path: {error}")))
+}
+
+async fn diff(context: &Context, request: VolumeRequest) -> Result<(), Ended> {
+    match ask(context, &request, NOTHING_CHANGED).await? {
+        VolumeReply::Diff(report) if context.json() => output::document(report),
+        VolumeReply::Diff(report) => output::result(&crate::render::diff(&report, context.quiet())),
+        _ => Err(nonsense()),
+    }
+}
+
+async fn browse(context: &Context, args: SnapshotBrowse) -> Result<(), Ended> {
+    let SnapshotBrowse { volume, snapshot, path } = args;
+    let path = inside(path)?;
+    let mut after: Option<FilePath> = None;
+    loop {
+        let (volume, mut snapshot, path) = (volume.clone(), snapshot.clone(), path.clone());
+        let request = VolumeRequest::Browse {
+            volume: volume.clone(),
+            snapshot: snapshot.clone(),
+            path: path.clone(),
+            after: after.clone(),
+            most: PAGE,
+        };
+        let VolumeReply::Listing(page) = ask(context, &request, NOTHING_CHANGED).await? else {
+            return Err(nonsense());
+        };
+        if !page.folder && !context.json() {
+            page.snapshot.clone_into(&mut snapshot);
+            return print(context, FileRequest { volume, snapshot, path }).await;
+        }
+        let Listing { folder, entries, .. } = &page;
+        let first = after.is_none();
+        after = entries.last().filter(|_| *folder).map(|last| last.name.clone());
+        if context.json() {
+            if first || !page.entries.is_empty() {
+                output::document(page)?;
+            }
+        } else {
+            output::result(&crate::render::files(&page, context.quiet()))?;
+        }
+        if after.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+/// Prints a file's bytes as they are.
+async fn print(context: &Context, request: FileRequest) -> Result<(), Ended> {
+    let client = context.client(CHANGING);
+    let mut out = std::io::stdout();
+    client.file(&request, |piece| output::written(out.write_all(&piece))).await?;
+    output::written(out.flush())
+}

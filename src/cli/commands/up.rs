@@ -1,0 +1,194 @@
+//! `flocker up`: from arguments to the agent's options. Says no before anything is made.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use rustix::process::Resource;
+
+use super::{Context, join};
+use crate::agent::config::{OutsideFiles, UpOptions};
+use crate::api::{ApiError, ErrorCode};
+use crate::cli::args::{self, Http};
+use crate::cli::{defaults, error};
+
+/// Largest seed or join file.
+const MAX_FILE: u64 = 1024 * 1024;
+/// Most seeds.
+const MAX_SEEDS: usize = 1024;
+/// So many files the agent may have open, if the system lets it: requests and snapshots take many.
+const OPEN_FILES: u64 = 65_536;
+
+/// Lets this process, and what it starts, have more files open than the usual 1024.
+pub(in crate::cli) fn allow_open_files() {
+    let mut files = rustix::process::getrlimit(Resource::Nofile);
+    let wanted = files.maximum.map_or(OPEN_FILES, |most| most.min(OPEN_FILES));
+    if files.current.is_none_or(|now| now >= wanted) {
+        return;
+    }
+    files.current = Some(wanted);
+    if let Err(error) = rustix::process::setrlimit(Resource::Nofile, files) {
+        tracing::warn!(%error, "the limit of open files stays as it is");
+    }
+}
+
+/// The options, with every default filled in.
+pub(in crate::cli) fn options(context: &Context, args: args::Up) -> Result<UpOptions, ApiError> {
+    if args.control_port == args.data_port && args.control_port != 0 {
+        let what = format!("the control and the data port are both {}", args.data_port);
+        return Err(ApiError::new(ErrorCode::Usage, what)
+            .hint("give --control-port and --data-port different numbers"));
+    }
+    let seeds = seeds(&args.seeds, &args.seed_file)?;
+    // The agent hands paths below it to processes that work elsewhere.
+    let state_dir = args.state_dir.unwrap_or_else(defaults::state_dir);
+    let state_dir = std::path::absolute(&state_dir).map_err(|error| {
+        let what = format!("can't use the folder '{}': {error}", state_dir.display());
+        ApiError::new(ErrorCode::Usage, what).hint("give --state-dir a folder")
+    })?;
+    let has_joined = ["identity", "outside"].iter().any(|file| state_dir.join(file).exists());
+    let join = secret(args.join_file.as_deref(), "the join file", args.join, has_joined)?;
+    let token = secret(args.token_file.as_deref(), "the token file", args.token, has_joined)?;
+    let join = join::line(join, token, &seeds, has_joined)?;
+    let outside = match (args.ca_cert, args.cert, args.key) {
+        (Some(ca_cert), Some(cert), Some(key)) => {
+            Some(OutsideFiles { ca_cert, cert, key, secrets_key: args.secrets_key })
+        }
+        // The arguments require each other.
+        _ => None,
+    };
+    let default_name = defaults::node_name()
+        .map_err(|error| ApiError::new(ErrorCode::Usage, error.to_string()).hint("give --name"))?;
+    Ok(UpOptions {
+        join,
+        name: args.name,
+        default_name,
+        region: args.region,
+        zone: args.zone,
+        witness: args.witness,
+        state_dir,
+        storage: args.storage,
+        pool_bytes: args.pool_size,
+        socket: context.socket(),
+        bind: args.bind,
+        control_port: args.control_port,
+        data_port: args.data_port,
+        http: http(args.http),
+        https_port: args.https_port.unwrap_or(if defaults::is_root() { 443 } else { 8443 }),
+        ftp_ports: args.ftp_ports,
+        metrics: args.metrics,
+        proxy_protocol_from: args.proxy_protocol_from,
+        forwarded_from: args.forwarded_from,
+        client_connections: args.client_connections,
+        max_body: args.max_body,
+        response_timeout: args.response_timeout,
+        advertise: args.advertise,
+        public: args.public_address,
+        lease: args.lease,
+        replace_after: args.replace_after,
+        docker: args.docker,
+        plugin: Some(args.docker_plugin).filter(|socket| socket.as_os_str() != "none"),
+        bandwidth: args.bandwidth,
+        watchdog: args.watchdog,
+        quarantine_after: args.quarantine_after,
+        seeds,
+        outside,
+        exit_with_parent: args.exit_with_parent,
+        style: context.style(),
+    })
+}
+
+/// What a file says, or else what was given. A node that has joined needs neither: the file may have gone since.
+fn secret(
+    file: Option<&Path>,
+    what: &str,
+    given: Option<String>,
+    has_joined: bool,
+) -> Result<Option<String>, ApiError> {
+    match file {
+        Some(path) if has_joined && path != Path::new("-") && !path.exists() => Ok(None),
+        Some(path) => Ok(Some(read(path, what)?.trim().to_owned())),
+        None => Ok(given),
+    }
+}
+
+fn http(given: Option<Http>) -> Option<SocketAddr> {
+    match given {
+        Some(Http::Nowhere) => None,
+        Some(Http::At(address)) => Some(address),
+        None if defaults::is_root() => Some((IpAddr::V6(Ipv6Addr::UNSPECIFIED), 80).into()),
+        None => Some((IpAddr::V4(Ipv4Addr::LOCALHOST), 8080).into()),
+    }
+}
+
+/// Those that were named, and those in files.
+fn seeds(named: &[String], files: &[PathBuf]) -> Result<Vec<String>, ApiError> {
+    // An empty variable is no seed, and a list may end with a comma.
+    let mut seeds: Vec<String> = named.iter().map(|seed| seed.trim().to_owned()).collect();
+    seeds.retain(|seed| !seed.is_empty());
+    for path in files {
+        let text = read(path, "the seed file")?;
+        let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
+        seeds.extend(lines.filter(|line| !line.is_empty()).map(str::to_owned));
+    }
+    check_seeds(&seeds)?;
+    Ok(seeds)
+}
+
+fn check_seeds(seeds: &[String]) -> Result<(), ApiError> {
+    if seeds.len() > MAX_SEEDS {
+        let what = format!("{} seeds are too many", seeds.len());
+        return Err(ApiError::new(ErrorCode::Usage, what)
+            .hint(format!("a few are enough, {MAX_SEEDS} the most")));
+    }
+    let plain = |c: char| c.is_ascii_alphanumeric() || ".-_:[]%".contains(c);
+    match seeds.iter().find(|seed| seed.is_empty() || !seed.chars().all(plain)) {
+        None => Ok(()),
+        Some(seed) => {
+            let shown: String = seed.chars().take(80).collect();
+            Err(ApiError::new(ErrorCode::Usage, format!("the seed '{shown}' is no address"))
+                .hint("write it as HOST, HOST:PORT or [IPV6]:PORT"))
+        }
+    }
+}
+
+fn read(path: &Path, what: &str) -> Result<String, ApiError> {
+    let mut text = String::new();
+    let outcome = if path == Path::new("-") {
+        io::stdin().lock().take(MAX_FILE).read_to_string(&mut text)
+    } else {
+        File::open(path).and_then(|file| file.take(MAX_FILE).read_to_string(&mut text))
+    };
+    outcome.map(|_| text).map_err(|error| {
+        error::of_io(format!("can't read {what} {}: {error}", path.display()), &error)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seeds_are_checked_by_their_form() {
+        check_seeds(&["a:1".to_owned(), "[::1]:4523".to_owned()]).expect("good");
+        assert!(check_seeds(&[String::new()]).is_err());
+        assert!(check_seeds(&["a b".to_owned()]).is_err());
+        assert!(check_seeds(&vec!["a".to_owned(); MAX_SEEDS + 1]).is_err());
+    }
+
+    #[test]
+    fn a_node_that_has_joined_does_without_its_join_file() {
+        let of = |path: &Path, has_joined| secret(Some(path), "the join file", None, has_joined);
+        let folder = tempfile::tempdir().expect("folder");
+        let gone = folder.path().join("join.txt");
+        assert_eq!(of(&gone, true).expect("it has joined"), None);
+        assert!(of(&gone, false).is_err(), "it would make a cluster of its own");
+    }
+
+    #[test]
+    fn http_has_a_place_unless_told_otherwise() {
+        assert_eq!(http(Some(Http::Nowhere)), None);
+        assert!(http(None).is_some());
+    }
+}

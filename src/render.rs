@@ -1,0 +1,164 @@
+//! Documents as text for people: pure functions, so that every screen is a test.
+//!
+//! What is not known is `?`. Text from elsewhere never reaches a terminal with control characters
+//! in it.
+
+use std::fmt::Write as _;
+
+mod mesh;
+mod nodes;
+mod sanitize;
+mod secrets;
+mod services;
+mod snapshots;
+mod tables;
+pub(crate) mod values;
+
+use crate::api::{
+    ChangeKind, ChangedRecord, DeployReply, EventList, Forecast, MoveReport, Progress, Promoted,
+    Removed, StepState,
+};
+use crate::style::Style;
+
+pub use sanitize::Harmless;
+
+pub use snapshots::{branch, branches, diff, files, snapshots, trash, volume};
+
+pub use mesh::{routes, status};
+pub use nodes::{node, nodes, removal, tokens};
+pub use secrets::secrets;
+pub use services::{plan, service};
+pub use tables::{services, stats, volumes};
+
+/// What a deployment did, a record a line.
+#[must_use]
+pub fn changes(reply: &DeployReply) -> String {
+    let mut text = String::new();
+    let mut made = 0;
+    for change in &reply.changes {
+        let record = match change.record {
+            ChangedRecord::Volume => "volume",
+            ChangedRecord::Service => "service",
+            ChangedRecord::Route => "route",
+            ChangedRecord::Secret => "secret",
+        };
+        let kind = match change.change {
+            ChangeKind::Created => "created",
+            ChangeKind::Changed => "changed",
+            ChangeKind::Unchanged => "unchanged",
+            ChangeKind::Removed => "removed",
+        };
+        made += usize::from(change.change != ChangeKind::Unchanged);
+        let _ = writeln!(text, "{kind:<9}  {record:<7}  {}", values::clean(&change.name));
+    }
+    if made == 0 {
+        text.push_str("nothing to change\n");
+    }
+    text
+}
+
+/// A step of a move, as a line.
+#[must_use]
+pub fn step(step: &Progress, style: &Style) -> String {
+    let state = match step.state {
+        StepState::Started => style.arrow(),
+        StepState::Done => "ok",
+        StepState::Failed => "failed",
+    };
+    let elapsed = values::span(step.elapsed_ms);
+    let (name, text) = (values::clean(&step.step), values::clean(&step.text));
+    format!("{elapsed:>8}  {name:<10}  {state:<6}  {text}")
+}
+
+/// What became of a promotion.
+#[must_use]
+pub fn promoted(it: &Promoted) -> String {
+    let how = if it.forced { " by force" } else { "" };
+    let mut text = format!("{} leads {} under epoch {}{how}\n", it.node, it.volume, it.epoch);
+    if !it.voters.is_empty() {
+        let voters: Vec<_> = it.voters.iter().map(flocker_base::Name::as_str).collect();
+        let _ = writeln!(text, "its voters are {} from now on", voters.join(", "));
+    }
+    if let Some(service) = &it.serving {
+        let _ = writeln!(text, "{service} serves there");
+    }
+    text
+}
+
+/// How a move went.
+#[must_use]
+pub fn moved(report: &MoveReport) -> String {
+    let ended = match report.ended {
+        0 => String::new(),
+        1 => "; 1 connection was ended".to_owned(),
+        ended => format!("; {ended} connections were ended"),
+    };
+    let cut = match report.cut {
+        0 => String::new(),
+        cut => format!(" ({cut} cut at the deadline)"),
+    };
+    format!(
+        "{} moved from {} to {} in {}, on epoch {}; requests waited for {} at most{ended}{cut}\n",
+        report.service,
+        report.from,
+        report.to,
+        values::span(report.elapsed_ms),
+        report.epoch,
+        values::span(report.pause_ms)
+    )
+}
+
+/// What a move would take.
+#[must_use]
+pub fn forecast(found: &Forecast) -> String {
+    let mut text = format!("{} would move from {} to {}\n", found.service, found.from, found.to);
+    if !found.has_copy {
+        let _ = writeln!(
+            text,
+            "  {} has no copy of its volume: it is sent while the service runs",
+            found.to
+        );
+    }
+    let part = |span: Option<u64>| span.map_or_else(|| "an unknown time".to_owned(), values::span);
+    let _ = writeln!(
+        text,
+        "  requests would wait for\n    its stop, {} at most\n    its last snapshot, about {}\n    \
+         its start, {} the last time",
+        values::span(found.stop_within_ms),
+        part(found.last_snapshot_ms),
+        part(found.start_ms)
+    );
+    if let (Some(last), Some(start)) = (found.last_snapshot_ms, found.start_ms) {
+        let all = values::span(last.saturating_add(start));
+        let _ = writeln!(text, "  in all about {all}, and what it takes to stop");
+    }
+    text
+}
+
+/// What a removal did.
+#[must_use]
+pub fn removed(removed: &Removed) -> String {
+    let mut text = format!("removed service {}", removed.service);
+    for route in &removed.routes {
+        let _ = write!(text, " and its route {}", values::clean(route));
+    }
+    if let Some(volume) = &removed.volume_kept {
+        let _ = write!(text, "; its volume {volume} stays");
+    }
+    text.push('\n');
+    text
+}
+
+/// Events, one a line.
+#[must_use]
+pub fn events(list: &EventList) -> String {
+    let mut text = String::new();
+    for event in &list.events {
+        let (at, kind) = (values::time(event.at), values::clean(&event.kind));
+        let _ = writeln!(text, "{at}  {kind:<15}  {}", values::clean(&event.text));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests;

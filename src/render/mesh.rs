@@ -1,0 +1,266 @@
+//! The mesh at a glance: what needs a person first, then regions, volumes, services, routes.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use comfy_table::Table;
+
+use super::tables::{fails_over, lines, plain};
+use super::values::{
+    self, UNKNOWN, of_liveness, of_replica, of_service, of_severity, of_volume, or_unknown, span,
+    span_or_unknown,
+};
+use crate::api::{InstanceStatus, Liveness, NodeStatus, ServiceState, Status, VolumeStatus};
+use crate::style::{Mark, Style};
+
+/// The mesh view.
+#[must_use]
+pub fn status(status: &Status, style: &Style) -> String {
+    let mut text = head(status);
+    attention(&mut text, status, style);
+    nodes(&mut text, status, style);
+    volumes(&mut text, status, style);
+    services(&mut text, status, style);
+    if !status.routes.is_empty() {
+        let _ = writeln!(text, "\n{}", style.heading("Routes"));
+        text.push_str(&lines(&route_table(status, style), "  "));
+    }
+    trash(&mut text, status, style);
+    operations(&mut text, status, style);
+    next(&mut text, status);
+    style.paint(text)
+}
+
+fn head(status: &Status) -> String {
+    let age = match status.oldest_fact_ms {
+        Some(age) => format!("no fact older than {}", span(age)),
+        None => "some facts of unknown age".to_owned(),
+    };
+    format!(
+        "Mesh {} as {} sees it at {}, {age}\n",
+        status.cluster.id.short(),
+        status.viewed_from,
+        values::time(status.at)
+    )
+}
+
+fn attention(text: &mut String, status: &Status, style: &Style) {
+    if status.attention.is_empty() {
+        text.push_str("Nothing needs a person.\n");
+        return;
+    }
+    let _ = writeln!(text, "\n{}", style.heading("Needs a person"));
+    for item in &status.attention {
+        let (mark, word) = of_severity(item.severity);
+        let _ = writeln!(text, "  {} {word}: {}", style.mark(mark), values::clean(&item.text));
+        if let Some(command) = &item.command {
+            let _ = writeln!(text, "      {} {}", style.arrow(), values::clean(command));
+        }
+    }
+}
+
+fn nodes(text: &mut String, status: &Status, style: &Style) {
+    let mut regions: BTreeMap<&str, Vec<&NodeStatus>> = BTreeMap::new();
+    for node in &status.nodes {
+        regions.entry(node.region.as_str()).or_default().push(node);
+    }
+    for (region, nodes) in regions {
+        let _ = writeln!(text, "\n{}", style.heading(&format!("Region {region}")));
+        let mut table = plain();
+        for node in nodes {
+            table.add_row(node_row(node, style));
+        }
+        text.push_str(&lines(&table, "  "));
+    }
+}
+
+fn node_row(node: &NodeStatus, style: &Style) -> Vec<String> {
+    let health = match node.liveness {
+        Liveness::Live if node.witness => "live, witness".to_owned(),
+        Liveness::Live => "live".to_owned(),
+        Liveness::Suspected => {
+            format!("suspected for {}", span_or_unknown(node.suspected_for_ms))
+        }
+        Liveness::Removed => "removed".to_owned(),
+        Liveness::Unknown => "never heard of".to_owned(),
+    };
+    let distance = if node.is_self {
+        "this node".to_owned()
+    } else {
+        format!("rtt {}", span_or_unknown(node.rtt_ms))
+    };
+    let version = node.version.as_deref().map_or_else(|| UNKNOWN.to_owned(), values::clean);
+    let mut row = vec![
+        format!("{} {}", style.mark(of_liveness(node.liveness)), node.name),
+        health,
+        distance,
+        format!("version {version}"),
+        format!("http {}", or_unknown(node.http.as_ref())),
+        format!("volumes on {}", or_unknown(node.storage.as_ref())),
+    ];
+    if style.wide {
+        row.push(format!("control {}", or_unknown(node.control.as_ref())));
+        row.push(format!("data {}", or_unknown(node.data.as_ref())));
+        row.push(node.store.to_string());
+    }
+    row
+}
+
+fn volumes(text: &mut String, status: &Status, style: &Style) {
+    if status.volumes.is_empty() {
+        return;
+    }
+    let _ = writeln!(text, "\n{}", style.heading("Volumes"));
+    for volume in &status.volumes {
+        volume_block(text, volume, style);
+    }
+}
+
+fn volume_block(text: &mut String, volume: &VolumeStatus, style: &Style) {
+    let (mark, state) = of_volume(volume.state, volume.can_fail_over);
+    let _ = write!(
+        text,
+        "  {} {}  {state}, master {}, epoch {}",
+        style.mark(mark),
+        volume.name,
+        or_unknown(volume.master.as_ref()),
+        or_unknown(volume.epoch.as_ref())
+    );
+    if let Some(left) = volume.lease_left_ms {
+        let _ = write!(text, ", lease for {}", span(left));
+    }
+    let _ = writeln!(text, ", fails over by itself: {}", fails_over(volume));
+    let voters: Vec<&str> = volume.voters.iter().map(flocker_base::Name::as_str).collect();
+    let id = if style.wide { format!("id {}, ", volume.id) } else { String::new() };
+    let _ = writeln!(text, "      {id}voters {}", voters.join(" "));
+    let mut table = plain();
+    for replica in &volume.replicas {
+        let is_master = Some(&replica.node) == volume.master.as_ref();
+        let (mark, lag) =
+            if is_master { (Mark::Good, "master".to_owned()) } else { of_replica(replica) };
+        table.add_row(vec![
+            format!("{} {}", style.mark(mark), replica.node),
+            lag,
+            format!("snapshot {}", or_unknown(replica.head.as_ref())),
+        ]);
+    }
+    if !volume.replicas.is_empty() {
+        text.push_str(&lines(&table, "      "));
+    }
+    for branch in &volume.branches {
+        let _ = writeln!(
+            text,
+            "      kept on {}: branch {} up to {}",
+            branch.node,
+            values::clean(&branch.name),
+            or_unknown(branch.head.as_ref())
+        );
+    }
+}
+
+fn services(text: &mut String, status: &Status, style: &Style) {
+    if status.services.is_empty() {
+        return;
+    }
+    let _ = writeln!(text, "\n{}", style.heading("Services"));
+    let mut table = plain();
+    for service in &status.services {
+        let (mark, state) = of_service(service.state);
+        let mut row = vec![format!("{} {}", style.mark(mark), service.name), state.to_owned()];
+        if let Some(wanted) = service.wanted {
+            row.push(format!("on {}", places(&service.instances)));
+            row.push(format!("{wanted} wanted"));
+            table.add_row(row);
+            continue;
+        }
+        row.push(format!("on {}", or_unknown(service.node.as_ref())));
+        row.push(format!("volume {}", or_unknown(service.volume.as_ref())));
+        row.push(format!("epoch {}", or_unknown(service.epoch.as_ref())));
+        if style.wide {
+            row.push(format!("at {}", or_unknown(service.address.as_ref())));
+            row.push(format!("pid {}", or_unknown(service.pid.as_ref())));
+            row.push(service.id.to_string());
+        }
+        table.add_row(row);
+    }
+    text.push_str(&lines(&table, "  "));
+}
+
+/// The nodes with instances that serve, and how many each has.
+fn places(instances: &[InstanceStatus]) -> String {
+    let mut nodes: BTreeMap<&str, usize> = BTreeMap::new();
+    for instance in instances.iter().filter(|i| i.state == ServiceState::Running) {
+        *nodes.entry(instance.node.as_str()).or_default() += 1;
+    }
+    let shown = nodes.iter().map(|(node, count)| match count {
+        1 => (*node).to_owned(),
+        count => format!("{node} ({count})"),
+    });
+    let shown: Vec<String> = shown.collect();
+    if shown.is_empty() { "no node".to_owned() } else { shown.join(", ") }
+}
+
+/// The routes and where they lead.
+#[must_use]
+pub fn routes(status: &Status, style: &Style) -> String {
+    if status.routes.is_empty() {
+        return "no routes; add one with 'flocker route add ROUTE SERVICE'\n".to_owned();
+    }
+    style.paint(lines(&route_table(status, style), ""))
+}
+
+fn route_table(status: &Status, style: &Style) -> Table {
+    let mut table = plain();
+    for route in &status.routes {
+        let to = format!("{} {}", style.arrow(), route.service);
+        let of = status.services.iter().find(|service| service.name == route.service);
+        let node = match of.filter(|service| service.wanted.is_some()) {
+            Some(service) => format!("on {}", places(&service.instances)),
+            None => format!("on {}", or_unknown(route.node.as_ref())),
+        };
+        table.add_row(vec![values::clean(&route.route), to, node]);
+    }
+    table
+}
+
+fn trash(text: &mut String, status: &Status, style: &Style) {
+    if status.trash.is_empty() {
+        return;
+    }
+    let _ = writeln!(text, "\n{}", style.heading("Trash"));
+    for volume in &status.trash {
+        let until = values::time(volume.until);
+        let _ = writeln!(text, "  volume {} until {until}", volume.name);
+    }
+}
+
+fn operations(text: &mut String, status: &Status, style: &Style) {
+    if status.operations.is_empty() {
+        return;
+    }
+    let _ = writeln!(text, "\n{}", style.heading("Under way"));
+    for operation in &status.operations {
+        let _ = writeln!(
+            text,
+            "  {}: {}, for {}",
+            values::clean(&operation.text),
+            values::clean(&operation.step),
+            span(operation.elapsed_ms)
+        );
+    }
+}
+
+/// What to do next: for a mesh that has not begun, how to begin.
+fn next(text: &mut String, status: &Status) {
+    let first = status.attention.iter().find_map(|item| item.command.as_deref());
+    let line = if let Some(command) = first {
+        values::clean(command)
+    } else if status.nodes.len() <= 1 {
+        "flocker token create    (lets another machine join; three can lose one)".to_owned()
+    } else if status.services.is_empty() {
+        "flocker deploy FILE    ('flocker help deploy' shows such a file)".to_owned()
+    } else {
+        return;
+    };
+    let _ = writeln!(text, "\nNext: {line}");
+}
