@@ -17,7 +17,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 use flocker_base::sync::locked;
 use flocker_base::{Clock, SystemClock};
 use flocker_gossip::lease::LeaseConfig;
@@ -58,22 +58,22 @@ use crate::guard::GuardStatus;
 use crate::supervisor::{BackOff, Supervisor};
 use api::{AgentOperations, tokens};
 use config::UpOptions;
-use context::Parts;
+use context::Context;
 use ingress::links;
-use maintenance::node_removal::{self, Revocation};
+use maintenance::node_removal::{self, NodeRemoval};
 use migration::evacuate;
 use node::address::{self, Advertised};
 use node::certificate::{self, Certificate};
 use node::control_plane::{self, ControlPlane, ControlThread, in_use};
 use node::data_dialer::DataDialer;
-use node::docker::Containers;
-use node::image_store::Images;
+use node::docker::DockerStatus;
+use node::image_store::ImageStore;
 use node::removed::RemovedFlag;
 use node::setup::Setup;
-use node::state_dir::Home;
+use node::state_dir::StateDir;
 use node::storage::{self, Storage};
 use peer::data_port::{self, DataPort};
-use peer::rpc_server::Answers;
+use peer::rpc_server::RpcServer;
 use service::deadlines::{self, Fencing};
 use service::images;
 use service::stateless::controller;
@@ -124,7 +124,7 @@ enum End {
 }
 
 struct Agent {
-    parts: Arc<Parts>,
+    cx: Arc<Context>,
     supervisor: Supervisor,
     control: Option<ControlThread>,
     founded: bool,
@@ -138,11 +138,11 @@ impl Agent {
         // Whoever has the socket has the node: taken first, so that a second agent changes nothing.
         let socket = ApiSocket::bind(&options.socket).await?;
         let http = bind_http(options.http)?;
-        let home = Home::open(options, &*clock, &mut random).await?;
-        let storage = Storage::open(&home.folder, options, home.db.store_id(), &clock)?;
+        let state_dir = StateDir::open(options, &*clock, &mut random).await?;
+        let storage = Storage::open(&state_dir.folder, options, state_dir.db.store_id(), &clock)?;
         let supervisor = Supervisor::new(Arc::clone(&clock), BackOff::default())
             .map_err(|e| anyhow!("the supervisor's settings: {e}"))?;
-        let answers = Arc::new(Answers::new(tokio::runtime::Handle::current()));
+        let rpc_server = Arc::new(RpcServer::new(tokio::runtime::Handle::current()));
         let leases = LeaseConfig::of(options.lease);
         let fencing = Fencing::of(&leases);
         let setup = Setup {
@@ -155,22 +155,22 @@ impl Agent {
             witness: options.witness,
             quarantine: QuarantineConfig { after: options.quarantine_after },
             leases,
-            answers: answers.clone(),
-            containers: Containers::look(options.docker.clone()).await,
+            answers: rpc_server.clone(),
+            containers: DockerStatus::look(options.docker.clone()).await,
             clock: Arc::clone(&clock),
             seeds: [random.random(), random.random()],
         };
-        let (plane, control) = control_plane::start(&home, setup).await?;
+        let (plane, control) = control_plane::start(&state_dir, setup).await?;
         let started = Self::compose(
             options,
-            (&home, &storage),
+            (&state_dir, &storage),
             (&plane, &supervisor),
             clock,
             random,
             fencing,
         )
         .await;
-        let (parts, data) = match started {
+        let (cx, data) = match started {
             Ok(started) => started,
             Err(error) => {
                 supervisor.shutdown(STOP_EACH).await;
@@ -178,19 +178,19 @@ impl Agent {
                 return Err(error);
             }
         };
-        answers.ready(Arc::clone(&parts));
+        rpc_server.ready(Arc::clone(&cx));
         let Storage { shown, pool, .. } = storage;
-        let (control, founded) = (Some(control), home.founded);
-        let agent = Self { parts, supervisor, control, founded, storage: shown, pool };
+        let (control, founded) = (Some(control), state_dir.founded);
+        let agent = Self { cx, supervisor, control, founded, storage: shown, pool };
         agent.spawn_tasks(plane, data, (http, options.https_port), fencing);
-        let authority = home.identity.authority();
+        let authority = state_dir.identity.authority();
         agent.spawn_api(socket, (authority.fingerprint(), authority.is_outside()));
-        telemetry::spawn(&agent.supervisor, &agent.parts, options.metrics);
-        plugin::spawn(&agent.supervisor, &agent.parts);
+        telemetry::spawn(&agent.supervisor, &agent.cx, options.metrics);
+        plugin::spawn(&agent.supervisor, &agent.cx);
         for spawn in
             [maintenance::spawn, hooks::spawn, scrub::spawn, images::spawn, controller::spawn]
         {
-            spawn(&agent.supervisor, &agent.parts);
+            spawn(&agent.supervisor, &agent.cx);
         }
         Ok(agent)
     }
@@ -198,15 +198,15 @@ impl Agent {
     /// Builds the parts on top of the control plane.
     async fn compose(
         options: &UpOptions,
-        (home, storage): (&Home, &Storage),
+        (state_dir, storage): (&StateDir, &Storage),
         (plane, supervisor): (&ControlPlane, &Supervisor),
         clock: Arc<dyn Clock>,
         mut random: StdRng,
         fencing: Fencing,
-    ) -> Result<(Arc<Parts>, (Endpoint, Peers))> {
+    ) -> Result<(Arc<Context>, (Endpoint, Peers))> {
         let (wake, masters) = (Arc::<Wake>::default(), Arc::<masters::Masters>::default());
-        let promoted = Arc::new(promoted::Promoted::open(&home.folder.join("promoted"))?);
-        let endpoint = data_endpoint(options, home, Arc::clone(&clock))?;
+        let promoted = Arc::new(promoted::Promoted::open(&state_dir.folder.join("promoted"))?);
+        let endpoint = data_endpoint(options, state_dir, Arc::clone(&clock))?;
         let endpoints = vec![plane.endpoint.clone(), endpoint.clone()];
         let data_peers = Peers::new(endpoint.clone(), plane.book.data());
         let dialer = DataDialer::new(data_peers.clone(), plane);
@@ -215,20 +215,26 @@ impl Agent {
         let (seed, backend) = (random.random(), Arc::clone(&storage.backend));
         let replicator = Replicator::new(config, backend, fence, peers, Arc::clone(&clock), seed)?;
         let (engine, guard, admitted) =
-            deadlines::engine_and_guard(options, home, plane, supervisor, &clock, fencing).await?;
-        let parts = Parts {
-            streams: dialer.clone(),
-            images: Images::new(&options.docker, dialer.images()),
+            deadlines::engine_and_guard(options, state_dir, plane, supervisor, &clock, fencing)
+                .await?;
+        let cx = Context {
+            dialer: dialer.clone(),
+            images: ImageStore::new(&options.docker, dialer.images()),
             proxy: Proxy::new(routing::config(options), Arc::new(dialer), Arc::clone(&clock)),
-            me: home.db.store_id(),
-            name: home.name.clone(),
-            region: home.region.clone(),
+            me: state_dir.db.store_id(),
+            name: state_dir.name.clone(),
+            region: state_dir.region.clone(),
             zone: options.zone.clone(),
             storage: storage.kind.clone(),
-            cluster: home.identity.cluster(),
+            cluster: state_dir.identity.cluster(),
             host: address::service_address(options.bind),
             seeds: vec![Advertised::of(options).control.to_string()],
-            certificate: Arc::new(Certificate::of(home, options, endpoints, Arc::clone(&clock))),
+            certificate: Arc::new(Certificate::of(
+                state_dir,
+                options,
+                endpoints,
+                Arc::clone(&clock),
+            )),
             started: clock.boot(),
             replace_after: options.replace_after,
             clock,
@@ -241,35 +247,35 @@ impl Agent {
             redemptions: plane.standing.redemptions.clone(),
             blocked: plane.standing.blocked.clone(),
             backend: Arc::clone(&storage.backend),
-            fitness: health::Fitness::default(),
+            health: health::NodeHealth::default(),
             replicator,
             engine: Arc::new(engine),
             guard,
             admitted,
             promoted,
-            plugin: docker_volumes::Plugin::open(options, &home.folder)?,
-            readied: hooks::Readied::open(&home.folder.join("readied"))?,
+            docker_volumes: docker_volumes::DockerVolumes::open(options, &state_dir.folder)?,
+            hook_state: hooks::HookState::open(&state_dir.folder.join("readied"))?,
             masters,
-            checks: verification::Checks::open(&home.folder)?,
-            board: Mutex::default(),
-            hands: locks::Hands::new(Arc::clone(&wake)),
+            verification: verification::VerificationState::open(&state_dir.folder)?,
+            elections: Mutex::default(),
+            locks: locks::VolumeLocks::new(Arc::clone(&wake)),
             moves: Arc::new(Moves::default()),
-            mounts: mounts::Mounts::none(home.db.store_id()),
-            orders: Arc::default(),
-            ready: readiness::Ready::default(),
+            snapshot_mounts: mounts::SnapshotMounts::none(state_dir.db.store_id()),
+            snapshot_operations: Arc::default(),
+            readiness: readiness::Readiness::default(),
             instances: Mutex::default(),
-            spread: state::stateless::Spread::new(home, data_peers.clone()),
-            routing: state::ingress::Routing::default(),
-            containers: Arc::clone(&plane.containers),
+            stateless: state::stateless::StatelessState::new(state_dir, data_peers.clone()),
+            ingress: state::ingress::IngressState::default(),
+            docker: Arc::clone(&plane.containers),
             busy: Mutex::default(),
-            leaving: AtomicBool::new(false),
+            shutting_down: AtomicBool::new(false),
             removed: RemovedFlag::default(),
             snapshotting: Arc::default(),
             wake,
-            passed: watch::Sender::new(0),
+            reconciled: watch::Sender::new(0),
             random: Mutex::new(random),
         };
-        Ok((Arc::new(parts), (endpoint, data_peers)))
+        Ok((Arc::new(cx), (endpoint, data_peers)))
     }
 
     fn spawn_tasks(
@@ -279,16 +285,16 @@ impl Agent {
         (http, https_port): (Option<(SocketAddr, StdListener)>, u16),
         fencing: Fencing,
     ) {
-        let parts = &self.parts;
-        let revocation = Arc::new(Revocation {
-            parts: Arc::clone(parts),
+        let cx = &self.cx;
+        let removal = Arc::new(NodeRemoval {
+            cx: Arc::clone(cx),
             data_peers: peers.clone(),
             book: plane.book.clone(),
             refused: plane.standing.refused.clone(),
         });
         self.supervisor
-            .spawn("revocation", move |stop| node_removal::run(Arc::clone(&revocation), stop));
-        let (p, e, admission) = (Arc::clone(parts), endpoint, plane.standing.admission);
+            .spawn("revocation", move |stop| node_removal::run(Arc::clone(&removal), stop));
+        let (p, e, admission) = (Arc::clone(cx), endpoint, plane.standing.admission);
         self.supervisor.spawn("data port", move |stop| {
             let (p, e, peers) = (Arc::clone(&p), e.clone(), peers.clone());
             let port = DataPort::of(&p, &admission);
@@ -298,10 +304,10 @@ impl Agent {
                 Ok(())
             }
         });
-        let p = Arc::clone(parts);
+        let p = Arc::clone(cx);
         self.supervisor
             .spawn("certificate", move |stop| certificate::run(Arc::clone(&p.certificate), stop));
-        let p = Arc::clone(parts);
+        let p = Arc::clone(cx);
         self.supervisor.spawn("replication", move |stop| {
             let p = Arc::clone(&p);
             async move {
@@ -309,19 +315,19 @@ impl Agent {
                 Ok(())
             }
         });
-        let p = Arc::clone(parts);
+        let p = Arc::clone(cx);
         self.supervisor
             .spawn("guard deadlines", move |stop| deadlines::run(Arc::clone(&p), fencing, stop));
-        let p = Arc::clone(parts);
+        let p = Arc::clone(cx);
         self.supervisor.spawn("tokens", move |stop| tokens::clear(Arc::clone(&p), stop));
         let events = Arc::new(tokio::sync::Mutex::new(plane.lease_events));
-        let p = Arc::clone(parts);
+        let p = Arc::clone(cx);
         self.supervisor.spawn("volumes", move |stop| {
             let (p, events) = (Arc::clone(&p), Arc::clone(&events));
             async move { volume::controller::run(p, &mut *events.lock().await, stop).await }
         });
         let members = Arc::new(tokio::sync::Mutex::new(plane.member_events));
-        let p = Arc::clone(parts);
+        let p = Arc::clone(cx);
         self.supervisor.spawn("events", move |stop| {
             let (p, members) = (Arc::clone(&p), Arc::clone(&members));
             async move {
@@ -329,10 +335,10 @@ impl Agent {
                 Ok(())
             }
         });
-        let p = Arc::clone(parts);
+        let p = Arc::clone(cx);
         self.supervisor
             .spawn("waiting edits", move |stop| pending_edits::run(Arc::clone(&p), stop));
-        let p = Arc::clone(parts);
+        let p = Arc::clone(cx);
         self.supervisor.spawn("links", move |stop| links::run(Arc::clone(&p), stop));
         if let Some((address, listener)) = http {
             self.spawn_doors(address, listener, https_port);
@@ -341,11 +347,11 @@ impl Agent {
 
     /// The ports that clients come to.
     fn spawn_doors(&self, address: SocketAddr, listener: StdListener, https_port: u16) {
-        let p = Arc::clone(&self.parts);
+        let p = Arc::clone(&self.cx);
         self.supervisor.spawn("ports", move |stop| {
             ingress::run(Arc::clone(&p), address.ip(), https_port, stop)
         });
-        let p = Arc::clone(&self.parts);
+        let p = Arc::clone(&self.cx);
         self.supervisor.spawn("http proxy", move |stop| {
             let listener = listener.try_clone().and_then(TcpListener::from_std);
             let proxy = p.proxy.clone();
@@ -357,7 +363,7 @@ impl Agent {
     }
 
     fn spawn_api(&self, socket: ApiSocket, authority: ([u8; 32], bool)) {
-        let operations = Arc::new(AgentOperations { parts: Arc::clone(&self.parts), authority });
+        let operations = Arc::new(AgentOperations { cx: Arc::clone(&self.cx), authority });
         let path = socket.path().to_owned();
         let first = Arc::new(Mutex::new(Some(socket)));
         self.supervisor.spawn("api", move |stop| {
@@ -376,18 +382,18 @@ impl Agent {
 
     /// Says where the node is and, on the first one, how the next joins.
     fn greet(&self, options: &UpOptions) {
-        let parts = &self.parts;
+        let cx = &self.cx;
         tracing::info!(
-            node = %parts.name, region = %parts.region, store = %parts.me,
-            cluster = %parts.cluster, control = %parts.seeds[0], "the agent is up"
+            node = %cx.name, region = %cx.region, store = %cx.me,
+            cluster = %cx.cluster, control = %cx.seeds[0], "the agent is up"
         );
         let mut text = format!(
             "{} is up in region {} (cluster {})\n  control {}  data {}/udp  http {}\n  socket {}\n  \
              volumes on {}\n",
-            parts.name,
-            parts.region,
-            parts.cluster.short(),
-            parts.seeds[0],
+            cx.name,
+            cx.region,
+            cx.cluster.short(),
+            cx.seeds[0],
             options.data_port,
             options.http.map_or_else(|| "off".to_owned(), |h| h.to_string()),
             options.socket.display(),
@@ -407,7 +413,7 @@ impl Agent {
         use tokio::signal::unix::{SignalKind, signal};
         let mut int = signal(SignalKind::interrupt()).context("cannot hear signals")?;
         let mut term = signal(SignalKind::terminate()).context("cannot hear signals")?;
-        let mut guard = self.parts.guard.status();
+        let mut guard = self.cx.guard.status();
         let Some(control) = &mut self.control else { bail!("the control plane does not run") };
         tokio::select! {
             _ = int.recv() => tracing::info!("SIGINT: stopping"),
@@ -429,21 +435,25 @@ impl Agent {
     }
 
     async fn stop(mut self, hand_over: bool) {
-        let _hands = evacuate::leave(&self.parts, hand_over).await;
+        let _locks = evacuate::evacuate(&self.cx, hand_over).await;
         let aborted = self.supervisor.shutdown(STOP_EACH).await;
         if !aborted.is_empty() {
             tracing::warn!(?aborted, "tasks that did not end in time");
         }
-        self.parts.proxy.close(STOP_EACH).await;
+        self.cx.proxy.close(STOP_EACH).await;
         if let Some(control) = self.control.take() {
             control.stop().await;
         }
     }
 }
 
-fn data_endpoint(options: &UpOptions, home: &Home, clock: Arc<dyn Clock>) -> Result<Endpoint> {
+fn data_endpoint(
+    options: &UpOptions,
+    state_dir: &StateDir,
+    clock: Arc<dyn Clock>,
+) -> Result<Endpoint> {
     let config = EndpointConfig::data(SocketAddr::new(options.bind, options.data_port));
-    Endpoint::bind_with_clock(&config, &home.identity.to_quic(), clock).map_err(in_use)
+    Endpoint::bind_with_clock(&config, &state_dir.identity.to_quic(), clock).map_err(in_use)
 }
 
 /// Binds the proxy's port early, so that a port already taken ends the start with a clear error.

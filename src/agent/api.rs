@@ -27,10 +27,10 @@ pub(crate) mod tokens;
 mod volumes;
 
 use crate::agent::catalog::browse;
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_service, remote_master};
 use crate::agent::context::nodes::candidates;
-use crate::agent::context::rpc_client::{ask, nonsense};
+use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::deploy::{self, Existing};
 use crate::agent::maintenance::node_removal;
 use crate::agent::migration::start::{mounted, resolve_move, start_move};
@@ -58,7 +58,7 @@ const WATCH_PATIENCE: u32 = 100;
 /// The agent's operations.
 #[derive(Clone, Debug)]
 pub(crate) struct AgentOperations {
-    pub(crate) parts: Arc<Parts>,
+    pub(crate) cx: Arc<Context>,
     /// SHA-256 of the authority's certificate, which a token pins, and whether that is outside.
     pub(crate) authority: ([u8; 32], bool),
 }
@@ -66,33 +66,33 @@ pub(crate) struct AgentOperations {
 #[async_trait]
 impl Operations for AgentOperations {
     async fn status(&self) -> Result<Status, ApiError> {
-        let mut status = status::build(&gather(&self.parts).await);
-        node_removal::attend(&self.parts, &mut status);
+        let mut status = status::build(&gather(&self.cx).await);
+        node_removal::annotate_status(&self.cx, &mut status);
         Ok(status)
     }
 
     async fn deploy(&self, deployment: Deployment) -> Result<DeployReply, ApiError> {
-        let parts = &self.parts;
-        lookup::member(parts)?;
-        let existing = existing(parts);
-        let (now, candidates) = (parts.clock.wall(), candidates(parts));
-        let (secrets, mut changes) = secrets::deployed(parts, &deployment)?;
-        let plan = deploy::plan(&deployment, &existing, &candidates, now, || parts.random10())?;
+        let cx = &self.cx;
+        lookup::require_member(cx)?;
+        let existing = existing(cx);
+        let (now, candidates) = (cx.clock.wall(), candidates(cx));
+        let (secrets, mut changes) = secrets::deployed(cx, &deployment)?;
+        let plan = deploy::plan(&deployment, &existing, &candidates, now, || cx.random10())?;
         // They come before those who read them.
-        secrets::write(parts, secrets)?;
+        secrets::write(cx, secrets)?;
         changes.extend(plan.changes);
         for shortfall in &plan.shortfalls {
             tracing::warn!("{shortfall}");
         }
         // Volumes first: a service whose volume is not known would have nowhere to run.
         let mut here = Vec::new();
-        let view = parts.map_view();
+        let view = cx.map_view();
         let mut warnings = plan.shortfalls;
         for volume in plan.volumes {
             match view.volume(&volume.id) {
                 Some(seen) => {
                     let amendment = Amendment::to(seen, &volume);
-                    let outcome = pending_edits::amend(parts, volume.id, amendment).await?;
+                    let outcome = pending_edits::amend(cx, volume.id, amendment).await?;
                     warnings.extend(waits(outcome, &format!("volume {}", volume.name)));
                 }
                 None => here.push(Edit::PutVolume(volume)),
@@ -102,12 +102,12 @@ impl Operations for AgentOperations {
             match view.service(&service.id) {
                 Some(seen) => {
                     let amendment = Amendment::to(seen, &service);
-                    let outcome = pending_edits::amend_service(parts, &service, amendment).await?;
+                    let outcome = pending_edits::amend_service(cx, &service, amendment).await?;
                     if outcome == Outcome::Made {
                         let is_so = |map: &MapView| {
                             map.service(&service.id).is_none_or(|it| it.spec == service)
                         };
-                        parts.until_map(is_so).await;
+                        cx.until_map(is_so).await;
                     }
                     warnings.extend(waits(outcome, &format!("service {}", service.name)));
                 }
@@ -116,17 +116,17 @@ impl Operations for AgentOperations {
         }
         here.extend(plan.routes.into_iter().map(Edit::PutRoute));
         if !here.is_empty() {
-            parts.map.edit(here).map_err(|e| ApiError::internal(e.to_string()))?;
+            cx.map.edit(here).map_err(|e| ApiError::internal(e.to_string()))?;
         }
         for member in plan.surplus {
-            warnings.push(shrink(parts, &member).await?);
+            warnings.push(shrink(cx, &member).await?);
         }
-        parts.wake.for_all();
+        cx.wake.for_all();
         Ok(DeployReply { changes, warnings })
     }
 
     async fn plan(&self, deployment: Deployment) -> Result<PlanReply, ApiError> {
-        services::plan(&self.parts, &deployment)
+        services::plan(&self.cx, &deployment)
     }
 
     async fn service(
@@ -138,15 +138,15 @@ impl Operations for AgentOperations {
     }
 
     async fn attach(&self, request: AttachRequest, stream: Box<dyn Duplex>) {
-        Box::pin(exec::run(&self.parts, request, stream)).await;
+        Box::pin(exec::run(&self.cx, request, stream)).await;
     }
 
     async fn promote(&self, request: PromoteRequest) -> Result<Promoted, ApiError> {
-        Box::pin(promote::run(&self.parts, request)).await
+        Box::pin(promote::run(&self.cx, request)).await
     }
 
     async fn events(&self, query: EventQuery) -> Result<EventList, ApiError> {
-        Ok(self.parts.events.after(query.after, query.wait()).await)
+        Ok(self.cx.events.after(query.after, query.wait()).await)
     }
 
     async fn services(&self) -> Result<ServiceList, ApiError> {
@@ -156,9 +156,9 @@ impl Operations for AgentOperations {
     }
 
     async fn remove_service(&self, service: Name) -> Result<Removed, ApiError> {
-        let parts = &self.parts;
-        lookup::member(parts)?;
-        remove(parts, &find_service(parts, &service)?).await
+        let cx = &self.cx;
+        lookup::require_member(cx)?;
+        remove(cx, &find_service(cx, &service)?).await
     }
 
     async fn volumes(&self) -> Result<VolumeList, ApiError> {
@@ -168,15 +168,15 @@ impl Operations for AgentOperations {
     }
 
     async fn forecast(&self, request: MoveRequest) -> Result<Forecast, ApiError> {
-        let parts = &self.parts;
-        lookup::member(parts)?;
-        let spec = find_service(parts, &request.service)?;
-        let Some(master) = remote_master(parts, mounted(&spec)?) else {
-            return Box::pin(estimate::forecast(parts, &resolve_move(parts, &request)?)).await;
+        let cx = &self.cx;
+        lookup::require_member(cx)?;
+        let spec = find_service(cx, &request.service)?;
+        let Some(master) = remote_master(cx, mounted(&spec)?) else {
+            return Box::pin(estimate::forecast(cx, &resolve_move(cx, &request)?)).await;
         };
-        match ask(parts, master, &Request::Forecast(request), estimate::ANSWER_DEADLINE).await? {
+        match call_peer(cx, master, &Request::Forecast(request), estimate::ANSWER_DEADLINE).await? {
             Reply::Forecast(forecast) => Ok(forecast),
-            other => Err(nonsense(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
@@ -185,31 +185,31 @@ impl Operations for AgentOperations {
         request: MoveRequest,
         progress: mpsc::Sender<Progress>,
     ) -> Result<MoveReport, ApiError> {
-        let parts = &self.parts;
-        lookup::member(parts)?;
-        let spec = find_service(parts, &request.service)?;
-        let master = remote_master(parts, mounted(&spec)?).unwrap_or(parts.me);
-        let operation = if master == parts.me {
-            start_move(parts, &request)?
+        let cx = &self.cx;
+        lookup::require_member(cx)?;
+        let spec = find_service(cx, &request.service)?;
+        let master = remote_master(cx, mounted(&spec)?).unwrap_or(cx.me);
+        let operation = if master == cx.me {
+            start_move(cx, &request)?
         } else {
-            match ask(parts, master, &Request::StartMove(request), EDIT_DEADLINE).await? {
+            match call_peer(cx, master, &Request::StartMove(request), EDIT_DEADLINE).await? {
                 Reply::Started { operation } => operation,
-                other => return Err(nonsense(&other)),
+                other => return Err(unexpected_reply(&other)),
             }
         };
-        watch(parts, master, operation, &progress).await
+        watch(cx, master, operation, &progress).await
     }
 
     async fn map(&self, request: MapRequest) -> Result<MapReply, ApiError> {
-        conflicts::handle(&self.parts, request).await
+        conflicts::handle(&self.cx, request).await
     }
 
     async fn secret(&self, request: SecretRequest) -> Result<SecretReply, ApiError> {
-        secrets::handle(&self.parts, request)
+        secrets::handle(&self.cx, request)
     }
 
     async fn route(&self, request: RouteRequest) -> Result<RouteChanged, ApiError> {
-        routes::handle(&self.parts, request)
+        routes::handle(&self.cx, request)
     }
 
     async fn export(
@@ -217,7 +217,7 @@ impl Operations for AgentOperations {
         request: ExportRequest,
         progress: mpsc::Sender<Progress>,
     ) -> Result<Exported, ApiError> {
-        export::run(&self.parts, request, &progress).await
+        export::run(&self.cx, request, &progress).await
     }
 
     async fn volume(
@@ -232,17 +232,17 @@ impl Operations for AgentOperations {
         &self,
         request: FileRequest,
     ) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, ApiError> {
-        browse::file(&self.parts, request).await
+        browse::file(&self.cx, request).await
     }
 
     async fn version(&self) -> Version {
-        Version { version: env!("CARGO_PKG_VERSION").to_owned(), node: self.parts.name.clone() }
+        Version { version: env!("CARGO_PKG_VERSION").to_owned(), node: self.cx.name.clone() }
     }
 }
 
 /// Forgets a service with its routes. Its volume stays.
-async fn remove(parts: &Parts, spec: &ServiceSpec) -> Result<Removed, ApiError> {
-    let (view, service) = (parts.map_view(), spec.name.clone());
+async fn remove(cx: &Context, spec: &ServiceSpec) -> Result<Removed, ApiError> {
+    let (view, service) = (cx.map_view(), spec.name.clone());
     if let Some(user) = view.services().map(|s| &s.spec).find(|user| links_to(user, spec)) {
         let text = format!("{} links to {service}", user.name);
         return Err(ApiError::new(ErrorCode::Busy, text)
@@ -251,7 +251,7 @@ async fn remove(parts: &Parts, spec: &ServiceSpec) -> Result<Removed, ApiError> 
     let keys: Vec<RouteKey> =
         view.routes().filter(|r| r.spec.service == spec.id).map(|r| r.spec.key.clone()).collect();
     let seen = view.service(&spec.id).map_or_else(|| spec.clone(), |s| s.written());
-    let outcome = pending_edits::amend_service(parts, spec, Amendment::deletion(&seen)).await?;
+    let outcome = pending_edits::amend_service(cx, spec, Amendment::deletion(&seen)).await?;
     if let Outcome::Waits { number, why } = outcome {
         let text = format!("service {service} stays until its volume's master removes it: {why}");
         return Err(ApiError::new(ErrorCode::TimedOut, text).hint(format!(
@@ -259,12 +259,12 @@ async fn remove(parts: &Parts, spec: &ServiceSpec) -> Result<Removed, ApiError> 
         )));
     }
     // Whoever deploys it again here must not find it unchanged.
-    parts.until_map(|map| map.service(&spec.id).is_none()).await;
+    cx.until_map(|map| map.service(&spec.id).is_none()).await;
     let edits = keys.iter().cloned().map(Edit::DeleteRoute).collect::<Vec<_>>();
     if !edits.is_empty() {
-        parts.map.edit(edits).map_err(|e| ApiError::internal(e.to_string()))?;
+        cx.map.edit(edits).map_err(|e| ApiError::internal(e.to_string()))?;
     }
-    parts.wake.for_all();
+    cx.wake.for_all();
     let routes = keys.iter().map(RouteKey::to_string).collect();
     let volume = spec.volume_id().and_then(|id| view.volume(&id).map(|v| v.spec.name.clone()));
     Ok(Removed { service, routes, volume_kept: volume })
@@ -279,8 +279,8 @@ fn links_to(user: &ServiceSpec, service: &ServiceSpec) -> bool {
 }
 
 /// Removes a member that its set no longer has, and says what became of its volume.
-async fn shrink(parts: &Parts, member: &ServiceSpec) -> Result<String, ApiError> {
-    match remove(parts, member).await {
+async fn shrink(cx: &Context, member: &ServiceSpec) -> Result<String, ApiError> {
+    match remove(cx, member).await {
         Ok(Removed { service, volume_kept: Some(volume), .. }) => Ok(format!(
             "{service} is removed, and its volume {volume} stays with all its data: a larger set takes it \
              up again, 'flocker volume rm {volume}' throws it away"
@@ -295,7 +295,7 @@ async fn shrink(parts: &Parts, member: &ServiceSpec) -> Result<String, ApiError>
 
 /// Follows a move to its end, wherever it runs.
 async fn watch(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     master: StoreId,
     operation: u64,
     progress: &mpsc::Sender<Progress>,
@@ -303,13 +303,13 @@ async fn watch(
     let mut from = 0u32;
     let mut failures = 0;
     loop {
-        let reply = if master == parts.me {
-            let watched = parts.moves.watch(operation, from);
+        let reply = if master == cx.me {
+            let watched = cx.moves.watch(operation, from);
             watched
                 .map(|(lines, outcome)| Reply::Progress { lines, outcome })
                 .ok_or_else(|| ApiError::not_found("no such move"))
         } else {
-            ask(parts, master, &Request::WatchMove { operation, from }, EDIT_DEADLINE).await
+            call_peer(cx, master, &Request::WatchMove { operation, from }, EDIT_DEADLINE).await
         };
         match reply {
             Ok(Reply::Progress { lines, outcome }) => {
@@ -323,7 +323,7 @@ async fn watch(
                     return outcome;
                 }
             }
-            Ok(other) => return Err(nonsense(&other)),
+            Ok(other) => return Err(unexpected_reply(&other)),
             Err(error) => {
                 failures += 1;
                 if failures >= WATCH_PATIENCE || error.code == ErrorCode::NotFound {
@@ -335,8 +335,8 @@ async fn watch(
     }
 }
 
-fn existing(parts: &Parts) -> Existing {
-    let view = parts.map_view();
+fn existing(cx: &Context) -> Existing {
+    let view = cx.map_view();
     Existing {
         volumes: view
             .volumes()

@@ -32,26 +32,26 @@ pub(crate) mod rpc_client;
 
 use crate::agent::node::certificate::Certificate;
 use crate::agent::node::data_dialer::DataDialer;
-use crate::agent::node::docker::Containers;
-use crate::agent::node::image_store::Images;
+use crate::agent::node::docker::DockerStatus;
+use crate::agent::node::image_store::ImageStore;
 use crate::agent::node::removed::RemovedFlag;
 use crate::agent::routing::{Known, Serving, route_table};
-use crate::agent::state::docker_volumes::Plugin;
-use crate::agent::state::elections::Board;
+use crate::agent::state::docker_volumes::DockerVolumes;
+use crate::agent::state::elections::ElectionHints;
 use crate::agent::state::events::EventLog;
-use crate::agent::state::health::Fitness;
-use crate::agent::state::ingress::Routing;
-use crate::agent::state::locks::Hands;
+use crate::agent::state::health::NodeHealth;
+use crate::agent::state::ingress::IngressState;
+use crate::agent::state::locks::VolumeLocks;
 use crate::agent::state::masters::Masters;
-use crate::agent::state::mounts::Mounts;
-use crate::agent::state::operations::{Moves, Running};
+use crate::agent::state::mounts::SnapshotMounts;
+use crate::agent::state::operations::{Moves, OperationLog};
 use crate::agent::state::promoted::Promoted;
 use crate::agent::state::quiesce::Snapshotting;
-use crate::agent::state::readiness::{self, Admitted, Ready};
-use crate::agent::state::stateless::Spread;
-use crate::agent::state::verification::Checks;
+use crate::agent::state::readiness::{self, Admitted, Readiness};
+use crate::agent::state::stateless::StatelessState;
+use crate::agent::state::verification::VerificationState;
 use crate::agent::state::wakeups::Wake;
-use crate::agent::volume::hooks::Readied;
+use crate::agent::volume::hooks::HookState;
 use crate::api::VolumeChanged;
 use crate::engine::{Engine, Instance};
 use crate::guard::Guard;
@@ -60,7 +60,7 @@ use crate::guard::Guard;
 const MAP_WITHIN: Duration = Duration::from_secs(2);
 
 /// The parts.
-pub(crate) struct Parts {
+pub(crate) struct Context {
     pub(crate) me: StoreId,
     pub(crate) name: Name,
     pub(crate) region: Name,
@@ -89,10 +89,10 @@ pub(crate) struct Parts {
     pub(crate) blocked: BlockedTokens,
     pub(crate) backend: Arc<dyn Backend>,
     /// Whether this node is fit to lead volumes.
-    pub(crate) fitness: Fitness,
+    pub(crate) health: NodeHealth,
     /// Opens streams to other nodes: to look into snapshots that they hold, for logs and commands.
-    pub(crate) streams: DataDialer,
-    pub(crate) images: Arc<Images>,
+    pub(crate) dialer: DataDialer,
+    pub(crate) images: Arc<ImageStore>,
     pub(crate) replicator: Replicator,
     pub(crate) proxy: Proxy,
     pub(crate) engine: Arc<dyn Engine>,
@@ -100,28 +100,28 @@ pub(crate) struct Parts {
     pub(crate) admitted: Admitted,
     pub(crate) promoted: Arc<Promoted>,
     /// What Docker has of its volumes.
-    pub(crate) plugin: Plugin,
-    pub(crate) readied: Readied,
-    pub(crate) checks: Checks,
+    pub(crate) docker_volumes: DockerVolumes,
+    pub(crate) hook_state: HookState,
+    pub(crate) verification: VerificationState,
     pub(crate) masters: Arc<Masters>,
-    pub(crate) board: Mutex<Board>,
-    pub(crate) hands: Hands,
+    pub(crate) elections: Mutex<ElectionHints>,
+    pub(crate) locks: VolumeLocks,
     pub(crate) moves: Arc<Moves>,
     /// The snapshots that are shown as folders here.
-    pub(crate) mounts: Mounts,
+    pub(crate) snapshot_mounts: SnapshotMounts,
     /// What is done here with snapshots.
-    pub(crate) orders: Arc<Running<VolumeChanged>>,
-    pub(crate) ready: Ready,
+    pub(crate) snapshot_operations: Arc<OperationLog<VolumeChanged>>,
+    pub(crate) readiness: Readiness,
     /// What runs here with volumes.
     pub(crate) instances: Mutex<Vec<Instance>>,
     /// What runs without volumes, here and elsewhere.
-    pub(crate) spread: Spread,
-    pub(crate) routing: Routing,
-    pub(crate) containers: Arc<Containers>,
+    pub(crate) stateless: StatelessState,
+    pub(crate) ingress: IngressState,
+    pub(crate) docker: Arc<DockerStatus>,
     /// The volumes for which a step of the reconcile loop is under way, or which someone has alone.
     pub(crate) busy: Mutex<HashSet<VolumeId>>,
     /// Whether this agent is about to end: it takes nothing over any more.
-    pub(crate) leaving: AtomicBool,
+    pub(crate) shutting_down: AtomicBool,
     /// Whether this node was removed from the cluster and has heard of it.
     pub(crate) removed: RemovedFlag,
     /// The services that are frozen for a snapshot at this moment.
@@ -129,11 +129,11 @@ pub(crate) struct Parts {
     /// Wakes the reconcile loop.
     pub(crate) wake: Arc<Wake>,
     /// Told after each pass of the reconcile loop, for those who wait for what it brings about.
-    pub(crate) passed: watch::Sender<u64>,
+    pub(crate) reconciled: watch::Sender<u64>,
     pub(crate) random: Mutex<StdRng>,
 }
 
-impl std::fmt::Debug for Parts {
+impl std::fmt::Debug for Context {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Parts")
             .field("me", &self.me)
@@ -143,18 +143,18 @@ impl std::fmt::Debug for Parts {
 }
 
 /// Keeps the reconcile loop from a volume for as long as it lives.
-pub(crate) struct Alone<'a>(&'a Parts, VolumeId);
+pub(crate) struct ExclusiveGuard<'a>(&'a Context, VolumeId);
 
-impl Drop for Alone<'_> {
+impl Drop for ExclusiveGuard<'_> {
     fn drop(&mut self) {
         locked(&self.0.busy).remove(&self.1);
         self.0.wake.for_volume(self.1);
     }
 }
 
-impl Parts {
-    pub(crate) fn board(&self) -> MutexGuard<'_, Board> {
-        locked(&self.board)
+impl Context {
+    pub(crate) fn elections(&self) -> MutexGuard<'_, ElectionHints> {
+        locked(&self.elections)
     }
 
     pub(crate) fn map_view(&self) -> Arc<MapView> {
@@ -185,7 +185,7 @@ impl Parts {
         self.members.borrow().nodes.get(&store).and_then(|m| m.facts.zone.clone())
     }
 
-    pub(crate) fn lives(&self, store: StoreId) -> bool {
+    pub(crate) fn is_live(&self, store: StoreId) -> bool {
         let view = self.members.borrow();
         store == self.me || view.nodes.get(&store).is_some_and(|m| m.liveness == Liveness::Live)
     }
@@ -273,7 +273,7 @@ impl Parts {
     fn serving(&self) -> HashMap<ServiceId, Serving> {
         locked(&self.instances)
             .iter()
-            .filter(|i| self.ready.has(i.service, i.epoch))
+            .filter(|i| self.readiness.has(i.service, i.epoch))
             .filter(|i| self.holds(i.volume) == Some(i.epoch))
             .map(|i| (i.service, Serving { address: i.address, epoch: i.epoch }))
             .collect()
@@ -281,11 +281,11 @@ impl Parts {
 
     /// Gives the proxy the routes as they are now.
     pub(crate) fn refresh_routes(&self) {
-        let mut certificates = locked(&self.routing.certificates);
+        let mut certificates = locked(&self.ingress.certificates);
         let view = self.map_view();
         let known = Known {
             serving: &self.serving(),
-            shared: self.spread.places(|store| self.incarnation_of(store)),
+            shared: self.stateless.places(|store| self.incarnation_of(store)),
             silent: self.silent(),
             certificates: certificates.of(&view, || self.certificate.sealing_key()),
         };
@@ -301,7 +301,7 @@ impl Parts {
 
     /// Whether the service was started as it is now wanted, with the secrets that there are now.
     pub(crate) fn is_current(&self, service: &ServiceSpec) -> bool {
-        self.ready.is_current(service.id, &readiness::wanted_as(&self.map_view(), service))
+        self.readiness.is_current(service.id, &readiness::spec_hash(&self.map_view(), service))
     }
 
     /// Reads again what runs here.
@@ -309,14 +309,14 @@ impl Parts {
         let mut fresh = self.engine.instances().await;
         fresh.retain(|instance| instance.one_of.is_none());
         for (instance, wanted) in fresh.iter().filter_map(|it| Some((it, it.wanted_as.as_ref()?))) {
-            self.ready.adopt(instance.service, wanted);
+            self.readiness.adopt(instance.service, wanted);
         }
         *locked(&self.instances) = fresh;
     }
 
     /// This node's release of the volume was not taken up: it may claim it again.
     pub(crate) fn reopen(&self, volume: VolumeId) {
-        self.board().reopened(volume);
+        self.elections().reopened(volume);
         self.wake.for_volume(volume);
     }
 
@@ -330,16 +330,16 @@ impl Parts {
     }
 
     /// Has the volume for the caller alone; `None` while a step is under way for it.
-    pub(crate) fn alone(&self, volume: VolumeId) -> Option<Alone<'_>> {
+    pub(crate) fn exclusive(&self, volume: VolumeId) -> Option<ExclusiveGuard<'_>> {
         let free = locked(&self.busy).insert(volume);
         // Made only then: its end would free what is another's.
-        if free { Some(Alone(self, volume)) } else { None }
+        if free { Some(ExclusiveGuard(self, volume)) } else { None }
     }
 
     /// Waits until no step of the reconcile loop is under way for the volume. The volume has to be
     /// gripped, or a next one follows.
     pub(crate) async fn settled(&self, volume: VolumeId) {
-        let mut passed = self.passed.subscribe();
+        let mut passed = self.reconciled.subscribe();
         while locked(&self.busy).contains(&volume) {
             if passed.changed().await.is_err() {
                 return;
@@ -355,7 +355,7 @@ impl Parts {
         deadline: Duration,
     ) -> Option<StoreId> {
         let served = async {
-            let mut passed = self.passed.subscribe();
+            let mut passed = self.reconciled.subscribe();
             loop {
                 if self.serving().contains_key(&service) {
                     return Some(self.me);
@@ -377,7 +377,7 @@ impl Parts {
         deadline: Duration,
     ) -> Option<Epoch> {
         let serving = async {
-            let mut passed = self.passed.subscribe();
+            let mut passed = self.reconciled.subscribe();
             loop {
                 if let Some(epoch) = self.serves(volume) {
                     return Some(epoch);

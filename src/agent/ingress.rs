@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) mod links;
 mod local_route;
 
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 
 /// The pause before a port that something else has is tried again.
 const RETRY: Duration = Duration::from_secs(1);
@@ -37,12 +37,12 @@ enum Use {
 
 /// Keeps the listeners as the map wants them, until told to stop. `tls` is the port for TLS routes.
 pub(crate) async fn run(
-    parts: Arc<Parts>,
+    cx: Arc<Context>,
     address: IpAddr,
     tls: u16,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let mut map = parts.map.watch();
+    let mut map = cx.map.watch();
     let mut open: BTreeMap<u16, (Use, CancellationToken)> = BTreeMap::new();
     let mut serving = JoinSet::new();
     loop {
@@ -54,16 +54,16 @@ pub(crate) async fn run(
             }
             stays
         });
-        locked(&parts.routing.closed.0).retain(|port, _| wanted.contains_key(port));
+        locked(&cx.ingress.closed.0).retain(|port, _| wanted.contains_key(port));
         for (port, what) in wanted {
             if open.contains_key(&port) {
                 continue;
             }
             match TcpListener::bind(SocketAddr::new(address, port)).await {
                 Ok(listener) => {
-                    locked(&parts.routing.closed.0).remove(&port);
+                    locked(&cx.ingress.closed.0).remove(&port);
                     let (listening, stop) = (CancellationToken::new(), stop.clone());
-                    let proxy = parts.proxy.clone();
+                    let proxy = cx.proxy.clone();
                     open.insert(port, (what, listening.clone()));
                     serving.spawn(async move {
                         match what {
@@ -74,13 +74,13 @@ pub(crate) async fn run(
                         }
                     });
                 }
-                Err(error) => parts.routing.closed.close(port, &error.to_string()),
+                Err(error) => cx.ingress.closed.close(port, &error.to_string()),
             }
         }
         for (port, why) in contested {
-            parts.routing.closed.close(port, why);
+            cx.ingress.closed.close(port, why);
         }
-        let some_closed = !locked(&parts.routing.closed.0).is_empty();
+        let some_closed = !locked(&cx.ingress.closed.0).is_empty();
         tokio::select! {
             () = stop.cancelled() => break,
             changed = map.changed() => changed.context("the map is gone")?,

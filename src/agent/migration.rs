@@ -21,11 +21,11 @@ pub(crate) mod rollback;
 pub(crate) mod start;
 
 use crate::agent::config::LONGEST_GRACE;
-use crate::agent::context::Parts;
-use crate::agent::context::replicas::copies;
-use crate::agent::state::locks::Hand;
+use crate::agent::context::Context;
+use crate::agent::context::replicas::replica_nodes;
+use crate::agent::state::locks::VolumeLock;
 use crate::agent::volume::announce;
-use crate::agent::volume::handover::{self, bring_up_to_date, release, take_over, would_lead};
+use crate::agent::volume::handover::{self, bring_up_to_date, check_can_lead, release, take_over};
 use crate::api::{ApiError, ErrorCode, MoveReport, Progress, StepState};
 use crate::engine::EngineError;
 use prepare::{have_container, have_image};
@@ -61,30 +61,30 @@ pub(crate) struct Move {
 
 /// Moves the service. From the switch on the hand keeps the reconcile loop off its volume.
 pub(crate) async fn run(
-    parts: &Arc<Parts>,
-    hand: Hand,
+    cx: &Arc<Context>,
+    lock: VolumeLock,
     plan: &Move,
     progress: mpsc::Sender<Progress>,
 ) -> Result<MoveReport, ApiError> {
-    let began = parts.clock.boot();
-    let steps = Steps { parts, hand: &hand, progress, began, is_leaving: false };
+    let began = cx.clock.boot();
+    let steps = Steps { cx, lock: &lock, progress, began, is_leaving: false };
     tokio::select! {
-        prepared = prepare(parts, plan, &steps, THERE_WITHIN) => prepared?,
-        leaves = until_leaving(parts) => return Err(leaves),
+        prepared = prepare(cx, plan, &steps, THERE_WITHIN) => prepared?,
+        leaves = until_leaving(cx) => return Err(leaves),
     }
-    let led = leads(parts, &plan.volume)?;
-    let held_at = parts.clock.boot();
+    let led = leads(cx, &plan.volume)?;
+    let held_at = cx.clock.boot();
     let mut clearing = None;
-    let switched = switch(parts, plan, &steps, &mut clearing).await;
-    let now = parts.clock.boot();
+    let switched = switch(cx, plan, &steps, &mut clearing).await;
+    let now = cx.clock.boot();
     drop(steps);
-    until_cleared(parts, plan, clearing).await;
-    drop(hand);
+    until_cleared(cx, plan, clearing).await;
+    drop(lock);
     match switched {
         Ok(Switched { epoch, drained }) => Ok(MoveReport {
             service: plan.service.name.clone(),
-            from: parts.name.clone(),
-            to: parts.name_of(plan.target),
+            from: cx.name.clone(),
+            to: cx.name_of(plan.target),
             epoch,
             pause_ms: millis(now - held_at),
             elapsed_ms: millis(now - began),
@@ -92,33 +92,33 @@ pub(crate) async fn run(
             cut: drained.tunnels_cut + drained.answers_ended,
         }),
         Err(error) => {
-            parts.wake.for_volume(plan.volume.id);
-            Err(undo(parts, plan, led, error).await)
+            cx.wake.for_volume(plan.volume.id);
+            Err(undo(cx, plan, led, error).await)
         }
     }
 }
 
 /// Returns once this agent is to end: it then hands its services over itself, and has little time for that.
-async fn until_leaving(parts: &Parts) -> ApiError {
+async fn until_leaving(cx: &Context) -> ApiError {
     // The reconcile loop passes several times a second, whatever happens.
-    let mut passed = parts.passed.subscribe();
-    let _told = passed.wait_for(|_| parts.leaving.load(Ordering::Relaxed)).await.map(drop);
-    ApiError::new(ErrorCode::Busy, format!("{} is stopping", parts.name))
+    let mut passed = cx.reconciled.subscribe();
+    let _told = passed.wait_for(|_| cx.shutting_down.load(Ordering::Relaxed)).await.map(drop);
+    ApiError::new(ErrorCode::Busy, format!("{} is stopping", cx.name))
         .hint("it hands its services over by itself: see flocker status")
 }
 
 /// The same for an agent that ends: on failure nothing is undone.
-pub(crate) async fn hand_over(
-    parts: &Arc<Parts>,
-    hand: &Hand,
+pub(crate) async fn run_at_shutdown(
+    cx: &Arc<Context>,
+    lock: &VolumeLock,
     plan: &Move,
     progress: mpsc::Sender<Progress>,
 ) -> Result<Epoch, ApiError> {
-    let steps = Steps { parts, hand, progress, began: parts.clock.boot(), is_leaving: true };
-    prepare(parts, plan, &steps, THERE_WITHIN_LEAVING).await?;
+    let steps = Steps { cx, lock, progress, began: cx.clock.boot(), is_leaving: true };
+    prepare(cx, plan, &steps, THERE_WITHIN_LEAVING).await?;
     let mut clearing = None;
-    let switched = switch(parts, plan, &steps, &mut clearing).await;
-    until_cleared(parts, plan, clearing).await;
+    let switched = switch(cx, plan, &steps, &mut clearing).await;
+    until_cleared(cx, plan, clearing).await;
     switched.map(|it| it.epoch)
 }
 
@@ -132,12 +132,12 @@ struct Switched {
 /// What is left to do after a service's end, by its engine alone. Nobody waits for it but who is to start it here.
 type Clearing = BoxFuture<'static, Result<(), EngineError>>;
 
-async fn until_cleared(parts: &Parts, plan: &Move, clearing: Option<Clearing>) {
+async fn until_cleared(cx: &Context, plan: &Move, clearing: Option<Clearing>) {
     let cleared = tokio::time::timeout(CLEARING_LIMIT, OptionFuture::from(clearing)).await;
     let ended = match cleared {
         Ok(ended) => ended.unwrap_or(Ok(())),
         // The guard holds still what has no lease any more, and it could not end by itself.
-        Err(_late) => parts.engine.kill(plan.service.id).await.map(drop),
+        Err(_late) => cx.engine.kill(plan.service.id).await.map(drop),
     };
     if let Err(error) = ended {
         tracing::warn!(%error, service = %plan.service.name, "what was moved has not quite ended here");
@@ -146,69 +146,69 @@ async fn until_cleared(parts: &Parts, plan: &Move, clearing: Option<Clearing>) {
 
 /// All that takes long, while the service runs.
 async fn prepare(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     plan: &Move,
     steps: &Steps<'_>,
     [image_within, container_within]: [Duration; 2],
 ) -> Result<(), ApiError> {
-    would_lead(parts, plan.target).await?;
-    parts.streams.expect_requests(plan.target);
+    check_can_lead(cx, plan.target).await?;
+    cx.dialer.expect_requests(plan.target);
     if let Some(container) = plan.service.engine.container() {
-        let had = have_image(parts, plan, container.image.clone(), image_within);
+        let had = have_image(cx, plan, container.image.clone(), image_within);
         steps.run("image", "seeing that the container's image is there", had).await?;
     }
     let copied = async {
-        count_in(parts, &plan.volume, plan.target).await?;
-        pre_copy(parts, &plan.volume, plan.target).await
+        add_replica(cx, &plan.volume, plan.target).await?;
+        pre_copy(cx, &plan.volume, plan.target).await
     };
     steps.run("pre-copy", "copying the volume while the service runs", copied).await?;
     if plan.service.engine.container().is_some() {
         let made = async {
-            have_container(parts, plan, container_within).await?;
+            have_container(cx, plan, container_within).await?;
             // What was written meanwhile.
-            pre_copy(parts, &plan.volume, plan.target).await
+            pre_copy(cx, &plan.volume, plan.target).await
         };
         steps.run("prepare", "making the container there", made).await?;
     }
     // What was copied may have filled its disk.
-    would_lead(parts, plan.target).await
+    check_can_lead(cx, plan.target).await
 }
 
 /// Has the map name a node as one with a copy, if it does not: who is none may not lead the volume, and
 /// throws away what it is sent.
-pub(crate) async fn count_in(
-    parts: &Arc<Parts>,
+pub(crate) async fn add_replica(
+    cx: &Arc<Context>,
     volume: &VolumeSpec,
     to: StoreId,
 ) -> Result<(), ApiError> {
-    if copies(volume, parts.placement(volume.id).as_ref()).contains(&to) {
+    if replica_nodes(volume, cx.placement(volume.id).as_ref()).contains(&to) {
         return Ok(());
     }
-    let epoch = leads(parts, volume)?;
+    let epoch = leads(cx, volume)?;
     let with = move |mut replicas: Vec<StoreId>| {
         replicas.push(to);
         replicas
     };
-    let placed = announce::place(parts, volume, epoch, with).await;
+    let placed = announce::publish_placement(cx, volume, epoch, with).await;
     placed.map_err(|error| ApiError::internal(error.to_string()))
 }
 
 /// The epoch under which this node leads it.
-fn leads(parts: &Parts, volume: &VolumeSpec) -> Result<Epoch, ApiError> {
-    parts.holds(volume.id).ok_or_else(|| {
-        let text = format!("{} has lost the lease of {}", parts.name, volume.name);
+fn leads(cx: &Context, volume: &VolumeSpec) -> Result<Epoch, ApiError> {
+    cx.holds(volume.id).ok_or_else(|| {
+        let text = format!("{} has lost the lease of {}", cx.name, volume.name);
         ApiError::new(ErrorCode::Fenced, text).hint("see where it is: flocker status")
     })
 }
 
 /// Copies until another round would leave no less, so that the pause is short: what is written during one is for the
 /// next.
-async fn pre_copy(parts: &Parts, volume: &VolumeSpec, to: StoreId) -> Result<(), ApiError> {
+async fn pre_copy(cx: &Context, volume: &VolumeSpec, to: StoreId) -> Result<(), ApiError> {
     let mut last = Duration::MAX;
     for _ in 0..ROUNDS {
-        let began = parts.clock.boot();
-        bring_up_to_date(parts, volume, to, COPY_DEADLINE).await?;
-        let took = parts.clock.boot() - began;
+        let began = cx.clock.boot();
+        bring_up_to_date(cx, volume, to, COPY_DEADLINE).await?;
+        let took = cx.clock.boot() - began;
         if took < SHORT_ROUND || took > last / 4 * 3 {
             break;
         }
@@ -219,37 +219,34 @@ async fn pre_copy(parts: &Parts, volume: &VolumeSpec, to: StoreId) -> Result<(),
 
 /// The part during which requests are held.
 async fn switch(
-    parts: &Parts,
+    cx: &Context,
     plan: &Move,
     steps: &Steps<'_>,
     clearing: &mut Option<Clearing>,
 ) -> Result<Switched, ApiError> {
-    steps.hand.grip();
-    parts.settled(plan.volume.id).await;
-    parts.plugin.unused(&parts.name, &plan.volume)?;
-    parts.proxy.hold(plan.service.id);
-    let drained = drain(parts, plan, steps.is_leaving);
+    steps.lock.pause_reconcile();
+    cx.settled(plan.volume.id).await;
+    cx.docker_volumes.unused(&cx.name, &plan.volume)?;
+    cx.proxy.hold(plan.service.id);
+    let drained = drain(cx, plan, steps.is_leaving);
     let drained = steps.run("drain", "letting the requests in flight finish", drained).await?;
-    *clearing =
-        steps.run("stop", "stopping the service", stop(parts, plan, steps.is_leaving)).await?;
+    *clearing = steps.run("stop", "stopping the service", stop(cx, plan, steps.is_leaving)).await?;
     // Other replicas would share the network with the target, and get the last snapshot from there.
-    let _others = parts.replicator.defer(plan.volume.id, LAST_DEADLINE);
-    let sent = copy_while_held(parts, plan);
+    let _others = cx.replicator.defer(plan.volume.id, LAST_DEADLINE);
+    let sent = copy_while_held(cx, plan);
     steps.run("last-snapshot", "sending the last snapshot", sent).await?;
-    steps
-        .run("release", "handing the lease over", release(parts, &plan.volume, plan.target))
-        .await?;
-    let started = take_over(parts, &plan.volume, plan.target, !steps.is_leaving);
+    steps.run("release", "handing the lease over", release(cx, &plan.volume, plan.target)).await?;
+    let started = take_over(cx, &plan.volume, plan.target, !steps.is_leaving);
     let epoch = steps.run("start", "starting the service there", started).await?;
-    parts.masters.learn(plan.volume.id, epoch, plan.target);
-    parts.refresh_routes();
-    parts.proxy.release(plan.service.id);
+    cx.masters.learn(plan.volume.id, epoch, plan.target);
+    cx.refresh_routes();
+    cx.proxy.release(plan.service.id);
     Ok(Switched { epoch, drained })
 }
 
 /// Which connections and answers were ended. An agent that leaves can't wait for the rest, nor spare it.
-async fn drain(parts: &Parts, plan: &Move, is_leaving: bool) -> Result<Drained, ApiError> {
-    let drained = parts.proxy.drain(plan.service.id, DRAIN_DEADLINE).await;
+async fn drain(cx: &Context, plan: &Move, is_leaving: bool) -> Result<Drained, ApiError> {
+    let drained = cx.proxy.drain(plan.service.id, DRAIN_DEADLINE).await;
     if drained.in_flight_left == 0 || is_leaving {
         return Ok(drained);
     }
@@ -266,18 +263,18 @@ async fn drain(parts: &Parts, plan: &Move, is_leaving: bool) -> Result<Drained, 
 }
 
 /// Returns once nothing of it can run: Docker then has much to do that no request need wait for.
-async fn stop(parts: &Parts, plan: &Move, is_leaving: bool) -> Result<Option<Clearing>, ApiError> {
+async fn stop(cx: &Context, plan: &Move, is_leaving: bool) -> Result<Option<Clearing>, ApiError> {
     let longest = if is_leaving { LONGEST_GRACE } else { Duration::MAX };
     let (id, grace) = (plan.service.id, plan.service.stop_grace.min(longest));
-    parts.ready.forget(id);
-    let engine = Arc::clone(&parts.engine);
+    cx.readiness.forget(id);
+    let engine = Arc::clone(&cx.engine);
     let mut stopping = async move { engine.stop(id, grace).await.map(drop) }.boxed();
     let stopped = tokio::select! {
         biased;
         stopped = &mut stopping => Some(stopped),
-        () = parts.engine.until_still(id) => None,
+        () = cx.engine.until_still(id) => None,
     };
-    parts.refresh_routes();
+    cx.refresh_routes();
     match stopped {
         None => Ok(Some(stopping)),
         Some(Err(EngineError::NotHere { .. })) if plan.service.stopped => Ok(None),
@@ -289,28 +286,27 @@ async fn stop(parts: &Parts, plan: &Move, is_leaving: bool) -> Result<Option<Cle
 }
 
 /// Copies what has changed, but waits for no target that is gone.
-async fn copy_while_held(parts: &Parts, plan: &Move) -> Result<(), ApiError> {
+async fn copy_while_held(cx: &Context, plan: &Move) -> Result<(), ApiError> {
     tokio::select! {
-        copied = bring_up_to_date(parts, &plan.volume, plan.target, LAST_DEADLINE) => copied,
-        gone = until_silent(parts, plan) => Err(gone),
+        copied = bring_up_to_date(cx, &plan.volume, plan.target, LAST_DEADLINE) => copied,
+        gone = until_silent(cx, plan) => Err(gone),
     }
 }
 
 /// Returns once the target is taken for dead, or has said nothing for a while
 /// ([`flocker_quic::EndpointConfig::silence`]) and is reached no more.
-async fn until_silent(parts: &Parts, plan: &Move) -> ApiError {
+async fn until_silent(cx: &Context, plan: &Move) -> ApiError {
     let dead = async {
-        let mut last_live = parts.clock.boot();
-        while parts.clock.boot() - last_live < REACHED_WITHIN {
+        let mut last_live = cx.clock.boot();
+        while cx.clock.boot() - last_live < REACHED_WITHIN {
             tokio::time::sleep(REACHED_WITHIN / 10).await;
-            if parts.lives(plan.target) {
-                last_live = parts.clock.boot();
+            if cx.is_live(plan.target) {
+                last_live = cx.clock.boot();
             }
         }
     };
     let away = async {
-        while let Ok(connection) = parts.control_peers.connection(plan.target, REACHED_WITHIN).await
-        {
+        while let Ok(connection) = cx.control_peers.connection(plan.target, REACHED_WITHIN).await {
             drop(connection.closed().await);
         }
     };
@@ -318,43 +314,43 @@ async fn until_silent(parts: &Parts, plan: &Move) -> ApiError {
         () = dead => {}
         () = away => {}
     }
-    ApiError::internal(format!("{} does not answer any more", parts.name_of(plan.target)))
+    ApiError::internal(format!("{} does not answer any more", cx.name_of(plan.target)))
         .hint("see which nodes live: flocker status")
 }
 
 /// Hands a volume that no service runs with to a node, which may have nothing of it yet. Once it is in hand,
 /// `unused` says whether it may go.
-pub(crate) async fn give(
-    parts: &Parts,
-    hand: &Hand,
+pub(crate) async fn move_idle_volume(
+    cx: &Context,
+    lock: &VolumeLock,
     (volume, to): (&VolumeSpec, StoreId),
     unused: impl Fn() -> Result<(), ApiError>,
 ) -> Result<(), ApiError> {
-    hand.at("copying the volume");
-    pre_copy(parts, volume, to).await?;
-    would_lead(parts, to).await?;
-    hand.grip();
-    parts.settled(volume.id).await;
+    lock.set_step("copying the volume");
+    pre_copy(cx, volume, to).await?;
+    check_can_lead(cx, to).await?;
+    lock.pause_reconcile();
+    cx.settled(volume.id).await;
     unused()?;
-    hand.at("handing it over");
-    bring_up_to_date(parts, volume, to, LAST_DEADLINE).await?;
-    let led = leads(parts, volume)?;
-    handover::pass(parts, volume, led, to).await
+    lock.set_step("handing it over");
+    bring_up_to_date(cx, volume, to, LAST_DEADLINE).await?;
+    let led = leads(cx, volume)?;
+    handover::transfer(cx, volume, led, to).await
 }
 
 /// Waits until the service serves again, wherever that is, and lets the held requests go on.
-async fn undo(parts: &Parts, plan: &Move, led: Epoch, error: ApiError) -> ApiError {
-    handover::claim_again(parts, plan.volume.id, led);
+async fn undo(cx: &Context, plan: &Move, led: Epoch, error: ApiError) -> ApiError {
+    handover::claim_again(cx, plan.volume.id, led);
     // A target that says so will not run it, though it may lead for a moment more.
     let back = if error.code == ErrorCode::CannotPlace {
-        tokio::time::timeout(UNDO_DEADLINE, until_announced(parts, plan, led)).await.ok().flatten()
+        tokio::time::timeout(UNDO_DEADLINE, until_announced(cx, plan, led)).await.ok().flatten()
     } else {
-        parts.until_served(plan.service.id, plan.volume.id, UNDO_DEADLINE).await
+        cx.until_served(plan.service.id, plan.volume.id, UNDO_DEADLINE).await
     };
-    parts.refresh_routes();
-    parts.proxy.release(plan.service.id);
+    cx.refresh_routes();
+    cx.proxy.release(plan.service.id);
     let state = match back {
-        Some(store) => format!("the service runs on {}", parts.name_of(store)),
+        Some(store) => format!("the service runs on {}", cx.name_of(store)),
         None => "the service is not back yet: see flocker status".to_owned(),
     };
     let hint = if error.hint.is_empty() { state } else { format!("{state}; {}", error.hint) };
@@ -362,14 +358,14 @@ async fn undo(parts: &Parts, plan: &Move, led: Epoch, error: ApiError) -> ApiErr
 }
 
 /// Waits until this node serves again, or another says that it does.
-async fn until_announced(parts: &Parts, plan: &Move, led: Epoch) -> Option<StoreId> {
-    let mut passed = parts.passed.subscribe();
+async fn until_announced(cx: &Context, plan: &Move, led: Epoch) -> Option<StoreId> {
+    let mut passed = cx.reconciled.subscribe();
     loop {
-        if parts.serves(plan.volume.id).is_some() {
-            return Some(parts.me);
+        if cx.serves(plan.volume.id).is_some() {
+            return Some(cx.me);
         }
-        let placement = parts.placement(plan.volume.id);
-        if let Some(placement) = placement.filter(|it| it.epoch > led && it.holder != parts.me) {
+        let placement = cx.placement(plan.volume.id);
+        if let Some(placement) = placement.filter(|it| it.epoch > led && it.holder != cx.me) {
             return Some(placement.holder);
         }
         passed.changed().await.ok()?;
@@ -378,8 +374,8 @@ async fn until_announced(parts: &Parts, plan: &Move, led: Epoch) -> Option<Store
 
 /// Tells of each step as it starts and ends.
 struct Steps<'a> {
-    parts: &'a Parts,
-    hand: &'a Hand,
+    cx: &'a Context,
+    lock: &'a VolumeLock,
     progress: mpsc::Sender<Progress>,
     began: BootTime,
     /// This agent ends.
@@ -393,7 +389,7 @@ impl Steps<'_> {
         text: &str,
         work: impl Future<Output = Result<T, ApiError>>,
     ) -> Result<T, ApiError> {
-        self.hand.at(step);
+        self.lock.set_step(step);
         self.tell(step, text, StepState::Started);
         let done = work.await;
         self.tell(step, text, if done.is_ok() { StepState::Done } else { StepState::Failed });
@@ -402,7 +398,7 @@ impl Steps<'_> {
 
     /// A reader that is slow or gone misses lines; the move does not wait for it.
     fn tell(&self, step: &str, text: &str, state: StepState) {
-        let elapsed_ms = millis(self.parts.clock.boot() - self.began);
+        let elapsed_ms = millis(self.cx.clock.boot() - self.began);
         tracing::info!(step, ?state, elapsed_ms, "move");
         let line = Progress { step: step.to_owned(), text: text.to_owned(), state, elapsed_ms };
         if let Err(error) = self.progress.try_send(line) {

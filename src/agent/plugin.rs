@@ -26,18 +26,18 @@ mod options;
 mod protocol;
 mod volumes;
 
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::api::socket::ApiSocket;
 use crate::engine::docker;
 use crate::supervisor::Supervisor;
-use protocol::{Call, MOST_BYTES, Reply, Request};
+use protocol::{Call, MAX_BYTES, Reply, Request};
 
 /// Time from one look whether there is a Docker to the next.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The same while another agent has the socket.
 const TRY_EVERY: Duration = Duration::from_secs(10);
 /// Connections at a time; more wait in the kernel's queue.
-const MOST_CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 /// Time for a request to arrive.
 const REQUEST_WITHIN: Duration = Duration::from_secs(10);
 /// Docker's name for this plugin.
@@ -49,13 +49,13 @@ const REVIVALS: u32 = 40;
 const KIND: &str = "application/vnd.docker.plugins.v1.1+json";
 
 /// Serves the plugin for as long as there is a Docker that may ask.
-pub(crate) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
-    let Some(socket) = parts.plugin.socket.clone() else { return };
-    let parts = Arc::clone(parts);
+pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
+    let Some(socket) = cx.docker_volumes.socket.clone() else { return };
+    let cx = Arc::clone(cx);
     supervisor.spawn("docker plugin", move |stop| {
-        let (parts, socket) = (Arc::clone(&parts), socket.clone());
+        let (cx, socket) = (Arc::clone(&cx), socket.clone());
         async move {
-            stop.run_until_cancelled(run(&parts, &socket, &stop)).await;
+            stop.run_until_cancelled(run(&cx, &socket, &stop)).await;
             Ok(())
         }
     });
@@ -73,7 +73,7 @@ async fn revive(socket: &Path) {
     }
 }
 
-async fn run(parts: &Arc<Parts>, path: &Path, stop: &CancellationToken) {
+async fn run(cx: &Arc<Context>, path: &Path, stop: &CancellationToken) {
     let mut told = false;
     loop {
         // Docker makes this folder before it starts a container that may need a volume.
@@ -84,7 +84,7 @@ async fn run(parts: &Arc<Parts>, path: &Path, stop: &CancellationToken) {
         match ApiSocket::bind(path).await {
             Ok(socket) => {
                 tracing::info!(socket = %path.display(), "Docker has volumes of the driver 'flocker'");
-                tokio::join!(serve(parts, socket, stop), revive(&parts.plugin.docker));
+                tokio::join!(serve(cx, socket, stop), revive(&cx.docker_volumes.docker));
                 return;
             }
             Err(error) if !told => {
@@ -97,14 +97,14 @@ async fn run(parts: &Arc<Parts>, path: &Path, stop: &CancellationToken) {
     }
 }
 
-async fn serve(parts: &Arc<Parts>, socket: ApiSocket, stop: &CancellationToken) {
+async fn serve(cx: &Arc<Context>, socket: ApiSocket, stop: &CancellationToken) {
     let mut connections = JoinSet::new();
     while !stop.is_cancelled() {
-        let full = connections.len() >= MOST_CONNECTIONS;
+        let full = connections.len() >= MAX_CONNECTIONS;
         tokio::select! {
             Some(_) = connections.join_next(), if !connections.is_empty() => {}
             accepted = socket.accept(), if !full => match accepted {
-                Ok(stream) => drop(connections.spawn(connection(Arc::clone(parts), stream))),
+                Ok(stream) => drop(connections.spawn(connection(Arc::clone(cx), stream))),
                 Err(error) => {
                     tracing::warn!(%error, "could not accept on the plugin's socket");
                     tokio::time::sleep(LOOK_EVERY).await;
@@ -114,15 +114,15 @@ async fn serve(parts: &Arc<Parts>, socket: ApiSocket, stop: &CancellationToken) 
     }
 }
 
-async fn connection(parts: Arc<Parts>, stream: UnixStream) {
+async fn connection(cx: Arc<Context>, stream: UnixStream) {
     let service = service_fn(move |request| {
-        let parts = Arc::clone(&parts);
-        async move { Ok::<_, Infallible>(answer(&parts, request).await) }
+        let cx = Arc::clone(&cx);
+        async move { Ok::<_, Infallible>(answer(&cx, request).await) }
     });
     let served = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(REQUEST_WITHIN)
-        .max_buf_size(MOST_BYTES)
+        .max_buf_size(MAX_BYTES)
         .serve_connection(TokioIo::new(stream), service)
         .await;
     if let Err(error) = served {
@@ -130,16 +130,16 @@ async fn connection(parts: Arc<Parts>, stream: UnixStream) {
     }
 }
 
-async fn answer(parts: &Arc<Parts>, request: HttpRequest<Incoming>) -> Response {
+async fn answer(cx: &Arc<Context>, request: HttpRequest<Incoming>) -> Response {
     let call = Call::at(request.uri().path()).filter(|_| request.method() == Method::POST);
     let Some(call) = call else { return StatusCode::NOT_FOUND.into_response() };
-    let body = axum::body::to_bytes(Body::new(request.into_body()), MOST_BYTES);
+    let body = axum::body::to_bytes(Body::new(request.into_body()), MAX_BYTES);
     let reply = match tokio::time::timeout(REQUEST_WITHIN, body).await {
         Ok(Ok(body)) => match Request::read(&body) {
-            Ok(request) => volumes::answer(parts, call, request).await,
+            Ok(request) => volumes::answer(cx, call, request).await,
             Err(why) => Reply::refused(why),
         },
-        Ok(Err(_)) => Reply::refused(format!("a request has at most {MOST_BYTES} bytes")),
+        Ok(Err(_)) => Reply::refused(format!("a request has at most {MAX_BYTES} bytes")),
         Err(_late) => Reply::refused("the request came too slowly"),
     };
     // It asks for each volume that it is about to make.

@@ -20,7 +20,14 @@ use crate::api::{
     PromoteRequest, Promoted, VolumeChanged,
 };
 
-pub use service_report::{Running, Standing};
+pub use service_report::{RunningReport, ServiceReport};
+
+// The names under which these types were first released.
+pub use self::{
+    BranchInventory as BranchHolding, Inventory as Holding, RunningReport as Running,
+    ServiceReport as Standing, SnapshotCommand as Order, StatelessReport as Word,
+    VerifyRequest as Look,
+};
 
 /// The first byte of every message.
 const VERSION: u8 = 1;
@@ -90,7 +97,7 @@ pub enum Request {
         before: Option<Head>,
     },
     /// Do this with a volume's snapshots.
-    Order(Order),
+    Order(SnapshotCommand),
     /// How does that fare? Answers with the progress from this index on.
     WatchOrder {
         /// The operation.
@@ -99,7 +106,7 @@ pub enum Request {
         from: u32,
     },
     /// Read your copy of a volume whole. Answered at once: ask again until it has been read.
-    Look(Look),
+    Look(VerifyRequest),
     /// This is thought of your copy of a volume that I lead.
     NoteCheck {
         /// The volume.
@@ -113,7 +120,7 @@ pub enum Request {
         volume: VolumeId,
     },
     /// This runs on me of services without volumes. What runs on you?
-    Instances(Box<Word>),
+    Instances(Box<StatelessReport>),
     /// How do these services stand with you?
     Standings(Vec<ServiceId>),
     /// What do your services take of your machine?
@@ -167,15 +174,15 @@ pub enum Reply {
     /// To [`Request::Snapshots`]: the newest ones' identities.
     Snapshots(Vec<Guid>),
     /// To [`Request::Holding`].
-    Holding(Holding),
+    Holding(Inventory),
     /// To [`Request::Standings`].
-    Standings(Vec<Standing>),
+    Standings(Vec<ServiceReport>),
     /// To [`Request::Stats`].
     Stats(Vec<InstanceStats>),
     /// To [`Request::Look`]: nothing while it goes on.
     Looked(Option<Finding>),
     /// To [`Request::Instances`].
-    Instances(Box<Word>),
+    Instances(Box<StatelessReport>),
     /// To [`Request::Clock`].
     Clock(BootTime),
     /// To [`Request::WatchOrder`].
@@ -189,7 +196,7 @@ pub enum Reply {
 
 /// What a node says of the services without volumes that it runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Word {
+pub struct StatelessReport {
     /// The count of its store's starts, and of what it has said since the last: the highest counts.
     pub number: (u64, u64),
     /// For how long its agent has run, in milliseconds.
@@ -218,7 +225,7 @@ pub struct Runs {
 
 /// A look at a whole copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Look {
+pub struct VerifyRequest {
     /// The volume.
     pub volume: VolumeId,
     /// The snapshot that is read.
@@ -253,7 +260,7 @@ pub enum Finding {
 
 /// What is done with snapshots on the node that has them, or that leads the volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Order {
+pub enum SnapshotCommand {
     /// Compare its copies, and mend what is damaged. For the master.
     Scrub {
         /// The volume.
@@ -320,13 +327,13 @@ pub enum Order {
 
 /// What a node has of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holding {
+pub struct Inventory {
     /// Snapshots of the main line, the newest first.
     pub snapshots: Vec<SnapshotInfo>,
     /// Whether there are older ones.
     pub more: bool,
     /// Branches.
-    pub branches: Vec<BranchHolding>,
+    pub branches: Vec<BranchInventory>,
     /// The room that it takes there.
     pub usage: Usage,
     /// Why no snapshots are taken, if the node leads the volume.
@@ -339,7 +346,7 @@ pub struct Holding {
 
 /// A branch on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BranchHolding {
+pub struct BranchInventory {
     /// Its name.
     pub name: String,
     /// When it was set aside.

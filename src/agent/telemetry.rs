@@ -15,19 +15,19 @@ use tokio_util::sync::CancellationToken;
 
 mod metrics;
 
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::supervisor::Supervisor;
 
 /// Starts to tell, if anyone wants to know; figures at `address`, if there is to be one.
-pub(crate) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>, address: Option<SocketAddr>) {
+pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>, address: Option<SocketAddr>) {
     if let Some(address) = address {
-        let p = Arc::clone(parts);
+        let p = Arc::clone(cx);
         supervisor.spawn("metrics", move |stop| metrics::run(Arc::clone(&p), address, stop));
     }
     if !tracing::enabled!(tracing::Level::DEBUG) {
         return;
     }
-    let (members, map) = (parts.members.clone(), parts.map.watch());
+    let (members, map) = (cx.members.clone(), cx.map.watch());
     supervisor.spawn("observer", move |stop| run(members.clone(), map.clone(), stop));
 }
 

@@ -12,7 +12,7 @@ use super::args::LogFormat;
 use crate::api::{ApiError, ErrorCode};
 
 /// Bytes that wait to be written, at most.
-const MOST_WAITING: usize = 4 << 20;
+const MAX_WAITING: usize = 4 << 20;
 /// At the end, what is left may take this long.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
@@ -83,7 +83,7 @@ struct Line<'a>(&'a Shared);
 impl Write for Line<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut waiting = self.0.lock();
-        if waiting.text.len() + line.len() > MOST_WAITING {
+        if waiting.text.len() + line.len() > MAX_WAITING {
             waiting.left_out += 1;
         } else {
             waiting.text.extend_from_slice(line);
@@ -170,7 +170,7 @@ mod tests {
         while !log.0.lock().writing {
             std::thread::yield_now();
         }
-        let long = vec![b'x'; MOST_WAITING - 2];
+        let long = vec![b'x'; MAX_WAITING - 2];
         say(&long);
         say(b"no room\n");
         say(b"y\n");

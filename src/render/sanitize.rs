@@ -2,7 +2,7 @@
 //! obey does not. It must cope with sequences that are cut anywhere.
 
 /// The longest sequence that is taken for a colour.
-const MOST_DIGITS: usize = 32;
+const MAX_DIGITS: usize = 32;
 const ESCAPE: u8 = 0x1b;
 /// What stands for a character that was left out.
 const LEFT_OUT: u8 = b'?';
@@ -61,7 +61,7 @@ impl Harmless {
             }
             State::Digits(mut digits) => {
                 let goes_on = byte.is_ascii_digit() || byte == b';' || byte == b':';
-                if goes_on && digits.len() < MOST_DIGITS {
+                if goes_on && digits.len() < MAX_DIGITS {
                     digits.push(byte);
                     self.0 = State::Digits(digits);
                 } else {

@@ -10,7 +10,7 @@ use flocker_gossip::model::{
     NodeSpec, RouteKey, RouteSpec, SecretName, SecretSpec, ServiceSpec, VolumeSpec,
 };
 
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::error::of_map;
 use crate::agent::volume::pending_edits::{self, Outcome};
 use crate::api::{
@@ -23,12 +23,12 @@ use crate::api::{
 const MAX_LINES: usize = 10;
 
 /// Does what was asked.
-pub(crate) async fn handle(parts: &Parts, request: MapRequest) -> Result<MapReply, ApiError> {
-    let view = parts.map_view();
+pub(crate) async fn handle(cx: &Context, request: MapRequest) -> Result<MapReply, ApiError> {
+    let view = cx.map_view();
     Ok(match request {
-        MapRequest::Conflicts => MapReply::Conflicts(conflicts(parts, &view)),
-        MapRequest::Quarantine => MapReply::Quarantine(quarantine(parts, &view)),
-        MapRequest::Pending => MapReply::Pending(pending(parts, &view)),
+        MapRequest::Conflicts => MapReply::Conflicts(conflicts(cx, &view)),
+        MapRequest::Quarantine => MapReply::Quarantine(quarantine(cx, &view)),
+        MapRequest::Pending => MapReply::Pending(pending(cx, &view)),
         MapRequest::Settle { record, field, by, stamp } => {
             let key = find(&view, &record)?;
             let conflict = view.conflicts().find(|c| c.key == key && spelt(c) == field);
@@ -38,23 +38,23 @@ pub(crate) async fn handle(parts: &Parts, request: MapRequest) -> Result<MapRepl
             })?;
             let to = Some((by, Stamp::from_u64(stamp)));
             let edit = Edit::Settle { key, field: conflict.field, to };
-            parts.map.edit([edit]).map_err(|e| of_map(&e))?;
+            cx.map.edit([edit]).map_err(|e| of_map(&e))?;
             settled(record, format!("its {} is settled", conflict.field_name()))
         }
-        MapRequest::Rename { record, name } => rename(parts, &view, record, &name).await?,
+        MapRequest::Rename { record, name } => rename(cx, &view, record, &name).await?,
         MapRequest::Admit { record } => {
             let key = find(&view, &record)?;
-            parts.map.admit_quarantined(&key).map_err(|e| of_map(&e))?;
-            parts.wake.for_all();
+            cx.map.admit_quarantined(&key).map_err(|e| of_map(&e))?;
+            cx.wake.for_all();
             settled(record, "it is in the map".to_owned())
         }
         MapRequest::Drop { record } => {
             let key = find(&view, &record)?;
-            parts.map.drop_quarantined(&key).map_err(|e| of_map(&e))?;
+            cx.map.drop_quarantined(&key).map_err(|e| of_map(&e))?;
             settled(record, "it is deleted everywhere".to_owned())
         }
         MapRequest::DropPending { number } => {
-            parts.map.remove_pending(number).map_err(|e| of_map(&e))?;
+            cx.map.remove_pending(number).map_err(|e| of_map(&e))?;
             settled(number.to_string(), "the edit is forgotten".to_owned())
         }
     })
@@ -65,7 +65,7 @@ const fn settled(record: String, text: String) -> MapReply {
 }
 
 async fn rename(
-    parts: &Parts,
+    cx: &Context,
     view: &MapView,
     record: String,
     name: &Name,
@@ -76,13 +76,13 @@ async fn rename(
             let listed = VolumeSpec::id_of(&key).and_then(|id| view.volume(&id));
             let listed = listed.ok_or_else(|| unknown(&record))?;
             let wanted = VolumeSpec { name: name.clone(), ..listed.spec.clone() };
-            pending_edits::amend(parts, listed.spec.id, Amendment::to(listed, &wanted)).await?
+            pending_edits::amend(cx, listed.spec.id, Amendment::to(listed, &wanted)).await?
         }
         Kind::SERVICE => {
             let listed = ServiceSpec::id_of(&key).and_then(|id| view.service(&id));
             let listed = listed.ok_or_else(|| unknown(&record))?;
             let wanted = ServiceSpec { name: name.clone(), ..listed.spec.clone() };
-            pending_edits::amend_service(parts, &wanted, Amendment::to(listed, &wanted)).await?
+            pending_edits::amend_service(cx, &wanted, Amendment::to(listed, &wanted)).await?
         }
         _ => {
             let text = format!("{record} has no name that can be changed here");
@@ -100,7 +100,7 @@ async fn rename(
 }
 
 /// What needs a person by the map's own account, for the status.
-pub(crate) fn attention(parts: &Parts, view: &MapView) -> Vec<Attention> {
+pub(crate) fn attention(cx: &Context, view: &MapView) -> Vec<Attention> {
     let mut found = Vec::new();
     let mut say =
         |texts: Vec<(Severity, String, String)>, list: &str| {
@@ -114,7 +114,7 @@ pub(crate) fn attention(parts: &Parts, view: &MapView) -> Vec<Attention> {
                 found.push(Attention { severity: Severity::Warning, text, command });
             }
         };
-    let list = conflicts(parts, view);
+    let list = conflicts(cx, view);
     let warning = |text: String, command: String| (Severity::Warning, text, command);
     let alarm = |text| (Severity::Critical, text, "flocker conflict ls".to_owned());
     say(list.alarms.into_iter().map(alarm).collect(), "flocker conflict ls");
@@ -147,7 +147,7 @@ pub(crate) fn attention(parts: &Parts, view: &MapView) -> Vec<Attention> {
         );
         warning(text, format!("flocker quarantine admit {}", it.record))
     };
-    let records = quarantine(parts, view).records;
+    let records = quarantine(cx, view).records;
     let volumes = records.into_iter().filter(|it| !it.record.starts_with("placement/"));
     say(volumes.map(late).collect(), "flocker quarantine ls");
     let edit = |it: PendingEdit| {
@@ -159,15 +159,15 @@ pub(crate) fn attention(parts: &Parts, view: &MapView) -> Vec<Attention> {
         };
         warning(text, format!("flocker pending drop {}", it.number))
     };
-    say(pending(parts, view).edits.into_iter().map(edit).collect(), "flocker pending ls");
+    say(pending(cx, view).edits.into_iter().map(edit).collect(), "flocker pending ls");
     found
 }
 
-fn conflicts(parts: &Parts, view: &MapView) -> ConflictList {
+fn conflicts(cx: &Context, view: &MapView) -> ConflictList {
     let value = |(number, it): (u32, &flocker_gossip::map::conflict::Contender)| FieldValue {
         number,
         text: it.text.clone(),
-        node: parts.name_of(it.by),
+        node: cx.name_of(it.by),
         store: it.by,
         at: it.at.wall(),
         stamp: it.at.as_u64(),
@@ -192,13 +192,13 @@ fn conflicts(parts: &Parts, view: &MapView) -> ConflictList {
     }
 }
 
-fn quarantine(parts: &Parts, view: &MapView) -> QuarantineList {
+fn quarantine(cx: &Context, view: &MapView) -> QuarantineList {
     let record = |(key, it): (&RecordKey, &std::sync::Arc<_>)| {
         let it: &flocker_gossip::map::quarantine::Quarantined = it;
         QuarantinedRecord {
             record: by_id(key),
             name: it.name.clone(),
-            from: parts.name_of(it.from),
+            from: cx.name_of(it.from),
             came: it.at,
             written: it.written.map(|stamp: Stamp| -> WallTime { stamp.wall() }),
         }
@@ -206,16 +206,16 @@ fn quarantine(parts: &Parts, view: &MapView) -> QuarantineList {
     QuarantineList { records: view.quarantined().map(record).collect() }
 }
 
-fn pending(parts: &Parts, view: &MapView) -> PendingList {
+fn pending(cx: &Context, view: &MapView) -> PendingList {
     let edit = |(number, it): (u64, &std::sync::Arc<_>)| {
         let it: &flocker_gossip::map::pending::Pending = it;
-        let master: Option<StoreId> = pending_edits::volume_of(parts, &it.amendment)
-            .and_then(|volume| pending_edits::master_of(parts, volume));
+        let master: Option<StoreId> = pending_edits::volume_of(cx, &it.amendment)
+            .and_then(|volume| pending_edits::master_of(cx, volume));
         PendingEdit {
             number,
             record: called(view, it.amendment.key()),
             change: it.amendment.describe(),
-            master: master.map(|store| parts.name_of(store)),
+            master: master.map(|store| cx.name_of(store)),
             made: it.made,
             refused: it.refused.clone(),
         }

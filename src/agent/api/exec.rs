@@ -9,7 +9,7 @@ use flocker_gossip::model::ServiceSpec;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_service};
 use crate::agent::service::stateless;
 use crate::agent::state;
@@ -36,17 +36,17 @@ const MOVED_WITHIN: Duration = Duration::from_secs(10);
 const AGAIN: Duration = Duration::from_secs(2);
 
 /// Attaches somebody to a service, wherever that is.
-pub(super) async fn run(parts: &Arc<Parts>, request: AttachRequest, mut stream: Box<dyn Duplex>) {
-    let begun = find_service(parts, &request.service).and_then(|spec| match &request.node {
-        Some(node) => named(parts, node).map(|node| (spec, Some(node))),
+pub(super) async fn run(cx: &Arc<Context>, request: AttachRequest, mut stream: Box<dyn Duplex>) {
+    let begun = find_service(cx, &request.service).and_then(|spec| match &request.node {
+        Some(node) => named(cx, node).map(|node| (spec, Some(node))),
         None => Ok((spec, None)),
     });
     let refused = match (begun, request.to) {
         (Ok((spec, node)), AttachTo::Log(query)) => {
-            return deliver(stream, |said| logs(parts, spec, node, query, said)).await;
+            return deliver(stream, |said| logs(cx, spec, node, query, said)).await;
         }
         (Ok((spec, node)), AttachTo::Command(order)) => {
-            match command(parts, &spec, node, order, &mut stream).await {
+            match command(cx, &spec, node, order, &mut stream).await {
                 Ok(()) => return,
                 Err(error) => error,
             }
@@ -84,8 +84,8 @@ pub(crate) async fn serve(engine: &dyn Engine, mut stream: impl Duplex) {
     }
 }
 
-fn named(parts: &Parts, name: &Name) -> Result<StoreId, ApiError> {
-    let view = parts.map_view();
+fn named(cx: &Context, name: &Name) -> Result<StoreId, ApiError> {
+    let view = cx.map_view();
     let node = view.node_named(name).map(|listed| listed.spec.store);
     node.ok_or_else(|| {
         ApiError::not_found(format!("there is no node {name}")).hint("list them: flocker node ls")
@@ -109,23 +109,23 @@ fn instance_on(node: StoreId, spec: &ServiceSpec) -> Option<ServiceId> {
 }
 
 /// Where the service is, or was last.
-fn place_of(parts: &Parts, spec: &ServiceSpec) -> Option<StoreId> {
+fn place_of(cx: &Context, spec: &ServiceSpec) -> Option<StoreId> {
     match spec.volume_id() {
-        Some(volume) => master_of(parts, volume),
-        None => stateless::nodes_of(parts, spec.id).first().copied(),
+        Some(volume) => master_of(cx, volume),
+        None => stateless::nodes_of(cx, spec.id).first().copied(),
     }
 }
 
 /// Opens a stream to a node and asks for this.
 async fn ask(
-    parts: &Parts,
+    cx: &Context,
     node: StoreId,
     spec: &ServiceSpec,
     to: AttachTo,
 ) -> Result<impl Duplex + use<>, ApiError> {
     let (service, instance) = (spec.id, instance_on(node, spec));
     let opened = async {
-        let mut stream = parts.streams.attach(node).await?;
+        let mut stream = cx.dialer.attach(node).await?;
         let request = serde_json::to_vec(&PeerRequest { service, instance, to })?;
         let sent = flocker_quic::frame::write_frame(&mut stream, &request).await;
         sent.map_err(std::io::Error::other)?;
@@ -133,7 +133,7 @@ async fn ask(
     };
     let opened = tokio::time::timeout(OPEN_WITHIN, opened).await;
     opened.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
-        let text = format!("node {} cannot be reached: {error}", parts.name_of(node));
+        let text = format!("node {} cannot be reached: {error}", cx.name_of(node));
         ApiError::internal(text).hint("see which nodes live: flocker status")
     })
 }
@@ -172,13 +172,13 @@ async fn until_gone(reader: &mut (impl AsyncRead + Unpin)) {
 
 /// Sends a service's log from where the service is, and goes after it if the log is followed.
 async fn logs(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     spec: ServiceSpec,
     only: Option<StoreId>,
     mut query: LogQuery,
     said: mpsc::Sender<Said>,
 ) -> Result<(), ApiError> {
-    let place = || only.or_else(|| place_of(parts, &spec));
+    let place = || only.or_else(|| place_of(cx, &spec));
     let mut node = place().ok_or_else(|| {
         ApiError::new(ErrorCode::Fenced, "the service has not run anywhere yet")
             .hint(format!("see what it waits for: flocker service show {}", spec.name))
@@ -189,17 +189,17 @@ async fn logs(
         let moved = async {
             loop {
                 tokio::time::sleep(LOOK_EVERY).await;
-                if let Some(now) = place().filter(|now| *now != node && parts.lives(*now)) {
+                if let Some(now) = place().filter(|now| *now != node && cx.is_live(*now)) {
                     return now;
                 }
             }
         };
         let sending = async {
-            let sent = log_of(parts, node, &spec, query, &said).await;
+            let sent = log_of(cx, node, &spec, query, &said).await;
             match sent {
                 Err(error) if query.follow => {
                     if !is_lost {
-                        note(format!("nothing more comes from {}: {error}", parts.name_of(node)))
+                        note(format!("nothing more comes from {}: {error}", cx.name_of(node)))
                             .await;
                     }
                     tokio::time::sleep(AGAIN).await;
@@ -214,7 +214,7 @@ async fn logs(
                 None => (is_lost, query.tail, query.since) = (true, Some(0), None),
             },
             now = moved, if query.follow => {
-                note(format!("{} is on {} now", spec.name, parts.name_of(now))).await;
+                note(format!("{} is on {} now", spec.name, cx.name_of(now))).await;
                 (node, is_lost) = (now, false);
                 (query.tail, query.since) = (None, Some(MOVED_WITHIN));
             }
@@ -224,17 +224,17 @@ async fn logs(
 
 /// Sends the log that a node has.
 async fn log_of(
-    parts: &Parts,
+    cx: &Context,
     node: StoreId,
     spec: &ServiceSpec,
     query: LogQuery,
     said: &mpsc::Sender<Said>,
 ) -> Result<(), ApiError> {
-    if node == parts.me {
-        let service = id_there(&*parts.engine, spec.id, instance_on(node, spec)).await;
-        return own_log(&*parts.engine, service, query, said).await;
+    if node == cx.me {
+        let service = id_there(&*cx.engine, spec.id, instance_on(node, spec)).await;
+        return own_log(&*cx.engine, service, query, said).await;
     }
-    let mut stream = ask(parts, node, spec, AttachTo::Log(query)).await?;
+    let mut stream = ask(cx, node, spec, AttachTo::Log(query)).await?;
     loop {
         match hear::<Said>(&mut stream).await {
             Ok(Some(Said::Ended(_))) => return Ok(()),
@@ -269,7 +269,7 @@ async fn own_log(
 
 /// Runs a command beside the service, and carries its words here if that is elsewhere.
 async fn command(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     spec: &ServiceSpec,
     node: Option<StoreId>,
     order: Order,
@@ -282,17 +282,17 @@ async fn command(
     }
     let node = match (node, spec.volume_id()) {
         (Some(node), _) => node,
-        (None, Some(volume)) => lookup::master(parts, volume)?,
-        (None, None) => place_of(parts, spec).ok_or_else(|| {
+        (None, Some(volume)) => lookup::master(cx, volume)?,
+        (None, None) => place_of(cx, spec).ok_or_else(|| {
             ApiError::new(ErrorCode::Fenced, format!("service {} runs nowhere", spec.name))
                 .hint(format!("see what it waits for: flocker service show {}", spec.name))
         })?,
     };
-    if node == parts.me {
-        let service = id_there(&*parts.engine, spec.id, None).await;
-        return own_command(&*parts.engine, service, &order, stream).await;
+    if node == cx.me {
+        let service = id_there(&*cx.engine, spec.id, None).await;
+        return own_command(&*cx.engine, service, &order, stream).await;
     }
-    let peer = ask(parts, node, spec, AttachTo::Command(order)).await?;
+    let peer = ask(cx, node, spec, AttachTo::Command(order)).await?;
     let ((mut from_peer, mut to_peer), (mut from_here, mut to_here)) =
         (tokio::io::split(peer), tokio::io::split(stream));
     let answer = async {

@@ -12,8 +12,8 @@ use flocker_gossip::model::{LabelKey, NodeSpec, Placement, Removal, VolumeSpec, 
 
 use super::AgentOperations;
 use super::id_prefix::by_id;
-use crate::agent::context::Parts;
-use crate::agent::context::lookup::member;
+use crate::agent::context::Context;
+use crate::agent::context::lookup::require_member;
 use crate::api::{
     ApiError, ErrorCode, NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList,
     NodeOperations, NodeRemove, NodeRemoved, NodeState, NodeVolume,
@@ -22,21 +22,20 @@ use crate::api::{
 #[async_trait]
 impl NodeOperations for AgentOperations {
     async fn nodes(&self) -> Result<NodeList, ApiError> {
-        let parts = &self.parts;
-        let mut nodes: Vec<NodeInfo> =
-            parts.map_view().nodes().map(|n| info(parts, &n.spec)).collect();
+        let cx = &self.cx;
+        let mut nodes: Vec<NodeInfo> = cx.map_view().nodes().map(|n| info(cx, &n.spec)).collect();
         nodes.sort_by(|a, b| (&a.region, &a.name, a.store).cmp(&(&b.region, &b.name, b.store)));
-        Ok(NodeList { viewed_from: parts.name.clone(), nodes })
+        Ok(NodeList { viewed_from: cx.name.clone(), nodes })
     }
 
     async fn node(&self, node: String) -> Result<NodeDetails, ApiError> {
-        let parts = &self.parts;
-        let view = parts.map_view();
+        let cx = &self.cx;
+        let view = cx.map_view();
         let spec = find(&view, &node)?;
         let volumes = volumes_of(&view, spec.store);
-        let outcome = removal(parts, &view, &spec);
+        let outcome = removal(cx, &view, &spec);
         Ok(NodeDetails {
-            node: info(parts, &spec),
+            node: info(cx, &spec),
             volumes,
             removal_needs_force: outcome.needs_force,
             removal_means: outcome.means,
@@ -44,33 +43,33 @@ impl NodeOperations for AgentOperations {
     }
 
     async fn remove_node(&self, request: NodeRemove) -> Result<NodeRemoved, ApiError> {
-        let parts = &self.parts;
-        member(parts)?;
-        let view = parts.map_view();
+        let cx = &self.cx;
+        require_member(cx)?;
+        let view = cx.map_view();
         let spec = find(&view, &request.node)?;
         let NodeSpec { store, name, removed, .. } = spec.clone();
         if removed {
             return Ok(NodeRemoved { node: name, store, means: Vec::new() });
         }
-        if store == parts.me {
+        if store == cx.me {
             let text = format!("{name} is this node, and its peers would not hear of it from here");
             return Err(ApiError::new(ErrorCode::Usage, text).hint("run this on another node"));
         }
-        let outcome = removal(parts, &view, &spec);
+        let outcome = removal(cx, &view, &spec);
         if !outcome.needs_force.is_empty() && !request.force {
             let text = format!("{name} was not removed: {}", outcome.needs_force.join("; "));
             return Err(ApiError::new(ErrorCode::NotPermitted, text)
                 .hint("settle that first, or add --force"));
         }
-        let mark = Removal { at: parts.clock.wall(), by: parts.me };
-        edit(parts, vec![Edit::ChangeNode(store, NodeChange::Remove(mark))])?;
+        let mark = Removal { at: cx.clock.wall(), by: cx.me };
+        edit(cx, vec![Edit::ChangeNode(store, NodeChange::Remove(mark))])?;
         tracing::warn!(%store, %name, force = request.force, "a node was removed from the cluster");
         Ok(NodeRemoved { node: name, store, means: outcome.means })
     }
 
     async fn label_node(&self, request: NodeLabel) -> Result<NodeLabelled, ApiError> {
-        let parts = &self.parts;
-        member(parts)?;
+        let cx = &self.cx;
+        require_member(cx)?;
         let usage = |text: String| ApiError::new(ErrorCode::Usage, text);
         let mut labels = BTreeMap::new();
         for (key, value) in request.labels {
@@ -80,19 +79,19 @@ impl NodeOperations for AgentOperations {
             }
             labels.insert(key, value);
         }
-        let spec = find(&parts.map_view(), &request.node)?;
+        let spec = find(&cx.map_view(), &request.node)?;
         if spec.removed {
             return Err(usage(format!("{} was removed from the cluster", spec.name)));
         }
-        edit(parts, vec![Edit::ChangeNode(spec.store, NodeChange::Label(labels))])?;
-        let after = parts.map_view();
+        edit(cx, vec![Edit::ChangeNode(spec.store, NodeChange::Label(labels))])?;
+        let after = cx.map_view();
         let labels = after.node(&spec.store).map(|n| shown_labels(&n.spec)).unwrap_or_default();
         Ok(NodeLabelled { node: spec.name, labels })
     }
 }
 
-fn edit(parts: &Parts, edits: Vec<Edit>) -> Result<(), ApiError> {
-    parts.map.edit(edits).map_err(|e| match e {
+fn edit(cx: &Context, edits: Vec<Edit>) -> Result<(), ApiError> {
+    cx.map.edit(edits).map_err(|e| match e {
         MapError::TooManyLabels { .. } | MapError::TooLarge { .. } => {
             ApiError::new(ErrorCode::Usage, e.to_string()).hint("take some away: 'NAME-'")
         }
@@ -115,11 +114,11 @@ fn shown_labels(spec: &NodeSpec) -> BTreeMap<String, String> {
     spec.labels.iter().map(|(k, v)| (k.to_string(), v.clone())).collect()
 }
 
-fn info(parts: &Parts, spec: &NodeSpec) -> NodeInfo {
-    let members = parts.members.borrow();
+fn info(cx: &Context, spec: &NodeSpec) -> NodeInfo {
+    let members = cx.members.borrow();
     let member = members.nodes.get(&spec.store).filter(|_| !spec.removed);
-    let is_self = spec.store == parts.me;
-    let now = parts.clock.wall();
+    let is_self = spec.store == cx.me;
+    let now = cx.clock.wall();
     let state = match member.map(|m| m.liveness) {
         _ if spec.removed => NodeState::Removed,
         _ if is_self => NodeState::Live,
@@ -129,7 +128,7 @@ fn info(parts: &Parts, spec: &NodeSpec) -> NodeInfo {
         None => NodeState::Unknown,
     };
     let since_removal = spec.removal.map(|r| millis(now.saturating_since(r.at)));
-    let since = member.map(|m| millis(parts.now().saturating_since(m.since)));
+    let since = member.map(|m| millis(cx.now().saturating_since(m.since)));
     NodeInfo {
         store: spec.store,
         name: spec.name.clone(),
@@ -144,14 +143,14 @@ fn info(parts: &Parts, spec: &NodeSpec) -> NodeInfo {
         http: member.and_then(|m| m.facts.http),
         storage: member.and_then(|m| m.facts.storage.clone()),
         is_self,
-        rtt_ms: parts.control_rtt(spec.store).filter(|_| !spec.removed).map(millis),
+        rtt_ms: cx.control_rtt(spec.store).filter(|_| !spec.removed).map(millis),
         labels: shown_labels(spec),
         joined: spec.origin.map(|origin| NodeJoined {
             ms_ago: millis(now.saturating_since(origin.at)),
-            by: parts.name_of(origin.by),
+            by: cx.name_of(origin.by),
             token: origin.token,
         }),
-        removed_by: spec.removal.map(|r| parts.name_of(r.by)),
+        removed_by: spec.removal.map(|r| cx.name_of(r.by)),
     }
 }
 
@@ -198,17 +197,17 @@ struct Outcome {
     means: Vec<String>,
 }
 
-fn removal(parts: &Parts, view: &MapView, spec: &NodeSpec) -> Outcome {
+fn removal(cx: &Context, view: &MapView, spec: &NodeSpec) -> Outcome {
     if spec.removed {
         return Outcome::default();
     }
     let lives = |store: StoreId| {
         store != spec.store
-            && parts.lives(store)
+            && cx.is_live(store)
             && !view.node(&store).is_some_and(|n| n.spec.removed)
     };
     let volumes = view.volumes().map(|v| (&v.spec, view.placement(&v.spec.id).map(|p| &**p)));
-    outcome(spec, parts.lives(spec.store), volumes, lives)
+    outcome(spec, cx.is_live(spec.store), volumes, lives)
 }
 
 fn outcome<'a>(

@@ -14,8 +14,8 @@ use tokio::task::JoinSet;
 
 use super::conflicts;
 use super::status::Sources;
-use crate::agent::context::rpc_client::ask;
-use crate::agent::context::{Parts, lookup};
+use crate::agent::context::rpc_client::call_peer;
+use crate::agent::context::{Context, lookup};
 use crate::agent::rpc::{CopyReport, InstanceReport, ReplicaReport, Reply, Report, Request};
 use crate::api::{Liveness, NodeStatus, OperationStatus};
 
@@ -29,33 +29,33 @@ const PAGE: usize = 1_000;
 /// Most bytes of one, so that it fits into an answer.
 const PAGE_BYTES: usize = 768 * 1024;
 /// Most services of which a report says why they don't run, and the characters of each reason.
-const MOST_FAILING: usize = 100;
-const MOST_REASON: usize = 400;
+const MAX_FAILING: usize = 100;
+const MAX_REASON: usize = 400;
 /// Most branches of one volume that a report names.
 const MAX_BRANCHES: usize = 256;
 
 /// What this node holds and runs.
-async fn own_report(parts: &Arc<Parts>) -> Report {
-    let mut report = own_page(parts, None).await;
+async fn own_report(cx: &Arc<Context>) -> Report {
+    let mut report = own_page(cx, None).await;
     while let Some(after) = report.more_after {
-        add(&mut report, own_page(parts, Some(after)).await);
+        add(&mut report, own_page(cx, Some(after)).await);
     }
     report
 }
 
 /// A page of it: from the volume after this one on, as much as fits into an answer.
-pub(crate) async fn own_page(parts: &Arc<Parts>, after: Option<VolumeId>) -> Report {
-    let view = parts.map_view();
-    let progress = Arc::clone(&parts.replicator.progress().borrow());
+pub(crate) async fn own_page(cx: &Arc<Context>, after: Option<VolumeId>) -> Report {
+    let view = cx.map_view();
+    let progress = Arc::clone(&cx.replicator.progress().borrow());
     let volumes = view.volumes().map(|v| v.spec.id).filter(|id| after.is_none_or(|at| *id > at));
     let mut copies: Vec<CopyReport> =
-        volumes.filter_map(|id| copy_report(parts, id, &progress)).take(PAGE + 1).collect();
+        volumes.filter_map(|id| copy_report(cx, id, &progress)).take(PAGE + 1).collect();
     let mut more_after = None;
     if copies.len() > PAGE {
         copies.truncate(PAGE);
         more_after = copies.last().map(|copy| copy.volume);
     }
-    add_branches(parts, &mut copies).await;
+    add_branches(cx, &mut copies).await;
     while copies.len() > 1 && serde_json::to_vec(&copies).is_ok_and(|b| b.len() > PAGE_BYTES) {
         copies.truncate(copies.len() / 2);
         more_after = copies.last().map(|copy| copy.volume);
@@ -63,8 +63,8 @@ pub(crate) async fn own_page(parts: &Arc<Parts>, after: Option<VolumeId>) -> Rep
     let is_here =
         |id: VolumeId| after.is_none_or(|at| id > at) && more_after.is_none_or(|end| id <= end);
     // All in the first page: they are of no volume.
-    let spread = if after.is_none() { parts.spread.reports() } else { Vec::new() };
-    let instances = locked(&parts.instances)
+    let spread = if after.is_none() { cx.stateless.reports() } else { Vec::new() };
+    let instances = locked(&cx.instances)
         .iter()
         .filter(|i| is_here(i.volume))
         .map(|i| InstanceReport {
@@ -72,9 +72,9 @@ pub(crate) async fn own_page(parts: &Arc<Parts>, after: Option<VolumeId>) -> Rep
             pid: i.pid,
             address: i.address,
             epoch: i.epoch,
-            ready: parts.ready.has(i.service, i.epoch),
-            frozen: i.frozen && parts.holds(i.volume).is_none(),
-            held: parts.hands.grips(i.volume),
+            ready: cx.readiness.has(i.service, i.epoch),
+            frozen: i.frozen && cx.holds(i.volume).is_none(),
+            held: cx.locks.is_paused(i.volume),
             unhealthy: i.unhealthy,
         })
         .chain(spread)
@@ -82,37 +82,37 @@ pub(crate) async fn own_page(parts: &Arc<Parts>, after: Option<VolumeId>) -> Rep
     Report {
         copies,
         instances,
-        disk_full: !parts.map.has_room(),
-        closed_ports: parts.routing.closed.list(),
-        closed_links: parts.routing.closed.links(),
-        closed_names: locked(&parts.routing.certificates).trouble(&parts.map_view()),
-        failing: if after.is_none() { failing(parts) } else { BTreeMap::new() },
-        docker_lost: parts.containers.lost(),
-        storage_trouble: parts.fitness.complaint(),
-        condemned: parts.leases.is_condemned(),
+        disk_full: !cx.map.has_room(),
+        closed_ports: cx.ingress.closed.list(),
+        closed_links: cx.ingress.closed.links(),
+        closed_names: locked(&cx.ingress.certificates).trouble(&cx.map_view()),
+        failing: if after.is_none() { failing(cx) } else { BTreeMap::new() },
+        docker_lost: cx.docker.lost(),
+        storage_trouble: cx.health.complaint(),
+        condemned: cx.leases.is_condemned(),
         more_after,
     }
 }
 
 /// Why services that are to run here do not.
-fn failing(parts: &Parts) -> BTreeMap<ServiceId, String> {
-    let view = parts.map_view();
-    let serving = parts.spread.serving();
+fn failing(cx: &Context) -> BTreeMap<ServiceId, String> {
+    let view = cx.map_view();
+    let serving = cx.stateless.serving();
     let fails = |service: &ServiceId| {
         let Some(spec) = view.service(service).map(|listed| &listed.spec) else { return false };
         let is_due = match spec.volume_id() {
             Some(volume) => {
-                let runs = parts.instance_of(volume);
-                parts.holds(volume).is_some()
-                    && !runs.is_some_and(|it| parts.ready.has(it.service, it.epoch))
+                let runs = cx.instance_of(volume);
+                cx.holds(volume).is_some()
+                    && !runs.is_some_and(|it| cx.readiness.has(it.service, it.epoch))
             }
-            None => parts.spread.wants(*service) && !serving.contains(service),
+            None => cx.stateless.wants(*service) && !serving.contains(service),
         };
         is_due && !spec.stopped
     };
-    let failures = parts.events.newest_failures().into_iter().filter(|(service, _)| fails(service));
-    let shorten = |text: String| text.chars().take(MOST_REASON).collect();
-    failures.take(MOST_FAILING).map(|(service, why)| (service, shorten(why))).collect()
+    let failures = cx.events.newest_failures().into_iter().filter(|(service, _)| fails(service));
+    let shorten = |text: String| text.chars().take(MAX_REASON).collect();
+    failures.take(MAX_FAILING).map(|(service, why)| (service, shorten(why))).collect()
 }
 
 /// Puts the next page behind what is there.
@@ -124,18 +124,18 @@ fn add(report: &mut Report, next: Report) {
 }
 
 fn copy_report(
-    parts: &Parts,
+    cx: &Context,
     volume: VolumeId,
     progress: &BTreeMap<VolumeId, VolumeProgress>,
 ) -> Option<CopyReport> {
-    let lease = parts.lease(volume);
+    let lease = cx.lease(volume);
     let held = lease.as_ref().and_then(|l| l.held);
-    let head = parts.replicator.head(volume);
-    let signals = parts.board().of(volume);
+    let head = cx.replicator.head(volume);
+    let signals = cx.elections().of(volume);
     if head.is_none() && held.is_none() && signals.needs_decision.is_none() {
         return None;
     }
-    let now = parts.now();
+    let now = cx.now();
     let replicas = progress.get(&volume).filter(|_| held.is_some()).map_or_else(Vec::new, |p| {
         p.replicas
             .iter()
@@ -155,13 +155,13 @@ fn copy_report(
         replicas,
         branches: Vec::new(),
         needs_decision: signals.needs_decision,
-        damage: parts.checks.damage(volume),
+        damage: cx.verification.damage(volume),
         snapshot_error: progress.get(&volume).and_then(|p| p.snapshot_error.clone()),
     })
 }
 
-async fn add_branches(parts: &Arc<Parts>, copies: &mut [CopyReport]) {
-    let backend = Arc::clone(&parts.backend);
+async fn add_branches(cx: &Arc<Context>, copies: &mut [CopyReport]) {
+    let backend = Arc::clone(&cx.backend);
     let volumes: Vec<_> = copies.iter().filter(|c| c.head.is_some()).map(|c| c.volume).collect();
     let read = tokio::task::spawn_blocking(move || {
         let list = |volume: VolumeId| {
@@ -192,51 +192,51 @@ async fn add_branches(parts: &Arc<Parts>, copies: &mut [CopyReport]) {
 }
 
 /// All that a status is made of, within its deadline.
-pub(crate) async fn gather(parts: &Arc<Parts>) -> Sources {
-    let view = parts.map_view();
-    let mut reports = peer_reports(parts).await;
-    reports.insert(parts.me, own_report(parts).await);
-    let operations = parts
-        .hands
+pub(crate) async fn gather(cx: &Arc<Context>) -> Sources {
+    let view = cx.map_view();
+    let mut reports = peer_reports(cx).await;
+    reports.insert(cx.me, own_report(cx).await);
+    let operations = cx
+        .locks
         .all()
         .into_iter()
         .map(|o| OperationStatus {
             id: o.number.to_string(),
             text: o.text,
             step: o.step,
-            elapsed_ms: millis(parts.now() - o.began),
+            elapsed_ms: millis(cx.now() - o.began),
         })
         .collect();
     Sources {
-        me: parts.me,
-        at: parts.clock.wall(),
-        cluster: parts.cluster,
-        nodes: nodes(parts),
+        me: cx.me,
+        at: cx.clock.wall(),
+        cluster: cx.cluster,
+        nodes: nodes(cx),
         volumes: view
             .volumes()
             .filter(|v| v.spec.policy.trash.is_none())
-            .map(|v| (v.spec.clone(), parts.placement(v.spec.id)))
+            .map(|v| (v.spec.clone(), cx.placement(v.spec.id)))
             .collect(),
-        trash: lookup::listed(&view),
+        trash: lookup::trashed_volumes(&view),
         services: view.services().map(|s| s.spec.clone()).collect(),
         routes: view.routes().map(|r| r.spec.clone()).collect(),
-        conflicts: conflicts::attention(parts, &view),
-        certificate: parts.certificate.attention(),
+        conflicts: conflicts::attention(cx, &view),
+        certificate: cx.certificate.attention(),
         reports,
         operations,
     }
 }
 
-async fn peer_reports(parts: &Arc<Parts>) -> BTreeMap<StoreId, Report> {
-    let mut waiting = parts.live_peers().into_iter();
+async fn peer_reports(cx: &Arc<Context>) -> BTreeMap<StoreId, Report> {
+    let mut waiting = cx.live_peers().into_iter();
     let mut asked = JoinSet::new();
     let mut reports = BTreeMap::new();
     loop {
         while asked.len() < ASKED_AT_ONCE
             && let Some(peer) = waiting.next()
         {
-            let parts = Arc::clone(parts);
-            asked.spawn(async move { (peer, report_of(&parts, peer).await) });
+            let cx = Arc::clone(cx);
+            asked.spawn(async move { (peer, report_of(&cx, peer).await) });
         }
         match asked.join_next().await {
             None => return reports,
@@ -247,9 +247,9 @@ async fn peer_reports(parts: &Arc<Parts>) -> BTreeMap<StoreId, Report> {
 }
 
 /// What a peer reports, as much of it as comes in time.
-async fn report_of(parts: &Parts, peer: StoreId) -> Option<Report> {
-    let began = parts.now();
-    let within = REPORT_DEADLINE + parts.control_rtt(peer).unwrap_or_default() * 2;
+async fn report_of(cx: &Context, peer: StoreId) -> Option<Report> {
+    let began = cx.now();
+    let within = REPORT_DEADLINE + cx.control_rtt(peer).unwrap_or_default() * 2;
     let mut whole: Option<Report> = None;
     loop {
         let request = match whole.as_ref().map(|report| report.more_after) {
@@ -257,8 +257,8 @@ async fn report_of(parts: &Parts, peer: StoreId) -> Option<Report> {
             Some(Some(after)) => Request::ReportAfter(after),
             Some(None) => break,
         };
-        let left = within.saturating_sub(parts.now().saturating_since(began));
-        match (ask(parts, peer, &request, left).await, &mut whole) {
+        let left = within.saturating_sub(cx.now().saturating_since(began));
+        match (call_peer(cx, peer, &request, left).await, &mut whole) {
             (Ok(Reply::Report(first)), None) => whole = Some(first),
             (Ok(Reply::Report(next)), Some(report)) => add(report, next),
             (other, _) => {
@@ -273,13 +273,13 @@ async fn report_of(parts: &Parts, peer: StoreId) -> Option<Report> {
     whole
 }
 
-fn nodes(parts: &Parts) -> Vec<NodeStatus> {
-    let members = parts.members.borrow().clone();
-    let view = parts.map_view();
+fn nodes(cx: &Context) -> Vec<NodeStatus> {
+    let members = cx.members.borrow().clone();
+    let view = cx.map_view();
     let mut nodes: BTreeMap<StoreId, NodeStatus> = BTreeMap::new();
     for listed in view.nodes() {
         let spec = &listed.spec;
-        let mut node = blank(parts, spec.store, &spec.name, &spec.region);
+        let mut node = blank(cx, spec.store, &spec.name, &spec.region);
         if spec.removed {
             node.liveness = Liveness::Removed;
         }
@@ -289,8 +289,8 @@ fn nodes(parts: &Parts) -> Vec<NodeStatus> {
     for (store, member) in &members.nodes {
         let node = nodes
             .entry(*store)
-            .or_insert_with(|| blank(parts, *store, &member.facts.name, &member.facts.region));
-        fill(parts, node, member);
+            .or_insert_with(|| blank(cx, *store, &member.facts.name, &member.facts.region));
+        fill(cx, node, member);
     }
     let mut nodes: Vec<NodeStatus> = nodes.into_values().collect();
     nodes.sort_by(|a, b| (&a.region, &a.name).cmp(&(&b.region, &b.name)));
@@ -298,7 +298,7 @@ fn nodes(parts: &Parts) -> Vec<NodeStatus> {
 }
 
 fn blank(
-    parts: &Parts,
+    cx: &Context,
     store: StoreId,
     name: &flocker_base::Name,
     region: &flocker_base::Name,
@@ -308,24 +308,24 @@ fn blank(
         name: name.clone(),
         region: region.clone(),
         witness: false,
-        liveness: if store == parts.me { Liveness::Live } else { Liveness::Unknown },
+        liveness: if store == cx.me { Liveness::Live } else { Liveness::Unknown },
         suspected_for_ms: None,
         control: None,
         data: None,
         http: None,
         version: None,
         storage: None,
-        is_self: store == parts.me,
-        rtt_ms: parts.control_rtt(store).map(millis),
+        is_self: store == cx.me,
+        rtt_ms: cx.control_rtt(store).map(millis),
     }
 }
 
-fn fill(parts: &Parts, node: &mut NodeStatus, member: &Member) {
+fn fill(cx: &Context, node: &mut NodeStatus, member: &Member) {
     if node.liveness != Liveness::Removed {
         let live = node.is_self || member.liveness == membership::Liveness::Live;
         node.liveness = if live { Liveness::Live } else { Liveness::Suspected };
         if !live {
-            node.suspected_for_ms = Some(millis(parts.now().saturating_since(member.since)));
+            node.suspected_for_ms = Some(millis(cx.now().saturating_since(member.since)));
         }
     }
     node.control = Some(member.facts.control);

@@ -11,10 +11,10 @@ use flocker_base::{Name, ServiceId, StoreId};
 use flocker_gossip::model::ServiceSpec;
 use tokio::sync::mpsc;
 
-use crate::agent::context::Parts;
-use crate::agent::context::lookup::{remote_master, still_master};
-use crate::agent::context::rpc_client::{self, ask};
-use crate::agent::rpc::{Reply, Request, Running, Standing};
+use crate::agent::context::Context;
+use crate::agent::context::lookup::{remote_master, require_master};
+use crate::agent::context::rpc_client::{self, call_peer};
+use crate::agent::rpc::{Reply, Request, RunningReport, ServiceReport};
 use crate::agent::service::stateless::{self, Count};
 use crate::agent::state;
 use crate::api::{ApiError, ErrorCode, Progress, StepState};
@@ -29,35 +29,35 @@ const ASKED_AT_ONCE: usize = 200;
 const NAMED: usize = 5;
 
 /// Stops and starts a service that this node leads. It happens soon, in good order.
-pub(crate) fn restart(parts: &Parts, service: ServiceId) -> Result<(), ApiError> {
-    let volume = parts.map_view().service(&service).and_then(|s| s.spec.volume_id());
+pub(crate) fn restart(cx: &Context, service: ServiceId) -> Result<(), ApiError> {
+    let volume = cx.map_view().service(&service).and_then(|s| s.spec.volume_id());
     let volume = volume.ok_or_else(|| ApiError::not_found("the service is gone"))?;
-    still_master(parts, volume)?;
-    parts.ready.restart(service);
-    parts.wake.for_volume(volume);
+    require_master(cx, volume)?;
+    cx.readiness.restart(service);
+    cx.wake.for_volume(volume);
     Ok(())
 }
 
 /// How these services stand here.
-pub(crate) fn own(parts: &Parts, asked: &[ServiceId]) -> Vec<Standing> {
-    let (view, now) = (parts.map_view(), parts.now());
+pub(crate) fn own(cx: &Context, asked: &[ServiceId]) -> Vec<ServiceReport> {
+    let (view, now) = (cx.map_view(), cx.now());
     let instances: HashMap<_, _> =
-        locked(&parts.instances).iter().map(|i| (i.service, i.clone())).collect();
+        locked(&cx.instances).iter().map(|i| (i.service, i.clone())).collect();
     let standing = |service: &ServiceId| {
         let spec = view.service(service).map(|listed| &listed.spec);
-        let runs = instances.get(service).map(|instance| Running {
+        let runs = instances.get(service).map(|instance| RunningReport {
             for_ms: millis(now.saturating_since(instance.started)),
-            ready: parts.ready.has(*service, instance.epoch),
-            current: spec.is_some_and(|spec| parts.is_current(spec)),
+            ready: cx.readiness.has(*service, instance.epoch),
+            current: spec.is_some_and(|spec| cx.is_current(spec)),
         });
-        Standing {
+        ServiceReport {
             service: *service,
             known: spec.is_some(),
             leads: spec
                 .and_then(ServiceSpec::volume_id)
-                .is_some_and(|volume| parts.holds(volume).is_some()),
+                .is_some_and(|volume| cx.holds(volume).is_some()),
             runs,
-            failures: parts.events.failures_of(*service),
+            failures: cx.events.failures_of(*service),
         }
     };
     asked.iter().take(ASKED_AT_ONCE).map(standing).collect()
@@ -65,19 +65,19 @@ pub(crate) fn own(parts: &Parts, asked: &[ServiceId]) -> Vec<Standing> {
 
 /// How these services stand with a node.
 pub(super) async fn with(
-    parts: &Parts,
+    cx: &Context,
     node: StoreId,
     services: &[ServiceId],
-) -> Result<Vec<Standing>, ApiError> {
+) -> Result<Vec<ServiceReport>, ApiError> {
     let mut all = Vec::new();
     for some in services.chunks(ASKED_AT_ONCE) {
-        if node == parts.me {
-            all.extend(own(parts, some));
+        if node == cx.me {
+            all.extend(own(cx, some));
             continue;
         }
-        match ask(parts, node, &Request::Standings(some.to_vec()), ASK_WITHIN).await? {
+        match call_peer(cx, node, &Request::Standings(some.to_vec()), ASK_WITHIN).await? {
             Reply::Standings(standings) => all.extend(standings),
-            other => return Err(rpc_client::nonsense(&other)),
+            other => return Err(rpc_client::unexpected_reply(&other)),
         }
     }
     Ok(all)
@@ -85,22 +85,22 @@ pub(super) async fn with(
 
 /// Waits until each service is as it is wanted, and tells what is waited for whenever that changes.
 pub(super) async fn wait(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     wanted: &[ServiceSpec],
     within: Duration,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<(), ApiError> {
-    let began = parts.now();
+    let began = cx.now();
     let mut left: BTreeMap<ServiceId, (&ServiceSpec, String)> =
         wanted.iter().map(|spec| (spec.id, (spec, String::new()))).collect();
     loop {
-        let elapsed = parts.now().saturating_since(began);
+        let elapsed = cx.now().saturating_since(began);
         let tell = |service: &Name, text: &str, state| {
             let (step, text) = (service.to_string(), text.to_owned());
             // A caller that is slow or gone misses lines.
             drop(progress.try_send(Progress { step, text, state, elapsed_ms: millis(elapsed) }));
         };
-        let reasons = reasons(parts, left.values().map(|(spec, _)| *spec)).await;
+        let reasons = reasons(cx, left.values().map(|(spec, _)| *spec)).await;
         left.retain(|id, (spec, said)| match reasons.get(id) {
             Some(why) => {
                 if said != why {
@@ -140,32 +140,29 @@ fn late<'a>(within: Duration, left: impl Iterator<Item = (&'a Name, &'a str)> + 
 
 /// What each service that is not as it is wanted waits for.
 async fn reasons<'a>(
-    parts: &Parts,
+    cx: &Context,
     wanted: impl Iterator<Item = &'a ServiceSpec>,
 ) -> BTreeMap<ServiceId, String> {
     let mut at: BTreeMap<StoreId, Vec<&'a ServiceSpec>> = BTreeMap::new();
     let mut reasons = BTreeMap::new();
     for spec in wanted {
         let Some(volume) = spec.volume_id() else {
-            let count = stateless::count(
-                parts,
-                spec.id,
-                state::stateless::definition(&parts.map_view(), spec),
-            );
-            let unable = stateless::unable(parts, spec.id);
-            let unable: Vec<Name> = unable.into_iter().map(|node| parts.name_of(node)).collect();
+            let count =
+                stateless::count(cx, spec.id, state::stateless::definition(&cx.map_view(), spec));
+            let unable = stateless::unable(cx, spec.id);
+            let unable: Vec<Name> = unable.into_iter().map(|node| cx.name_of(node)).collect();
             reasons.extend(reason_of_many(spec, count, &unable).map(|why| (spec.id, why)));
             continue;
         };
-        let here = parts.holds(volume).map(|_| parts.me);
-        match here.or_else(|| remote_master(parts, volume)) {
+        let here = cx.holds(volume).map(|_| cx.me);
+        match here.or_else(|| remote_master(cx, volume)) {
             Some(master) => at.entry(master).or_default().push(spec),
             None => drop(reasons.insert(spec.id, "no node leads its volume yet".to_owned())),
         }
     }
     for (node, specs) in at {
         let ids: Vec<ServiceId> = specs.iter().map(|spec| spec.id).collect();
-        let (name, standings) = (parts.name_of(node), with(parts, node, &ids).await);
+        let (name, standings) = (cx.name_of(node), with(cx, node, &ids).await);
         for spec in specs {
             let why = match &standings {
                 Ok(all) => reason(spec, &name, all.iter().find(|it| it.service == spec.id)),
@@ -197,7 +194,7 @@ fn reason_of_many(
 }
 
 /// Why a service is not as it is wanted, as the node that leads its volume sees it.
-fn reason(wanted: &ServiceSpec, node: &Name, standing: Option<&Standing>) -> Option<String> {
+fn reason(wanted: &ServiceSpec, node: &Name, standing: Option<&ServiceReport>) -> Option<String> {
     let Some(standing) = standing.filter(|standing| standing.known) else {
         return Some(format!("{node} has not heard of it yet"));
     };
@@ -206,8 +203,10 @@ fn reason(wanted: &ServiceSpec, node: &Name, standing: Option<&Standing>) -> Opt
         None if wanted.stopped => None,
         Some(_) if wanted.stopped => Some(format!("it is being stopped on {node}")),
         _ if !standing.leads => Some(format!("{node} has no lease of its volume at the moment")),
-        Some(Running { current: false, .. }) => Some(format!("it is to be started anew on {node}")),
-        Some(Running { ready: true, .. }) => None,
+        Some(RunningReport { current: false, .. }) => {
+            Some(format!("it is to be started anew on {node}"))
+        }
+        Some(RunningReport { ready: true, .. }) => None,
         Some(_) => Some(match failure {
             Some(why) => format!("it started on {node} and does not answer yet; before: {why}"),
             None => format!("it started on {node} and does not answer yet"),
@@ -270,14 +269,14 @@ mod tests {
     #[test]
     fn each_reason_to_wait_is_told() {
         let node = Name::new("eu-1").expect("a name");
-        let runs = |ready, current| Some(Running { for_ms: 1, ready, current });
+        let runs = |ready, current| Some(RunningReport { for_ms: 1, ready, current });
         let failure = ServiceFailure {
             at: WallTime::from_millis(1),
             node: node.clone(),
             times: 1,
             text: "no such program".to_owned(),
         };
-        let standing = |leads, runs, failed: bool| Standing {
+        let standing = |leads, runs, failed: bool| ServiceReport {
             service: spec(false).id,
             known: true,
             leads,

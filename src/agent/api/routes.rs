@@ -4,24 +4,24 @@ use flocker_gossip::map::Edit;
 use flocker_gossip::model::{RouteKey, RouteSpec};
 
 use super::secrets;
-use crate::agent::context::Parts;
-use crate::agent::context::lookup::{find_service, member};
+use crate::agent::context::Context;
+use crate::agent::context::lookup::{find_service, require_member};
 use crate::api::{ApiError, ChangeKind, ErrorCode, RouteChanged, RouteRequest};
 use crate::manifest::route;
 
 /// Does what is asked of a route.
-pub(crate) fn handle(parts: &Parts, request: RouteRequest) -> Result<RouteChanged, ApiError> {
-    member(parts)?;
+pub(crate) fn handle(cx: &Context, request: RouteRequest) -> Result<RouteChanged, ApiError> {
+    require_member(cx)?;
     match request {
         RouteRequest::Add { route, service, certificate, told, replace } => {
             let key = parse(&route)?;
             let route = key.to_string();
-            let id = find_service(parts, &service)?.id;
+            let id = find_service(cx, &service)?.id;
             let spec = RouteSpec { key, service: id, certificate, told };
-            let change = add(parts, spec, replace)?;
+            let change = add(cx, spec, replace)?;
             Ok(RouteChanged { route, service: Some(service), change })
         }
-        RouteRequest::Remove { route } => remove(parts, &route),
+        RouteRequest::Remove { route } => remove(cx, &route),
     }
 }
 
@@ -29,14 +29,14 @@ fn parse(text: &str) -> Result<RouteKey, ApiError> {
     route::parse(text).map_err(|it| ApiError::new(ErrorCode::Usage, it.to_string()).hint(it.hint))
 }
 
-fn add(parts: &Parts, new: RouteSpec, replace: bool) -> Result<ChangeKind, ApiError> {
-    let (view, key) = (parts.map_view(), &new.key);
+fn add(cx: &Context, new: RouteSpec, replace: bool) -> Result<ChangeKind, ApiError> {
+    let (view, key) = (cx.map_view(), &new.key);
     let usage = |text: String, hint: &str| Err(ApiError::new(ErrorCode::Usage, text).hint(hint));
     match &new.certificate {
         Some(_) if !route::may_be_tls(key) && !route::is_ssh(key) => {
             return usage(format!("{key} has no use for a certificate"), "leave it out");
         }
-        Some(name) => secrets::check_stored(parts, &view, name, key)?,
+        Some(name) => secrets::check_stored(cx, &view, name, key)?,
         None if route::is_ssh(key) => {
             let text = format!("{key} needs a key that the nodes prove themselves with");
             return usage(text, "name the secret that has one: --ssh-key NAME");
@@ -64,18 +64,18 @@ fn add(parts: &Parts, new: RouteSpec, replace: bool) -> Result<ChangeKind, ApiEr
         }
         Some(_) => ChangeKind::Changed,
     };
-    secrets::write(parts, vec![Edit::PutRoute(new)])?;
+    secrets::write(cx, vec![Edit::PutRoute(new)])?;
     Ok(change)
 }
 
-fn remove(parts: &Parts, text: &str) -> Result<RouteChanged, ApiError> {
-    let (view, key) = (parts.map_view(), parse(text)?);
+fn remove(cx: &Context, text: &str) -> Result<RouteChanged, ApiError> {
+    let (view, key) = (cx.map_view(), parse(text)?);
     let there = view.route(&key).ok_or_else(|| {
         ApiError::not_found(format!("there is no route {key}"))
             .hint("see which there are: flocker route ls")
     })?;
     let service = view.service(&there.spec.service).map(|it| it.spec.name.clone());
     let route = key.to_string();
-    secrets::write(parts, vec![Edit::DeleteRoute(key)])?;
+    secrets::write(cx, vec![Edit::DeleteRoute(key)])?;
     Ok(RouteChanged { route, service, change: ChangeKind::Removed })
 }

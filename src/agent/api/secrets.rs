@@ -10,8 +10,8 @@ use flocker_gossip::map::{Edit, MapView};
 use flocker_gossip::model::{RouteKey, RouteSpec, SecretName, SecretSpec, ServiceSpec};
 use flocker_proxy::{Certificate, SshKey};
 
-use crate::agent::context::Parts;
-use crate::agent::context::lookup::member;
+use crate::agent::context::Context;
+use crate::agent::context::lookup::require_member;
 use crate::api::{
     ApiError, Change, ChangeKind, ChangedRecord, ErrorCode, SecretChanged, SecretList, SecretReply,
     SecretRequest, SecretStatus,
@@ -21,17 +21,17 @@ use crate::manifest::{
 };
 
 /// What is asked about secrets.
-pub(crate) fn handle(parts: &Parts, request: SecretRequest) -> Result<SecretReply, ApiError> {
-    member(parts)?;
-    let view = parts.map_view();
+pub(crate) fn handle(cx: &Context, request: SecretRequest) -> Result<SecretReply, ApiError> {
+    require_member(cx)?;
+    let view = cx.map_view();
     let (name, change) = match request {
-        SecretRequest::List => return Ok(SecretReply::Secrets(list(parts, &view))),
+        SecretRequest::List => return Ok(SecretReply::Secrets(list(cx, &view))),
         SecretRequest::Set { name, value } => {
             for route in ending_tls(&view, &name) {
                 fits(&name, value.bytes(), &route.key)?;
             }
-            let (edit, change) = set(parts, &view, &name, &value)?;
-            write(parts, edit.into_iter().collect())?;
+            let (edit, change) = set(cx, &view, &name, &value)?;
+            write(cx, edit.into_iter().collect())?;
             (name, change)
         }
         SecretRequest::Remove { name } => {
@@ -42,7 +42,7 @@ pub(crate) fn handle(parts: &Parts, request: SecretRequest) -> Result<SecretRepl
                 return Err(ApiError::new(ErrorCode::Busy, text)
                     .hint("remove these first, or deploy them without it"));
             }
-            write(parts, vec![Edit::DeleteSecret(name.clone())])?;
+            write(cx, vec![Edit::DeleteSecret(name.clone())])?;
             (name, ChangeKind::Removed)
         }
     };
@@ -51,15 +51,15 @@ pub(crate) fn handle(parts: &Parts, request: SecretRequest) -> Result<SecretRepl
 }
 
 /// Writes these edits, if there are any.
-pub(crate) fn write(parts: &Parts, edits: Vec<Edit>) -> Result<(), ApiError> {
+pub(crate) fn write(cx: &Context, edits: Vec<Edit>) -> Result<(), ApiError> {
     if !edits.is_empty() {
-        parts.map.edit(edits).map_err(|e| ApiError::internal(e.to_string()))?;
+        cx.map.edit(edits).map_err(|e| ApiError::internal(e.to_string()))?;
     }
     Ok(())
 }
 
-fn list(parts: &Parts, view: &MapView) -> SecretList {
-    let now = parts.clock.wall();
+fn list(cx: &Context, view: &MapView) -> SecretList {
+    let now = cx.clock.wall();
     let status = |spec: &SecretSpec| SecretStatus {
         name: spec.name.clone(),
         changed_ms_ago: millis(now.saturating_since(spec.changed)),
@@ -88,24 +88,24 @@ fn users(view: &MapView, name: &SecretName) -> Vec<String> {
 
 /// The edit that gives a secret this value; none if it has it.
 fn set(
-    parts: &Parts,
+    cx: &Context,
     view: &MapView,
     name: &SecretName,
     value: &SecretValue,
 ) -> Result<(Option<Edit>, ChangeKind), ApiError> {
-    let key = parts.certificate.sealing_key().map_err(no_key)?;
+    let key = cx.certificate.sealing_key().map_err(no_key)?;
     let present = view.secret(name);
     // One that can't be opened any more is replaced like any other.
     let opened = present.and_then(|it| key.open(name, &it.spec.sealed).ok());
     if opened.is_some_and(|opened| *opened == *value.bytes()) {
         return Ok((None, ChangeKind::Unchanged));
     }
-    let sealed = key.seal(name, value.bytes(), parts.random32()).map_err(|error| {
+    let sealed = key.seal(name, value.bytes(), cx.random32()).map_err(|error| {
         ApiError::new(ErrorCode::Usage, format!("secret {name}: {error}"))
             .hint("put what is larger into the service's volume or image")
     })?;
     let change = if present.is_some() { ChangeKind::Changed } else { ChangeKind::Created };
-    let spec = SecretSpec { name: name.clone(), sealed, changed: parts.clock.wall() };
+    let spec = SecretSpec { name: name.clone(), sealed, changed: cx.clock.wall() };
     Ok((Some(Edit::PutSecret(spec)), change))
 }
 
@@ -123,10 +123,10 @@ fn unknown(view: &MapView, name: &SecretName) -> ApiError {
 
 /// What a deployment does to secrets. Its services read none that is nowhere.
 pub(crate) fn deployed(
-    parts: &Parts,
+    cx: &Context,
     deployment: &Deployment,
 ) -> Result<(Vec<Edit>, Vec<Change>), ApiError> {
-    let view = parts.map_view();
+    let view = cx.map_view();
     let (mut edits, mut changes) = (Vec::new(), Vec::new());
     for SecretDraft { name, source } in &deployment.secrets {
         let change = match source {
@@ -142,7 +142,7 @@ pub(crate) fn deployed(
                 for route in ending_tls(&view, name).filter(|it| !goes(it)) {
                     fits(name, value.bytes(), &route.key)?;
                 }
-                let (edit, change) = set(parts, &view, name, value)?;
+                let (edit, change) = set(cx, &view, name, value)?;
                 edits.extend(edit);
                 change
             }
@@ -156,7 +156,7 @@ pub(crate) fn deployed(
         changes.push(Change { record: ChangedRecord::Secret, name: name.to_string(), change });
     }
     for route in &deployment.routes {
-        check_certificate(parts, &view, deployment, route)?;
+        check_certificate(cx, &view, deployment, route)?;
         let stays = |it: &&RouteSpec| {
             let of = view.service(&it.service).map(|it| &it.spec.name);
             !deployment.services.iter().any(|it| Some(&it.name) == of)
@@ -174,7 +174,7 @@ pub(crate) fn deployed(
 
 /// Refuses a route with a certificate that no client would take, or that is none.
 fn check_certificate(
-    parts: &Parts,
+    cx: &Context,
     view: &MapView,
     deployment: &Deployment,
     route: &RouteDraft,
@@ -186,19 +186,19 @@ fn check_certificate(
         _ => None,
     }) {
         Some(value) => fits(name, value, &route.key),
-        None => check_stored(parts, view, name, &route.key),
+        None => check_stored(cx, view, name, &route.key),
     }
 }
 
 /// The same for a secret that there is already.
 pub(crate) fn check_stored(
-    parts: &Parts,
+    cx: &Context,
     view: &MapView,
     name: &SecretName,
     route: &RouteKey,
 ) -> Result<(), ApiError> {
     let secret = view.secret(name).ok_or_else(|| unknown(view, name))?;
-    let key = parts.certificate.sealing_key().map_err(no_key)?;
+    let key = cx.certificate.sealing_key().map_err(no_key)?;
     let value = key.open(name, &secret.spec.sealed);
     fits(name, &value.map_err(|e| no_certificate(name, route, &e))?, route)
 }

@@ -12,13 +12,13 @@ use tokio::task::JoinSet;
 
 use super::spec_diff::{Line, changes, of_service, of_volume};
 use super::{AgentOperations, existing, rollout, secrets, stats};
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_service};
 use crate::agent::context::nodes::candidates;
-use crate::agent::context::replicas::copies;
-use crate::agent::context::rpc_client::{self, ask};
+use crate::agent::context::replicas::replica_nodes;
+use crate::agent::context::rpc_client::{self, call_peer};
 use crate::agent::deploy::{self, Existing, Plan};
-use crate::agent::rpc::{Reply, Request, Standing};
+use crate::agent::rpc::{Reply, Request, ServiceReport};
 use crate::agent::service::stateless;
 use crate::agent::volume::pending_edits::{self, Outcome, master_of};
 use crate::api::{
@@ -37,7 +37,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(86_400);
 /// About so many instances end at the same time.
 const AT_ONCE: u16 = 16;
 /// The most failures told.
-const MOST_FAILURES: usize = 5;
+const MAX_FAILURES: usize = 5;
 
 /// Does what was asked.
 pub(super) async fn run(
@@ -45,24 +45,24 @@ pub(super) async fn run(
     request: ServiceRequest,
     progress: mpsc::Sender<Progress>,
 ) -> Result<ServiceReply, ApiError> {
-    let parts = &ops.parts;
-    lookup::member(parts)?;
+    let cx = &ops.cx;
+    lookup::require_member(cx)?;
     let changed = match request {
         ServiceRequest::Show { service } => {
             return details(ops, &service).await.map(Box::new).map(ServiceReply::Details);
         }
         ServiceRequest::Stats { services } => {
-            return stats::everywhere(parts, services).await.map(ServiceReply::Stats);
+            return stats::everywhere(cx, services).await.map(ServiceReply::Stats);
         }
         ServiceRequest::Await { services, within_ms } => {
             // Of a set there are the members alone.
-            let named = services.iter().map(|name| match &members_of(parts, name)[..] {
-                [] => find_service(parts, name).map(|it| vec![it]),
+            let named = services.iter().map(|name| match &members_of(cx, name)[..] {
+                [] => find_service(cx, name).map(|it| vec![it]),
                 members => Ok(members.to_vec()),
             });
             let specs = named.collect::<Result<Vec<_>, _>>()?.concat();
             let within = Duration::from_millis(within_ms).min(LONGEST_WAIT);
-            rollout::wait(parts, &specs, within, &progress).await?;
+            rollout::wait(cx, &specs, within, &progress).await?;
             let stopped = specs.iter().filter(|spec| spec.stopped).count();
             let text = match (specs.len() - stopped, stopped) {
                 (running, 0) => format!("{running} of {running} services answer"),
@@ -70,66 +70,65 @@ pub(super) async fn run(
             };
             ServiceChanged { services, text }
         }
-        ServiceRequest::Restart { service } => restart(parts, &service, &progress).await?,
-        ServiceRequest::Stop { service } => set_stopped(parts, &service, true, &progress).await?,
-        ServiceRequest::Start { service } => set_stopped(parts, &service, false, &progress).await?,
+        ServiceRequest::Restart { service } => restart(cx, &service, &progress).await?,
+        ServiceRequest::Stop { service } => set_stopped(cx, &service, true, &progress).await?,
+        ServiceRequest::Start { service } => set_stopped(cx, &service, false, &progress).await?,
         ServiceRequest::Scale { service, instances } => {
-            scale(parts, &service, instances, &progress).await?
+            scale(cx, &service, instances, &progress).await?
         }
     };
     Ok(ServiceReply::Changed(changed))
 }
 
 async fn restart(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     name: &Name,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<ServiceChanged, ApiError> {
-    let spec = find_service(parts, name)?;
+    let spec = find_service(cx, name)?;
     if spec.stopped {
         let text = format!("service {name} is stopped");
         return Err(ApiError::new(ErrorCode::Usage, text)
             .hint(format!("start it: flocker service start {name}")));
     }
     let Some(volume) = spec.volume_id() else {
-        return replace_all(parts, spec, progress).await;
+        return replace_all(cx, spec, progress).await;
     };
-    let master = lookup::master(parts, volume)?;
-    if master == parts.me {
-        rollout::restart(parts, spec.id)?;
+    let master = lookup::master(cx, volume)?;
+    if master == cx.me {
+        rollout::restart(cx, spec.id)?;
     } else {
-        match ask(parts, master, &Request::Restart(spec.id), ASK_WITHIN).await? {
+        match call_peer(cx, master, &Request::Restart(spec.id), ASK_WITHIN).await? {
             Reply::Done => {}
-            other => return Err(rpc_client::nonsense(&other)),
+            other => return Err(rpc_client::unexpected_reply(&other)),
         }
     }
-    rollout::wait(parts, &[spec], SETTLED_WITHIN, progress).await?;
-    let text = format!("service {name} was started anew on {}", parts.name_of(master));
+    rollout::wait(cx, &[spec], SETTLED_WITHIN, progress).await?;
+    let text = format!("service {name} was started anew on {}", cx.name_of(master));
     Ok(ServiceChanged { services: vec![name.clone()], text })
 }
 
 /// Has every instance of a service without a volume replaced, one after the other.
 async fn replace_all(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     spec: ServiceSpec,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<ServiceChanged, ApiError> {
     let wanted = ServiceSpec { restarts: spec.restarts.wrapping_add(1), ..spec };
-    amend(parts, &wanted).await?;
+    amend(cx, &wanted).await?;
     let replacing = wanted.stop_grace.saturating_add(SETTLED_WITHIN);
     let within = replacing.saturating_mul(wanted.instances.into()).min(LONGEST_WAIT);
     let name = wanted.name.clone();
-    rollout::wait(parts, &[wanted], within, progress).await?;
+    rollout::wait(cx, &[wanted], within, progress).await?;
     let text = format!("every instance of {name} was started anew");
     Ok(ServiceChanged { services: vec![name], text })
 }
 
 /// Has the service's definition changed, and waits until this node knows it.
-async fn amend(parts: &Arc<Parts>, wanted: &ServiceSpec) -> Result<(), ApiError> {
-    let (view, name) = (parts.map_view(), &wanted.name);
+async fn amend(cx: &Arc<Context>, wanted: &ServiceSpec) -> Result<(), ApiError> {
+    let (view, name) = (cx.map_view(), &wanted.name);
     let listed = view.service(&wanted.id).ok_or_else(|| ApiError::not_found("it is gone"))?;
-    let outcome =
-        pending_edits::amend_service(parts, wanted, Amendment::to(listed, wanted)).await?;
+    let outcome = pending_edits::amend_service(cx, wanted, Amendment::to(listed, wanted)).await?;
     if let Outcome::Waits { number, why } = outcome {
         let text = format!("service {name} stays as it is until its volume's master knows: {why}");
         return Err(ApiError::new(ErrorCode::TimedOut, text).hint(format!(
@@ -140,28 +139,28 @@ async fn amend(parts: &Arc<Parts>, wanted: &ServiceSpec) -> Result<(), ApiError>
         (it.stopped, it.restarts, it.instances)
             == (wanted.stopped, wanted.restarts, wanted.instances)
     };
-    parts.until_map(|map| map.service(&wanted.id).is_none_or(|it| is_so(&it.spec))).await;
-    parts.wake.for_all();
+    cx.until_map(|map| map.service(&wanted.id).is_none_or(|it| is_so(&it.spec))).await;
+    cx.wake.for_all();
     Ok(())
 }
 
 async fn set_stopped(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     name: &Name,
     stopped: bool,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<ServiceChanged, ApiError> {
-    let spec = find_service(parts, name)?;
+    let spec = find_service(cx, name)?;
     let services = vec![name.clone()];
     if spec.stopped == stopped {
         let state = if stopped { "stopped already" } else { "not stopped" };
         return Ok(ServiceChanged { services, text: format!("service {name} is {state}") });
     }
     let wanted = ServiceSpec { stopped, ..spec };
-    amend(parts, &wanted).await?;
+    amend(cx, &wanted).await?;
     let within = SETTLED_WITHIN + if stopped { wanted.stop_grace } else { Duration::ZERO };
     let has_volume = wanted.volume.is_some();
-    rollout::wait(parts, &[wanted], within, progress).await?;
+    rollout::wait(cx, &[wanted], within, progress).await?;
     let text = if stopped && has_volume {
         format!("service {name} is stopped; its volume is kept and replicated as ever")
     } else if stopped {
@@ -174,26 +173,26 @@ async fn set_stopped(
 
 /// Has so many instances of a service run, and waits until they do.
 async fn scale(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     name: &Name,
     instances: u32,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<ServiceChanged, ApiError> {
     let instances = number_of(name, instances)?;
-    let size = members_of(parts, name).len();
+    let size = members_of(cx, name).len();
     if size > 0 {
         let text = format!("{name} is a set of {size}, each with a volume of its own");
         return Err(ApiError::new(ErrorCode::Usage, text).hint(format!(
             "write 'instances: {instances}' into 'x-flocker' of {name} in its file, and deploy that"
         )));
     }
-    let spec = find_service(parts, name)?;
+    let spec = find_service(cx, name)?;
     check_without_volume(&spec)?;
     let services = vec![name.clone()];
     let changed = spec.instances.abs_diff(instances);
     let wanted = ServiceSpec { instances, ..spec };
     if changed > 0 {
-        amend(parts, &wanted).await?;
+        amend(cx, &wanted).await?;
     }
     if wanted.stopped {
         let text = format!(
@@ -205,7 +204,7 @@ async fn scale(
     // Those that end finish what they have, some at a time.
     let once = SETTLED_WITHIN.saturating_add(wanted.stop_grace);
     let within = once.saturating_mul(u32::from(1 + changed / AT_ONCE)).min(LONGEST_WAIT);
-    rollout::wait(parts, &[wanted], within, progress).await?;
+    rollout::wait(cx, &[wanted], within, progress).await?;
     let text = match instances {
         1 => format!("1 instance of {name} answers"),
         _ => format!("{instances} instances of {name} answer"),
@@ -228,9 +227,9 @@ fn number_of(name: &Name, instances: u32) -> Result<u16, ApiError> {
 }
 
 /// The members of the set of this name; none if there is no such set.
-fn members_of(parts: &Parts, name: &Name) -> Vec<ServiceSpec> {
+fn members_of(cx: &Context, name: &Name) -> Vec<ServiceSpec> {
     let of_set = |it: &ServiceSpec| it.member.as_ref().is_some_and(|member| member.set == *name);
-    let view = parts.map_view();
+    let view = cx.map_view();
     view.services().map(|it| &it.spec).filter(|it| of_set(it)).cloned().collect()
 }
 
@@ -260,9 +259,9 @@ fn check_without_volume(service: &ServiceSpec) -> Result<(), ApiError> {
 }
 
 async fn details(ops: &AgentOperations, name: &Name) -> Result<ServiceDetails, ApiError> {
-    let parts = &ops.parts;
-    let spec = find_service(parts, name)?;
-    let (status, standings) = tokio::join!(ops.status(), standings(parts, &spec));
+    let cx = &ops.cx;
+    let spec = find_service(cx, name)?;
+    let (status, standings) = tokio::join!(ops.status(), standings(cx, &spec));
     let mut status = status?;
     let at = status.services.iter().position(|it| it.id == spec.id);
     let service = at.map(|at| status.services.swap_remove(at));
@@ -270,7 +269,7 @@ async fn details(ops: &AgentOperations, name: &Name) -> Result<ServiceDetails, A
     let running_for_ms = standings.iter().filter_map(|it| it.runs).map(|runs| runs.for_ms).min();
     let mut failures: Vec<_> = standings.into_iter().flat_map(|it| it.failures).collect();
     failures.sort_by_key(|failure| std::cmp::Reverse(failure.at));
-    failures.truncate(MOST_FAILURES);
+    failures.truncate(MAX_FAILURES);
     let lines = of_service(&spec, service.volume.as_ref().map_or("?", Name::as_str));
     let routes = status.routes.into_iter().filter(|route| route.service == service.name);
     Ok(ServiceDetails {
@@ -285,21 +284,18 @@ async fn details(ops: &AgentOperations, name: &Name) -> Result<ServiceDetails, A
 }
 
 /// How the service stands with each node that may run it or did: each has its own failures.
-async fn standings(parts: &Arc<Parts>, spec: &ServiceSpec) -> Vec<Standing> {
-    let view = parts.map_view();
+async fn standings(cx: &Arc<Context>, spec: &ServiceSpec) -> Vec<ServiceReport> {
+    let view = cx.map_view();
     let nodes: Vec<StoreId> = match spec.volume_id() {
         None => {
-            let failed = stateless::unable(parts, spec.id).into_iter();
-            stateless::nodes_of(parts, spec.id)
-                .into_iter()
-                .chain(failed)
-                .chain([parts.me])
-                .collect()
+            let failed = stateless::unable(cx, spec.id).into_iter();
+            stateless::nodes_of(cx, spec.id).into_iter().chain(failed).chain([cx.me]).collect()
         }
         Some(id) => {
-            let (placement, volume) = (parts.placement(id), view.volume(&id));
-            let holders = volume.map(|volume| copies(&volume.spec, placement.as_ref()).to_vec());
-            holders.into_iter().flatten().chain(master_of(parts, id)).collect()
+            let (placement, volume) = (cx.placement(id), view.volume(&id));
+            let holders =
+                volume.map(|volume| replica_nodes(&volume.spec, placement.as_ref()).to_vec());
+            holders.into_iter().flatten().chain(master_of(cx, id)).collect()
         }
     };
     let mut asked = JoinSet::new();
@@ -307,24 +303,24 @@ async fn standings(parts: &Arc<Parts>, spec: &ServiceSpec) -> Vec<Standing> {
         .into_iter()
         .collect::<BTreeSet<StoreId>>()
         .into_iter()
-        .filter(|node| parts.lives(*node))
+        .filter(|node| cx.is_live(*node))
     {
-        let (parts, service) = (Arc::clone(parts), spec.id);
-        asked.spawn(async move { rollout::with(&parts, node, &[service]).await });
+        let (cx, service) = (Arc::clone(cx), spec.id);
+        asked.spawn(async move { rollout::with(&cx, node, &[service]).await });
     }
     // Who does not answer says nothing.
     asked.join_all().await.into_iter().flatten().flatten().collect()
 }
 
 /// What the deployment would do now.
-pub(super) fn plan(parts: &Parts, deployment: &Deployment) -> Result<PlanReply, ApiError> {
-    lookup::member(parts)?;
-    let existing = existing(parts);
-    let (now, candidates) = (parts.clock.wall(), candidates(parts));
-    let (_, secrets) = secrets::deployed(parts, deployment)?;
-    let plan = deploy::plan(deployment, &existing, &candidates, now, || parts.random10())?;
+pub(super) fn plan(cx: &Context, deployment: &Deployment) -> Result<PlanReply, ApiError> {
+    lookup::require_member(cx)?;
+    let existing = existing(cx);
+    let (now, candidates) = (cx.clock.wall(), candidates(cx));
+    let (_, secrets) = secrets::deployed(cx, deployment)?;
+    let plan = deploy::plan(deployment, &existing, &candidates, now, || cx.random10())?;
     let places = |stores: &[StoreId]| {
-        let names: Vec<String> = stores.iter().map(|it| parts.name_of(*it).to_string()).collect();
+        let names: Vec<String> = stores.iter().map(|it| cx.name_of(*it).to_string()).collect();
         names.join(", ")
     };
     let mut reply = compared(&existing, plan, places);

@@ -8,9 +8,9 @@ use flocker_base::{BootTime, Name, ServiceId, StoreId};
 use futures_util::{StreamExt as _, stream};
 use tokio::task::JoinSet;
 
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::lookup::find_service;
-use crate::agent::context::rpc_client::ask;
+use crate::agent::context::rpc_client::call_peer;
 use crate::agent::rpc::{Reply, Request};
 use crate::api::{ApiError, InstanceStats, ServiceStats};
 use crate::engine::Stats;
@@ -24,21 +24,21 @@ const ASK_WITHIN: Duration = Duration::from_secs(15);
 
 /// What these services take, or all if none is named, on every node that lives.
 pub(super) async fn everywhere(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     services: Vec<Name>,
 ) -> Result<ServiceStats, ApiError> {
     for service in &services {
-        find_service(parts, service)?;
+        find_service(cx, service)?;
     }
-    let nodes: Vec<StoreId> = parts.members.borrow().nodes.keys().copied().collect();
+    let nodes: Vec<StoreId> = cx.members.borrow().nodes.keys().copied().collect();
     let mut asked = JoinSet::new();
-    for node in nodes.into_iter().filter(|node| *node == parts.me || parts.lives(*node)) {
-        let parts = Arc::clone(parts);
+    for node in nodes.into_iter().filter(|node| *node == cx.me || cx.is_live(*node)) {
+        let cx = Arc::clone(cx);
         asked.spawn(async move {
-            if node == parts.me {
-                return (node, Some(own(&parts).await));
+            if node == cx.me {
+                return (node, Some(own(&cx).await));
             }
-            match ask(&parts, node, &Request::Stats, ASK_WITHIN).await {
+            match call_peer(&cx, node, &Request::Stats, ASK_WITHIN).await {
                 Ok(Reply::Stats(instances)) => (node, Some(instances)),
                 // One of an older version does not know the question.
                 Ok(_) | Err(_) => (node, None),
@@ -49,7 +49,7 @@ pub(super) async fn everywhere(
     for (node, instances) in asked.join_all().await {
         match instances {
             Some(instances) => all.instances.extend(instances),
-            None => all.silent.push(parts.name_of(node)),
+            None => all.silent.push(cx.name_of(node)),
         }
     }
     let wanted: BTreeSet<Name> = services.into_iter().collect();
@@ -60,26 +60,26 @@ pub(super) async fn everywhere(
 }
 
 /// What the services on this node take.
-pub(crate) async fn own(parts: &Arc<Parts>) -> Vec<InstanceStats> {
-    let before = look(parts).await;
+pub(crate) async fn own(cx: &Arc<Context>) -> Vec<InstanceStats> {
+    let before = look(cx).await;
     tokio::time::sleep(SPAN).await;
-    let (after, view) = (look(parts).await, parts.map_view());
+    let (after, view) = (look(cx).await, cx.map_view());
     let told = after.into_iter().filter_map(|(instance, (of, at, now))| {
         let (_, then, before) = before.get(&instance)?;
         let service = view.service(&of)?.spec.name.clone();
-        Some(between(service, parts.name.clone(), at.saturating_since(*then), before, &now))
+        Some(between(service, cx.name.clone(), at.saturating_since(*then), before, &now))
     });
     told.collect()
 }
 
 /// By instance: the service, when it was looked at, and what it had taken by then.
-async fn look(parts: &Arc<Parts>) -> BTreeMap<ServiceId, (ServiceId, BootTime, Stats)> {
-    let instances = parts.engine.instances().await;
+async fn look(cx: &Arc<Context>) -> BTreeMap<ServiceId, (ServiceId, BootTime, Stats)> {
+    let instances = cx.engine.instances().await;
     let looked = stream::iter(instances).map(async |instance| {
-        let stats = parts.engine.stats(instance.service).await;
+        let stats = cx.engine.stats(instance.service).await;
         let of = instance.one_of.map_or(instance.service, |one_of| one_of.service);
         match stats {
-            Ok(stats) => Some((instance.service, (of, parts.now(), stats))),
+            Ok(stats) => Some((instance.service, (of, cx.now(), stats))),
             Err(error) => {
                 tracing::debug!(service = %of, %error, "nobody knows what it takes");
                 None

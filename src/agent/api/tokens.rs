@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::AgentOperations;
 use super::id_prefix::by_id;
-use crate::agent::context::Parts;
-use crate::agent::context::lookup::member;
+use crate::agent::context::Context;
+use crate::agent::context::lookup::require_member;
 use crate::api::{
     ApiError, ErrorCode, TokenCreate, TokenCreated, TokenList, TokenOperations, TokenRevoke,
     TokenState, TokenStatus, TokensRevoked,
@@ -28,64 +28,61 @@ const LONGEST: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Most other nodes named in a join line.
 const OTHER_SEEDS: usize = 2;
 /// Most tokens revoked by one request.
-const MOST_REVOKED: usize = 1000;
+const MAX_REVOKED: usize = 1000;
 /// Time between two looks for tokens that ended long ago.
 const CLEAR_EVERY: Duration = Duration::from_secs(3600);
 
 #[async_trait]
 impl TokenOperations for AgentOperations {
     async fn create_token(&self, request: TokenCreate) -> Result<TokenCreated, ApiError> {
-        let parts = &self.parts;
-        member(parts)?;
+        let cx = &self.cx;
+        require_member(cx)?;
         let uses = checked(&request)?;
-        let now = parts.clock.wall();
+        let now = cx.clock.wall();
         let spec = TokenSpec {
-            issuer: Some(parts.me),
+            issuer: Some(cx.me),
             uses,
             uses_left: uses,
             region: request.region,
             name: request.name,
             note: request.note,
             ..TokenSpec::new(
-                TokenId::new(now, parts.random10()),
-                parts.random32(),
+                TokenId::new(now, cx.random10()),
+                cx.random32(),
                 now + Duration::from_millis(request.valid_for_ms),
             )
         };
         if let Some(uses) = uses {
             // Counted durably before the token is anywhere: what is not counted admits nobody.
-            parts
-                .redemptions
-                .issue(spec.id, uses)
-                .map_err(|e| ApiError::internal(e.to_string()))?;
+            cx.redemptions.issue(spec.id, uses).map_err(|e| ApiError::internal(e.to_string()))?;
         }
         let (ca, needs_certificate) = self.authority;
         let token = Token { id: spec.id, secret: spec.secret, ca };
         let id = spec.id;
-        edit(parts, vec![Edit::PutToken(spec)])?;
-        let join = format!("{token}@{}", seeds(parts, uses.is_some()).join(","));
+        edit(cx, vec![Edit::PutToken(spec)])?;
+        let join = format!("{token}@{}", seeds(cx, uses.is_some()).join(","));
         let valid_for_ms = request.valid_for_ms;
         Ok(TokenCreated { join, valid_for_ms, id: Some(id), uses, needs_certificate })
     }
 
     async fn tokens(&self) -> Result<TokenList, ApiError> {
-        let parts = &self.parts;
-        let (view, now) = (parts.map_view(), parts.clock.wall());
+        let cx = &self.cx;
+        let (view, now) = (cx.map_view(), cx.clock.wall());
         let mut tokens: Vec<TokenStatus> =
-            view.tokens().map(|t| status(parts, &view, &t.spec, now)).collect();
+            view.tokens().map(|t| status(cx, &view, &t.spec, now)).collect();
         // Ids are ordered by their time.
         tokens.sort_by_key(|token| std::cmp::Reverse(token.id));
-        Ok(TokenList { viewed_from: parts.name.clone(), tokens })
+        Ok(TokenList { viewed_from: cx.name.clone(), tokens })
     }
 
     async fn revoke_tokens(&self, request: TokenRevoke) -> Result<TokensRevoked, ApiError> {
-        let parts = &self.parts;
-        member(parts)?;
-        if request.tokens.len() > MOST_REVOKED {
-            let text = format!("at most {MOST_REVOKED} tokens are revoked at once");
+        let cx = &self.cx;
+        require_member(cx)?;
+        if request.tokens.len() > MAX_REVOKED {
+            let text = format!("at most {MAX_REVOKED} tokens are revoked at once");
             return Err(ApiError::new(ErrorCode::Usage, text));
         }
-        let view = parts.map_view();
+        let view = cx.map_view();
         let mut found = BTreeSet::new();
         for text in &request.tokens {
             let all = view.tokens().map(|t| (t.spec.id.to_string(), t.spec.id));
@@ -93,11 +90,11 @@ impl TokenOperations for AgentOperations {
         }
         let is_revoked = |id: &TokenId| view.token(id).is_some_and(|t| t.spec.revoked);
         let (already, revoked): (Vec<_>, Vec<_>) = found.into_iter().partition(is_revoked);
-        let at = parts.clock.wall();
+        let at = cx.clock.wall();
         let edits: Vec<Edit> =
             revoked.iter().map(|id| Edit::ChangeToken(*id, TokenChange::Revoke { at })).collect();
         if !edits.is_empty() {
-            edit(parts, edits)?;
+            edit(cx, edits)?;
             tracing::info!(?revoked, "join tokens were revoked");
         }
         Ok(TokensRevoked { revoked, already })
@@ -136,22 +133,22 @@ fn checked(request: &TokenCreate) -> Result<Option<u32>, ApiError> {
 
 /// The addresses of a join line: this node first. With a limited token nobody else admits; with
 /// another, some more help when this node is down.
-fn seeds(parts: &Parts, only_here: bool) -> Vec<String> {
-    let mut seeds = parts.seeds.clone();
+fn seeds(cx: &Context, only_here: bool) -> Vec<String> {
+    let mut seeds = cx.seeds.clone();
     if !only_here {
-        let members = parts.members.borrow();
+        let members = cx.members.borrow();
         let others = members
             .nodes
             .iter()
-            .filter(|(store, m)| **store != parts.me && m.liveness == Liveness::Live)
+            .filter(|(store, m)| **store != cx.me && m.liveness == Liveness::Live)
             .map(|(_, m)| m.facts.control.to_string())
-            .filter(|at| !parts.seeds.contains(at));
+            .filter(|at| !cx.seeds.contains(at));
         seeds.extend(others.take(OTHER_SEEDS));
     }
     seeds
 }
 
-fn status(parts: &Parts, view: &MapView, spec: &TokenSpec, now: WallTime) -> TokenStatus {
+fn status(cx: &Context, view: &MapView, spec: &TokenSpec, now: WallTime) -> TokenStatus {
     let removed = |store: StoreId| view.node(&store).is_some_and(|n| n.spec.removed);
     let state = if spec.revoked {
         TokenState::Revoked
@@ -161,7 +158,7 @@ fn status(parts: &Parts, view: &MapView, spec: &TokenSpec, now: WallTime) -> Tok
         TokenState::Expired
     } else if spec.issuer.is_some_and(removed) {
         TokenState::Void
-    } else if parts.blocked.contains(spec.id) {
+    } else if cx.blocked.contains(spec.id) {
         TokenState::BlockedHere
     } else {
         TokenState::Live
@@ -170,7 +167,7 @@ fn status(parts: &Parts, view: &MapView, spec: &TokenSpec, now: WallTime) -> Tok
         id: spec.id,
         state,
         made_ms_ago: millis(now.saturating_since(spec.made_at())),
-        made_by: spec.issuer.map(|store| parts.name_of(store)),
+        made_by: spec.issuer.map(|store| cx.name_of(store)),
         expires_in_ms: (spec.expires > now).then(|| millis(spec.expires.saturating_since(now))),
         ended_ms_ago: spec.over_since(now).map(|since| millis(now.saturating_since(since))),
         uses: spec.uses,
@@ -181,23 +178,23 @@ fn status(parts: &Parts, view: &MapView, spec: &TokenSpec, now: WallTime) -> Tok
     }
 }
 
-fn edit(parts: &Parts, edits: Vec<Edit>) -> Result<(), ApiError> {
-    parts.map.edit(edits).map_err(|e| ApiError::internal(e.to_string()))
+fn edit(cx: &Context, edits: Vec<Edit>) -> Result<(), ApiError> {
+    cx.map.edit(edits).map_err(|e| ApiError::internal(e.to_string()))
 }
 
 /// Clears tokens away a day after their end, until told to stop.
-pub(crate) async fn clear(parts: Arc<Parts>, stop: CancellationToken) -> anyhow::Result<()> {
+pub(crate) async fn clear(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
     loop {
         let live: BTreeSet<StoreId> = {
-            let members = parts.members.borrow();
+            let members = cx.members.borrow();
             let live = members.nodes.iter().filter(|(_, m)| m.liveness == Liveness::Live);
-            live.map(|(store, _)| *store).chain([parts.me]).collect()
+            live.map(|(store, _)| *store).chain([cx.me]).collect()
         };
-        let stale = stale(&parts.map_view(), parts.me, &live, parts.clock.wall());
+        let stale = stale(&cx.map_view(), cx.me, &live, cx.clock.wall());
         if !stale.is_empty() {
-            parts.map.edit(stale.iter().copied().map(Edit::DeleteToken).collect::<Vec<_>>())?;
+            cx.map.edit(stale.iter().copied().map(Edit::DeleteToken).collect::<Vec<_>>())?;
             for token in stale {
-                if let Err(error) = parts.redemptions.forget(token) {
+                if let Err(error) = cx.redemptions.forget(token) {
                     tracing::warn!(%token, %error, "the count of a token that is gone stays");
                 }
             }

@@ -14,12 +14,12 @@ use flocker_replicate::tree;
 use tokio::sync::mpsc;
 
 use super::AgentOperations;
-use crate::agent::catalog::browse::{Found, browse, diff, find, look};
+use crate::agent::catalog::browse::{Found, browse, diff, find, with_tree};
 use crate::agent::catalog::inventory;
-use crate::agent::catalog::selector::{self, Catalogue, Known, id, spelt};
-use crate::agent::context::Parts;
+use crate::agent::catalog::selector::{self, Catalog, Known, format_time, id};
+use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_volume, master};
-use crate::agent::rpc::{Holding, Order};
+use crate::agent::rpc::{Inventory, SnapshotCommand};
 use crate::agent::snapshot::export::write_out;
 use crate::agent::snapshot::{changed, delete, mount, operations, trash};
 use crate::api::{
@@ -29,7 +29,7 @@ use crate::api::{
 use crate::manifest::{Deployment, PolicyDraft, VolumeDraft, policy};
 
 /// Most volumes made of one snapshot at a time.
-const MOST_CLONES: usize = 100;
+const MAX_CLONES: usize = 100;
 /// Shortest and longest time in the trash, in milliseconds.
 const TRASH: std::ops::RangeInclusive<u64> = 1000..=3650 * 86_400_000;
 
@@ -39,69 +39,72 @@ pub(crate) async fn run(
     request: VolumeRequest,
     progress: mpsc::Sender<Progress>,
 ) -> Result<VolumeReply, ApiError> {
-    let parts = &ops.parts;
-    lookup::member(parts)?;
+    let cx = &ops.cx;
+    lookup::require_member(cx)?;
     let done = match request {
         VolumeRequest::Create { volume, policy } => create(ops, volume, policy).await?,
-        VolumeRequest::Set { volume, policy, dry_run } => {
-            set(parts, &volume, policy, dry_run).await?
-        }
+        VolumeRequest::Set { volume, policy, dry_run } => set(cx, &volume, policy, dry_run).await?,
         VolumeRequest::Remove { volume, keep_ms, dry_run } => {
             if !TRASH.contains(&keep_ms) {
                 let text = "a volume stays in the trash from a second to ten years";
                 return Err(ApiError::new(ErrorCode::Usage, text).hint("--keep 7d is usual"));
             }
-            trash::remove(parts, &volume, Duration::from_millis(keep_ms), dry_run).await?
+            trash::remove(cx, &volume, Duration::from_millis(keep_ms), dry_run).await?
         }
-        VolumeRequest::Undelete { volume, name } => trash::undelete(parts, &volume, name).await?,
+        VolumeRequest::Undelete { volume, name } => trash::undelete(cx, &volume, name).await?,
         VolumeRequest::Clone { volume, snapshot, names, policy } => {
-            clone(parts, &volume, snapshot, names, policy, &progress).await?
+            clone(cx, &volume, snapshot, names, policy, &progress).await?
         }
         VolumeRequest::DropBranch { volume, branch, dry_run } => {
-            delete::drop_branch(parts, &volume, &branch, dry_run, &progress).await?
+            delete::drop_branch(cx, &volume, &branch, dry_run, &progress).await?
         }
         VolumeRequest::Snapshot { volume } => {
-            let volume = find_volume(parts, &volume)?.spec.id;
-            let master = master(parts, volume)?;
-            operations::at(parts, master, Order::Snapshot { volume }, &progress).await?
+            let volume = find_volume(cx, &volume)?.spec.id;
+            let master = master(cx, volume)?;
+            operations::run_on(cx, master, SnapshotCommand::Snapshot { volume }, &progress).await?
         }
         VolumeRequest::Scrub { volume } => {
-            let volume = find_volume(parts, &volume)?.spec.id;
-            operations::at(parts, master(parts, volume)?, Order::Scrub { volume }, &progress)
-                .await?
+            let volume = find_volume(cx, &volume)?.spec.id;
+            operations::run_on(
+                cx,
+                master(cx, volume)?,
+                SnapshotCommand::Scrub { volume },
+                &progress,
+            )
+            .await?
         }
         VolumeRequest::RemoveSnapshot { volume, snapshot, dry_run } => {
-            delete::remove_snapshot(parts, &volume, &snapshot, dry_run, &progress).await?
+            delete::remove_snapshot(cx, &volume, &snapshot, dry_run, &progress).await?
         }
         VolumeRequest::Restore { volume, snapshot, path, into, dry_run } => {
-            let found = find(parts, &volume, &snapshot).await?;
+            let found = find(cx, &volume, &snapshot).await?;
             match into {
-                Some(into) if !dry_run => write_out(parts, found, path, into).await?,
-                into => restore(parts, found, path, into, dry_run, &progress).await?,
+                Some(into) if !dry_run => write_out(cx, found, path, into).await?,
+                into => restore(cx, found, path, into, dry_run, &progress).await?,
             }
         }
         VolumeRequest::Mount { volume, snapshot, at } => {
-            mount::mount(parts, find(parts, &volume, &snapshot).await?, at).await?
+            mount::mount(cx, find(cx, &volume, &snapshot).await?, at).await?
         }
-        VolumeRequest::Unmount { at } => mount::unmount(parts, at).await?,
+        VolumeRequest::Unmount { at } => mount::unmount(cx, at).await?,
         VolumeRequest::Rollback { volume, snapshot, dry_run } => {
-            rollback(parts, &volume, &snapshot, dry_run, &progress).await?
+            rollback(cx, &volume, &snapshot, dry_run, &progress).await?
         }
         VolumeRequest::Show { volume } => {
-            return details(parts, &volume).await.map(Box::new).map(VolumeReply::Details);
+            return details(cx, &volume).await.map(Box::new).map(VolumeReply::Details);
         }
         VolumeRequest::Branches { volume } => {
-            return branches(parts, volume).await.map(VolumeReply::Branches);
+            return branches(cx, volume).await.map(VolumeReply::Branches);
         }
         VolumeRequest::Snapshots { volume, most } => {
-            return snapshots(parts, volume, most).await.map(VolumeReply::Snapshots);
+            return snapshots(cx, volume, most).await.map(VolumeReply::Snapshots);
         }
         VolumeRequest::Diff { volume, from, to, most } => {
-            return diff(parts, volume, from, to, most).await.map(VolumeReply::Diff);
+            return diff(cx, volume, from, to, most).await.map(VolumeReply::Diff);
         }
         VolumeRequest::Browse { volume, snapshot, path, after, most } => {
-            let found = find(parts, &volume, &snapshot).await?;
-            return browse(parts, found, path, after, most).await.map(VolumeReply::Listing);
+            let found = find(cx, &volume, &snapshot).await?;
+            return browse(cx, found, path, after, most).await.map(VolumeReply::Listing);
         }
     };
     Ok(VolumeReply::Changed(done))
@@ -112,7 +115,7 @@ async fn create(
     name: Name,
     policy: PolicyDraft,
 ) -> Result<VolumeChanged, ApiError> {
-    let taken = ops.parts.map_view().volume_named(&name).is_some();
+    let taken = ops.cx.map_view().volume_named(&name).is_some();
     if taken {
         let text = format!("there is a volume {name} already");
         return Err(ApiError::new(ErrorCode::Usage, text)
@@ -130,12 +133,12 @@ fn fits(wanted: &VolumePolicy) -> Result<(), ApiError> {
 }
 
 async fn set(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     name: &Name,
     draft: PolicyDraft,
     dry_run: bool,
 ) -> Result<VolumeChanged, ApiError> {
-    let volume = find_volume(parts, name)?;
+    let volume = find_volume(cx, name)?;
     let wanted = VolumeSpec { policy: draft.onto(&volume.spec.policy), ..volume.spec.clone() };
     fits(&wanted.policy)?;
     if wanted == volume.spec {
@@ -146,47 +149,47 @@ async fn set(
         let text = format!("volume {name} would be changed: {change}");
         return Ok(VolumeChanged { dry_run, ..changed(name, text) });
     }
-    trash::amend(parts, &volume, &wanted, format!("volume {name} is changed: {change}")).await
+    trash::amend(cx, &volume, &wanted, format!("volume {name} is changed: {change}")).await
 }
 
 async fn clone(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     volume: &Name,
     snapshot: Option<String>,
     names: Vec<Name>,
     draft: PolicyDraft,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<VolumeChanged, ApiError> {
-    if names.is_empty() || names.len() > MOST_CLONES {
-        let text = format!("from 1 to {MOST_CLONES} volumes can be cloned at a time");
+    if names.is_empty() || names.len() > MAX_CLONES {
+        let text = format!("from 1 to {MAX_CLONES} volumes can be cloned at a time");
         return Err(ApiError::new(ErrorCode::Usage, text));
     }
     let distinct: std::collections::BTreeSet<&Name> = names.iter().collect();
-    let view = parts.map_view();
+    let view = cx.map_view();
     let taken = names.iter().find(|name| view.volume_named(name).is_some());
     if let Some(name) = taken.or_else(|| names.first().filter(|_| distinct.len() < names.len())) {
         let text = format!("the name {name} is taken");
         return Err(ApiError::new(ErrorCode::Usage, text).hint("choose another"));
     }
-    let found = find(parts, volume, snapshot.as_deref().unwrap_or("newest")).await?;
+    let found = find(cx, volume, snapshot.as_deref().unwrap_or("newest")).await?;
     let policy = draft.onto(&found.volume.spec.policy);
     fits(&policy)?;
     let nodes = &found.snapshot.nodes;
-    let here = nodes.contains(&parts.me).then_some(parts.me);
-    let node = here.or_else(|| nodes.iter().copied().find(|node| parts.lives(*node)));
+    let here = nodes.contains(&cx.me).then_some(cx.me);
+    let node = here.or_else(|| nodes.iter().copied().find(|node| cx.is_live(*node)));
     let node = node.ok_or_else(|| {
         ApiError::new(ErrorCode::CannotPlace, "no node that lives holds the snapshot")
     })?;
     let (volume, snapshot) = (found.volume.spec.id, found.snapshot.info.guid);
     let new = names.clone();
-    let order = Order::Clone { volume, snapshot, names, policy: Box::new(policy) };
-    let done = operations::at(parts, node, order, progress).await?;
-    parts.until_map(|map| new.iter().all(|name| map.volume_named(name).is_some())).await;
+    let order = SnapshotCommand::Clone { volume, snapshot, names, policy: Box::new(policy) };
+    let done = operations::run_on(cx, node, order, progress).await?;
+    cx.until_map(|map| new.iter().all(|name| map.volume_named(name).is_some())).await;
     Ok(VolumeChanged { snapshot: Some(found.snapshot.name()), ..done })
 }
 
 async fn restore(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     found: Found,
     path: FilePath,
     into: Option<PathBuf>,
@@ -196,7 +199,7 @@ async fn restore(
     let (name, volume) = (found.volume.spec.name.clone(), found.volume.spec.id);
     let path = path.as_bytes().to_vec();
     let asked = path.clone();
-    let there = look(parts, &found, move |tree| tree.look(&asked)).await?;
+    let there = with_tree(cx, &found, move |tree| tree.look(&asked)).await?;
     let shown = tree::shown(&path);
     let Some(info) = there else {
         let snapshot = found.snapshot.name();
@@ -210,7 +213,7 @@ async fn restore(
             Some(into) => format!("{what} {shown} would be written to {}", into.display()),
             None => format!(
                 "{what} {shown} of {} would be put back; what is there now would be kept beside it",
-                spelt(found.snapshot.info.taken_at)
+                format_time(found.snapshot.info.taken_at)
             ),
         };
         return Ok(VolumeChanged { dry_run, ..changed(&name, text) });
@@ -222,54 +225,53 @@ async fn restore(
             .hint(format!("flocker snapshot rollback {name} {snapshot}")));
     }
     let Known { info, nodes: holders, .. } = found.snapshot.clone();
-    let order = Order::Restore { volume, snapshot: info.guid, holders, path };
-    let done = operations::at(parts, master(parts, volume)?, order, progress).await?;
+    let order = SnapshotCommand::Restore { volume, snapshot: info.guid, holders, path };
+    let done = operations::run_on(cx, master(cx, volume)?, order, progress).await?;
     Ok(VolumeChanged { snapshot: Some(found.snapshot.name()), ..done })
 }
 
 async fn rollback(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     volume: &Name,
     snapshot: &str,
     dry_run: bool,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<VolumeChanged, ApiError> {
-    let found = find(parts, volume, snapshot).await?;
+    let found = find(cx, volume, snapshot).await?;
     let id = found.volume.spec.id;
-    let master = master(parts, id)?;
+    let master = master(cx, id)?;
     let name = found.snapshot.name();
     if !found.snapshot.nodes.contains(&master) {
-        let text =
-            format!("{}, which leads {volume}, has no snapshot {name}", parts.name_of(master));
+        let text = format!("{}, which leads {volume}, has no snapshot {name}", cx.name_of(master));
         return Err(ApiError::new(ErrorCode::CannotPlace, text).hint(format!(
             "make a volume of it instead: flocker volume clone {volume}@{name} NEWNAME"
         )));
     }
     if dry_run {
-        let service = parts.service_of(id);
+        let service = cx.service_of(id);
         let stops = service.map_or_else(String::new, |s| {
             format!("; {} would be stopped for it and started again", s.name)
         });
-        let at = spelt(found.snapshot.info.taken_at);
+        let at = format_time(found.snapshot.info.taken_at);
         let text = format!("volume {volume} would be taken back to {name} of {at}{stops}");
         let snapshot = Some(selector::id(&found.snapshot.info.guid));
         return Ok(VolumeChanged { dry_run, snapshot, ..changed(volume, text) });
     }
-    let order = Order::Rollback { volume: id, to: found.snapshot.info.guid };
-    operations::at(parts, master, order, progress).await
+    let order = SnapshotCommand::Rollback { volume: id, to: found.snapshot.info.guid };
+    operations::run_on(cx, master, order, progress).await
 }
 
-async fn details(parts: &Arc<Parts>, name: &Name) -> Result<VolumeDetails, ApiError> {
-    let volume = find_volume(parts, name)?;
+async fn details(cx: &Arc<Context>, name: &Name) -> Result<VolumeDetails, ApiError> {
+    let volume = find_volume(cx, name)?;
     let (spec, policy) = (&volume.spec, &volume.spec.policy);
-    let (catalogue, holders) = inventory::gather(parts, spec.id).await;
+    let (catalog, holders) = inventory::gather(cx, spec.id).await;
     let branches_on = |node: StoreId| {
-        let here = catalogue.branches.iter().filter(move |(holder, _)| *holder == node);
+        let here = catalog.branches.iter().filter(move |(holder, _)| *holder == node);
         here.map(|(_, branch)| branch.name.clone()).collect()
     };
     let snapshot_error = holders.iter().find_map(|(_, held)| held.snapshot_error.clone());
-    let copy = |(node, Holding { usage, check, .. }): (StoreId, Holding)| VolumeCopy {
-        node: parts.name_of(node),
+    let copy = |(node, Inventory { usage, check, .. }): (StoreId, Inventory)| VolumeCopy {
+        node: cx.name_of(node),
         bytes: usage.referenced_bytes,
         stored_bytes: usage.stored_bytes,
         snapshots: usage.snapshots,
@@ -279,8 +281,8 @@ async fn details(parts: &Arc<Parts>, name: &Name) -> Result<VolumeDetails, ApiEr
     Ok(VolumeDetails {
         name: spec.name.clone(),
         id: spec.id,
-        service: parts.service_of(spec.id).map(|service| service.name),
-        master: master(parts, spec.id).ok().map(|store| parts.name_of(store)),
+        service: cx.service_of(spec.id).map(|service| service.name),
+        master: master(cx, spec.id).ok().map(|store| cx.name_of(store)),
         replicas: policy.local_replicas,
         remote_replicas: policy.remote_replicas,
         snapshot_every_ms: millis(policy.snapshot_interval),
@@ -299,8 +301,8 @@ async fn details(parts: &Arc<Parts>, name: &Name) -> Result<VolumeDetails, ApiEr
     })
 }
 
-fn snapshot_entry(parts: &Parts, known: &Known) -> SnapshotEntry {
-    let mut nodes: Vec<Name> = known.nodes.iter().map(|node| parts.name_of(*node)).collect();
+fn snapshot_entry(cx: &Context, known: &Known) -> SnapshotEntry {
+    let mut nodes: Vec<Name> = known.nodes.iter().map(|node| cx.name_of(*node)).collect();
     nodes.sort();
     SnapshotEntry {
         name: known.name(),
@@ -313,37 +315,37 @@ fn snapshot_entry(parts: &Parts, known: &Known) -> SnapshotEntry {
     }
 }
 
-async fn snapshots(parts: &Arc<Parts>, volume: Name, most: u32) -> Result<SnapshotList, ApiError> {
-    let spec = find_volume(parts, &volume)?;
-    let (catalogue, _) = inventory::gather(parts, spec.spec.id).await;
-    let all = catalogue.line.len();
+async fn snapshots(cx: &Arc<Context>, volume: Name, most: u32) -> Result<SnapshotList, ApiError> {
+    let spec = find_volume(cx, &volume)?;
+    let (catalog, _) = inventory::gather(cx, spec.spec.id).await;
+    let all = catalog.line.len();
     let most = usize::try_from(most).unwrap_or(usize::MAX).min(all);
-    let newest = catalogue.line.iter().rev().take(most);
-    let snapshots = newest.map(|known| snapshot_entry(parts, known)).collect();
+    let newest = catalog.line.iter().rev().take(most);
+    let snapshots = newest.map(|known| snapshot_entry(cx, known)).collect();
     Ok(SnapshotList { volume, snapshots, more: (all - most) as u64 })
 }
 
-async fn branches(parts: &Arc<Parts>, volume: Option<Name>) -> Result<BranchList, ApiError> {
-    let view = parts.map_view();
+async fn branches(cx: &Arc<Context>, volume: Option<Name>) -> Result<BranchList, ApiError> {
+    let view = cx.map_view();
     let volumes: Vec<Arc<Listed<VolumeSpec>>> = match &volume {
-        Some(volume) => vec![find_volume(parts, volume)?],
+        Some(volume) => vec![find_volume(cx, volume)?],
         None => view.volumes().filter(|v| v.spec.policy.trash.is_none()).cloned().collect(),
     };
     let mut list = BranchList::default();
     for volume in volumes {
-        let (catalogue, _) = inventory::gather(parts, volume.spec.id).await;
-        list.branches.extend(entries(parts, &volume.spec.name, &catalogue));
+        let (catalog, _) = inventory::gather(cx, volume.spec.id).await;
+        list.branches.extend(entries(cx, &volume.spec.name, &catalog));
     }
     list.branches.sort_by(|a, b| (&a.volume, &a.name).cmp(&(&b.volume, &b.name)));
     Ok(list)
 }
 
 /// The branches, each once however many nodes keep it.
-fn entries(parts: &Parts, volume: &Name, catalogue: &Catalogue) -> Vec<BranchEntry> {
+fn entries(cx: &Context, volume: &Name, catalog: &Catalog) -> Vec<BranchEntry> {
     let mut all: Vec<BranchEntry> = Vec::new();
-    for (node, branch) in &catalogue.branches {
+    for (node, branch) in &catalog.branches {
         let known = Known { info: branch.tip.clone(), nodes: vec![*node], branch: None };
-        let tip = snapshot_entry(parts, &known);
+        let tip = snapshot_entry(cx, &known);
         match all.iter_mut().find(|it| it.name == branch.name && it.tip.id == tip.id) {
             Some(same) => same.tip.nodes.extend(tip.nodes),
             None => all.push(BranchEntry {

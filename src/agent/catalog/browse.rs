@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use super::inventory;
 use super::selector::{Known, choose};
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::error::of_backend;
 use crate::agent::context::lookup::find_volume;
 use crate::api::{
@@ -23,7 +23,7 @@ use crate::api::{
 };
 
 /// Most entries of a folder, and most differences, in one answer.
-const MOST_ENTRIES: usize = 10_000;
+const MAX_ENTRIES: usize = 10_000;
 /// Pieces of a file that wait for a slow reader.
 const PIECES: usize = 8;
 /// Bytes of a piece.
@@ -36,33 +36,33 @@ pub(crate) struct Found {
 }
 
 pub(crate) async fn find(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     volume: &Name,
     snapshot: &str,
 ) -> Result<Found, ApiError> {
-    let volume = find_volume(parts, volume)?;
-    let (catalogue, _) = inventory::gather(parts, volume.spec.id).await;
-    let snapshot = choose(snapshot, &volume.spec.name, &catalogue, parts.clock.wall())?;
+    let volume = find_volume(cx, volume)?;
+    let (catalog, _) = inventory::gather(cx, volume.spec.id).await;
+    let snapshot = choose(snapshot, &volume.spec.name, &catalog, cx.clock.wall())?;
     Ok(Found { volume, snapshot })
 }
 
 /// Opens a snapshot, here if it is here. Blocks.
 pub(crate) fn open(
-    parts: &Parts,
+    cx: &Context,
     runtime: &Handle,
     volume: VolumeId,
     snapshot: Guid,
     holders: &[StoreId],
 ) -> Result<Box<dyn Tree>, BackendError> {
     let mut last = BackendError::NoSnapshot { volume, guid: snapshot };
-    if holders.contains(&parts.me) {
-        match parts.backend.open(volume, snapshot) {
+    if holders.contains(&cx.me) {
+        match cx.backend.open(volume, snapshot) {
             Ok(tree) => return Ok(tree),
             Err(error) => last = error,
         }
     }
-    for peer in holders.iter().filter(|peer| **peer != parts.me && parts.lives(**peer)) {
-        match RemoteTree::open(runtime, &*parts.streams.looks(), *peer, volume, snapshot) {
+    for peer in holders.iter().filter(|peer| **peer != cx.me && cx.is_live(**peer)) {
+        match RemoteTree::open(runtime, &*cx.dialer.looks(), *peer, volume, snapshot) {
             Ok(tree) => return Ok(Box::new(tree)),
             Err(error) => last = error,
         }
@@ -71,12 +71,12 @@ pub(crate) fn open(
 }
 
 /// Looks into a snapshot where blocking is allowed.
-pub(crate) async fn look<T: Send + 'static>(
-    parts: &Arc<Parts>,
+pub(crate) async fn with_tree<T: Send + 'static>(
+    cx: &Arc<Context>,
     found: &Found,
     work: impl FnOnce(&dyn Tree) -> Result<T, BackendError> + Send + 'static,
 ) -> Result<T, ApiError> {
-    let (all, runtime, volume) = (Arc::clone(parts), Handle::current(), found.volume.spec.id);
+    let (all, runtime, volume) = (Arc::clone(cx), Handle::current(), found.volume.spec.id);
     let Known { info, nodes, .. } = found.snapshot.clone();
     let task = tokio::task::spawn_blocking(move || {
         work(&*open(&all, &runtime, volume, info.guid, &nodes)?)
@@ -86,18 +86,18 @@ pub(crate) async fn look<T: Send + 'static>(
 }
 
 pub(crate) async fn diff(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     volume: Name,
     from: String,
     to: Option<String>,
     most: u32,
 ) -> Result<DiffReport, ApiError> {
-    let spec = find_volume(parts, &volume)?;
-    let (catalogue, _) = inventory::gather(parts, spec.spec.id).await;
-    let now = parts.clock.wall();
-    let old = choose(&from, &volume, &catalogue, now)?;
-    let new = choose(to.as_deref().unwrap_or("newest"), &volume, &catalogue, now)?;
-    let most = usize::try_from(most).unwrap_or(usize::MAX).min(MOST_ENTRIES);
+    let spec = find_volume(cx, &volume)?;
+    let (catalog, _) = inventory::gather(cx, spec.spec.id).await;
+    let now = cx.clock.wall();
+    let old = choose(&from, &volume, &catalog, now)?;
+    let new = choose(to.as_deref().unwrap_or("newest"), &volume, &catalog, now)?;
+    let most = usize::try_from(most).unwrap_or(usize::MAX).min(MAX_ENTRIES);
     let mut report = DiffReport {
         volume,
         from: old.name(),
@@ -108,8 +108,8 @@ pub(crate) async fn diff(
         changed: Totals::default(),
     };
     let found = Found { volume: spec, snapshot: old };
-    let (all, runtime, id) = (Arc::clone(parts), Handle::current(), found.volume.spec.id);
-    look(parts, &found, move |old| {
+    let (all, runtime, id) = (Arc::clone(cx), Handle::current(), found.volume.spec.id);
+    with_tree(cx, &found, move |old| {
         let new = open(&all, &runtime, id, new.info.guid, &new.nodes)?;
         tree::diff(old, &*new, &mut |it| {
             count(&mut report, &it, most);
@@ -140,15 +140,15 @@ fn count(report: &mut DiffReport, it: &tree::Difference<'_>, most: usize) {
 }
 
 pub(crate) async fn browse(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     found: Found,
     path: FilePath,
     after: Option<FilePath>,
     most: u32,
 ) -> Result<Listing, ApiError> {
     let snapshot = found.snapshot.name();
-    let most = usize::try_from(most).unwrap_or(MOST_ENTRIES).clamp(1, MOST_ENTRIES);
-    look(parts, &found, move |look| {
+    let most = usize::try_from(most).unwrap_or(MAX_ENTRIES).clamp(1, MAX_ENTRIES);
+    with_tree(cx, &found, move |look| {
         let path = path.as_bytes();
         match look.look(path)? {
             Some(info) if !info.is_folder() => {
@@ -188,21 +188,21 @@ fn file_entry(info: FileInfo) -> FileEntry {
 
 /// Opens a file of a snapshot; its bytes come piece by piece.
 pub(crate) async fn file(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     request: FileRequest,
 ) -> Result<mpsc::Receiver<io::Result<Bytes>>, ApiError> {
-    let found = find(parts, &request.volume, &request.snapshot).await?;
+    let found = find(cx, &request.volume, &request.snapshot).await?;
     let (path, there) = (request.path.as_bytes().to_vec(), request.path.as_bytes().to_vec());
-    let info = look(parts, &found, move |tree| tree.look(&there)).await?;
+    let info = with_tree(cx, &found, move |tree| tree.look(&there)).await?;
     if info.is_none_or(|info| info.kind != FileKind::File) {
         let text = format!("there is no file at '{}' in that snapshot", tree::shown(&path));
         return Err(ApiError::not_found(text).hint("list the folder that it should be in"));
     }
     let (sender, receiver) = mpsc::channel(PIECES);
-    let parts = Arc::clone(parts);
-    parts.orders.tasks.clone().spawn(async move {
+    let cx = Arc::clone(cx);
+    cx.snapshot_operations.tasks.clone().spawn(async move {
         let pieces = sender.clone();
-        let read = look(&parts, &found, move |tree| {
+        let read = with_tree(&cx, &found, move |tree| {
             let mut pieces = io::BufWriter::with_capacity(PIECE, Pieces(pieces));
             tree.read(&path, 0, &mut pieces)?;
             io::Write::flush(&mut pieces).map_err(|e| BackendError::io("pass on", "a file", e))

@@ -9,17 +9,17 @@ use flocker_base::{Head, StoreId, VolumeId};
 use flocker_replicate::{BackendError, Guid, SnapshotInfo};
 use tokio::task::JoinSet;
 
-use super::selector::{Catalogue, Known};
-use crate::agent::context::replicas::copies;
-use crate::agent::context::rpc_client::ask;
-use crate::agent::context::{Parts, lookup};
-use crate::agent::rpc::{BranchHolding, Holding, Reply, Request};
+use super::selector::{Catalog, Known};
+use crate::agent::context::replicas::replica_nodes;
+use crate::agent::context::rpc_client::call_peer;
+use crate::agent::context::{Context, lookup};
+use crate::agent::rpc::{BranchInventory, Inventory, Reply, Request};
 use crate::api::ApiError;
 
 /// Snapshots in one answer: their JSON stays well within a frame.
 const PAGE: usize = 1000;
 /// Most snapshots taken from one node: far more than any scale leaves.
-const MOST: usize = 50_000;
+const MAX_SNAPSHOTS: usize = 50_000;
 /// Time for a node to read its list.
 const WITHIN: Duration = Duration::from_secs(5);
 /// Nodes asked at the same time.
@@ -27,23 +27,23 @@ const AT_ONCE: usize = 64;
 
 /// What this node has, a page at a time.
 pub(crate) async fn own(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     volume: VolumeId,
     before: Option<Head>,
-) -> Result<Holding, ApiError> {
-    let backend = Arc::clone(&parts.backend);
+) -> Result<Inventory, ApiError> {
+    let backend = Arc::clone(&cx.backend);
     let read = tokio::task::spawn_blocking(move || {
         let mut snapshots = match backend.list(volume) {
             Ok(line) => line,
-            Err(BackendError::NoVolume(_)) => return Ok(Holding::default()),
+            Err(BackendError::NoVolume(_)) => return Ok(Inventory::default()),
             Err(error) => return Err(error),
         };
         let more = cut(&mut snapshots, before);
         if before.is_some() {
-            return Ok(Holding { snapshots, more, ..Holding::default() });
+            return Ok(Inventory { snapshots, more, ..Inventory::default() });
         }
         let branches = backend.branches(volume)?.into_iter().filter_map(|branch| {
-            Some(BranchHolding {
+            Some(BranchInventory {
                 tip: branch.snapshots.last()?.clone(),
                 snapshots: branch.snapshots.len() as u64,
                 name: branch.name,
@@ -52,13 +52,13 @@ pub(crate) async fn own(
         });
         let branches = branches.take(PAGE).collect();
         let usage = backend.usage(volume)?;
-        Ok(Holding { snapshots, more, branches, usage, ..Holding::default() })
+        Ok(Inventory { snapshots, more, branches, usage, ..Inventory::default() })
     });
     let read = read.await.map_err(|e| ApiError::internal(e.to_string()))?;
     let held = read.map_err(|e| ApiError::internal(e.to_string()))?;
-    let progress = parts.replicator.progress().borrow().get(&volume).cloned();
+    let progress = cx.replicator.progress().borrow().get(&volume).cloned();
     let snapshot_error = progress.and_then(|it| it.snapshot_error);
-    Ok(Holding { snapshot_error, check: parts.checks.of(volume), ..held })
+    Ok(Inventory { snapshot_error, check: cx.verification.of(volume), ..held })
 }
 
 /// Leaves the newest page of those before this one, the newest first. Answers whether more follow.
@@ -72,10 +72,10 @@ fn cut(snapshots: &mut Vec<SnapshotInfo>, before: Option<Head>) -> bool {
 
 /// What all have, and what each says besides.
 pub(crate) async fn gather(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     volume: VolumeId,
-) -> (Catalogue, Vec<(StoreId, Holding)>) {
-    let mut waiting = std::iter::once(parts.me).chain(parts.live_peers());
+) -> (Catalog, Vec<(StoreId, Inventory)>) {
+    let mut waiting = std::iter::once(cx.me).chain(cx.live_peers());
     let mut asked = JoinSet::new();
     let mut line: BTreeMap<(Head, Guid), Known> = BTreeMap::new();
     let (mut branches, mut holders) = (Vec::new(), Vec::new());
@@ -84,8 +84,8 @@ pub(crate) async fn gather(
         while asked.len() < AT_ONCE
             && let Some(node) = waiting.next()
         {
-            let parts = Arc::clone(parts);
-            asked.spawn(async move { (node, all_of(&parts, node, volume).await) });
+            let cx = Arc::clone(cx);
+            asked.spawn(async move { (node, all_of(&cx, node, volume).await) });
         }
         match asked.join_next().await {
             None => break,
@@ -110,14 +110,14 @@ pub(crate) async fn gather(
     }
     branches.sort_by(|a, b| (&a.1.name, a.0).cmp(&(&b.1.name, b.0)));
     holders.sort_by_key(|(node, _)| *node);
-    let view = parts.map_view();
+    let view = cx.map_view();
     let silent = view.volume(&volume).map_or_else(Vec::new, |listed| {
-        silent(copies(&listed.spec, parts.placement(volume).as_ref()), &answered)
+        silent(replica_nodes(&listed.spec, cx.placement(volume).as_ref()), &answered)
     });
-    let master = lookup::master(parts, volume).ok();
-    let unheard = master.filter(|it| !answered.contains(it) && parts.lives(*it));
-    let unheard = unheard.map(|it| parts.name_of(it));
-    (Catalogue { line: line.into_values().collect(), branches, silent, unheard }, holders)
+    let master = lookup::master(cx, volume).ok();
+    let unheard = master.filter(|it| !answered.contains(it) && cx.is_live(*it));
+    let unheard = unheard.map(|it| cx.name_of(it));
+    (Catalog { line: line.into_values().collect(), branches, silent, unheard }, holders)
 }
 
 /// Those of these nodes that did not answer.
@@ -127,18 +127,18 @@ pub(crate) fn silent(copies: &[StoreId], answered: &BTreeSet<StoreId>) -> Vec<St
 
 /// The main line as this node has it, the newest snapshot first.
 pub(crate) async fn snapshots(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     node: StoreId,
     volume: VolumeId,
 ) -> Result<Vec<SnapshotInfo>, ApiError> {
-    all_of(parts, node, volume).await.map(|holding| holding.snapshots)
+    all_of(cx, node, volume).await.map(|holding| holding.snapshots)
 }
 
-async fn all_of(parts: &Arc<Parts>, node: StoreId, volume: VolumeId) -> Result<Holding, ApiError> {
-    let mut all = page(parts, node, volume, None).await?;
-    while all.more && all.snapshots.len() < MOST {
+async fn all_of(cx: &Arc<Context>, node: StoreId, volume: VolumeId) -> Result<Inventory, ApiError> {
+    let mut all = page(cx, node, volume, None).await?;
+    while all.more && all.snapshots.len() < MAX_SNAPSHOTS {
         let before = all.snapshots.last().map(|info| info.head);
-        let next = page(parts, node, volume, before).await?;
+        let next = page(cx, node, volume, before).await?;
         all.more = next.more && !next.snapshots.is_empty();
         all.snapshots.extend(next.snapshots);
     }
@@ -146,15 +146,15 @@ async fn all_of(parts: &Arc<Parts>, node: StoreId, volume: VolumeId) -> Result<H
 }
 
 async fn page(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     node: StoreId,
     volume: VolumeId,
     before: Option<Head>,
-) -> Result<Holding, ApiError> {
-    if node == parts.me {
-        return own(parts, volume, before).await;
+) -> Result<Inventory, ApiError> {
+    if node == cx.me {
+        return own(cx, volume, before).await;
     }
-    match ask(parts, node, &Request::Holding { volume, before }, WITHIN).await? {
+    match call_peer(cx, node, &Request::Holding { volume, before }, WITHIN).await? {
         Reply::Holding(holding) => Ok(holding),
         other => Err(ApiError::internal(format!("an answer that makes no sense: {other:?}"))),
     }
@@ -185,7 +185,7 @@ mod tests {
             more = cut(&mut page, before);
             before = page.last().map(|info| info.head);
             seen.extend(page.iter().map(|info| info.head.seq.0));
-            let holding = Holding { snapshots: page, more, ..Holding::default() };
+            let holding = Inventory { snapshots: page, more, ..Inventory::default() };
             let bytes = rpc::encode(&Reply::Holding(holding)).expect("encodes");
             assert!(
                 bytes.len() < flocker_gossip::control::Kind::Agent.max_frame(),

@@ -7,7 +7,7 @@ use data_encoding::HEXLOWER;
 use flocker_base::{Head, Name, StoreId, WallTime};
 use flocker_replicate::{Guid, SnapshotInfo};
 
-use crate::agent::rpc::BranchHolding;
+use crate::agent::rpc::BranchInventory;
 use crate::api::{ApiError, ErrorCode};
 
 /// Least letters of an identity: fewer would be somebody's typing error too often.
@@ -15,11 +15,11 @@ const MIN_ID: usize = 4;
 
 /// All that live nodes have of a volume.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Catalogue {
+pub(crate) struct Catalog {
     /// The snapshots of the main line, oldest first.
     pub(crate) line: Vec<Known>,
     /// The branches, by name and node.
-    pub(crate) branches: Vec<(StoreId, BranchHolding)>,
+    pub(crate) branches: Vec<(StoreId, BranchInventory)>,
     /// Nodes that are to have a copy and did not say what they have.
     pub(crate) silent: Vec<StoreId>,
     /// The volume's master, if it lives and did not say what it has: it alone knows the newest.
@@ -52,20 +52,20 @@ impl Known {
 pub(crate) fn choose(
     text: &str,
     volume: &Name,
-    catalogue: &Catalogue,
+    catalog: &Catalog,
     now: WallTime,
 ) -> Result<Known, ApiError> {
     let text = text.trim();
-    if let Some(found) = branch(text, volume, catalogue)? {
+    if let Some(found) = branch(text, volume, catalog)? {
         return Ok(found);
     }
     let list = format!("list them: flocker snapshot ls {volume}");
-    let line = &catalogue.line;
+    let line = &catalog.line;
     let is_newest = matches!(text, "newest" | "latest" | "now");
     // What was taken before another snapshot is known as far as it is wanted.
     let may_be_newer = |at| line.last().is_none_or(|last| last.info.taken_at <= at);
     let wants_newer = is_newest || moment(text, now).is_some_and(may_be_newer);
-    if let Some(master) = catalogue.unheard.as_ref().filter(|_| wants_newer) {
+    if let Some(master) = catalog.unheard.as_ref().filter(|_| wants_newer) {
         let text =
             format!("{master} leads {volume} and does not say in time which snapshots it has");
         let hint = "try again in a moment, or name a snapshot by its number: flocker snapshot ls";
@@ -85,18 +85,19 @@ pub(crate) fn choose(
         return found.cloned().ok_or_else(|| {
             let oldest = line.first().map_or_else(
                 || "it has none yet".to_owned(),
-                |first| format!("the oldest is of {}", spelt(first.info.taken_at)),
+                |first| format!("the oldest is of {}", format_time(first.info.taken_at)),
             );
-            let text = format!("volume {volume} has no snapshot of {} or before", spelt(moment));
+            let text =
+                format!("volume {volume} has no snapshot of {} or before", format_time(moment));
             ApiError::not_found(format!("{text}: {oldest}")).hint(list)
         });
     }
-    by_id(text, volume, catalogue).map_err(|error| error.hint(list))
+    by_id(text, volume, catalog).map_err(|error| error.hint(list))
 }
 
-fn branch(text: &str, volume: &Name, catalogue: &Catalogue) -> Result<Option<Known>, ApiError> {
+fn branch(text: &str, volume: &Name, catalog: &Catalog) -> Result<Option<Known>, ApiError> {
     let mut found: Option<Known> = None;
-    for (node, branch) in catalogue.branches.iter().filter(|(_, branch)| branch.name == text) {
+    for (node, branch) in catalog.branches.iter().filter(|(_, branch)| branch.name == text) {
         match &mut found {
             None => {
                 let called = Some(branch.name.clone());
@@ -114,7 +115,7 @@ fn branch(text: &str, volume: &Name, catalogue: &Catalogue) -> Result<Option<Kno
     Ok(found)
 }
 
-fn by_id(text: &str, volume: &Name, catalogue: &Catalogue) -> Result<Known, ApiError> {
+fn by_id(text: &str, volume: &Name, catalog: &Catalog) -> Result<Known, ApiError> {
     let is_id = (MIN_ID..=32).contains(&text.len())
         && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     if !is_id {
@@ -127,12 +128,12 @@ fn by_id(text: &str, volume: &Name, catalogue: &Catalogue) -> Result<Known, ApiE
         );
         return Err(ApiError::new(ErrorCode::Usage, text));
     }
-    let tips = catalogue.branches.iter().map(|(node, it)| Known {
+    let tips = catalog.branches.iter().map(|(node, it)| Known {
         info: it.tip.clone(),
         nodes: vec![*node],
         branch: Some(it.name.clone()),
     });
-    let mut fits: Vec<Known> = catalogue
+    let mut fits: Vec<Known> = catalog
         .line
         .iter()
         .cloned()
@@ -192,7 +193,7 @@ fn moment(text: &str, now: WallTime) -> Option<WallTime> {
 }
 
 /// A moment as people write it, in UTC.
-pub(crate) fn spelt(at: WallTime) -> String {
+pub(crate) fn format_time(at: WallTime) -> String {
     let since = Duration::from_millis(at.as_millis());
     match SystemTime::UNIX_EPOCH.checked_add(since) {
         // Beyond the year 9999 there is no such text, and formatting would fail.
@@ -229,14 +230,14 @@ mod tests {
         }
     }
 
-    fn catalogue() -> Catalogue {
+    fn catalog() -> Catalog {
         let store = StoreId::from_bytes([9; 16]);
         let line = (0..5_u8).map(|n| Known {
             info: info(n, TEN_FIFTEEN + u64::from(n) * 20_000),
             nodes: vec![store],
             branch: None,
         });
-        let branch = |name: &str, number| BranchHolding {
+        let branch = |name: &str, number| BranchInventory {
             name: name.to_owned(),
             kept_at: WallTime::default(),
             snapshots: 1,
@@ -247,12 +248,12 @@ mod tests {
             (store, branch("twice", 0xcd)),
             (StoreId::from_bytes([8; 16]), branch("twice", 0xce)),
         ];
-        Catalogue { line: line.collect(), branches, silent: Vec::new(), unheard: None }
+        Catalog { line: line.collect(), branches, silent: Vec::new(), unheard: None }
     }
 
     fn chosen(text: &str) -> Result<u8, ErrorCode> {
         let now = WallTime::from_millis(TEN_FIFTEEN + 100_000);
-        let found = choose(text, &volume(), &catalogue(), now);
+        let found = choose(text, &volume(), &catalog(), now);
         found.map(|known| known.info.guid[0]).map_err(|error| {
             assert!(!error.message.is_empty() && !error.hint.is_empty(), "{error:?}");
             error.code
@@ -285,12 +286,12 @@ mod tests {
     fn an_older_snapshot_is_never_taken_for_the_newest() {
         let now = WallTime::from_millis(TEN_FIFTEEN + 100_000);
         let unheard = Some(Name::new("eu-1").expect("a name"));
-        let catalogue = Catalogue { unheard, ..catalogue() };
+        let catalog = Catalog { unheard, ..catalog() };
         for (text, may) in [("newest", false), ("1s ago", false), ("1m ago", true), ("3/2", true)] {
-            let found = choose(text, &volume(), &catalogue, now);
+            let found = choose(text, &volume(), &catalog, now);
             assert_eq!(found.is_ok(), may, "{text}");
             let busy = found.err().is_none_or(|error| error.code == ErrorCode::Busy);
-            assert!(busy && choose(text, &volume(), &self::catalogue(), now).is_ok(), "{text}");
+            assert!(busy && choose(text, &volume(), &self::catalog(), now).is_ok(), "{text}");
         }
     }
 

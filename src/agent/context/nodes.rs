@@ -5,46 +5,46 @@ use std::sync::Arc;
 use flocker_base::StoreId;
 use flocker_gossip::membership::Liveness;
 
-use super::Parts;
+use super::Context;
 use crate::agent::placement::allocate::Candidate;
 use crate::agent::placement::repair::{Node, Presence};
 
 /// Whether a node said that it can run containers.
-pub(crate) fn has_docker(parts: &Parts, store: StoreId) -> bool {
-    let members = parts.members.borrow();
+pub(crate) fn has_docker(cx: &Context, store: StoreId) -> bool {
+    let members = cx.members.borrow();
     let told = || members.nodes.get(&store).is_some_and(|member| member.facts.docker);
-    if store == parts.me { parts.containers.answers() } else { told() }
+    if store == cx.me { cx.docker.answers() } else { told() }
 }
 
 /// What is told of the share of a disk that is in use may be off by so many hundredths.
 const LOAD_STEP: u8 = 5;
 
 /// The nodes of the map, and those that have joined so lately that it does not list them yet.
-pub(crate) fn nodes(parts: &Parts) -> Vec<Node> {
-    let members = Arc::clone(&parts.members.borrow());
-    let loads = parts.loads();
-    let view = parts.map_view();
-    let now = parts.now();
+pub(crate) fn nodes(cx: &Context) -> Vec<Node> {
+    let members = Arc::clone(&cx.members.borrow());
+    let loads = cx.loads();
+    let view = cx.map_view();
+    let now = cx.now();
     let member_presence = |store: &StoreId| match members.nodes.get(store) {
-        _ if *store == parts.me => Presence::Live,
+        _ if *store == cx.me => Presence::Live,
         Some(m) if m.liveness == Liveness::Live => Presence::Live,
         Some(m) => Presence::Away(now.saturating_since(m.since)),
-        None => Presence::Away(now.saturating_since(parts.started)),
+        None => Presence::Away(now.saturating_since(cx.started)),
     };
     let candidate = |store: StoreId, region: flocker_base::Name, witness: bool| Candidate {
         store,
         region,
         witness,
         zone: match members.nodes.get(&store) {
-            _ if store == parts.me => parts.zone.clone(),
+            _ if store == cx.me => cx.zone.clone(),
             member => member.and_then(|m| m.facts.zone.clone()),
         },
         load: loads.get(&store).copied().unwrap_or(0),
         storage: match members.nodes.get(&store) {
-            _ if store == parts.me => Some(parts.storage.clone()),
+            _ if store == cx.me => Some(cx.storage.clone()),
             member => member.and_then(|m| m.facts.storage.clone()),
         },
-        docker: has_docker(parts, store),
+        docker: has_docker(cx, store),
     };
     let room = |store: &StoreId| {
         let member = members.nodes.get(store)?;
@@ -81,7 +81,7 @@ pub(crate) fn nodes(parts: &Parts) -> Vec<Node> {
 }
 
 /// The nodes that may take a volume: those that live.
-pub(crate) fn candidates(parts: &Parts) -> Vec<Candidate> {
-    let nodes = nodes(parts).into_iter();
+pub(crate) fn candidates(cx: &Context) -> Vec<Candidate> {
+    let nodes = nodes(cx).into_iter();
     nodes.filter(|n| n.presence == Presence::Live).map(|n| n.candidate).collect()
 }

@@ -5,26 +5,26 @@ use std::time::Duration;
 use flocker_base::StoreId;
 use flocker_gossip::control::Kind;
 
-use super::Parts;
+use super::Context;
 use crate::agent::rpc::{self, Reply, Request};
 use crate::api::ApiError;
 
 /// Asks another agent, and makes its refusal ours.
-pub(crate) async fn ask(
-    parts: &Parts,
+pub(crate) async fn call_peer(
+    cx: &Context,
     to: StoreId,
     request: &Request,
     deadline: Duration,
 ) -> Result<Reply, ApiError> {
     let bytes = rpc::encode(request).map_err(|e| ApiError::internal(e.to_string()))?;
-    let answer = parts.wire.call(to, Kind::Agent, bytes, deadline).await.map_err(|e| {
-        ApiError::internal(format!("node {} does not answer: {e}", parts.name_of(to)))
+    let answer = cx.wire.call(to, Kind::Agent, bytes, deadline).await.map_err(|e| {
+        ApiError::internal(format!("node {} does not answer: {e}", cx.name_of(to)))
             .hint("see which nodes live: flocker status")
     })?;
     match rpc::decode(&answer) {
         Ok(Reply::Refused(error)) => Err(error),
         Ok(reply) => Ok(reply),
-        Err(e) => Err(ApiError::internal(format!("node {} answers: {e}", parts.name_of(to)))),
+        Err(e) => Err(ApiError::internal(format!("node {} answers: {e}", cx.name_of(to)))),
     }
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn is_unknown(error: &ApiError, request: &str) -> bool {
     error.message.contains(&format!("unknown variant `{request}`"))
 }
 
-pub(crate) fn nonsense(reply: &Reply) -> ApiError {
+pub(crate) fn unexpected_reply(reply: &Reply) -> ApiError {
     ApiError::internal(format!("an answer that makes no sense: {reply:?}"))
         .hint("are all nodes of one version? flocker status")
 }

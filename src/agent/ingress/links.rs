@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::{RETRY, local_route};
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 
 /// A container may connect before its address is known here: it is looked for so often.
 const LOOKS: u32 = 10;
@@ -29,8 +29,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 const TELL_EVERY: Duration = Duration::from_secs(10);
 
 /// Keeps the listeners as the map wants them, until told to stop.
-pub(crate) async fn run(parts: Arc<Parts>, stop: CancellationToken) -> anyhow::Result<()> {
-    let mut map = parts.map.watch();
+pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
+    let mut map = cx.map.watch();
     let mut open: BTreeMap<SocketAddr, (ServiceId, CancellationToken)> = BTreeMap::new();
     let mut serving = JoinSet::new();
     // Whether the addresses are this machine's.
@@ -46,7 +46,7 @@ pub(crate) async fn run(parts: Arc<Parts>, stop: CancellationToken) -> anyhow::R
         });
         let mut trouble = None;
         // Containers run on while their Docker is away.
-        if !taken && !wanted.is_empty() && parts.containers.answers() {
+        if !taken && !wanted.is_empty() && cx.docker.answers() {
             let done = tokio::task::spawn_blocking(|| local_route::take(Link::NETWORK, Link::BITS));
             match done.await.context("taking addresses")? {
                 Ok(()) => taken = true,
@@ -63,12 +63,12 @@ pub(crate) async fn run(parts: Arc<Parts>, stop: CancellationToken) -> anyhow::R
                 Ok(listener) => {
                     let listening = stop.child_token();
                     open.insert(*at, (*service, listening.clone()));
-                    serving.spawn(serve(Arc::clone(&parts), *service, listener, listening));
+                    serving.spawn(serve(Arc::clone(&cx), *service, listener, listening));
                 }
                 Err(error) => trouble = Some(format!("cannot listen on {at}: {error}")),
             }
         }
-        parts.routing.closed.note_links(trouble);
+        cx.ingress.closed.note_links(trouble);
         tokio::select! {
             () = stop.cancelled() => break,
             changed = map.changed() => changed.context("the map is gone")?,
@@ -94,7 +94,7 @@ fn links_of(service: &ServiceSpec) -> impl Iterator<Item = &Link> {
 }
 
 async fn serve(
-    parts: Arc<Parts>,
+    cx: Arc<Context>,
     service: ServiceId,
     listener: TcpListener,
     stop: CancellationToken,
@@ -106,7 +106,7 @@ async fn serve(
             biased;
             () = stop.cancelled() => break,
             Some(ended) = connections.join_next(), if !connections.is_empty() => {
-                let now = parts.now();
+                let now = cx.now();
                 if let Ok(Some(from)) = ended
                     && told.is_none_or(|told| now - told > TELL_EVERY)
                 {
@@ -119,7 +119,7 @@ async fn serve(
         };
         match accepted {
             Ok((client, from)) => {
-                connections.spawn(carry(Arc::clone(&parts), service, client, from, stop.clone()));
+                connections.spawn(carry(Arc::clone(&cx), service, client, from, stop.clone()));
             }
             Err(error) => {
                 tracing::warn!(%error, "accepting a link's connection failed; pausing");
@@ -132,7 +132,7 @@ async fn serve(
 
 /// Carries a connection if it may come. Who was refused.
 async fn carry(
-    parts: Arc<Parts>,
+    cx: Arc<Context>,
     service: ServiceId,
     client: TcpStream,
     from: SocketAddr,
@@ -142,8 +142,8 @@ async fn carry(
         if look > 0 {
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        if has_link(&parts, from.ip(), service).await {
-            parts.proxy.serve_link(service, client, from, &stop).await;
+        if has_link(&cx, from.ip(), service).await {
+            cx.proxy.serve_link(service, client, from, &stop).await;
             return None;
         }
     }
@@ -151,9 +151,9 @@ async fn carry(
 }
 
 /// Whether this is the address of a container here whose service links to that one.
-async fn has_link(parts: &Parts, from: IpAddr, to: ServiceId) -> bool {
-    let view = parts.map_view();
-    let all = parts.engine.instances().await;
+async fn has_link(cx: &Context, from: IpAddr, to: ServiceId) -> bool {
+    let view = cx.map_view();
+    let all = cx.engine.instances().await;
     let mut here = all.iter().filter(|instance| instance.address.ip() == from);
     here.any(|instance| {
         let id = instance.one_of.map_or(instance.service, |many| many.service);

@@ -12,8 +12,8 @@ use flocker_base::{BootTime, StoreId};
 use flocker_gossip::lease::LeaseConfig;
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::context::Parts;
-use crate::agent::context::rpc_client::ask;
+use crate::agent::context::Context;
+use crate::agent::context::rpc_client::call_peer;
 use crate::agent::migration::evacuate;
 use crate::agent::rpc::{Reply, Request};
 
@@ -22,7 +22,7 @@ const READ_EVERY: Duration = Duration::from_secs(120);
 /// Time for a node to tell what its clock shows.
 const TOLD_WITHIN: Duration = Duration::from_secs(2);
 /// So many nodes are asked.
-const MOST_ASKED: usize = 3;
+const MAX_ASKED: usize = 3;
 /// A machine that is paused is behind all others once. A slow clock falls behind round after round.
 const ROUNDS: u32 = 2;
 
@@ -51,12 +51,12 @@ impl Reading {
 
 /// What the rounds of readings show.
 #[derive(Debug, Default)]
-struct Pace {
+struct DriftMonitor {
     last: BTreeMap<StoreId, Reading>,
     astray: u32,
 }
 
-impl Pace {
+impl DriftMonitor {
     /// Takes in a round. Answers by how many millionths most others' clocks run faster (or, below zero, slower)
     /// than this one, once that is more than is good. Of two nodes none can tell whose clock is wrong.
     fn judge(&mut self, round: BTreeMap<StoreId, Reading>, most: i64) -> Option<i64> {
@@ -77,9 +77,9 @@ impl Pace {
 }
 
 /// Compares clocks until told to stop.
-pub(super) async fn watch(parts: Arc<Parts>, stop: CancellationToken) -> Result<()> {
+pub(super) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let most = i64::from(LeaseConfig::default().drift_percent) * 10_000 / 2;
-    let mut pace = Pace::default();
+    let mut pace = DriftMonitor::default();
     let mut was_astray = false;
     loop {
         tokio::select! {
@@ -88,22 +88,22 @@ pub(super) async fn watch(parts: Arc<Parts>, stop: CancellationToken) -> Result<
         }
         let round = tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            round = read(&parts) => round,
+            round = read(&cx) => round,
         };
         let astray = pace.judge(round, most).map(described);
-        parts.fitness.set_clock(astray.clone());
+        cx.health.set_clock(astray.clone());
         if astray.is_some() != was_astray {
             was_astray = astray.is_some();
             let text = match &astray {
-                Some(why) => format!("{} leads nothing that others can lead: {why}", parts.name),
-                None => format!("the clock of {} runs as those of others do again", parts.name),
+                Some(why) => format!("{} leads nothing that others can lead: {why}", cx.name),
+                None => format!("the clock of {} runs as those of others do again", cx.name),
             };
             tracing::error!("{text}");
-            parts.events.add(parts.clock.wall(), "node.clock", parts.name.as_str(), text);
-            parts.wake.for_all();
+            cx.events.add(cx.clock.wall(), "node.clock", cx.name.as_str(), text);
+            cx.wake.for_all();
         }
         if astray.is_some() {
-            evacuate::shed(&parts).await;
+            evacuate::move_all_away(&cx).await;
         }
     }
 }
@@ -120,15 +120,15 @@ fn described(millionths: i64) -> String {
 }
 
 /// What the clocks of a few others show: the same ones each time, as long as they live.
-async fn read(parts: &Parts) -> BTreeMap<StoreId, Reading> {
-    let mut peers = parts.live_peers();
-    peers.sort_unstable_by_key(|store| (*store < parts.me, *store));
+async fn read(cx: &Context) -> BTreeMap<StoreId, Reading> {
+    let mut peers = cx.live_peers();
+    peers.sort_unstable_by_key(|store| (*store < cx.me, *store));
     let mut round = BTreeMap::new();
-    for store in peers.into_iter().take(MOST_ASKED) {
-        let asked = parts.now();
+    for store in peers.into_iter().take(MAX_ASKED) {
+        let asked = cx.now();
         // One of another version does not know the question.
-        if let Ok(Reply::Clock(theirs)) = ask(parts, store, &Request::Clock, TOLD_WITHIN).await {
-            round.insert(store, Reading { asked, theirs, heard: parts.now() });
+        if let Ok(Reply::Clock(theirs)) = call_peer(cx, store, &Request::Clock, TOLD_WITHIN).await {
+            round.insert(store, Reading { asked, theirs, heard: cx.now() });
         }
     }
     round
@@ -156,7 +156,7 @@ mod tests {
     }
 
     fn last(faster: [i64; 3], late: u64, count: u64) -> Option<i64> {
-        let mut pace = Pace::default();
+        let mut pace = DriftMonitor::default();
         rounds(faster, late, count).into_iter().map(|round| pace.judge(round, 5_000)).last()?
     }
 
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn of_two_nodes_none_can_tell_and_a_machine_that_starts_anew_says_nothing() {
-        let mut pace = Pace::default();
+        let mut pace = DriftMonitor::default();
         for mut round in rounds([20_000; 3], 10, 5) {
             round.retain(|store, _| store.as_bytes()[0] == 1);
             assert_eq!(pace.judge(round, 5_000), None);

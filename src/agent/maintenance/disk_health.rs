@@ -12,22 +12,22 @@ use flocker_replicate::BackendError;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 
 /// Time between two writes that show whether the disk works.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// A disk that has not taken a few bytes by then is as good as dead. A busy one may take seconds.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 /// So many writes must fail in a row.
-const MOST_FAILURES: u32 = 3;
+const MAX_FAILURES: u32 = 3;
 
 /// What the last writes showed.
 #[derive(Debug, Default)]
-struct Pulse {
+struct DiskProbe {
     failures: u32,
 }
 
-impl Pulse {
+impl DiskProbe {
     /// Takes in how a write went; says what is wrong with the disk, if it is dead. A full one is not: what is
     /// on it can be served, and room be made.
     fn feel(&mut self, wrote: std::result::Result<(), BackendError>) -> Option<String> {
@@ -35,7 +35,7 @@ impl Pulse {
             Ok(()) | Err(BackendError::Full { .. }) => self.failures = 0,
             Err(error) => {
                 self.failures += 1;
-                if self.failures >= MOST_FAILURES {
+                if self.failures >= MAX_FAILURES {
                     return Some(format!("the disk below its volumes takes no writes: {error}"));
                 }
             }
@@ -45,16 +45,16 @@ impl Pulse {
 }
 
 /// Watches the disk until told to stop.
-pub(super) async fn watch_disk(parts: Arc<Parts>, stop: CancellationToken) -> Result<()> {
+pub(super) async fn watch_disk(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let mut looks = tokio::time::interval(LOOK_EVERY);
     looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut pulse = Pulse::default();
+    let mut pulse = DiskProbe::default();
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             _ = looks.tick() => {}
         }
-        let backend = Arc::clone(&parts.backend);
+        let backend = Arc::clone(&cx.backend);
         let mut writing = tokio::task::spawn_blocking(move || backend.probe());
         let wrote = tokio::select! {
             () = stop.cancelled() => return Ok(()),
@@ -62,7 +62,7 @@ pub(super) async fn watch_disk(parts: Arc<Parts>, stop: CancellationToken) -> Re
             () = tokio::time::sleep(ANSWERS_WITHIN) => {
                 let seconds = ANSWERS_WITHIN.as_secs();
                 let why = format!("the disk below its volumes has taken no write for {seconds} s");
-                note(&parts, Some(why));
+                note(&cx, Some(why));
                 // Another one would hang as well.
                 tokio::select! {
                     () = stop.cancelled() => return Ok(()),
@@ -71,7 +71,7 @@ pub(super) async fn watch_disk(parts: Arc<Parts>, stop: CancellationToken) -> Re
             }
         };
         match wrote {
-            Ok(wrote) => note(&parts, pulse.feel(wrote)),
+            Ok(wrote) => note(&cx, pulse.feel(wrote)),
             Err(error) => unseen(&error),
         }
     }
@@ -81,19 +81,19 @@ fn unseen(error: &JoinError) {
     tracing::warn!(%error, "whether the disk takes writes is not known");
 }
 
-fn note(parts: &Parts, dead: Option<String>) {
-    if !parts.fitness.set_disk(dead.clone()) {
+fn note(cx: &Context, dead: Option<String>) {
+    if !cx.health.set_disk(dead.clone()) {
         return;
     }
     let text = match dead {
         Some(why) => {
             tracing::error!("{why}");
-            format!("{} leads nothing that others can lead: {why}", parts.name)
+            format!("{} leads nothing that others can lead: {why}", cx.name)
         }
-        None => format!("the disk below the volumes of {} takes writes again", parts.name),
+        None => format!("the disk below the volumes of {} takes writes again", cx.name),
     };
-    parts.events.add(parts.clock.wall(), "node.disk", parts.name.as_str(), text);
-    parts.wake.for_all();
+    cx.events.add(cx.clock.wall(), "node.disk", cx.name.as_str(), text);
+    cx.wake.for_all();
 }
 
 #[cfg(test)]
@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn a_disk_is_dead_after_several_failures_in_a_row_and_a_full_one_lives() {
         let failed = |errno: Errno| Err(BackendError::io("write", "/x", errno));
-        let mut pulse = Pulse::default();
+        let mut pulse = DiskProbe::default();
         assert_eq!(pulse.feel(failed(Errno::IO)), None);
         assert_eq!(pulse.feel(failed(Errno::ROFS)), None);
         assert_eq!(pulse.feel(Ok(())), None, "it begins anew");

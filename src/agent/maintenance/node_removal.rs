@@ -15,7 +15,7 @@ use flocker_gossip::model::Removal;
 use flocker_quic::Peers;
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::migration::evacuate;
 use crate::agent::node::removed::{Refused, is_removed};
 use crate::api::{Attention, Liveness, Severity, Status};
@@ -30,11 +30,11 @@ const GIVE_BACK: Duration = Duration::from_secs(2);
 
 /// Decides when refusals are this node's removal. Pure.
 #[derive(Debug, Default)]
-struct Sentence {
+struct RemovalDetector {
     since: Option<BootTime>,
 }
 
-impl Sentence {
+impl RemovalDetector {
     /// One of the peers that refuse this node, once no other is connected for long enough.
     fn look(
         &mut self,
@@ -53,35 +53,35 @@ impl Sentence {
 }
 
 /// What the task works on.
-pub(crate) struct Revocation {
-    pub(crate) parts: Arc<Parts>,
+pub(crate) struct NodeRemoval {
+    pub(crate) cx: Arc<Context>,
     pub(crate) data_peers: Peers,
     pub(crate) book: AddressBookStore,
     pub(crate) refused: Refused,
 }
 
 /// Heeds removals until told to stop.
-pub(crate) async fn run(this: Arc<Revocation>, stop: CancellationToken) -> anyhow::Result<()> {
-    let parts = &this.parts;
-    let mut map = parts.map.watch();
-    let mut sentence = Sentence::default();
+pub(crate) async fn run(this: Arc<NodeRemoval>, stop: CancellationToken) -> anyhow::Result<()> {
+    let cx = &this.cx;
+    let mut map = cx.map.watch();
+    let mut sentence = RemovalDetector::default();
     let mut wound_down = false;
     let mut told = removed(&map.borrow());
     loop {
         let view = Arc::clone(&map.borrow_and_update());
-        tell(parts, &view, &mut told);
+        tell(cx, &view, &mut told);
         this.drop_removed(&view)?;
-        if is_removed(&view, parts.me) {
+        if is_removed(&view, cx.me) {
             if !wound_down {
                 wound_down = true;
-                wind_down(parts).await;
+                wind_down(cx).await;
             }
         } else if let Some(by) =
-            sentence.look(parts.now(), &this.refused.all(), &parts.control_peers.connected())
+            sentence.look(cx.now(), &this.refused.all(), &cx.control_peers.connected())
         {
             // Its own map never heard of it. Written down, it holds after a restart too.
-            let removal = Removal { at: parts.clock.wall(), by };
-            parts.map.edit([Edit::ChangeNode(parts.me, NodeChange::Remove(removal))])?;
+            let removal = Removal { at: cx.clock.wall(), by };
+            cx.map.edit([Edit::ChangeNode(cx.me, NodeChange::Remove(removal))])?;
         }
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
@@ -92,11 +92,11 @@ pub(crate) async fn run(this: Arc<Revocation>, stop: CancellationToken) -> anyho
     }
 }
 
-impl Revocation {
+impl NodeRemoval {
     /// Closes what connects this node to removed ones, and forgets where they are.
     fn drop_removed(&self, view: &MapView) -> anyhow::Result<()> {
-        let gone = |store: &StoreId| *store != self.parts.me && is_removed(view, *store);
-        for (port, peers) in [("control", &self.parts.control_peers), ("data", &self.data_peers)] {
+        let gone = |store: &StoreId| *store != self.cx.me && is_removed(view, *store);
+        for (port, peers) in [("control", &self.cx.control_peers), ("data", &self.data_peers)] {
             for store in peers.connected().into_iter().filter(gone) {
                 tracing::warn!(%store, port, "dropped the connections to a removed node");
                 peers.drop_peer(store);
@@ -114,29 +114,29 @@ fn removed(view: &MapView) -> BTreeSet<StoreId> {
 }
 
 /// Notes the removals that were not told yet.
-fn tell(parts: &Parts, view: &MapView, told: &mut BTreeSet<StoreId>) {
+fn tell(cx: &Context, view: &MapView, told: &mut BTreeSet<StoreId>) {
     for store in removed(view) {
         let Some(node) = view.node(&store).filter(|_| told.insert(store)) else { continue };
         let (name, region) = (&node.spec.name, &node.spec.region);
         let text = format!("{name} ({region}) was removed from the cluster");
-        parts.events.add(parts.clock.wall(), "node.removed", name.as_str(), text);
+        cx.events.add(cx.clock.wall(), "node.removed", name.as_str(), text);
     }
 }
 
 /// This node was removed: it stops its services and gives its leases back. The reconcile loop takes
 /// nothing up any more from when the flag is set.
-async fn wind_down(parts: &Arc<Parts>) {
-    parts.removed.set();
+async fn wind_down(cx: &Arc<Context>) {
+    cx.removed.set();
     tracing::error!(
-        name = %parts.name, store = %parts.me,
+        name = %cx.name, store = %cx.me,
         "THIS NODE WAS REMOVED FROM THE CLUSTER: it stops its services and keeps its data; to use \
          this machine again, move its state folder away and join as a new node"
     );
-    let _hands = evacuate::leave(parts, false).await;
-    for lease in parts.leases.all() {
-        parts.leases.stand_down(lease.volume);
+    let _locks = evacuate::evacuate(cx, false).await;
+    for lease in cx.leases.all() {
+        cx.leases.stand_down(lease.volume);
         if lease.held.is_some() {
-            let given = parts.leases.release(lease.volume, None);
+            let given = cx.leases.release(lease.volume, None);
             match tokio::time::timeout(GIVE_BACK, given).await {
                 Ok(Ok(epoch)) => {
                     tracing::info!(volume = %lease.volume, %epoch, "gave a lease back");
@@ -148,17 +148,17 @@ async fn wind_down(parts: &Arc<Parts>) {
             }
         }
     }
-    parts.wake.for_all();
+    cx.wake.for_all();
 }
 
 /// Leaves removed nodes out of the status, and says of this one that it was removed before all else.
-pub(crate) fn attend(parts: &Parts, status: &mut Status) {
+pub(crate) fn annotate_status(cx: &Context, status: &mut Status) {
     status.nodes.retain(|n| n.liveness != Liveness::Removed || n.is_self);
-    if is_removed(&parts.map_view(), parts.me) {
+    if is_removed(&cx.map_view(), cx.me) {
         let text = format!(
             "this node ({}) was removed from the cluster: its services are stopped and its data is \
              kept; to use the machine again, move its state folder away and join as a new node",
-            parts.name
+            cx.name
         );
         status.attention.insert(0, Attention { severity: Severity::Critical, text, command: None });
     }
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn refusals_count_once_no_other_peer_is_connected_for_a_while() {
-        let mut sentence = Sentence::default();
+        let mut sentence = RemovalDetector::default();
         let at = |secs: u64| BootTime::from_millis(secs * 1000);
         let none = BTreeSet::new();
         assert_eq!(sentence.look(at(0), &none, &[]), None, "alone is not removed");

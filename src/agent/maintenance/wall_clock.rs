@@ -7,8 +7,8 @@ use std::time::Duration;
 use flocker_base::{BootTime, WallTime};
 
 use super::{ASK_WITHIN, has_peers};
-use crate::agent::context::Parts;
-use crate::agent::context::rpc_client::ask;
+use crate::agent::context::Context;
+use crate::agent::context::rpc_client::call_peer;
 use crate::agent::rpc::{Reply, Request};
 
 /// Clocks may be so far apart. It is little against what is kept.
@@ -20,33 +20,33 @@ const ALONE: Duration = Duration::from_secs(3600);
 
 /// What has come of asking.
 #[derive(Debug, Default)]
-pub(super) struct Wall {
+pub(super) struct WallClockCheck {
     /// Since when there is nobody to ask.
     alone: Option<BootTime>,
     /// Whether it was told that others do not agree.
     disputed: bool,
 }
 
-impl Wall {
+impl WallClockCheck {
     /// Asks others what time it is, if the clock was set ahead since they last agreed.
-    pub(super) async fn look(&mut self, parts: &Arc<Parts>) {
-        if parts.replicator.proven_time().is_some() {
+    pub(super) async fn look(&mut self, cx: &Arc<Context>) {
+        if cx.replicator.proven_time().is_some() {
             return;
         }
-        let (wall, boot) = (parts.clock.wall(), parts.now());
-        let peers = parts.live_peers();
+        let (wall, boot) = (cx.clock.wall(), cx.now());
+        let peers = cx.live_peers();
         let mut agree = false;
         let mut answered = false;
         if peers.is_empty() {
             let alone = boot.saturating_since(*self.alone.get_or_insert(boot));
-            agree = !has_peers(parts) || alone >= ALONE;
+            agree = !has_peers(cx) || alone >= ALONE;
         } else {
             self.alone = None;
         }
         let span = u64::try_from(APART.as_millis()).unwrap_or_default();
         let time = WallTime::from_millis(wall.as_millis().saturating_sub(span));
         for peer in peers.into_iter().take(ASKED) {
-            match ask(parts, peer, &Request::IsPast { time }, ASK_WITHIN).await {
+            match call_peer(cx, peer, &Request::IsPast { time }, ASK_WITHIN).await {
                 Ok(Reply::Done) => {
                     agree = true;
                     break;
@@ -57,16 +57,16 @@ impl Wall {
         }
         if agree {
             *self = Self::default();
-            parts.replicator.agree_on_time(wall, boot);
+            cx.replicator.agree_on_time(wall, boot);
         } else if answered && !self.disputed {
             self.disputed = true;
             let text = format!(
                 "the clock of {} is ahead of all others that were asked: until they agree no snapshot \
                  goes for its age there (have all clocks set by NTP)",
-                parts.name
+                cx.name
             );
             tracing::warn!("{text}");
-            parts.events.add(wall, "clock.ahead", parts.name.as_str(), text);
+            cx.events.add(wall, "clock.ahead", cx.name.as_str(), text);
         }
     }
 }

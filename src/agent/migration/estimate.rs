@@ -6,7 +6,7 @@ use std::time::Duration;
 use flocker_base::clock::millis;
 
 use super::Move;
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::volume::handover::bring_up_to_date;
 use crate::api::{ApiError, Forecast};
 
@@ -15,16 +15,16 @@ const ROUND_DEADLINE: Duration = Duration::from_secs(4);
 /// Time for another node to answer.
 pub(crate) const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
 
-pub(crate) async fn forecast(parts: &Parts, plan: &Move) -> Result<Forecast, ApiError> {
+pub(crate) async fn forecast(cx: &Context, plan: &Move) -> Result<Forecast, ApiError> {
     let Move { service, volume, target } = plan;
-    let copies = parts.placement(volume.id).map(|it| it.replicas);
+    let copies = cx.placement(volume.id).map(|it| it.replicas);
     let has_copy = copies.as_ref().unwrap_or(&volume.birth.replicas).contains(target);
-    let last = if has_copy { last_snapshot(parts, plan).await } else { None };
-    let start = parts.ready.took(service.id);
+    let last = if has_copy { last_snapshot(cx, plan).await } else { None };
+    let start = cx.readiness.took(service.id);
     Ok(Forecast {
         service: service.name.clone(),
-        from: parts.name.clone(),
-        to: parts.name_of(*target),
+        from: cx.name.clone(),
+        to: cx.name_of(*target),
         has_copy,
         last_snapshot_ms: last.map(millis),
         start_ms: start.map(millis),
@@ -33,10 +33,10 @@ pub(crate) async fn forecast(parts: &Parts, plan: &Move) -> Result<Forecast, Api
 }
 
 /// How long it takes to snapshot and send what changes within a moment.
-async fn last_snapshot(parts: &Parts, plan: &Move) -> Option<Duration> {
-    let round = || bring_up_to_date(parts, &plan.volume, plan.target, ROUND_DEADLINE);
+async fn last_snapshot(cx: &Context, plan: &Move) -> Option<Duration> {
+    let round = || bring_up_to_date(cx, &plan.volume, plan.target, ROUND_DEADLINE);
     round().await.ok()?;
-    let began = parts.clock.boot();
+    let began = cx.clock.boot();
     round().await.ok()?;
-    Some(parts.clock.boot() - began)
+    Some(cx.clock.boot() - began)
 }

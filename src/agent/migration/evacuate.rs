@@ -18,13 +18,13 @@ use tokio::task::JoinSet;
 
 use super::Move;
 use crate::agent::config::LONGEST_GRACE;
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::nodes::has_docker;
-use crate::agent::context::replicas::copies;
+use crate::agent::context::replicas::replica_nodes;
 use crate::agent::migration;
 use crate::agent::service::stateless::executor;
-use crate::agent::state::locks::{Hand, Hands};
-use crate::agent::state::mounts::Mounts;
+use crate::agent::state::locks::{VolumeLock, VolumeLocks};
+use crate::agent::state::mounts::SnapshotMounts;
 use crate::agent::volume::handover;
 use crate::api::ApiError;
 use crate::engine::{EngineError, Instance};
@@ -61,41 +61,41 @@ async fn told_again() {
 
 /// Leaves. Services side by side. As long as what it answers is there, none of them is started anew.
 #[must_use]
-pub(crate) async fn leave(parts: &Arc<Parts>, hand_over: bool) -> Vec<Hand> {
-    parts.leaving.store(true, Ordering::Relaxed);
+pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) -> Vec<VolumeLock> {
+    cx.shutting_down.store(true, Ordering::Relaxed);
     let mut leaving = JoinSet::new();
-    let many = Arc::clone(parts);
+    let many = Arc::clone(cx);
     leaving.spawn(async move {
-        executor::leave(&many, hand_over).await;
+        executor::evacuate(&many, hand_over).await;
         None
     });
     if hand_over {
-        let idle = Arc::clone(parts);
+        let idle = Arc::clone(cx);
         leaving.spawn(async move {
             drop(tokio::time::timeout(HANDED_OVER_WITHIN, save_idle(&idle)).await);
             None
         });
     }
-    let me = parts.me;
+    let me = cx.me;
     leaving.spawn_blocking(move || {
-        Mounts::sweep(me);
+        SnapshotMounts::sweep(me);
         None
     });
-    let mut hands = Vec::new();
+    let mut locks = Vec::new();
     let all = async {
         let mut seen = BTreeSet::new();
         loop {
             // Some may only have been about to start when this began.
-            parts.refresh_instances().await;
-            let found = locked(&parts.instances).clone();
+            cx.refresh_instances().await;
+            let found = locked(&cx.instances).clone();
             for instance in found.into_iter().filter(|it| seen.insert((it.service, it.pid))) {
-                let parts = Arc::clone(parts);
-                leaving.spawn(async move { leave_one(&parts, &instance, hand_over).await });
+                let cx = Arc::clone(cx);
+                leaving.spawn(async move { evacuate_one(&cx, &instance, hand_over).await });
             }
             match leaving.join_next().await {
-                Some(Ok(hand)) => hands.extend(hand),
+                Some(Ok(lock)) => locks.extend(lock),
                 Some(Err(error)) => tracing::error!(%error, "leaving was cut short"),
-                None if !is_starting(parts) => break,
+                None if !is_starting(cx) => break,
                 None => tokio::time::sleep(LOOK_EVERY).await,
             }
         }
@@ -109,52 +109,56 @@ pub(crate) async fn leave(parts: &Arc<Parts>, hand_over: bool) -> Vec<Hand> {
             "not everything was handed over or stopped: the guard ends it with its lease"
         );
     }
-    hands
+    locks
 }
 
 /// Whether a service is on its way to its first instruction.
-fn is_starting(parts: &Parts) -> bool {
-    let admitted = locked(&parts.admitted).clone();
-    admitted.values().any(|(volume, _)| parts.holds(*volume).is_some())
+fn is_starting(cx: &Context) -> bool {
+    let admitted = locked(&cx.admitted).clone();
+    admitted.values().any(|(volume, _)| cx.holds(*volume).is_some())
 }
 
 /// Hands over what can go elsewhere, one after the other, and lets the rest run: this node should not lead.
-pub(crate) async fn shed(parts: &Arc<Parts>) {
-    let instances = locked(&parts.instances).clone();
+pub(crate) async fn move_all_away(cx: &Arc<Context>) {
+    let instances = locked(&cx.instances).clone();
     for instance in instances {
-        let Some(plan) = destinations(parts, &instance).into_iter().next() else { continue };
+        let Some(plan) = destinations(cx, &instance).into_iter().next() else { continue };
         let text = format!("hand {} over", plan.service.name);
-        let Ok(hand) = parts.hands.take(instance.volume, text, parts.now()) else { continue };
+        let Ok(lock) = cx.locks.acquire(instance.volume, text, cx.now()) else { continue };
         let (progress, _nobody_reads) = mpsc::channel(1);
-        if let Err(error) = migration::run(parts, hand, &plan, progress).await {
+        if let Err(error) = migration::run(cx, lock, &plan, progress).await {
             tracing::warn!(service = %plan.service.name, %error, "not handed over");
         }
     }
 }
 
-async fn leave_one(parts: &Arc<Parts>, instance: &Instance, hand_over: bool) -> Option<Hand> {
+async fn evacuate_one(
+    cx: &Arc<Context>,
+    instance: &Instance,
+    hand_over: bool,
+) -> Option<VolumeLock> {
     let text = format!("leave {}", instance.service.short());
-    let hand = in_hand(&parts.hands, instance.volume, &text, || parts.now()).await;
-    if !runs(parts, instance).await && parts.holds(instance.volume).is_none() {
+    let lock = lock_volume(&cx.locks, instance.volume, &text, || cx.now()).await;
+    if !runs(cx, instance).await && cx.holds(instance.volume).is_none() {
         // Whoever had it in hand has moved it.
         return None;
     }
-    let plans = if hand_over { destinations(parts, instance) } else { Vec::new() };
-    let began = parts.now();
+    let plans = if hand_over { destinations(cx, instance) } else { Vec::new() };
+    let began = cx.now();
     for plan in &plans {
         // Another node may do better, if there is time for it and the service was not stopped yet.
-        if !runs(parts, instance).await || parts.now() - began > HANDED_OVER_WITHIN {
+        if !runs(cx, instance).await || cx.now() - began > HANDED_OVER_WITHIN {
             break;
         }
         let (progress, _nobody_reads) = mpsc::channel(1);
         let within = HANDED_OVER_WITHIN + plan.service.stop_grace.min(LONGEST_GRACE);
-        let handed = migration::hand_over(parts, &hand, plan, progress);
+        let handed = migration::run_at_shutdown(cx, &lock, plan, progress);
         let late = |_late| Err(ApiError::internal(format!("not within {} s", within.as_secs())));
         match tokio::time::timeout(within, handed).await.unwrap_or_else(late) {
             Ok(epoch) => {
-                let to = parts.name_of(plan.target);
+                let to = cx.name_of(plan.target);
                 tracing::info!(service = %plan.service.name, %to, %epoch, "handed over");
-                return Some(hand);
+                return Some(lock);
             }
             Err(error) => {
                 tracing::warn!(service = %plan.service.name, %error, "not handed over");
@@ -162,50 +166,55 @@ async fn leave_one(parts: &Arc<Parts>, instance: &Instance, hand_over: bool) -> 
         }
     }
     // What still runs may write: then nobody else is to lead.
-    if stop(parts, instance, &hand).await && hand_over {
-        save_last(parts, instance.volume, &plans).await;
-        if parts.holds(instance.volume).is_none() {
+    if stop(cx, instance, &lock).await && hand_over {
+        save_last(cx, instance.volume, &plans).await;
+        if cx.holds(instance.volume).is_none() {
             // Those who wait here can be served by whoever leads now.
-            parts.refresh_routes();
-            parts.proxy.release(instance.service);
+            cx.refresh_routes();
+            cx.proxy.release(instance.service);
         }
     }
-    Some(hand)
+    Some(lock)
 }
 
 /// Takes the volume once nothing else has it in hand. A move gives up what it prepares when this agent is to end, and
 /// else ends in its own way.
-async fn in_hand(hands: &Hands, volume: VolumeId, text: &str, now: impl Fn() -> BootTime) -> Hand {
+async fn lock_volume(
+    locks: &VolumeLocks,
+    volume: VolumeId,
+    text: &str,
+    now: impl Fn() -> BootTime,
+) -> VolumeLock {
     loop {
-        match hands.take(volume, text.to_owned(), now()) {
-            Ok(hand) => return hand,
+        match locks.acquire(volume, text.to_owned(), now()) {
+            Ok(lock) => return lock,
             Err(_other) => tokio::time::sleep(LOOK_EVERY).await,
         }
     }
 }
 
-async fn runs(parts: &Parts, instance: &Instance) -> bool {
-    parts.engine.instances().await.iter().any(|it| it.service == instance.service)
+async fn runs(cx: &Context, instance: &Instance) -> bool {
+    cx.engine.instances().await.iter().any(|it| it.service == instance.service)
 }
 
 /// What was written last to volumes with which nothing runs any more is here alone until their next snapshots.
-async fn save_idle(parts: &Parts) {
-    parts.refresh_instances().await;
-    let mut idle = parts.promoted.volumes();
-    idle.retain(|it| parts.holds(*it).is_some() && parts.instance_of(*it).is_none());
-    let (backend, asked) = (Arc::clone(&parts.backend), idle.clone());
+async fn save_idle(cx: &Context) {
+    cx.refresh_instances().await;
+    let mut idle = cx.promoted.volumes();
+    idle.retain(|it| cx.holds(*it).is_some() && cx.instance_of(*it).is_none());
+    let (backend, asked) = (Arc::clone(&cx.backend), idle.clone());
     let changed = tokio::task::spawn_blocking(move || backend.changed(&asked)).await;
     // What can't be told of may have changed.
     let changed = changed.ok().and_then(Result::ok);
-    let view = parts.map_view();
+    let view = cx.map_view();
     idle.retain(|it| {
         let changed = changed.as_ref().is_none_or(|changed| changed.contains(it));
         let spec = view.volume(it).map(|listed| &listed.spec);
-        let heir = spec.and_then(|spec| heir(parts, spec));
-        let here = parts.replicator.head(*it).map(|(head, _)| head);
-        heir.is_some_and(|heir| lacks(changed, here, handover::acked(parts, *it, heir)))
+        let successor = spec.and_then(|spec| freshest_replica(cx, spec));
+        let here = cx.replicator.head(*it).map(|(head, _)| head);
+        successor.is_some_and(|successor| lacks(changed, here, handover::acked(cx, *it, successor)))
     });
-    let saved = idle.into_iter().map(|volume| save_last(parts, volume, &[]));
+    let saved = idle.into_iter().map(|volume| save_last(cx, volume, &[]));
     stream::iter(saved).buffer_unordered(SAVED_AT_ONCE).collect::<()>().await;
 }
 
@@ -215,27 +224,27 @@ fn lacks(changed: bool, here: Option<Head>, there: Option<Head>) -> bool {
 }
 
 /// The live node whose copy lacks least.
-fn heir(parts: &Parts, volume: &VolumeSpec) -> Option<StoreId> {
-    let placement = parts.placement(volume.id);
-    let copies = copies(volume, placement.as_ref()).iter().copied();
-    let mut copies: Vec<_> = copies.filter(|s| *s != parts.me && parts.lives(*s)).collect();
-    handover::freshest_first(parts, volume.id, &mut copies);
+fn freshest_replica(cx: &Context, volume: &VolumeSpec) -> Option<StoreId> {
+    let placement = cx.placement(volume.id);
+    let copies = replica_nodes(volume, placement.as_ref()).iter().copied();
+    let mut copies: Vec<_> = copies.filter(|s| *s != cx.me && cx.is_live(*s)).collect();
+    handover::freshest_first(cx, volume.id, &mut copies);
     copies.first().copied()
 }
 
 /// Nothing runs with the volume any more. What this node alone has of it goes to another, which may have to lead it
 /// before this node is back; and the lease with it, if that can be.
-async fn save_last(parts: &Parts, volume: VolumeId, plans: &[Move]) {
-    let Some(epoch) = parts.holds(volume) else { return };
-    let view = parts.map_view();
+async fn save_last(cx: &Context, volume: VolumeId, plans: &[Move]) {
+    let Some(epoch) = cx.holds(volume) else { return };
+    let view = cx.map_view();
     let Some(spec) = view.volume(&volume).map(|listed| &listed.spec) else { return };
     let saved = async {
         if !plans.is_empty() {
-            let heirs = plans.iter().map(|plan| plan.target).collect();
-            return handover::hand_on(parts, spec, epoch, heirs).await.map(drop);
+            let successors = plans.iter().map(|plan| plan.target).collect();
+            return handover::transfer_to_any(cx, spec, epoch, successors).await.map(drop);
         }
-        match heir(parts, spec) {
-            Some(to) => handover::bring_up_to_date(parts, spec, to, HANDED_OVER_WITHIN).await,
+        match freshest_replica(cx, spec) {
+            Some(to) => handover::bring_up_to_date(cx, spec, to, HANDED_OVER_WITHIN).await,
             None => Ok(()),
         }
     };
@@ -249,33 +258,32 @@ async fn save_last(parts: &Parts, volume: VolumeId, plans: &[Move]) {
 }
 
 /// Where the service may go, the best first: live replicas, if the volume can be had without this node's vote.
-fn destinations(parts: &Parts, instance: &Instance) -> Vec<Move> {
-    let Some(service) = parts.service_of(instance.volume) else { return Vec::new() };
-    let view = parts.map_view();
+fn destinations(cx: &Context, instance: &Instance) -> Vec<Move> {
+    let Some(service) = cx.service_of(instance.volume) else { return Vec::new() };
+    let view = cx.map_view();
     let volume = view.volume(&instance.volume).map(|listed| listed.spec.clone());
-    let placement = parts.placement(instance.volume).filter(|p| p.holder == parts.me);
+    let placement = cx.placement(instance.volume).filter(|p| p.holder == cx.me);
     let (Some(volume), Some(placement)) = (volume, placement) else { return Vec::new() };
-    let others =
-        placement.voters.voters.iter().copied().filter(|s| *s != parts.me && parts.lives(*s));
+    let others = placement.voters.voters.iter().copied().filter(|s| *s != cx.me && cx.is_live(*s));
     if !placement.voters.is_quorum(&others.collect()) {
         return Vec::new();
     }
-    let can_run = |s| service.engine.container().is_none() || has_docker(parts, s);
+    let can_run = |s| service.engine.container().is_none() || has_docker(cx, s);
     let targets = placement.replicas.iter().copied();
     let mut targets: Vec<StoreId> =
-        targets.filter(|s| *s != parts.me && parts.lives(*s) && can_run(*s)).collect();
-    handover::freshest_first(parts, volume.id, &mut targets);
+        targets.filter(|s| *s != cx.me && cx.is_live(*s) && can_run(*s)).collect();
+    handover::freshest_first(cx, volume.id, &mut targets);
     let plan = |target| Move { service: service.clone(), volume: volume.clone(), target };
     targets.into_iter().map(plan).collect()
 }
 
 /// Whether it has ended.
-async fn stop(parts: &Parts, instance: &Instance, hand: &Hand) -> bool {
-    hand.grip();
-    parts.proxy.hold(instance.service);
-    parts.ready.forget(instance.service);
-    let grace = parts.service_of(instance.volume).map_or(STOP_GRACE, |s| s.stop_grace);
-    match parts.engine.stop(instance.service, grace.min(LONGEST_GRACE)).await {
+async fn stop(cx: &Context, instance: &Instance, lock: &VolumeLock) -> bool {
+    lock.pause_reconcile();
+    cx.proxy.hold(instance.service);
+    cx.readiness.forget(instance.service);
+    let grace = cx.service_of(instance.volume).map_or(STOP_GRACE, |s| s.stop_grace);
+    match cx.engine.stop(instance.service, grace.min(LONGEST_GRACE)).await {
         Ok(_) | Err(EngineError::NotHere { .. }) => true,
         Err(error) => {
             tracing::warn!(%error, "a service does not stop: the guard ends it with its lease");
@@ -290,15 +298,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_volume_is_taken_once_the_other_hand_opens() {
-        let (hands, volume) = (Hands::new(Arc::default()), VolumeId::from_bytes([1; 16]));
-        let other = hands.take(volume, "move a".to_owned(), BootTime::ZERO).expect("free");
+        let (locks, volume) = (VolumeLocks::new(Arc::default()), VolumeId::from_bytes([1; 16]));
+        let other = locks.acquire(volume, "move a".to_owned(), BootTime::ZERO).expect("free");
         let opens = async {
             tokio::time::sleep(LOOK_EVERY * 3 / 2).await;
             drop(other);
         };
-        let taken = in_hand(&hands, volume, "leave a", || BootTime::ZERO);
+        let taken = lock_volume(&locks, volume, "leave a", || BootTime::ZERO);
         let (_hand, ()) = tokio::join!(taken, opens);
-        assert_eq!(hands.all()[0].text, "leave a");
+        assert_eq!(locks.all()[0].text, "leave a");
     }
 
     #[test]

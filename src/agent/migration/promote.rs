@@ -9,8 +9,8 @@ use flocker_base::{Epoch, Name, StoreId};
 use flocker_gossip::lease::{CampaignFailure, LeaseError, MOST_VOTERS};
 use flocker_gossip::model::{Placement, VolumeSpec, Voters};
 
-use crate::agent::context::rpc_client::ask;
-use crate::agent::context::{Parts, lookup};
+use crate::agent::context::rpc_client::call_peer;
+use crate::agent::context::{Context, lookup};
 use crate::agent::rpc::{Reply, Request};
 use crate::api::{ApiError, ErrorCode, PromoteRequest, Promoted};
 
@@ -20,58 +20,55 @@ const SERVED_WITHIN: Duration = Duration::from_secs(15);
 const ASKED_WITHIN: Duration = Duration::from_secs(50);
 
 /// Promotes here, or has the node that is named do it.
-pub(crate) async fn run(parts: &Arc<Parts>, request: PromoteRequest) -> Result<Promoted, ApiError> {
-    lookup::member(parts)?;
-    let view = parts.map_view();
-    let Some(node) = &request.node else { return here(parts, request).await };
+pub(crate) async fn run(cx: &Arc<Context>, request: PromoteRequest) -> Result<Promoted, ApiError> {
+    lookup::require_member(cx)?;
+    let view = cx.map_view();
+    let Some(node) = &request.node else { return here(cx, request).await };
     let known = view.node_named(node).map(|found| found.spec.store);
     let store = known.ok_or_else(|| {
         ApiError::not_found(format!("there is no node {node}")).hint("list them: flocker node ls")
     })?;
-    if store == parts.me {
-        return here(parts, request).await;
+    if store == cx.me {
+        return here(cx, request).await;
     }
     let asked = Request::Promote(PromoteRequest { node: None, ..request });
-    match ask(parts, store, &asked, ASKED_WITHIN).await? {
+    match call_peer(cx, store, &asked, ASKED_WITHIN).await? {
         Reply::Promoted(promoted) => Ok(promoted),
         other => Err(ApiError::internal(format!("an answer that makes no sense: {other:?}"))),
     }
 }
 
 /// Promotes this node's copy.
-pub(crate) async fn here(
-    parts: &Arc<Parts>,
-    request: PromoteRequest,
-) -> Result<Promoted, ApiError> {
-    lookup::member(parts)?;
-    let view = parts.map_view();
+pub(crate) async fn here(cx: &Arc<Context>, request: PromoteRequest) -> Result<Promoted, ApiError> {
+    lookup::require_member(cx)?;
+    let view = cx.map_view();
     let name = &request.volume;
     let volume = view.volume_named(name).map(|found| found.spec.clone()).ok_or_else(|| {
         ApiError::not_found(format!("there is no volume {name}"))
             .hint("list them: flocker volume ls")
     })?;
-    let placement = parts.placement(volume.id);
-    has_copy(parts, &volume, placement.as_ref())?;
+    let placement = cx.placement(volume.id);
+    has_copy(cx, &volume, placement.as_ref())?;
     let voters = match &request.gone {
-        Some(gone) => Some(voters(parts, &volume, placement.as_ref(), gone)?),
+        Some(gone) => Some(voters(cx, &volume, placement.as_ref(), gone)?),
         None => None,
     };
     let forced = voters.is_some();
     tracing::warn!(volume = %name, forced, gone = ?request.gone, "told to promote this copy");
-    let outcome = Box::pin(parts.leases.promote(volume.id, voters.clone())).await;
-    let epoch = outcome.map_err(|why| refused(parts, &request, &why))?;
-    tell(parts, &request, epoch, forced);
-    parts.wake.for_volume(volume.id);
-    let service = parts.service_of(volume.id);
+    let outcome = Box::pin(cx.leases.promote(volume.id, voters.clone())).await;
+    let epoch = outcome.map_err(|why| refused(cx, &request, &why))?;
+    tell(cx, &request, epoch, forced);
+    cx.wake.for_volume(volume.id);
+    let service = cx.service_of(volume.id);
     let mut serving = None;
     if let Some(service) = service {
-        let served = parts.until_serving_here(volume.id, SERVED_WITHIN).await;
+        let served = cx.until_serving_here(volume.id, SERVED_WITHIN).await;
         serving = served.is_some().then_some(service.name);
     }
-    let names = |voters: Voters| voters.iter().map(|store| parts.name_of(*store)).collect();
+    let names = |voters: Voters| voters.iter().map(|store| cx.name_of(*store)).collect();
     Ok(Promoted {
         volume: request.volume,
-        node: parts.name.clone(),
+        node: cx.name.clone(),
         epoch,
         forced,
         voters: voters.map(names).unwrap_or_default(),
@@ -79,32 +76,32 @@ pub(crate) async fn here(
     })
 }
 
-fn tell(parts: &Parts, request: &PromoteRequest, epoch: Epoch, forced: bool) {
+fn tell(cx: &Context, request: &PromoteRequest, epoch: Epoch, forced: bool) {
     let how = if forced { " by force, under voters of its own" } else { "" };
     let text = format!(
         "{} leads volume {} under epoch {epoch}{how}: a person said so",
-        parts.name, request.volume
+        cx.name, request.volume
     );
-    parts.events.add(parts.clock.wall(), "volume.promoted", request.volume.as_str(), text);
+    cx.events.add(cx.clock.wall(), "volume.promoted", request.volume.as_str(), text);
 }
 
 fn has_copy(
-    parts: &Parts,
+    cx: &Context,
     volume: &VolumeSpec,
     placement: Option<&Placement>,
 ) -> Result<(), ApiError> {
-    if parts.replicator.head(volume.id).is_some() || parts.holds(volume.id).is_some() {
+    if cx.replicator.head(volume.id).is_some() || cx.holds(volume.id).is_some() {
         return Ok(());
     }
     let replicas = placement.map_or(&volume.birth.replicas, |p| &p.replicas);
     let with: Vec<String> = replicas
         .iter()
-        .filter(|store| **store != parts.me && parts.lives(**store))
-        .map(|store| parts.name_of(*store).to_string())
+        .filter(|store| **store != cx.me && cx.is_live(**store))
+        .map(|store| cx.name_of(*store).to_string())
         .collect();
     let error = ApiError::new(
         ErrorCode::CannotPlace,
-        format!("{} has no copy of volume {}", parts.name, volume.name),
+        format!("{} has no copy of volume {}", cx.name, volume.name),
     );
     Err(match with.first() {
         Some(first) => error.hint(format!(
@@ -118,7 +115,7 @@ fn has_copy(
 /// The voters to go on with by force: this node and those that live and may have a copy, who is gone not
 /// among them. That is the former master; of a volume that this node led last, a voter that it lost.
 fn voters(
-    parts: &Parts,
+    cx: &Context,
     volume: &VolumeSpec,
     placement: Option<&Placement>,
     gone: &Name,
@@ -128,20 +125,20 @@ fn voters(
         None => (&volume.birth.replicas, volume.birth.voters.iter().copied().collect()),
     };
     let master = placement.map_or(volume.birth.master, |placed| placed.holder);
-    let lost = match missed(parts.me, master, &former, |store| parts.lives(store)) {
+    let lost = match missed(cx.me, master, &former, |store| cx.is_live(store)) {
         Missed::Master(master) => vec![master],
         Missed::Voters(voters) => voters,
     };
-    let named = lost.iter().copied().find(|store| parts.name_of(*store) == *gone);
+    let named = lost.iter().copied().find(|store| cx.name_of(*store) == *gone);
     if let Some(gone) = named {
-        return Ok(chosen(parts.me, gone, replicas, &former, |store| parts.lives(store)).into());
+        return Ok(chosen(cx.me, gone, replicas, &former, |store| cx.is_live(store)).into());
     }
     let name = &volume.name;
-    let Some(first) = lost.first().map(|store| parts.name_of(*store)) else {
-        let text = format!("{} led {name} last, and all its voters live", parts.name);
+    let Some(first) = lost.first().map(|store| cx.name_of(*store)) else {
+        let text = format!("{} led {name} last, and all its voters live", cx.name);
         return Err(ApiError::new(ErrorCode::Usage, text).hint("leave --force out"));
     };
-    let text = if master == parts.me {
+    let text = if master == cx.me {
         format!("{gone} is no voter of {name} that does not answer")
     } else {
         format!("the last known master of {name} is {first}, not {gone}")
@@ -192,29 +189,29 @@ fn chosen(
 }
 
 /// Whom to name as gone to promote this node's copy by force.
-fn gone(parts: &Parts, volume: &Name) -> Option<String> {
-    let spec = parts.map_view().volume_named(volume).map(|found| found.spec.clone())?;
-    let placement = parts.placement(spec.id)?;
-    let lives = |store| parts.lives(store);
-    match missed(parts.me, placement.holder, &placement.voters.members(), lives) {
-        Missed::Master(master) => Some(parts.name_of(master).to_string()),
-        Missed::Voters(voters) => voters.first().map(|store| parts.name_of(*store).to_string()),
+fn gone(cx: &Context, volume: &Name) -> Option<String> {
+    let spec = cx.map_view().volume_named(volume).map(|found| found.spec.clone())?;
+    let placement = cx.placement(spec.id)?;
+    let lives = |store| cx.is_live(store);
+    match missed(cx.me, placement.holder, &placement.voters.members(), lives) {
+        Missed::Master(master) => Some(cx.name_of(master).to_string()),
+        Missed::Voters(voters) => voters.first().map(|store| cx.name_of(*store).to_string()),
     }
 }
 
-fn refused(parts: &Parts, request: &PromoteRequest, why: &LeaseError) -> ApiError {
+fn refused(cx: &Context, request: &PromoteRequest, why: &LeaseError) -> ApiError {
     let volume = &request.volume;
     let LeaseError::NotPromoted { why, .. } = why else {
         return ApiError::internal(format!("volume {volume} was not promoted: {why}"))
             .hint("try again in a moment");
     };
     let named = |stores: &[StoreId]| {
-        let names: Vec<_> = stores.iter().map(|s| parts.name_of(*s).to_string()).collect();
+        let names: Vec<_> = stores.iter().map(|s| cx.name_of(*s).to_string()).collect();
         names.join(", ")
     };
     match why {
         CampaignFailure::Held { holder, epoch } => {
-            let holder = parts.name_of(*holder);
+            let holder = cx.name_of(*holder);
             let text = format!(
                 "volume {volume} was not promoted: {holder} has it under epoch {epoch}, and a voter \
                  that answers still promises it so"
@@ -229,7 +226,7 @@ fn refused(parts: &Parts, request: &PromoteRequest, why: &LeaseError) -> ApiErro
                 "volume {volume} was not promoted: too few voters answer; missing: {}",
                 named(missing)
             );
-            let gone = gone(parts, volume).unwrap_or_else(|| "MASTER".to_owned());
+            let gone = gone(cx, volume).unwrap_or_else(|| "MASTER".to_owned());
             ApiError::new(ErrorCode::Fenced, text).hint(format!(
                 "start one of them again; if {gone} is gone for good and you accept that what only it had \
                  stays behind: flocker volume promote {volume} --force --gone {gone}"

@@ -6,7 +6,7 @@ use flocker_base::{StoreId, VolumeId};
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 
 use super::Move;
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::lookup::find_service;
 use crate::agent::context::nodes::{candidates, has_docker};
 use crate::agent::migration;
@@ -14,17 +14,17 @@ use crate::agent::placement::allocate::Candidate;
 use crate::api::{ApiError, Destination, ErrorCode, MoveRequest};
 
 /// Starts a move on this node, the volume's master, and returns at once.
-pub(crate) fn start_move(parts: &Arc<Parts>, request: &MoveRequest) -> Result<u64, ApiError> {
-    let plan = resolve_move(parts, request)?;
-    let text = format!("move {} to {}", request.service, parts.name_of(plan.target));
-    let hand = parts.hands.take(plan.volume.id, text, parts.now()).map_err(|other| {
+pub(crate) fn start_move(cx: &Arc<Context>, request: &MoveRequest) -> Result<u64, ApiError> {
+    let plan = resolve_move(cx, request)?;
+    let text = format!("move {} to {}", request.service, cx.name_of(plan.target));
+    let lock = cx.locks.acquire(plan.volume.id, text, cx.now()).map_err(|other| {
         ApiError::new(ErrorCode::Busy, format!("{} is under way ({})", other.text, other.step))
             .hint("wait for it to end: flocker status")
     })?;
-    let parts = Arc::clone(parts);
-    let moves = Arc::clone(&parts.moves);
+    let cx = Arc::clone(cx);
+    let moves = Arc::clone(&cx.moves);
     Ok(moves.start(move |lines| async move {
-        let outcome = migration::run(&parts, hand, &plan, lines).await;
+        let outcome = migration::run(&cx, lock, &plan, lines).await;
         if let Err(error) = &outcome {
             tracing::warn!(%error, service = %plan.service.name, "the move failed");
         }
@@ -42,34 +42,33 @@ pub(crate) fn mounted(service: &ServiceSpec) -> Result<VolumeId, ApiError> {
 }
 
 /// Checks a move on the master and says where it leads.
-pub(crate) fn resolve_move(parts: &Parts, request: &MoveRequest) -> Result<Move, ApiError> {
-    let service = find_service(parts, &request.service)?;
+pub(crate) fn resolve_move(cx: &Context, request: &MoveRequest) -> Result<Move, ApiError> {
+    let service = find_service(cx, &request.service)?;
     let id = mounted(&service)?;
-    let view = parts.map_view();
+    let view = cx.map_view();
     let volume: VolumeSpec = view
         .volume(&id)
         .map(|v| v.spec.clone())
         .ok_or_else(|| ApiError::not_found(format!("the volume of {} is gone", service.name)))?;
-    if parts.holds(id).is_none() {
+    if cx.holds(id).is_none() {
         return Err(ApiError::new(
             ErrorCode::Fenced,
-            format!("{} does not hold volume {} at the moment", parts.name, volume.name),
+            format!("{} does not hold volume {} at the moment", cx.name, volume.name),
         )
         .hint("see where it is: flocker status"));
     }
-    let replicas =
-        parts.placement(id).map_or_else(|| volume.birth.replicas.clone(), |p| p.replicas);
-    let can_run = |store: StoreId| service.engine.container().is_none() || has_docker(parts, store);
-    let target = choose_target(parts, &request.to, &replicas, can_run)?;
+    let replicas = cx.placement(id).map_or_else(|| volume.birth.replicas.clone(), |p| p.replicas);
+    let can_run = |store: StoreId| service.engine.container().is_none() || has_docker(cx, store);
+    let target = choose_target(cx, &request.to, &replicas, can_run)?;
     if !can_run(target) {
-        let what = format!("node {} has no Docker that answers", parts.name_of(target));
+        let what = format!("node {} has no Docker that answers", cx.name_of(target));
         return Err(ApiError::new(ErrorCode::CannotPlace, what)
             .hint("start dockerd there, or name another node"));
     }
-    if target == parts.me {
+    if target == cx.me {
         return Err(ApiError::new(
             ErrorCode::CannotPlace,
-            format!("{} is on {} already", service.name, parts.name),
+            format!("{} is on {} already", service.name, cx.name),
         )
         .hint("name another node or region"));
     }
@@ -78,25 +77,25 @@ pub(crate) fn resolve_move(parts: &Parts, request: &MoveRequest) -> Result<Move,
 
 /// The node that is meant: of a region the one whose copy is there already, if one is.
 fn choose_target(
-    parts: &Parts,
+    cx: &Context,
     to: &Destination,
     replicas: &[StoreId],
     can_run: impl Fn(StoreId) -> bool,
 ) -> Result<StoreId, ApiError> {
-    let names: Vec<_> = replicas.iter().map(|s| parts.name_of(*s).to_string()).collect();
+    let names: Vec<_> = replicas.iter().map(|s| cx.name_of(*s).to_string()).collect();
     let holders = format!("copies are on: {}", names.join(", "));
     let cannot = |text: String, hint: &str| {
         Err(ApiError::new(ErrorCode::CannotPlace, text).hint(hint.to_owned()))
     };
     // No kind of storage reads what another sends.
-    let can_keep = |it: &Candidate| !it.witness && it.storage.as_ref() == Some(&parts.storage);
+    let can_keep = |it: &Candidate| !it.witness && it.storage.as_ref() == Some(&cx.storage);
     match to {
         Destination::Node(name) => {
-            let view = parts.map_view();
+            let view = cx.map_view();
             let node = view.node_named(name).map(|n| n.spec.store).ok_or_else(|| {
                 ApiError::not_found(format!("there is no node {name}")).hint(holders.clone())
             })?;
-            match candidates(parts).into_iter().find(|it| it.store == node) {
+            match candidates(cx).into_iter().find(|it| it.store == node) {
                 None => cannot(
                     format!("node {name} does not answer"),
                     "wait for it, or name another: flocker status",
@@ -109,7 +108,7 @@ fn choose_target(
             }
         }
         Destination::Region(region) => {
-            let others = candidates(parts).into_iter().filter(|it| it.store != parts.me);
+            let others = candidates(cx).into_iter().filter(|it| it.store != cx.me);
             others
                 .filter(|it| it.region == *region && can_keep(it) && can_run(it.store))
                 .min_by_key(|it| (!replicas.contains(&it.store), it.load, it.store))

@@ -52,8 +52,8 @@ impl MeshRecords {
         }
     }
 
-    pub(crate) fn standing(self: &Arc<Self>, blocked: BlockedTokens) -> Standing {
-        Standing {
+    pub(crate) fn standing(self: &Arc<Self>, blocked: BlockedTokens) -> AdmissionState {
+        AdmissionState {
             redemptions: self.redemptions.clone(),
             blocked,
             admission: Arc::<Self>::clone(self),
@@ -142,7 +142,7 @@ impl Roster for MeshRecords {
 }
 
 /// What is kept of who may be of the cluster.
-pub(crate) struct Standing {
+pub(crate) struct AdmissionState {
     pub(crate) redemptions: Redemptions,
     pub(crate) blocked: BlockedTokens,
     pub(crate) admission: Arc<dyn Admission>,

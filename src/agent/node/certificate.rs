@@ -15,7 +15,7 @@ use flocker_quic::Endpoint;
 use tokio_util::sync::CancellationToken;
 
 use super::external_ca;
-use super::state_dir::Home;
+use super::state_dir::StateDir;
 use crate::agent::config::{OutsideFiles, UpOptions};
 use crate::api::{Attention, Severity};
 
@@ -51,13 +51,16 @@ struct State {
 impl Certificate {
     /// The certificate of this node's folder, or of the files that are kept from outside.
     pub(crate) fn of(
-        home: &Home,
+        state_dir: &StateDir,
         options: &UpOptions,
         endpoints: Vec<Endpoint>,
         clock: Arc<dyn Clock>,
     ) -> Self {
         let files = options.outside.clone();
-        Self { files, ..Self::new(home.folder.clone(), home.identity.clone(), endpoints, clock) }
+        Self {
+            files,
+            ..Self::new(state_dir.folder.clone(), state_dir.identity.clone(), endpoints, clock)
+        }
     }
 
     fn new(

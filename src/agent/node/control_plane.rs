@@ -28,11 +28,11 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::address::{self, Advertised};
-use super::admission::{MeshRecords, Standing};
-use super::docker::Containers;
+use super::admission::{AdmissionState, MeshRecords};
+use super::docker::DockerStatus;
 use super::removed::without_removed;
 use super::setup::Setup;
-use super::state_dir::Home;
+use super::state_dir::StateDir;
 use super::{capacity, last_contact, role};
 use crate::api::{ApiError, ErrorCode};
 
@@ -47,8 +47,8 @@ pub(crate) struct ControlPlane {
     pub(crate) members: watch::Receiver<Arc<View>>,
     pub(crate) member_events: broadcast::Receiver<membership::Event>,
     pub(crate) book: AddressBookStore,
-    pub(crate) standing: Standing,
-    pub(crate) containers: Arc<Containers>,
+    pub(crate) standing: AdmissionState,
+    pub(crate) containers: Arc<DockerStatus>,
 }
 
 /// The thread that it runs on.
@@ -73,24 +73,27 @@ impl ControlThread {
 }
 
 /// Starts it.
-pub(crate) async fn start(home: &Home, setup: Setup) -> Result<(ControlPlane, ControlThread)> {
-    let disk = Arc::new(DiskOf(home.folder.clone()));
+pub(crate) async fn start(
+    state_dir: &StateDir,
+    setup: Setup,
+) -> Result<(ControlPlane, ControlThread)> {
+    let disk = Arc::new(DiskOf(state_dir.folder.clone()));
     let config = MapConfig { disk, quarantine: setup.quarantine };
     let clock = Arc::clone(&setup.clock);
-    let map = Map::open_with(home.db.open_map()?, home.db.store_id(), clock, config)?;
-    let book = AddressBookStore::open(home.db.database())?;
-    book.learn_all(&home.known)?;
+    let map = Map::open_with(state_dir.db.open_map()?, state_dir.db.store_id(), clock, config)?;
+    let book = AddressBookStore::open(state_dir.db.database())?;
+    book.learn_all(&state_dir.known)?;
     let own = setup.advertised;
-    book.learn(home.db.store_id(), &own.controls(), &own.datas())?;
-    introduce(home, setup.witness, &map)?;
+    book.learn(state_dir.db.store_id(), &own.controls(), &own.datas())?;
+    introduce(state_dir, setup.witness, &map)?;
     let builder = Builder {
-        node: home.identity.clone(),
-        db: home.db.clone(),
-        name: home.name.clone(),
-        region: home.region.clone(),
+        node: state_dir.identity.clone(),
+        db: state_dir.db.clone(),
+        name: state_dir.name.clone(),
+        region: state_dir.region.clone(),
         map,
         book,
-        seeds: home.seeds.clone(),
+        seeds: state_dir.seeds.clone(),
         setup,
     };
     let stop = CancellationToken::new();
@@ -115,9 +118,12 @@ pub(crate) async fn start(home: &Home, setup: Setup) -> Result<(ControlPlane, Co
 }
 
 /// Puts this node into the map, if it is not there or has changed.
-fn introduce(home: &Home, witness: bool, map: &Map) -> Result<()> {
-    let store = home.db.store_id();
-    let spec = NodeSpec { witness, ..NodeSpec::new(store, home.name.clone(), home.region.clone()) };
+fn introduce(state_dir: &StateDir, witness: bool, map: &Map) -> Result<()> {
+    let store = state_dir.db.store_id();
+    let spec = NodeSpec {
+        witness,
+        ..NodeSpec::new(store, state_dir.name.clone(), state_dir.region.clone())
+    };
     // What the map already says of this node is not said again. A joiner says the same as the node
     // that admitted it, and equal values are no conflict.
     if let Some(listed) = map.view().node(&store) {

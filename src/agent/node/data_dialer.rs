@@ -29,7 +29,7 @@ const BULK: i32 = -1;
 /// What a stream is for: its first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Use {
+pub(crate) enum StreamKind {
     Replicate = 1,
     Forward = 2,
     Look = 3,
@@ -37,7 +37,7 @@ pub(crate) enum Use {
     Attach = 5,
 }
 
-impl Use {
+impl StreamKind {
     /// Whether much may come of it, for which nobody waits at that moment: requests go before it.
     const fn is_bulk(self) -> bool {
         matches!(self, Self::Replicate | Self::Look | Self::Image)
@@ -90,16 +90,16 @@ impl DataDialer {
         self.peers.expect_requests(to);
     }
 
-    async fn open(&self, to: StoreId, for_what: Use) -> io::Result<DataStream> {
+    async fn open(&self, to: StoreId, for_what: StreamKind) -> io::Result<DataStream> {
         if self.admission.is_removed(to) {
             return Err(io::Error::other("that node was removed from the cluster"));
         }
         let connection = match for_what {
-            Use::Replicate | Use::Image | Use::Look => {
+            StreamKind::Replicate | StreamKind::Image | StreamKind::Look => {
                 self.peers.connection(to, CONNECT_DEADLINE).await
             }
             // Who reads these may be slow, and nobody else is to wait for that.
-            Use::Forward | Use::Attach => {
+            StreamKind::Forward | StreamKind::Attach => {
                 self.peers.connection_for_requests(to, CONNECT_DEADLINE).await
             }
         };
@@ -114,7 +114,7 @@ impl DataDialer {
 #[async_trait]
 impl flocker_replicate::Transport for DataDialer {
     async fn open(&self, to: StoreId) -> io::Result<Box<dyn flocker_replicate::Stream>> {
-        Ok(Box::new(self.open(to, Use::Replicate).await?))
+        Ok(Box::new(self.open(to, StreamKind::Replicate).await?))
     }
 
     fn region_of(&self, peer: StoreId) -> Option<Name> {
@@ -125,29 +125,29 @@ impl flocker_replicate::Transport for DataDialer {
 #[async_trait]
 impl flocker_proxy::Dial for DataDialer {
     async fn open(&self, node: StoreId) -> io::Result<Box<dyn flocker_proxy::Stream>> {
-        let opening = TokioContext::new(self.open(node, Use::Forward), self.home.clone());
+        let opening = TokioContext::new(self.open(node, StreamKind::Forward), self.home.clone());
         Ok(Box::new(opening.await?))
     }
 }
 
 /// Opens streams of one use to peers.
 #[derive(Debug)]
-struct Opener(DataDialer, Use);
+struct Opener(DataDialer, StreamKind);
 
 impl DataDialer {
     /// To look into snapshots that peers hold.
     pub(crate) fn looks(&self) -> Arc<dyn flocker_replicate::Transport> {
-        Arc::new(Opener(self.clone(), Use::Look))
+        Arc::new(Opener(self.clone(), StreamKind::Look))
     }
 
     /// To read logs of services that run elsewhere, and to run commands beside them.
     pub(crate) async fn attach(&self, to: StoreId) -> io::Result<impl Duplex + use<>> {
-        self.open(to, Use::Attach).await
+        self.open(to, StreamKind::Attach).await
     }
 
     /// To ask peers for images.
     pub(crate) fn images(&self) -> Arc<dyn flocker_replicate::Transport> {
-        Arc::new(Opener(self.clone(), Use::Image))
+        Arc::new(Opener(self.clone(), StreamKind::Image))
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::address;
-use super::state_dir::Home;
+use super::state_dir::StateDir;
 use crate::engine::docker::{self, DockerConfig};
 
 /// Time between two questions.
@@ -25,14 +25,14 @@ const SILENT_LIMIT: Duration = Duration::from_secs(10);
 
 /// This node's Docker.
 #[derive(Debug)]
-pub(crate) struct Containers {
+pub(crate) struct DockerStatus {
     pub(crate) socket: PathBuf,
     answers: watch::Sender<bool>,
     /// Whether it has ever answered this agent.
     was_there: AtomicBool,
 }
 
-impl Containers {
+impl DockerStatus {
     /// Looks whether there is one.
     pub(crate) async fn look(socket: PathBuf) -> Arc<Self> {
         let answers = docker::answers(&socket).await;
@@ -41,11 +41,11 @@ impl Containers {
     }
 
     /// How the engine reaches it, and what it writes on what is this node's.
-    pub(crate) fn config(&self, home: &Home) -> DockerConfig {
+    pub(crate) fn config(&self, state_dir: &StateDir) -> DockerConfig {
         let mut config = DockerConfig::new(self.socket.clone());
         config.labels = [
-            (docker::label::CLUSTER, home.identity.cluster().to_string()),
-            (docker::label::STORE, home.db.store_id().to_string()),
+            (docker::label::CLUSTER, state_dir.identity.cluster().to_string()),
+            (docker::label::STORE, state_dir.db.store_id().to_string()),
         ]
         .map(|(name, value)| (name.to_owned(), value))
         .into();

@@ -32,19 +32,19 @@ pub(crate) const FIRST_PIECE_DEADLINE: Duration = Duration::from_secs(1800);
 const PIECE_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Images that are given to peers at the same time.
-const MOST_GIVEN: usize = 2;
+const MAX_GIVEN: usize = 2;
 
 /// The longest question and answer. The digests of as many layers as Docker takes are 9 KiB.
-pub(crate) const MOST_WORDS: usize = 16 << 10;
+pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 10;
 
 /// Time for the asker to look which layers it has.
 const COMPARED_WITHIN: Duration = Duration::from_secs(15);
 
 /// The longest piece of an image.
-pub(crate) const MOST_PIECE: usize = 1 << 20;
+pub(crate) const MAX_PIECE: usize = 1 << 20;
 
 /// The largest image.
-const MOST_IMAGE: u64 = 64 << 30;
+const MAX_IMAGE: u64 = 64 << 30;
 
 /// What one node asks another for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +65,7 @@ pub(crate) enum Answer {
 }
 
 /// This node's images, and the way to those of others.
-pub(crate) struct Images {
+pub(crate) struct ImageStore {
     pub(crate) local: LocalImages,
     peers: Arc<dyn Transport>,
     given: Semaphore,
@@ -75,9 +75,9 @@ pub(crate) struct Images {
     turns: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
-impl Images {
+impl ImageStore {
     pub(crate) fn new(docker: &Path, peers: Arc<dyn Transport>) -> Arc<Self> {
-        let (local, given) = (LocalImages(docker.to_owned()), Semaphore::new(MOST_GIVEN));
+        let (local, given) = (LocalImages(docker.to_owned()), Semaphore::new(MAX_GIVEN));
         let (at_hand, turns) = (Mutex::default(), Mutex::default());
         Arc::new(Self { local, peers, given, at_hand, turns })
     }
@@ -118,7 +118,7 @@ impl Images {
         let Ok(_one) = self.given.try_acquire() else {
             return write(stream, &Answer::Busy).await;
         };
-        let layers = self.local.layers_of(&wanted.image, layers::MOST_FILE).await;
+        let layers = self.local.layers_of(&wanted.image, layers::MAX_FILE).await;
         write(stream, &Answer::Here).await?;
         write(stream, &layers.map_err(io::Error::other)?).await?;
         let there = tokio::time::timeout(COMPARED_WITHIN, read::<u16>(stream)).await??;
@@ -132,7 +132,7 @@ impl Images {
         while let Some(piece) = pieces.next().await {
             let piece = piece?;
             let piece = if left_out.is_empty() { piece } else { Bytes::from(filter.pass(&piece)?) };
-            for piece in piece.chunks(MOST_PIECE) {
+            for piece in piece.chunks(MAX_PIECE) {
                 let sent = frame::write_frame(stream, piece);
                 tokio::time::timeout(PIECE_DEADLINE, sent).await?.map_err(io::Error::other)?;
             }
@@ -189,7 +189,7 @@ impl Images {
 pub(crate) async fn read<T: for<'a> Deserialize<'a>>(
     stream: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<T> {
-    let bytes = frame::read_frame(stream, MOST_WORDS).await.map_err(io::Error::other)?;
+    let bytes = frame::read_frame(stream, MAX_MESSAGE_BYTES).await.map_err(io::Error::other)?;
     frame::decode(&bytes).map_err(io::Error::other)
 }
 
@@ -219,10 +219,10 @@ where
 {
     stream::try_unfold((from, 0_u64), |(mut from, taken)| async move {
         let within = if taken == 0 { FIRST_PIECE_DEADLINE } else { PIECE_DEADLINE };
-        let piece = frame::read_frame(&mut from, MOST_PIECE);
+        let piece = frame::read_frame(&mut from, MAX_PIECE);
         let piece = tokio::time::timeout(within, piece).await?.map_err(io::Error::other)?;
         let taken = taken + piece.len() as u64;
-        if taken > MOST_IMAGE {
+        if taken > MAX_IMAGE {
             return Err(io::Error::other("the image is larger than any may be"));
         }
         Ok((!piece.is_empty()).then_some((piece, (from, taken))))

@@ -10,7 +10,7 @@ use flocker_gossip::lease::LeaseConfig;
 use flocker_gossip::map::quarantine::QuarantineConfig;
 
 use super::address::Advertised;
-use super::docker::Containers;
+use super::docker::DockerStatus;
 
 /// What the control plane is made from.
 pub(crate) struct Setup {
@@ -27,7 +27,7 @@ pub(crate) struct Setup {
     pub(crate) leases: LeaseConfig,
     pub(crate) answers: Arc<dyn Handler>,
     /// Whether containers can run here is told to the mesh.
-    pub(crate) containers: Arc<Containers>,
+    pub(crate) containers: Arc<DockerStatus>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) seeds: [u64; 2],
 }

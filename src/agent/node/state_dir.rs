@@ -24,7 +24,7 @@ const DEFAULT_REGION: &str = "default";
 
 /// A node's folder, opened.
 #[derive(Debug)]
-pub(crate) struct Home {
+pub(crate) struct StateDir {
     pub(crate) folder: PathBuf,
     pub(crate) db: StateDb,
     pub(crate) identity: NodeIdentity,
@@ -45,7 +45,7 @@ struct Settings {
     region: Name,
 }
 
-impl Home {
+impl StateDir {
     /// Opens the folder; makes or joins a cluster if it has none.
     pub(crate) async fn open(
         options: &UpOptions,

@@ -14,9 +14,9 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::api::exec;
-use crate::agent::context::Parts;
-use crate::agent::node::data_dialer::{DataStream, Use};
-use crate::agent::node::image_store::Images;
+use crate::agent::context::Context;
+use crate::agent::node::data_dialer::{DataStream, StreamKind};
+use crate::agent::node::image_store::ImageStore;
 use crate::engine::Engine;
 
 /// Time for a stream's first byte to come.
@@ -27,19 +27,19 @@ pub(crate) struct DataPort {
     replicator: Replicator,
     backend: Arc<dyn Backend>,
     proxy: Proxy,
-    images: Arc<Images>,
+    images: Arc<ImageStore>,
     engine: Arc<dyn Engine>,
     admission: Arc<dyn Admission>,
 }
 
 impl DataPort {
-    pub(crate) fn of(parts: &Parts, admission: &Arc<dyn Admission>) -> Self {
+    pub(crate) fn of(cx: &Context, admission: &Arc<dyn Admission>) -> Self {
         Self {
-            replicator: parts.replicator.clone(),
-            backend: Arc::clone(&parts.backend),
-            proxy: parts.proxy.clone(),
-            images: Arc::clone(&parts.images),
-            engine: Arc::clone(&parts.engine),
+            replicator: cx.replicator.clone(),
+            backend: Arc::clone(&cx.backend),
+            proxy: cx.proxy.clone(),
+            images: Arc::clone(&cx.images),
+            engine: Arc::clone(&cx.engine),
             admission: Arc::clone(admission),
         }
     }
@@ -132,18 +132,18 @@ async fn serve(connection: Connection, services: Arc<DataPort>) {
 async fn serve_stream(connection: &Connection, mut stream: DataStream, services: &DataPort) {
     let from = connection.peer();
     let first = tokio::time::timeout(FIRST_BYTE_DEADLINE, stream.recv.read_u8()).await;
-    let first = first.map(|first| first.map(|byte| Use::of(byte).ok_or(byte)));
+    let first = first.map(|first| first.map(|byte| StreamKind::of(byte).ok_or(byte)));
     if let Ok(Ok(Ok(known))) = &first {
         known.prepare(connection, &stream.send);
     }
     match first {
-        Ok(Ok(Ok(Use::Replicate))) => {
+        Ok(Ok(Ok(StreamKind::Replicate))) => {
             services.replicator.serve(from, Box::new(stream)).await;
         }
-        Ok(Ok(Ok(Use::Forward))) => {
+        Ok(Ok(Ok(StreamKind::Forward))) => {
             services.proxy.serve_forwarded(from, Box::new(stream)).await;
         }
-        Ok(Ok(Ok(Use::Look))) => {
+        Ok(Ok(Ok(StreamKind::Look))) => {
             let (backend, replicator) = (Arc::clone(&services.backend), &services.replicator);
             let keep = |volume, snapshot| replicator.keep(volume, snapshot);
             let served = flocker_replicate::tree::serve(backend, keep, Box::new(stream));
@@ -151,12 +151,12 @@ async fn serve_stream(connection: &Connection, mut stream: DataStream, services:
                 tracing::debug!(from = %from.short(), %error, "a look into a snapshot broke off");
             }
         }
-        Ok(Ok(Ok(Use::Image))) => {
+        Ok(Ok(Ok(StreamKind::Image))) => {
             if let Err(error) = services.images.serve(&mut stream).await {
                 tracing::debug!(from = %from.short(), %error, "an image was not given");
             }
         }
-        Ok(Ok(Ok(Use::Attach))) => exec::serve(&*services.engine, stream).await,
+        Ok(Ok(Ok(StreamKind::Attach))) => exec::serve(&*services.engine, stream).await,
         Ok(Ok(Err(other))) => {
             tracing::warn!(from = %from.short(), other, "a data stream of no known use: refused");
             stream.send.reset(CloseCode::Protocol);

@@ -15,6 +15,9 @@ use flocker_gossip::model::{VolumePolicy, Voters};
 use super::allocate::{Candidate, in_zone};
 use super::voters::choose_voters;
 
+// The name under which this type was first released.
+pub use self::Repair as Mend;
+
 /// A node's place as a voter is kept for this part of the time that its copies are: a vote costs
 /// nothing to give to another, and a volume that lost one may not survive the next loss.
 const VOTES_SOONER: u32 = 10;
@@ -65,7 +68,7 @@ pub struct Kept<'a> {
 
 /// A change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Mend {
+pub enum Repair {
     /// These stores, the master first, are to hold the copies.
     Replicas(Vec<StoreId>),
     /// These stores are to vote.
@@ -150,7 +153,7 @@ impl Mesh {
 
     /// What is to be changed about this volume first, if anything.
     #[must_use]
-    pub fn mend(&self, volume: &Kept<'_>) -> Option<(Mend, Due)> {
+    pub fn mend(&self, volume: &Kept<'_>) -> Option<(Repair, Due)> {
         // The map tells of a node that was removed for ever. One that it does not know is too new.
         if volume.replicas.iter().chain(volume.voters).any(|s| self.node(*s).is_none()) {
             return None;
@@ -161,7 +164,7 @@ impl Mesh {
         }
     }
 
-    fn replicas(&self, volume: &Kept<'_>) -> Option<(Mend, Due)> {
+    fn replicas(&self, volume: &Kept<'_>) -> Option<(Repair, Due)> {
         let home = self.region(volume.master)?;
         let (here, there): (Vec<StoreId>, Vec<StoreId>) = volume
             .replicas
@@ -183,7 +186,7 @@ impl Mesh {
         if let Some(store) = added {
             let mut replicas = volume.replicas.to_vec();
             replicas.push(store);
-            return Some((Mend::Replicas(replicas), if missing { Due::Now } else { Due::Later }));
+            return Some((Repair::Replicas(replicas), if missing { Due::Now } else { Due::Later }));
         }
         // One is taken out only while all that are kept without it are whole.
         let without = |gone: StoreId, due| {
@@ -192,7 +195,7 @@ impl Mesh {
             };
             here.iter().chain(&there).all(whole).then(|| {
                 let left = volume.replicas.iter().copied().filter(|s| *s != gone).collect();
-                (Mend::Replicas(left), due)
+                (Repair::Replicas(left), due)
             })
         };
         if let Some(lost) = volume.replicas.iter().find(|s| !here.contains(s) && !there.contains(s))
@@ -200,7 +203,7 @@ impl Mesh {
             let removed = self.node(*lost).is_none_or(|n| n.presence == Presence::Removed);
             if removed || self.is_witness(*lost) {
                 let left = volume.replicas.iter().copied().filter(|s| s != lost).collect();
-                return Some((Mend::Replicas(left), Due::Now));
+                return Some((Repair::Replicas(left), Due::Now));
             }
             return if missing { None } else { without(*lost, Due::Now) };
         }
@@ -253,7 +256,7 @@ impl Mesh {
         held.iter().copied().filter(|s| *s != volume.master).max_by_key(key)
     }
 
-    fn voters(&self, volume: &Kept<'_>) -> Option<(Mend, Due)> {
+    fn voters(&self, volume: &Kept<'_>) -> Option<(Repair, Due)> {
         let grace = self.grace / VOTES_SOONER;
         let votes = |s: StoreId| volume.voters.contains(&s);
         // A node that is away may keep its vote and is given none.
@@ -281,7 +284,7 @@ impl Mesh {
         let lost = volume.voters.iter().any(|s| nodes.iter().all(|n| n.store != *s));
         let more = wanted.len() > volume.voters.len();
         let due = if lost || more || !votes(volume.master) { Due::Now } else { Due::Later };
-        Some((Mend::Voters(wanted), due))
+        Some((Repair::Voters(wanted), due))
     }
 }
 

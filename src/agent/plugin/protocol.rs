@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// The largest request.
-pub(super) const MOST_BYTES: usize = 64 * 1024;
+pub(super) const MAX_BYTES: usize = 64 * 1024;
 /// The longest name and the longest id of a mount.
-const MOST_TEXT: usize = 256;
+const MAX_TEXT: usize = 256;
 
 /// What can be asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,8 +66,8 @@ impl Request {
         }
         let read: Self = serde_json::from_slice(body)
             .map_err(|error| format!("the request makes no sense: {error}"))?;
-        if read.name.len() > MOST_TEXT || read.id.len() > MOST_TEXT {
-            return Err(format!("a volume's name and a mount's id have at most {MOST_TEXT} bytes"));
+        if read.name.len() > MAX_TEXT || read.id.len() > MAX_TEXT {
+            return Err(format!("a volume's name and a mount's id have at most {MAX_TEXT} bytes"));
         }
         Ok(read)
     }
@@ -167,7 +167,7 @@ mod tests {
             let long = serde_json::to_vec(&serde_json::json!({"Name": name, "ID": name})).expect("JSON");
             for body in [&junk, &good, &long] {
                 if let Ok(read) = Request::read(body) {
-                    prop_assert!(read.name.len() <= MOST_TEXT && read.id.len() <= MOST_TEXT);
+                    prop_assert!(read.name.len() <= MAX_TEXT && read.id.len() <= MAX_TEXT);
                 }
             }
         }

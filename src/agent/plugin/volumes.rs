@@ -13,9 +13,9 @@ use tokio::sync::mpsc;
 
 use super::options;
 use super::protocol::{Call, Reply, Request, Volume};
-use crate::agent::context::{Parts, lookup, nodes};
+use crate::agent::context::{Context, lookup, nodes};
 use crate::agent::placement::repair::Presence;
-use crate::agent::rpc::Order;
+use crate::agent::rpc::SnapshotCommand;
 use crate::agent::snapshot::{operations, trash};
 use crate::agent::state::docker_volumes::names;
 use crate::api::{ApiError, ErrorCode};
@@ -30,26 +30,26 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 const KEPT: Duration = Duration::from_secs(7 * 86_400);
 
 /// Does what Docker asks.
-pub(super) async fn answer(parts: &Arc<Parts>, call: Call, request: Request) -> Reply {
+pub(super) async fn answer(cx: &Arc<Context>, call: Call, request: Request) -> Reply {
     let done = async {
         match call {
             Call::Activate => return Ok(Reply::activated()),
             Call::Capabilities => return Ok(Reply::capable()),
-            _ => lookup::member(parts).map_err(|error| words(&error))?,
+            _ => lookup::require_member(cx).map_err(|error| words(&error))?,
         }
         if call == Call::List {
-            let volumes = list(parts).await;
+            let volumes = list(cx).await;
             return Ok(Reply { volumes: Some(volumes), ..Reply::default() });
         }
         let name = names::of_docker(&request.name)?;
-        let found = parts.map_view().volume_named(&name).cloned();
+        let found = cx.map_view().volume_named(&name).cloned();
         match (call, found) {
             (Call::Create, Some(_)) => Ok(Reply::default()),
-            (Call::Create, None) => create(parts, name, &request.opts.unwrap_or_default()),
+            (Call::Create, None) => create(cx, name, &request.opts.unwrap_or_default()),
             // What is gone is removed and unmounted.
             (Call::Remove | Call::Unmount, None) => Ok(Reply::default()),
             (Call::Remove, Some(_)) => {
-                let removed = trash::remove(parts, &name, KEPT, false).await;
+                let removed = trash::remove(cx, &name, KEPT, false).await;
                 match removed.map_err(|error| words(&error))?.warnings.first() {
                     None => Ok(Reply::default()),
                     // Docker would take it for gone, and its master may know who uses it.
@@ -57,11 +57,11 @@ pub(super) async fn answer(parts: &Arc<Parts>, call: Call, request: Request) -> 
                 }
             }
             (_, None) => Err(format!("no such volume: {}", request.name)),
-            (Call::Mount, Some(_)) => mount(parts, &name, request.id).await,
-            (Call::Unmount, Some(volume)) => unmount(parts, volume.spec.id, request.id).await,
-            (Call::Path, Some(volume)) => Ok(Reply::at(mountpoint(parts, volume.spec.id).await)),
+            (Call::Mount, Some(_)) => mount(cx, &name, request.id).await,
+            (Call::Unmount, Some(volume)) => unmount(cx, volume.spec.id, request.id).await,
+            (Call::Path, Some(volume)) => Ok(Reply::at(mountpoint(cx, volume.spec.id).await)),
             (_, Some(volume)) => {
-                let shown = shown(parts, &volume).await;
+                let shown = shown(cx, &volume).await;
                 Ok(Reply { volume: Some(shown), ..Reply::default() })
             }
         }
@@ -78,105 +78,101 @@ fn words(error: &ApiError) -> String {
     }
 }
 
-async fn list(parts: &Arc<Parts>) -> Vec<Volume> {
-    let view = parts.map_view();
+async fn list(cx: &Arc<Context>) -> Vec<Volume> {
+    let view = cx.map_view();
     let mut all = Vec::new();
     for volume in view.volumes().filter(|volume| volume.spec.policy.trash.is_none()) {
-        all.push(shown(parts, volume).await);
+        all.push(shown(cx, volume).await);
     }
     all
 }
 
-async fn shown(parts: &Arc<Parts>, volume: &Listed<VolumeSpec>) -> Volume {
+async fn shown(cx: &Arc<Context>, volume: &Listed<VolumeSpec>) -> Volume {
     let spec = &volume.spec;
-    let master = lookup::master(parts, spec.id).map(|store| parts.name_of(store).to_string());
+    let master = lookup::master(cx, spec.id).map(|store| cx.name_of(store).to_string());
     let mut status = BTreeMap::from([
         ("volume".to_owned(), spec.name.to_string()),
         ("master".to_owned(), master.unwrap_or_else(|_none| "none at the moment".to_owned())),
     ]);
-    if let Some(service) = parts.service_of(spec.id) {
+    if let Some(service) = cx.service_of(spec.id) {
         status.insert("service".to_owned(), service.name.to_string());
     }
-    Volume {
-        name: names::to_docker(&spec.name),
-        mountpoint: mountpoint(parts, spec.id).await,
-        status,
-    }
+    Volume { name: names::to_docker(&spec.name), mountpoint: mountpoint(cx, spec.id).await, status }
 }
 
 /// The folder of a volume that is mounted here; else nothing.
-async fn mountpoint(parts: &Arc<Parts>, volume: VolumeId) -> String {
-    if !parts.plugin.has_mounted(volume) {
+async fn mountpoint(cx: &Arc<Context>, volume: VolumeId) -> String {
+    if !cx.docker_volumes.has_mounted(volume) {
         return String::new();
     }
-    let live = live(parts, volume).await.ok().flatten();
+    let live = live(cx, volume).await.ok().flatten();
     live.map_or_else(String::new, |folder| folder.display().to_string())
 }
 
-async fn live(parts: &Arc<Parts>, volume: VolumeId) -> Result<Option<PathBuf>, String> {
-    let backend = Arc::clone(&parts.backend);
+async fn live(cx: &Arc<Context>, volume: VolumeId) -> Result<Option<PathBuf>, String> {
+    let backend = Arc::clone(&cx.backend);
     let live = tokio::task::spawn_blocking(move || backend.live(volume)).await;
     live.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
 /// Forgets a mount, durably.
-async fn unmount(parts: &Arc<Parts>, volume: VolumeId, id: String) -> Result<Reply, String> {
-    let parts = Arc::clone(parts);
-    let work = move || parts.plugin.mounts.remove(volume, &id);
+async fn unmount(cx: &Arc<Context>, volume: VolumeId, id: String) -> Result<Reply, String> {
+    let cx = Arc::clone(cx);
+    let work = move || cx.docker_volumes.mounts.remove(volume, &id);
     let done = tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?;
     done.map(|()| Reply::default()).map_err(|error| format!("{error:#}"))
 }
 
 /// Makes a volume on one node: its master adds the copies and votes that are asked for.
-fn create(parts: &Parts, name: Name, options: &BTreeMap<String, String>) -> Result<Reply, String> {
+fn create(cx: &Context, name: Name, options: &BTreeMap<String, String>) -> Result<Reply, String> {
     let wanted = options::read(options)?;
-    let region = wanted.region.as_ref().unwrap_or(&parts.region);
-    let nodes = nodes::nodes(parts).into_iter().filter(|node| node.presence == Presence::Live);
+    let region = wanted.region.as_ref().unwrap_or(&cx.region);
+    let nodes = nodes::nodes(cx).into_iter().filter(|node| node.presence == Presence::Live);
     let fit = nodes.map(|node| node.candidate).filter(|it| !it.witness && it.region == *region);
-    let first = fit.min_by_key(|it| (it.store != parts.me, !it.docker, it.load, it.store));
+    let first = fit.min_by_key(|it| (it.store != cx.me, !it.docker, it.load, it.store));
     let first = first.ok_or_else(|| {
         format!("no node of region {region} that lives can hold a volume; see 'flocker node ls'")
     })?;
-    let id = VolumeId::new(parts.clock.wall(), parts.random10());
+    let id = VolumeId::new(cx.clock.wall(), cx.random10());
     let (master, replicas) = (first.store, vec![first.store]);
     let birth = Birth { master, replicas, voters: [master].into() };
     let spec = VolumeSpec { id, name, policy: wanted.policy, birth };
-    parts.map.edit([Edit::PutVolume(spec)]).map_err(|error| error.to_string())?;
-    parts.wake.for_all();
+    cx.map.edit([Edit::PutVolume(spec)]).map_err(|error| error.to_string())?;
+    cx.wake.for_all();
     Ok(Reply::default())
 }
 
-async fn mount(parts: &Arc<Parts>, name: &Name, id: String) -> Result<Reply, String> {
-    let (began, shown) = (parts.now(), names::to_docker(name));
+async fn mount(cx: &Arc<Context>, name: &Name, id: String) -> Result<Reply, String> {
+    let (began, shown) = (cx.now(), names::to_docker(name));
     loop {
-        let found = parts.map_view().volume_named(name).cloned();
+        let found = cx.map_view().volume_named(name).cloned();
         let found = found.ok_or_else(|| format!("no such volume: {shown}"))?;
         let volume = &found.spec;
-        if let Some(service) = parts.service_of(volume.id) {
+        if let Some(service) = cx.service_of(volume.id) {
             return Err(format!(
                 "volume {name} belongs to flocker's service {0}: remove that first (flocker service rm {0}), or \
                  mount a copy (flocker volume clone {name} NEW)",
                 service.name
             ));
         }
-        let waited = parts.now().saturating_since(began);
-        if parts.instance_of(volume.id).is_some() {
+        let waited = cx.now().saturating_since(began);
+        if cx.instance_of(volume.id).is_some() {
             // Its service was removed a moment ago, and has its own time to end.
             if waited >= LED_WITHIN {
                 return Err(format!(
                     "what ran with volume {name} is still ending: try again in a moment"
                 ));
             }
-        } else if leads(parts, volume.id) {
-            if let Some(folder) = take(parts, volume, &id).await? {
+        } else if leads(cx, volume.id) {
+            if let Some(folder) = take(cx, volume, &id).await? {
                 return Ok(Reply::at(folder.display().to_string()));
             }
         } else if let Some(master) =
-            lookup::master(parts, volume.id).ok().filter(|store| *store != parts.me)
+            lookup::master(cx, volume.id).ok().filter(|store| *store != cx.me)
         {
             let (progress, _nobody_reads) = mpsc::channel(1);
-            let order = Order::Lend { volume: volume.id, to: parts.me };
-            let lent = operations::at(parts, master, order, &progress);
+            let order = SnapshotCommand::Lend { volume: volume.id, to: cx.me };
+            let lent = operations::run_on(cx, master, order, &progress);
             match tokio::time::timeout(MOUNTED_WITHIN.saturating_sub(waited), lent).await {
                 // It may have had another master for a moment.
                 Ok(Err(error)) if error.code == ErrorCode::Fenced && waited < LED_WITHIN => {}
@@ -184,7 +180,7 @@ async fn mount(parts: &Arc<Parts>, name: &Name, id: String) -> Result<Reply, Str
                 Err(_late) => {
                     return Err(format!(
                         "volume {shown} is still being copied to {}: try again in a moment",
-                        parts.name
+                        cx.name
                     ));
                 }
             }
@@ -199,14 +195,14 @@ async fn mount(parts: &Arc<Parts>, name: &Name, id: String) -> Result<Reply, Str
 }
 
 /// Whether this node may write to the volume, and nothing else has it in hand.
-fn leads(parts: &Parts, volume: VolumeId) -> bool {
-    let held = parts.holds(volume);
-    held.is_some() && parts.promoted.epoch(volume) == held && !parts.hands.grips(volume)
+fn leads(cx: &Context, volume: VolumeId) -> bool {
+    let held = cx.holds(volume);
+    held.is_some() && cx.promoted.epoch(volume) == held && !cx.locks.is_paused(volume)
 }
 
 /// A mount that is counted, and is not if nobody comes to tell Docker of it.
 struct Counted {
-    parts: Arc<Parts>,
+    cx: Arc<Context>,
     volume: VolumeId,
     id: Option<String>,
 }
@@ -214,7 +210,7 @@ struct Counted {
 impl Drop for Counted {
     fn drop(&mut self) {
         if let Some(id) = self.id.take()
-            && let Err(error) = self.parts.plugin.mounts.remove(self.volume, &id)
+            && let Err(error) = self.cx.docker_volumes.mounts.remove(self.volume, &id)
         {
             tracing::warn!(volume = %self.volume, %error, "a mount that is none stays counted");
         }
@@ -222,24 +218,20 @@ impl Drop for Counted {
 }
 
 /// Mounts what this node leads. Nothing if it does so no longer.
-async fn take(
-    parts: &Arc<Parts>,
-    volume: &VolumeSpec,
-    id: &str,
-) -> Result<Option<PathBuf>, String> {
+async fn take(cx: &Arc<Context>, volume: &VolumeSpec, id: &str) -> Result<Option<PathBuf>, String> {
     if volume.policy.failover != Failover::Manual {
-        by_hand_alone(parts, volume).await?;
+        by_hand_alone(cx, volume).await?;
     }
     // No service is started meanwhile, and none of this node's copies changes.
-    let Some(_alone) = parts.alone(volume.id) else { return Ok(None) };
-    if parts.service_of(volume.id).is_some() || parts.instance_of(volume.id).is_some() {
+    let Some(_exclusive) = cx.exclusive(volume.id) else { return Ok(None) };
+    if cx.service_of(volume.id).is_some() || cx.instance_of(volume.id).is_some() {
         return Ok(None);
     }
-    let (shared, volume, id) = (Arc::clone(parts), volume.id, id.to_owned());
+    let (shared, volume, id) = (Arc::clone(cx), volume.id, id.to_owned());
     // Whoever waits for it may be gone when it is done.
     let counting = tokio::task::spawn_blocking(move || {
-        shared.plugin.mounts.add(volume, &id)?;
-        anyhow::Ok(Counted { parts: shared, volume, id: Some(id) })
+        shared.docker_volumes.mounts.add(volume, &id)?;
+        anyhow::Ok(Counted { cx: shared, volume, id: Some(id) })
     });
     let counted = counting.await.map_err(|error| error.to_string())?;
     let mut counted = counted.map_err(|error| format!("{error:#}"))?;
@@ -248,8 +240,8 @@ async fn take(
     let by_hand = |map: &MapView| {
         map.volume(&volume).is_some_and(|it| it.spec.policy.failover == Failover::Manual)
     };
-    let is_ours = leads(parts, volume) && by_hand(&parts.map_view());
-    let folder = if is_ours { live(parts, volume).await? } else { None };
+    let is_ours = leads(cx, volume) && by_hand(&cx.map_view());
+    let folder = if is_ours { live(cx, volume).await? } else { None };
     if folder.is_some() {
         counted.id = None;
     }
@@ -257,19 +249,19 @@ async fn take(
 }
 
 /// Nobody ends Docker's containers when a lease does: no other node may take their volume over by itself.
-async fn by_hand_alone(parts: &Parts, volume: &VolumeSpec) -> Result<(), String> {
-    let Some(seen) = parts.map_view().volume(&volume.id).cloned() else { return Ok(()) };
+async fn by_hand_alone(cx: &Context, volume: &VolumeSpec) -> Result<(), String> {
+    let Some(seen) = cx.map_view().volume(&volume.id).cloned() else { return Ok(()) };
     let policy = VolumePolicy { failover: Failover::Manual, ..volume.policy.clone() };
     let wanted = VolumeSpec { policy, ..volume.clone() };
     let text = format!(
         "volume {} fails over by hand alone from now on: containers that Docker runs use it",
         volume.name
     );
-    let changed = trash::amend(parts, &seen, &wanted, text.clone()).await;
+    let changed = trash::amend(cx, &seen, &wanted, text.clone()).await;
     let changed = changed.map_err(|error| words(&error))?;
     if let Some(waits) = changed.warnings.first() {
         return Err(format!("{waits}; try again in a moment"));
     }
-    parts.events.add(parts.clock.wall(), "volume.by-hand", volume.name.as_str(), text);
+    cx.events.add(cx.clock.wall(), "volume.by-hand", volume.name.as_str(), text);
     Ok(())
 }

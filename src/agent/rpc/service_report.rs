@@ -7,7 +7,7 @@ use crate::api::ServiceFailure;
 
 /// One service, as the answering node knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
+pub struct ServiceReport {
     /// The service.
     pub service: ServiceId,
     /// Whether the node's map has it.
@@ -15,7 +15,7 @@ pub struct Standing {
     /// Whether the node leads its volume.
     pub leads: bool,
     /// It, if it runs there.
-    pub runs: Option<Running>,
+    pub runs: Option<RunningReport>,
     /// Why it did not lately, the newest first.
     #[serde(default)]
     pub failures: Vec<ServiceFailure>,
@@ -23,7 +23,7 @@ pub struct Standing {
 
 /// A service that runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Running {
+pub struct RunningReport {
     /// For how long it has.
     pub for_ms: u64,
     /// Whether it answers.

@@ -12,9 +12,9 @@ use flocker_gossip::lease::{LeaseConfig, Leases};
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::config::UpOptions;
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::node::control_plane::ControlPlane;
-use crate::agent::node::state_dir::Home;
+use crate::agent::node::state_dir::StateDir;
 use crate::agent::state::quiesce::Renewal;
 use crate::agent::state::readiness::Admitted;
 use crate::api::{ApiError, ErrorCode};
@@ -81,15 +81,15 @@ impl LaunchGate for LeaseGate {
 /// Starts the guard, or finds the one that is there, and opens the engine under it.
 pub(crate) async fn engine_and_guard(
     options: &UpOptions,
-    home: &Home,
+    state_dir: &StateDir,
     plane: &ControlPlane,
     supervisor: &Supervisor,
     clock: &Arc<dyn Clock>,
     fencing: Fencing,
 ) -> Result<(ProcessEngine, Guard, Admitted)> {
     let exe = std::env::current_exe().context("cannot tell where this program is")?;
-    let guard_dir = home.folder.join("guard");
-    let mut config = ClientConfig::new(exe.clone(), guard_dir.clone(), home.db.incarnation());
+    let guard_dir = state_dir.folder.join("guard");
+    let mut config = ClientConfig::new(exe.clone(), guard_dir.clone(), state_dir.db.incarnation());
     config.frozen_limit = fencing.frozen_limit;
     config.watchdog = match &options.watchdog {
         Some(device) => Some(std::path::absolute(device).context("cannot tell where it is")?),
@@ -120,8 +120,8 @@ pub(crate) async fn engine_and_guard(
         clock: Arc::clone(clock),
         freeze_lead: fencing.freeze_lead,
     };
-    let mut config = ProcessConfig::new(home.folder.join("engine"), exe, guard_dir);
-    config.docker = Some(plane.containers.config(home));
+    let mut config = ProcessConfig::new(state_dir.folder.join("engine"), exe, guard_dir);
+    config.docker = Some(plane.containers.config(state_dir));
     let (containers, asked_by) = (Arc::clone(&plane.containers), Arc::clone(clock));
     supervisor.spawn("docker", move |stop| {
         let (containers, clock) = (Arc::clone(&containers), Arc::clone(&asked_by));
@@ -136,19 +136,15 @@ fn lease_end(leases: &Leases, volume: VolumeId, epoch: Epoch, now: BootTime) -> 
 }
 
 /// Moves the guard's deadlines along with the leases, until told to stop.
-pub(crate) async fn run(
-    parts: Arc<Parts>,
-    fencing: Fencing,
-    stop: CancellationToken,
-) -> Result<()> {
+pub(crate) async fn run(cx: Arc<Context>, fencing: Fencing, stop: CancellationToken) -> Result<()> {
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             () = tokio::time::sleep(LOOK_EVERY) => {}
         }
-        match renewal(&parts, fencing).tell(&parts.guard, &*parts.engine).await {
+        match renewal(&cx, fencing).tell(&cx.guard, &*cx.engine).await {
             Ok(unmoved) => {
-                locked(&parts.admitted).retain(|service, _| !unmoved.contains(service));
+                locked(&cx.admitted).retain(|service, _| !unmoved.contains(service));
                 for service in unmoved {
                     tracing::debug!(%service, "the guard has no deadline to move for it");
                 }
@@ -160,20 +156,20 @@ pub(crate) async fn run(
 }
 
 /// Until when what runs or is being started here may run, by the leases as they are now.
-fn renewal(parts: &Parts, fencing: Fencing) -> Renewal {
-    let now = parts.now();
-    let instances = locked(&parts.instances);
-    let mut admitted = locked(&parts.admitted);
+fn renewal(cx: &Context, fencing: Fencing) -> Renewal {
+    let now = cx.now();
+    let instances = locked(&cx.instances);
+    let mut admitted = locked(&cx.admitted);
     admitted.retain(|service, _| instances.iter().all(|i| i.service != *service));
     let starting =
         admitted.iter().map(|(service, (volume, epoch))| (*service, *volume, *epoch, None));
     let running = instances.iter().map(|i| (i.service, i.volume, i.epoch, i.to_resume));
     let mut renewal = Renewal::default();
     for (service, volume, epoch, stop) in running.chain(starting) {
-        let Some(until) = lease_end(&parts.leases, volume, epoch, now) else { continue };
+        let Some(until) = lease_end(&cx.leases, volume, epoch, now) else { continue };
         let never = until == BootTime::NEVER;
         let freeze_at = if never { until } else { until.saturating_sub(fencing.freeze_lead) };
-        renewal.add((service, epoch), (freeze_at, until), stop, &parts.snapshotting);
+        renewal.add((service, epoch), (freeze_at, until), stop, &cx.snapshotting);
     }
     renewal
 }

@@ -21,8 +21,8 @@ use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::context::Parts;
-use crate::agent::context::replicas::{copies, others_can};
+use crate::agent::context::Context;
+use crate::agent::context::replicas::{has_failover_candidate, replica_nodes};
 use crate::agent::node::image_store::{Answer, Wanted};
 use crate::supervisor::Supervisor;
 
@@ -41,18 +41,18 @@ const COMES_WITHIN: Duration = Duration::from_secs(600);
 /// Meanwhile it is asked so often whether it is here.
 const COMES_EVERY: Duration = Duration::from_millis(500);
 /// Images that are looked for at the same time: a slow one does not hold up all others.
-const MOST_LOOKS: usize = 4;
+const MAX_LOOKS: usize = 4;
 /// Most peers that are asked for one.
-const MOST_ASKED: usize = 16;
+const MAX_ASKED: usize = 16;
 
 /// Sees that an image is here that a container needs, with this volume if it has one; `Err` says who was asked
 /// in vain.
 pub(crate) async fn have(
-    parts: &Parts,
+    cx: &Context,
     volume: Option<VolumeId>,
     image: &str,
 ) -> Result<(), String> {
-    let images = &parts.images;
+    let images = &cx.images;
     if images.local.architecture_of(image).await?.is_some() {
         return Ok(());
     }
@@ -63,17 +63,17 @@ pub(crate) async fn have(
     }
     let architecture = images.local.architecture().await?;
     let wanted = Wanted { image: image.to_owned(), architecture };
-    let began = parts.now();
+    let began = cx.now();
     // What a peer gives has its tags, and no digest to find it by.
-    let peers = if image.contains('@') { Vec::new() } else { likely(parts, volume) };
+    let peers = if image.contains('@') { Vec::new() } else { likely(cx, volume) };
     let mut busy = false;
     for peer in &peers {
         match Box::pin(images.fetch(*peer, &wanted, false)).await {
             Ok(Answer::Here) => {
-                let took = (parts.now() - began).as_millis();
-                let text = format!("{} got {image} from {}", parts.name, parts.name_of(*peer));
+                let took = (cx.now() - began).as_millis();
+                let text = format!("{} got {image} from {}", cx.name, cx.name_of(*peer));
                 tracing::info!(took_ms = took, "{text}");
-                parts.events.add(parts.clock.wall(), "image.fetched", image, text);
+                cx.events.add(cx.clock.wall(), "image.fetched", image, text);
                 return Ok(());
             }
             Ok(Answer::NotHere) => {}
@@ -93,7 +93,7 @@ pub(crate) async fn have(
              pull it on any node",
             peers.len()
         );
-        parts.events.add_news(parts.clock.wall(), "image.missing", image, text.clone());
+        cx.events.add_news(cx.clock.wall(), "image.missing", image, text.clone());
         text
     })
 }
@@ -103,26 +103,26 @@ pub(crate) async fn have(
 ///
 /// Who has taken over does not wait if another node may have the image.
 pub(crate) async fn await_for(
-    parts: &Parts,
+    cx: &Context,
     spec: &VolumeSpec,
     service: &ServiceSpec,
     epoch: Epoch,
 ) -> Result<bool, String> {
     let Some(container) = service.engine.container() else { return Ok(true) };
-    let (image, late) = (&container.image, parts.now() + COMES_WITHIN);
-    while parts.images.local.architecture_of(image).await?.is_none() {
-        let is_wanted = parts.holds(spec.id) == Some(epoch)
-            && !parts.hands.grips(spec.id)
-            && parts.service_of(spec.id).as_ref() == Some(service);
+    let (image, late) = (&container.image, cx.now() + COMES_WITHIN);
+    while cx.images.local.architecture_of(image).await?.is_none() {
+        let is_wanted = cx.holds(spec.id) == Some(epoch)
+            && !cx.locks.is_paused(spec.id)
+            && cx.service_of(spec.id).as_ref() == Some(service);
         if !is_wanted {
             return Ok(false);
         }
-        let placement = parts.placement(spec.id);
-        let has_taken_over = placement.as_ref().is_some_and(|placed| placed.holder != parts.me);
-        if has_taken_over && others_can(parts, spec, placement.as_ref(), Some(service)) {
+        let placement = cx.placement(spec.id);
+        let has_taken_over = placement.as_ref().is_some_and(|placed| placed.holder != cx.me);
+        if has_taken_over && has_failover_candidate(cx, spec, placement.as_ref(), Some(service)) {
             return Err(format!("image '{image}' is not here, and another node may have it"));
         }
-        if parts.now() > late {
+        if cx.now() > late {
             return Err(format!("image '{image}' does not come: load or pull it on any node"));
         }
         tokio::time::sleep(COMES_EVERY).await;
@@ -131,28 +131,28 @@ pub(crate) async fn await_for(
 }
 
 /// The peers to ask: those with copies of the volume first, for they have had the same service.
-fn likely(parts: &Parts, volume: Option<VolumeId>) -> Vec<StoreId> {
-    let view = parts.map_view();
-    let placement = volume.and_then(|volume| parts.placement(volume));
+fn likely(cx: &Context, volume: Option<VolumeId>) -> Vec<StoreId> {
+    let view = cx.map_view();
+    let placement = volume.and_then(|volume| cx.placement(volume));
     let spec = volume.and_then(|volume| view.volume(&volume));
-    let holders = spec.map(|v| copies(&v.spec, placement.as_ref()).to_vec());
+    let holders = spec.map(|v| replica_nodes(&v.spec, placement.as_ref()).to_vec());
     let holders = holders.unwrap_or_default();
-    let mut peers = parts.live_peers();
+    let mut peers = cx.live_peers();
     peers.sort_by_key(|peer| {
-        let near = parts.region_of(*peer).as_ref() == Some(&parts.region);
+        let near = cx.region_of(*peer).as_ref() == Some(&cx.region);
         (!holders.contains(peer), !near, *peer)
     });
-    peers.truncate(MOST_ASKED);
+    peers.truncate(MAX_ASKED);
     peers
 }
 
 /// Keeps what is wanted here at hand.
-pub(crate) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
-    let parts = Arc::clone(parts);
-    supervisor.spawn("images", move |stop| run(Arc::clone(&parts), stop));
+pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
+    let cx = Arc::clone(cx);
+    supervisor.spawn("images", move |stop| run(Arc::clone(&cx), stop));
 }
 
-async fn run(parts: Arc<Parts>, stop: CancellationToken) -> anyhow::Result<()> {
+async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
     let mut later: HashMap<String, BootTime> = HashMap::new();
     let mut looked_for: HashSet<String> = HashSet::new();
     let mut looks: JoinSet<(String, Duration)> = JoinSet::new();
@@ -163,55 +163,55 @@ async fn run(parts: Arc<Parts>, stop: CancellationToken) -> anyhow::Result<()> {
             Some(ended) = looks.join_next() => {
                 let (image, pause) = ended?;
                 looked_for.remove(&image);
-                later.insert(image, parts.now() + pause);
+                later.insert(image, cx.now() + pause);
             }
         }
-        if !parts.containers.answers() || parts.removed.is_set() {
+        if !cx.docker.answers() || cx.removed.is_set() {
             continue;
         }
-        let now = parts.now();
+        let now = cx.now();
         later.retain(|_, at| now < *at);
-        let wanted = wanted_here(&parts);
-        locked(&parts.images.at_hand).retain(|image| wanted.contains_key(image));
+        let wanted = wanted_here(&cx);
+        locked(&cx.images.at_hand).retain(|image| wanted.contains_key(image));
         for (image, volume) in wanted {
             let is_due = !later.contains_key(&image) && !looked_for.contains(&image);
-            if is_due && looks.len() < MOST_LOOKS {
+            if is_due && looks.len() < MAX_LOOKS {
                 looked_for.insert(image.clone());
-                looks.spawn(look(Arc::clone(&parts), volume, image));
+                looks.spawn(look(Arc::clone(&cx), volume, image));
             }
         }
     }
 }
 
 /// Sees that one image is here; says after which wait to look again.
-async fn look(parts: Arc<Parts>, volume: Option<VolumeId>, image: String) -> (String, Duration) {
-    let began = parts.now();
-    let had = have(&parts, volume, &image).await;
-    if parts.images.note(&image, had.is_ok()) {
+async fn look(cx: Arc<Context>, volume: Option<VolumeId>, image: String) -> (String, Duration) {
+    let began = cx.now();
+    let had = have(&cx, volume, &image).await;
+    if cx.images.note(&image, had.is_ok()) {
         // Services that run as they were go on until it is here.
-        parts.wake.for_all();
+        cx.wake.for_all();
     }
     let pause = match had {
         Ok(()) => KNOWN_FOR,
         Err(why) => {
             tracing::warn!("a service could not be started here: {why}");
-            for service in waiting_for(&parts, &image) {
-                parts.events.failed(parts.clock.wall(), &parts.name, &service, &why);
+            for service in waiting_for(&cx, &image) {
+                cx.events.failed(cx.clock.wall(), &cx.name, &service, &why);
             }
-            pause_after(parts.now() - began)
+            pause_after(cx.now() - began)
         }
     };
     (image, pause)
 }
 
 /// The services that are to run here with this image.
-fn waiting_for(parts: &Parts, image: &str) -> Vec<ServiceSpec> {
-    let view = parts.map_view();
+fn waiting_for(cx: &Context, image: &str) -> Vec<ServiceSpec> {
+    let view = cx.map_view();
     let services = view.services().map(|listed| &listed.spec);
     let with = services.filter(|it| it.engine.container().is_some_and(|it| it.image == image));
     let here = with.filter(|it| match it.volume_id() {
-        Some(volume) => parts.holds(volume).is_some(),
-        None => parts.spread.wants(it.id),
+        Some(volume) => cx.holds(volume).is_some(),
+        None => cx.stateless.wants(it.id),
     });
     here.cloned().collect()
 }
@@ -224,17 +224,17 @@ fn pause_after(took: Duration) -> Duration {
 
 /// The images of services whose volumes have a copy here, each with one such volume, and of those that are to
 /// run here without one.
-fn wanted_here(parts: &Parts) -> BTreeMap<String, Option<VolumeId>> {
-    let view = parts.map_view();
+fn wanted_here(cx: &Context) -> BTreeMap<String, Option<VolumeId>> {
+    let view = cx.map_view();
     let services = view.services().filter_map(|service| {
         let image = service.spec.engine.container()?.image.clone();
         let Some(volume) = service.spec.volume_id() else {
-            return parts.spread.wants(service.spec.id).then_some((image, None));
+            return cx.stateless.wants(service.spec.id).then_some((image, None));
         };
         let volume = view.volume(&volume)?;
         let placement = view.placement(&volume.spec.id);
-        let copies = copies(&volume.spec, placement.map(|placed| &**placed));
-        let is_here = copies.contains(&parts.me) || parts.holds(volume.spec.id).is_some();
+        let copies = replica_nodes(&volume.spec, placement.map(|placed| &**placed));
+        let is_here = copies.contains(&cx.me) || cx.holds(volume.spec.id).is_some();
         is_here.then_some((image, Some(volume.spec.id)))
     });
     services.collect()

@@ -5,19 +5,19 @@ use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 use flocker_gossip::sealing::SealError;
 
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::engine::SecretFile;
 
 /// The files that a service reads its secrets from.
 pub(crate) fn files(
-    parts: &Parts,
+    cx: &Context,
     view: &MapView,
     service: &ServiceSpec,
 ) -> Result<Vec<SecretFile>, String> {
     if service.secrets.is_empty() {
         return Ok(Vec::new());
     }
-    let key = parts.certificate.sealing_key()?;
+    let key = cx.certificate.sealing_key()?;
     let file = |wanted: &flocker_gossip::model::SecretUse| {
         let name = &wanted.secret;
         let secret = view.secret(name).ok_or_else(|| {

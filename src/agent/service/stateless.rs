@@ -18,14 +18,14 @@ pub(crate) mod controller;
 pub(crate) mod executor;
 mod reconcile;
 
-use crate::agent::context::Parts;
-use crate::agent::rpc::Word;
+use crate::agent::context::Context;
+use crate::agent::rpc::StatelessReport;
 
 /// Takes in what a peer says, and sends requests accordingly from now on.
-pub(crate) fn hear(parts: &Parts, from: StoreId, word: Word) {
-    if parts.spread.take_in(from, word, parts.now()) {
-        parts.refresh_routes();
-        parts.spread.wake();
+pub(crate) fn receive_report(cx: &Context, from: StoreId, report: StatelessReport) {
+    if cx.stateless.take_in(from, report, cx.now()) {
+        cx.refresh_routes();
+        cx.stateless.wake();
     }
 }
 
@@ -39,27 +39,27 @@ pub(crate) struct Count {
 }
 
 /// The nodes that run some of a service, this one first, then always in the same order.
-pub(crate) fn nodes_of(parts: &Parts, service: ServiceId) -> Vec<StoreId> {
-    let state = locked(&parts.spread.state);
+pub(crate) fn nodes_of(cx: &Context, service: ServiceId) -> Vec<StoreId> {
+    let state = locked(&cx.stateless.state);
     let here = state.own.values().any(|own| own.service == service && own.place.is_some());
-    let runs = |word: &Word| word.runs.iter().any(|runs| runs.service == service);
-    let there = state.words.iter().filter(|(_, word)| runs(word)).map(|(node, _)| *node);
-    let there = there.filter(|node| parts.lives(*node));
-    here.then_some(parts.me).into_iter().chain(there).collect()
+    let runs = |report: &StatelessReport| report.runs.iter().any(|runs| runs.service == service);
+    let there = state.peer_reports.iter().filter(|(_, report)| runs(report)).map(|(node, _)| *node);
+    let there = there.filter(|node| cx.is_live(*node));
+    here.then_some(cx.me).into_iter().chain(there).collect()
 }
 
 /// The live nodes that failed to run a service lately, as they say, so that others are to.
-pub(crate) fn unable(parts: &Parts, service: ServiceId) -> Vec<StoreId> {
-    let state = locked(&parts.spread.state);
-    let here = state.unable.contains(&service).then_some(parts.me);
-    let there = state.words.iter().filter(|(_, word)| word.unable.contains(&service));
-    let there = there.map(|(node, _)| *node).filter(|node| parts.lives(*node));
+pub(crate) fn unable(cx: &Context, service: ServiceId) -> Vec<StoreId> {
+    let state = locked(&cx.stateless.state);
+    let here = state.unable.contains(&service).then_some(cx.me);
+    let there = state.peer_reports.iter().filter(|(_, report)| report.unable.contains(&service));
+    let there = there.map(|(node, _)| *node).filter(|node| cx.is_live(*node));
     here.into_iter().chain(there).collect()
 }
 
 /// Counts a service's instances on the nodes that live.
-pub(crate) fn count(parts: &Parts, service: ServiceId, definition: u64) -> Count {
-    let state = locked(&parts.spread.state);
+pub(crate) fn count(cx: &Context, service: ServiceId, definition: u64) -> Count {
+    let state = locked(&cx.stateless.state);
     let mut count = Count::default();
     let mut add = |is_current: bool, ready: u16, all: u16| {
         let serving = if is_current { ready } else { 0 };
@@ -69,8 +69,8 @@ pub(crate) fn count(parts: &Parts, service: ServiceId, definition: u64) -> Count
     for own in state.own.values().filter(|own| own.service == service) {
         add(own.definition == definition, u16::from(own.ready && !own.ends), 1);
     }
-    for (_, word) in state.words.iter().filter(|(node, _)| parts.lives(**node)) {
-        for runs in word.runs.iter().filter(|runs| runs.service == service) {
+    for (_, report) in state.peer_reports.iter().filter(|(node, _)| cx.is_live(**node)) {
+        for runs in report.runs.iter().filter(|runs| runs.service == service) {
             add(runs.definition == definition, runs.ready, runs.all);
         }
     }

@@ -9,64 +9,65 @@ use tokio::sync::mpsc;
 
 use super::{changed, operations};
 use crate::agent::catalog::inventory;
-use crate::agent::catalog::selector::{self, Catalogue, Known, choose};
-use crate::agent::context::Parts;
+use crate::agent::catalog::selector::{self, Catalog, Known, choose};
+use crate::agent::context::Context;
 use crate::agent::context::lookup::find_volume;
-use crate::agent::rpc::Order;
+use crate::agent::rpc::SnapshotCommand;
 use crate::api::{ApiError, ErrorCode, Progress, VolumeChanged};
 
 pub(crate) async fn drop_branch(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     volume: &Name,
     branch: &str,
     dry_run: bool,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<VolumeChanged, ApiError> {
-    let spec = find_volume(parts, volume)?;
-    let (catalogue, _) = inventory::gather(parts, spec.spec.id).await;
-    let named = catalogue.branches.iter().any(|(_, it)| it.name == branch);
+    let spec = find_volume(cx, volume)?;
+    let (catalog, _) = inventory::gather(cx, spec.spec.id).await;
+    let named = catalog.branches.iter().any(|(_, it)| it.name == branch);
     // By its name, or by the id of its newest snapshot where several nodes use the name.
-    let chosen = choose(branch, volume, &catalogue, parts.clock.wall());
+    let chosen = choose(branch, volume, &catalog, cx.clock.wall());
     let tip = match chosen {
         Ok(known) => known.info.guid,
         Err(error) if named => return Err(error),
         Err(_) => [0; 16],
     };
-    let all: Vec<_> = catalogue.branches.iter().filter(|(_, it)| it.tip.guid == tip).collect();
+    let all: Vec<_> = catalog.branches.iter().filter(|(_, it)| it.tip.guid == tip).collect();
     if all.is_empty() {
         let text = format!("volume {volume} has no branch {}", tree::shown(branch.as_bytes()));
         return Err(
             ApiError::not_found(text).hint(format!("list them: flocker volume branch ls {volume}"))
         );
     }
-    let warnings = may_stay(&catalogue, |node| parts.name_of(node));
-    let nodes: Vec<String> = all.iter().map(|(node, _)| parts.name_of(*node).to_string()).collect();
+    let warnings = may_stay(&catalog, |node| cx.name_of(node));
+    let nodes: Vec<String> = all.iter().map(|(node, _)| cx.name_of(*node).to_string()).collect();
     if dry_run {
         let text = format!("branch {branch} of {volume} would be dropped on {}", nodes.join(", "));
         return Ok(VolumeChanged { dry_run, warnings, ..changed(volume, text) });
     }
     for (node, it) in &all {
-        let order = Order::DropBranch { volume: spec.spec.id, branch: it.name.clone(), tip };
-        operations::at(parts, *node, order, progress).await?;
+        let order =
+            SnapshotCommand::DropBranch { volume: spec.spec.id, branch: it.name.clone(), tip };
+        operations::run_on(cx, *node, order, progress).await?;
     }
     let text = format!("branch {branch} of {volume} is dropped on {}", nodes.join(", "));
     Ok(VolumeChanged { warnings, ..changed(volume, text) })
 }
 
 pub(crate) async fn remove_snapshot(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     volume: &Name,
     snapshot: &str,
     dry_run: bool,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<VolumeChanged, ApiError> {
-    let spec = find_volume(parts, volume)?;
-    let (catalogue, _) = inventory::gather(parts, spec.spec.id).await;
-    let known = on_the_line(snapshot, volume, &catalogue, parts.clock.wall())?;
-    let mut warnings = may_stay(&catalogue, |node| parts.name_of(node));
+    let spec = find_volume(cx, volume)?;
+    let (catalog, _) = inventory::gather(cx, spec.spec.id).await;
+    let known = on_the_line(snapshot, volume, &catalog, cx.clock.wall())?;
+    let mut warnings = may_stay(&catalog, |node| cx.name_of(node));
     let name = known.name();
     let names = |stores: &[StoreId]| {
-        let names: Vec<_> = stores.iter().map(|s| parts.name_of(*s).to_string()).collect();
+        let names: Vec<_> = stores.iter().map(|s| cx.name_of(*s).to_string()).collect();
         names.join(", ")
     };
     if dry_run {
@@ -77,8 +78,8 @@ pub(crate) async fn remove_snapshot(
     }
     let mut gone = Vec::new();
     for node in &known.nodes {
-        let order = Order::Forget { volume: spec.spec.id, snapshot: known.info.guid };
-        match operations::at(parts, *node, order, progress).await {
+        let order = SnapshotCommand::Forget { volume: spec.spec.id, snapshot: known.info.guid };
+        match operations::run_on(cx, *node, order, progress).await {
             Ok(_) => gone.push(*node),
             Err(error) => warnings.push(error.message),
         }
@@ -95,10 +96,10 @@ pub(crate) async fn remove_snapshot(
 fn on_the_line(
     text: &str,
     volume: &Name,
-    catalogue: &Catalogue,
+    catalog: &Catalog,
     now: WallTime,
 ) -> Result<Known, ApiError> {
-    let known = choose(text, volume, catalogue, now)?;
+    let known = choose(text, volume, catalog, now)?;
     match &known.branch {
         None => Ok(known),
         Some(branch) => {
@@ -111,12 +112,12 @@ fn on_the_line(
 }
 
 /// Names the nodes that may still have what is gone elsewhere.
-fn may_stay(catalogue: &Catalogue, name_of: impl Fn(StoreId) -> Name) -> Vec<String> {
+fn may_stay(catalog: &Catalog, name_of: impl Fn(StoreId) -> Name) -> Vec<String> {
     let warn = |node: &StoreId| {
         let node = name_of(*node);
         format!("{node} does not answer and may still have it: repeat this once {node} is back")
     };
-    catalogue.silent.iter().map(warn).collect()
+    catalog.silent.iter().map(warn).collect()
 }
 
 #[cfg(test)]
@@ -125,13 +126,13 @@ mod tests {
     use flocker_replicate::SnapshotInfo;
 
     use super::*;
-    use crate::agent::rpc::BranchHolding;
+    use crate::agent::rpc::BranchInventory;
 
     const fn store(number: u8) -> StoreId {
         StoreId::from_bytes([number; 16])
     }
 
-    fn catalogue() -> Catalogue {
+    fn catalog() -> Catalog {
         let info = |number: u8| SnapshotInfo {
             volume: VolumeId::from_bytes([1; 16]),
             head: Head::new(Epoch::new(0, 3), u64::from(number)),
@@ -141,13 +142,13 @@ mod tests {
             bytes: 0,
             files: 0,
         };
-        let branch = BranchHolding {
+        let branch = BranchInventory {
             name: "tail-eu-1-2".to_owned(),
             kept_at: WallTime::default(),
             snapshots: 1,
             tip: info(0xab),
         };
-        Catalogue {
+        Catalog {
             line: vec![Known { info: info(2), nodes: vec![store(1)], branch: None }],
             branches: vec![(store(1), branch)],
             silent: inventory::silent(&[store(1), store(2)], &[store(1)].into()),
@@ -157,7 +158,7 @@ mod tests {
 
     #[test]
     fn a_node_that_does_not_answer_is_named() {
-        let warnings = may_stay(&catalogue(), |node| {
+        let warnings = may_stay(&catalog(), |node| {
             Name::new(format!("eu-{}", node.as_bytes()[0])).expect("a name")
         });
         let [warning] = warnings.as_slice() else { panic!("{warnings:?}") };
@@ -167,7 +168,7 @@ mod tests {
     #[test]
     fn a_branch_is_not_removed_as_a_snapshot() {
         let volume = Name::new("data").expect("a name");
-        let find = |text| on_the_line(text, &volume, &catalogue(), WallTime::default());
+        let find = |text| on_the_line(text, &volume, &catalog(), WallTime::default());
         assert_eq!(find("3/2").map(|known| known.info.guid), Ok([2; 16]));
         for text in ["tail-eu-1-2", "abab"] {
             let error = find(text).expect_err("a branch");

@@ -10,19 +10,19 @@ use flocker_replicate::{Backend, BackendError, Guid, tree};
 use tokio::sync::mpsc;
 
 use super::changed;
-use crate::agent::catalog::browse::{Found, look};
-use crate::agent::context::Parts;
+use crate::agent::catalog::browse::{Found, with_tree};
+use crate::agent::context::Context;
 use crate::api::{
     ApiError, ErrorCode, ExportRequest, Exported, FilePath, Progress, StepState, VolumeChanged,
 };
 
 /// Exports.
 pub(crate) async fn run(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     request: ExportRequest,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<Exported, ApiError> {
-    let view = parts.map_view();
+    let view = cx.map_view();
     let volume = view.volume_named(&request.volume).map(|v| v.spec.id).ok_or_else(|| {
         ApiError::not_found(format!("there is no volume {}", request.volume))
             .hint("list them: flocker volume ls")
@@ -30,7 +30,7 @@ pub(crate) async fn run(
     if !request.into.is_absolute() {
         return Err(ApiError::new(ErrorCode::Usage, "the folder to export into must be absolute"));
     }
-    let backend = Arc::clone(&parts.backend);
+    let backend = Arc::clone(&cx.backend);
     let ExportRequest { volume: name, branch, into } = request;
     let to = into.clone();
     let found =
@@ -43,9 +43,9 @@ pub(crate) async fn run(
         let (step, state) = ("export".to_owned(), StepState::Started);
         // Nobody who listens is no reason to stop.
         drop(progress.try_send(Progress { step, text, state, elapsed_ms: 0 }));
-        let unique = data_encoding::HEXLOWER.encode(&parts.random10());
+        let unique = data_encoding::HEXLOWER.encode(&cx.random10());
         let partial = into.with_file_name(format!(".flocker-export-{unique}"));
-        let written = parts.replicator.export(volume, snapshot, partial.clone()).await;
+        let written = cx.replicator.export(volume, snapshot, partial.clone()).await;
         let to = into.clone();
         let placing = tokio::task::spawn_blocking(move || {
             let placed = written.map_err(Failed::from).and_then(|()| place(&partial, &to));
@@ -59,11 +59,11 @@ pub(crate) async fn run(
     };
     done.await.map_err(|error| match error {
         Failed::NoBranch(branch) => {
-            ApiError::not_found(format!("volume {name} has no branch {branch} on {}", parts.name))
+            ApiError::not_found(format!("volume {name} has no branch {branch} on {}", cx.name))
                 .hint("branches are on the node that status names: run this there")
         }
         Failed::Empty => {
-            ApiError::not_found(format!("volume {name} has no snapshot on {}", parts.name)).hint(
+            ApiError::not_found(format!("volume {name} has no snapshot on {}", cx.name)).hint(
                 "wait for its first snapshot, or run this on a node with a copy: flocker status",
             )
         }
@@ -72,7 +72,7 @@ pub(crate) async fn run(
                 .hint("name a folder that does not exist")
         }
         Failed::Backend(BackendError::NoVolume(_)) => {
-            ApiError::not_found(format!("{} holds no copy of volume {name}", parts.name))
+            ApiError::not_found(format!("{} holds no copy of volume {name}", cx.name))
                 .hint("run this on a node that does: flocker volume ls -o wide")
         }
         Failed::Backend(e) => ApiError::internal(e.to_string()),
@@ -132,7 +132,7 @@ fn find(
 }
 
 pub(crate) async fn write_out(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     found: Found,
     path: FilePath,
     into: PathBuf,
@@ -146,7 +146,7 @@ pub(crate) async fn write_out(
     }
     let to = into.clone();
     let path = path.as_bytes().to_vec();
-    let copied = look(parts, &found, move |tree| tree::write_out(tree, &path, &to)).await?;
+    let copied = with_tree(cx, &found, move |tree| tree::write_out(tree, &path, &to)).await?;
     let text = format!("{} files and folders are in {}", copied.files, into.display());
     let mut warnings = Vec::new();
     if copied.left_out > 0 {

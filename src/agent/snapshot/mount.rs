@@ -12,9 +12,9 @@ use tokio::runtime::Handle;
 
 use super::changed;
 use crate::agent::catalog::browse::{Found, open};
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::error::of_backend;
-use crate::agent::state::mounts::Shown;
+use crate::agent::state::mounts::MountEntry;
 use crate::api::{ApiError, ErrorCode, VolumeChanged};
 
 /// Checks that a snapshot may be mounted at this folder.
@@ -42,17 +42,17 @@ fn check_folder(at: &Path) -> Result<(), ApiError> {
 }
 
 pub(crate) async fn mount(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     found: Found,
     at: PathBuf,
 ) -> Result<VolumeChanged, ApiError> {
-    let (all, runtime) = (Arc::clone(parts), Handle::current());
+    let (all, runtime) = (Arc::clone(cx), Handle::current());
     let task = tokio::task::spawn_blocking(move || mount_here(&all, &runtime, &found, &at));
     task.await.map_err(|e| ApiError::internal(format!("it was cut short: {e}")))?
 }
 
 fn mount_here(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     runtime: &Handle,
     found: &Found,
     at: &Path,
@@ -63,19 +63,19 @@ fn mount_here(
     let (spec, known) = (&found.volume.spec, found.snapshot.clone());
     let (volume, snapshot) = (spec.id, known.info.guid);
     let name = known.name();
-    parts.mounts.take(&at, &spec.name, snapshot)?;
-    let (runtime, weak) = (runtime.clone(), Arc::downgrade(parts));
-    let kept = parts.replicator.keep(volume, snapshot);
+    cx.snapshot_mounts.take(&at, &spec.name, snapshot)?;
+    let (runtime, weak) = (runtime.clone(), Arc::downgrade(cx));
+    let kept = cx.replicator.keep(volume, snapshot);
     let opener = move || {
         // It lasts as long as what is mounted does, which has this.
         let _kept = &kept;
         let gone = || BackendError::NoSnapshot { volume, guid: snapshot };
-        let parts: Arc<Parts> = weak.upgrade().ok_or_else(gone)?;
-        open(&parts, &runtime, volume, snapshot, &known.nodes)
+        let cx: Arc<Context> = weak.upgrade().ok_or_else(gone)?;
+        open(&cx, &runtime, volume, snapshot, &known.nodes)
     };
     let source = format!("{}@{name}", spec.name);
-    let mounted = Mounted::new(Box::new(opener), &at, &parts.me.to_string(), &source);
-    let mut shown = locked(&parts.mounts.0);
+    let mounted = Mounted::new(Box::new(opener), &at, &cx.me.to_string(), &source);
+    let mut shown = locked(&cx.snapshot_mounts.0);
     let mounted = mounted.inspect_err(|_| drop(shown.remove(&at))).map_err(|error| match error {
         BackendError::Io { action: MOUNTING, .. } => {
             ApiError::new(ErrorCode::Internal, error.to_string()).hint(
@@ -86,24 +86,24 @@ fn mount_here(
         error => of_backend(&error),
     })?;
     let text = format!("{name} of {} can be read at {}", spec.name, at.display());
-    shown.insert(at, Shown { volume: spec.name.clone(), snapshot, mounted: Some(mounted) });
+    shown.insert(at, MountEntry { volume: spec.name.clone(), snapshot, mounted: Some(mounted) });
     Ok(VolumeChanged { snapshot: Some(name), ..changed(&spec.name, text) })
 }
 
-pub(crate) async fn unmount(parts: &Arc<Parts>, at: PathBuf) -> Result<VolumeChanged, ApiError> {
-    let parts = Arc::clone(parts);
+pub(crate) async fn unmount(cx: &Arc<Context>, at: PathBuf) -> Result<VolumeChanged, ApiError> {
+    let cx = Arc::clone(cx);
     let task = tokio::task::spawn_blocking(move || {
         // The folder cannot be asked for its name if what it shows does not answer.
         let folder = at.parent().and_then(|parent| parent.canonicalize().ok());
         let whole = folder.zip(at.file_name()).map(|(folder, name)| folder.join(name));
         let shown = {
-            let mut shown = locked(&parts.mounts.0);
+            let mut shown = locked(&cx.snapshot_mounts.0);
             let at = if shown.contains_key(&at) { Some(&at) } else { whole.as_ref() };
             at.and_then(|at| shown.remove(at))
         };
         let at = at.display();
-        let Some(Shown { volume, mounted: Some(mounted), .. }) = shown else {
-            let text = format!("no snapshot is mounted at {at} on {}", parts.name);
+        let Some(MountEntry { volume, mounted: Some(mounted), .. }) = shown else {
+            let text = format!("no snapshot is mounted at {at} on {}", cx.name);
             return Err(ApiError::not_found(text).hint("'findmnt -t fuse' lists those that are"));
         };
         if !mounted.is_over() {

@@ -21,10 +21,10 @@ mod verdict;
 
 use super::verify;
 use crate::agent::catalog::inventory;
-use crate::agent::context::Parts;
-use crate::agent::context::replicas::copies;
-use crate::agent::context::rpc_client::ask;
-use crate::agent::rpc::{Finding, Look, Reply, Request};
+use crate::agent::context::Context;
+use crate::agent::context::replicas::replica_nodes;
+use crate::agent::context::rpc_client::call_peer;
+use crate::agent::rpc::{Finding, Reply, Request, VerifyRequest};
 use crate::api::{ApiError, CopyCheck, ErrorCode};
 use crate::supervisor::Supervisor;
 use verdict::{Verdict, is_unmended, is_wrong, judge};
@@ -48,21 +48,21 @@ const GIVE_UP_WITHIN: Duration = Duration::from_secs(60);
 const COPY_WITHIN: Duration = Duration::from_secs(30 * 86_400);
 
 /// Has each volume that this node leads read in its turn, for as long as the agent runs.
-pub(crate) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
-    let parts = Arc::clone(parts);
-    supervisor.spawn("scrub", move |stop| run(Arc::clone(&parts), stop));
+pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
+    let cx = Arc::clone(cx);
+    supervisor.spawn("scrub", move |stop| run(Arc::clone(&cx), stop));
 }
 
-async fn run(parts: Arc<Parts>, stop: CancellationToken) -> Result<()> {
+async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let scrubbing = async {
         let mut tried: BTreeMap<VolumeId, BootTime> = BTreeMap::new();
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
-            let now = parts.now();
+            let now = cx.now();
             tried.retain(|_, at| now.saturating_since(*at) < AGAIN);
-            let Some(spec) = due(&parts, &tried) else { continue };
+            let Some(spec) = due(&cx, &tried) else { continue };
             tried.insert(spec.id, now);
-            if let Err(error) = volume(&parts, &spec).await {
+            if let Err(error) = volume(&cx, &spec).await {
                 tracing::warn!(volume = %spec.name, %error, "its copies were not compared");
             }
         }
@@ -72,16 +72,17 @@ async fn run(parts: Arc<Parts>, stop: CancellationToken) -> Result<()> {
         () = scrubbing => {}
     }
     // A thread that reads would keep the agent from ending.
-    parts.checks.stop.cancel();
+    cx.verification.stop.cancel();
     Ok(())
 }
 
 /// The volume led here whose turn it is.
-fn due(parts: &Parts, tried: &BTreeMap<VolumeId, BootTime>) -> Option<VolumeSpec> {
-    let view = parts.map_view();
-    let led = view.volumes().map(|listed| listed.spec.id).filter(|id| leads(parts, *id));
-    let known = led.map(|id| (id, parts.checks.of(id), parts.checks.unmended.of(id).is_some()));
-    let id = longest_unread(known, tried, parts.clock.wall())?;
+fn due(cx: &Context, tried: &BTreeMap<VolumeId, BootTime>) -> Option<VolumeSpec> {
+    let view = cx.map_view();
+    let led = view.volumes().map(|listed| listed.spec.id).filter(|id| leads(cx, *id));
+    let known =
+        led.map(|id| (id, cx.verification.of(id), cx.verification.unmended.of(id).is_some()));
+    let id = longest_unread(known, tried, cx.clock.wall())?;
     view.volume(&id).map(|listed| listed.spec.clone())
 }
 
@@ -108,26 +109,26 @@ fn born(volume: VolumeId) -> WallTime {
     WallTime::from_millis(millis)
 }
 
-fn leads(parts: &Parts, volume: VolumeId) -> bool {
-    let held = parts.holds(volume);
-    held.is_some() && parts.promoted.epoch(volume) == held
+fn leads(cx: &Context, volume: VolumeId) -> bool {
+    let held = cx.holds(volume);
+    held.is_some() && cx.promoted.epoch(volume) == held
 }
 
 /// Compares the copies of a volume that this node leads, and sees to those that are damaged. Answers what
 /// was found, a sentence each; the first sums it up.
-pub(crate) async fn volume(parts: &Arc<Parts>, spec: &VolumeSpec) -> Result<Vec<String>, ApiError> {
+pub(crate) async fn volume(cx: &Arc<Context>, spec: &VolumeSpec) -> Result<Vec<String>, ApiError> {
     let busy = |text: String| ApiError::new(ErrorCode::Busy, text).hint("try again later");
-    if !leads(parts, spec.id) {
-        let text = format!("{} does not lead volume {} at the moment", parts.name, spec.name);
+    if !leads(cx, spec.id) {
+        let text = format!("{} does not lead volume {} at the moment", cx.name, spec.name);
         return Err(ApiError::new(ErrorCode::Fenced, text).hint("see flocker status"));
     }
-    let Some(_turn) = Turn::take(parts, spec.id) else {
+    let Some(_turn) = Turn::take(cx, spec.id) else {
         return Err(busy(format!("the copies of {} are being compared already", spec.name)));
     };
-    let (snapshot, head, nodes) = common(parts, spec).await.ok_or_else(|| {
+    let (snapshot, head, nodes) = common(cx, spec).await.ok_or_else(|| {
         busy(format!("volume {} has no snapshot yet that could be compared", spec.name))
     })?;
-    let scrub = Scrub { parts, spec, snapshot, head };
+    let scrub = Scrub { cx, spec, snapshot, head };
     let looks = nodes.iter().map(|node| (*node, Vec::new())).collect();
     let found = scrub.look(looks).await;
     let mut verdicts = judge(&found);
@@ -142,7 +143,7 @@ pub(crate) async fn volume(parts: &Arc<Parts>, spec: &VolumeSpec) -> Result<Vec<
     let sound = verdicts.values().filter(|verdict| **verdict == Verdict::Sound).count();
     let text = format!(
         "{sound} of {} copies of {} are sound (compared: snapshot {head})",
-        copies(spec, parts.placement(spec.id).as_ref()).len(),
+        replica_nodes(spec, cx.placement(spec.id).as_ref()).len(),
         spec.name
     );
     tracing::info!(volume = %spec.name, "{text}");
@@ -151,37 +152,37 @@ pub(crate) async fn volume(parts: &Arc<Parts>, spec: &VolumeSpec) -> Result<Vec<
 }
 
 /// The newest snapshot that the most copies have, this node's own among them.
-async fn common(parts: &Arc<Parts>, spec: &VolumeSpec) -> Option<(Guid, Head, Vec<StoreId>)> {
-    let (catalogue, _) = inventory::gather(parts, spec.id).await;
-    let placement = parts.placement(spec.id);
-    let wanted = copies(spec, placement.as_ref());
-    let shared = catalogue.line.into_iter().filter_map(|known| {
+async fn common(cx: &Arc<Context>, spec: &VolumeSpec) -> Option<(Guid, Head, Vec<StoreId>)> {
+    let (catalog, _) = inventory::gather(cx, spec.id).await;
+    let placement = cx.placement(spec.id);
+    let wanted = replica_nodes(spec, placement.as_ref());
+    let shared = catalog.line.into_iter().filter_map(|known| {
         let nodes: Vec<_> = known.nodes.into_iter().filter(|node| wanted.contains(node)).collect();
-        nodes.contains(&parts.me).then_some((known.info.guid, known.info.head, nodes))
+        nodes.contains(&cx.me).then_some((known.info.guid, known.info.head, nodes))
     });
     // Of those that as many have the last one counts, and the line ends with the newest.
     shared.max_by_key(|(_, _, nodes)| nodes.len())
 }
 
 /// One comparison of a volume at a time.
-struct Turn<'a>(&'a Parts, VolumeId);
+struct Turn<'a>(&'a Context, VolumeId);
 
 impl<'a> Turn<'a> {
-    fn take(parts: &'a Parts, volume: VolumeId) -> Option<Self> {
-        let free = locked(&parts.checks.compared).insert(volume);
+    fn take(cx: &'a Context, volume: VolumeId) -> Option<Self> {
+        let free = locked(&cx.verification.compared).insert(volume);
         // Made only then: its end would free what is another's.
-        if free { Some(Self(parts, volume)) } else { None }
+        if free { Some(Self(cx, volume)) } else { None }
     }
 }
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        locked(&self.0.checks.compared).remove(&self.1);
+        locked(&self.0.verification.compared).remove(&self.1);
     }
 }
 
 struct Scrub<'a> {
-    parts: &'a Arc<Parts>,
+    cx: &'a Arc<Context>,
     spec: &'a VolumeSpec,
     snapshot: Guid,
     head: Head,
@@ -192,11 +193,11 @@ impl Scrub<'_> {
     async fn look(&self, nodes: BTreeMap<StoreId, Vec<StoreId>>) -> BTreeMap<StoreId, Finding> {
         let mut looking = JoinSet::new();
         for (node, mend_from) in nodes {
-            let number = locked(&self.parts.random).next_u64();
+            let number = locked(&self.cx.random).next_u64();
             let (volume, snapshot) = (self.spec.id, self.snapshot);
-            let look = Look { volume, snapshot, number, mend_from };
-            let parts = Arc::clone(self.parts);
-            looking.spawn(async move { (node, found_by(&parts, node, look).await) });
+            let look = VerifyRequest { volume, snapshot, number, mend_from };
+            let cx = Arc::clone(self.cx);
+            looking.spawn(async move { (node, found_by(&cx, node, look).await) });
         }
         let mut found = BTreeMap::new();
         while let Some(ended) = looking.join_next().await {
@@ -226,7 +227,7 @@ impl Scrub<'_> {
         let mut said = Vec::new();
         for node in damaged {
             // Two others are sound, one of them here, from where the new one comes.
-            let spare = node != self.parts.me && sound.len() > 1 && sound.contains(&self.parts.me);
+            let spare = node != self.cx.me && sound.len() > 1 && sound.contains(&self.cx.me);
             let spare = spare && again.get(&node).is_some_and(|found| is_wrong(found, right));
             let how = if again.get(&node).and_then(print) == Some(right) {
                 "mended from another"
@@ -237,7 +238,7 @@ impl Scrub<'_> {
             };
             verdicts.insert(node, Verdict::Sound);
             let text =
-                format!("the copy of {} on {} is {how}", self.spec.name, self.parts.name_of(node));
+                format!("the copy of {} on {} is {how}", self.spec.name, self.cx.name_of(node));
             self.event("copy.mended", &text);
             said.push(text);
         }
@@ -245,31 +246,31 @@ impl Scrub<'_> {
     }
 
     fn event(&self, kind: &str, text: &str) {
-        let (parts, volume) = (self.parts, self.spec.name.as_str());
+        let (cx, volume) = (self.cx, self.spec.name.as_str());
         tracing::warn!(volume, "{text}");
-        parts.events.add_news(parts.clock.wall(), kind, volume, text.to_owned());
+        cx.events.add_news(cx.clock.wall(), kind, volume, text.to_owned());
     }
 
     /// Has a replica give its copy up, and sends it a new one.
     async fn make_anew(&self, node: StoreId) -> bool {
-        let (parts, volume) = (self.parts, self.spec.id);
+        let (cx, volume) = (self.cx, self.spec.id);
         // The looks took their time: whoever leads it now, or is about to, may need that copy.
-        let text = format!("make the copy of {} on {} anew", self.spec.name, parts.name_of(node));
-        let Ok(hand) = parts.hands.take(volume, text, parts.now()) else { return false };
-        if !leads(parts, volume) {
+        let text = format!("make the copy of {} on {} anew", self.spec.name, cx.name_of(node));
+        let Ok(lock) = cx.locks.acquire(volume, text, cx.now()) else { return false };
+        if !leads(cx, volume) {
             return false;
         }
-        let given_up = ask(parts, node, &Request::GiveUpCopy { volume }, GIVE_UP_WITHIN).await;
-        drop(hand);
+        let given_up = call_peer(cx, node, &Request::GiveUpCopy { volume }, GIVE_UP_WITHIN).await;
+        drop(lock);
         if !matches!(given_up, Ok(Reply::Done)) {
-            tracing::warn!(volume = %self.spec.name, node = %parts.name_of(node), ?given_up, "a damaged copy is kept");
+            tracing::warn!(volume = %self.spec.name, node = %cx.name_of(node), ?given_up, "a damaged copy is kept");
             return false;
         }
-        let sent = Box::pin(parts.replicator.bring_up_to_date(volume, node, COPY_WITHIN)).await;
+        let sent = Box::pin(cx.replicator.bring_up_to_date(volume, node, COPY_WITHIN)).await;
         if let Err(error) = &sent {
             tracing::warn!(%volume, %error, "a copy is not made anew yet");
             // What it acknowledged it has no more: the schedule is to find that out.
-            parts.replicator.returned(node);
+            cx.replicator.returned(node);
         }
         sent.is_ok()
     }
@@ -280,10 +281,10 @@ impl Scrub<'_> {
         verdicts: &BTreeMap<StoreId, Verdict>,
         found: &BTreeMap<StoreId, Finding>,
     ) -> Vec<String> {
-        let (parts, volume) = (self.parts, &self.spec.name);
+        let (cx, volume) = (self.cx, &self.spec.name);
         let mut said = Vec::new();
         for (node, verdict) in verdicts {
-            let of = format!("the copy of {volume} on {}", parts.name_of(*node));
+            let of = format!("the copy of {volume} on {}", cx.name_of(*node));
             let (kind, text) = match (verdict, found.get(node)) {
                 (Verdict::Sound, Some(Finding::Sound { mended: 1.., .. })) => {
                     ("copy.mended", format!("{of} had damaged files: they are written anew"))
@@ -304,7 +305,7 @@ impl Scrub<'_> {
 
     /// Has each node remember what is thought of its copy: it is what it goes by in an election.
     async fn note(&self, verdicts: &BTreeMap<StoreId, Verdict>) {
-        let (parts, volume) = (self.parts, self.spec.id);
+        let (cx, volume) = (self.cx, self.spec.id);
         if let Err(error) = self.note_unmended(verdicts).await {
             tracing::warn!(%volume, %error, "whether a copy is still to be mended is not noted");
         }
@@ -314,11 +315,11 @@ impl Scrub<'_> {
                 Verdict::Damaged(why) | Verdict::Differs(why) => Some(why.clone()),
                 Verdict::Unknown(_) => continue,
             };
-            let check = CopyCheck { at: parts.clock.wall(), snapshot: self.head, damage };
-            let noted = if *node == parts.me {
-                note(parts, volume, check).await
+            let check = CopyCheck { at: cx.clock.wall(), snapshot: self.head, damage };
+            let noted = if *node == cx.me {
+                note(cx, volume, check).await
             } else {
-                ask(parts, *node, &Request::NoteCheck { volume, check }, ASK_WITHIN).await
+                call_peer(cx, *node, &Request::NoteCheck { volume, check }, ASK_WITHIN).await
             };
             if let Err(error) = noted {
                 tracing::warn!(%volume, %error, "a node does not know what is thought of its copy");
@@ -328,11 +329,11 @@ impl Scrub<'_> {
 
     /// Remembers here whether any copy is still to be mended: the volume's next turn comes sooner then.
     async fn note_unmended(&self, verdicts: &BTreeMap<StoreId, Verdict>) -> Result<bool> {
-        let (parts, volume) = (Arc::clone(self.parts), self.spec.id);
-        let was = parts.checks.unmended.of(volume).is_some();
-        let wanted = copies(self.spec, parts.placement(volume).as_ref()).len();
+        let (cx, volume) = (Arc::clone(self.cx), self.spec.id);
+        let was = cx.verification.unmended.of(volume).is_some();
+        let wanted = replica_nodes(self.spec, cx.placement(volume).as_ref()).len();
         let snapshot = is_unmended(was, verdicts, wanted).then_some(self.snapshot);
-        tokio::task::spawn_blocking(move || parts.checks.unmended.note(volume, snapshot)).await?
+        tokio::task::spawn_blocking(move || cx.verification.unmended.note(volume, snapshot)).await?
     }
 }
 
@@ -345,12 +346,13 @@ fn print(finding: &Finding) -> Option<&str> {
 
 /// Remembers what a volume's master thinks of the copy here.
 pub(crate) async fn note(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     volume: VolumeId,
     check: CopyCheck,
 ) -> Result<Reply, ApiError> {
-    let noting = Arc::clone(parts);
-    let noted = tokio::task::spawn_blocking(move || noting.checks.note(volume, Some(check))).await;
+    let noting = Arc::clone(cx);
+    let noted =
+        tokio::task::spawn_blocking(move || noting.verification.note(volume, Some(check))).await;
     noted
         .map_err(|error| ApiError::internal(error.to_string()))?
         .map_err(|error| ApiError::internal(error.to_string()))?;
@@ -358,14 +360,14 @@ pub(crate) async fn note(
 }
 
 /// Asks a node until it has read its copy.
-async fn found_by(parts: &Arc<Parts>, node: StoreId, look: Look) -> Finding {
+async fn found_by(cx: &Arc<Context>, node: StoreId, look: VerifyRequest) -> Finding {
     let [mut pause, longest] = PAUSES;
     let mut failures = 0;
     loop {
-        let told = if node == parts.me {
-            Ok(verify::look(parts, &look))
+        let told = if node == cx.me {
+            Ok(verify::poll(cx, &look))
         } else {
-            match ask(parts, node, &Request::Look(look.clone()), ASK_WITHIN).await {
+            match call_peer(cx, node, &Request::Look(look.clone()), ASK_WITHIN).await {
                 Ok(Reply::Looked(found)) => Ok(found),
                 Ok(other) => Err(format!("an answer that makes no sense: {other:?}")),
                 Err(error) => Err(error.to_string()),
@@ -374,12 +376,12 @@ async fn found_by(parts: &Arc<Parts>, node: StoreId, look: Look) -> Finding {
         match told {
             Ok(Some(found)) => return found,
             Ok(None) => failures = 0,
-            Err(why) if failures >= PATIENCE || !parts.lives(node) => {
+            Err(why) if failures >= PATIENCE || !cx.is_live(node) => {
                 return Finding::Unread { why };
             }
             Err(_) => failures += 1,
         }
-        if !leads(parts, look.volume) {
+        if !leads(cx, look.volume) {
             return Finding::Unread { why: "another node leads the volume now".to_owned() };
         }
         tokio::time::sleep(pause).await;

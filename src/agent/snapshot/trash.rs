@@ -8,15 +8,15 @@ use flocker_gossip::map::{Amendment, Listed, MapView};
 use flocker_gossip::model::{Trash, VolumePolicy, VolumeSpec};
 
 use super::changed;
-use crate::agent::catalog::selector::spelt;
-use crate::agent::context::Parts;
+use crate::agent::catalog::selector::format_time;
+use crate::agent::context::Context;
 use crate::agent::context::lookup::find_volume;
 use crate::agent::volume::pending_edits::{self, waits};
 use crate::api::{ApiError, ErrorCode, VolumeChanged};
 
 /// Refuses what a volume with a service is not for.
-pub(crate) fn unused(parts: &Parts, volume: &VolumeSpec) -> Result<(), ApiError> {
-    let Some(service) = parts.service_of(volume.id) else { return Ok(()) };
+pub(crate) fn unused(cx: &Context, volume: &VolumeSpec) -> Result<(), ApiError> {
+    let Some(service) = cx.service_of(volume.id) else { return Ok(()) };
     let text = format!("volume {} belongs to the service {}", volume.name, service.name);
     Err(ApiError::new(ErrorCode::Busy, text)
         .hint(format!("remove that first: flocker service rm {}", service.name)))
@@ -24,35 +24,35 @@ pub(crate) fn unused(parts: &Parts, volume: &VolumeSpec) -> Result<(), ApiError>
 
 /// Puts a volume into the trash.
 pub(crate) async fn remove(
-    parts: &Parts,
+    cx: &Context,
     name: &Name,
     keep: Duration,
     dry_run: bool,
 ) -> Result<VolumeChanged, ApiError> {
-    let volume = find_volume(parts, name)?;
-    unused(parts, &volume.spec)?;
-    let since = parts.clock.wall();
+    let volume = find_volume(cx, name)?;
+    unused(cx, &volume.spec)?;
+    let since = cx.clock.wall();
     let until = since + keep;
     let text = format!(
         "volume {name} is in the trash until {}; back: flocker volume undelete {name}",
-        spelt(until)
+        format_time(until)
     );
     if dry_run {
-        let text = format!("volume {name} would be in the trash until {}", spelt(until));
+        let text = format!("volume {name} would be in the trash until {}", format_time(until));
         return Ok(VolumeChanged { dry_run, ..changed(name, text) });
     }
     let policy = VolumePolicy { trash: Some(Trash { since, until }), ..volume.spec.policy.clone() };
     let wanted = VolumeSpec { policy, ..volume.spec.clone() };
-    amend(parts, &volume, &wanted, text).await
+    amend(cx, &volume, &wanted, text).await
 }
 
 /// Takes a volume out of the trash.
 pub(crate) async fn undelete(
-    parts: &Parts,
+    cx: &Context,
     which: &str,
     new_name: Option<Name>,
 ) -> Result<VolumeChanged, ApiError> {
-    let view = parts.map_view();
+    let view = cx.map_view();
     let volume = find_trashed(&view, which)?;
     let name = new_name.unwrap_or_else(|| volume.spec.name.clone());
     if view.volume_named(&name).is_some() {
@@ -63,7 +63,7 @@ pub(crate) async fn undelete(
     let policy = VolumePolicy { trash: None, ..volume.spec.policy.clone() };
     let text = format!("volume {name} is back");
     let wanted = VolumeSpec { policy, name, ..volume.spec.clone() };
-    amend(parts, volume, &wanted, text).await
+    amend(cx, volume, &wanted, text).await
 }
 
 /// The volume in the trash with this name, or with an id that begins or ends so.
@@ -94,17 +94,17 @@ fn find_trashed<'a>(view: &'a MapView, which: &str) -> Result<&'a Listed<VolumeS
 
 /// Has the volume's master make the change, or lets it wait and says so.
 pub(crate) async fn amend(
-    parts: &Parts,
+    cx: &Context,
     seen: &Listed<VolumeSpec>,
     wanted: &VolumeSpec,
     text: String,
 ) -> Result<VolumeChanged, ApiError> {
     let name = &wanted.name;
-    let outcome = pending_edits::amend(parts, wanted.id, Amendment::to(seen, wanted)).await?;
+    let outcome = pending_edits::amend(cx, wanted.id, Amendment::to(seen, wanted)).await?;
     match waits(outcome, &format!("volume {name}")) {
         None => {
             let is = |v: &VolumeSpec| v.name == *name && v.policy == wanted.policy;
-            parts.until_map(|map| map.volume(&wanted.id).is_some_and(|v| is(&v.spec))).await;
+            cx.until_map(|map| map.volume(&wanted.id).is_some_and(|v| is(&v.spec))).await;
             Ok(changed(name, text))
         }
         Some(waits) => {

@@ -8,33 +8,33 @@ use flocker_replicate::{BackendError, Reading};
 use tokio::runtime::Handle;
 
 use crate::agent::catalog::browse;
-use crate::agent::context::Parts;
-use crate::agent::rpc::{Finding, Look};
+use crate::agent::context::Context;
+use crate::agent::rpc::{Finding, VerifyRequest};
 
 /// Most looks that are known at a time.
-const MOST: usize = 256;
+const MAX_VERIFICATIONS: usize = 256;
 /// A look reads no more than so many bytes a second, for the disk is there for the services.
 const BYTES_A_SECOND: u64 = 32 * 1024 * 1024;
 
 /// Begins a look, if this one was not begun yet, and answers what it found once it has ended.
-pub(crate) fn look(parts: &Arc<Parts>, ask: &Look) -> Option<Finding> {
+pub(crate) fn poll(cx: &Arc<Context>, ask: &VerifyRequest) -> Option<Finding> {
     let key = (ask.volume, ask.number);
-    let mut looks = locked(&parts.checks.looks);
+    let mut looks = locked(&cx.verification.looks);
     if let Some(found) = looks.get(&key) {
         return found.clone();
     }
-    if looks.len() >= MOST {
+    if looks.len() >= MAX_VERIFICATIONS {
         looks.retain(|_, found| found.is_none());
     }
-    if looks.len() >= MOST {
+    if looks.len() >= MAX_VERIFICATIONS {
         return Some(Finding::Unread { why: "too many copies are to be read there".to_owned() });
     }
     looks.insert(key, None);
     drop(looks);
-    let (all, ask) = (Arc::clone(parts), ask.clone());
-    parts.checks.tasks.spawn(async move {
+    let (all, ask) = (Arc::clone(cx), ask.clone());
+    cx.verification.tasks.spawn(async move {
         let found = run(&all, ask).await;
-        locked(&all.checks.looks).insert(key, Some(found));
+        locked(&all.verification.looks).insert(key, Some(found));
     });
     None
 }
@@ -44,16 +44,16 @@ fn finding(error: &BackendError) -> Finding {
     if error.is_damage() { Finding::Damaged { why } } else { Finding::Unread { why } }
 }
 
-async fn run(parts: &Arc<Parts>, ask: Look) -> Finding {
-    let Look { volume, snapshot, mend_from, .. } = ask;
-    let _kept = parts.replicator.keep(volume, snapshot);
+async fn run(cx: &Arc<Context>, ask: VerifyRequest) -> Finding {
+    let VerifyRequest { volume, snapshot, mend_from, .. } = ask;
+    let _kept = cx.replicator.keep(volume, snapshot);
     // Never closed; if it were, two looks at a time do no harm.
-    let _turn = parts.checks.turn.acquire().await.ok();
-    let reading = Reading { bytes_a_second: BYTES_A_SECOND, stop: parts.checks.stop.clone() };
+    let _turn = cx.verification.turn.acquire().await.ok();
+    let reading = Reading { bytes_a_second: BYTES_A_SECOND, stop: cx.verification.stop.clone() };
     if !mend_from.is_empty() {
-        let (all, runtime) = (Arc::clone(parts), Handle::current());
+        let (all, runtime) = (Arc::clone(cx), Handle::current());
         let good = move || browse::open(&all, &runtime, volume, snapshot, &mend_from);
-        match parts.replicator.mend(volume, snapshot, good, reading.clone()).await {
+        match cx.replicator.mend(volume, snapshot, good, reading.clone()).await {
             Ok(Some(pieces)) => tracing::info!(%volume, pieces, "a damaged copy is mended"),
             Ok(None) => {
                 return Finding::Damaged { why: "it cannot be mended in place".to_owned() };
@@ -61,7 +61,7 @@ async fn run(parts: &Arc<Parts>, ask: Look) -> Finding {
             Err(error) => return finding(&error),
         }
     }
-    match parts.replicator.check(volume, snapshot, reading).await {
+    match cx.replicator.check(volume, snapshot, reading).await {
         Ok(sound) => {
             let print = data_encoding::HEXLOWER.encode(&sound.print);
             Finding::Sound { print, mended: sound.mended }

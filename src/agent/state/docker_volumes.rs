@@ -20,7 +20,7 @@ use quiesce::Users;
 
 /// This node's volumes as its Docker has them.
 #[derive(Debug)]
-pub(crate) struct Plugin {
+pub(crate) struct DockerVolumes {
     /// Where Docker looks for it, if it is to.
     pub(crate) socket: Option<PathBuf>,
     /// Where Docker itself listens.
@@ -30,7 +30,7 @@ pub(crate) struct Plugin {
     guard: PathBuf,
 }
 
-impl Plugin {
+impl DockerVolumes {
     /// With what an earlier agent has noted in this folder.
     pub(crate) fn open(options: &UpOptions, folder: &Path) -> Result<Self> {
         let guard = folder.join("guard");

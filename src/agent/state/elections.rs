@@ -10,7 +10,7 @@ use flocker_gossip::lease::{CampaignFailure, LeaseEvent};
 
 /// The levels of one volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Signals {
+pub(crate) struct Hints {
     /// A fresher copy that a campaign needs first, and who has it.
     pub(crate) behind: Option<(Head, StoreId)>,
     /// Why no election can go on without a person.
@@ -23,12 +23,12 @@ pub(crate) struct Signals {
 
 /// The levels of all volumes.
 #[derive(Debug, Default)]
-pub(crate) struct Board {
-    volumes: HashMap<VolumeId, Signals>,
+pub(crate) struct ElectionHints {
+    volumes: HashMap<VolumeId, Hints>,
 }
 
-impl Board {
-    pub(crate) fn of(&self, volume: VolumeId) -> Signals {
+impl ElectionHints {
+    pub(crate) fn of(&self, volume: VolumeId) -> Hints {
         self.volumes.get(&volume).cloned().unwrap_or_default()
     }
 
@@ -97,7 +97,7 @@ impl Board {
         self.entry(volume).reopened = true;
     }
 
-    fn entry(&mut self, volume: VolumeId) -> &mut Signals {
+    fn entry(&mut self, volume: VolumeId) -> &mut Hints {
         self.volumes.entry(volume).or_default()
     }
 }
@@ -118,26 +118,26 @@ mod tests {
         let volume = VolumeId::from_bytes([1; 16]);
         let candidates = vec![(StoreId::from_bytes([2; 16]), stamp(4, 100_000))];
         let newest = stamp(9, 290_400);
-        let mut board = Board::default();
+        let mut elections = ElectionHints::default();
         let event = LeaseEvent::NeedsDecision { volume, candidates, newest };
-        board.hear(&event, |_| Name::new("db-2").expect("a name"));
-        let asked = board.of(volume).needs_decision.expect("asked");
+        elections.hear(&event, |_| Name::new("db-2").expect("a name"));
+        let asked = elections.of(volume).needs_decision.expect("asked");
         assert!(asked.contains(&format!("db-2 has {}, 3m 10s older", stamp(4, 0).head)), "{asked}");
-        board.settled(volume);
-        assert_eq!(board.of(volume), Signals::default());
+        elections.settled(volume);
+        assert_eq!(elections.of(volume), Hints::default());
     }
 
     #[test]
     fn what_another_turns_out_to_lead_is_not_claimed_for_ever() {
         let volume = VolumeId::from_bytes([1; 16]);
-        let mut board = Board::default();
-        board.reopened(volume);
+        let mut elections = ElectionHints::default();
+        elections.reopened(volume);
         let why =
             CampaignFailure::Held { holder: StoreId::from_bytes([2; 16]), epoch: Epoch::new(0, 3) };
         let mut hear = |ended| {
             let event = LeaseEvent::CampaignFailed { volume, why: why.clone(), ended };
-            board.hear(&event, |_| Name::new("db-2").expect("a name"));
-            board.of(volume).reopened
+            elections.hear(&event, |_| Name::new("db-2").expect("a name"));
+            elections.of(volume).reopened
         };
         assert!(hear(false), "the campaign goes on");
         assert!(!hear(true));

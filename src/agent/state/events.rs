@@ -19,7 +19,7 @@ use crate::api::{EventEntry, EventList, ServiceFailure};
 use failures::Failures;
 
 /// The most events that are kept; the oldest give way.
-const MOST: usize = 1000;
+const MAX_EVENTS: usize = 1000;
 
 /// The longest that a caller may wait for the next event.
 const LONGEST_WAIT: Duration = Duration::from_secs(20);
@@ -48,7 +48,7 @@ impl EventLog {
         let sequence = ring.back().map_or(0, |last| last.sequence) + 1;
         let (kind, subject) = (kind.to_owned(), subject.to_owned());
         ring.push_back(EventEntry { sequence, at, kind, subject, text });
-        if ring.len() > MOST {
+        if ring.len() > MAX_EVENTS {
             ring.pop_front();
         }
         drop(ring);
@@ -161,11 +161,15 @@ mod tests {
             log.add(AT, "node.joined", "a", format!("{n}"));
         }
         let all = log.after(0, Duration::ZERO).await;
-        assert_eq!((all.events.len(), all.missed, all.newest), (MOST, 5, 1005));
+        assert_eq!((all.events.len(), all.missed, all.newest), (MAX_EVENTS, 5, 1005));
         let some = log.after(1003, Duration::ZERO).await;
         assert_eq!(some.events.iter().map(|e| e.sequence).collect::<Vec<_>>(), [1004, 1005]);
         assert_eq!(some.missed, 0);
-        assert_eq!(log.after(9999, Duration::ZERO).await.events.len(), MOST, "of another run");
+        assert_eq!(
+            log.after(9999, Duration::ZERO).await.events.len(),
+            MAX_EVENTS,
+            "of another run"
+        );
         let newest = log.after(0, Duration::ZERO).await.newest;
         log.add_news(AT, "election.asked", "data", "a asks".to_owned());
         log.add(AT, "node.joined", "b", "b joined".to_owned());

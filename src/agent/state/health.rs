@@ -7,7 +7,7 @@ use flocker_base::sync::locked;
 
 /// What is wrong with this node, as far as it keeps it from leading.
 #[derive(Debug, Default)]
-pub(crate) struct Fitness {
+pub(crate) struct NodeHealth {
     disk: Mutex<Option<String>>,
     clock: Mutex<Option<String>>,
     /// What was last found wrong with the disks below the volumes, for a person to mend. It keeps the node
@@ -15,7 +15,7 @@ pub(crate) struct Fitness {
     pub(crate) trouble: Mutex<Option<String>>,
 }
 
-impl Fitness {
+impl NodeHealth {
     /// Whether the disk below the volumes takes no writes.
     pub(crate) fn is_disk_dead(&self) -> bool {
         locked(&self.disk).is_some()
@@ -50,16 +50,16 @@ mod tests {
 
     #[test]
     fn what_keeps_a_node_from_leading_is_told_before_what_does_not() {
-        let fitness = Fitness::default();
-        assert!(fitness.may_lead() && fitness.complaint().is_none());
-        *locked(&fitness.trouble) = Some("the pool is degraded".to_owned());
-        assert!(fitness.may_lead());
-        fitness.set_clock(Some("its clock is slow".to_owned()));
-        assert!(!fitness.may_lead() && !fitness.is_disk_dead());
-        assert!(fitness.set_disk(Some("no writes".to_owned())));
-        assert!(!fitness.set_disk(Some("still none".to_owned())), "no news");
-        let said = fitness.complaint().expect("much");
+        let health = NodeHealth::default();
+        assert!(health.may_lead() && health.complaint().is_none());
+        *locked(&health.trouble) = Some("the pool is degraded".to_owned());
+        assert!(health.may_lead());
+        health.set_clock(Some("its clock is slow".to_owned()));
+        assert!(!health.may_lead() && !health.is_disk_dead());
+        assert!(health.set_disk(Some("no writes".to_owned())));
+        assert!(!health.set_disk(Some("still none".to_owned())), "no news");
+        let said = health.complaint().expect("much");
         assert_eq!(said, "still none; its clock is slow; the pool is degraded");
-        assert!(fitness.set_disk(None));
+        assert!(health.set_disk(None));
     }
 }

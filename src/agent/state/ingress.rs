@@ -9,7 +9,7 @@ use crate::agent::routing::certificates::Certificates;
 
 /// What routes need of this node.
 #[derive(Debug, Default)]
-pub(crate) struct Routing {
+pub(crate) struct IngressState {
     pub(crate) closed: ClosedPorts,
     /// Held while the proxy is given routes, so that older ones never replace newer.
     pub(crate) certificates: Mutex<Certificates>,

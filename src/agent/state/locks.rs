@@ -21,13 +21,13 @@ pub(crate) struct Operation {
     /// When it began.
     pub(crate) began: BootTime,
     /// Whether the reconcile loop has to leave the volume alone.
-    pub(crate) grips: bool,
+    pub(crate) paused: bool,
 }
 
 /// The volumes in hand.
 #[derive(Clone, Debug)]
-pub(crate) struct Hands {
-    held: Arc<Mutex<Held>>,
+pub(crate) struct VolumeLocks {
+    held: Arc<Mutex<LockTable>>,
     wake: Arc<Wake>,
     placing: Arc<[tokio::sync::Mutex<()>; PLACING]>,
 }
@@ -36,12 +36,12 @@ pub(crate) struct Hands {
 const PLACING: usize = 64;
 
 #[derive(Debug, Default)]
-struct Held {
+struct LockTable {
     volumes: HashMap<VolumeId, Operation>,
     next: u64,
 }
 
-impl Hands {
+impl VolumeLocks {
     /// No volume is in hand. `wake` is told when a hand opens.
     pub(crate) fn new(wake: Arc<Wake>) -> Self {
         let placing = Arc::new(std::array::from_fn(|_| tokio::sync::Mutex::default()));
@@ -56,12 +56,12 @@ impl Hands {
     }
 
     /// Takes the volume, or says what has it.
-    pub(crate) fn take(
+    pub(crate) fn acquire(
         &self,
         volume: VolumeId,
         text: String,
         now: BootTime,
-    ) -> Result<Hand, Operation> {
+    ) -> Result<VolumeLock, Operation> {
         let mut held = self.lock();
         if let Some(other) = held.volumes.get(&volume) {
             return Err(other.clone());
@@ -72,20 +72,20 @@ impl Hands {
             text,
             step: "starting".to_owned(),
             began: now,
-            grips: false,
+            paused: false,
         };
         held.volumes.insert(volume, operation);
         drop(held);
-        Ok(Hand { hands: self.clone(), volume })
+        Ok(VolumeLock { locks: self.clone(), volume })
     }
 
     /// Whether the volume has to be left alone.
-    pub(crate) fn grips(&self, volume: VolumeId) -> bool {
-        self.lock().volumes.get(&volume).is_some_and(|o| o.grips)
+    pub(crate) fn is_paused(&self, volume: VolumeId) -> bool {
+        self.lock().volumes.get(&volume).is_some_and(|o| o.paused)
     }
 
     /// Whether an operation has the volume in hand, whatever it lets happen to it meanwhile.
-    pub(crate) fn have(&self, volume: VolumeId) -> bool {
+    pub(crate) fn is_locked(&self, volume: VolumeId) -> bool {
         self.lock().volumes.contains_key(&volume)
     }
 
@@ -95,37 +95,37 @@ impl Hands {
         all
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Held> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, LockTable> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// A volume in hand, until dropped.
 #[derive(Debug)]
-pub(crate) struct Hand {
-    hands: Hands,
+pub(crate) struct VolumeLock {
+    locks: VolumeLocks,
     volume: VolumeId,
 }
 
-impl Hand {
+impl VolumeLock {
     /// From now on the reconcile loop leaves the volume alone.
-    pub(crate) fn grip(&self) {
-        if let Some(operation) = self.hands.lock().volumes.get_mut(&self.volume) {
-            operation.grips = true;
+    pub(crate) fn pause_reconcile(&self) {
+        if let Some(operation) = self.locks.lock().volumes.get_mut(&self.volume) {
+            operation.paused = true;
         }
     }
 
-    pub(crate) fn at(&self, step: &str) {
-        if let Some(operation) = self.hands.lock().volumes.get_mut(&self.volume) {
+    pub(crate) fn set_step(&self, step: &str) {
+        if let Some(operation) = self.locks.lock().volumes.get_mut(&self.volume) {
             step.clone_into(&mut operation.step);
         }
     }
 }
 
-impl Drop for Hand {
+impl Drop for VolumeLock {
     fn drop(&mut self) {
-        self.hands.lock().volumes.remove(&self.volume);
-        self.hands.wake.for_volume(self.volume);
+        self.locks.lock().volumes.remove(&self.volume);
+        self.locks.wake.for_volume(self.volume);
     }
 }
 
@@ -137,16 +137,16 @@ mod tests {
 
     #[test]
     fn a_volume_is_in_one_hand_until_that_opens() {
-        let hands = Hands::new(Arc::default());
+        let locks = VolumeLocks::new(Arc::default());
         let volume = VolumeId::new(WallTime::from_millis(1), [1; 10]);
-        let hand = hands.take(volume, "move a".into(), BootTime::ZERO).expect("free");
-        hand.at("draining");
-        let other = hands.take(volume, "move b".into(), BootTime::ZERO).expect_err("taken");
+        let lock = locks.acquire(volume, "move a".into(), BootTime::ZERO).expect("free");
+        lock.set_step("draining");
+        let other = locks.acquire(volume, "move b".into(), BootTime::ZERO).expect_err("taken");
         assert_eq!((other.text.as_str(), other.step.as_str()), ("move a", "draining"));
-        assert!(!hands.grips(volume));
-        hand.grip();
-        assert!(hands.grips(volume));
-        drop(hand);
-        assert!(!hands.grips(volume) && hands.all().is_empty());
+        assert!(!locks.is_paused(volume));
+        lock.pause_reconcile();
+        assert!(locks.is_paused(volume));
+        drop(lock);
+        assert!(!locks.is_paused(volume) && locks.all().is_empty());
     }
 }

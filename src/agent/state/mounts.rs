@@ -12,28 +12,28 @@ use flocker_replicate::tree::{self, Mounted};
 use crate::api::{ApiError, ErrorCode};
 
 /// Most at a time: each has threads of its own.
-const MOST: usize = 64;
+const MAX_MOUNTS: usize = 64;
 
 /// What is mounted here, by folder.
 #[derive(Debug, Default)]
-pub(crate) struct Mounts(pub(crate) Mutex<BTreeMap<PathBuf, Shown>>);
+pub(crate) struct SnapshotMounts(pub(crate) Mutex<BTreeMap<PathBuf, MountEntry>>);
 
 #[derive(Debug)]
-pub(crate) struct Shown {
+pub(crate) struct MountEntry {
     pub(crate) volume: Name,
     pub(crate) snapshot: Guid,
     /// Nothing while it is being mounted.
     pub(crate) mounted: Option<Mounted>,
 }
 
-impl Shown {
+impl MountEntry {
     /// Whether it has to be counted: someone may have unmounted it by the system's own means.
     fn lasts(&self) -> bool {
         self.mounted.as_ref().is_none_or(|mounted| !mounted.is_over())
     }
 }
 
-impl Mounts {
+impl SnapshotMounts {
     /// None yet: what an agent of this node left that is gone is taken away.
     pub(crate) fn none(me: StoreId) -> Self {
         Self::sweep(me);
@@ -57,13 +57,13 @@ impl Mounts {
             let text = format!("a snapshot is mounted at {} already", at.display());
             return Err(ApiError::new(ErrorCode::Usage, text).hint("name another folder"));
         }
-        if shown.len() >= MOST {
-            let text = format!("{MOST} snapshots are mounted on this node already");
+        if shown.len() >= MAX_MOUNTS {
+            let text = format!("{MAX_MOUNTS} snapshots are mounted on this node already");
             return Err(ApiError::new(ErrorCode::Busy, text).hint(
                 "unmount one: flocker snapshot unmount FOLDER; 'findmnt -t fuse' lists them",
             ));
         }
-        shown.insert(at.to_owned(), Shown { volume: volume.clone(), snapshot, mounted: None });
+        shown.insert(at.to_owned(), MountEntry { volume: volume.clone(), snapshot, mounted: None });
         Ok(())
     }
 

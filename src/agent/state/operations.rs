@@ -20,7 +20,7 @@ pub(crate) type Outcome<T> = Option<Result<T, ApiError>>;
 
 /// The operations, each of which ends in a `T`.
 #[derive(Debug)]
-pub(crate) struct Running<T> {
+pub(crate) struct OperationLog<T> {
     known: Mutex<HashMap<u64, Watched<T>>>,
     order: Mutex<(u64, VecDeque<u64>)>,
     pub(crate) tasks: TaskTracker,
@@ -32,13 +32,13 @@ struct Watched<T> {
     outcome: Outcome<T>,
 }
 
-impl<T> Default for Running<T> {
+impl<T> Default for OperationLog<T> {
     fn default() -> Self {
         Self { known: Mutex::default(), order: Mutex::default(), tasks: TaskTracker::new() }
     }
 }
 
-impl<T: Clone + Send + 'static> Running<T> {
+impl<T: Clone + Send + 'static> OperationLog<T> {
     /// Starts an operation and answers its number. It is given where to tell its steps.
     pub(crate) fn start<Fut>(
         self: &Arc<Self>,
@@ -118,4 +118,4 @@ impl<T: Clone + Send + 'static> Running<T> {
 }
 
 /// Moves that run or ran on this node.
-pub(crate) type Moves = Running<MoveReport>;
+pub(crate) type Moves = OperationLog<MoveReport>;

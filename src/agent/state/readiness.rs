@@ -14,13 +14,13 @@ use crate::agent::placement::instances::number_of;
 use crate::engine::WantedAs;
 
 /// A service gets at most 2 to this times as long as at first to answer.
-const MOST_DOUBLED: u32 = 6;
+const MAX_DOUBLED: u32 = 6;
 
 /// This agent's.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// What the service is wanted as now.
-pub(crate) fn wanted_as(view: &MapView, service: &ServiceSpec) -> WantedAs {
+pub(crate) fn spec_hash(view: &MapView, service: &ServiceSpec) -> WantedAs {
     let mut hasher = blake3::Hasher::new();
     add_fields(&mut hasher, service, &[]);
     let (definition, secrets) = (number_of(&hasher.finalize()), revision(view, service));
@@ -36,7 +36,7 @@ pub(crate) fn add_fields(hasher: &mut blake3::Hasher, service: &ServiceSpec, but
 
 /// Which instances have answered their health check, and what they were started as.
 #[derive(Debug, Default)]
-pub(crate) struct Ready {
+pub(crate) struct Readiness {
     set: Mutex<HashSet<(ServiceId, Epoch)>>,
     /// What each service was wanted as when it was started. Of one that was started by an agent that did not write that
     /// down, it is what its map says when this one first looks.
@@ -51,7 +51,7 @@ pub(crate) struct Ready {
     restarting: Mutex<HashSet<ServiceId>>,
 }
 
-impl Ready {
+impl Readiness {
     pub(crate) fn note(&self, service: ServiceId, epoch: Epoch, now: BootTime) {
         let is_new = locked(&self.set).insert((service, epoch));
         locked(&self.late).remove(&service);
@@ -66,7 +66,7 @@ impl Ready {
     /// database that works through its log would else begin anew for ever.
     pub(crate) fn patience(&self, service: ServiceId, least: Duration) -> Duration {
         let late = locked(&self.late).get(&service).copied().unwrap_or_default();
-        least.saturating_mul(1 << late.min(MOST_DOUBLED))
+        least.saturating_mul(1 << late.min(MAX_DOUBLED))
     }
 
     /// It did not start, or ended by itself.
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn a_service_gets_longer_each_time_until_it_answers() {
         let (service, least) = (ServiceId::from_bytes([1; 16]), Duration::from_secs(60));
-        let ready = Ready::default();
+        let ready = Readiness::default();
         assert_eq!(ready.patience(service, least), least);
         ready.was_late(service);
         ready.was_late(service);
@@ -178,14 +178,14 @@ mod tests {
         let service = ServiceId::from_bytes([1; 16]);
         let wanted =
             |definition, secrets| WantedAs { definition, secrets, version: VERSION.to_owned() };
-        let ready = Ready::default();
+        let ready = Readiness::default();
         ready.adopt(service, &wanted(1, 5));
         assert!(ready.is_current(service, &wanted(1, 5)));
         assert!(ready.is_current(service, &wanted(1, NONE)), "it has read them");
         assert!(!ready.is_current(service, &wanted(2, 5)));
         assert!(!ready.is_current(service, &wanted(1, 6)));
         // What another version worked out says nothing: such a service is left as it is.
-        let ready = Ready::default();
+        let ready = Readiness::default();
         ready.adopt(service, &WantedAs { version: "0.0.0".to_owned(), ..wanted(1, 5) });
         assert!(ready.is_current(service, &wanted(2, 6)));
         assert!(!ready.is_current(service, &wanted(1, 5)));

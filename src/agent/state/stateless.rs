@@ -16,20 +16,20 @@ use flocker_quic::Peers;
 use tokio::sync::{Notify, watch};
 
 use super::readiness::{self, add_fields};
-use crate::agent::node::state_dir::Home;
+use crate::agent::node::state_dir::StateDir;
 use crate::agent::placement::instances::number_of;
-use crate::agent::rpc::{InstanceReport, Runs, Word};
+use crate::agent::rpc::{InstanceReport, Runs, StatelessReport};
 use crate::engine::Instance;
 
 /// Most instances that one node is believed to run.
-const MOST_INSTANCES: u32 = 20_000;
+const MAX_INSTANCES: u32 = 20_000;
 
 /// A look at what runs takes no longer.
 const JUST: Duration = Duration::from_secs(1);
 
 /// An instance on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Own {
+pub(crate) struct LocalInstance {
     pub(crate) service: ServiceId,
     pub(crate) definition: u64,
     /// How it is reached; nothing while it is being started.
@@ -50,7 +50,7 @@ pub(crate) struct Own {
 
 /// What is known of them.
 #[derive(Debug)]
-pub(crate) struct Spread {
+pub(crate) struct StatelessState {
     /// Where each instance has an empty folder.
     pub(crate) folder: PathBuf,
     data_peers: Peers,
@@ -65,10 +65,10 @@ pub(crate) struct Spread {
 #[derive(Debug, Default)]
 pub(crate) struct State {
     /// The instances here, by their own ids.
-    pub(crate) own: BTreeMap<ServiceId, Own>,
-    pub(crate) words: BTreeMap<StoreId, Word>,
+    pub(crate) own: BTreeMap<ServiceId, LocalInstance>,
+    pub(crate) peer_reports: BTreeMap<StoreId, StatelessReport>,
     /// What this node last said.
-    pub(crate) said: Word,
+    pub(crate) said: StatelessReport,
     /// Whether it is known what runs here.
     pub(crate) begun: bool,
     pub(crate) takes: bool,
@@ -77,12 +77,12 @@ pub(crate) struct State {
     pub(crate) wanted: BTreeSet<ServiceId>,
 }
 
-impl Spread {
-    pub(crate) fn new(home: &Home, data_peers: Peers) -> Self {
+impl StatelessState {
+    pub(crate) fn new(state_dir: &StateDir, data_peers: Peers) -> Self {
         Self {
-            folder: home.folder.join("instances"),
+            folder: state_dir.folder.join("instances"),
             data_peers,
-            incarnation: home.db.incarnation(),
+            incarnation: state_dir.db.incarnation(),
             state: Mutex::default(),
             woken: Notify::new(),
             told: watch::Sender::new(BTreeMap::new()),
@@ -100,7 +100,7 @@ impl Spread {
 
     /// What this node says, its agent having run for so long. Nothing before it knows what runs here: others would
     /// serve in place of what does.
-    pub(crate) fn word(&self, up: Duration) -> Option<Word> {
+    pub(crate) fn report(&self, up: Duration) -> Option<StatelessReport> {
         let mut state = locked(&self.state);
         if !state.begun {
             return None;
@@ -114,40 +114,40 @@ impl Spread {
             some.ready = some.ready.saturating_add(u16::from(own.ready));
         }
         let number = (self.incarnation.0, state.said.number.1);
-        let mut word = Word {
+        let mut report = StatelessReport {
             number,
             up_ms: 0,
             takes: state.takes,
             unable: state.unable.iter().copied().collect(),
             runs: runs.into_values().collect(),
         };
-        if word != state.said {
-            word.number.1 += 1;
-            state.said = word.clone();
+        if report != state.said {
+            report.number.1 += 1;
+            state.said = report.clone();
         }
-        Some(Word { up_ms: millis(up), ..word })
+        Some(StatelessReport { up_ms: millis(up), ..report })
     }
 
     /// Whether the peer has said what it runs since this start of its, if it lives.
     pub(crate) fn has_spoken(&self, peer: StoreId, start: Option<Incarnation>) -> bool {
         let state = locked(&self.state);
-        let word = state.words.get(&peer);
-        start.is_none_or(|start| word.is_some_and(|word| word.number.0 == start.0))
+        let report = state.peer_reports.get(&peer);
+        start.is_none_or(|start| report.is_some_and(|report| report.number.0 == start.0))
     }
 
     /// Keeps a peer's word if it is newer; says whether it is.
-    pub(crate) fn take_in(&self, from: StoreId, word: Word, now: BootTime) -> bool {
-        let word = believable(word);
+    pub(crate) fn take_in(&self, from: StoreId, report: StatelessReport, now: BootTime) -> bool {
+        let report = believable(report);
         let mut state = locked(&self.state);
-        let known = state.words.get(&from).map(|known| known.number);
-        if known >= Some(word.number) {
+        let known = state.peer_reports.get(&from).map(|known| known.number);
+        if known >= Some(report.number) {
             return false;
         }
-        if known.is_none_or(|(start, _)| start < word.number.0) {
-            let began = now.saturating_sub(Duration::from_millis(word.up_ms));
+        if known.is_none_or(|(start, _)| start < report.number.0) {
+            let began = now.saturating_sub(Duration::from_millis(report.up_ms));
             self.data_peers.drop_older(from, began);
         }
-        state.words.insert(from, word);
+        state.peer_reports.insert(from, report);
         true
     }
 
@@ -162,11 +162,11 @@ impl Spread {
         for own in state.own.values().filter(|own| own.ready && !own.left) {
             places.entry(own.service).or_default().extend(own.place);
         }
-        for (node, word) in &state.words {
-            if start_of(*node) != Some(Incarnation(word.number.0)) {
+        for (node, report) in &state.peer_reports {
+            if start_of(*node) != Some(Incarnation(report.number.0)) {
                 continue;
             }
-            for runs in &word.runs {
+            for runs in &report.runs {
                 let there = std::iter::repeat_n(Place::Remote { node: *node }, runs.ready.into());
                 places.entry(runs.service).or_default().extend(there);
             }
@@ -205,7 +205,7 @@ impl Spread {
         for instance in running {
             let Some(many) = instance.one_of else { continue };
             let place = Some(place_of(instance));
-            let fresh = Own {
+            let fresh = LocalInstance {
                 service: many.service,
                 definition: many.definition,
                 place,
@@ -222,7 +222,8 @@ impl Spread {
         }
         let runs = |id: &ServiceId| running.iter().any(|instance| instance.service == *id);
         // What has just begun may not have been there when it was looked.
-        let begins = |own: &Own| own.place.is_none() || now.saturating_since(own.since) < JUST;
+        let begins =
+            |own: &LocalInstance| own.place.is_none() || now.saturating_since(own.since) < JUST;
         state.own.retain(|id, own| begins(own) || runs(id));
     }
 
@@ -239,11 +240,11 @@ impl Spread {
     /// Waits until these peers, as far as they speak of instances, have heard all that this node says now, at most
     /// that long.
     pub(crate) async fn until_told(&self, peers: &[StoreId], within: Duration) {
-        let Some(word) = self.word(Duration::ZERO) else { return };
-        let number = word.number.1;
+        let Some(report) = self.report(Duration::ZERO) else { return };
+        let number = report.number.1;
         let speak = {
             let state = locked(&self.state);
-            let speak = peers.iter().filter(|peer| state.words.contains_key(peer));
+            let speak = peers.iter().filter(|peer| state.peer_reports.contains_key(peer));
             speak.copied().collect::<Vec<_>>()
         };
         self.wake();
@@ -262,14 +263,14 @@ pub(crate) fn place_of(instance: &Instance) -> Place {
 }
 
 /// No more instances than a node can run, whatever it says.
-fn believable(mut word: Word) -> Word {
-    let mut left = MOST_INSTANCES;
-    word.runs.retain(|runs| {
+fn believable(mut report: StatelessReport) -> StatelessReport {
+    let mut left = MAX_INSTANCES;
+    report.runs.retain(|runs| {
         let fits = u32::from(runs.ready) <= left && runs.ready <= runs.all;
         left -= if fits { u32::from(runs.ready) } else { 0 };
         fits
     });
-    word
+    report
 }
 
 /// Tells definitions apart that instances are started by: everything but the name and how many there are.
@@ -307,7 +308,7 @@ mod tests {
             ready,
             all,
         };
-        let word = Word {
+        let report = StatelessReport {
             runs: vec![
                 runs(1, 3, 4),
                 runs(2, u16::MAX, u16::MAX),
@@ -315,9 +316,9 @@ mod tests {
                 runs(4, 20_000, 20_000),
                 runs(5, 7, 7),
             ],
-            ..Word::default()
+            ..StatelessReport::default()
         };
-        let kept: Vec<_> = believable(word).runs.iter().map(|runs| runs.ready).collect();
+        let kept: Vec<_> = believable(report).runs.iter().map(|runs| runs.ready).collect();
         assert_eq!(kept, [3, 7]);
     }
 

@@ -24,7 +24,7 @@ const MAX_RECORD: usize = 32 * 1024 * 1024;
 
 /// What is known of the copies here.
 #[derive(Debug)]
-pub(crate) struct Checks {
+pub(crate) struct VerificationState {
     path: PathBuf,
     known: Mutex<BTreeMap<VolumeId, CopyCheck>>,
     /// Those that stay for their past alone, each with its newest snapshot, which was once seen on its master's line.
@@ -44,7 +44,7 @@ pub(crate) struct Checks {
     pub(crate) stop: CancellationToken,
 }
 
-impl Checks {
+impl VerificationState {
     /// Reads what is known of the copies here.
     pub(crate) fn open(folder: &Path) -> Result<Self> {
         let path = folder.join("checks");
@@ -108,11 +108,11 @@ mod tests {
             snapshot: Head::new(Epoch::new(0, 1), 2),
             damage: Some("a chunk does not match its hash".to_owned()),
         };
-        let checks = Checks::open(folder.path()).expect("opens");
+        let checks = VerificationState::open(folder.path()).expect("opens");
         checks.note(volume, Some(check.clone())).expect("notes");
-        let checks = Checks::open(folder.path()).expect("opens");
+        let checks = VerificationState::open(folder.path()).expect("opens");
         assert_eq!((checks.of(volume), checks.damage(volume)), (Some(check.clone()), check.damage));
         checks.note(volume, None).expect("forgets");
-        assert_eq!(Checks::open(folder.path()).expect("opens").of(volume), None);
+        assert_eq!(VerificationState::open(folder.path()).expect("opens").of(volume), None);
     }
 }

@@ -30,26 +30,26 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 
 /// The form of the text: OpenMetrics.
 const FORM: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// Readers at a time; more wait to be accepted.
-const MOST_READERS: usize = 8;
+const MAX_READERS: usize = 8;
 /// The longest that one may take to ask, and for all of its connection.
 const ASK_WITHIN: Duration = Duration::from_secs(5);
 const READ_WITHIN: Duration = Duration::from_secs(30);
 
 /// Answers `GET /metrics` there until told to stop.
 pub(super) async fn run(
-    parts: Arc<Parts>,
+    cx: Arc<Context>,
     address: SocketAddr,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let listener = TcpListener::bind(address).await;
     let listener = listener.with_context(|| format!("cannot offer metrics at {address}"))?;
-    let router = Router::new().route("/metrics", get(answer)).with_state(parts);
-    let (readers, mut reading) = (Arc::new(Semaphore::new(MOST_READERS)), JoinSet::new());
+    let router = Router::new().route("/metrics", get(answer)).with_state(cx);
+    let (readers, mut reading) = (Arc::new(Semaphore::new(MAX_READERS)), JoinSet::new());
     loop {
         let slot = Arc::clone(&readers).acquire_owned().await.context("no more readers")?;
         let accepted = tokio::select! {
@@ -78,10 +78,10 @@ async fn read(stream: TcpStream, router: Router) {
     }
 }
 
-async fn answer(State(parts): State<Arc<Parts>>) -> Response {
+async fn answer(State(cx): State<Arc<Context>>) -> Response {
     let mut text = String::new();
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Figures::of(&parts)));
+    registry.register_collector(Box::new(Figures::of(&cx)));
     match text::encode(&mut text, &registry) {
         Ok(()) => ([(CONTENT_TYPE, FORM)], text).into_response(),
         Err(error) => {
@@ -110,30 +110,28 @@ struct Figures {
 }
 
 impl Figures {
-    fn of(parts: &Parts) -> Self {
-        let view = parts.map_view();
-        let routes = parts.proxy.route_stats().into_iter();
+    fn of(cx: &Context) -> Self {
+        let view = cx.map_view();
+        let routes = cx.proxy.route_stats().into_iter();
         let routes =
             routes.map(|(route, service, it)| (vec![("route", route), ("service", service)], it));
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         let (mut held, mut in_flight) = (Vec::new(), Vec::new());
         for service in view.services().map(|it| &it.spec) {
             let (stats, name) =
-                (parts.proxy.stats(service.id), vec![("service", service.name.to_string())]);
+                (cx.proxy.stats(service.id), vec![("service", service.name.to_string())]);
             held.push((name.clone(), count(stats.held)));
             in_flight.push((name, count(stats.in_flight + stats.tunnels)));
         }
-        let (progress, now) = (Arc::clone(&parts.replicator.progress().borrow()), parts.now());
+        let (progress, now) = (Arc::clone(&cx.replicator.progress().borrow()), cx.now());
         let mut lags = Vec::new();
-        let led = view.volumes().map(|it| &it.spec).filter(|it| parts.holds(it.id).is_some());
+        let led = view.volumes().map(|it| &it.spec).filter(|it| cx.holds(it.id).is_some());
         let led: Vec<_> = led.collect();
         for volume in &led {
             let Some(progress) = progress.get(&volume.id) else { continue };
             for (store, replica) in &progress.replicas {
-                let names = [
-                    ("volume", volume.name.to_string()),
-                    ("node", parts.name_of(*store).to_string()),
-                ];
+                let names =
+                    [("volume", volume.name.to_string()), ("node", cx.name_of(*store).to_string())];
                 let lag = progress.lag(replica, now);
                 lags.extend(lag.map(|lag| (names.to_vec(), lag.as_secs_f64())));
             }
@@ -144,8 +142,8 @@ impl Figures {
             in_flight,
             lags,
             leases: count(led.len()),
-            services: count(locked(&parts.instances).len()),
-            nodes: count(super::alive(&parts.members.borrow()).len()),
+            services: count(locked(&cx.instances).len()),
+            nodes: count(super::alive(&cx.members.borrow()).len()),
         }
     }
 }

@@ -6,60 +6,60 @@ use flocker_base::{Epoch, StoreId, VolumeId};
 use flocker_gossip::model::{Placement, VolumeSpec};
 
 use super::reconcile::state_of;
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 
 pub(crate) async fn announce(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     volume: &VolumeSpec,
     epoch: Epoch,
 ) -> Result<(), StepError> {
-    place(parts, volume, epoch, |replicas| replicas).await?;
+    publish_placement(cx, volume, epoch, |replicas| replicas).await?;
     tracing::info!(volume = %volume.name, %epoch, "announced as master");
     Ok(())
 }
 
 /// Tells the mesh where the volume is, with the copies that are made of the former ones.
-pub(crate) async fn place(
-    parts: &Arc<Parts>,
+pub(crate) async fn publish_placement(
+    cx: &Arc<Context>,
     volume: &VolumeSpec,
     epoch: Epoch,
     change: impl FnOnce(Vec<StoreId>) -> Vec<StoreId>,
 ) -> Result<(), StepError> {
-    let _alone = parts.hands.placing(volume.id).await;
-    still_held(parts, volume.id, epoch)?;
-    let former = parts.placement(volume.id);
+    let _exclusive = cx.locks.placing(volume.id).await;
+    still_held(cx, volume.id, epoch)?;
+    let former = cx.placement(volume.id);
     let mut replicas = change(
         former.as_ref().map_or_else(|| volume.birth.replicas.clone(), |p| p.replicas.clone()),
     );
-    replicas.retain(|s| *s != parts.me);
-    replicas.insert(0, parts.me);
+    replicas.retain(|s| *s != cx.me);
+    replicas.insert(0, cx.me);
     let sequence = match &former {
         Some(p) if p.epoch == epoch => p.sequence + 1,
         _ => 1,
     };
-    let voters = parts
+    let voters = cx
         .lease(volume.id)
         .map(|l| l.config)
         .or_else(|| former.map(|p| p.voters))
         .ok_or(StepError::LeaseEnded(volume.id))?;
-    let head = parts.replicator.head(volume.id).map(|(head, _)| head).unwrap_or_default();
+    let head = cx.replicator.head(volume.id).map(|(head, _)| head).unwrap_or_default();
     let placement = Placement {
         volume: volume.id,
         epoch,
         sequence,
-        holder: parts.me,
+        holder: cx.me,
         voters,
         replicas,
         head,
         state: state_of(volume),
     };
-    let map = parts.map.clone();
+    let map = cx.map.clone();
     // It waits for the disk.
     tokio::task::spawn_blocking(move || map.place(placement)).await??;
     Ok(())
 }
 
-pub(crate) fn still_held(parts: &Parts, volume: VolumeId, epoch: Epoch) -> Result<(), StepError> {
-    if parts.holds(volume) == Some(epoch) { Ok(()) } else { Err(StepError::LeaseEnded(volume)) }
+pub(crate) fn still_held(cx: &Context, volume: VolumeId, epoch: Epoch) -> Result<(), StepError> {
+    if cx.holds(volume) == Some(epoch) { Ok(()) } else { Err(StepError::LeaseEnded(volume)) }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flocker_base::{BootTime, VolumeId};
 
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::engine::Exit;
 
 /// A service that answered for so long may end without being suspected of doing so always.
@@ -40,13 +40,13 @@ pub(crate) struct Crashes(HashMap<VolumeId, Retry>);
 
 impl Crashes {
     /// Takes note of an end that nobody asked for.
-    pub(crate) fn note(&mut self, parts: &Parts, exit: &Exit) {
-        if parts.holds(exit.volume) != Some(exit.epoch) {
+    pub(crate) fn note(&mut self, cx: &Context, exit: &Exit) {
+        if cx.holds(exit.volume) != Some(exit.epoch) {
             // The guard ends what has no lease any more.
             return;
         }
-        let now = parts.now();
-        if parts.ready.served_for(exit.service, now) >= STABLE {
+        let now = cx.now();
+        if cx.readiness.served_for(exit.service, now) >= STABLE {
             self.0.remove(&exit.volume);
         } else {
             self.0.entry(exit.volume).or_default().fail(now);
@@ -54,9 +54,9 @@ impl Crashes {
     }
 
     /// When the volume's service may be started again. One that was changed since may at once.
-    pub(crate) fn wait_until(&self, parts: &Parts, volume: VolumeId) -> BootTime {
+    pub(crate) fn wait_until(&self, cx: &Context, volume: VolumeId) -> BootTime {
         let Some(retry) = self.0.get(&volume) else { return BootTime::ZERO };
-        let same = parts.wanted_with(volume).is_some_and(|service| parts.is_current(&service));
+        let same = cx.wanted_with(volume).is_some_and(|service| cx.is_current(&service));
         if same { retry.at } else { BootTime::ZERO }
     }
 }

@@ -20,16 +20,16 @@ use tokio_util::sync::CancellationToken;
 use super::backoff::{Crashes, Retry};
 use super::failover::foreseen;
 use super::observe::observe;
-use super::queue::{Agenda, Next};
+use super::queue::{Next, WorkQueue};
 use super::reconcile::{Lease, Step, Tries, next_step};
-use super::repair::{self, Mender};
-use super::triggers::Noticed;
+use super::repair::{self, RepairPlanner};
+use super::triggers::Triggers;
 use super::{election_events, executor, hooks};
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
-use crate::agent::context::replicas::copies;
+use crate::agent::context::replicas::replica_nodes;
 use crate::agent::placement::relays::relays;
-use crate::agent::placement::repair::Mend;
+use crate::agent::placement::repair::Repair;
 
 /// The longest time between two passes when nothing wakes the loop.
 const PASS_EVERY: Duration = Duration::from_millis(250);
@@ -46,12 +46,12 @@ const ARCHIVE_RETRY: Duration = Duration::from_secs(3600);
 const GIVEN_UP_FOR: Duration = Duration::from_secs(60);
 
 /// The loop's own state.
-struct Loop {
-    parts: Arc<Parts>,
+struct Controller {
+    cx: Arc<Context>,
     steps: JoinSet<(VolumeId, Option<Epoch>, Result<(), StepError>)>,
     retries: HashMap<VolumeId, Retry>,
     crashes: Crashes,
-    mender: Mender,
+    repairs: RepairPlanner,
     /// How often, and under which epoch, a copy could not be made writable.
     unwritable: HashMap<VolumeId, (Epoch, u32)>,
     /// When a copy that could not be discarded is looked at again.
@@ -60,38 +60,38 @@ struct Loop {
     foreseen: HashMap<VolumeId, Epoch>,
     /// Until when this node asks for nothing that it gave up.
     given_up: HashMap<VolumeId, BootTime>,
-    agenda: Agenda,
-    noticed: Noticed,
+    queue: WorkQueue,
+    triggers: Triggers,
     /// What this node owes the replicas, with the service that has to be frozen for it.
     duties: BTreeMap<VolumeId, (Duty, Option<ServiceId>)>,
 }
 
 /// Runs the loop until told to stop. Steps under way are then abandoned: each is safe to repeat.
 pub(crate) async fn run(
-    parts: Arc<Parts>,
+    cx: Arc<Context>,
     events: &mut mpsc::Receiver<LeaseEvent>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let mut state = Loop {
-        parts,
+    let mut state = Controller {
+        cx,
         steps: JoinSet::new(),
         retries: HashMap::new(),
         crashes: Crashes::default(),
-        mender: Mender::default(),
+        repairs: RepairPlanner::default(),
         unwritable: HashMap::new(),
         kept: HashMap::new(),
         foreseen: HashMap::new(),
         given_up: HashMap::new(),
-        agenda: Agenda::default(),
-        noticed: Noticed::default(),
+        queue: WorkQueue::default(),
+        triggers: Triggers::default(),
         duties: BTreeMap::new(),
     };
-    let (wake, leases) = (Arc::clone(&state.parts.wake), state.parts.leases.clone());
+    let (wake, leases) = (Arc::clone(&state.cx.wake), state.cx.leases.clone());
     // The steps of an earlier run of this loop ended with it, and what it owed is found again.
-    locked(&state.parts.busy).clear();
-    state.parts.replicator.set_duties(Vec::new());
-    let mut map = state.parts.map.watch();
-    let mut exits = state.parts.engine.exits();
+    locked(&state.cx.busy).clear();
+    state.cx.replicator.set_duties(Vec::new());
+    let mut map = state.cx.map.watch();
+    let mut exits = state.cx.engine.exits();
     loop {
         state.look().await;
         tokio::select! {
@@ -104,9 +104,9 @@ pub(crate) async fn run(
             Some(done) = state.steps.join_next() => state.finished(done?),
             exit = exits.recv() => {
                 if let Ok(exit) = exit {
-                    state.parts.ready.forget(exit.service);
+                    state.cx.readiness.forget(exit.service);
                     if !exit.asked {
-                        state.crashes.note(&state.parts, &exit);
+                        state.crashes.note(&state.cx, &exit);
                         state.failed(exit.volume, &format!("it ended by itself: {}", exit.how));
                     }
                     tracing::info!(service = %exit.service, how = %exit.how, asked = exit.asked, "a service ended");
@@ -122,15 +122,15 @@ pub(crate) async fn run(
     }
 }
 
-impl Loop {
+impl Controller {
     fn hear(&mut self, event: &LeaseEvent) {
         if matches!(event, LeaseEvent::Renewed { .. }) {
             return;
         }
         tracing::info!(?event, "lease");
-        self.agenda.concern(event.volume());
-        election_events::tell(&self.parts, event);
-        self.parts.board().hear(event, |store| self.parts.name_of(store));
+        self.queue.concern(event.volume());
+        election_events::lease_event(&self.cx, event);
+        self.cx.elections().hear(event, |store| self.cx.name_of(store));
     }
 
     /// `leads` is the epoch under which the step was to make the copy writable, if it was.
@@ -138,8 +138,8 @@ impl Loop {
         &mut self,
         (volume, leads, result): (VolumeId, Option<Epoch>, Result<(), StepError>),
     ) {
-        locked(&self.parts.busy).remove(&volume);
-        self.agenda.concern(volume);
+        locked(&self.cx.busy).remove(&volume);
+        self.queue.concern(volume);
         // What does not suit the service does so nowhere.
         let is_unfit = matches!(result, Err(StepError::Unfit(_)));
         if let (Some(epoch), Err(_), false) = (leads, &result, is_unfit) {
@@ -156,15 +156,15 @@ impl Loop {
             }
             Err(StepError::Kept(why)) => {
                 tracing::info!(%volume, why, again_in = ?KEPT_RETRY, "an unwanted copy is kept");
-                self.kept.insert(volume, self.parts.now() + KEPT_RETRY);
+                self.kept.insert(volume, self.cx.now() + KEPT_RETRY);
             }
             Err(error @ StepError::TimeUnproven) => {
                 tracing::debug!(%volume, %error, "an unwanted copy is kept");
-                self.kept.insert(volume, self.parts.now() + UNPROVEN_RETRY);
+                self.kept.insert(volume, self.cx.now() + UNPROVEN_RETRY);
             }
             Err(StepError::Archived(why)) => {
                 tracing::debug!(%volume, why, again_in = ?ARCHIVE_RETRY, "an archive");
-                self.kept.insert(volume, self.parts.now() + ARCHIVE_RETRY);
+                self.kept.insert(volume, self.cx.now() + ARCHIVE_RETRY);
             }
             Err(error) => {
                 if matches!(error, StepError::NotGivenUp(_)) {
@@ -172,7 +172,7 @@ impl Loop {
                     self.given_up.remove(&volume);
                     self.unwritable.remove(&volume);
                 }
-                let wait = self.retries.entry(volume).or_default().fail(self.parts.now());
+                let wait = self.retries.entry(volume).or_default().fail(self.cx.now());
                 tracing::warn!(%volume, %error, again_in = ?wait, "a step failed");
                 self.failed(volume, &error.to_string());
             }
@@ -181,25 +181,25 @@ impl Loop {
 
     /// Keeps why the volume's service does not run as it should.
     fn failed(&self, volume: VolumeId, why: &str) {
-        let parts = &self.parts;
-        if let Some(service) = parts.wanted_with(volume) {
-            parts.events.failed(parts.clock.wall(), &parts.name, &service, why);
-            parts.ready.failed(service.id);
+        let cx = &self.cx;
+        if let Some(service) = cx.wanted_with(volume) {
+            cx.events.failed(cx.clock.wall(), &cx.name, &service, why);
+            cx.readiness.failed(service.id);
         }
     }
 
     /// Looks at the volumes that are due and starts what is to be done.
     async fn look(&mut self) {
-        self.parts.refresh_instances().await;
-        if self.parts.removed.is_set() {
+        self.cx.refresh_instances().await;
+        if self.cx.removed.is_set() {
             return self.wind_down();
         }
-        let other_map = self.noticed.look(&self.parts, &mut self.agenda);
-        if self.mender.look(&self.parts) {
-            self.agenda.concern_all();
+        let other_map = self.triggers.look(&self.cx, &mut self.queue);
+        if self.repairs.look(&self.cx) {
+            self.queue.concern_all();
         }
-        let view = self.parts.map_view();
-        let due = self.agenda.due(self.parts.now());
+        let view = self.cx.map_view();
+        let due = self.queue.due(self.cx.now());
         let mut owes = false;
         for volume in due.volumes {
             let Some(listed) = view.volume(&volume) else {
@@ -211,29 +211,29 @@ impl Loop {
             self.learn_master(volume);
             owes |= self.owe(spec);
             // What is under way concerns it when it ends.
-            if !locked(&self.parts.busy).contains(&volume) {
+            if !locked(&self.cx.busy).contains(&volume) {
                 let next = self.start_step(spec);
-                self.agenda.looked(volume, next);
+                self.queue.looked(volume, next);
                 self.await_end(volume);
             }
         }
         self.kill_strays(|volume| view.volume(&volume).is_some());
         if owes {
             let duties = self.duties.values().map(|(duty, _)| duty.clone());
-            self.parts.replicator.set_duties(duties.collect());
+            self.cx.replicator.set_duties(duties.collect());
         }
         if due.concerned || other_map {
-            self.parts.refresh_routes();
+            self.cx.refresh_routes();
         }
-        self.parts.passed.send_modify(|n| *n = n.wrapping_add(1));
+        self.cx.reconciled.send_modify(|n| *n = n.wrapping_add(1));
     }
 
     /// Nobody tells that a late lease has run out: the volume is looked at then.
     fn await_end(&mut self, volume: VolumeId) {
-        let held = self.parts.lease(volume).and_then(|lease| lease.held);
-        let now = self.parts.now();
+        let held = self.cx.lease(volume).and_then(|lease| lease.held);
+        let now = self.cx.now();
         if let Some(held) = held.filter(|held| held.frozen && now < held.until) {
-            self.agenda.looked(volume, Next::At(held.until));
+            self.queue.looked(volume, Next::At(held.until));
         }
     }
 
@@ -256,136 +256,132 @@ impl Loop {
 
     /// Tells the lease driver what the map and the disk know. All of it is idempotent.
     fn tell_leases(&self, spec: &VolumeSpec) {
-        let parts = &self.parts;
-        let placement = parts.placement(spec.id);
+        let cx = &self.cx;
+        let placement = cx.placement(spec.id);
         let config = placement
             .as_ref()
             .map_or_else(|| VoterConfig::birth(spec.birth.voters.clone()), |p| p.voters.clone());
         let lag_limit = spec.policy.lag_limit;
-        parts.leases.observe(VolumeFacts { volume: spec.id, config, lag_limit });
+        cx.leases.observe(VolumeFacts { volume: spec.id, config, lag_limit });
         if let Some(placement) = &placement {
-            parts.leases.raise_seen(spec.id, placement.epoch);
+            cx.leases.raise_seen(spec.id, placement.epoch);
         }
-        let holds_copy = copies(spec, placement.as_ref()).contains(&parts.me);
-        match parts.replicator.head(spec.id) {
-            Some((head, taken_at)) => parts.leases.set_local_head(spec.id, head, taken_at),
+        let holds_copy = replica_nodes(spec, placement.as_ref()).contains(&cx.me);
+        match cx.replicator.head(spec.id) {
+            Some((head, taken_at)) => cx.leases.set_local_head(spec.id, head, taken_at),
             // An empty volume that was just born is a copy too: the only one there is.
-            None if holds_copy && placement.is_none() => parts.leases.set_local_head(
+            None if holds_copy && placement.is_none() => cx.leases.set_local_head(
                 spec.id,
                 flocker_base::Head::NONE,
                 flocker_base::WallTime::default(),
             ),
             None => {}
         }
-        let newest = parts.replicator.progress().borrow().get(&spec.id).and_then(|p| {
+        let newest = cx.replicator.progress().borrow().get(&spec.id).and_then(|p| {
             p.replicas.values().filter_map(|r| Some((r.acked?, r.acked_taken_at?))).max()
         });
-        if let (Some((head, taken_at)), Some(_)) = (newest, parts.holds(spec.id)) {
-            parts.leases.set_replicated(spec.id, head, taken_at);
+        if let (Some((head, taken_at)), Some(_)) = (newest, cx.holds(spec.id)) {
+            cx.leases.set_replicated(spec.id, head, taken_at);
         }
     }
 
     fn learn_master(&self, volume: VolumeId) {
-        let announced = self.parts.placement(volume).map(|p| (p.epoch, p.holder));
+        let announced = self.cx.placement(volume).map(|p| (p.epoch, p.holder));
         // Confirmed at this voter: a quorum granted it that epoch, so every older one is past.
         let granted = self
-            .parts
+            .cx
             .lease(volume)
             .and_then(|l| l.grantee)
-            .filter(|(store, _, confirmed)| *confirmed && self.parts.lives(*store))
+            .filter(|(store, _, confirmed)| *confirmed && self.cx.is_live(*store))
             .map(|(store, epoch, _)| (epoch, store));
         for (epoch, store) in announced.into_iter().chain(granted) {
-            if self.parts.masters.learn(volume, epoch, store) {
-                self.parts.board().settled(volume);
+            if self.cx.masters.learn(volume, epoch, store) {
+                self.cx.elections().settled(volume);
             }
         }
     }
 
     /// What this node owes the volume's replicas, if it is its working master.
     fn duty(&self, spec: &VolumeSpec) -> Option<(Duty, Option<ServiceId>)> {
-        let epoch = self.parts.holds(spec.id)?;
-        if self.parts.promoted.epoch(spec.id) != Some(epoch) {
+        let epoch = self.cx.holds(spec.id)?;
+        if self.cx.promoted.epoch(spec.id) != Some(epoch) {
             return None;
         }
-        let placement = self.parts.placement(spec.id);
-        let parts = &self.parts;
-        let others = copies(spec, placement.as_ref()).iter().copied().filter(|s| *s != parts.me);
+        let placement = self.cx.placement(spec.id);
+        let cx = &self.cx;
+        let others =
+            replica_nodes(spec, placement.as_ref()).iter().copied().filter(|s| *s != cx.me);
         let targets: Vec<_> = others.collect();
-        let relays = relays(&parts.region, &targets, |s| parts.region_of(s), |s| parts.lives(s));
-        let service = self.parts.service_of(spec.id).map(|s| s.id);
+        let relays = relays(&cx.region, &targets, |s| cx.region_of(s), |s| cx.is_live(s));
+        let service = self.cx.service_of(spec.id).map(|s| s.id);
         let duty = Duty {
             volume: spec.id,
             epoch,
             interval: spec.policy.snapshot_interval,
             targets,
             relays,
-            quiesce: executor::quiesce(&self.parts, spec.id, service),
-            hooks: hooks::of(&self.parts, spec.id),
+            quiesce: executor::quiesce(&self.cx, spec.id, service),
+            hooks: hooks::of(&self.cx, spec.id),
         };
         Some((duty, service))
     }
 
     /// Starts the next step, if there is one. Answers when to look again.
     fn start_step(&mut self, spec: &VolumeSpec) -> Next {
-        let world_parts = Arc::clone(&self.parts);
-        let placement = world_parts.placement(spec.id);
-        let service = world_parts.wanted_with(spec.id);
+        let cx = Arc::clone(&self.cx);
+        let placement = cx.placement(spec.id);
+        let service = cx.wanted_with(spec.id);
         let tries = self.tries(spec.id);
-        let lease = world_parts.lease(spec.id);
-        let world = observe(
-            &world_parts,
-            spec,
-            placement.as_ref(),
-            service.as_ref(),
-            lease.as_ref(),
-            tries,
-        );
-        match foreseen(&world) {
+        let lease = cx.lease(spec.id);
+        let observed =
+            observe(&cx, spec, placement.as_ref(), service.as_ref(), lease.as_ref(), tries);
+        match foreseen(&observed) {
             Some(epoch) if self.foreseen.insert(spec.id, epoch) != Some(epoch) => {
                 // The engine goes on with it by itself.
-                drop(executor::prepare(&self.parts, spec.id, epoch).now_or_never());
+                drop(executor::prepare(&self.cx, spec.id, epoch).now_or_never());
             }
             Some(_) => {}
             None => drop(self.foreseen.remove(&spec.id)),
         }
-        let step = next_step(&world);
-        let fetch = world_parts.board().of(spec.id).behind;
-        let crashed = self.crashes.wait_until(&world_parts, spec.id);
+        let step = next_step(&observed);
+        let fetch = cx.elections().of(spec.id).behind;
+        let crashed = self.crashes.wait_until(&cx, spec.id);
         match step {
             Step::Wait(until) => return Next::At(until),
             // It was stopped for that.
-            Step::Start { .. } if self.parts.leaving.load(Relaxed) => return Next::Event,
-            Step::Start { .. } if world_parts.now() < crashed => return Next::At(crashed),
+            Step::Start { .. } if self.cx.shutting_down.load(Relaxed) => return Next::Event,
+            Step::Start { .. } if cx.now() < crashed => return Next::At(crashed),
             Step::Rest => {
                 // A campaign that lacks a fresher copy goes on once it is fetched.
-                if let (Lease::Campaigning, Some((_, from))) = (world.lease, fetch) {
+                if let (Lease::Campaigning, Some((_, from))) = (observed.lease, fetch) {
                     let id = spec.id;
-                    self.spawn(spec.id, move |parts| async move {
-                        executor::fetch(&parts, id, from).await
-                    });
+                    self.spawn(
+                        spec.id,
+                        move |cx| async move { executor::fetch(&cx, id, from).await },
+                    );
                     return Next::Event;
                 }
-                if world.lease == Lease::Campaigning || world.in_hand {
+                if observed.lease == Lease::Campaigning || observed.in_hand {
                     return Next::Soon;
                 }
                 return self.rest(spec, placement.as_ref(), tries);
             }
             Step::Campaign { rank, reason } => {
                 tracing::info!(volume = %spec.id, rank, ?reason, "campaigning");
-                election_events::campaign(&world_parts, spec, rank, reason);
-                world_parts.leases.campaign(spec.id, rank, format!("{reason:?}"));
+                election_events::campaign(&cx, spec, rank, reason);
+                cx.leases.campaign(spec.id, rank, format!("{reason:?}"));
                 // What comes of it concerns the volume sooner.
-                return Next::At(world_parts.now() + PASS_EVERY);
+                return Next::At(cx.now() + PASS_EVERY);
             }
             Step::StandDown => {
-                world_parts.leases.stand_down(spec.id);
-                return Next::At(world_parts.now() + PASS_EVERY);
+                cx.leases.stand_down(spec.id);
+                return Next::At(cx.now() + PASS_EVERY);
             }
             step => {
                 if matches!(step, Step::GiveUp { .. }) {
-                    self.given_up.insert(spec.id, world_parts.now() + GIVEN_UP_FOR);
+                    self.given_up.insert(spec.id, cx.now() + GIVEN_UP_FOR);
                 }
-                let leads = match (step, world.lease) {
+                let leads = match (step, observed.lease) {
                     (
                         Step::Promote { .. } | Step::KeepTail { .. } | Step::Start { .. },
                         Lease::Held { epoch },
@@ -393,8 +389,8 @@ impl Loop {
                     _ => None,
                 };
                 let spec = spec.clone();
-                self.spawn_for(spec.id, leads, move |parts| async move {
-                    executor::run(&parts, &spec, step).await
+                self.spawn_for(spec.id, leads, move |cx| async move {
+                    executor::run(&cx, &spec, step).await
                 });
             }
         }
@@ -403,48 +399,48 @@ impl Loop {
 
     fn tries(&mut self, volume: VolumeId) -> Tries {
         let retry = self.retries.get(&volume).copied().unwrap_or_default();
-        let now = self.parts.now();
+        let now = self.cx.now();
         self.given_up.retain(|_, until| now < *until);
         let given_up = self.given_up.contains_key(&volume);
-        let held = self.parts.holds(volume);
+        let held = self.cx.holds(volume);
         let failed = self.unwritable.get(&volume).filter(|(epoch, _)| Some(*epoch) == held);
         Tries {
             retry_at: retry.at,
             discard_at: self.kept.get(&volume).copied().unwrap_or_default(),
             failures: failed.map_or(0, |(_, failures)| *failures),
-            unable: given_up || !self.noticed.has_room() || !self.parts.fitness.may_lead(),
-            disk_dead: self.parts.fitness.is_disk_dead(),
+            unable: given_up || !self.triggers.has_room() || !self.cx.health.may_lead(),
+            disk_dead: self.cx.health.is_disk_dead(),
         }
     }
 
     /// Nothing is to be done for the volume itself. Brings where it is nearer to where it is wanted, if this
     /// node leads it.
     fn rest(&mut self, spec: &VolumeSpec, placement: Option<&Placement>, tries: Tries) -> Next {
-        let now = self.parts.now();
+        let now = self.cx.now();
         if now < tries.retry_at {
             return Next::At(tries.retry_at);
         }
-        let Some((epoch, mend)) = self.mender.due(&self.parts, spec, placement) else {
+        let Some((epoch, change)) = self.repairs.due(&self.cx, spec, placement) else {
             let until = [self.kept.get(&spec.id), self.given_up.get(&spec.id)];
             let until = until.into_iter().flatten().copied();
-            let until = until.chain(self.mender.due_at(&self.parts, spec.id));
+            let until = until.chain(self.repairs.due_at(&self.cx, spec.id));
             return until.filter(|at| now < *at).min().map_or(Next::Event, Next::At);
         };
-        if matches!(mend, Mend::Replicas(_)) && self.parts.hands.have(spec.id) {
+        if matches!(change, Repair::Replicas(_)) && self.cx.locks.is_locked(spec.id) {
             // It may be about to go to a node that has no other reason to hold a copy.
             return Next::Soon;
         }
         let spec = spec.clone();
         self.spawn(
             spec.id,
-            move |parts| async move { repair::mend(&parts, &spec, epoch, mend).await },
+            move |cx| async move { repair::apply(&cx, &spec, epoch, change).await },
         );
         Next::Event
     }
 
     fn spawn<F, Fut>(&mut self, volume: VolumeId, work: F)
     where
-        F: FnOnce(Arc<Parts>) -> Fut,
+        F: FnOnce(Arc<Context>) -> Fut,
         Fut: Future<Output = Result<(), StepError>> + Send + 'static,
     {
         self.spawn_for(volume, None, work);
@@ -452,45 +448,45 @@ impl Loop {
 
     fn spawn_for<F, Fut>(&mut self, volume: VolumeId, leads: Option<Epoch>, work: F)
     where
-        F: FnOnce(Arc<Parts>) -> Fut,
+        F: FnOnce(Arc<Context>) -> Fut,
         Fut: Future<Output = Result<(), StepError>> + Send + 'static,
     {
-        if !locked(&self.parts.busy).insert(volume) {
+        if !locked(&self.cx.busy).insert(volume) {
             // Someone took it for themselves just now. The loop is woken for it when they end.
             return;
         }
-        let work = work(Arc::clone(&self.parts));
+        let work = work(Arc::clone(&self.cx));
         self.steps.spawn(async move { (volume, leads, work.await) });
     }
 
     /// This node was removed from the cluster: it asks for nothing, sends nothing, and nothing runs
     /// here but what is being stopped in good order. What is on the disk stays as it is.
     fn wind_down(&mut self) {
-        let view = self.parts.map_view();
+        let view = self.cx.map_view();
         for volume in view.volumes() {
-            self.parts.leases.stand_down(volume.spec.id);
+            self.cx.leases.stand_down(volume.spec.id);
         }
-        let gripped: BTreeSet<VolumeId> = locked(&self.parts.instances)
+        let paused: BTreeSet<VolumeId> = locked(&self.cx.instances)
             .iter()
             .map(|i| i.volume)
-            .filter(|volume| self.parts.hands.grips(*volume))
+            .filter(|volume| self.cx.locks.is_paused(*volume))
             .collect();
-        self.kill_strays(|volume| gripped.contains(&volume));
-        self.parts.replicator.set_duties(Vec::new());
-        self.parts.refresh_routes();
-        self.parts.passed.send_modify(|n| *n = n.wrapping_add(1));
+        self.kill_strays(|volume| paused.contains(&volume));
+        self.cx.replicator.set_duties(Vec::new());
+        self.cx.refresh_routes();
+        self.cx.reconciled.send_modify(|n| *n = n.wrapping_add(1));
     }
 
     /// A service whose volume the map no longer has must not run.
     fn kill_strays(&mut self, is_known: impl Fn(VolumeId) -> bool) {
-        let busy = locked(&self.parts.busy).clone();
-        let strays: Vec<_> = locked(&self.parts.instances)
+        let busy = locked(&self.cx.busy).clone();
+        let strays: Vec<_> = locked(&self.cx.instances)
             .iter()
             .filter(|i| !is_known(i.volume) && !busy.contains(&i.volume))
             .map(|i| (i.volume, i.service))
             .collect();
         for (volume, service) in strays {
-            self.spawn(volume, move |parts| async move { executor::kill(&parts, service).await });
+            self.spawn(volume, move |cx| async move { executor::kill(&cx, service).await });
         }
     }
 }

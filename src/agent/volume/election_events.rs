@@ -8,42 +8,42 @@ use flocker_gossip::lease::{CampaignFailure, Election, LeaseEvent};
 use flocker_gossip::model::VolumeSpec;
 
 use super::reconcile::CampaignReason;
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 
 /// This node begins to ask for a volume.
-pub(crate) fn campaign(parts: &Parts, volume: &VolumeSpec, rank: u32, reason: CampaignReason) {
+pub(crate) fn campaign(cx: &Context, volume: &VolumeSpec, rank: u32, reason: CampaignReason) {
     let why = match reason {
         CampaignReason::Birth => "it is new",
         CampaignReason::MasterSilent => "its master is silent",
         CampaignReason::Released => "its master released it",
         CampaignReason::Mine => "it was this node's before",
     };
-    let damage = parts.checks.damage(volume.id).map_or_else(String::new, |damage| {
+    let damage = cx.verification.damage(volume.id).map_or_else(String::new, |damage| {
         format!("; its copy is damaged ({damage}), and nobody with a sound one was faster")
     });
-    let text = format!("{} asks for {}: {why} (rank {rank}){damage}", parts.name, volume.name);
-    add(parts, "election.asked", volume.name.as_str(), text);
+    let text = format!("{} asks for {}: {why} (rank {rank}){damage}", cx.name, volume.name);
+    add(cx, "election.asked", volume.name.as_str(), text);
 }
 
 /// Tells what the lease core says; what it repeats each heartbeat is not told.
-pub(crate) fn tell(parts: &Parts, event: &LeaseEvent) {
-    let Some((kind, text)) = line(parts, event) else { return };
+pub(crate) fn lease_event(cx: &Context, event: &LeaseEvent) {
+    let Some((kind, text)) = line(cx, event) else { return };
     let volume = event.volume();
-    add(parts, kind, &name(parts, volume), text);
+    add(cx, kind, &name(cx, volume), text);
 }
 
-fn add(parts: &Parts, kind: &str, volume: &str, text: String) {
-    parts.events.add_news(parts.clock.wall(), kind, volume, text);
+fn add(cx: &Context, kind: &str, volume: &str, text: String) {
+    cx.events.add_news(cx.clock.wall(), kind, volume, text);
 }
 
-fn name(parts: &Parts, volume: VolumeId) -> String {
-    let view = parts.map_view();
+fn name(cx: &Context, volume: VolumeId) -> String {
+    let view = cx.map_view();
     view.volume(&volume).map_or_else(|| volume.short(), |known| known.spec.name.to_string())
 }
 
-fn line(parts: &Parts, event: &LeaseEvent) -> Option<(&'static str, String)> {
-    let (me, of) = (&parts.name, |store: &StoreId| parts.name_of(*store));
-    let volume = name(parts, event.volume());
+fn line(cx: &Context, event: &LeaseEvent) -> Option<(&'static str, String)> {
+    let (me, of) = (&cx.name, |store: &StoreId| cx.name_of(*store));
+    let volume = name(cx, event.volume());
     Some(match event {
         LeaseEvent::Won { epoch, election: Some(election), .. } => {
             let how = steps(election, |store| of(&store).to_string());

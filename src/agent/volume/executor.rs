@@ -12,9 +12,9 @@ use flocker_replicate::{BackendError, Keep, Quiesce};
 use super::announce::{announce, still_held};
 use super::reconcile::Step;
 use super::{handover, replica_gc};
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
-use crate::agent::context::replicas::heirs;
+use crate::agent::context::replicas::failover_candidates;
 use crate::agent::service::{images, secrets};
 use crate::agent::state::quiesce::Freezer;
 use crate::agent::state::readiness;
@@ -42,7 +42,7 @@ const VOTE_WITHIN: Duration = Duration::from_secs(2);
 
 /// Runs one step.
 pub(crate) async fn run(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     volume: &VolumeSpec,
     step: Step,
 ) -> Result<(), StepError> {
@@ -50,30 +50,30 @@ pub(crate) async fn run(
     match step {
         Step::Kill(reason) => {
             tracing::warn!(volume = %volume.name, ?reason, "killing a service without a right to run");
-            match parts.instance_of(volume.id) {
-                Some(instance) => kill(parts, instance.service).await,
+            match cx.instance_of(volume.id) {
+                Some(instance) => kill(cx, instance.service).await,
                 None => Ok(()),
             }
         }
-        Step::Stop => stop(parts, volume.id).await,
-        Step::TakeVote => take_vote(parts, volume).await,
-        Step::GiveUp { epoch } => give_up(parts, volume, epoch).await,
+        Step::Stop => stop(cx, volume.id).await,
+        Step::TakeVote => take_vote(cx, volume).await,
+        Step::GiveUp { epoch } => step_down(cx, volume, epoch).await,
         Step::Discard { master } => {
-            replica_gc::discard(parts, volume, master, replica_gc::Why::Unwanted).await
+            replica_gc::discard(cx, volume, master, replica_gc::Why::Unwanted).await
         }
-        Step::KeepTail { epoch } => keep_tail(parts, volume, epoch).await,
-        Step::Promote { epoch } => promote(parts, volume, epoch).await,
-        Step::Announce { epoch } => announce(parts, volume, epoch).await,
-        Step::Start { epoch } => start(parts, volume, epoch).await,
-        Step::AwaitReady => await_ready(parts, volume.id).await,
+        Step::KeepTail { epoch } => keep_unreplicated(cx, volume, epoch).await,
+        Step::Promote { epoch } => promote(cx, volume, epoch).await,
+        Step::Announce { epoch } => announce(cx, volume, epoch).await,
+        Step::Start { epoch } => start(cx, volume, epoch).await,
+        Step::AwaitReady => await_ready(cx, volume.id).await,
         Step::Rest | Step::Wait(_) | Step::Campaign { .. } | Step::StandDown => Ok(()),
     }
 }
 
 /// Ends a service at once.
-pub(crate) async fn kill(parts: &Parts, service: ServiceId) -> Result<(), StepError> {
-    parts.ready.forget(service);
-    match parts.engine.kill(service).await {
+pub(crate) async fn kill(cx: &Context, service: ServiceId) -> Result<(), StepError> {
+    cx.readiness.forget(service);
+    match cx.engine.kill(service).await {
         Ok(_) | Err(EngineError::NotHere { .. }) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -81,23 +81,23 @@ pub(crate) async fn kill(parts: &Parts, service: ServiceId) -> Result<(), StepEr
 
 /// Stops a service in good order: requests in flight finish, new ones wait. If the service is
 /// wanted otherwise, they go to it once it has started again; if it was removed, they are told.
-pub(crate) async fn stop(parts: &Parts, volume: VolumeId) -> Result<(), StepError> {
-    let Some(instance) = parts.instance_of(volume) else { return Ok(()) };
-    let grace = parts.service_of(volume).map_or(STOP_GRACE, |s| s.stop_grace);
+pub(crate) async fn stop(cx: &Context, volume: VolumeId) -> Result<(), StepError> {
+    let Some(instance) = cx.instance_of(volume) else { return Ok(()) };
+    let grace = cx.service_of(volume).map_or(STOP_GRACE, |s| s.stop_grace);
     // If it is to start again, its clients wait for that.
-    let prepared = tokio::time::timeout(PREPARE_LIMIT, prepare(parts, volume, instance.epoch));
+    let prepared = tokio::time::timeout(PREPARE_LIMIT, prepare(cx, volume, instance.epoch));
     if !matches!(prepared.await, Ok(Ok(()))) {
         tracing::debug!(service = %instance.service, "its next start takes its time");
     }
-    parts.proxy.hold(instance.service);
-    let drained = parts.proxy.drain(instance.service, DRAIN_DEADLINE).await;
+    cx.proxy.hold(instance.service);
+    let drained = cx.proxy.drain(instance.service, DRAIN_DEADLINE).await;
     if drained.in_flight_left > 0 {
         tracing::warn!(service = %instance.service, left = drained.in_flight_left, "requests are cut off");
     }
-    parts.ready.forget(instance.service);
-    let stopped = parts.engine.stop(instance.service, grace).await;
-    parts.refresh_routes();
-    parts.proxy.release(instance.service);
+    cx.readiness.forget(instance.service);
+    let stopped = cx.engine.stop(instance.service, grace).await;
+    cx.refresh_routes();
+    cx.proxy.release(instance.service);
     match stopped {
         Ok(_) | Err(EngineError::NotHere { .. }) => Ok(()),
         Err(error) => Err(error.into()),
@@ -105,8 +105,8 @@ pub(crate) async fn stop(parts: &Parts, volume: VolumeId) -> Result<(), StepErro
 }
 
 /// A volume with one voter is stopped by that voter's death: the vote follows the master.
-async fn take_vote(parts: &Parts, volume: &VolumeSpec) -> Result<(), StepError> {
-    let change = parts.leases.change_voters(volume.id, [parts.me].into());
+async fn take_vote(cx: &Context, volume: &VolumeSpec) -> Result<(), StepError> {
+    let change = cx.leases.change_voters(volume.id, [cx.me].into());
     // It goes on by itself, and the volume is not to wait for it.
     if let Ok(changed) = tokio::time::timeout(VOTE_WITHIN, change).await {
         let version = changed?.version;
@@ -116,14 +116,18 @@ async fn take_vote(parts: &Parts, volume: &VolumeSpec) -> Result<(), StepError> 
 }
 
 /// Keeps what is on this copy alone as a branch, and makes it a replica.
-async fn keep_tail(parts: &Arc<Parts>, volume: &VolumeSpec, epoch: Epoch) -> Result<(), StepError> {
+async fn keep_unreplicated(
+    cx: &Arc<Context>,
+    volume: &VolumeSpec,
+    epoch: Epoch,
+) -> Result<(), StepError> {
     let keep = Keep {
-        name: format!("tail-{}-{}", parts.name, epoch.to_string().replace('.', "-")),
+        name: format!("tail-{}-{}", cx.name, epoch.to_string().replace('.', "-")),
         epoch,
-        now: parts.clock.wall(),
-        guid: parts.guid(),
+        now: cx.clock.wall(),
+        guid: cx.guid(),
     };
-    let (backend, id) = (Arc::clone(&parts.backend), volume.id);
+    let (backend, id) = (Arc::clone(&cx.backend), volume.id);
     let kept = tokio::task::spawn_blocking(move || {
         if backend.exists(id)? { backend.demote(id, &keep) } else { Ok(None) }
     })
@@ -135,16 +139,16 @@ async fn keep_tail(parts: &Arc<Parts>, volume: &VolumeSpec, epoch: Epoch) -> Res
             "writes that were not replicated are kept as a branch"
         );
     }
-    parts.promoted.clear(volume.id)?;
-    parts.replicator.refresh(volume.id).await?;
+    cx.promoted.clear(volume.id)?;
+    cx.replicator.refresh(volume.id).await?;
     Ok(())
 }
 
 /// Ends what runs with a volume whose disk is dead. What waits for that disk does not die before it answers, but
 /// was told to: it runs no further instruction.
-async fn end_on_dead_disk(parts: &Parts, volume: VolumeId) -> Result<(), StepError> {
-    let Some(instance) = parts.instance_of(volume) else { return Ok(()) };
-    match kill(parts, instance.service).await {
+async fn end_on_dead_disk(cx: &Context, volume: VolumeId) -> Result<(), StepError> {
+    let Some(instance) = cx.instance_of(volume) else { return Ok(()) };
+    match kill(cx, instance.service).await {
         Err(StepError::Engine(EngineError::Stuck { .. })) => Ok(()),
         ended => ended,
     }
@@ -152,68 +156,69 @@ async fn end_on_dead_disk(parts: &Parts, volume: VolumeId) -> Result<(), StepErr
 
 /// Gives a volume that this node cannot work on to whoever can. What it wrote to it goes first, if the disk still
 /// gives that.
-async fn give_up(parts: &Parts, volume: &VolumeSpec, epoch: Epoch) -> Result<(), StepError> {
-    let service = parts.service_of(volume.id);
-    let disk_dead = parts.fitness.is_disk_dead();
-    if !disk_dead && parts.instance_of(volume.id).is_some() {
+async fn step_down(cx: &Context, volume: &VolumeSpec, epoch: Epoch) -> Result<(), StepError> {
+    let service = cx.service_of(volume.id);
+    let disk_dead = cx.health.is_disk_dead();
+    if !disk_dead && cx.instance_of(volume.id).is_some() {
         // It was to be ended for its disk, which answers again.
         return Err(StepError::NotGivenUp("its service runs on".to_owned()));
     }
-    let wrote = !disk_dead && parts.promoted.epoch(volume.id) == Some(epoch) && {
-        let (backend, id) = (Arc::clone(&parts.backend), volume.id);
+    let wrote = !disk_dead && cx.promoted.epoch(volume.id) == Some(epoch) && {
+        let (backend, id) = (Arc::clone(&cx.backend), volume.id);
         let live = tokio::task::spawn_blocking(move || backend.live(id)).await?;
         live.is_ok_and(|live| live.is_some())
     };
     if disk_dead {
-        end_on_dead_disk(parts, volume.id).await?;
+        end_on_dead_disk(cx, volume.id).await?;
     }
     let why = if disk_dead {
         "the disk below its volumes takes no writes"
-    } else if service.as_ref().is_some_and(|service| !parts.containers.can_run(service)) {
+    } else if service.as_ref().is_some_and(|service| !cx.docker.can_run(service)) {
         "its Docker does not answer"
     } else if wrote {
         "it cannot start the container (see its log)"
     } else {
         "it cannot make its copy writable (see its log)"
     };
-    let text = format!("{} gives {} up: {why}, and another may do better", parts.name, volume.name);
+    let text = format!("{} gives {} up: {why}, and another may do better", cx.name, volume.name);
     tracing::error!(volume = %volume.name, %epoch, "{text}");
-    parts.events.add(parts.clock.wall(), "volume.given-up", volume.name.as_str(), text);
+    cx.events.add(cx.clock.wall(), "volume.given-up", volume.name.as_str(), text);
     if !wrote {
-        parts.leases.release(volume.id, None).await?;
+        cx.leases.release(volume.id, None).await?;
         return Ok(());
     }
-    let placement = parts.placement(volume.id);
-    let heirs = heirs(parts, volume, placement.as_ref(), service.as_ref()).collect();
-    let given = handover::hand_on(parts, volume, epoch, heirs).await;
+    let placement = cx.placement(volume.id);
+    let successors =
+        failover_candidates(cx, volume, placement.as_ref(), service.as_ref()).collect();
+    let given = handover::transfer_to_any(cx, volume, epoch, successors).await;
     given.map(drop).map_err(|error| StepError::NotGivenUp(error.to_string()))
 }
 
-async fn promote(parts: &Arc<Parts>, spec: &VolumeSpec, epoch: Epoch) -> Result<(), StepError> {
+async fn promote(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(), StepError> {
     let volume = spec.id;
-    still_held(parts, volume, epoch)?;
-    let former = parts.promoted.epoch(volume);
-    let knows_nothing = former.is_none() && parts.replicator.head(volume).is_none();
-    let backend = Arc::clone(&parts.backend);
+    still_held(cx, volume, epoch)?;
+    let former = cx.promoted.epoch(volume);
+    let knows_nothing = former.is_none() && cx.replicator.head(volume).is_none();
+    let backend = Arc::clone(&cx.backend);
     let is_there = tokio::task::spawn_blocking(move || backend.exists(volume)).await??;
-    if (knows_nothing || !is_there) && parts.placement(volume).is_some() {
+    if (knows_nothing || !is_there) && cx.placement(volume).is_some() {
         // It was given up meanwhile, or somebody removed it by hand: an empty folder must not take the place
         // of what others hold, nor stand for election with what it had.
-        parts.replicator.refresh(volume).await?;
+        cx.replicator.refresh(volume).await?;
         if !is_there {
-            parts.leases.clear_local_head(volume);
+            cx.leases.clear_local_head(volume);
         }
         return Err(BackendError::NoVolume(volume).into());
     }
     // What a former master sent may be complete only now.
-    let shut = tokio::time::timeout(SHUT_WITHIN, parts.replicator.shut(volume, epoch)).await;
+    let shut = tokio::time::timeout(SHUT_WITHIN, cx.replicator.shut(volume, epoch)).await;
     // After that it has ended but for its live folder, and the storage itself waits for that.
     let _shut = shut.ok();
-    still_held(parts, volume, epoch)?;
+    still_held(cx, volume, epoch)?;
     // The note comes first: a crash in between leaves a note on a replica, which costs nothing;
     // a writable copy without a note would lose its tail.
-    parts.promoted.note(volume, epoch)?;
-    let backend = Arc::clone(&parts.backend);
+    cx.promoted.note(volume, epoch)?;
+    let backend = Arc::clone(&cx.backend);
     let promoted = tokio::task::spawn_blocking(move || {
         if !is_there {
             backend.create(volume)?;
@@ -222,62 +227,62 @@ async fn promote(parts: &Arc<Parts>, spec: &VolumeSpec, epoch: Epoch) -> Result<
     })
     .await?;
     match promoted {
-        Ok(_) => still_held(parts, volume, epoch),
+        Ok(_) => still_held(cx, volume, epoch),
         Err(BackendError::Superseded { .. }) => {
             // The line went on elsewhere while this copy was writable: its tail comes first.
-            keep_tail(parts, spec, former.unwrap_or(epoch)).await
+            keep_unreplicated(cx, spec, former.unwrap_or(epoch)).await
         }
         Err(error) => {
-            unnote(parts, volume).await?;
+            unnote(cx, volume).await?;
             Err(error.into())
         }
     }
 }
 
 /// A copy that is not writable has no tail: without the note it is made writable again, as soon as that can be.
-async fn unnote(parts: &Parts, volume: VolumeId) -> Result<(), StepError> {
-    let backend = Arc::clone(&parts.backend);
+async fn unnote(cx: &Context, volume: VolumeId) -> Result<(), StepError> {
+    let backend = Arc::clone(&cx.backend);
     if matches!(tokio::task::spawn_blocking(move || backend.live(volume)).await?, Ok(None)) {
-        parts.promoted.clear(volume)?;
+        cx.promoted.clear(volume)?;
     }
     Ok(())
 }
 
-async fn start(parts: &Arc<Parts>, spec: &VolumeSpec, epoch: Epoch) -> Result<(), StepError> {
+async fn start(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(), StepError> {
     let volume = spec.id;
-    let Some(service) = parts.wanted_with(volume) else { return Ok(()) };
-    let unused = parts.plugin.unused(&parts.name, spec);
+    let Some(service) = cx.wanted_with(volume) else { return Ok(()) };
+    let unused = cx.docker_volumes.unused(&cx.name, spec);
     unused.map_err(|error| StepError::Unfit(format!("{}; {}", error.message, error.hint)))?;
-    let backend = Arc::clone(&parts.backend);
+    let backend = Arc::clone(&cx.backend);
     let live = tokio::task::spawn_blocking(move || backend.live(volume)).await??;
     let Some(folder) = live else {
-        unnote(parts, volume).await?;
+        unnote(cx, volume).await?;
         return Err(BackendError::NotWritable(volume).into());
     };
-    let awaited = images::await_for(parts, spec, &service, epoch).await;
+    let awaited = images::await_for(cx, spec, &service, epoch).await;
     if !awaited.map_err(StepError::Image)? {
         return Ok(());
     }
-    still_held(parts, volume, epoch)?;
-    let launch = launch(parts, service, (volume, epoch), folder)?;
+    still_held(cx, volume, epoch)?;
+    let launch = launch(cx, service, (volume, epoch), folder)?;
     if let Some(wanted) = launch.wanted_as.clone() {
-        parts.ready.launched(launch.service, wanted, parts.now());
+        cx.readiness.launched(launch.service, wanted, cx.now());
     }
-    let instance = parts.engine.start(&launch).await?;
+    let instance = cx.engine.start(&launch).await?;
     tracing::info!(service = %launch.name, pid = instance.pid, address = %instance.address, %epoch, "started");
     Ok(())
 }
 
 /// How the service is started with its volume.
 fn launch(
-    parts: &Parts,
+    cx: &Context,
     service: ServiceSpec,
     (volume, epoch): (VolumeId, Epoch),
     folder: PathBuf,
 ) -> Result<Launch, StepError> {
-    let view = parts.map_view();
-    let secrets = secrets::files(parts, &view, &service).map_err(StepError::Secrets)?;
-    let wanted_as = Some(readiness::wanted_as(&view, &service));
+    let view = cx.map_view();
+    let secrets = secrets::files(cx, &view, &service).map_err(StepError::Secrets)?;
+    let wanted_as = Some(readiness::spec_hash(&view, &service));
     let volume_path = service.volume.map(|mount| mount.path).unwrap_or_default();
     let container = service.engine.container();
     Ok(Launch {
@@ -288,7 +293,7 @@ fn launch(
         command: service.command,
         environment: service.environment,
         folder,
-        host: parts.host,
+        host: cx.host,
         health_path: service.health_path,
         stop_grace: service.stop_grace,
         container: container.map(|spec| Container { spec: spec.clone(), volume_path }),
@@ -299,35 +304,31 @@ fn launch(
 }
 
 /// Makes ready what is soon to be started with a volume, under this epoch, if anything is.
-pub(crate) async fn prepare(
-    parts: &Parts,
-    volume: VolumeId,
-    epoch: Epoch,
-) -> Result<(), StepError> {
+pub(crate) async fn prepare(cx: &Context, volume: VolumeId, epoch: Epoch) -> Result<(), StepError> {
     let contained = |service: &ServiceSpec| service.engine.container().is_some();
-    let Some(service) = parts.wanted_with(volume).filter(contained) else { return Ok(()) };
-    let launch = launch(parts, service, (volume, epoch), PathBuf::new())?;
-    Ok(parts.engine.prepare(&launch).await?)
+    let Some(service) = cx.wanted_with(volume).filter(contained) else { return Ok(()) };
+    let launch = launch(cx, service, (volume, epoch), PathBuf::new())?;
+    Ok(cx.engine.prepare(&launch).await?)
 }
 
-async fn await_ready(parts: &Arc<Parts>, volume: VolumeId) -> Result<(), StepError> {
-    let Some(instance) = parts.instance_of(volume) else { return Ok(()) };
-    match parts.engine.ready(instance.service, READY_SLICE).await {
+async fn await_ready(cx: &Arc<Context>, volume: VolumeId) -> Result<(), StepError> {
+    let Some(instance) = cx.instance_of(volume) else { return Ok(()) };
+    match cx.engine.ready(instance.service, READY_SLICE).await {
         Ok(()) => {
-            parts.ready.note(instance.service, instance.epoch, parts.now());
+            cx.readiness.note(instance.service, instance.epoch, cx.now());
             Ok(())
         }
         Err(error @ EngineError::NotReady { .. }) => {
             // One that an earlier agent started may have served for long, and be busy at this moment.
-            let began = instance.started.max(parts.started);
+            let began = instance.started.max(cx.started);
             let least = READY_DEADLINE.max(instance.may_take);
-            if parts.now() - began < parts.ready.patience(instance.service, least) {
+            if cx.now() - began < cx.readiness.patience(instance.service, least) {
                 return Ok(());
             }
-            parts.ready.was_late(instance.service);
-            parts.ready.forget(instance.service);
-            let grace = parts.service_of(volume).map_or(STOP_GRACE, |service| service.stop_grace);
-            match parts.engine.stop(instance.service, grace).await {
+            cx.readiness.was_late(instance.service);
+            cx.readiness.forget(instance.service);
+            let grace = cx.service_of(volume).map_or(STOP_GRACE, |service| service.stop_grace);
+            match cx.engine.stop(instance.service, grace).await {
                 Ok(_) | Err(EngineError::NotHere { .. }) => Err(error.into()),
                 Err(stuck) => Err(stuck.into()),
             }
@@ -337,9 +338,9 @@ async fn await_ready(parts: &Arc<Parts>, volume: VolumeId) -> Result<(), StepErr
 }
 
 /// Fetches a fresher snapshot from the peer that has it, so that the campaign can go on.
-pub(crate) async fn fetch(parts: &Parts, volume: VolumeId, from: StoreId) -> Result<(), StepError> {
-    let fetched = parts.replicator.fetch(volume, from, FETCH_DEADLINE).await;
-    parts.board().fetched(volume);
+pub(crate) async fn fetch(cx: &Context, volume: VolumeId, from: StoreId) -> Result<(), StepError> {
+    let fetched = cx.replicator.fetch(volume, from, FETCH_DEADLINE).await;
+    cx.elections().fetched(volume);
     let head = fetched?;
     tracing::info!(%volume, %head, from = %from.short(), "fetched a fresher snapshot");
     Ok(())
@@ -347,27 +348,27 @@ pub(crate) async fn fetch(parts: &Parts, volume: VolumeId, from: StoreId) -> Res
 
 /// How to hold a volume's service still for the end of a snapshot.
 pub(crate) fn quiesce(
-    parts: &Parts,
+    cx: &Context,
     volume: VolumeId,
     service: Option<ServiceId>,
 ) -> Arc<dyn Quiesce> {
     match service {
         Some(service) => {
-            let (leases, clock) = (parts.leases.clone(), Arc::clone(&parts.clock));
+            let (leases, clock) = (cx.leases.clone(), Arc::clone(&cx.clock));
             let lease_stands = move || {
                 let held = leases.view(volume).and_then(|view| view.held);
                 // Late, it is frozen by the guard.
                 held.is_some_and(|held| !held.frozen && clock.boot() < held.until)
             };
-            let (hands, is_mounted) = (parts.hands.clone(), parts.plugin.watch_mounts(volume));
+            let (locks, is_mounted) = (cx.locks.clone(), cx.docker_volumes.watch_mounts(volume));
             Arc::new(Freezer {
-                engine: Arc::clone(&parts.engine),
-                snapshotting: Arc::clone(&parts.snapshotting),
+                engine: Arc::clone(&cx.engine),
+                snapshotting: Arc::clone(&cx.snapshotting),
                 service,
                 lease_stands: Box::new(lease_stands),
-                is_alone: Box::new(move || hands.grips(volume) && !is_mounted()),
+                is_alone: Box::new(move || locks.is_paused(volume) && !is_mounted()),
             })
         }
-        None => parts.plugin.users(&parts.backend, volume),
+        None => cx.docker_volumes.users(&cx.backend, volume),
     }
 }

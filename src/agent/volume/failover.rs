@@ -4,50 +4,51 @@
 use flocker_base::{Epoch, StoreId};
 use flocker_gossip::model::Failover;
 
-use super::reconcile::{CampaignReason, Lease, Released, Step, VolumeWorld, next_step};
+use super::reconcile::{CampaignReason, Lease, ObservedState, Released, Step, next_step};
 
 /// The epoch under which this node is to take the volume over once its voters give up a master that seems dead.
 /// What takes long can be done before.
 #[must_use]
-pub fn foreseen(world: &VolumeWorld<'_>) -> Option<Epoch> {
-    if !world.master_suspected || world.lease != Lease::None {
+pub fn foreseen(observed: &ObservedState<'_>) -> Option<Epoch> {
+    if !observed.master_suspected || observed.lease != Lease::None {
         return None;
     }
-    let given_up = VolumeWorld { master_silent: true, ..world.clone() };
+    let given_up = ObservedState { master_silent: true, ..observed.clone() };
     let takes_over = Step::Campaign { rank: 0, reason: CampaignReason::MasterSilent };
-    let known = world.others_epoch.filter(|_| next_step(&given_up) == takes_over);
+    let known = observed.others_epoch.filter(|_| next_step(&given_up) == takes_over);
     known.map(Epoch::next)
 }
 
-pub(crate) fn reason_to_campaign(world: &VolumeWorld<'_>) -> Option<CampaignReason> {
-    let holds_copy = match world.placement {
-        Some(p) => p.replicas.contains(&world.me),
-        None => world.spec.birth.replicas.contains(&world.me),
+pub(crate) fn reason_to_campaign(observed: &ObservedState<'_>) -> Option<CampaignReason> {
+    let holds_copy = match observed.placement {
+        Some(p) => p.replicas.contains(&observed.me),
+        None => observed.spec.birth.replicas.contains(&observed.me),
     };
     // A replica that has not received anything yet knows nothing: to lead it would be to lose all
     // that the master has. Before the first announcement there is nothing to lose.
-    let knows_nothing = !world.copy.has_snapshot && world.copy.promoted.is_none();
-    let unable = world.late || world.tries.unable || (!world.can_run && world.others_can);
-    if !holds_copy || unable || (world.placement.is_some() && knows_nothing) {
+    let knows_nothing = !observed.copy.has_snapshot && observed.copy.promoted.is_none();
+    let unable =
+        observed.late || observed.tries.unable || (!observed.can_run && observed.others_can);
+    if !holds_copy || unable || (observed.placement.is_some() && knows_nothing) {
         return None;
     }
-    let by_itself = match world.spec.policy.failover {
+    let by_itself = match observed.spec.policy.failover {
         Failover::Auto => true,
-        Failover::InRegion => world.in_masters_region,
+        Failover::InRegion => observed.in_masters_region,
         Failover::Manual => false,
     };
-    match world.released {
+    match observed.released {
         Released::ToMe => return Some(CampaignReason::Released),
         Released::ToAnyone if by_itself => return Some(CampaignReason::Released),
         Released::ToAnother => return None,
         Released::ToAnyone | Released::No => {}
     }
-    let last_master = world.placement.map_or(world.spec.birth.master, |p| p.holder);
-    if last_master == world.me {
-        let born = world.placement.is_some();
+    let last_master = observed.placement.map_or(observed.spec.birth.master, |p| p.holder);
+    if last_master == observed.me {
+        let born = observed.placement.is_some();
         return Some(if born { CampaignReason::Mine } else { CampaignReason::Birth });
     }
-    (world.master_silent && by_itself).then_some(CampaignReason::MasterSilent)
+    (observed.master_silent && by_itself).then_some(CampaignReason::MasterSilent)
 }
 
 /// How far a node is from a volume's last master.

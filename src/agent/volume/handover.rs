@@ -8,8 +8,8 @@ use std::time::Duration;
 use flocker_base::{Epoch, Head, StoreId, VolumeId};
 use flocker_gossip::model::VolumeSpec;
 
-use crate::agent::context::Parts;
-use crate::agent::context::rpc_client::{ask, is_unknown};
+use crate::agent::context::Context;
+use crate::agent::context::rpc_client::{call_peer, is_unknown};
 use crate::agent::rpc::{Reply, Request};
 use crate::agent::state::masters::Masters;
 use crate::api::{ApiError, ErrorCode};
@@ -18,61 +18,61 @@ use crate::api::{ApiError, ErrorCode};
 const COPIED_WITHIN: Duration = Duration::from_secs(30);
 
 /// The newest snapshot that a copy is known to have, as far as this node knows as its master.
-pub(crate) fn acked(parts: &Parts, volume: VolumeId, store: StoreId) -> Option<Head> {
-    parts.replicator.progress().borrow().get(&volume)?.replicas.get(&store)?.acked
+pub(crate) fn acked(cx: &Context, volume: VolumeId, store: StoreId) -> Option<Head> {
+    cx.replicator.progress().borrow().get(&volume)?.replicas.get(&store)?.acked
 }
 
 /// Puts the copy first that lacks least.
-pub(crate) fn freshest_first(parts: &Parts, volume: VolumeId, stores: &mut [StoreId]) {
-    stores.sort_by_cached_key(|store| Reverse(acked(parts, volume, *store)));
+pub(crate) fn freshest_first(cx: &Context, volume: VolumeId, stores: &mut [StoreId]) {
+    stores.sort_by_cached_key(|store| Reverse(acked(cx, volume, *store)));
 }
 
 /// Gives the volume to the first of these that has all of it in time, and waits until that leads it.
-pub(crate) async fn hand_on(
-    parts: &Parts,
+pub(crate) async fn transfer_to_any(
+    cx: &Context,
     volume: &VolumeSpec,
     epoch: Epoch,
-    mut heirs: Vec<StoreId>,
+    mut successors: Vec<StoreId>,
 ) -> Result<StoreId, ApiError> {
-    freshest_first(parts, volume.id, &mut heirs);
+    freshest_first(cx, volume.id, &mut successors);
     let nobody = format!("no other node could take {} now", volume.name);
     let mut failed = ApiError::new(ErrorCode::Busy, nobody);
-    for heir in heirs {
+    for successor in successors {
         let ready = async {
-            would_lead(parts, heir).await?;
-            bring_up_to_date(parts, volume, heir, COPIED_WITHIN).await
+            check_can_lead(cx, successor).await?;
+            bring_up_to_date(cx, volume, successor, COPIED_WITHIN).await
         };
         if let Err(error) = ready.await {
             failed = error;
             continue;
         }
-        return pass(parts, volume, epoch, heir).await.map(|()| heir);
+        return transfer(cx, volume, epoch, successor).await.map(|()| successor);
     }
     Err(failed)
 }
 
 /// Hands over the lease that this node has under this epoch, and waits until the heir leads. If nobody does, this node
 /// asks for the volume again.
-pub(crate) async fn pass(
-    parts: &Parts,
+pub(crate) async fn transfer(
+    cx: &Context,
     volume: &VolumeSpec,
     led: Epoch,
-    heir: StoreId,
+    successor: StoreId,
 ) -> Result<(), ApiError> {
     let taken = async {
-        release(parts, volume, heir).await?;
-        take_over(parts, volume, heir, false).await
+        release(cx, volume, successor).await?;
+        take_over(cx, volume, successor, false).await
     };
     match taken.await {
         Ok(taken) => {
-            parts.masters.learn(volume.id, taken, heir);
-            parts.refresh_routes();
+            cx.masters.learn(volume.id, taken, successor);
+            cx.refresh_routes();
             Ok(())
         }
         // It leads, though nothing answers there yet.
-        Err(_late) if is_led_since(&parts.masters, volume.id, parts.me, led) => Ok(()),
+        Err(_late) if is_led_since(&cx.masters, volume.id, cx.me, led) => Ok(()),
         Err(error) => {
-            claim_again(parts, volume.id, led);
+            claim_again(cx, volume.id, led);
             Err(error)
         }
     }
@@ -80,10 +80,10 @@ pub(crate) async fn pass(
 
 /// Has this node ask for a volume again that it led under this epoch and released, unless another leads it by now: the
 /// voters would refuse this one again and again.
-pub(crate) fn claim_again(parts: &Parts, volume: VolumeId, led: Epoch) {
-    let is_released = parts.holds(volume) != Some(led);
-    if is_released && !is_led_since(&parts.masters, volume, parts.me, led) {
-        parts.reopen(volume);
+pub(crate) fn claim_again(cx: &Context, volume: VolumeId, led: Epoch) {
+    let is_released = cx.holds(volume) != Some(led);
+    if is_released && !is_led_since(&cx.masters, volume, cx.me, led) {
+        cx.reopen(volume);
     }
 }
 
@@ -96,30 +96,29 @@ fn is_led_since(masters: &Masters, volume: VolumeId, me: StoreId, led: Epoch) ->
 pub(crate) const TAKEOVER_DEADLINE: Duration = Duration::from_secs(15);
 
 pub(crate) async fn bring_up_to_date(
-    parts: &Parts,
+    cx: &Context,
     volume: &VolumeSpec,
     target: StoreId,
     deadline: Duration,
 ) -> Result<(), ApiError> {
     // Boxed: a session's state is large, and every caller would carry it.
-    Box::pin(parts.replicator.bring_up_to_date(volume.id, target, deadline))
-        .await
-        .map(drop)
-        .map_err(|error| {
+    Box::pin(cx.replicator.bring_up_to_date(volume.id, target, deadline)).await.map(drop).map_err(
+        |error| {
             let text =
-                format!("cannot copy volume {} to {}: {error}", volume.name, parts.name_of(target));
+                format!("cannot copy volume {} to {}: {error}", volume.name, cx.name_of(target));
             ApiError::internal(text).hint("it stays where it was; see the agents' logs")
-        })
+        },
+    )
 }
 
 pub(crate) async fn release(
-    parts: &Parts,
+    cx: &Context,
     volume: &VolumeSpec,
     to: StoreId,
 ) -> Result<(), ApiError> {
-    let text = format!("{} gives {} to {}", parts.name, volume.name, parts.name_of(to));
-    parts.events.add(parts.clock.wall(), "lease.given", volume.name.as_str(), text);
-    let released = parts.leases.release(volume.id, Some(to)).await;
+    let text = format!("{} gives {} to {}", cx.name, volume.name, cx.name_of(to));
+    cx.events.add(cx.clock.wall(), "lease.given", volume.name.as_str(), text);
+    let released = cx.leases.release(volume.id, Some(to)).await;
     released.map(drop).map_err(|e| {
         ApiError::new(ErrorCode::Fenced, format!("cannot hand {} over: {e}", volume.name))
             .hint("see which voters live: flocker status")
@@ -127,13 +126,13 @@ pub(crate) async fn release(
 }
 
 pub(crate) async fn take_over(
-    parts: &Parts,
+    cx: &Context,
     volume: &VolumeSpec,
     by: StoreId,
     on_trial: bool,
 ) -> Result<Epoch, ApiError> {
     let request = Request::TakeOver { volume: volume.id, on_trial };
-    match ask(parts, by, &request, TAKEOVER_DEADLINE).await? {
+    match call_peer(cx, by, &request, TAKEOVER_DEADLINE).await? {
         Reply::Serving { epoch } => Ok(epoch),
         other => Err(ApiError::internal(format!("an answer that makes no sense: {other:?}"))),
     }
@@ -143,8 +142,8 @@ pub(crate) async fn take_over(
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 
 /// Asks a node whether it would take over what it is given. One that refuses later keeps everybody else out meanwhile.
-pub(crate) async fn would_lead(parts: &Parts, store: StoreId) -> Result<(), ApiError> {
-    match ask(parts, store, &Request::MayLead, ANSWERED_WITHIN).await {
+pub(crate) async fn check_can_lead(cx: &Context, store: StoreId) -> Result<(), ApiError> {
+    match call_peer(cx, store, &Request::MayLead, ANSWERED_WITHIN).await {
         Err(error) if !is_unknown(&error, "MayLead") => Err(error),
         Ok(_) | Err(_) => Ok(()),
     }

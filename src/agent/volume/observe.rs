@@ -5,104 +5,107 @@ use flocker_gossip::lease::LeaseView;
 use flocker_gossip::model::{Placement, ServiceSpec, VolumeSpec};
 
 use super::failover::{Distance, takeover_rank};
-use super::reconcile::{Lease, LocalCopy, Released, RunningInstance, Tries, VolumeWorld};
-use crate::agent::context::Parts;
-use crate::agent::context::replicas::{copies, others_can};
+use super::reconcile::{Lease, LocalCopy, ObservedState, Released, RunningInstance, Tries};
+use crate::agent::context::Context;
+use crate::agent::context::replicas::{has_failover_candidate, replica_nodes};
 
 /// Gathers what the decision rests on.
 pub(crate) fn observe<'a>(
-    parts: &Parts,
+    cx: &Context,
     spec: &'a VolumeSpec,
     placement: Option<&'a Placement>,
     service: Option<&'a ServiceSpec>,
     lease: Option<&'a LeaseView>,
     tries: Tries,
-) -> VolumeWorld<'a> {
-    let signals = parts.board().of(spec.id);
+) -> ObservedState<'a> {
+    let hints = cx.elections().of(spec.id);
     // A copy that is known to be damaged comes after all others.
-    let last =
-        if parts.checks.damage(spec.id).is_some() { copies(spec, placement).len() } else { 0 };
+    let last = if cx.verification.damage(spec.id).is_some() {
+        replica_nodes(spec, placement).len()
+    } else {
+        0
+    };
     let last_master = placement.map_or(spec.birth.master, |p| p.holder);
-    let replicas = copies(spec, placement);
-    let home = parts.region_of(last_master);
-    let vote = as_voter(parts.me, lease);
+    let replicas = replica_nodes(spec, placement);
+    let home = cx.region_of(last_master);
+    let vote = as_voter(cx.me, lease);
     let released = match vote {
-        _ if signals.invited => Released::ToMe,
-        _ if signals.reopened => Released::ToAnyone,
+        _ if hints.invited => Released::ToMe,
+        _ if hints.reopened => Released::ToAnyone,
         Some(l) if l.released => match l.successor {
-            Some(store) if store == parts.me => Released::ToMe,
+            Some(store) if store == cx.me => Released::ToMe,
             Some(_) => Released::ToAnother,
             None => Released::ToAnyone,
         },
         _ => Released::No,
     };
-    VolumeWorld {
-        me: parts.me,
-        now: parts.now(),
+    ObservedState {
+        me: cx.me,
+        now: cx.now(),
         spec,
         placement,
         service,
-        lease: match parts.holds(spec.id) {
+        lease: match cx.holds(spec.id) {
             Some(epoch) => Lease::Held { epoch },
             None if lease.is_some_and(|l| l.campaigning) => Lease::Campaigning,
             None => Lease::None,
         },
-        others_epoch: parts.masters.another(spec.id, parts.me),
-        in_masters_region: home.as_ref() == Some(&parts.region),
-        master_silent: is_silent(parts.me, parts.lives(last_master), vote),
-        master_suspected: parts.is_suspected(last_master) && can_elect(parts, lease),
+        others_epoch: cx.masters.another(spec.id, cx.me),
+        in_masters_region: home.as_ref() == Some(&cx.region),
+        master_silent: is_silent(cx.me, cx.is_live(last_master), vote),
+        master_suspected: cx.is_suspected(last_master) && can_elect(cx, lease),
         released,
         voters: lease.map(|l| &l.config),
         lone_voter_elsewhere: lease.is_some_and(|l| {
             l.config.joint.is_none()
                 && l.config.voters.len() == 1
-                && !l.config.voters.contains(&parts.me)
+                && !l.config.voters.contains(&cx.me)
         }),
         copy: LocalCopy {
-            has_snapshot: parts.replicator.head(spec.id).is_some(),
-            promoted: parts.promoted.epoch(spec.id),
+            has_snapshot: cx.replicator.head(spec.id).is_some(),
+            promoted: cx.promoted.epoch(spec.id),
         },
-        instance: parts.instance_of(spec.id).map(|i| RunningInstance {
+        instance: cx.instance_of(spec.id).map(|i| RunningInstance {
             epoch: i.epoch,
-            ready: parts.ready.has(i.service, i.epoch),
+            ready: cx.readiness.has(i.service, i.epoch),
             // One that is to have another image runs on as it is until that is here.
             current: service.is_none_or(|s| {
-                let waits = parts.containers.can_run(s) && !parts.images.suffice_for(s);
+                let waits = cx.docker.can_run(s) && !cx.images.suffice_for(s);
                 // Another service may have come in the place of the one that runs.
-                i.service == s.id && (parts.is_current(s) || waits)
+                i.service == s.id && (cx.is_current(s) || waits)
             }),
         }),
-        in_hand: parts.hands.grips(spec.id),
-        late: lease.is_some_and(|l| l.held.is_some_and(|held| parts.now() >= held.until)),
+        in_hand: cx.locks.is_paused(spec.id),
+        late: lease.is_some_and(|l| l.held.is_some_and(|held| cx.now() >= held.until)),
         tries,
-        others_can: others_can(parts, spec, placement, service),
-        can_run: service.is_none_or(|s| parts.containers.can_run(s)),
+        others_can: has_failover_candidate(cx, spec, placement, service),
+        can_run: service.is_none_or(|s| cx.docker.can_run(s)),
         rank: takeover_rank(
-            parts.me,
+            cx.me,
             last_master,
             replicas,
-            |s| distance(parts, s, last_master),
-            |s| parts.lives(s),
+            |s| distance(cx, s, last_master),
+            |s| cx.is_live(s),
         )
         .saturating_add(u32::try_from(last).unwrap_or(u32::MAX)),
     }
 }
 
 /// Whether enough of the volume's voters live.
-fn can_elect(parts: &Parts, lease: Option<&LeaseView>) -> bool {
+fn can_elect(cx: &Context, lease: Option<&LeaseView>) -> bool {
     lease.is_some_and(|lease| {
         let members = lease.config.members().into_iter();
-        lease.config.is_quorum(&members.filter(|store| parts.lives(*store)).collect())
+        lease.config.is_quorum(&members.filter(|store| cx.is_live(*store)).collect())
     })
 }
 
-fn distance(parts: &Parts, from: StoreId, to: StoreId) -> Distance {
-    let region = parts.region_of(to);
-    if region.is_none() || parts.region_of(from) != region {
+fn distance(cx: &Context, from: StoreId, to: StoreId) -> Distance {
+    let region = cx.region_of(to);
+    if region.is_none() || cx.region_of(from) != region {
         return Distance::Far;
     }
-    let zone = parts.zone_of(to);
-    if zone.is_some() && parts.zone_of(from) == zone { Distance::Zone } else { Distance::Region }
+    let zone = cx.zone_of(to);
+    if zone.is_some() && cx.zone_of(from) == zone { Distance::Zone } else { Distance::Region }
 }
 
 /// What this node knows of the volume as one of its voters. What it promised when it was one says

@@ -15,9 +15,9 @@ use flocker_gossip::map::{Amendment, Edit, Kind, MapError};
 use flocker_gossip::model::{Failover, ServiceSpec, Trash, VolumeSpec};
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::error::of_map;
-use crate::agent::context::rpc_client::ask;
+use crate::agent::context::rpc_client::call_peer;
 use crate::agent::rpc::{Reply, Request};
 use crate::api::{ApiError, ErrorCode};
 
@@ -65,14 +65,14 @@ enum NotMade {
 /// Has the master of the service's volume make the edit, or keeps it until that can be. A service without a
 /// volume has no master: the edit is made here.
 pub(crate) async fn amend_service(
-    parts: &Parts,
+    cx: &Context,
     service: &ServiceSpec,
     amendment: Amendment,
 ) -> Result<Outcome, ApiError> {
     if let Some(volume) = service.volume_id() {
-        return amend(parts, volume, amendment).await;
+        return amend(cx, volume, amendment).await;
     }
-    match make(parts, amendment) {
+    match make(cx, amendment) {
         Ok(()) => Ok(Outcome::Made),
         Err(NotMade::Refused(why)) => Err(ApiError::new(ErrorCode::Busy, why).hint(SEE_FIRST)),
         Err(NotMade::Later(why)) => Err(ApiError::internal(why).hint("nothing was changed")),
@@ -81,15 +81,15 @@ pub(crate) async fn amend_service(
 
 /// Has the volume's master make the edit, or keeps it until that can be.
 pub(crate) async fn amend(
-    parts: &Parts,
+    cx: &Context,
     volume: VolumeId,
     amendment: Amendment,
 ) -> Result<Outcome, ApiError> {
-    match send(parts, volume, &amendment).await {
+    match send(cx, volume, &amendment).await {
         Ok(()) => Ok(Outcome::Made),
         Err(NotMade::Refused(why)) => Err(ApiError::new(ErrorCode::Busy, why).hint(SEE_FIRST)),
         Err(NotMade::Later(why)) => {
-            let number = parts.map.add_pending(amendment).map_err(|e| of_map(&e))?;
+            let number = cx.map.add_pending(amendment).map_err(|e| of_map(&e))?;
             tracing::info!(%volume, number, why, "an edit waits for the volume's master");
             Ok(Outcome::Waits { number, why })
         }
@@ -97,15 +97,15 @@ pub(crate) async fn amend(
 }
 
 /// Answers a node that asks this one, as the volume's master, to make an edit.
-pub(crate) fn answer(parts: &Parts, amendment: Amendment) -> Result<Reply, ApiError> {
-    let Some(volume) = volume_of(parts, &amendment) else {
+pub(crate) fn answer(cx: &Context, amendment: Amendment) -> Result<Reply, ApiError> {
+    let Some(volume) = volume_of(cx, &amendment) else {
         return Ok(Reply::Outdated { why: format!("{} is not known here", amendment.key()) });
     };
-    if parts.holds(volume).is_none() {
-        let text = format!("{} is not the master of this volume at the moment", parts.name);
+    if cx.holds(volume).is_none() {
+        let text = format!("{} is not the master of this volume at the moment", cx.name);
         return Err(ApiError::new(ErrorCode::Fenced, text).hint("try again in a moment"));
     }
-    match make(parts, amendment) {
+    match make(cx, amendment) {
         Ok(()) => Ok(Reply::Done),
         Err(NotMade::Refused(why)) => Ok(Reply::Outdated { why }),
         Err(NotMade::Later(why)) => Err(ApiError::internal(why)),
@@ -113,56 +113,56 @@ pub(crate) fn answer(parts: &Parts, amendment: Amendment) -> Result<Reply, ApiEr
 }
 
 /// Sends what waits whenever its master can be reached, until the shutdown.
-pub(crate) async fn run(parts: Arc<Parts>, stop: CancellationToken) -> Result<()> {
+pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let mut looks = tokio::time::interval(LOOK_EVERY);
     looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            _ = looks.tick() => look(&parts).await?,
+            _ = looks.tick() => look(&cx).await?,
         }
     }
 }
 
 /// One look: the edits of one volume in their order, up to the first that has to wait on.
-async fn look(parts: &Parts) -> Result<(), MapError> {
-    let view = parts.map_view();
+async fn look(cx: &Context) -> Result<(), MapError> {
+    let view = cx.map_view();
     let mut waits = BTreeSet::new();
     for (number, edit) in view.pending().filter(|(_, edit)| edit.refused.is_none()) {
-        let Some(volume) = volume_of(parts, &edit.amendment) else {
-            parts.map.refuse_pending(number, "the record is gone".to_owned())?;
+        let Some(volume) = volume_of(cx, &edit.amendment) else {
+            cx.map.refuse_pending(number, "the record is gone".to_owned())?;
             continue;
         };
         if waits.contains(&volume) {
             continue;
         }
-        match send(parts, volume, &edit.amendment).await {
-            Ok(()) => made(parts, number, edit)?,
+        match send(cx, volume, &edit.amendment).await {
+            Ok(()) => made(cx, number, edit)?,
             Err(NotMade::Later(_)) => drop(waits.insert(volume)),
             Err(NotMade::Refused(why)) => {
                 tracing::warn!(number, why, "a waiting edit was refused by the volume's master");
-                unless_replaced(parts.map.refuse_pending(number, why))?;
+                unless_replaced(cx.map.refuse_pending(number, why))?;
             }
         }
     }
     Ok(())
 }
 
-fn made(parts: &Parts, number: u64, edit: &Pending) -> Result<(), MapError> {
+fn made(cx: &Context, number: u64, edit: &Pending) -> Result<(), MapError> {
     tracing::info!(number, record = %edit.amendment.key(), "a waiting edit was made");
     if edit.amendment.deletes()
         && let Some(service) = service_of(&edit.amendment)
     {
         // The routes went with the service when its removal was asked for.
-        let view = parts.map_view();
+        let view = cx.map_view();
         let routes = view.routes().filter(|route| route.spec.service == service);
         let edits: Vec<Edit> = routes.map(|r| Edit::DeleteRoute(r.spec.key.clone())).collect();
         if !edits.is_empty() {
-            parts.map.edit(edits)?;
+            cx.map.edit(edits)?;
         }
     }
-    unless_replaced(parts.map.remove_pending(number))?;
-    parts.wake.for_all();
+    unless_replaced(cx.map.remove_pending(number))?;
+    cx.wake.for_all();
     Ok(())
 }
 
@@ -174,17 +174,17 @@ fn unless_replaced(done: Result<(), MapError>) -> Result<(), MapError> {
     }
 }
 
-async fn send(parts: &Parts, volume: VolumeId, amendment: &Amendment) -> Result<(), NotMade> {
-    match place_of(parts, volume) {
-        Place::Here => make(parts, amendment.clone()),
+async fn send(cx: &Context, volume: VolumeId, amendment: &Amendment) -> Result<(), NotMade> {
+    match place_of(cx, volume) {
+        Place::Here => make(cx, amendment.clone()),
         Place::Nowhere(why) => Err(NotMade::Later(why)),
-        Place::There(master) if !parts.lives(master) => {
-            let why = format!("its master {} does not answer", parts.name_of(master));
+        Place::There(master) if !cx.is_live(master) => {
+            let why = format!("its master {} does not answer", cx.name_of(master));
             Err(NotMade::Later(why))
         }
         Place::There(master) => {
             let request = Request::Amend(amendment.clone());
-            match ask(parts, master, &request, EDIT_DEADLINE).await {
+            match call_peer(cx, master, &request, EDIT_DEADLINE).await {
                 Ok(Reply::Done) => Ok(()),
                 Ok(Reply::Outdated { why }) => Err(NotMade::Refused(why)),
                 Ok(other) => Err(NotMade::Later(format!("an answer without sense: {other:?}"))),
@@ -194,36 +194,36 @@ async fn send(parts: &Parts, volume: VolumeId, amendment: &Amendment) -> Result<
     }
 }
 
-fn place_of(parts: &Parts, volume: VolumeId) -> Place {
-    if parts.holds(volume).is_some() {
+fn place_of(cx: &Context, volume: VolumeId) -> Place {
+    if cx.holds(volume).is_some() {
         return Place::Here;
     }
-    match master_of(parts, volume) {
-        Some(master) if master != parts.me => Place::There(master),
-        Some(_) => Place::Nowhere(format!("{} has no lease of it at the moment", parts.name)),
+    match master_of(cx, volume) {
+        Some(master) if master != cx.me => Place::There(master),
+        Some(_) => Place::Nowhere(format!("{} has no lease of it at the moment", cx.name)),
         None => Place::Nowhere("no master of it is known".to_owned()),
     }
 }
 
 /// The master that an edit of the volume waits for: the newest known, else who was to be first.
-pub(crate) fn master_of(parts: &Parts, volume: VolumeId) -> Option<StoreId> {
-    let known = parts.masters.of(volume).map(|(_, store)| store);
+pub(crate) fn master_of(cx: &Context, volume: VolumeId) -> Option<StoreId> {
+    let known = cx.masters.of(volume).map(|(_, store)| store);
     known
-        .or_else(|| parts.placement(volume).map(|placement| placement.holder))
-        .or_else(|| parts.map_view().volume(&volume).map(|v| v.spec.birth.master))
+        .or_else(|| cx.placement(volume).map(|placement| placement.holder))
+        .or_else(|| cx.map_view().volume(&volume).map(|v| v.spec.birth.master))
 }
 
-fn make(parts: &Parts, mut amendment: Amendment) -> Result<(), NotMade> {
+fn make(cx: &Context, mut amendment: Amendment) -> Result<(), NotMade> {
     let is_trashed = |volume: VolumeSpec| {
-        parts.map_view().volume(&volume.id).and_then(|listed| listed.spec.policy.trash)
+        cx.map_view().volume(&volume.id).and_then(|listed| listed.spec.policy.trash)
     };
     let trashed = amendment.wanted::<VolumeSpec>().and_then(is_trashed);
-    if let Some(later) = trashed_now(&amendment, trashed, parts.clock.wall()) {
+    if let Some(later) = trashed_now(&amendment, trashed, cx.clock.wall()) {
         amendment = later;
     }
     if let Some(volume) = amendment.wanted::<VolumeSpec>() {
         let is_trashed = volume.policy.trash.is_some();
-        if is_trashed && let Some(service) = parts.service_of(volume.id) {
+        if is_trashed && let Some(service) = cx.service_of(volume.id) {
             return Err(NotMade::Refused(format!("service {} uses {}", service.name, volume.name)));
         }
         // Nobody ends Docker's containers when another node takes their volume over.
@@ -231,14 +231,14 @@ fn make(parts: &Parts, mut amendment: Amendment) -> Result<(), NotMade> {
         let failover = volume.policy.failover;
         let fails_over = failover != Failover::Manual && seen != Some(failover);
         if (is_trashed || fails_over)
-            && let Err(used) = parts.plugin.unused(&parts.name, &volume)
+            && let Err(used) = cx.docker_volumes.unused(&cx.name, &volume)
         {
             return Err(NotMade::Refused(format!("{}; {}", used.message, used.hint)));
         }
     }
-    match parts.map.edit([Edit::Amend(amendment)]) {
+    match cx.map.edit([Edit::Amend(amendment)]) {
         Ok(()) => {
-            parts.wake.for_all();
+            cx.wake.for_all();
             Ok(())
         }
         Err(error @ (MapError::ClockBehind { .. } | MapError::NoRoom { .. })) => {
@@ -264,12 +264,12 @@ fn trashed_now(amendment: &Amendment, trashed: Option<Trash>, now: WallTime) -> 
 }
 
 /// The volume whose master decides on this edit, if the record is known.
-pub(crate) fn volume_of(parts: &Parts, amendment: &Amendment) -> Option<VolumeId> {
+pub(crate) fn volume_of(cx: &Context, amendment: &Amendment) -> Option<VolumeId> {
     match amendment.key().kind() {
         Kind::VOLUME => VolumeSpec::id_of(amendment.key()),
         Kind::SERVICE => {
             let service = service_of(amendment)?;
-            parts.map_view().service(&service)?.spec.volume_id()
+            cx.map_view().service(&service)?.spec.volume_id()
         }
         _ => None,
     }

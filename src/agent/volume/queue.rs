@@ -33,7 +33,7 @@ pub(crate) struct Due {
 
 /// The volumes to look at, and when.
 #[derive(Debug, Default)]
-pub(crate) struct Agenda {
+pub(crate) struct WorkQueue {
     known: Vec<VolumeId>,
     soon: BTreeSet<VolumeId>,
     later: BTreeSet<(BootTime, VolumeId)>,
@@ -42,7 +42,7 @@ pub(crate) struct Agenda {
     began: BootTime,
 }
 
-impl Agenda {
+impl WorkQueue {
     /// These volumes are there.
     pub(crate) fn know(&mut self, volumes: Vec<VolumeId>) {
         self.known = volumes;
@@ -112,48 +112,48 @@ mod tests {
         BootTime::from_millis(secs * 1_000)
     }
 
-    fn due(agenda: &mut Agenda, secs: u64) -> (Vec<u8>, bool) {
-        let due = agenda.due(at(secs));
+    fn due(queue: &mut WorkQueue, secs: u64) -> (Vec<u8>, bool) {
+        let due = queue.due(at(secs));
         (due.volumes.iter().map(|v| v.as_bytes()[15]).collect(), due.concerned)
     }
 
     #[test]
     fn what_is_at_rest_is_looked_at_when_something_concerns_it() {
-        let mut agenda = Agenda { began: at(1), ..Agenda::default() };
-        agenda.know(vec![volume(1), volume(2), volume(3)]);
-        assert_eq!(due(&mut agenda, 1), (vec![], false));
-        agenda.concern(volume(2));
-        assert_eq!(due(&mut agenda, 1), (vec![2], true));
-        agenda.looked(volume(2), Next::Soon);
-        assert_eq!(due(&mut agenda, 1), (vec![2], true), "it is not at rest");
-        agenda.looked(volume(2), Next::At(at(4)));
-        assert_eq!(due(&mut agenda, 3), (vec![], false));
-        assert_eq!(due(&mut agenda, 4), (vec![2], true));
-        agenda.looked(volume(2), Next::Event);
-        assert_eq!(due(&mut agenda, 5), (vec![], false));
-        agenda.concern_all();
-        assert_eq!(due(&mut agenda, 5), (vec![1, 2, 3], true));
+        let mut queue = WorkQueue { began: at(1), ..WorkQueue::default() };
+        queue.know(vec![volume(1), volume(2), volume(3)]);
+        assert_eq!(due(&mut queue, 1), (vec![], false));
+        queue.concern(volume(2));
+        assert_eq!(due(&mut queue, 1), (vec![2], true));
+        queue.looked(volume(2), Next::Soon);
+        assert_eq!(due(&mut queue, 1), (vec![2], true), "it is not at rest");
+        queue.looked(volume(2), Next::At(at(4)));
+        assert_eq!(due(&mut queue, 3), (vec![], false));
+        assert_eq!(due(&mut queue, 4), (vec![2], true));
+        queue.looked(volume(2), Next::Event);
+        assert_eq!(due(&mut queue, 5), (vec![], false));
+        queue.concern_all();
+        assert_eq!(due(&mut queue, 5), (vec![1, 2, 3], true));
     }
 
     #[test]
     fn a_slow_round_comes_to_every_volume_once() {
-        let mut agenda = Agenda::default();
-        agenda.know((0..120).map(volume).collect());
+        let mut queue = WorkQueue::default();
+        queue.know((0..120).map(volume).collect());
         let mut seen = Vec::new();
         for secs in 1..60 {
-            let (volumes, concerned) = due(&mut agenda, secs);
+            let (volumes, concerned) = due(&mut queue, secs);
             assert!(volumes.len() == 2 && !concerned, "{volumes:?}");
             seen.extend(volumes);
         }
-        let (last, concerned) = due(&mut agenda, 60);
+        let (last, concerned) = due(&mut queue, 60);
         assert!(concerned, "the round is over");
         seen.extend(last);
         assert_eq!(seen, (0..120).collect::<Vec<u8>>());
         // A pass that comes late makes up for it, and fewer volumes than before are no trouble.
-        assert_eq!(due(&mut agenda, 90).0.len(), 60);
-        agenda.know(vec![volume(7)]);
-        assert_eq!(due(&mut agenda, 91).0.len(), 0);
-        assert_eq!(due(&mut agenda, 200), (vec![], true));
-        assert_eq!(due(&mut agenda, 300), (vec![7], true));
+        assert_eq!(due(&mut queue, 90).0.len(), 60);
+        queue.know(vec![volume(7)]);
+        assert_eq!(due(&mut queue, 91).0.len(), 0);
+        assert_eq!(due(&mut queue, 200), (vec![], true));
+        assert_eq!(due(&mut queue, 300), (vec![7], true));
     }
 }

@@ -11,9 +11,12 @@ use super::failover::reason_to_campaign;
 
 pub use super::failover::{Distance, foreseen, takeover_rank};
 
+// The name under which this type was first released.
+pub use self::ObservedState as VolumeWorld;
+
 /// Everything that the decision for one volume rests on.
 #[derive(Clone, Debug)]
-pub struct VolumeWorld<'a> {
+pub struct ObservedState<'a> {
     /// This node.
     pub me: StoreId,
     /// Now.
@@ -77,7 +80,7 @@ pub struct Tries {
 }
 
 /// After so many failures to make its copy writable a master gives up: another may do better.
-const MOST_FAILURES: u32 = 3;
+const MAX_FAILURES: u32 = 3;
 
 /// This node's lease on a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -208,13 +211,13 @@ pub enum KillReason {
 /// Decides the next step. The order of the rules is the order of their urgency: what may not run
 /// is killed before anything is started.
 #[must_use]
-pub fn next_step(world: &VolumeWorld<'_>) -> Step {
-    if world.in_hand {
+pub fn next_step(observed: &ObservedState<'_>) -> Step {
+    if observed.in_hand {
         return Step::Rest;
     }
-    let step = match world.lease {
-        Lease::Held { epoch } => as_master(world, epoch),
-        Lease::None | Lease::Campaigning => as_other(world),
+    let step = match observed.lease {
+        Lease::Held { epoch } => as_master(observed, epoch),
+        Lease::None | Lease::Campaigning => as_other(observed),
     };
     let repeated = matches!(
         step,
@@ -226,104 +229,106 @@ pub fn next_step(world: &VolumeWorld<'_>) -> Step {
             | Step::GiveUp { .. }
             | Step::TakeVote
     );
-    let retry_at = world.tries.retry_at;
-    if repeated && world.now < retry_at { Step::Wait(retry_at) } else { step }
+    let retry_at = observed.tries.retry_at;
+    if repeated && observed.now < retry_at { Step::Wait(retry_at) } else { step }
 }
 
-fn as_master(world: &VolumeWorld<'_>, epoch: Epoch) -> Step {
-    if world.tries.disk_dead && world.others_can {
+fn as_master(observed: &ObservedState<'_>, epoch: Epoch) -> Step {
+    if observed.tries.disk_dead && observed.others_can {
         return Step::GiveUp { epoch };
     }
-    if let Some(instance) = world.instance {
+    if let Some(instance) = observed.instance {
         if instance.epoch != epoch {
             return Step::Kill(KillReason::OldEpoch);
         }
-        if world.service.is_none() || !instance.current {
+        if observed.service.is_none() || !instance.current {
             return Step::Stop;
         }
     }
-    let works = world.copy.promoted == Some(epoch);
-    if !works && world.others_can && world.tries.failures >= MOST_FAILURES {
+    let works = observed.copy.promoted == Some(epoch);
+    if !works && observed.others_can && observed.tries.failures >= MAX_FAILURES {
         return Step::GiveUp { epoch };
     }
-    if let Some(older) = world.copy.promoted.filter(|p| *p < epoch) {
+    if let Some(older) = observed.copy.promoted.filter(|p| *p < epoch) {
         // Another was master in between: what is here and was not replicated is a branch.
-        if world.others_epoch.is_some_and(|others| others > older && others < epoch) {
+        if observed.others_epoch.is_some_and(|others| others > older && others < epoch) {
             return Step::KeepTail { epoch: older };
         }
     }
     if !works {
         return Step::Promote { epoch };
     }
-    if world.service.is_some() && world.instance.is_none() {
+    if observed.service.is_some() && observed.instance.is_none() {
         // An image that is missing here may be there elsewhere; a program that fails does so anywhere.
-        let contained = world.service.is_some_and(|s| s.engine.container().is_some());
-        let stuck = !world.can_run || (contained && world.tries.failures >= MOST_FAILURES);
-        let give_up = stuck && world.others_can;
+        let contained = observed.service.is_some_and(|s| s.engine.container().is_some());
+        let stuck = !observed.can_run || (contained && observed.tries.failures >= MAX_FAILURES);
+        let give_up = stuck && observed.others_can;
         return if give_up { Step::GiveUp { epoch } } else { Step::Start { epoch } };
     }
-    if world.instance.is_some_and(|i| !i.ready) {
+    if observed.instance.is_some_and(|i| !i.ready) {
         return Step::AwaitReady;
     }
     // Announced last, so that no node routes to a service that is not there yet.
-    if !announced(world, epoch) {
+    if !announced(observed, epoch) {
         return Step::Announce { epoch };
     }
-    if world.lone_voter_elsewhere { Step::TakeVote } else { Step::Rest }
+    if observed.lone_voter_elsewhere { Step::TakeVote } else { Step::Rest }
 }
 
-fn announced(world: &VolumeWorld<'_>, epoch: Epoch) -> bool {
-    world.placement.is_some_and(|p| {
+fn announced(observed: &ObservedState<'_>, epoch: Epoch) -> bool {
+    observed.placement.is_some_and(|p| {
         p.epoch == epoch
-            && p.holder == world.me
-            && p.state == self::state_of(world.spec)
-            && world.voters.is_none_or(|voters| *voters == p.voters)
+            && p.holder == observed.me
+            && p.state == self::state_of(observed.spec)
+            && observed.voters.is_none_or(|voters| *voters == p.voters)
     })
 }
 
-fn as_other(world: &VolumeWorld<'_>) -> Step {
-    let mine = world.copy.promoted.or(world.instance.map(|i| i.epoch));
-    let superseded = match (mine, world.others_epoch) {
+fn as_other(observed: &ObservedState<'_>) -> Step {
+    let mine = observed.copy.promoted.or(observed.instance.map(|i| i.epoch));
+    let superseded = match (mine, observed.others_epoch) {
         (Some(mine), Some(others)) => others > mine,
         _ => false,
     };
     if superseded {
-        if world.instance.is_some() {
+        if observed.instance.is_some() {
             return Step::Kill(KillReason::Superseded);
         }
-        if let Some(epoch) = world.copy.promoted {
-            return if world.lease == Lease::Campaigning {
+        if let Some(epoch) = observed.copy.promoted {
+            return if observed.lease == Lease::Campaigning {
                 Step::StandDown
             } else {
                 Step::KeepTail { epoch }
             };
         }
     }
-    match (reason_to_campaign(world), world.lease) {
+    match (reason_to_campaign(observed), observed.lease) {
         (Some(reason), Lease::None) => {
             // Nobody else asks for what was released to this node.
-            let rank = if world.released == Released::ToMe { 0 } else { world.rank };
+            let rank = if observed.released == Released::ToMe { 0 } else { observed.rank };
             Step::Campaign { rank, reason }
         }
         (None, Lease::Campaigning) => Step::StandDown,
         (None, Lease::None) => {
-            unwanted(world).map_or(Step::Rest, |master| Step::Discard { master })
+            unwanted(observed).map_or(Step::Rest, |master| Step::Discard { master })
         }
         _ => Step::Rest,
     }
 }
 
 /// The master of a volume of which a copy is here that its newest placement does not name.
-fn unwanted(world: &VolumeWorld<'_>) -> Option<StoreId> {
-    let placed = world.placement.filter(|p| p.state == PlacementState::Active)?;
+fn unwanted(observed: &ObservedState<'_>) -> Option<StoreId> {
+    let placed = observed.placement.filter(|p| p.state == PlacementState::Active)?;
     // An announcement that is not the newest known says nothing of what is wanted now.
-    let newest = world.others_epoch.is_some_and(|epoch| epoch == placed.epoch);
-    let here = world.copy.has_snapshot && world.copy.promoted.is_none() && world.instance.is_none();
+    let newest = observed.others_epoch.is_some_and(|epoch| epoch == placed.epoch);
+    let here = observed.copy.has_snapshot
+        && observed.copy.promoted.is_none()
+        && observed.instance.is_none();
     (here
         && newest
-        && world.now >= world.tries.discard_at
-        && placed.holder != world.me
-        && !placed.replicas.contains(&world.me))
+        && observed.now >= observed.tries.discard_at
+        && placed.holder != observed.me
+        && !placed.replicas.contains(&observed.me))
     .then_some(placed.holder)
 }
 

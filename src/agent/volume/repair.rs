@@ -10,10 +10,10 @@ use flocker_gossip::model::{Placement, PlacementState, VolumeSpec};
 use flocker_replicate::{ReplicaProgress, VolumeProgress};
 
 use super::announce;
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::nodes::nodes;
-use crate::agent::placement::repair::{Due, Kept, Mend, Mesh};
+use crate::agent::placement::repair::{Due, Kept, Mesh, Repair};
 
 /// Time between two looks at the mesh. Its nodes are gone through for each volume.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -23,10 +23,10 @@ const CHANGE_WITHIN: Duration = Duration::from_secs(2);
 
 /// The mesh as last looked at, and what has been wanted since when.
 #[derive(Debug, Default)]
-pub(crate) struct Mender {
+pub(crate) struct RepairPlanner {
     mesh: Option<Mesh>,
     next: BootTime,
-    wanted: HashMap<VolumeId, (Mend, BootTime)>,
+    wanted: HashMap<VolumeId, (Repair, BootTime)>,
     /// What each volume was as it should be with: as long as all of it is the same, so is the answer.
     good: HashMap<VolumeId, Seen>,
 }
@@ -40,48 +40,48 @@ struct Seen {
     wanted: (u8, u8),
 }
 
-impl Mender {
+impl RepairPlanner {
     /// To be called before volumes are gone through. Says whether the mesh has changed, so that other
     /// things may be wanted of any volume.
-    pub(crate) fn look(&mut self, parts: &Parts) -> bool {
-        let now = parts.now();
+    pub(crate) fn look(&mut self, cx: &Context) -> bool {
+        let now = cx.now();
         if now < self.next {
             return false;
         }
         self.next = now + LOOK_EVERY;
-        self.wanted.retain(|volume, _| parts.holds(*volume).is_some());
-        let mesh = Mesh::new(nodes(parts), parts.replace_after);
+        self.wanted.retain(|volume, _| cx.holds(*volume).is_some());
+        let mesh = Mesh::new(nodes(cx), cx.replace_after);
         let changed = self.mesh.as_ref().is_none_or(|before| before.stamp() != mesh.stamp());
         self.mesh = Some(mesh);
         if changed {
-            self.good.retain(|volume, _| parts.holds(*volume).is_some());
+            self.good.retain(|volume, _| cx.holds(*volume).is_some());
         }
         changed
     }
 
     /// When a change of this volume is due that is wanted and not due yet.
-    pub(crate) fn due_at(&self, parts: &Parts, volume: VolumeId) -> Option<BootTime> {
-        self.wanted.get(&volume).map(|(_, since)| *since + parts.replace_after)
+    pub(crate) fn due_at(&self, cx: &Context, volume: VolumeId) -> Option<BootTime> {
+        self.wanted.get(&volume).map(|(_, since)| *since + cx.replace_after)
     }
 
     /// What is to be changed now about a volume that this node leads and that is at rest.
     pub(crate) fn due(
         &mut self,
-        parts: &Parts,
+        cx: &Context,
         spec: &VolumeSpec,
         placement: Option<&Placement>,
-    ) -> Option<(Epoch, Mend)> {
+    ) -> Option<(Epoch, Repair)> {
         let mesh = self.mesh.as_ref()?;
         let placement = placement.filter(|p| p.state == PlacementState::Active)?;
-        let lease = parts.lease(spec.id)?;
-        let epoch = parts.holds(spec.id).filter(|epoch| *epoch == placement.epoch)?;
+        let lease = cx.lease(spec.id)?;
+        let epoch = cx.holds(spec.id).filter(|epoch| *epoch == placement.epoch)?;
         // One change of voters at a time.
         if lease.config.joint.is_some() || lease.config != placement.voters {
             return None;
         }
         let whole: Vec<StoreId> =
-            parts.replicator.progress().borrow().get(&spec.id).map_or_else(Vec::new, |progress| {
-                let near = |r: &ReplicaProgress| is_near(progress, r, spec, parts.clock.wall());
+            cx.replicator.progress().borrow().get(&spec.id).map_or_else(Vec::new, |progress| {
+                let near = |r: &ReplicaProgress| is_near(progress, r, spec, cx.clock.wall());
                 progress.replicas.iter().filter(|(_, r)| near(r)).map(|(s, _)| *s).collect()
             });
         let seen = Seen {
@@ -93,13 +93,13 @@ impl Mender {
         if self.good.get(&spec.id) == Some(&seen) {
             return None;
         }
-        let progress = parts.replicator.progress();
+        let progress = cx.replicator.progress();
         let newest = progress.borrow().get(&spec.id).and_then(|progress| progress.newest.clone());
         let bytes = newest.map_or(0, |newest| newest.bytes);
-        let service = parts.service_of(spec.id);
+        let service = cx.service_of(spec.id);
         let contained = service.is_some_and(|service| service.engine.container().is_some());
         let found = mesh.mend(&Kept {
-            master: parts.me,
+            master: cx.me,
             policy: &spec.policy,
             replicas: &placement.replicas,
             whole: &whole,
@@ -107,7 +107,7 @@ impl Mender {
             contained,
             bytes,
         });
-        let now = parts.now();
+        let now = cx.now();
         match found {
             None => {
                 self.wanted.remove(&spec.id);
@@ -118,15 +118,15 @@ impl Mender {
                 }
                 None
             }
-            Some((mend, Due::Now)) => Some((epoch, mend)),
-            Some((mend, Due::Later)) => {
+            Some((change, Due::Now)) => Some((epoch, change)),
+            Some((change, Due::Later)) => {
                 let (known, since) =
-                    self.wanted.entry(spec.id).or_insert_with(|| (mend.clone(), now));
-                if *known != mend {
-                    (*known, *since) = (mend, now);
+                    self.wanted.entry(spec.id).or_insert_with(|| (change.clone(), now));
+                if *known != change {
+                    (*known, *since) = (change, now);
                     return None;
                 }
-                (now.saturating_since(*since) >= parts.replace_after).then_some((epoch, mend))
+                (now.saturating_since(*since) >= cx.replace_after).then_some((epoch, change))
             }
         }
     }
@@ -147,28 +147,28 @@ fn is_near(
 }
 
 /// Makes the change.
-pub(crate) async fn mend(
-    parts: &Arc<Parts>,
+pub(crate) async fn apply(
+    cx: &Arc<Context>,
     volume: &VolumeSpec,
     epoch: Epoch,
-    mend: Mend,
+    change: Repair,
 ) -> Result<(), StepError> {
     let names = |stores: &[StoreId]| {
-        let names: Vec<_> = stores.iter().map(|s| parts.name_of(*s).to_string()).collect();
+        let names: Vec<_> = stores.iter().map(|s| cx.name_of(*s).to_string()).collect();
         names.join(", ")
     };
-    match mend {
-        Mend::Replicas(replicas) => {
+    match change {
+        Repair::Replicas(replicas) => {
             let text = format!("the copies of {} are now on {}", volume.name, names(&replicas));
-            announce::place(parts, volume, epoch, move |_| replicas).await?;
+            announce::publish_placement(cx, volume, epoch, move |_| replicas).await?;
             tracing::info!(volume = %volume.name, "{text}");
-            parts.events.add(parts.clock.wall(), "copies.changed", volume.name.as_str(), text);
+            cx.events.add(cx.clock.wall(), "copies.changed", volume.name.as_str(), text);
             Ok(())
         }
-        Mend::Voters(voters) => {
+        Repair::Voters(voters) => {
             tracing::info!(volume = %volume.name, voters = names(&voters), "changing the voters");
             // The new ones are announced by the loop, and told among the events by the lease.
-            let change = parts.leases.change_voters(volume.id, voters);
+            let change = cx.leases.change_voters(volume.id, voters);
             match tokio::time::timeout(CHANGE_WITHIN, change).await {
                 Ok(changed) => changed.map(drop).map_err(Into::into),
                 // It goes on by itself, and the volume is not to wait for it.

@@ -11,9 +11,9 @@ use flocker_gossip::model::{Keeping, VolumeSpec};
 use flocker_replicate::{Destroy, Guid, SnapshotInfo};
 
 use crate::agent::catalog::inventory;
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
-use crate::agent::context::rpc_client::ask;
+use crate::agent::context::rpc_client::call_peer;
 use crate::agent::rpc::{Reply, Request};
 
 /// Time for a master to say which snapshots it has.
@@ -70,44 +70,45 @@ pub(crate) enum Why {
 /// Gives the room of a copy back that is no longer wanted here, if others have all of it. The caller has
 /// the volume alone, so that it is not made writable meanwhile.
 pub(crate) async fn discard(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     volume: &VolumeSpec,
     master: StoreId,
     why: Why,
 ) -> Result<(), StepError> {
     let id = volume.id;
-    let now = parts.replicator.proven_time().ok_or(StepError::TimeUnproven)?;
+    let now = cx.replicator.proven_time().ok_or(StepError::TimeUnproven)?;
     let kept = |error: &dyn std::fmt::Display| StepError::Kept(error.to_string());
-    let masters = inventory::snapshots(parts, master, id).await.map_err(|e| kept(&e))?;
+    let masters = inventory::snapshots(cx, master, id).await.map_err(|e| kept(&e))?;
     // Only who leads the volume answers this.
-    let mut held = match ask(parts, master, &Request::Snapshots { volume: id }, ASK_WITHIN).await {
+    let mut held = match call_peer(cx, master, &Request::Snapshots { volume: id }, ASK_WITHIN).await
+    {
         Ok(Reply::Snapshots(guids)) => guids,
         Ok(other) => return Err(StepError::Kept(format!("{other:?}"))),
         Err(error) => return Err(kept(&error)),
     };
-    let backend = Arc::clone(&parts.backend);
+    let backend = Arc::clone(&cx.backend);
     let line = tokio::task::spawn_blocking(move || backend.list(id)).await??;
-    if parts.promoted.epoch(id).is_some() || parts.holds(id).is_some() {
-        return Err(StepError::Kept(format!("{} leads it, or did and wrote to it", parts.name)));
+    if cx.promoted.epoch(id).is_some() || cx.holds(id).is_some() {
+        return Err(StepError::Kept(format!("{} leads it, or did and wrote to it", cx.name)));
     }
-    if parts.replicator.is_read(id) {
+    if cx.replicator.is_read(id) {
         return Err(StepError::Kept("someone reads one of its snapshots".to_owned()));
     }
     let newest = line.last().filter(|newest| {
         held.contains(&newest.guid)
-            || parts.checks.archives.of(id) == Some(newest.guid)
+            || cx.verification.archives.of(id) == Some(newest.guid)
             || is_followed(newest, &masters)
     });
     if let Some(newest) = newest {
         held.push(newest.guid);
         let mut elsewhere: BTreeSet<WallTime> = masters.iter().map(|it| it.taken_at).collect();
-        let placement = parts.placement(id);
+        let placement = cx.placement(id);
         let copies = placement.iter().flat_map(|placement| &placement.replicas).copied();
-        for copy in copies.filter(|it| *it != master && *it != parts.me && parts.lives(*it)) {
+        for copy in copies.filter(|it| *it != master && *it != cx.me && cx.is_live(*it)) {
             if alone(&line, &elsewhere, &volume.policy.keep, now).is_none() {
                 break;
             }
-            match inventory::snapshots(parts, copy, id).await {
+            match inventory::snapshots(cx, copy, id).await {
                 Ok(theirs) => elsewhere.extend(theirs.iter().map(|it| it.taken_at)),
                 Err(error) => {
                     tracing::debug!(copy = %copy.short(), %error, "does not say what it holds");
@@ -116,37 +117,37 @@ pub(crate) async fn discard(
         }
         if let Some(first) = alone(&line, &elsewhere, &volume.policy.keep, now) {
             return Err(match why {
-                Why::Unwanted => archive(parts, volume, newest.guid, first).await,
+                Why::Unwanted => archive(cx, volume, newest.guid, first).await,
                 Why::Damaged => StepError::Kept(format!("no other has one like {}", first.head)),
             });
         }
     }
-    let (backend, mode) = (Arc::clone(&parts.backend), Destroy::OnlyIfHeldElsewhere(held));
+    let (backend, mode) = (Arc::clone(&cx.backend), Destroy::OnlyIfHeldElsewhere(held));
     let destroyed = tokio::task::spawn_blocking(move || backend.destroy(id, &mode)).await?;
     destroyed.map_err(|error| kept(&error))?;
     let text = format!(
         "the copy of {} on {} is discarded: {} and others hold all of it",
         volume.name,
-        parts.name,
-        parts.name_of(master)
+        cx.name,
+        cx.name_of(master)
     );
     tracing::info!(volume = %volume.name, "{text}");
-    parts.events.add(parts.clock.wall(), "copy.discarded", volume.name.as_str(), text);
-    forget(parts, volume).await
+    cx.events.add(cx.clock.wall(), "copy.discarded", volume.name.as_str(), text);
+    forget(cx, volume).await
 }
 
 /// Forgets what was known of a copy that is gone.
-async fn forget(parts: &Arc<Parts>, volume: &VolumeSpec) -> Result<(), StepError> {
+async fn forget(cx: &Arc<Context>, volume: &VolumeSpec) -> Result<(), StepError> {
     let id = volume.id;
-    parts.replicator.refresh(id).await?;
+    cx.replicator.refresh(id).await?;
     // It must not stand for election with what it had.
-    parts.leases.clear_local_head(id);
+    cx.leases.clear_local_head(id);
     // What was thought of it says nothing of one that comes later.
-    let clearing = Arc::clone(parts);
+    let clearing = Arc::clone(cx);
     let forgotten = tokio::task::spawn_blocking(move || {
-        clearing.checks.note(id, None)?;
-        clearing.checks.unmended.note(id, None)?;
-        clearing.checks.archives.note(id, None)
+        clearing.verification.note(id, None)?;
+        clearing.verification.unmended.note(id, None)?;
+        clearing.verification.archives.note(id, None)
     });
     if let Err(error) = forgotten.await? {
         tracing::warn!(volume = %volume.name, %error, "what was thought of its copy is still noted");
@@ -156,26 +157,22 @@ async fn forget(parts: &Arc<Parts>, volume: &VolumeSpec) -> Result<(), StepError
 
 /// Keeps the copy for its past, and says so once.
 async fn archive(
-    parts: &Arc<Parts>,
+    cx: &Arc<Context>,
     volume: &VolumeSpec,
     newest: Guid,
     first: &SnapshotInfo,
 ) -> StepError {
-    let (noting, id) = (Arc::clone(parts), volume.id);
+    let (noting, id) = (Arc::clone(cx), volume.id);
     let noted =
-        tokio::task::spawn_blocking(move || noting.checks.archives.note(id, Some(newest))).await;
+        tokio::task::spawn_blocking(move || noting.verification.archives.note(id, Some(newest)))
+            .await;
     let text = format!(
         "the copy of {} on {} stays for its older snapshots: no other has one like {}",
-        volume.name, parts.name, first.head
+        volume.name, cx.name, first.head
     );
     match noted {
         Ok(Ok(true)) => {
-            parts.events.add(
-                parts.clock.wall(),
-                "copy.archived",
-                volume.name.as_str(),
-                text.clone(),
-            );
+            cx.events.add(cx.clock.wall(), "copy.archived", volume.name.as_str(), text.clone());
         }
         Ok(Ok(false)) => {}
         Ok(Err(error)) => return StepError::Kept(format!("{text}; that is not noted: {error:#}")),

@@ -11,12 +11,12 @@ use flocker_gossip::membership::Liveness;
 use flocker_replicate::{Heads, VolumeProgress};
 
 use super::diff;
-use super::queue::Agenda;
-use crate::agent::context::Parts;
+use super::queue::WorkQueue;
+use crate::agent::context::Context;
 
 /// What the last pass saw.
 #[derive(Debug, Default)]
-pub(crate) struct Noticed {
+pub(crate) struct Triggers {
     map: Arc<MapView>,
     heads: Arc<Heads>,
     progress: Arc<BTreeMap<VolumeId, VolumeProgress>>,
@@ -25,45 +25,43 @@ pub(crate) struct Noticed {
     has_room: bool,
 }
 
-impl Noticed {
+impl Triggers {
     /// Puts what is new since the last call on the agenda. Says whether the map is another: where requests go
     /// follows from more of it than the volumes.
-    pub(crate) fn look(&mut self, parts: &Parts, agenda: &mut Agenda) -> bool {
-        let map = parts.map_view();
+    pub(crate) fn look(&mut self, cx: &Context, queue: &mut WorkQueue) -> bool {
+        let map = cx.map_view();
         let other_map = !Arc::ptr_eq(&map, &self.map);
         if other_map {
-            agenda.know(map.volumes().map(|v| v.spec.id).collect());
+            queue.know(map.volumes().map(|v| v.spec.id).collect());
             match diff::of_maps(&self.map, &map) {
-                Some(volumes) => volumes.into_iter().for_each(|v| agenda.concern(v)),
-                None => agenda.concern_all(),
+                Some(volumes) => volumes.into_iter().for_each(|v| queue.concern(v)),
+                None => queue.concern_all(),
             }
             self.map = map;
         }
-        let heads = parts.replicator.local_heads();
-        let progress = Arc::clone(&parts.replicator.progress().borrow());
+        let heads = cx.replicator.local_heads();
+        let progress = Arc::clone(&cx.replicator.progress().borrow());
         let copied = diff::of_tables(&self.heads, &heads);
         let acked = diff::of_tables(&self.progress, &progress);
         (self.heads, self.progress) = (heads, progress);
-        let running: BTreeSet<_> = locked(&parts.instances)
-            .iter()
-            .map(|i| (i.volume, i.service, i.epoch, i.pid))
-            .collect();
+        let running: BTreeSet<_> =
+            locked(&cx.instances).iter().map(|i| (i.volume, i.service, i.epoch, i.pid)).collect();
         let ended: Vec<_> = self.running.symmetric_difference(&running).map(|r| r.0).collect();
         self.running = running;
-        let woken = parts.wake.take();
-        let leases = parts.leases.take_changed();
+        let woken = cx.wake.take();
+        let leases = cx.leases.take_changed();
         for volume in
             copied.into_iter().chain(acked).chain(ended).chain(woken.volumes).chain(leases)
         {
-            agenda.concern(volume);
+            queue.concern(volume);
         }
-        let (live, has_room) = (live(parts), parts.map.has_room());
+        let (live, has_room) = (live(cx), cx.map.has_room());
         if woken.all || live != self.live || has_room != self.has_room {
-            agenda.concern_all();
+            queue.concern_all();
         }
         for (store, docker) in live.difference(&self.live) {
             if !self.live.contains(&(*store, !docker)) {
-                parts.replicator.returned(*store);
+                cx.replicator.returned(*store);
             }
         }
         (self.live, self.has_room) = (live, has_room);
@@ -77,9 +75,9 @@ impl Noticed {
 }
 
 /// The nodes that live, and whether each can run containers.
-fn live(parts: &Parts) -> BTreeSet<(StoreId, bool)> {
-    let members = parts.members.borrow();
+fn live(cx: &Context) -> BTreeSet<(StoreId, bool)> {
+    let members = cx.members.borrow();
     let live = members.nodes.iter().filter(|(_, m)| m.liveness == Liveness::Live);
     let told = live.map(|(store, member)| (*store, member.facts.docker));
-    told.chain([(parts.me, parts.containers.answers())]).collect()
+    told.chain([(cx.me, cx.docker.answers())]).collect()
 }

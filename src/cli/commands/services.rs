@@ -38,7 +38,7 @@ const ANSWER: Duration = Duration::from_secs(15);
 /// Time for a service to stop or start. The agent gives up sooner.
 const SETTLING: Duration = Duration::from_secs(3600);
 /// The longest line of a log that is one document.
-const MOST_LINE: usize = 64 * 1024;
+const MAX_LINE: usize = 64 * 1024;
 
 pub(in crate::cli) async fn deploy(context: &Context, args: &Deploy) -> Result<(), Ended> {
     let loaded = match &args.places {
@@ -275,7 +275,7 @@ impl Printer {
             if *byte != b'\n' {
                 self.line.push(*byte);
             }
-            if *byte == b'\n' || self.line.len() >= MOST_LINE {
+            if *byte == b'\n' || self.line.len() >= MAX_LINE {
                 self.document()?;
             }
         }

@@ -12,9 +12,9 @@ use serde::Deserialize;
 /// Archives are made of these.
 const BLOCK: usize = 512;
 /// The longest list of layers.
-const MOST_LIST: u64 = 1 << 20;
+const MAX_LIST: u64 = 1 << 20;
 /// Larger files have their length elsewhere than in their header.
-pub(crate) const MOST_FILE: u64 = 8 << 30;
+pub(crate) const MAX_FILE: u64 = 8 << 30;
 
 /// The file at the archive's end that names its layers.
 const LIST: &str = "manifest.json";
@@ -41,7 +41,7 @@ pub(crate) async fn first(
     {
         let mut only_list = Filter::new(|file: &File<'_>| {
             has_links |= file.is_link;
-            file.name == LIST && file.bytes <= MOST_LIST
+            file.name == LIST && file.bytes <= MAX_LIST
         });
         while let Some(piece) = archive.next().await {
             list.extend(only_list.pass(&piece?)?);
@@ -112,7 +112,7 @@ fn file(header: &[u8]) -> io::Result<File<'_>> {
     };
     let length = text(124..136)?;
     let bytes = if length.is_empty() { Ok(0) } else { u64::from_str_radix(length, 8) };
-    let bytes = bytes.ok().filter(|bytes| *bytes <= MOST_FILE);
+    let bytes = bytes.ok().filter(|bytes| *bytes <= MAX_FILE);
     let bytes = bytes.ok_or_else(|| io::Error::other("a file of the image has no length"))?;
     Ok(File { name: text(0..100)?, bytes, is_link: matches!(header[156], b'1' | b'2') })
 }

@@ -36,7 +36,7 @@ fn an_image_is_whole_only_with_its_last_piece() {
 
 #[test]
 fn a_piece_is_refused_by_its_length() {
-    let claimed = u32::try_from(MOST_PIECE + 1).expect("a length").to_le_bytes();
+    let claimed = u32::try_from(MAX_PIECE + 1).expect("a length").to_le_bytes();
     let error = received(claimed.to_vec()).expect_err("too long").to_string();
     assert!(error.contains("are allowed"), "{error}");
 }
@@ -46,7 +46,7 @@ fn a_piece_is_refused_by_its_length() {
 fn the_first_piece_is_waited_for_longer_than_the_next() {
     let waited = |first: bool| {
         run(async {
-            let (from, mut to) = tokio::io::duplex(MOST_WORDS);
+            let (from, mut to) = tokio::io::duplex(MAX_MESSAGE_BYTES);
             if !first {
                 frame::write_frame(&mut to, b"one").await.expect("writes");
             }
@@ -84,7 +84,7 @@ impl Transport for Nobody {
 
 #[test]
 fn an_image_comes_once_until_it_is_gone() {
-    let images = Images::new(Path::new("/nowhere"), Arc::new(Nobody));
+    let images = ImageStore::new(Path::new("/nowhere"), Arc::new(Nobody));
     let noted = [true, true, false, true].map(|is_here| images.note("postgres:17", is_here));
     assert_eq!(noted, [true, false, false, true]);
 }
@@ -92,9 +92,9 @@ fn an_image_comes_once_until_it_is_gone() {
 /// Nothing is asked of Docker for it: there is none.
 #[test]
 fn a_question_that_makes_no_sense_is_answered_at_once() {
-    let images = Images::new(Path::new("/nowhere"), Arc::new(Nobody));
+    let images = ImageStore::new(Path::new("/nowhere"), Arc::new(Nobody));
     run(async {
-        let (mut asker, mut asked) = tokio::io::duplex(MOST_WORDS);
+        let (mut asker, mut asked) = tokio::io::duplex(MAX_MESSAGE_BYTES);
         let wanted = Wanted { image: "../info".to_owned(), architecture: "amd64".to_owned() };
         write(&mut asker, &wanted).await.expect("asks");
         images.serve(&mut asked).await.expect("answers");

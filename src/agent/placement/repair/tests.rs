@@ -42,7 +42,7 @@ fn mend(
     replicas: &[u8],
     whole: &[u8],
     voters: &[u8],
-) -> Option<(Mend, Due)> {
+) -> Option<(Repair, Due)> {
     let policy =
         VolumePolicy { local_replicas: local, remote_replicas: remote, ..VolumePolicy::default() };
     let (replicas, whole, voters) = (stores(replicas), stores(whole), stores(voters));
@@ -57,12 +57,12 @@ fn mend(
     })
 }
 
-fn copies(list: &[u8], due: Due) -> Option<(Mend, Due)> {
-    Some((Mend::Replicas(stores(list)), due))
+fn copies(list: &[u8], due: Due) -> Option<(Repair, Due)> {
+    Some((Repair::Replicas(stores(list)), due))
 }
 
-fn votes(list: &[u8], due: Due) -> Option<(Mend, Due)> {
-    Some((Mend::Voters(stores(list).into_iter().collect()), due))
+fn votes(list: &[u8], due: Due) -> Option<(Repair, Due)> {
+    Some((Repair::Voters(stores(list).into_iter().collect()), due))
 }
 
 #[test]
@@ -261,7 +261,7 @@ proptest! {
             let kept = Kept { master: store(1), policy: &policy, replicas: &replicas, whole: &whole, voters: &voters, contained: false, bytes: 0 };
             match mesh.mend(&kept) {
                 None => break,
-                Some((Mend::Replicas(next), _)) => {
+                Some((Repair::Replicas(next), _)) => {
                     prop_assert_eq!(next[0], store(1));
                     // No copy is given up that is whole, live and wanted.
                     let live = |list: &[StoreId]| list.iter().filter(|s| mesh.lives(**s)).count();
@@ -269,7 +269,7 @@ proptest! {
                     prop_assert!(live(&next) >= live(&replicas).min(wanted.min(live(&next))));
                     replicas = next;
                 }
-                Some((Mend::Voters(next), _)) => {
+                Some((Repair::Voters(next), _)) => {
                     prop_assert!(next.contains(&store(1)) && next.len() % 2 == 1);
                     voters = next.to_vec();
                 }

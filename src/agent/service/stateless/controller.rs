@@ -21,12 +21,12 @@ use tokio_util::sync::CancellationToken;
 use super::backoff::Retry;
 use super::executor;
 use super::reconcile::{self, Act};
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
-use crate::agent::context::rpc_client::ask;
+use crate::agent::context::rpc_client::call_peer;
 use crate::agent::placement::instances::{self, Site};
-use crate::agent::rpc::{Reply, Request, Word};
-use crate::agent::state::stateless::Own;
+use crate::agent::rpc::{Reply, Request, StatelessReport};
+use crate::agent::state::stateless::LocalInstance;
 use crate::agent::state::{self, readiness};
 use crate::engine::Exit;
 use crate::supervisor::Supervisor;
@@ -36,15 +36,15 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The same while there is nothing.
 const REST: Duration = Duration::from_secs(30);
 /// For so long a node that has just come may still have to say what it runs.
-const WORD_WITHIN: Duration = Duration::from_secs(3);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for a peer to answer.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
 /// Peers that are told at the same time.
-const MOST_TOLD: usize = 64;
+const MAX_TOLD: usize = 64;
 /// Instances that are started and stopped at the same time.
-const MOST_STEPS: usize = 16;
+const MAX_STEPS: usize = 16;
 /// After so many failures in a row others are to run the service.
-const MOST_FAILURES: u32 = 3;
+const MAX_FAILURES: u32 = 3;
 /// They are for so long.
 const UNABLE_FOR: Duration = Duration::from_secs(60);
 /// An image that does not come in this time is such a failure.
@@ -55,15 +55,15 @@ const HOPELESS_AFTER: Duration = Duration::from_secs(60);
 const STABLE: Duration = Duration::from_secs(10);
 
 /// Starts the loop.
-pub(crate) fn spawn(supervisor: &Supervisor, parts: &Arc<Parts>) {
-    let parts = Arc::clone(parts);
-    supervisor.spawn("instances", move |stop| run(Arc::clone(&parts), stop));
+pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
+    let cx = Arc::clone(cx);
+    supervisor.spawn("instances", move |stop| run(Arc::clone(&cx), stop));
 }
 
-struct Loop {
-    parts: Arc<Parts>,
+struct Controller {
+    cx: Arc<Context>,
     steps: JoinSet<(ServiceId, ServiceId, Result<(), StepError>)>,
-    telling: JoinSet<(StoreId, u64, Option<Word>)>,
+    telling: JoinSet<(StoreId, u64, Option<StatelessReport>)>,
     asked: BTreeSet<StoreId>,
     watches: JoinSet<ServiceId>,
     watched: BTreeSet<ServiceId>,
@@ -88,11 +88,11 @@ struct Target {
     counts: Arc<BTreeMap<StoreId, u16>>,
 }
 
-async fn run(parts: Arc<Parts>, stop: CancellationToken) -> anyhow::Result<()> {
-    let (mut map, mut members) = (parts.map.watch(), parts.members.clone());
-    let mut exits = parts.engine.exits();
-    let mut state = Loop {
-        parts: Arc::clone(&parts),
+async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
+    let (mut map, mut members) = (cx.map.watch(), cx.members.clone());
+    let mut exits = cx.engine.exits();
+    let mut state = Controller {
+        cx: Arc::clone(&cx),
         steps: JoinSet::new(),
         telling: JoinSet::new(),
         asked: BTreeSet::new(),
@@ -107,12 +107,12 @@ async fn run(parts: Arc<Parts>, stop: CancellationToken) -> anyhow::Result<()> {
         shown: HashMap::new(),
     };
     // What an earlier run of this loop had begun is found again among what runs.
-    locked(&parts.spread.state).own.clear();
+    locked(&cx.stateless.state).own.clear();
     loop {
         let pause = state.look().await;
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            () = parts.spread.woken.notified() => {}
+            () = cx.stateless.woken.notified() => {}
             changed = map.changed() => changed?,
             changed = members.changed() => changed.context("membership is gone")?,
             Some(done) = state.steps.join_next() => state.finished(done?),
@@ -124,19 +124,19 @@ async fn run(parts: Arc<Parts>, stop: CancellationToken) -> anyhow::Result<()> {
     }
 }
 
-impl Loop {
+impl Controller {
     /// Looks, and starts what is to be done. Answers when to look again.
     async fn look(&mut self) -> Duration {
-        let (parts, now) = (Arc::clone(&self.parts), self.parts.now());
+        let (cx, now) = (Arc::clone(&self.cx), self.cx.now());
         let running: Vec<_> =
-            parts.engine.instances().await.into_iter().filter(|i| i.one_of.is_some()).collect();
-        parts.spread.runs(&running, now);
+            cx.engine.instances().await.into_iter().filter(|i| i.one_of.is_some()).collect();
+        cx.stateless.runs(&running, now);
         for id in running.iter().map(|instance| instance.service) {
             if self.watched.insert(id) {
-                self.watches.spawn(executor::watch(Arc::clone(&parts), id));
+                self.watches.spawn(executor::watch(Arc::clone(&cx), id));
             }
         }
-        let view = parts.map_view();
+        let view = cx.map_view();
         let many = view.services().filter(|s| s.spec.volume.is_none()).cloned().collect::<Vec<_>>();
         let settled = self.place(&view);
         self.targets.retain(|id, _| view.service(id).is_some());
@@ -149,7 +149,7 @@ impl Loop {
                 continue;
             }
             let target = self.target(service);
-            if target.1.contains_key(&parts.me) {
+            if target.1.contains_key(&cx.me) {
                 wanted.insert(service.spec.id);
             }
             let here = own.get(&service.spec.id).map_or(&[][..], Vec::as_slice);
@@ -159,16 +159,16 @@ impl Loop {
             left.iter().for_each(|(id, _)| self.stop(*service, *id));
         }
         {
-            let mut state = locked(&parts.spread.state);
+            let mut state = locked(&cx.stateless.state);
             state.wanted = wanted;
             state.unable = self.unable.keys().copied().collect();
             state.begun = true;
         }
         self.tell(&view);
-        let places = parts.spread.places(|store| parts.incarnation_of(store));
+        let places = cx.stateless.places(|store| cx.incarnation_of(store));
         if places != self.shown {
             self.shown = places;
-            parts.refresh_routes();
+            cx.refresh_routes();
         }
         let at_rest = many.is_empty() && own.is_empty() && settled && self.silent.is_empty();
         if at_rest { REST } else { LOOK_EVERY }
@@ -176,41 +176,41 @@ impl Loop {
 
     /// Finds out which nodes take instances. Says whether all that live have said what they run, or had the time.
     fn place(&mut self, view: &MapView) -> bool {
-        let (parts, now) = (&self.parts, self.parts.now());
+        let (cx, now) = (&self.cx, self.cx.now());
         self.unable.retain(|_, until| now < *until);
-        let witness = view.node(&parts.me).is_some_and(|node| node.spec.witness);
-        let leaves = parts.leaving.load(Ordering::Relaxed) || parts.removed.is_set();
-        let members = parts.members.borrow().clone();
-        let mut state = locked(&parts.spread.state);
+        let witness = view.node(&cx.me).is_some_and(|node| node.spec.witness);
+        let leaves = cx.shutting_down.load(Ordering::Relaxed) || cx.removed.is_set();
+        let members = cx.members.borrow().clone();
+        let mut state = locked(&cx.stateless.state);
         state.takes = !witness && !leaves;
         let mut sites = Vec::new();
         if state.takes {
             sites.push(Site {
-                store: parts.me,
-                region: parts.region.clone(),
-                zone: parts.zone.clone(),
-                docker: parts.containers.answers(),
+                store: cx.me,
+                region: cx.region.clone(),
+                zone: cx.zone.clone(),
+                docker: cx.docker.answers(),
                 unable: self.unable.keys().copied().collect::<BTreeSet<_>>().into_iter().collect(),
             });
         }
         let mut all_spoke = true;
-        let mut heard = BTreeSet::from([parts.me]);
-        for (store, member) in members.nodes.iter().filter(|(store, _)| **store != parts.me) {
+        let mut heard = BTreeSet::from([cx.me]);
+        for (store, member) in members.nodes.iter().filter(|(store, _)| **store != cx.me) {
             if member.liveness != Liveness::Live {
                 continue;
             }
-            let word = state.words.get(store);
-            match word.filter(|word| Incarnation(word.number.0) == member.incarnation) {
-                None => all_spoke &= now.saturating_since(member.since) >= WORD_WITHIN,
-                Some(word) => {
+            let report = state.peer_reports.get(store);
+            match report.filter(|report| Incarnation(report.number.0) == member.incarnation) {
+                None => all_spoke &= now.saturating_since(member.since) >= REPORT_TIMEOUT,
+                Some(report) => {
                     heard.insert(*store);
                     let facts = &member.facts;
-                    sites.extend(word.takes.then(|| Site {
+                    sites.extend(report.takes.then(|| Site {
                         store: *store,
                         region: facts.region.clone(),
                         zone: facts.zone.clone(),
                         docker: facts.docker,
-                        unable: word.unable.clone(),
+                        unable: report.unable.clone(),
                     }));
                 }
             }
@@ -222,14 +222,14 @@ impl Loop {
         }
         let mut nodes = view.nodes().filter(|node| !node.spec.removed).map(|node| node.spec.store);
         let has_others = view.nodes().count() > 1;
-        let began = now.saturating_since(parts.started) >= WORD_WITHIN;
+        let began = now.saturating_since(cx.started) >= REPORT_TIMEOUT;
         all_spoke && (began || (has_others && nodes.all(|node| heard.contains(&node))))
     }
 
     /// The definition of a service, and how many instances each node is to run.
     fn target(&mut self, service: &Arc<Listed<ServiceSpec>>) -> (u64, Arc<BTreeMap<StoreId, u16>>) {
         let spec = &service.spec;
-        let view = self.parts.map_view();
+        let view = self.cx.map_view();
         let secrets = readiness::revision(&view, spec);
         let known = self.targets.get(&spec.id);
         let is_same = |it: &&Target| Arc::ptr_eq(&it.of, service) && it.secrets == secrets;
@@ -251,9 +251,9 @@ impl Loop {
     }
 
     /// The instances here that are not ending, by service.
-    fn own(&self) -> HashMap<ServiceId, Vec<(ServiceId, Own)>> {
-        let mut all: HashMap<ServiceId, Vec<(ServiceId, Own)>> = HashMap::new();
-        let state = locked(&self.parts.spread.state);
+    fn own(&self) -> HashMap<ServiceId, Vec<(ServiceId, LocalInstance)>> {
+        let mut all: HashMap<ServiceId, Vec<(ServiceId, LocalInstance)>> = HashMap::new();
+        let state = locked(&self.cx.stateless.state);
         for (id, own) in state.own.iter().filter(|(_, own)| !own.ends) {
             all.entry(own.service).or_default().push((*id, *own));
         }
@@ -265,14 +265,14 @@ impl Loop {
         &mut self,
         spec: &ServiceSpec,
         (definition, counts): &(u64, Arc<BTreeMap<StoreId, u16>>),
-        here: &[(ServiceId, Own)],
+        here: &[(ServiceId, LocalInstance)],
         settled: bool,
     ) {
-        let (parts, now) = (Arc::clone(&self.parts), self.parts.now());
-        if !settled || (here.is_empty() && !counts.contains_key(&parts.me)) {
+        let (cx, now) = (Arc::clone(&self.cx), self.cx.now());
+        if !settled || (here.is_empty() && !counts.contains_key(&cx.me)) {
             return;
         }
-        let lasts = |own: &Own| {
+        let lasts = |own: &LocalInstance| {
             own.ready && own.definition == *definition && now.saturating_since(own.since) >= STABLE
         };
         if here.iter().any(|(_, own)| lasts(own)) {
@@ -291,8 +291,8 @@ impl Loop {
             .collect();
         let others = self.others(spec.id, *definition, counts);
         let runs = |store| others.get(&store).copied().unwrap_or_default();
-        while self.steps.len() < MOST_STEPS {
-            match reconcile::next(parts.me, counts, runs, &own) {
+        while self.steps.len() < MAX_STEPS {
+            match reconcile::next(cx.me, counts, runs, &own) {
                 None => return,
                 Some(Act::Stop(id)) => {
                     if own.iter().any(|it| it.id == id && it.hopeless) {
@@ -316,10 +316,10 @@ impl Loop {
         definition: u64,
         counts: &BTreeMap<StoreId, u16>,
     ) -> BTreeMap<StoreId, reconcile::Runs> {
-        let state = locked(&self.parts.spread.state);
+        let state = locked(&self.cx.stateless.state);
         let of = |store: &StoreId| {
             let mut all = reconcile::Runs::default();
-            let runs = state.words.get(store).into_iter().flat_map(|word| &word.runs);
+            let runs = state.peer_reports.get(store).into_iter().flat_map(|report| &report.runs);
             for runs in runs.filter(|runs| runs.service == service) {
                 all.ready = all.ready.saturating_add(runs.ready);
                 if runs.definition == definition {
@@ -335,11 +335,11 @@ impl Loop {
 
     /// Starts an instance, if that can be now.
     fn start(&mut self, spec: &ServiceSpec, definition: u64) -> Option<ServiceId> {
-        let (parts, now) = (&self.parts, self.parts.now());
+        let (cx, now) = (&self.cx, self.cx.now());
         if self.failed.get(&spec.id).is_some_and(|retry| now < retry.at) {
             return None;
         }
-        if !parts.images.suffice_for(spec) {
+        if !cx.images.suffice_for(spec) {
             let since = *self.lacking.entry(spec.id).or_insert(now);
             if now.saturating_since(since) >= IMAGE_WITHIN {
                 self.lacking.remove(&spec.id);
@@ -350,11 +350,10 @@ impl Loop {
         }
         self.lacking.remove(&spec.id);
         let id = {
-            let mut state = locked(&parts.spread.state);
-            let mut ids =
-                (0..u16::MAX).map(|place| state::stateless::id_of(parts.me, spec.id, place));
+            let mut state = locked(&cx.stateless.state);
+            let mut ids = (0..u16::MAX).map(|place| state::stateless::id_of(cx.me, spec.id, place));
             let id = ids.find(|id| !state.own.contains_key(id))?;
-            let own = Own {
+            let own = LocalInstance {
                 service: spec.id,
                 definition,
                 place: None,
@@ -369,12 +368,12 @@ impl Loop {
             state.own.insert(id, own);
             id
         };
-        let (parts, spec) = (Arc::clone(parts), spec.clone());
+        let (cx, spec) = (Arc::clone(cx), spec.clone());
         self.steps.spawn(async move {
             let service = spec.id;
-            let started = executor::start(&parts, id, spec).await;
+            let started = executor::start(&cx, id, spec).await;
             if started.is_err() {
-                locked(&parts.spread.state).own.remove(&id);
+                locked(&cx.stateless.state).own.remove(&id);
             }
             (service, id, started)
         });
@@ -383,14 +382,14 @@ impl Loop {
 
     /// Stops an instance in good order.
     fn stop(&mut self, service: ServiceId, id: ServiceId) {
-        if let Some(own) = locked(&self.parts.spread.state).own.get_mut(&id) {
+        if let Some(own) = locked(&self.cx.stateless.state).own.get_mut(&id) {
             own.ends = true;
         }
-        let parts = Arc::clone(&self.parts);
+        let cx = Arc::clone(&self.cx);
         self.steps.spawn(async move {
-            let stopped = executor::stop(&parts, id).await;
+            let stopped = executor::stop(&cx, id).await;
             if stopped.is_err()
-                && let Some(own) = locked(&parts.spread.state).own.get_mut(&id)
+                && let Some(own) = locked(&cx.stateless.state).own.get_mut(&id)
             {
                 // It is found again and stopped anew.
                 (own.ends, own.left) = (false, false);
@@ -407,29 +406,29 @@ impl Loop {
     }
 
     fn fail(&mut self, service: ServiceId, why: &str) {
-        let parts = &self.parts;
-        if let Some(listed) = parts.map_view().service(&service) {
-            parts.events.failed(parts.clock.wall(), &parts.name, &listed.spec, why);
+        let cx = &self.cx;
+        if let Some(listed) = cx.map_view().service(&service) {
+            cx.events.failed(cx.clock.wall(), &cx.name, &listed.spec, why);
         }
         self.count_failure(service);
     }
 
     /// After some in a row others are to run it.
     fn count_failure(&mut self, service: ServiceId) {
-        let (parts, now) = (Arc::clone(&self.parts), self.parts.now());
+        let (cx, now) = (Arc::clone(&self.cx), self.cx.now());
         let retry = self.failed.entry(service).or_default();
         retry.fail(now);
         // What serves here by a former definition stays, however bad the new one is.
-        let state = locked(&parts.spread.state);
+        let state = locked(&cx.stateless.state);
         let serves = state.own.values().any(|own| own.service == service && own.ready);
-        if retry.failures >= MOST_FAILURES && !serves {
+        if retry.failures >= MAX_FAILURES && !serves {
             self.unable.insert(service, now + UNABLE_FOR);
         }
     }
 
     fn ended(&mut self, exit: &Exit) {
         let gone = {
-            let mut state = locked(&self.parts.spread.state);
+            let mut state = locked(&self.cx.stateless.state);
             let gone = state.own.get(&exit.service).filter(|own| !own.ends).copied();
             if gone.is_some() {
                 state.own.remove(&exit.service);
@@ -437,7 +436,7 @@ impl Loop {
             gone
         };
         let Some(own) = gone else { return };
-        let lasted = own.ready && self.parts.now().saturating_since(own.since) >= STABLE;
+        let lasted = own.ready && self.cx.now().saturating_since(own.since) >= STABLE;
         if lasted {
             self.failed.remove(&own.service);
         } else {
@@ -447,57 +446,56 @@ impl Loop {
 
     /// Tells peers what is new here, and asks those that have not said what they run.
     fn tell(&mut self, view: &MapView) {
-        let (parts, now) = (Arc::clone(&self.parts), self.parts.now());
-        let up = now.saturating_since(parts.started);
-        let Some(word) = parts.spread.word(up) else { return };
-        let live = parts.live_peers();
-        let begins = up < WORD_WITHIN;
+        let (cx, now) = (Arc::clone(&self.cx), self.cx.now());
+        let up = now.saturating_since(cx.started);
+        let Some(report) = cx.stateless.report(up) else { return };
+        let live = cx.live_peers();
+        let begins = up < REPORT_TIMEOUT;
         self.silent.retain(|peer, _| begins || live.contains(peer));
         let mut peers: BTreeSet<StoreId> = live.into_iter().collect();
         if begins {
             // Whoever was there before this start must not send requests to the process that is gone.
-            let nodes =
-                view.nodes().filter(|node| !node.spec.removed && node.spec.store != parts.me);
+            let nodes = view.nodes().filter(|node| !node.spec.removed && node.spec.store != cx.me);
             peers.extend(nodes.map(|node| node.spec.store));
         }
         for peer in peers {
-            let number = word.number.1;
-            let heard = parts.spread.told.borrow().get(&peer) >= Some(&number);
+            let number = report.number.1;
+            let heard = cx.stateless.told.borrow().get(&peer) >= Some(&number);
             let rests = self.silent.get(&peer).is_some_and(|retry| now < retry.at);
-            if (heard && parts.spread.has_spoken(peer, parts.incarnation_of(peer)))
+            if (heard && cx.stateless.has_spoken(peer, cx.incarnation_of(peer)))
                 || rests
                 || self.asked.contains(&peer)
-                || self.telling.len() >= MOST_TOLD
+                || self.telling.len() >= MAX_TOLD
             {
                 continue;
             }
             self.asked.insert(peer);
-            let (parts, request) = (Arc::clone(&parts), Request::Instances(Box::new(word.clone())));
+            let (cx, request) = (Arc::clone(&cx), Request::Instances(Box::new(report.clone())));
             self.telling.spawn(async move {
-                let answer = ask(&parts, peer, &request, ANSWER_DEADLINE).await;
-                let word = match answer {
-                    Ok(Reply::Instances(word)) => Some(*word),
+                let answer = call_peer(&cx, peer, &request, ANSWER_DEADLINE).await;
+                let report = match answer {
+                    Ok(Reply::Instances(report)) => Some(*report),
                     _ => None,
                 };
-                (peer, number, word)
+                (peer, number, report)
             });
         }
     }
 
-    fn told(&mut self, (peer, number, answer): (StoreId, u64, Option<Word>)) {
+    fn told(&mut self, (peer, number, answer): (StoreId, u64, Option<StatelessReport>)) {
         self.asked.remove(&peer);
-        let parts = Arc::clone(&self.parts);
-        let Some(word) = answer else {
-            return self.silent.entry(peer).or_default().fail(parts.now());
+        let cx = Arc::clone(&self.cx);
+        let Some(report) = answer else {
+            return self.silent.entry(peer).or_default().fail(cx.now());
         };
         self.silent.remove(&peer);
-        parts.spread.told.send_modify(|told| {
+        cx.stateless.told.send_modify(|told| {
             told.insert(peer, number);
         });
-        super::hear(&parts, peer, word);
-        if !parts.spread.has_spoken(peer, parts.incarnation_of(peer)) {
+        super::receive_report(&cx, peer, report);
+        if !cx.stateless.has_spoken(peer, cx.incarnation_of(peer)) {
             // Membership has not seen its new start yet.
-            self.silent.entry(peer).or_default().fail(parts.now());
+            self.silent.entry(peer).or_default().fail(cx.now());
         }
     }
 }

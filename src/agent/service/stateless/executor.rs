@@ -11,10 +11,10 @@ use flocker_gossip::model::ServiceSpec;
 use tokio::task::JoinSet;
 
 use crate::agent::config::LONGEST_GRACE;
-use crate::agent::context::Parts;
+use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::service::secrets;
-use crate::agent::state::stateless::{Own, definition, place_of};
+use crate::agent::state::stateless::{LocalInstance, definition, place_of};
 use crate::engine::{Container, EngineError, Launch, OneOf};
 
 /// Time between two looks at an instance that answers.
@@ -34,15 +34,15 @@ const REPLACED_WITHIN: Duration = Duration::from_secs(6);
 
 /// Starts an instance; it may not answer yet.
 pub(super) async fn start(
-    parts: &Parts,
+    cx: &Context,
     id: ServiceId,
     service: ServiceSpec,
 ) -> Result<(), StepError> {
-    let folder = parts.spread.folder.join(id.to_string());
+    let folder = cx.stateless.folder.join(id.to_string());
     let made = folder.clone();
     tokio::task::spawn_blocking(move || make_empty(&made)).await??;
-    let view = parts.map_view();
-    let secrets = secrets::files(parts, &view, &service).map_err(StepError::Secrets)?;
+    let view = cx.map_view();
+    let secrets = secrets::files(cx, &view, &service).map_err(StepError::Secrets)?;
     let one_of = Some(OneOf { service: service.id, definition: definition(&view, &service) });
     let container = service.engine.container();
     let launch = Launch {
@@ -55,16 +55,16 @@ pub(super) async fn start(
         command: service.command,
         environment: service.environment,
         folder,
-        host: parts.host,
+        host: cx.host,
         health_path: service.health_path,
         stop_grace: service.stop_grace,
         one_of,
         wanted_as: None,
         secrets,
     };
-    let instance = parts.engine.start(&launch).await?;
-    if let Some(own) = locked(&parts.spread.state).own.get_mut(&id) {
-        (own.place, own.pid, own.since) = (Some(place_of(&instance)), instance.pid, parts.now());
+    let instance = cx.engine.start(&launch).await?;
+    if let Some(own) = locked(&cx.stateless.state).own.get_mut(&id) {
+        (own.place, own.pid, own.since) = (Some(place_of(&instance)), instance.pid, cx.now());
     }
     tracing::info!(service = %launch.name, pid = instance.pid, address = %instance.address, "started an instance");
     Ok(())
@@ -83,16 +83,16 @@ fn remove_folder(folder: &Path) -> std::io::Result<()> {
 }
 
 /// Notes whether an instance answers, until it has ended; gives its id back.
-pub(super) async fn watch(parts: Arc<Parts>, id: ServiceId) -> ServiceId {
+pub(super) async fn watch(cx: Arc<Context>, id: ServiceId) -> ServiceId {
     loop {
-        let ready = match parts.engine.ready(id, ANSWERS_WITHIN).await {
+        let ready = match cx.engine.ready(id, ANSWERS_WITHIN).await {
             Ok(()) => true,
             Err(EngineError::NotReady { .. }) => false,
             Err(_ended) => return id,
         };
-        if parts.spread.answers(id, ready, parts.now()) {
-            parts.refresh_routes();
-            parts.spread.wake();
+        if cx.stateless.answers(id, ready, cx.now()) {
+            cx.refresh_routes();
+            cx.stateless.wake();
         }
         if ready {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -101,52 +101,52 @@ pub(super) async fn watch(parts: Arc<Parts>, id: ServiceId) -> ServiceId {
 }
 
 /// Stops an instance that was marked to end: peers hear of it first, then it finishes what it has.
-pub(super) async fn stop(parts: &Parts, id: ServiceId) -> Result<(), StepError> {
-    let Some(own) = own(parts, id) else { return Ok(()) };
+pub(super) async fn stop(cx: &Context, id: ServiceId) -> Result<(), StepError> {
+    let Some(own) = own(cx, id) else { return Ok(()) };
     if own.ready {
-        parts.spread.until_told(&parts.live_peers(), TOLD_WITHIN).await;
+        cx.stateless.until_told(&cx.live_peers(), TOLD_WITHIN).await;
         tokio::time::sleep(ON_THE_WAY).await;
     }
-    if let Some(own) = locked(&parts.spread.state).own.get_mut(&id) {
+    if let Some(own) = locked(&cx.stateless.state).own.get_mut(&id) {
         own.left = true;
     }
-    parts.refresh_routes();
+    cx.refresh_routes();
     if let Some(place) = own.place {
-        let left = parts.proxy.left(own.service, place, DRAIN_DEADLINE).await;
+        let left = cx.proxy.left(own.service, place, DRAIN_DEADLINE).await;
         if left > 0 {
             tracing::warn!(service = %own.service, left, "requests are cut off");
         }
     }
-    end(parts, id, grace(parts, Some(own))).await
+    end(cx, id, grace(cx, Some(own))).await
 }
 
-fn grace(parts: &Parts, own: Option<Own>) -> Duration {
-    let (view, service) = (parts.map_view(), own.map(|own| own.service));
+fn grace(cx: &Context, own: Option<LocalInstance>) -> Duration {
+    let (view, service) = (cx.map_view(), own.map(|own| own.service));
     let service = service.and_then(|service| view.service(&service).map(|it| it.spec.stop_grace));
     service.unwrap_or(STOP_GRACE)
 }
 
-fn own(parts: &Parts, id: ServiceId) -> Option<Own> {
-    locked(&parts.spread.state).own.get(&id).copied()
+fn own(cx: &Context, id: ServiceId) -> Option<LocalInstance> {
+    locked(&cx.stateless.state).own.get(&id).copied()
 }
 
-async fn end(parts: &Parts, id: ServiceId, grace: Duration) -> Result<(), StepError> {
-    match parts.engine.stop(id, grace).await {
+async fn end(cx: &Context, id: ServiceId, grace: Duration) -> Result<(), StepError> {
+    match cx.engine.stop(id, grace).await {
         Ok(_) | Err(EngineError::NotHere { .. }) => {}
         Err(error) => return Err(error.into()),
     }
-    locked(&parts.spread.state).own.remove(&id);
-    let folder = parts.spread.folder.join(id.to_string());
+    locked(&cx.stateless.state).own.remove(&id);
+    let folder = cx.stateless.folder.join(id.to_string());
     tokio::task::spawn_blocking(move || remove_folder(&folder)).await??;
     Ok(())
 }
 
 /// What an agent does with its instances before it ends by wish. If others can, they serve first.
-pub(crate) async fn leave(parts: &Arc<Parts>, hand_over: bool) {
-    parts.spread.wake();
-    if hand_over && !parts.live_peers().is_empty() {
+pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) {
+    cx.stateless.wake();
+    if hand_over && !cx.live_peers().is_empty() {
         let replaced = async {
-            while !locked(&parts.spread.state).own.is_empty() {
+            while !locked(&cx.stateless.state).own.is_empty() {
                 tokio::time::sleep(ON_THE_WAY / 4).await;
             }
         };
@@ -155,13 +155,13 @@ pub(crate) async fn leave(parts: &Arc<Parts>, hand_over: bool) {
         }
         tracing::warn!("instances end before others serve in their place");
     }
-    let left: Vec<ServiceId> = locked(&parts.spread.state).own.keys().copied().collect();
+    let left: Vec<ServiceId> = locked(&cx.stateless.state).own.keys().copied().collect();
     let mut ending = JoinSet::new();
     for id in left {
-        let parts = Arc::clone(parts);
-        let grace = grace(&parts, own(&parts, id)).min(LONGEST_GRACE);
+        let cx = Arc::clone(cx);
+        let grace = grace(&cx, own(&cx, id)).min(LONGEST_GRACE);
         ending.spawn(async move {
-            if let Err(error) = end(&parts, id, grace).await {
+            if let Err(error) = end(&cx, id, grace).await {
                 tracing::warn!(%error, "an instance does not end");
             }
         });

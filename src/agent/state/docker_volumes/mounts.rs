@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use crate::engine::boot_id;
 
 const VERSION: u8 = 1;
-const MOST_BYTES: usize = 16 << 20;
+const MAX_BYTES: usize = 16 << 20;
 /// Most mounts of one volume.
-const MOST_MOUNTS: usize = 4096;
+const MAX_MOUNTS: usize = 4096;
 
 /// The mounts of each volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ impl Mounts {
 
     fn of_boot(folder: &Path, boot: String) -> Result<Self> {
         let file = folder.join("mounts");
-        let counted = match durable::read(&file, VERSION, MOST_BYTES)? {
+        let counted = match durable::read(&file, VERSION, MAX_BYTES)? {
             Some((_, bytes)) => serde_json::from_slice(&bytes).with_context(|| {
                 format!("{} is no list of Docker's mounts: move it away", file.display())
             })?,
@@ -62,8 +62,8 @@ impl Mounts {
     pub(crate) fn add(&self, volume: VolumeId, id: &str) -> Result<()> {
         self.change(|volumes| {
             let mounts = volumes.entry(volume).or_default();
-            if mounts.len() >= MOST_MOUNTS && !mounts.contains(id) {
-                bail!("the volume is mounted {MOST_MOUNTS} times already");
+            if mounts.len() >= MAX_MOUNTS && !mounts.contains(id) {
+                bail!("the volume is mounted {MAX_MOUNTS} times already");
             }
             mounts.insert(id.to_owned());
             Ok(())
@@ -119,7 +119,7 @@ mod tests {
         mounts.remove(other, "x").expect("it is none");
         assert_eq!(open("a").count(volume), 1);
         assert_eq!(open("b").count(volume), 0);
-        for id in 1..MOST_MOUNTS {
+        for id in 1..MAX_MOUNTS {
             locked(&mounts.counted).volumes.entry(volume).or_default().insert(id.to_string());
         }
         assert!(mounts.add(volume, "more").is_err() && mounts.add(volume, "y").is_ok());

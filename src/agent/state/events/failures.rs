@@ -7,11 +7,11 @@ use flocker_base::{Name, ServiceId, WallTime};
 use crate::api::ServiceFailure;
 
 /// The most that are kept of one service.
-const MOST: usize = 5;
+const MAX_PER_SERVICE: usize = 5;
 /// The most services of which any are kept.
-const MOST_SERVICES: usize = 10_000;
+const MAX_SERVICES: usize = 10_000;
 /// The longest text of one.
-const MOST_CHARACTERS: usize = 1_000;
+const MAX_CHARACTERS: usize = 1_000;
 
 /// The newest failures, each service's newest last.
 #[derive(Debug, Default)]
@@ -20,19 +20,19 @@ pub(super) struct Failures(BTreeMap<ServiceId, VecDeque<ServiceFailure>>);
 impl Failures {
     /// Adds one. The same again counts up the one before.
     pub(super) fn add(&mut self, service: ServiceId, node: &Name, at: WallTime, text: &str) {
-        if self.0.len() >= MOST_SERVICES && !self.0.contains_key(&service) {
+        if self.0.len() >= MAX_SERVICES && !self.0.contains_key(&service) {
             let oldest = self.0.iter().min_by_key(|(_, all)| all.back().map(|last| last.at));
             if let Some(oldest) = oldest.map(|(id, _)| *id) {
                 self.0.remove(&oldest);
             }
         }
         let all = self.0.entry(service).or_default();
-        let text: String = text.chars().take(MOST_CHARACTERS).collect();
+        let text: String = text.chars().take(MAX_CHARACTERS).collect();
         match all.back_mut().filter(|last| last.text == text) {
             Some(last) => (last.at, last.times) = (at, last.times.saturating_add(1)),
             None => all.push_back(ServiceFailure { at, node: node.clone(), times: 1, text }),
         }
-        if all.len() > MOST {
+        if all.len() > MAX_PER_SERVICE {
             all.pop_front();
         }
     }
@@ -72,11 +72,11 @@ mod tests {
         assert_eq!(failures.newest(), [(id(1), "6".to_owned())]);
         assert_eq!(shown, [("6", 1), ("5", 1), ("4", 1), ("3", 1), ("2", 2)]);
         failures.add(id(2), &node, WallTime::from_millis(9), &"é".repeat(5_000));
-        assert_eq!(failures.of(id(2))[0].text.chars().count(), MOST_CHARACTERS);
+        assert_eq!(failures.of(id(2))[0].text.chars().count(), MAX_CHARACTERS);
         for n in 10..10_020 {
             failures.add(id(n), &node, WallTime::from_millis(u64::from(n)), "x");
         }
-        assert_eq!(failures.0.len(), MOST_SERVICES);
+        assert_eq!(failures.0.len(), MAX_SERVICES);
         assert!(failures.of(id(1)).is_empty(), "the oldest gives way");
     }
 }

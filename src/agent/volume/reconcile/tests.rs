@@ -53,8 +53,8 @@ fn placement(volume: &VolumeSpec, holder: StoreId, counter: u64) -> Placement {
     }
 }
 
-fn world<'a>(spec: &'a VolumeSpec, me: StoreId) -> VolumeWorld<'a> {
-    VolumeWorld {
+fn observed<'a>(spec: &'a VolumeSpec, me: StoreId) -> ObservedState<'a> {
+    ObservedState {
         me,
         now: BootTime::from_millis(1_000),
         spec,
@@ -84,7 +84,7 @@ fn a_new_volume_goes_from_birth_to_running_one_step_at_a_time() {
     let spec = volume();
     let service = service(&spec);
     let epoch = Epoch::new(0, 1);
-    let mut now = world(&spec, store(1));
+    let mut now = observed(&spec, store(1));
     now.service = Some(&service);
     assert_eq!(next_step(&now), Step::Campaign { rank: 0, reason: CampaignReason::Birth });
     now.lease = Lease::Campaigning;
@@ -106,7 +106,7 @@ fn a_new_volume_goes_from_birth_to_running_one_step_at_a_time() {
 fn a_late_lease_is_not_asked_for_once_more() {
     let spec = volume();
     let here = placement(&spec, store(1), 1);
-    let mut now = world(&spec, store(1));
+    let mut now = observed(&spec, store(1));
     now.placement = Some(&here);
     assert_eq!(next_step(&now), Step::Campaign { rank: 0, reason: CampaignReason::Mine });
     now.late = true;
@@ -117,7 +117,7 @@ fn a_late_lease_is_not_asked_for_once_more() {
 fn replicas_wait_for_silence_and_others_never_ask() {
     let spec = volume();
     let there = placement(&spec, store(1), 1);
-    let mut now = world(&spec, store(2));
+    let mut now = observed(&spec, store(2));
     now.placement = Some(&there);
     assert_eq!(next_step(&now), Step::Rest);
     now.master_silent = true;
@@ -126,7 +126,7 @@ fn replicas_wait_for_silence_and_others_never_ask() {
     now.lease = Lease::Campaigning;
     now.master_silent = false;
     assert_eq!(next_step(&now), Step::StandDown, "the master spoke again");
-    let mut outsider = world(&spec, store(9));
+    let mut outsider = observed(&spec, store(9));
     outsider.placement = Some(&there);
     outsider.master_silent = true;
     assert_eq!(next_step(&outsider), Step::Rest, "it holds no copy");
@@ -136,7 +136,7 @@ fn replicas_wait_for_silence_and_others_never_ask() {
 fn the_next_master_gets_ready_while_the_voters_still_wait() {
     let spec = volume();
     let there = placement(&spec, store(1), 4);
-    let mut now = world(&spec, store(2));
+    let mut now = observed(&spec, store(2));
     now.placement = Some(&there);
     now.others_epoch = Some(Epoch::new(0, 4));
     assert_eq!(foreseen(&now), None, "the master lives");
@@ -154,7 +154,7 @@ fn the_next_master_gets_ready_while_the_voters_still_wait() {
 fn who_is_given_a_volume_asks_at_once() {
     let spec = volume();
     let there = placement(&spec, store(1), 1);
-    let mut now = world(&spec, store(2));
+    let mut now = observed(&spec, store(2));
     (now.placement, now.rank) = (Some(&there), 2);
     now.released = Released::ToMe;
     assert_eq!(next_step(&now), Step::Campaign { rank: 0, reason: CampaignReason::Released });
@@ -167,7 +167,7 @@ fn a_manual_volume_waits_for_a_person() {
     let mut spec = volume();
     spec.policy.failover = Failover::Manual;
     let there = placement(&spec, store(1), 1);
-    let mut now = world(&spec, store(2));
+    let mut now = observed(&spec, store(2));
     now.placement = Some(&there);
     now.master_silent = true;
     assert_eq!(next_step(&now), Step::Rest);
@@ -180,7 +180,7 @@ fn a_volume_that_stays_in_its_region_is_taken_over_there_alone() {
     let mut spec = volume();
     spec.policy.failover = Failover::InRegion;
     let there = placement(&spec, store(1), 1);
-    let mut now = world(&spec, store(2));
+    let mut now = observed(&spec, store(2));
     now.placement = Some(&there);
     now.master_silent = true;
     assert_eq!(next_step(&now), Step::Campaign { rank: 0, reason: CampaignReason::MasterSilent });
@@ -202,11 +202,11 @@ fn what_a_master_lost_is_open_to_those_alone_who_would_take_over_by_themselves()
     ];
     for (failover, in_masters_region, asks) in cases {
         spec.policy.failover = failover;
-        let open = |me| VolumeWorld {
+        let open = |me| ObservedState {
             placement: Some(&there),
             released: Released::ToAnyone,
             in_masters_region,
-            ..world(&spec, me)
+            ..observed(&spec, me)
         };
         let step = next_step(&open(store(2)));
         assert_eq!(matches!(step, Step::Campaign { .. }), asks, "{failover:?}: {step:?}");
@@ -220,15 +220,15 @@ fn a_copy_that_the_newest_placement_does_not_name_is_discarded_and_no_other() {
     let spec = volume();
     let mut there = placement(&spec, store(1), 5);
     there.replicas = vec![store(1), store(3)];
-    let left = VolumeWorld {
+    let left = ObservedState {
         placement: Some(&there),
         others_epoch: Some(Epoch::new(0, 5)),
-        ..world(&spec, store(2))
+        ..observed(&spec, store(2))
     };
     let discarded = Step::Discard { master: store(1) };
     assert_eq!(next_step(&left), discarded);
-    assert_eq!(next_step(&VolumeWorld { me: store(3), ..left.clone() }), Step::Rest);
-    let newer = VolumeWorld { others_epoch: Some(Epoch::new(0, 6)), ..left.clone() };
+    assert_eq!(next_step(&ObservedState { me: store(3), ..left.clone() }), Step::Rest);
+    let newer = ObservedState { others_epoch: Some(Epoch::new(0, 6)), ..left.clone() };
     assert_eq!(next_step(&newer), Step::Rest, "the newest master has yet to say");
     let mut tail = left.clone();
     tail.copy.promoted = Some(Epoch::new(0, 4));
@@ -237,11 +237,11 @@ fn a_copy_that_the_newest_placement_does_not_name_is_discarded_and_no_other() {
         Step::KeepTail { epoch: Epoch::new(0, 4) },
         "its tail comes first"
     );
-    let none = VolumeWorld { copy: LocalCopy::default(), ..left.clone() };
+    let none = ObservedState { copy: LocalCopy::default(), ..left.clone() };
     assert_eq!(next_step(&none), Step::Rest);
     let kept = Tries { discard_at: BootTime::from_millis(2_000), ..Tries::default() };
-    assert_eq!(next_step(&VolumeWorld { tries: kept, ..left.clone() }), Step::Rest);
-    let failed = VolumeWorld {
+    assert_eq!(next_step(&ObservedState { tries: kept, ..left.clone() }), Step::Rest);
+    let failed = ObservedState {
         tries: Tries { retry_at: BootTime::from_millis(2_000), ..Tries::default() },
         ..left
     };
@@ -253,10 +253,10 @@ fn a_master_that_cannot_make_its_copy_writable_gives_up_if_another_may() {
     let spec = volume();
     let there = placement(&spec, store(1), 1);
     let epoch = Epoch::new(0, 2);
-    let mut now = VolumeWorld {
+    let mut now = ObservedState {
         placement: Some(&there),
         lease: Lease::Held { epoch },
-        ..world(&spec, store(2))
+        ..observed(&spec, store(2))
     };
     now.tries.failures = 2;
     assert_eq!(next_step(&now), Step::Promote { epoch });
@@ -276,7 +276,7 @@ fn a_node_that_is_in_no_state_to_lead_does_not_ask() {
     let spec = volume();
     let there = placement(&spec, store(1), 1);
     for me in [store(1), store(2)] {
-        let mut now = world(&spec, me);
+        let mut now = observed(&spec, me);
         now.placement = Some(&there);
         now.master_silent = true;
         assert!(matches!(next_step(&now), Step::Campaign { .. }));
@@ -292,7 +292,7 @@ fn a_deposed_master_kills_then_keeps_its_tail() {
     let spec = volume();
     let service = service(&spec);
     let elsewhere = placement(&spec, store(2), 5);
-    let mut now = world(&spec, store(1));
+    let mut now = observed(&spec, store(1));
     now.service = Some(&service);
     now.placement = Some(&elsewhere);
     now.others_epoch = Some(Epoch::new(0, 5));
@@ -309,7 +309,7 @@ fn a_deposed_master_kills_then_keeps_its_tail() {
 fn an_expired_but_unsuperseded_master_asks_again_and_keeps_its_copy() {
     let spec = volume();
     let mine = placement(&spec, store(1), 4);
-    let mut now = world(&spec, store(1));
+    let mut now = observed(&spec, store(1));
     now.placement = Some(&mine);
     now.copy.promoted = Some(Epoch::new(0, 4));
     assert_eq!(next_step(&now), Step::Campaign { rank: 0, reason: CampaignReason::Mine });
@@ -324,7 +324,7 @@ fn an_expired_but_unsuperseded_master_asks_again_and_keeps_its_copy() {
 fn a_release_to_another_is_left_to_it() {
     let spec = volume();
     let there = placement(&spec, store(1), 4);
-    let mut now = world(&spec, store(2));
+    let mut now = observed(&spec, store(2));
     now.placement = Some(&there);
     now.master_silent = true;
     now.released = Released::ToAnother;
@@ -338,7 +338,7 @@ fn a_failed_step_waits_its_turn_but_a_kill_never_does() {
     let spec = volume();
     let service = service(&spec);
     let epoch = Epoch::new(0, 1);
-    let mut now = world(&spec, store(1));
+    let mut now = observed(&spec, store(1));
     now.service = Some(&service);
     now.tries.retry_at = BootTime::from_millis(5_000);
     now.lease = Lease::Held { epoch };
@@ -367,7 +367,7 @@ fn a_master_whose_disk_is_dead_gives_up_if_others_can_lead() {
     let service = service(&spec);
     let epoch = Epoch::new(0, 1);
     let here = placement(&spec, store(1), 1);
-    let mut now = world(&spec, store(1));
+    let mut now = observed(&spec, store(1));
     now.service = Some(&service);
     now.placement = Some(&here);
     now.lease = Lease::Held { epoch };
@@ -384,7 +384,7 @@ fn a_master_whose_disk_is_dead_gives_up_if_others_can_lead() {
 fn a_replica_without_a_snapshot_never_takes_over() {
     let spec = volume();
     let there = placement(&spec, store(1), 1);
-    let mut now = world(&spec, store(2));
+    let mut now = observed(&spec, store(2));
     now.placement = Some(&there);
     now.master_silent = true;
     now.copy.has_snapshot = false;
@@ -397,7 +397,7 @@ fn a_replica_without_a_snapshot_never_takes_over() {
 fn a_master_again_keeps_its_old_tail_first() {
     let spec = volume();
     let elsewhere = placement(&spec, store(2), 5);
-    let mut now = world(&spec, store(1));
+    let mut now = observed(&spec, store(1));
     now.placement = Some(&elsewhere);
     now.others_epoch = Some(Epoch::new(0, 5));
     now.copy.promoted = Some(Epoch::new(0, 4));
@@ -413,7 +413,7 @@ fn a_changed_service_is_restarted_and_a_lone_vote_follows_the_master() {
     let service = service(&spec);
     let epoch = Epoch::new(0, 2);
     let here = placement(&spec, store(1), 2);
-    let mut now = world(&spec, store(1));
+    let mut now = observed(&spec, store(1));
     now.service = Some(&service);
     now.placement = Some(&here);
     now.lease = Lease::Held { epoch };
@@ -436,7 +436,7 @@ proptest! {
         let spec = volume();
         let service = service(&spec);
         let there = placed.map(|c| placement(&spec, store(c % 4 + 1), u64::from(c)));
-        let mut now = world(&spec, store(me));
+        let mut now = observed(&spec, store(me));
         now.service = Some(&service);
         now.placement = there.as_ref();
         now.lease = if campaigning { Lease::Campaigning } else { Lease::None };
