@@ -13,7 +13,6 @@
 //! ```
 
 use std::net::{SocketAddr, TcpListener as StdListener};
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -22,14 +21,11 @@ use flocker_base::sync::locked;
 use flocker_base::{Clock, SystemClock};
 use flocker_gossip::lease::LeaseConfig;
 use flocker_gossip::map::quarantine::QuarantineConfig;
-use flocker_proxy::Proxy;
-use flocker_quic::{Endpoint, EndpointConfig, Peers};
-use flocker_replicate::Replicator;
+use flocker_quic::{Endpoint, Peers};
 use flocker_replicate::btrfs::Pool;
 use rand::rngs::{StdRng, SysRng};
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::net::TcpListener;
-use tokio::sync::watch;
 
 mod api;
 mod catalog;
@@ -50,40 +46,36 @@ mod snapshot;
 mod state;
 mod telemetry;
 mod volume;
+mod wiring;
 
 use crate::api::server::{ServerConfig, serve};
 use crate::api::socket::ApiSocket;
 use crate::api::{ApiError, ErrorCode};
-use crate::guard::GuardStatus;
+use crate::guard::{Guard, GuardStatus};
 use crate::supervisor::{BackOff, Supervisor};
-use api::{AgentOperations, tokens};
+use api::AgentOperations;
+use api::tokens::{self, TokenContext};
 use config::UpOptions;
 use context::Context;
 use ingress::links;
 use maintenance::node_removal::{self, NodeRemoval};
 use migration::evacuate;
-use node::address::{self, Advertised};
-use node::certificate::{self, Certificate};
-use node::control_plane::{self, ControlPlane, ControlThread, in_use};
-use node::data_dialer::DataDialer;
+use node::address::Advertised;
+use node::certificate;
+use node::control_plane::{self, ControlPlane, ControlThread};
 use node::docker::DockerStatus;
-use node::image_store::ImageStore;
-use node::removed::RemovedFlag;
 use node::setup::Setup;
 use node::state_dir::StateDir;
-use node::storage::{self, Storage};
+use node::storage::Storage;
 use peer::data_port::{self, DataPort};
 use peer::rpc_server::RpcServer;
 use service::deadlines::{self, Fencing};
 use service::images;
-use service::stateless::controller;
+use service::stateless;
 use snapshot::scrub;
-use state::events::EventLog;
-use state::operations::Moves;
-use state::wakeups::Wake;
-use state::{docker_volumes, health, locks, masters, mounts, promoted, readiness, verification};
-use volume::fence::LeaseFence;
-use volume::{hooks, pending_edits};
+use volume::hooks::{self, HookState};
+use volume::pending_edits;
+use wiring::build_context;
 
 // The paths under which these modules were first released.
 pub use api::status;
@@ -125,6 +117,9 @@ enum End {
 
 struct Agent {
     cx: Arc<Context>,
+    guard: Guard,
+    /// The control address that peers are told.
+    address: SocketAddr,
     supervisor: Supervisor,
     control: Option<ControlThread>,
     founded: bool,
@@ -145,9 +140,11 @@ impl Agent {
         let rpc_server = Arc::new(RpcServer::new(tokio::runtime::Handle::current()));
         let leases = LeaseConfig::of(options.lease);
         let fencing = Fencing::of(&leases);
+        let advertised = Advertised::of(options);
+        let hook_state = Arc::new(HookState::open(&state_dir.folder.join("readied"))?);
         let setup = Setup {
             bind: SocketAddr::new(options.bind, options.control_port),
-            advertised: Advertised::of(options),
+            advertised,
             http: http.as_ref().map(|(address, _)| *address),
             zone: options.zone.clone(),
             folder: storage.folder.clone(),
@@ -161,7 +158,7 @@ impl Agent {
             seeds: [random.random(), random.random()],
         };
         let (plane, control) = control_plane::start(&state_dir, setup).await?;
-        let started = Self::compose(
+        let started = build_context(
             options,
             (&state_dir, &storage),
             (&plane, &supervisor),
@@ -170,7 +167,7 @@ impl Agent {
             fencing,
         )
         .await;
-        let (cx, data) = match started {
+        let (cx, guard, data) = match started {
             Ok(started) => started,
             Err(error) => {
                 supervisor.shutdown(STOP_EACH).await;
@@ -180,109 +177,35 @@ impl Agent {
         };
         rpc_server.ready(Arc::clone(&cx));
         let Storage { shown, pool, .. } = storage;
-        let (control, founded) = (Some(control), state_dir.founded);
-        let agent = Self { cx, supervisor, control, founded, storage: shown, pool };
-        agent.spawn_tasks(plane, data, (http, options.https_port), fencing);
+        let (control, founded, address) = (Some(control), state_dir.founded, advertised.control);
+        let agent = Self { cx, guard, address, supervisor, control, founded, storage: shown, pool };
+        let tokens = TokenContext {
+            own_address: address,
+            redemptions: plane.standing.redemptions.clone(),
+            blocked: plane.standing.blocked.clone(),
+        };
+        agent.spawn_tasks(plane, data, options.replace_after, &hook_state, fencing);
+        if let Some((address, listener)) = http {
+            agent.spawn_ingress(address, listener, options.https_port);
+        }
         let authority = state_dir.identity.authority();
-        agent.spawn_api(socket, (authority.fingerprint(), authority.is_outside()));
+        agent.spawn_api(socket, (authority.fingerprint(), authority.is_outside()), tokens);
         telemetry::spawn(&agent.supervisor, &agent.cx, options.metrics);
         plugin::spawn(&agent.supervisor, &agent.cx);
-        for spawn in
-            [maintenance::spawn, hooks::spawn, scrub::spawn, images::spawn, controller::spawn]
+        hooks::spawn(&agent.supervisor, &agent.cx, hook_state);
+        for spawn in [maintenance::spawn, scrub::spawn, images::spawn, stateless::controller::spawn]
         {
             spawn(&agent.supervisor, &agent.cx);
         }
         Ok(agent)
     }
 
-    /// Builds the parts on top of the control plane.
-    async fn compose(
-        options: &UpOptions,
-        (state_dir, storage): (&StateDir, &Storage),
-        (plane, supervisor): (&ControlPlane, &Supervisor),
-        clock: Arc<dyn Clock>,
-        mut random: StdRng,
-        fencing: Fencing,
-    ) -> Result<(Arc<Context>, (Endpoint, Peers))> {
-        let (wake, masters) = (Arc::<Wake>::default(), Arc::<masters::Masters>::default());
-        let promoted = Arc::new(promoted::Promoted::open(&state_dir.folder.join("promoted"))?);
-        let endpoint = data_endpoint(options, state_dir, Arc::clone(&clock))?;
-        let endpoints = vec![plane.endpoint.clone(), endpoint.clone()];
-        let data_peers = Peers::new(endpoint.clone(), plane.book.data());
-        let dialer = DataDialer::new(data_peers.clone(), plane);
-        let fence = Arc::new(LeaseFence::new(plane, &promoted, &masters, &clock, &wake));
-        let (config, peers) = (storage::replication(options), Arc::new(dialer.clone()));
-        let (seed, backend) = (random.random(), Arc::clone(&storage.backend));
-        let replicator = Replicator::new(config, backend, fence, peers, Arc::clone(&clock), seed)?;
-        let (engine, guard, admitted) =
-            deadlines::engine_and_guard(options, state_dir, plane, supervisor, &clock, fencing)
-                .await?;
-        let cx = Context {
-            dialer: dialer.clone(),
-            images: ImageStore::new(&options.docker, dialer.images()),
-            proxy: Proxy::new(routing::config(options), Arc::new(dialer), Arc::clone(&clock)),
-            me: state_dir.db.store_id(),
-            name: state_dir.name.clone(),
-            region: state_dir.region.clone(),
-            zone: options.zone.clone(),
-            storage: storage.kind.clone(),
-            cluster: state_dir.identity.cluster(),
-            host: address::service_address(options.bind),
-            seeds: vec![Advertised::of(options).control.to_string()],
-            certificate: Arc::new(Certificate::of(
-                state_dir,
-                options,
-                endpoints,
-                Arc::clone(&clock),
-            )),
-            started: clock.boot(),
-            replace_after: options.replace_after,
-            clock,
-            events: EventLog::default(),
-            map: plane.map.clone(),
-            leases: plane.leases.clone(),
-            members: plane.members.clone(),
-            wire: Arc::clone(&plane.wire),
-            control_peers: plane.peers.clone(),
-            redemptions: plane.standing.redemptions.clone(),
-            blocked: plane.standing.blocked.clone(),
-            backend: Arc::clone(&storage.backend),
-            health: health::NodeHealth::default(),
-            replicator,
-            engine: Arc::new(engine),
-            guard,
-            admitted,
-            promoted,
-            docker_volumes: docker_volumes::DockerVolumes::open(options, &state_dir.folder)?,
-            hook_state: hooks::HookState::open(&state_dir.folder.join("readied"))?,
-            masters,
-            verification: verification::VerificationState::open(&state_dir.folder)?,
-            elections: Mutex::default(),
-            locks: locks::VolumeLocks::new(Arc::clone(&wake)),
-            moves: Arc::new(Moves::default()),
-            snapshot_mounts: mounts::SnapshotMounts::none(state_dir.db.store_id()),
-            snapshot_operations: Arc::default(),
-            readiness: readiness::Readiness::default(),
-            instances: Mutex::default(),
-            stateless: state::stateless::StatelessState::new(state_dir, data_peers.clone()),
-            ingress: state::ingress::IngressState::default(),
-            docker: Arc::clone(&plane.containers),
-            busy: Mutex::default(),
-            shutting_down: AtomicBool::new(false),
-            removed: RemovedFlag::default(),
-            snapshotting: Arc::default(),
-            wake,
-            reconciled: watch::Sender::new(0),
-            random: Mutex::new(random),
-        };
-        Ok((Arc::new(cx), (endpoint, data_peers)))
-    }
-
     fn spawn_tasks(
         &self,
         plane: ControlPlane,
         (endpoint, peers): (Endpoint, Peers),
-        (http, https_port): (Option<(SocketAddr, StdListener)>, u16),
+        replace_after: Duration,
+        hook_state: &Arc<HookState>,
         fencing: Fencing,
     ) {
         let cx = &self.cx;
@@ -315,16 +238,28 @@ impl Agent {
                 Ok(())
             }
         });
-        let p = Arc::clone(cx);
+        let (p, guard) = (Arc::clone(cx), self.guard.clone());
+        self.supervisor.spawn("guard deadlines", move |stop| {
+            deadlines::run(Arc::clone(&p), guard.clone(), fencing, stop)
+        });
+        let (p, redemptions) = (Arc::clone(cx), plane.standing.redemptions);
         self.supervisor
-            .spawn("guard deadlines", move |stop| deadlines::run(Arc::clone(&p), fencing, stop));
-        let p = Arc::clone(cx);
-        self.supervisor.spawn("tokens", move |stop| tokens::clear(Arc::clone(&p), stop));
+            .spawn("tokens", move |stop| tokens::clear(Arc::clone(&p), redemptions.clone(), stop));
         let events = Arc::new(tokio::sync::Mutex::new(plane.lease_events));
-        let p = Arc::clone(cx);
+        let (p, hook_state) = (Arc::clone(cx), Arc::clone(hook_state));
         self.supervisor.spawn("volumes", move |stop| {
+            let hook_state = Arc::clone(&hook_state);
             let (p, events) = (Arc::clone(&p), Arc::clone(&events));
-            async move { volume::controller::run(p, &mut *events.lock().await, stop).await }
+            async move {
+                volume::controller::run(
+                    p,
+                    replace_after,
+                    hook_state,
+                    &mut *events.lock().await,
+                    stop,
+                )
+                .await
+            }
         });
         let members = Arc::new(tokio::sync::Mutex::new(plane.member_events));
         let p = Arc::clone(cx);
@@ -340,13 +275,10 @@ impl Agent {
             .spawn("waiting edits", move |stop| pending_edits::run(Arc::clone(&p), stop));
         let p = Arc::clone(cx);
         self.supervisor.spawn("links", move |stop| links::run(Arc::clone(&p), stop));
-        if let Some((address, listener)) = http {
-            self.spawn_doors(address, listener, https_port);
-        }
     }
 
     /// The ports that clients come to.
-    fn spawn_doors(&self, address: SocketAddr, listener: StdListener, https_port: u16) {
+    fn spawn_ingress(&self, address: SocketAddr, listener: StdListener, https_port: u16) {
         let p = Arc::clone(&self.cx);
         self.supervisor.spawn("ports", move |stop| {
             ingress::run(Arc::clone(&p), address.ip(), https_port, stop)
@@ -362,8 +294,8 @@ impl Agent {
         });
     }
 
-    fn spawn_api(&self, socket: ApiSocket, authority: ([u8; 32], bool)) {
-        let operations = Arc::new(AgentOperations { cx: Arc::clone(&self.cx), authority });
+    fn spawn_api(&self, socket: ApiSocket, authority: ([u8; 32], bool), tokens: TokenContext) {
+        let operations = Arc::new(AgentOperations { cx: Arc::clone(&self.cx), authority, tokens });
         let path = socket.path().to_owned();
         let first = Arc::new(Mutex::new(Some(socket)));
         self.supervisor.spawn("api", move |stop| {
@@ -385,7 +317,7 @@ impl Agent {
         let cx = &self.cx;
         tracing::info!(
             node = %cx.name, region = %cx.region, store = %cx.me,
-            cluster = %cx.cluster, control = %cx.seeds[0], "the agent is up"
+            cluster = %cx.cluster, control = %self.address, "the agent is up"
         );
         let mut text = format!(
             "{} is up in region {} (cluster {})\n  control {}  data {}/udp  http {}\n  socket {}\n  \
@@ -393,7 +325,7 @@ impl Agent {
             cx.name,
             cx.region,
             cx.cluster.short(),
-            cx.seeds[0],
+            self.address,
             options.data_port,
             options.http.map_or_else(|| "off".to_owned(), |h| h.to_string()),
             options.socket.display(),
@@ -413,7 +345,7 @@ impl Agent {
         use tokio::signal::unix::{SignalKind, signal};
         let mut int = signal(SignalKind::interrupt()).context("cannot hear signals")?;
         let mut term = signal(SignalKind::terminate()).context("cannot hear signals")?;
-        let mut guard = self.cx.guard.status();
+        let mut guard = self.guard.status();
         let Some(control) = &mut self.control else { bail!("the control plane does not run") };
         tokio::select! {
             _ = int.recv() => tracing::info!("SIGINT: stopping"),
@@ -445,15 +377,6 @@ impl Agent {
             control.stop().await;
         }
     }
-}
-
-fn data_endpoint(
-    options: &UpOptions,
-    state_dir: &StateDir,
-    clock: Arc<dyn Clock>,
-) -> Result<Endpoint> {
-    let config = EndpointConfig::data(SocketAddr::new(options.bind, options.data_port));
-    Endpoint::bind_with_clock(&config, &state_dir.identity.to_quic(), clock).map_err(in_use)
 }
 
 /// Binds the proxy's port early, so that a port already taken ends the start with a clear error.

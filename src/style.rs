@@ -2,6 +2,8 @@
 
 use std::io::IsTerminal;
 
+use anstyle::AnsiColor;
+
 /// When to colour.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum ColourChoice {
@@ -58,11 +60,11 @@ impl Mark {
         }
     }
 
-    const fn colour(self) -> &'static str {
+    const fn colour(self) -> AnsiColor {
         match self {
-            Self::Good => "32",
-            Self::Partly | Self::Unknown => "33",
-            Self::Down | Self::Fenced => "31",
+            Self::Good => AnsiColor::Green,
+            Self::Partly | Self::Unknown => AnsiColor::Yellow,
+            Self::Down | Self::Fenced => AnsiColor::Red,
         }
     }
 }
@@ -91,7 +93,12 @@ impl Style {
     /// A heading.
     #[must_use]
     pub fn heading(&self, text: &str) -> String {
-        if self.colour { format!("\x1b[1m{text}\x1b[0m") } else { text.to_owned() }
+        self.styled(text, anstyle::Style::new().bold())
+    }
+
+    /// The text in the given style, or unchanged if colour is off.
+    pub(crate) fn styled(&self, text: &str, style: anstyle::Style) -> String {
+        if self.colour { format!("{style}{text}{style:#}") } else { text.to_owned() }
     }
 
     /// Colours the symbols in a finished text. Done last, so that columns are measured without
@@ -103,7 +110,7 @@ impl Style {
         }
         Mark::ALL.into_iter().fold(text, |text, mark| {
             let symbol = self.mark(mark);
-            text.replace(symbol, &format!("\x1b[{}m{symbol}\x1b[0m", mark.colour()))
+            text.replace(symbol, &self.styled(symbol, mark.colour().on_default()))
         })
     }
 }

@@ -56,11 +56,12 @@ const WATCH_EVERY: Duration = Duration::from_millis(50);
 const WATCH_PATIENCE: u32 = 100;
 
 /// The agent's operations.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct AgentOperations {
     pub(crate) cx: Arc<Context>,
     /// SHA-256 of the authority's certificate, which a token pins, and whether that is outside.
     pub(crate) authority: ([u8; 32], bool),
+    pub(crate) tokens: tokens::TokenContext,
 }
 
 #[async_trait]

@@ -12,7 +12,6 @@ use flocker_base::{
     BootTime, Clock, ClusterId, Epoch, Incarnation, Name, ServiceId, StoreId, VolumeId,
 };
 use flocker_gossip::control::Wire;
-use flocker_gossip::join::{BlockedTokens, Redemptions};
 use flocker_gossip::lease::{LeaseView, Leases};
 use flocker_gossip::map::{Map, MapView};
 use flocker_gossip::membership::{Liveness, View};
@@ -51,15 +50,13 @@ use crate::agent::state::readiness::{self, Admitted, Readiness};
 use crate::agent::state::stateless::StatelessState;
 use crate::agent::state::verification::VerificationState;
 use crate::agent::state::wakeups::Wake;
-use crate::agent::volume::hooks::HookState;
 use crate::api::VolumeChanged;
 use crate::engine::{Engine, Instance};
-use crate::guard::Guard;
 
 /// How long a change made elsewhere may take to reach this node's map before nobody waits for it.
 const MAP_WITHIN: Duration = Duration::from_secs(2);
 
-/// The parts.
+/// What the agent's tasks and request handlers share.
 pub(crate) struct Context {
     pub(crate) me: StoreId,
     pub(crate) name: Name,
@@ -70,13 +67,9 @@ pub(crate) struct Context {
     pub(crate) cluster: ClusterId,
     /// The address that services listen on.
     pub(crate) host: IpAddr,
-    /// What a join line names first: this node's own control address.
-    pub(crate) seeds: Vec<String>,
     pub(crate) clock: Arc<dyn Clock>,
     /// When this agent started.
     pub(crate) started: BootTime,
-    /// How long a node may be away before its copies are made again elsewhere.
-    pub(crate) replace_after: Duration,
     /// What happened, for people.
     pub(crate) events: EventLog,
     pub(crate) certificate: Arc<Certificate>,
@@ -85,8 +78,6 @@ pub(crate) struct Context {
     pub(crate) members: watch::Receiver<Arc<View>>,
     pub(crate) wire: Arc<dyn Wire>,
     pub(crate) control_peers: Peers,
-    pub(crate) redemptions: Redemptions,
-    pub(crate) blocked: BlockedTokens,
     pub(crate) backend: Arc<dyn Backend>,
     /// Whether this node is fit to lead volumes.
     pub(crate) health: NodeHealth,
@@ -96,12 +87,10 @@ pub(crate) struct Context {
     pub(crate) replicator: Replicator,
     pub(crate) proxy: Proxy,
     pub(crate) engine: Arc<dyn Engine>,
-    pub(crate) guard: Guard,
     pub(crate) admitted: Admitted,
     pub(crate) promoted: Arc<Promoted>,
     /// What Docker has of its volumes.
     pub(crate) docker_volumes: DockerVolumes,
-    pub(crate) hook_state: HookState,
     pub(crate) verification: VerificationState,
     pub(crate) masters: Arc<Masters>,
     pub(crate) elections: Mutex<ElectionHints>,
@@ -135,7 +124,7 @@ pub(crate) struct Context {
 
 impl std::fmt::Debug for Context {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Parts")
+        f.debug_struct("Context")
             .field("me", &self.me)
             .field("name", &self.name)
             .finish_non_exhaustive()

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Clock};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -253,8 +254,4 @@ pub async fn get(target: &Target, host: &str, path: &str, limit: usize) -> Resul
     } else {
         Err(format!("{status}: {}", String::from_utf8_lossy(&body).trim()))
     }
-}
-
-fn locked(ledger: &Mutex<Ledger>) -> std::sync::MutexGuard<'_, Ledger> {
-    ledger.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,6 +5,8 @@ use std::io::Write;
 
 use anyhow::{Context, Result};
 
+use anstyle::AnsiColor;
+
 use super::report::{Promise, Report};
 use crate::api::{Envelope, Schema as _};
 use crate::style::Style;
@@ -53,13 +55,17 @@ impl Show {
     /// A promise and whether it held.
     pub(super) fn promise(&self, promise: &Promise) {
         let (mark, colour) = match (promise.held, self.style.ascii) {
-            (true, false) => ("✓", "32"),
-            (true, true) => ("ok", "32"),
-            (false, false) => ("✗", "31"),
-            (false, true) => ("BROKEN", "31"),
+            (true, false) => ("✓", AnsiColor::Green),
+            (true, true) => ("ok", AnsiColor::Green),
+            (false, false) => ("✗", AnsiColor::Red),
+            (false, true) => ("BROKEN", AnsiColor::Red),
         };
         let word = if promise.held { "" } else { " (did not hold)" };
-        self.line(&format!("   {} {}{word}", self.paint(mark, colour), promise.text));
+        self.line(&format!(
+            "   {} {}{word}",
+            self.style.styled(mark, colour.on_default()),
+            promise.text
+        ));
     }
 
     /// A line as it is. A reader that went away does not stop the demo.
@@ -83,14 +89,10 @@ impl Show {
     }
 
     fn bold(&self, text: &str) -> String {
-        self.paint(text, "1")
+        self.style.heading(text)
     }
 
     fn dim(&self, text: &str) -> String {
-        self.paint(text, "2")
-    }
-
-    fn paint(&self, text: &str, code: &str) -> String {
-        if self.style.colour { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() }
+        self.style.styled(text, anstyle::Style::new().dimmed())
     }
 }

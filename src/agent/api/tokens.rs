@@ -2,6 +2,7 @@
 //! nodes is counted here before anyone can hold it; whether one admits is the doorkeeper's affair.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use async_trait::async_trait;
 use flocker_base::clock::millis;
 use flocker_base::{StoreId, TokenId, WallTime};
 use flocker_gossip::join::Token;
+use flocker_gossip::join::{BlockedTokens, Redemptions};
 use flocker_gossip::map::{Edit, MapView, TokenChange};
 use flocker_gossip::membership::Liveness;
 use flocker_gossip::model::{MAX_NOTE_BYTES, MAX_USES, TokenSpec};
@@ -32,6 +34,17 @@ const MAX_REVOKED: usize = 1000;
 /// Time between two looks for tokens that ended long ago.
 const CLEAR_EVERY: Duration = Duration::from_secs(3600);
 
+/// What join tokens need in addition to the map.
+#[derive(Clone)]
+pub(crate) struct TokenContext {
+    /// This node's control address, which a join string names first.
+    pub(crate) own_address: SocketAddr,
+    /// The remaining uses of the tokens that this node issued.
+    pub(crate) redemptions: Redemptions,
+    /// The tokens that this node refuses after too many failed attempts.
+    pub(crate) blocked: BlockedTokens,
+}
+
 #[async_trait]
 impl TokenOperations for AgentOperations {
     async fn create_token(&self, request: TokenCreate) -> Result<TokenCreated, ApiError> {
@@ -54,13 +67,17 @@ impl TokenOperations for AgentOperations {
         };
         if let Some(uses) = uses {
             // Counted durably before the token is anywhere: what is not counted admits nobody.
-            cx.redemptions.issue(spec.id, uses).map_err(|e| ApiError::internal(e.to_string()))?;
+            self.tokens
+                .redemptions
+                .issue(spec.id, uses)
+                .map_err(|e| ApiError::internal(e.to_string()))?;
         }
         let (ca, needs_certificate) = self.authority;
         let token = Token { id: spec.id, secret: spec.secret, ca };
         let id = spec.id;
         edit(cx, vec![Edit::PutToken(spec)])?;
-        let join = format!("{token}@{}", seeds(cx, uses.is_some()).join(","));
+        let join =
+            format!("{token}@{}", seeds(cx, self.tokens.own_address, uses.is_some()).join(","));
         let valid_for_ms = request.valid_for_ms;
         Ok(TokenCreated { join, valid_for_ms, id: Some(id), uses, needs_certificate })
     }
@@ -69,7 +86,7 @@ impl TokenOperations for AgentOperations {
         let cx = &self.cx;
         let (view, now) = (cx.map_view(), cx.clock.wall());
         let mut tokens: Vec<TokenStatus> =
-            view.tokens().map(|t| status(cx, &view, &t.spec, now)).collect();
+            view.tokens().map(|t| status(cx, &self.tokens.blocked, &view, &t.spec, now)).collect();
         // Ids are ordered by their time.
         tokens.sort_by_key(|token| std::cmp::Reverse(token.id));
         Ok(TokenList { viewed_from: cx.name.clone(), tokens })
@@ -133,22 +150,29 @@ fn checked(request: &TokenCreate) -> Result<Option<u32>, ApiError> {
 
 /// The addresses of a join line: this node first. With a limited token nobody else admits; with
 /// another, some more help when this node is down.
-fn seeds(cx: &Context, only_here: bool) -> Vec<String> {
-    let mut seeds = cx.seeds.clone();
+fn seeds(cx: &Context, own_address: SocketAddr, only_here: bool) -> Vec<String> {
+    let mut seeds = vec![own_address.to_string()];
     if !only_here {
         let members = cx.members.borrow();
         let others = members
             .nodes
             .iter()
             .filter(|(store, m)| **store != cx.me && m.liveness == Liveness::Live)
-            .map(|(_, m)| m.facts.control.to_string())
-            .filter(|at| !cx.seeds.contains(at));
+            .map(|(_, m)| m.facts.control)
+            .filter(|at| *at != own_address)
+            .map(|at| at.to_string());
         seeds.extend(others.take(OTHER_SEEDS));
     }
     seeds
 }
 
-fn status(cx: &Context, view: &MapView, spec: &TokenSpec, now: WallTime) -> TokenStatus {
+fn status(
+    cx: &Context,
+    blocked: &BlockedTokens,
+    view: &MapView,
+    spec: &TokenSpec,
+    now: WallTime,
+) -> TokenStatus {
     let removed = |store: StoreId| view.node(&store).is_some_and(|n| n.spec.removed);
     let state = if spec.revoked {
         TokenState::Revoked
@@ -158,7 +182,7 @@ fn status(cx: &Context, view: &MapView, spec: &TokenSpec, now: WallTime) -> Toke
         TokenState::Expired
     } else if spec.issuer.is_some_and(removed) {
         TokenState::Void
-    } else if cx.blocked.contains(spec.id) {
+    } else if blocked.contains(spec.id) {
         TokenState::BlockedHere
     } else {
         TokenState::Live
@@ -183,7 +207,11 @@ fn edit(cx: &Context, edits: Vec<Edit>) -> Result<(), ApiError> {
 }
 
 /// Clears tokens away a day after their end, until told to stop.
-pub(crate) async fn clear(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
+pub(crate) async fn clear(
+    cx: Arc<Context>,
+    redemptions: Redemptions,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
     loop {
         let live: BTreeSet<StoreId> = {
             let members = cx.members.borrow();
@@ -194,7 +222,7 @@ pub(crate) async fn clear(cx: Arc<Context>, stop: CancellationToken) -> anyhow::
         if !stale.is_empty() {
             cx.map.edit(stale.iter().copied().map(Edit::DeleteToken).collect::<Vec<_>>())?;
             for token in stale {
-                if let Err(error) = cx.redemptions.forget(token) {
+                if let Err(error) = redemptions.forget(token) {
                     tracing::warn!(%token, %error, "the count of a token that is gone stays");
                 }
             }

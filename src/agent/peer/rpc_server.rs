@@ -33,7 +33,7 @@ const TAKEOVER: Duration = Duration::from_secs(14);
 /// Most snapshots of one volume that a peer is told of.
 const MAX_SNAPSHOTS: usize = 4_096;
 
-/// The handler of agents' requests. The parts come once they are composed; a request before that
+/// The handler of agents' requests. The context is set once it is built; a request before that
 /// is refused. Answers are worked out on the main runtime: the control plane's own thread, which
 /// calls this, must not wait for a disk.
 #[derive(Debug)]
@@ -48,9 +48,9 @@ impl RpcServer {
         Self { cx: OnceLock::new(), runtime, tasks: TaskTracker::new() }
     }
 
-    /// The parts are there: answers can be given.
+    /// Sets the context, after which requests are served.
     pub(crate) fn ready(&self, cx: Arc<Context>) {
-        // Called once; a second call would keep the first parts.
+        // Called once; a second call would keep the first context.
         drop(self.cx.set(cx));
     }
 }

@@ -136,13 +136,18 @@ fn lease_end(leases: &Leases, volume: VolumeId, epoch: Epoch, now: BootTime) -> 
 }
 
 /// Moves the guard's deadlines along with the leases, until told to stop.
-pub(crate) async fn run(cx: Arc<Context>, fencing: Fencing, stop: CancellationToken) -> Result<()> {
+pub(crate) async fn run(
+    cx: Arc<Context>,
+    guard: Guard,
+    fencing: Fencing,
+    stop: CancellationToken,
+) -> Result<()> {
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             () = tokio::time::sleep(LOOK_EVERY) => {}
         }
-        match renewal(&cx, fencing).tell(&cx.guard, &*cx.engine).await {
+        match renewal(&cx, fencing).tell(&guard, &*cx.engine).await {
             Ok(unmoved) => {
                 locked(&cx.admitted).retain(|service, _| !unmoved.contains(service));
                 for service in unmoved {

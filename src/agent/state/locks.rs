@@ -3,8 +3,9 @@
 //! the operation ended.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, VolumeId};
 
 use super::wakeups::Wake;
@@ -96,7 +97,7 @@ impl VolumeLocks {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, LockTable> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.held)
     }
 }
 

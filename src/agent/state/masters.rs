@@ -3,8 +3,9 @@
 //! master that it is one; it is never authority to start anything.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use flocker_base::sync::locked;
 use flocker_base::{Epoch, StoreId, VolumeId};
 
 /// The masters.
@@ -16,7 +17,7 @@ pub(crate) struct Masters {
 impl Masters {
     /// Takes in a proof. Older epochs than the one known are ignored; answers whether it was news.
     pub(crate) fn learn(&self, volume: VolumeId, epoch: Epoch, store: StoreId) -> bool {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = locked(&self.known);
         let newest = known.get(&volume).map_or(Epoch::ZERO, |(newest, _)| *newest);
         if !epoch.is_within_reach_of(newest) {
             tracing::warn!(%volume, %epoch, %newest, "an epoch out of all proportion: ignored");
@@ -31,7 +32,7 @@ impl Masters {
 
     /// The newest master known.
     pub(crate) fn of(&self, volume: VolumeId) -> Option<(Epoch, StoreId)> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).get(&volume).copied()
+        locked(&self.known).get(&volume).copied()
     }
 
     /// The newest epoch under which another node than `me` is known to be master.

@@ -3,9 +3,10 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use flocker_base::durable::{self, DurableError};
+use flocker_base::sync::locked;
 use flocker_base::{Epoch, VolumeId};
 
 const VERSION: u8 = 1;
@@ -95,7 +96,7 @@ impl Promoted {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<VolumeId, Epoch>> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.notes)
     }
 }
 

@@ -9,26 +9,27 @@ use std::time::Duration;
 
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Epoch, ServiceId, VolumeId};
-use flocker_gossip::lease::{LeaseEvent, VolumeFacts};
-use flocker_gossip::model::{Placement, VolumeSpec, VoterConfig};
+use flocker_gossip::lease::LeaseEvent;
+use flocker_gossip::model::{Placement, VolumeSpec};
 use flocker_replicate::Duty;
 use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+mod sync;
+
 use super::backoff::{Crashes, Retry};
 use super::failover::foreseen;
+use super::hooks::HookState;
 use super::observe::observe;
 use super::queue::{Next, WorkQueue};
 use super::reconcile::{Lease, Step, Tries, next_step};
 use super::repair::{self, RepairPlanner};
 use super::triggers::Triggers;
-use super::{election_events, executor, hooks};
+use super::{election_events, executor};
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
-use crate::agent::context::replicas::replica_nodes;
-use crate::agent::placement::relays::relays;
 use crate::agent::placement::repair::Repair;
 
 /// The longest time between two passes when nothing wakes the loop.
@@ -52,6 +53,7 @@ struct Controller {
     retries: HashMap<VolumeId, Retry>,
     crashes: Crashes,
     repairs: RepairPlanner,
+    hook_state: Arc<HookState>,
     /// How often, and under which epoch, a copy could not be made writable.
     unwritable: HashMap<VolumeId, (Epoch, u32)>,
     /// When a copy that could not be discarded is looked at again.
@@ -69,6 +71,8 @@ struct Controller {
 /// Runs the loop until told to stop. Steps under way are then abandoned: each is safe to repeat.
 pub(crate) async fn run(
     cx: Arc<Context>,
+    replace_after: Duration,
+    hook_state: Arc<HookState>,
     events: &mut mpsc::Receiver<LeaseEvent>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
@@ -77,7 +81,8 @@ pub(crate) async fn run(
         steps: JoinSet::new(),
         retries: HashMap::new(),
         crashes: Crashes::default(),
-        repairs: RepairPlanner::default(),
+        repairs: RepairPlanner::new(replace_after),
+        hook_state,
         unwritable: HashMap::new(),
         kept: HashMap::new(),
         foreseen: HashMap::new(),
@@ -237,95 +242,6 @@ impl Controller {
         }
     }
 
-    /// Notes what this node owes the volume's replicas; says whether that is something else than before.
-    fn owe(&mut self, spec: &VolumeSpec) -> bool {
-        let terms = |(duty, service): &(Duty, Option<ServiceId>)| {
-            (duty.epoch, duty.interval, duty.targets.clone(), duty.relays.clone(), *service)
-        };
-        let duty = self.duty(spec);
-        let before = self.duties.get(&spec.id).map(terms);
-        if before == duty.as_ref().map(terms) {
-            return false;
-        }
-        match duty {
-            Some(duty) => drop(self.duties.insert(spec.id, duty)),
-            None => drop(self.duties.remove(&spec.id)),
-        }
-        true
-    }
-
-    /// Tells the lease driver what the map and the disk know. All of it is idempotent.
-    fn tell_leases(&self, spec: &VolumeSpec) {
-        let cx = &self.cx;
-        let placement = cx.placement(spec.id);
-        let config = placement
-            .as_ref()
-            .map_or_else(|| VoterConfig::birth(spec.birth.voters.clone()), |p| p.voters.clone());
-        let lag_limit = spec.policy.lag_limit;
-        cx.leases.observe(VolumeFacts { volume: spec.id, config, lag_limit });
-        if let Some(placement) = &placement {
-            cx.leases.raise_seen(spec.id, placement.epoch);
-        }
-        let holds_copy = replica_nodes(spec, placement.as_ref()).contains(&cx.me);
-        match cx.replicator.head(spec.id) {
-            Some((head, taken_at)) => cx.leases.set_local_head(spec.id, head, taken_at),
-            // An empty volume that was just born is a copy too: the only one there is.
-            None if holds_copy && placement.is_none() => cx.leases.set_local_head(
-                spec.id,
-                flocker_base::Head::NONE,
-                flocker_base::WallTime::default(),
-            ),
-            None => {}
-        }
-        let newest = cx.replicator.progress().borrow().get(&spec.id).and_then(|p| {
-            p.replicas.values().filter_map(|r| Some((r.acked?, r.acked_taken_at?))).max()
-        });
-        if let (Some((head, taken_at)), Some(_)) = (newest, cx.holds(spec.id)) {
-            cx.leases.set_replicated(spec.id, head, taken_at);
-        }
-    }
-
-    fn learn_master(&self, volume: VolumeId) {
-        let announced = self.cx.placement(volume).map(|p| (p.epoch, p.holder));
-        // Confirmed at this voter: a quorum granted it that epoch, so every older one is past.
-        let granted = self
-            .cx
-            .lease(volume)
-            .and_then(|l| l.grantee)
-            .filter(|(store, _, confirmed)| *confirmed && self.cx.is_live(*store))
-            .map(|(store, epoch, _)| (epoch, store));
-        for (epoch, store) in announced.into_iter().chain(granted) {
-            if self.cx.masters.learn(volume, epoch, store) {
-                self.cx.elections().settled(volume);
-            }
-        }
-    }
-
-    /// What this node owes the volume's replicas, if it is its working master.
-    fn duty(&self, spec: &VolumeSpec) -> Option<(Duty, Option<ServiceId>)> {
-        let epoch = self.cx.holds(spec.id)?;
-        if self.cx.promoted.epoch(spec.id) != Some(epoch) {
-            return None;
-        }
-        let placement = self.cx.placement(spec.id);
-        let cx = &self.cx;
-        let others =
-            replica_nodes(spec, placement.as_ref()).iter().copied().filter(|s| *s != cx.me);
-        let targets: Vec<_> = others.collect();
-        let relays = relays(&cx.region, &targets, |s| cx.region_of(s), |s| cx.is_live(s));
-        let service = self.cx.service_of(spec.id).map(|s| s.id);
-        let duty = Duty {
-            volume: spec.id,
-            epoch,
-            interval: spec.policy.snapshot_interval,
-            targets,
-            relays,
-            quiesce: executor::quiesce(&self.cx, spec.id, service),
-            hooks: hooks::of(&self.cx, spec.id),
-        };
-        Some((duty, service))
-    }
-
     /// Starts the next step, if there is one. Answers when to look again.
     fn start_step(&mut self, spec: &VolumeSpec) -> Next {
         let cx = Arc::clone(&self.cx);
@@ -423,7 +339,7 @@ impl Controller {
         let Some((epoch, change)) = self.repairs.due(&self.cx, spec, placement) else {
             let until = [self.kept.get(&spec.id), self.given_up.get(&spec.id)];
             let until = until.into_iter().flatten().copied();
-            let until = until.chain(self.repairs.due_at(&self.cx, spec.id));
+            let until = until.chain(self.repairs.due_at(spec.id));
             return until.filter(|at| now < *at).min().map_or(Next::Event, Next::At);
         };
         if matches!(change, Repair::Replicas(_)) && self.cx.locks.is_locked(spec.id) {

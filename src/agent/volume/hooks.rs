@@ -39,18 +39,18 @@ impl HookState {
 }
 
 /// Ends what an agent before this one has begun and not ended.
-pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
+pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>, state: Arc<HookState>) {
     let cx = Arc::clone(cx);
     supervisor.spawn("snapshot commands", move |stop: CancellationToken| {
-        let cx = Arc::clone(&cx);
+        let (cx, state) = (Arc::clone(&cx), Arc::clone(&state));
         async move {
-            let left = locked(&cx.hook_state.left).clone();
+            let left = locked(&state.left).clone();
             for volume in left {
                 tokio::select! {
                     () = stop.cancelled() => return Ok(()),
-                    () = end(&cx, volume) => {}
+                    () = end(&cx, &state, volume) => {}
                 }
-                locked(&cx.hook_state.left).remove(&volume);
+                locked(&state.left).remove(&volume);
             }
             Ok(())
         }
@@ -58,14 +58,15 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
 }
 
 /// What is run round the snapshots of this volume, as its policy says at the time.
-pub(crate) fn of(cx: &Arc<Context>, volume: VolumeId) -> Arc<dyn Hooks> {
-    Arc::new(OfVolume { cx: Arc::downgrade(cx), volume })
+pub(crate) fn of(cx: &Arc<Context>, state: &Arc<HookState>, volume: VolumeId) -> Arc<dyn Hooks> {
+    Arc::new(OfVolume { cx: Arc::downgrade(cx), state: Arc::clone(state), volume })
 }
 
 #[derive(Debug)]
 struct OfVolume {
-    /// The parts own whoever calls this.
+    /// Weak because the context owns the replicator, which owns these hooks.
     cx: Weak<Context>,
+    state: Arc<HookState>,
     volume: VolumeId,
 }
 
@@ -98,7 +99,7 @@ impl Hooks for OfVolume {
         let Some(cx) = self.cx.upgrade() else { return Ok(()) };
         let Some((name, hooks)) = wanted(&cx, self.volume) else { return Ok(()) };
         let Some(running) = instance(&cx, self.volume).await else { return Ok(()) };
-        if locked(&cx.hook_state.left).contains(&self.volume) {
+        if locked(&self.state.left).contains(&self.volume) {
             return Err("what was begun before this agent started is still being ended".to_owned());
         }
         if !cx.readiness.has(running.service, running.epoch) {
@@ -108,10 +109,8 @@ impl Hooks for OfVolume {
             tell(&cx, "snapshot.not-readied", &name, text);
             return Ok(());
         }
-        let (noting, volume) = (Arc::clone(&cx), self.volume);
-        let noted = tokio::task::spawn_blocking(move || {
-            noting.hook_state.notes.note(volume, running.epoch)
-        });
+        let (noting, volume) = (Arc::clone(&self.state), self.volume);
+        let noted = tokio::task::spawn_blocking(move || noting.notes.note(volume, running.epoch));
         noted.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
         if hooks.before.is_empty() {
             return Ok(());
@@ -137,14 +136,14 @@ impl Hooks for OfVolume {
 
     async fn after(&self) {
         if let Some(cx) = self.cx.upgrade() {
-            end(&cx, self.volume).await;
+            end(&cx, &self.state, self.volume).await;
         }
     }
 }
 
 /// Runs what follows a snapshot, if one was begun, and forgets that it was.
-async fn end(cx: &Arc<Context>, volume: VolumeId) {
-    let Some(epoch) = cx.hook_state.notes.epoch(volume) else { return };
+async fn end(cx: &Context, state: &Arc<HookState>, volume: VolumeId) {
+    let Some(epoch) = state.notes.epoch(volume) else { return };
     while let Some(running) = instance(cx, volume).await.filter(|it| it.epoch == epoch) {
         let Some((name, hooks)) = wanted(cx, volume).filter(|(_, it)| !it.after.is_empty()) else {
             break;
@@ -163,9 +162,8 @@ async fn end(cx: &Arc<Context>, volume: VolumeId) {
             }
         }
     }
-    let clearing = Arc::clone(cx);
-    let cleared =
-        tokio::task::spawn_blocking(move || clearing.hook_state.notes.clear(volume)).await;
+    let clearing = Arc::clone(state);
+    let cleared = tokio::task::spawn_blocking(move || clearing.notes.clear(volume)).await;
     if !matches!(cleared, Ok(Ok(()))) {
         tracing::warn!(%volume, ?cleared, "a note of a snapshot's commands stays");
     }

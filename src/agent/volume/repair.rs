@@ -24,6 +24,8 @@ const CHANGE_WITHIN: Duration = Duration::from_secs(2);
 /// The mesh as last looked at, and what has been wanted since when.
 #[derive(Debug, Default)]
 pub(crate) struct RepairPlanner {
+    /// How long a node may be away before its replicas are recreated elsewhere.
+    replace_after: Duration,
     mesh: Option<Mesh>,
     next: BootTime,
     wanted: HashMap<VolumeId, (Repair, BootTime)>,
@@ -41,6 +43,10 @@ struct Seen {
 }
 
 impl RepairPlanner {
+    pub(crate) fn new(replace_after: Duration) -> Self {
+        Self { replace_after, ..Self::default() }
+    }
+
     /// To be called before volumes are gone through. Says whether the mesh has changed, so that other
     /// things may be wanted of any volume.
     pub(crate) fn look(&mut self, cx: &Context) -> bool {
@@ -50,7 +56,7 @@ impl RepairPlanner {
         }
         self.next = now + LOOK_EVERY;
         self.wanted.retain(|volume, _| cx.holds(*volume).is_some());
-        let mesh = Mesh::new(nodes(cx), cx.replace_after);
+        let mesh = Mesh::new(nodes(cx), self.replace_after);
         let changed = self.mesh.as_ref().is_none_or(|before| before.stamp() != mesh.stamp());
         self.mesh = Some(mesh);
         if changed {
@@ -60,8 +66,8 @@ impl RepairPlanner {
     }
 
     /// When a change of this volume is due that is wanted and not due yet.
-    pub(crate) fn due_at(&self, cx: &Context, volume: VolumeId) -> Option<BootTime> {
-        self.wanted.get(&volume).map(|(_, since)| *since + cx.replace_after)
+    pub(crate) fn due_at(&self, volume: VolumeId) -> Option<BootTime> {
+        self.wanted.get(&volume).map(|(_, since)| *since + self.replace_after)
     }
 
     /// What is to be changed now about a volume that this node leads and that is at rest.
@@ -126,7 +132,7 @@ impl RepairPlanner {
                     (*known, *since) = (change, now);
                     return None;
                 }
-                (now.saturating_since(*since) >= cx.replace_after).then_some((epoch, change))
+                (now.saturating_since(*since) >= self.replace_after).then_some((epoch, change))
             }
         }
     }

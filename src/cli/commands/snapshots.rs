@@ -4,10 +4,11 @@
 use std::io::Write as _;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use flocker_base::Name;
+use flocker_base::sync::locked;
 
 use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, confirm, unless_interrupted};
 use crate::api::{
@@ -67,7 +68,7 @@ pub(in crate::cli) struct Doing(Mutex<String>);
 
 impl Doing {
     pub(in crate::cli) fn is(&self, step: &Progress) {
-        clean(&step.text).clone_into(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        clean(&step.text).clone_into(&mut locked(&self.0));
     }
 
     /// Waits for the end, and says what is being done if that takes long.
@@ -82,7 +83,7 @@ impl Doing {
             tokio::select! {
                 reply = &mut asking => return reply,
                 () = tokio::time::sleep(SILENT) => {
-                    let now = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                    let now = locked(&self.0).clone();
                     if now != said && !context.quiet() && !context.json() {
                         output::note(&format!("{now} ..."));
                         said = now;

@@ -18,14 +18,15 @@ use flocker_proxy::Place;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+mod reports;
+
 use super::backoff::Retry;
 use super::executor;
 use super::reconcile::{self, Act};
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
-use crate::agent::context::rpc_client::call_peer;
 use crate::agent::placement::instances::{self, Site};
-use crate::agent::rpc::{Reply, Request, StatelessReport};
+use crate::agent::rpc::StatelessReport;
 use crate::agent::state::stateless::LocalInstance;
 use crate::agent::state::{self, readiness};
 use crate::engine::Exit;
@@ -37,10 +38,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const REST: Duration = Duration::from_secs(30);
 /// For so long a node that has just come may still have to say what it runs.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time for a peer to answer.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
-/// Peers that are told at the same time.
-const MAX_TOLD: usize = 64;
 /// Instances that are started and stopped at the same time.
 const MAX_STEPS: usize = 16;
 /// After so many failures in a row others are to run the service.
@@ -441,61 +438,6 @@ impl Controller {
             self.failed.remove(&own.service);
         } else {
             self.fail(own.service, &format!("it ended by itself: {}", exit.how));
-        }
-    }
-
-    /// Tells peers what is new here, and asks those that have not said what they run.
-    fn tell(&mut self, view: &MapView) {
-        let (cx, now) = (Arc::clone(&self.cx), self.cx.now());
-        let up = now.saturating_since(cx.started);
-        let Some(report) = cx.stateless.report(up) else { return };
-        let live = cx.live_peers();
-        let begins = up < REPORT_TIMEOUT;
-        self.silent.retain(|peer, _| begins || live.contains(peer));
-        let mut peers: BTreeSet<StoreId> = live.into_iter().collect();
-        if begins {
-            // Whoever was there before this start must not send requests to the process that is gone.
-            let nodes = view.nodes().filter(|node| !node.spec.removed && node.spec.store != cx.me);
-            peers.extend(nodes.map(|node| node.spec.store));
-        }
-        for peer in peers {
-            let number = report.number.1;
-            let heard = cx.stateless.told.borrow().get(&peer) >= Some(&number);
-            let rests = self.silent.get(&peer).is_some_and(|retry| now < retry.at);
-            if (heard && cx.stateless.has_spoken(peer, cx.incarnation_of(peer)))
-                || rests
-                || self.asked.contains(&peer)
-                || self.telling.len() >= MAX_TOLD
-            {
-                continue;
-            }
-            self.asked.insert(peer);
-            let (cx, request) = (Arc::clone(&cx), Request::Instances(Box::new(report.clone())));
-            self.telling.spawn(async move {
-                let answer = call_peer(&cx, peer, &request, ANSWER_DEADLINE).await;
-                let report = match answer {
-                    Ok(Reply::Instances(report)) => Some(*report),
-                    _ => None,
-                };
-                (peer, number, report)
-            });
-        }
-    }
-
-    fn told(&mut self, (peer, number, answer): (StoreId, u64, Option<StatelessReport>)) {
-        self.asked.remove(&peer);
-        let cx = Arc::clone(&self.cx);
-        let Some(report) = answer else {
-            return self.silent.entry(peer).or_default().fail(cx.now());
-        };
-        self.silent.remove(&peer);
-        cx.stateless.told.send_modify(|told| {
-            told.insert(peer, number);
-        });
-        super::receive_report(&cx, peer, report);
-        if !cx.stateless.has_spoken(peer, cx.incarnation_of(peer)) {
-            // Membership has not seen its new start yet.
-            self.silent.entry(peer).or_default().fail(cx.now());
         }
     }
 }

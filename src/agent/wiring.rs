@@ -1,0 +1,117 @@
+//! Builds the [`Context`] from the real components, on top of a running control plane.
+
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
+
+use anyhow::Result;
+use flocker_base::Clock;
+use flocker_proxy::Proxy;
+use flocker_quic::{Endpoint, EndpointConfig, Peers};
+use flocker_replicate::Replicator;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use tokio::sync::watch;
+
+use crate::agent::config::UpOptions;
+use crate::agent::context::Context;
+use crate::agent::node::address;
+use crate::agent::node::certificate::Certificate;
+use crate::agent::node::control_plane::{ControlPlane, in_use};
+use crate::agent::node::data_dialer::DataDialer;
+use crate::agent::node::image_store::ImageStore;
+use crate::agent::node::removed::RemovedFlag;
+use crate::agent::node::state_dir::StateDir;
+use crate::agent::node::storage::{self, Storage};
+use crate::agent::routing;
+use crate::agent::service::deadlines::{self, Fencing};
+use crate::agent::state::events::EventLog;
+use crate::agent::state::operations::Moves;
+use crate::agent::state::wakeups::Wake;
+use crate::agent::state::{
+    self, docker_volumes, health, ingress, locks, masters, mounts, promoted, readiness,
+    verification,
+};
+use crate::agent::volume::fence::LeaseFence;
+use crate::guard::Guard;
+use crate::supervisor::Supervisor;
+
+fn data_endpoint(
+    options: &UpOptions,
+    state_dir: &StateDir,
+    clock: Arc<dyn Clock>,
+) -> Result<Endpoint> {
+    let config = EndpointConfig::data(SocketAddr::new(options.bind, options.data_port));
+    Endpoint::bind_with_clock(&config, &state_dir.identity.to_quic(), clock).map_err(in_use)
+}
+
+/// Builds the context on top of the control plane.
+pub(crate) async fn build_context(
+    options: &UpOptions,
+    (state_dir, storage): (&StateDir, &Storage),
+    (plane, supervisor): (&ControlPlane, &Supervisor),
+    clock: Arc<dyn Clock>,
+    mut random: StdRng,
+    fencing: Fencing,
+) -> Result<(Arc<Context>, Guard, (Endpoint, Peers))> {
+    let (wake, masters) = (Arc::<Wake>::default(), Arc::<masters::Masters>::default());
+    let promoted = Arc::new(promoted::Promoted::open(&state_dir.folder.join("promoted"))?);
+    let endpoint = data_endpoint(options, state_dir, Arc::clone(&clock))?;
+    let endpoints = vec![plane.endpoint.clone(), endpoint.clone()];
+    let data_peers = Peers::new(endpoint.clone(), plane.book.data());
+    let dialer = DataDialer::new(data_peers.clone(), plane);
+    let fence = Arc::new(LeaseFence::new(plane, &promoted, &masters, &clock, &wake));
+    let (config, peers) = (storage::replication(options), Arc::new(dialer.clone()));
+    let (seed, backend) = (random.random(), Arc::clone(&storage.backend));
+    let replicator = Replicator::new(config, backend, fence, peers, Arc::clone(&clock), seed)?;
+    let (engine, guard, admitted) =
+        deadlines::engine_and_guard(options, state_dir, plane, supervisor, &clock, fencing).await?;
+    let cx = Context {
+        dialer: dialer.clone(),
+        images: ImageStore::new(&options.docker, dialer.images()),
+        proxy: Proxy::new(routing::config(options), Arc::new(dialer), Arc::clone(&clock)),
+        me: state_dir.db.store_id(),
+        name: state_dir.name.clone(),
+        region: state_dir.region.clone(),
+        zone: options.zone.clone(),
+        storage: storage.kind.clone(),
+        cluster: state_dir.identity.cluster(),
+        host: address::service_address(options.bind),
+        certificate: Arc::new(Certificate::of(state_dir, options, endpoints, Arc::clone(&clock))),
+        started: clock.boot(),
+        clock,
+        events: EventLog::default(),
+        map: plane.map.clone(),
+        leases: plane.leases.clone(),
+        members: plane.members.clone(),
+        wire: Arc::clone(&plane.wire),
+        control_peers: plane.peers.clone(),
+        backend: Arc::clone(&storage.backend),
+        health: health::NodeHealth::default(),
+        replicator,
+        engine: Arc::new(engine),
+        admitted,
+        promoted,
+        docker_volumes: docker_volumes::DockerVolumes::open(options, &state_dir.folder)?,
+        masters,
+        verification: verification::VerificationState::open(&state_dir.folder)?,
+        elections: Mutex::default(),
+        locks: locks::VolumeLocks::new(Arc::clone(&wake)),
+        moves: Arc::new(Moves::default()),
+        snapshot_mounts: mounts::SnapshotMounts::none(state_dir.db.store_id()),
+        snapshot_operations: Arc::default(),
+        readiness: readiness::Readiness::default(),
+        instances: Mutex::default(),
+        stateless: state::stateless::StatelessState::new(state_dir, data_peers.clone()),
+        ingress: ingress::IngressState::default(),
+        docker: Arc::clone(&plane.containers),
+        busy: Mutex::default(),
+        shutting_down: AtomicBool::new(false),
+        removed: RemovedFlag::default(),
+        snapshotting: Arc::default(),
+        wake,
+        reconciled: watch::Sender::new(0),
+        random: Mutex::new(random),
+    };
+    Ok((Arc::new(cx), guard, (endpoint, data_peers)))
+}
