@@ -1,15 +1,30 @@
-//! The agent. This is the only file that composes the concrete parts; it decides nothing about a
+//! The agent: starts the node's components and tasks, and stops them. It decides nothing about a
 //! volume, a service or a lease.
 //!
-//! ```text
-//!   home ──▶ control plane (own thread: endpoint, membership, map, leases)
-//!                 │ handles
-//!                 ▼
-//!   Parts ◀── guard, engine, backend, replicator, proxy, data port
-//!     │
-//!     ├─ volumes: look ─▶ reconcile ─▶ executor       (what to do, and doing it)
-//!     ├─ guarding: leases ─▶ guard                    (until when a service may run)
-//!     └─ operations, answers: API and other agents    (what people and peers ask)
+//! | To follow | Start in |
+//! |---|---|
+//! | a deployment | `api`, then `deploy` |
+//! | a planned move | `migration/start`, then `migration` |
+//! | a failover | `volume/failover`, `volume/reconcile`, then `volume/executor` |
+//! | a route | `routing` (the table), `ingress` (the ports), `api/routes` (edits) |
+//! | a stateless service | `service/stateless` |
+//!
+//! A module may import only from the lines below its own. Modules on one line are independent.
+//!
+//! ```layers
+//! wiring peer plugin
+//! api
+//! maintenance
+//! snapshot
+//! migration
+//! volume
+//! service
+//! catalog ingress telemetry
+//! context
+//! state
+//! node
+//! deploy routing
+//! placement rpc config
 //! ```
 
 use std::net::{SocketAddr, TcpListener as StdListener};

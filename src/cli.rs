@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   argv ─▶ args ─▶ commands ─▶ api::client ─▶ agent        results ─▶ render ─▶ stdout
-//!                └▶ up, demo ─▶ options ─▶ agent, demo      errors ─▶ failure ─▶ stderr
+//!                └▶ up, demo ─▶ options ─▶ agent, demo      errors ─▶ error ─▶ stderr
 //! ```
 //!
 //! Results go to the standard output, all else to the standard error. No command decides

@@ -9,6 +9,18 @@
 //! - Only [`agent`] composes concrete parts.
 //! - Nothing outside [`engine`] and [`guard`] signals a process.
 //! - Only [`supervisor`] starts tasks that nobody awaits.
+//!
+//! A module may import only from the lines below its own. Modules on one line are independent.
+//!
+//! ```layers
+//! cli fuzzing
+//! demo
+//! agent render tally
+//! style supervisor
+//! api
+//! engine guard
+//! manifest
+//! ```
 
 pub mod agent;
 pub mod api;

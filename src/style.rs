@@ -1,4 +1,4 @@
-//! How things look: colour, symbols, words. State is never said by colour alone.
+//! Colours and symbols for terminal output. A state is never shown by colour alone.
 
 use std::io::IsTerminal;
 

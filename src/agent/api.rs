@@ -1,5 +1,8 @@
-//! What the API's requests do. An edit of something that has a master goes to that master; any
-//! other is made here and spreads by itself.
+//! The server side of the local API: deploys, removes and moves services, and dispatches all other
+//! requests to the child modules.
+//!
+//! An edit to a volume, or to a service with a volume, is sent to the volume's master. Other edits
+//! are written to the local map and spread by gossip.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The parts of a running agent, held together for those who use several of them. Composing them
-//! is [`super`]'s affair; deciding is [`crate::agent::volume::reconcile`]'s.
+//! The handles and shared state that several layers of the agent need, with the queries over them.
+//! State that only one task uses belongs to that task instead.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::IpAddr;

@@ -1,6 +1,5 @@
-//! Listens on the ports that routes need, on every node, wherever the services are: those that belong
-//! to one service, and one for TLS once a route asks for it. What comes in is the proxy's affair. A
-//! port that this node can't have is tried again, and reported.
+//! Opens the listening ports that routes need, on every node, and hands their connections to the
+//! proxy. A port that cannot be bound is reported and retried.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,10 +1,10 @@
-//! What volumes ask of this node's disk over time: how long snapshots stay, size limits, and the end
-//! of a volume's time in the trash; and whether the disks themselves are well.
+//! Periodic background work: snapshot retention, size limits, purging the trash, and health checks
+//! of the disks and the clock.
 //!
-//! A volume goes for good in three steps, none of which rests on one clock or on the map alone. Its
-//! master, under its lease, asks the nodes with copies whether the time is past by their clocks too;
-//! then it deletes the record; then every node whose copy's master had announced the trash removes
-//! its copy.
+//! A volume is purged in three steps, so that neither one clock nor the map alone can destroy it.
+//! Its master asks the replicas whether the retention period has expired by their clocks too; it
+//! then deletes the record; each node then removes its replica, if the master had announced the
+//! deletion.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

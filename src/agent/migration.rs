@@ -1,5 +1,6 @@
-//! A planned move, run by the volume's master. Each step has a deadline and is told as progress;
-//! a failure leads back to the service running where it was.
+//! A planned move of a service and its volume, run by the volume's master: pre-copy, drain, stop,
+//! last snapshot, lease transfer, start. Each step has a deadline and reports progress. After a
+//! failure the service runs where it was.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

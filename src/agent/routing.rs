@@ -1,4 +1,4 @@
-//! The route table, as a pure function of the map, the masters known and what runs here.
+//! Builds the proxy's route table from the map, the known masters and the local instances. Pure.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};

@@ -1,6 +1,5 @@
-//! Says in the log, at debug level, at what instant this node saw another come or go, or had
-//! another state of the map on its disk: for measurements from outside and for debugging. It
-//! changes nothing and costs nothing while its level is off. Whoever asks for figures gets them of `metrics`.
+//! Starts the metrics endpoint, and logs membership and map changes at debug level for external
+//! measurements. It changes nothing.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -18,13 +17,16 @@ mod metrics;
 use crate::agent::context::Context;
 use crate::supervisor::Supervisor;
 
+/// The log target of these lines. Measurements filter by it.
+const TARGET: &str = "flocker::agent::observed";
+
 /// Starts to tell, if anyone wants to know; figures at `address`, if there is to be one.
 pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>, address: Option<SocketAddr>) {
     if let Some(address) = address {
         let p = Arc::clone(cx);
         supervisor.spawn("metrics", move |stop| metrics::run(Arc::clone(&p), address, stop));
     }
-    if !tracing::enabled!(tracing::Level::DEBUG) {
+    if !tracing::enabled!(target: TARGET, tracing::Level::DEBUG) {
         return;
     }
     let (members, map) = (cx.members.clone(), cx.map.watch());
@@ -41,10 +43,10 @@ async fn run(
     loop {
         let now = alive(&members.borrow_and_update());
         for (_, name) in now.difference(&seen) {
-            tracing::debug!(%name, live = now.len(), "a node is seen alive");
+            tracing::debug!(target: TARGET, %name, live = now.len(), "a node is seen alive");
         }
         for (_, name) in seen.difference(&now) {
-            tracing::debug!(%name, live = now.len(), "a node is no longer seen alive");
+            tracing::debug!(target: TARGET, %name, live = now.len(), "a node is no longer seen alive");
         }
         seen = now;
         let (held, records) = {
@@ -53,7 +55,7 @@ async fn run(
         };
         if root != Some(held) {
             root = Some(held);
-            tracing::debug!(records, root = short(&held), "the map has changed");
+            tracing::debug!(target: TARGET, records, root = short(&held), "the map has changed");
         }
         tokio::select! {
             () = stop.cancelled() => return Ok(()),

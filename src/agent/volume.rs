@@ -1,5 +1,10 @@
 //! The volume controller: keeps each volume's lease, replicas and service as the map specifies, and
 //! fails over when a master is lost.
+//!
+//! ```text
+//!   triggers ─▶ queue ─▶ controller: observe ─▶ reconcile, failover ─▶ executor
+//!                                    └─▶ repair (replicas and voters), once nothing else is to do
+//! ```
 
 pub(crate) mod announce;
 mod backoff;

@@ -1,4 +1,4 @@
-//! Errors on their way out: one line that says what to do, or one JSON document; an exit code.
+//! Prints an error as one line with a hint, or as one JSON document, and chooses the exit code.
 
 use std::ffi::OsString;
 use std::io;

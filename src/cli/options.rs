@@ -1,6 +1,4 @@
-//! What the long-running commands are told, typed and complete: every default is filled in.
-//!
-//! Nothing here reads a file, the environment or the command line.
+//! Parses port ranges, and re-exports the options of `flocker up` and `flocker demo`.
 
 use std::ops::RangeInclusive;
 

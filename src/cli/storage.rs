@@ -1,4 +1,4 @@
-//! What `flocker up --storage` and `--pool-size` may say. A node keeps the same words on its disk.
+//! Parses sizes, and re-exports the values of `flocker up --storage`.
 
 pub use crate::agent::config::storage::{NoStorage, StorageChoice};
 

@@ -1,5 +1,5 @@
-//! What a service writes, made fit for a terminal: text and colours pass, all else that a terminal would
-//! obey does not. It must cope with sequences that are cut anywhere.
+//! Filters a service's output for the terminal: text and colours pass, other control sequences do
+//! not. A sequence may be split across reads.
 
 /// The longest sequence that is taken for a colour.
 const MAX_DIGITS: usize = 32;

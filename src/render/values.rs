@@ -1,4 +1,4 @@
-//! Single values as words.
+//! Formats single values: times, sizes and states.
 
 use std::fmt::Display;
 use std::time::{Duration, SystemTime};

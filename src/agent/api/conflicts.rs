@@ -1,5 +1,5 @@
-//! What people settle in the placement map, as the API's calls: it names records, lists what needs
-//! a person, and makes what that one decides. It must never decide by itself.
+//! Lists and resolves map conflicts, quarantined records and pending edits. It applies the
+//! operator's decision and never decides by itself.
 
 use flocker_base::{Name, StoreId, WallTime};
 use flocker_gossip::map::conflict::Conflict;

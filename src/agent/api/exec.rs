@@ -1,5 +1,5 @@
-//! Logs and commands of services, for people at any node. The node that has the service speaks with its
-//! engine; the others pass words on. Whoever goes away ends what they began.
+//! `service logs` and `service exec`. The node that runs the service talks to its engine; other
+//! nodes relay the stream. Disconnecting ends the command.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,5 @@
-//! Finding one thing by what people type: a whole id, or a beginning or an end of one that no other
-//! has. Ids begin with their time, alike for what was made together, so the last digits, which
-//! lists show, are what people copy.
+//! Finds an item by its full id or by a unique prefix or suffix. Ids begin with a timestamp, so
+//! lists show their last digits, and those match too.
 
 use crate::api::{ApiError, ErrorCode};
 

@@ -1,5 +1,5 @@
-//! The cluster's nodes: listing, labelling and removing them. A removal is a mark in the map that
-//! every node heeds by itself; what follows from it on each is [`crate::agent::maintenance::node_removal`]'s affair.
+//! Lists, labels and removes nodes. A removal is a mark in the map; `maintenance::node_removal`
+//! acts on it on every node.
 
 use std::collections::BTreeMap;
 

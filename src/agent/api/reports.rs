@@ -1,5 +1,5 @@
-//! What this node reports of itself, and how the reports of all are gathered for a status. A peer
-//! that does not answer in time is left out, and the status says so.
+//! Builds this node's status report and collects those of its peers. A peer that does not answer in
+//! time is left out, and the status says so.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Waiting until services are as they are wanted. The node that leads a service's volume says how it
-//! stands; here it is only asked, and told to people.
+//! Waits until services are ready and up to date, by polling the nodes that run them, and reports
+//! progress.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Routes that people add and remove by hand, beside those of deployments.
+//! `route add` and `route rm`: routes that are edited outside a deployment.
 
 use flocker_gossip::map::Edit;
 use flocker_gossip::model::{RouteKey, RouteSpec};

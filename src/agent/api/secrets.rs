@@ -1,5 +1,5 @@
-//! Secrets: what people ask about them, and their values for the services that start here. A value leaves
-//! this module only towards an engine. No answer, event, error or line of the log may have one in it.
+//! Sets, lists, removes and validates secrets. A secret's value must never appear in a response, an
+//! event, an error or the log.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

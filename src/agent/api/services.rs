@@ -1,4 +1,4 @@
-//! What people ask of one service, from any node, and what a deployment would change.
+//! Requests about one service (show, restart, stop, start, scale), and the preview of a deployment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! What a volume or a service is defined as, setting by setting, in the words of deployment files, and
-//! what differs between two definitions. Pure. It must never show what looks like a secret.
+//! Lists the settings of a service or volume by their deployment file keys, and compares two
+//! versions. Pure. Values that look like secrets are always hidden.
 
 use std::time::Duration;
 

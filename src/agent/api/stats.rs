@@ -1,4 +1,5 @@
-//! What services take of their machines. Each node looks at its own, twice, and the difference is told.
+//! CPU, memory and network usage of services. Each node samples its own instances twice and reports
+//! the difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

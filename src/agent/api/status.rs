@@ -1,5 +1,5 @@
-//! The status document: a pure function from what this node knows and what its peers reported.
-//! What is not known stays `None`; nothing is guessed.
+//! Builds the status document from local state and the peers' reports. Pure. Unknown values stay
+//! `None` and are never guessed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Join tokens: making, listing, revoking and clearing them away. A token for a limited number of
-//! nodes is counted here before anyone can hold it; whether one admits is the doorkeeper's affair.
+//! Creates, lists, revokes and expires join tokens. A token's use limit is stored durably before
+//! the token is handed out; the join server enforces it.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

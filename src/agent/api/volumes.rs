@@ -1,6 +1,5 @@
-//! What people ask of volumes, snapshots and branches, from any node: finds out which snapshot is
-//! meant and who has it, looks into it from here, and has the node that leads the volume, or holds the
-//! snapshot, do what changes something.
+//! Requests about volumes, snapshots and branches. Reads are served from any node; changes are sent
+//! to the volume's master or to a node that holds the snapshot.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! Looking into snapshots, wherever they are: their folders and files, and what differs between two.
-//! Nothing here changes a volume.
+//! Lists, reads and compares the files in snapshots, local or remote. It never changes a volume.
 
 use std::io;
 use std::ops::ControlFlow;

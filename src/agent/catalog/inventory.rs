@@ -1,5 +1,5 @@
-//! What each live node has of a volume, gathered into one catalogue. A node that does not answer in
-//! time is left out; what it alone has is then not found.
+//! Collects every live node's snapshots of a volume into one catalog. A node that does not answer
+//! in time is left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

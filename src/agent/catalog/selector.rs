@@ -1,5 +1,5 @@
-//! Which snapshot someone means: pure. A snapshot is called by its time, its age, its epoch and
-//! sequence, the beginning of its identity, or by a branch's name.
+//! Resolves a snapshot selector: a time, an age, an epoch and sequence number, an id prefix or a
+//! branch name. Pure.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,8 +1,7 @@
-//! Links: what a container reaches by the name of another service. A service that others link to has an
-//! address of its own, the same on every node and each machine's own, at which the agent takes connections
-//! and passes them to wherever the service is. So a move of either end changes nothing for the other.
+//! Links between containers. A linked service has a virtual address that is the same on every node;
+//! the agent accepts connections there and forwards them, so either end can move.
 //!
-//! Only containers of services that have the link get through: it is no public door.
+//! Only containers whose service declares the link may connect.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,5 +1,5 @@
-//! Has the kernel take a range of addresses for this machine's own, as it does with 127.0.0.0/8. That is one
-//! route in its local table (rtnetlink(7)); to ask for it again changes nothing.
+//! Makes the kernel treat an address range as local, like 127.0.0.0/8, by adding one route to the
+//! local table (rtnetlink(7)). Idempotent.
 
 use std::io;
 use std::net::Ipv4Addr;

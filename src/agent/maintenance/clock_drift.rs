@@ -1,6 +1,6 @@
-//! Compares how fast this machine's clock runs with those of other nodes. That a volume has one master rests on
-//! clocks that keep within the drift that leases allow for: half of it apart from most others, a node
-//! leads no more.
+//! Measures this node's clock rate against its peers'. Leases are safe only within a bounded drift,
+//! so a node that differs from most peers by half that bound moves its services away and takes none
+//! over.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -1,8 +1,6 @@
-//! Whether this node is fit to lead volumes: the disk below them takes writes, and its clock runs as those of
-//! others do. One that is not gives up what others can lead, and takes nothing over.
-//!
-//! A heartbeat says that a node lives and that its own records can be written. It says nothing of the
-//! disk that volumes are on, which may be another one.
+//! Probes the disk that holds the volumes with periodic writes. A node whose disk fails steps down
+//! wherever a replica can take over. Heartbeats do not cover this, because the state directory may
+//! be on another disk.
 
 use std::sync::Arc;
 use std::time::Duration;

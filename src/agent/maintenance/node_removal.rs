@@ -1,8 +1,6 @@
-//! What follows from the mark that removes a node. On the others: its connections are dropped at
-//! once, on both ports, its addresses forgotten, and no list of members names it. On the removed
-//! node itself, which hears of it from its own map or from peers that refuse it: it stops its
-//! services, gives its leases back and takes nothing over any more. It destroys no data, and goes on
-//! answering its own people, so that they see why.
+//! Acts on the removal of a node. Other nodes close their connections to it and forget its
+//! addresses. The removed node stops its services and releases its leases; it keeps its data and
+//! its local API.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Whether this node's wall clock shows the time, as far as others can tell. Snapshots go by their age: a clock
-//! that is set a month ahead must not thin out a month.
+//! Confirms this node's wall clock with its peers before snapshots are pruned by age. A clock that
+//! is set a month ahead must not delete a month of snapshots.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! What a move would take, found out without one: the copy there is brought up to date, as replication would
-//! do by itself, and then once more, which is what the last snapshot of a move takes. The rest is remembered.
+//! Estimates how long a move would pause a service, by timing a replication round to the target and
+//! using the service's last start time.
 
 use std::time::Duration;
 

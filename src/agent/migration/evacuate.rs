@@ -1,8 +1,8 @@
-//! What an agent does before it ends by wish. Told to stop, it hands each service over as a planned
-//! move does, so that no request fails and nothing is lost; where that cannot be, it stops the
-//! service and keeps the lease for its return. What was written last to any volume goes to another
-//! node first. When its parent is gone it only stops its services. What it cannot do in time it
-//! leaves: the guard stops the services, and the leases run out.
+//! Graceful shutdown. Each service is handed over as in a planned move; if that is impossible, it
+//! is stopped and the lease is kept. The latest writes to every volume are replicated first.
+//!
+//! If the parent process is gone, services are only stopped. What does not finish in time is left
+//! to the guard and to lease expiry.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! What a move asks of its target while the service still runs: whether it would lead, and to have there what the
-//! service needs to start. Nothing is held or stopped for it.
+//! Has the target of a move fetch the image and create the container while the service still runs.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Making this node's copy of a volume the master because a person says so, within the quorum or by
-//! force. It never does so by itself, and by force only for who names the master that is gone.
+//! Manual failover: makes a replica the master on the operator's request, with a quorum or by
+//! force. Forcing requires the name of the node that is gone.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

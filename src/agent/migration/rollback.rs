@@ -1,5 +1,5 @@
-//! The target's part in undoing a move: a service that ran where it came from, and fails here before it has answered once,
-//! goes back with all that it wrote meanwhile. One that is merely slow to start stays.
+//! The target's part in undoing a move. A service that fails here before it has become ready goes
+//! back, with everything that it wrote. One that is only slow to start stays.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,6 +1,5 @@
-//! Where peers reach this node: told by the command line, or read from this machine's routes and
-//! followed when they change. It sends no packet to find out, and never gives out an address that
-//! leads nowhere.
+//! The addresses that this node advertises: from the command line, or read from the routing table
+//! and updated when it changes. It sends no packets to find them.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;

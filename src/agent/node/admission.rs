@@ -1,5 +1,5 @@
-//! The map and the address book as admission and joining see them: who is a member, which tokens
-//! there are, who is recorded. It decides nothing about a newcomer; the door does.
+//! Gives admission control and the join server their view of the map and the address book: members,
+//! tokens and new nodes. It makes no admission decisions.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

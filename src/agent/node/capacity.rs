@@ -1,5 +1,5 @@
-//! What this machine has to give, and how busy it is, as its peers are told. What can't be read is
-//! left out. Where new copies go depends on the room that is told.
+//! Measures this machine's capacity and load for its peers, who use them to place replicas. Values
+//! that cannot be read are omitted.
 
 use std::path::Path;
 use std::time::Duration;

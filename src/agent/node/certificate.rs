@@ -1,5 +1,5 @@
-//! This node's certificate while the agent runs: made anew in time, stored durably, then shown by
-//! the endpoints that run, without ending a connection. It shows nothing that is not stored.
+//! Renews this node's certificate and installs it in the running endpoints without closing
+//! connections. A certificate is stored durably before it is presented.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};

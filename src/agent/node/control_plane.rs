@@ -1,6 +1,6 @@
-//! The control plane on a runtime thread of its own: endpoint, membership, map, leases. Nothing
-//! that moves data or runs services may run here, so that no load delays a heartbeat. The processors serve
-//! it first, where that is allowed.
+//! Runs the control endpoint, membership, the map and the leases on a dedicated thread, with raised
+//! priority where permitted. Nothing that moves data or runs services may run here, so that load
+//! never delays a heartbeat.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -261,7 +261,7 @@ impl Builder {
 fn listen(setup: &Setup, identity: &flocker_quic::Identity) -> Result<Endpoint> {
     let config = EndpointConfig { admit_joiners: true, ..EndpointConfig::control(setup.bind) };
     let clock = Arc::clone(&setup.clock);
-    Endpoint::bind_with_clock(&config, identity, clock).map_err(self::in_use)
+    Endpoint::bind_with_clock(&config, identity, clock).map_err(in_use)
 }
 
 fn facts(name: Name, region: Name, setup: &Setup) -> NodeFacts {

@@ -1,5 +1,4 @@
-//! Whether this node can run containers: its Docker is asked now and then, and the mesh is told.
-//! It decides nothing about services, and a node without Docker misses nothing else.
+//! Polls the local Docker daemon and advertises whether this node can run containers.
 
 use std::path::PathBuf;
 use std::sync::Arc;

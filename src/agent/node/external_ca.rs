@@ -1,5 +1,5 @@
-//! A certificate from an authority outside the cluster, in files that the operator keeps. They are
-//! read, never written; no key of theirs is copied anywhere.
+//! Reads a certificate issued by an external authority from the operator's files. They are never
+//! written, and their keys are never copied.
 
 use std::fs::File;
 use std::io::Read as _;

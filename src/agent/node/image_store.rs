@@ -1,5 +1,12 @@
 //! This node's container images, and the protocol that copies one between peers. Images are always
 //! pulled by the node that needs them, never pushed.
+//!
+//! ```text
+//!   client ── image name ─▶ peer        one stream on the data port
+//!          ◀─ whether it has it, and its layers
+//!          ── how many of the lowest layers the client has ─▶
+//!          ◀─ `docker save` without those layers, in chunks; an empty chunk ends it
+//! ```
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;

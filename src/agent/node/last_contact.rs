@@ -1,5 +1,5 @@
-//! Notes, now and then, that this node's map is the same as a live peer's: only a node that was in
-//! touch for long judges what comes late. It must never wait for the disk on the control thread.
+//! Periodically records that this node's map matches a live peer's; quarantine relies on that time.
+//! It must never block the control thread on the disk.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! Repairing the placement map of a node whose agent does not run. It works on files alone and
-//! must never touch what the peers cannot bring back.
+//! Offline repair of the map in a state directory. It must never drop what peers cannot restore.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Whether this node is a witness, which only votes, or a full node, and how it becomes the other. Pure.
+//! Changes a node between a full node and a witness, which only votes. Pure.
 
 use flocker_gossip::map::{Edit, MapView, NodeChange};
 use flocker_gossip::model::NodeSpec;

@@ -1,5 +1,5 @@
-//! Where this node seeks others: what its command line says, and where it once joined. The file
-//! holds no secret.
+//! The addresses where this node looks for peers: from the command line and from its last join. The
+//! file holds no secret.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! A node's own folder: its store, its identity, its name. Opening it makes a new cluster, joins
-//! one, or finds what was there; it never replaces an identity.
+//! Opens the state directory: the store, the identity and the node's name. It creates or joins a
+//! cluster if there is no identity yet, and never replaces one.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};

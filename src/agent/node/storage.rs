@@ -1,5 +1,5 @@
-//! Where this node's volumes are: chosen at its first start and kept from then on. No volume is ever
-//! moved from one storage to another here, and none is left behind silently.
+//! Opens the storage backend, which is chosen at the first start and then kept. A change of backend
+//! that would leave volumes behind is refused.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

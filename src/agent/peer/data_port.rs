@@ -1,6 +1,6 @@
-//! The data port (4524/udp): one QUIC endpoint for replication and forwarded requests, apart from
-//! the control port so that no amount of data delays a heartbeat. It moves streams and never looks
-//! into them beyond their first byte.
+//! The data port (4524/udp): a QUIC endpoint for replication, forwarded requests, images and exec
+//! streams. It is separate from the control port so that data never delays a heartbeat. It
+//! dispatches each stream by its first byte.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Answers what other agents ask. Each request is checked as if it came from a stranger: a peer may
-//! run another version, or know less than this node.
+//! Handles RPC requests from other agents. Every request is validated, because the peer may run
+//! another version or have an older map.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};

@@ -1,5 +1,4 @@
-//! Which nodes a new volume is born on: its master, its replicas and its voters. Pure; the same
-//! mesh and the same wish give the same answer.
+//! Chooses the master, replicas and voters of a new volume. Pure and deterministic.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Which nodes run the instances of a service without a volume. Pure: every node comes to the same answer from
-//! the same nodes, and one that comes or goes moves few instances.
+//! Chooses the nodes that run a stateless service's instances. Pure: every node computes the same
+//! answer, and few instances move when a node joins or leaves.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};

@@ -1,5 +1,5 @@
-//! Which replicas get a volume's snapshots from another replica instead of from the master, so that each
-//! region is sent to once. Pure; what a relay that is slow or gone means is for replication to say.
+//! Chooses the replicas that relay snapshots to others in their region, so that the master sends to
+//! each region once. Pure.
 
 use std::collections::BTreeMap;
 

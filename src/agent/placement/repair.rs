@@ -1,10 +1,9 @@
-//! What a master changes about where its volume's copies and votes are, so that the volume is kept
-//! as its policy says although nodes go, come and are removed. Pure: from what is known of the nodes
-//! to one change at a time.
+//! Decides the next change to a volume's replicas or voters that brings it closer to its policy.
+//! Pure.
 //!
-//! What is missing altogether is made up for at once where a node is there to take it. A node that
-//! is only away keeps its place for a while: a copy is expensive to make again. And if many went at
-//! the same time, none is given up: then it is this node's own link that is broken.
+//! A missing replica is added at once. A node that is only unreachable keeps its replica for a
+//! grace period, because re-replication is expensive. If many nodes vanish together, none is
+//! replaced: this node's own link is the likely fault.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Which nodes vote on a volume. Pure; the same mesh and the same copies give the same answer.
+//! Chooses a volume's voters. Pure and deterministic.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! What the nodes prove themselves with where TLS or SSH ends at them: certificates and keys from the mesh's secrets,
-//! read once for each value. It must never show one, nor let a name be served without what its route asks for.
+//! Caches the certificates and SSH host keys that routes read from secrets. It must never reveal
+//! one, or let a route be served without the credential that it names.
 
 use std::collections::{BTreeMap, HashMap};
 

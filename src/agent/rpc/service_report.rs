@@ -1,4 +1,4 @@
-//! How a service stands on the node that answers: asked while somebody waits for it.
+//! The state of one service on one node, as reported during a rollout.
 
 use flocker_base::ServiceId;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
-//! Tells the guard until when each service may run. It lets no service with a volume start without a lease, none
-//! at all without a guard, and never promises the guard more than the lease says.
+//! Tells the guard how long each service may run. A service with a volume never starts without a
+//! lease, none starts without the guard, and no deadline exceeds the lease.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

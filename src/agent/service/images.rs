@@ -1,15 +1,6 @@
-//! The images of containers, brought to where they are wanted before they are: a node with a copy of a
-//! volume has the image of what runs with it. One that is missing comes from a peer, and from a registry if
-//! no peer has it, so that all copies of a service run the same.
-//!
-//! ```text
-//!   asker ── Wanted ─▶ peer          one stream on the data port
-//!         ◀─ Answer, and its layers
-//!         ── how many of them, from the lowest, are there ─▶
-//!         ◀─ pieces of `docker save` without these, then an empty one: all of it came
-//! ```
-//!
-//! No peer is told to take an image; it asks.
+//! Fetches container images ahead of need: every node with a replica of a volume holds the image of
+//! its service. A missing image comes from a peer if one has it, so that all nodes run the same
+//! image, and otherwise from the registry.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;

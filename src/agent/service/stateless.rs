@@ -1,14 +1,13 @@
-//! Services without volumes: as many instances as asked, on any nodes, spread apart. There is no master: each node
-//! works out from the map and from what others say which instances are its own, and starts and stops those.
+//! Stateless services: instances without volumes, spread across nodes. There is no master: each
+//! node computes its own share from the map and its peers' reports.
 //!
 //! ```text
-//!   map, peers' words ─▶ choice (which nodes) ─▶ steps (what next, here) ─▶ work: start, watch, drain, stop
-//!                  ▲                                                             │
-//!                  └───────────────── word: what runs here and answers ◀─────────┘ ─▶ every node's routes
+//!   map, peers' reports ─▶ placement ─▶ reconcile ─▶ executor: start, watch, drain, stop
+//!            ▲                                          │
+//!            └──────── this node's report ◀─────────────┘ ─▶ every node's routes
 //! ```
 //!
-//! An instance is nobody's authority: two too many do no harm, and none is stopped before others serve in its
-//! place. This file keeps what is known and decides nothing.
+//! Surplus instances are harmless, and none is stopped before its replacement is ready.
 
 use flocker_base::sync::locked;
 use flocker_base::{ServiceId, StoreId};

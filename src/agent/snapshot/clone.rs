@@ -1,4 +1,4 @@
-//! Makes new volumes of a snapshot, on the node that holds it.
+//! Creates volumes from a snapshot, on a node that holds it.
 
 use std::sync::Arc;
 

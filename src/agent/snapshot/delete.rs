@@ -1,5 +1,5 @@
-//! Takes a snapshot or a branch away on every node that has it, for a person said so. A node that does not
-//! answer keeps what it has, and that is never passed over in silence.
+//! Deletes a snapshot or a branch on every node that has it. A node that does not answer keeps it,
+//! and the result names that node.
 
 use std::sync::Arc;
 

@@ -1,6 +1,5 @@
-//! Writes a volume's newest snapshot, or a branch, into a folder for people to look at. It reads
-//! what is held on this node alone and never writes into a folder that is there already. The folder has its name
-//! only once all of it is there.
+//! Copies a snapshot or a branch, or part of one, to a new path. It never overwrites an existing
+//! path, and a whole export gets its name only when it is complete.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Snapshots and branches that are mounted on this node, for people and programs to read as folders.
-//! They go with this agent; what one left that was killed, the next one takes away.
+//! Mounts snapshots and branches read-only on this node. Mounts end with the agent; the next agent
+//! removes any that a crash left.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! What is done with snapshots on the node that has them, or that leads the volume. Nothing that a
-//! user wrote is lost by any of it: what was there before is kept, but for what a person drops.
+//! Runs snapshot commands on the volume's master or on the node that holds the snapshot. A rollback
+//! or a restore always keeps the data that it replaces.
 
 use std::sync::Arc;
 use std::time::Duration;

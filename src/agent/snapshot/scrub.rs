@@ -1,8 +1,8 @@
-//! Sees to it that a volume's copies hold what they are to hold: its master has each read the same snapshot
-//! whole, compares what they found, and has a damaged one mended, or made anew, from the sound ones.
+//! Scrubbing: the master has every replica read the same snapshot, compares the digests, and
+//! repairs or recreates a damaged replica.
 //!
-//! A copy is given up only if it is a replica's and two others are sound. A master's own is mended where
-//! each piece proves itself, and is else only reported: nobody but a person takes a service's data away.
+//! A replica is recreated only if two others are intact. The master's own data is repaired where
+//! each block can be verified, and is otherwise only reported.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The trash: volumes that someone removed, until their time is over. A volume in the trash keeps its
-//! copies and its master; only its name is free. It must never go while a service uses it.
+//! Moves volumes to the trash and back. A volume in the trash keeps its replicas and its master,
+//! and frees its name. A volume that a service uses is never put there.
 
 use std::time::Duration;
 

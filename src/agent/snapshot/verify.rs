@@ -1,5 +1,5 @@
-//! Reading the copies on this node, one at a time, for the masters that ask whether they are sound; and,
-//! durably, what was last thought of each. Who is right is for the master to say, see [`super::scrub`].
+//! Reads and repairs local replicas, one at a time, when a master scrubs. The master judges the
+//! results.
 
 use std::sync::Arc;
 

@@ -1,6 +1,5 @@
-//! What the lease driver and peers told in passing, kept as levels a volume: what an election
-//! lacks, and who was invited to take over. Pure bookkeeping; [`crate::agent::volume::reconcile`] decides what
-//! follows.
+//! Hints for each volume's election: a fresher replica to fetch, a pending operator decision, an
+//! invitation to take over. The reconcile function decides what follows.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The newest things that happened, as this node saw them: a ring in memory with a number for each.
-//! It is for people and their programs; nothing is decided by it, and a restart begins it anew.
+//! The event log: a numbered ring buffer in memory. It is for operators only, and a restart empties
+//! it.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;

@@ -1,6 +1,5 @@
-//! Which volumes an exclusive operation has in hand. One operation a volume; once it grips the
-//! volume, the reconcile loop leaves that alone. A hand opens when its guard is dropped, however
-//! the operation ended.
+//! Per-volume operation locks. One operation at a time holds a volume's lock, and it may pause
+//! reconciliation of that volume. Dropping the guard releases the lock.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

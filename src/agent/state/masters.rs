@@ -1,6 +1,5 @@
-//! The newest master known of each volume, from whatever proves one: an announced placement, a
-//! stream that was admitted, a peer that says it serves. It routes requests and tells a deposed
-//! master that it is one; it is never authority to start anything.
+//! The newest known master of each volume. It is used to route requests and to detect that this
+//! node was deposed, never as permission to start anything.
 
 use std::collections::HashMap;
 use std::sync::Mutex;

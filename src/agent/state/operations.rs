@@ -1,5 +1,5 @@
-//! Operations that run or ran on this node, with what they said, for those who watch them from
-//! elsewhere. It must never end one because nobody watches.
+//! Long-running operations with their progress and outcome, for clients to poll. An operation
+//! continues when nobody watches it.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};

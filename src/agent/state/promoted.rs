@@ -1,5 +1,5 @@
-//! Under which epoch each volume was made writable here: a durable note a volume, written before
-//! the volume is. It is what tells a returning master that it has a tail to keep.
+//! Durably records the epoch under which each volume was made writable here, before it is. The
+//! record tells a former master that it may hold unreplicated writes.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};

@@ -1,15 +1,15 @@
-//! Holds a service still for the end of a snapshot and has it run on afterwards, whatever became of its
-//! lease meanwhile; and tells the guard of renewed leases.
+//! Freezes a service for the end of a snapshot and resumes it afterwards, and tells the guard about
+//! renewed leases.
 //!
 //! ```text
-//!   snapshot ─ freeze, thaw ─▶ Freezer ─▶ engine: stopped, or handed over ─┐
-//!   leases ──▶ Renewal ─ until when, which stops to end ─▶ guard           │
-//!                 ▲                                                        │
-//!                 └──────────── stops that the guard has yet to end ◀──────┘
+//!   snapshot ─ freeze, thaw ─▶ Freezer ─▶ engine: frozen, or left to the guard ─┐
+//!   leases ──▶ Renewal ─ deadlines, services to resume ─▶ guard                 │
+//!                 ▲                                                             │
+//!                 └─────────── services that the guard has yet to resume ◀──────┘
 //! ```
 //!
-//! No service may stand still whose lease stands and of which no snapshot is taken: a stop is told to the
-//! guard again and again until it has ended it. None may run on by this agent's hand when its lease is over.
+//! A service with a valid lease never stays frozen outside a snapshot: the request to resume it is
+//! repeated until the guard confirms it. The agent never resumes a service whose lease has expired.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex};

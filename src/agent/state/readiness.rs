@@ -1,4 +1,5 @@
-//! Which services with volumes answer here, since when, and what they were wanted as when they were started.
+//! Which services with volumes are ready on this node, since when, and the spec hash that each was
+//! started with.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex};

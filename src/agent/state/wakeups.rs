@@ -1,5 +1,4 @@
-//! Wakes the reconcile loop, and keeps what it is woken for until it takes that. What is said of one
-//! volume many times is said once.
+//! Wakes the reconcile loop and records for which volumes. Repeated wakeups are merged.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

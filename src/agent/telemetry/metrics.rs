@@ -1,5 +1,5 @@
-//! Figures for Prometheus and its like: what came by each route, what waits, how far copies are behind, as this
-//! node sees it. Names of services and volumes are in it: whoever may not read them must not reach the port.
+//! The Prometheus endpoint: requests by route, held requests and replication lag. It has no
+//! authentication and exposes the names of services and volumes.
 
 use std::collections::HashMap;
 use std::fmt;

@@ -1,5 +1,4 @@
-//! Services with a volume that end by themselves soon after their start: each is started ever later, whatever else
-//! goes well for its volume. Nothing else waits for it.
+//! Exponential backoff for failed steps, and for services that exit soon after they start.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,6 +1,6 @@
-//! The reconcile loop: looks at each volume that something concerns ([`super::queue`]), asks
-//! [`super::reconcile`] for the next step, has it run, looks again. One step a volume at a time; steps of
-//! different volumes run side by side.
+//! The reconcile loop. For each volume in the work queue it observes the state, asks
+//! [`super::reconcile`] for the next step and runs it. Each volume runs one step at a time;
+//! different volumes run concurrently.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

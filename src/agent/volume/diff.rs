@@ -1,5 +1,5 @@
-//! Which volumes two states of something differ in: the map, the snapshots held here, how far replicas
-//! have come. Pure. What did not change is the same value in memory, so that thousands cost little.
+//! Finds the volumes that differ between two versions of the map or of a replication table. Pure.
+//! Unchanged records are compared by pointer.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,4 @@
-//! The story of each volume's elections, as this node had part in them, among its events: who asked
-//! and why, who granted, how long each step took, and what became of the lease.
+//! Turns elections and lease changes into entries of the event log.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Runs the steps that [`super::reconcile`] decided. Each is safe to repeat and to abandon: what a
-//! crash leaves half done, the next look sees and leads on from.
+//! Runs the steps that [`super::reconcile`] chooses. Every step is safe to repeat and to interrupt:
+//! the next pass continues from whatever a crash leaves.
 
 use std::path::PathBuf;
 use std::sync::Arc;

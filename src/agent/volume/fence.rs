@@ -1,5 +1,5 @@
-//! What the replication may do, answered from the leases: the fence of invariant I5. It refuses
-//! when in doubt.
+//! Checks against the leases whether replication may write or accept a stream (invariant I5). It
+//! refuses when in doubt.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

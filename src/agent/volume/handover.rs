@@ -1,6 +1,5 @@
-//! Hands a volume on with which nothing runs here any more, because this node can't make use of it or is about to end.
-//! Whoever is to lead it gets all that was written here first. If nobody can, this node keeps it: what it alone has is
-//! lost to whoever leads after it.
+//! Transfers a volume's lease to another node, after that node has received everything written
+//! here. If no node can take it, this node keeps it.
 
 use std::cmp::Reverse;
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! Runs what a volume's owner wants run round its snapshots, in the place of the service that uses it, and
-//! says when that fails. What was begun is noted, so that it is ended even if this agent dies first.
+//! Runs a volume's before-snapshot and after-snapshot commands in its service and reports failures.
+//! A started hook is recorded durably, so that the second command runs even after a crash of the
+//! agent.
 
 use std::collections::HashSet;
 use std::path::Path;

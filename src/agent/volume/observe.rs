@@ -1,4 +1,4 @@
-//! Gathers what the decision for one volume rests on, from the map, the leases and this node.
+//! Collects a volume's observed state from the map, the leases and this node.
 
 use flocker_base::{Epoch, StoreId};
 use flocker_gossip::lease::LeaseView;

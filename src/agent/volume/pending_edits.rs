@@ -1,7 +1,6 @@
-//! Edits of volumes and of services with volumes: they go through the volume's master, so that
-//! they are in order. What its master cannot take now waits here on disk, is shown, and is sent
-//! when the master can be reached; what it refuses is kept until a person drops it. An edit must
-//! never be made over another one that its author did not see.
+//! Sends edits of a volume or its service to the volume's master, which orders them. An edit that
+//! cannot be delivered is stored and retried; a refused one is kept until the operator drops it. An
+//! edit never overwrites another that its author did not see.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,6 +1,5 @@
-//! Which volumes the reconcile loop looks at next. Pure: what concerns a volume puts it here, and one that
-//! is not at rest stays. All others are gone through in a slow round, in case something was missed: no
-//! volume may be forgotten because an event was.
+//! The reconcile loop's work queue. Pure. Events add volumes to it, and a slow periodic sweep
+//! covers all of them in case an event was missed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

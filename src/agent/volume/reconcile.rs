@@ -1,8 +1,8 @@
-//! What this node should do next with one volume: a pure function from what it knows to one
-//! [`Step`]. It never acts, waits or reads a clock.
+//! Decides the next [`Step`] for one volume from its observed state. Pure: it never acts, waits or
+//! reads a clock.
 //!
-//! The loop round it is level-triggered: it asks, runs the step, looks again. So every state that
-//! a crash can leave behind is one that this function must lead out of.
+//! The loop that calls it is level-triggered, so it must make progress from every state that a
+//! crash can leave.
 
 use flocker_base::{BootTime, Epoch, StoreId};
 use flocker_gossip::model::{Placement, PlacementState, ServiceSpec, VolumeSpec, VoterConfig};
@@ -279,7 +279,7 @@ fn announced(observed: &ObservedState<'_>, epoch: Epoch) -> bool {
     observed.placement.is_some_and(|p| {
         p.epoch == epoch
             && p.holder == observed.me
-            && p.state == self::state_of(observed.spec)
+            && p.state == state_of(observed.spec)
             && observed.voters.is_none_or(|voters| *voters == p.voters)
     })
 }

@@ -1,5 +1,5 @@
-//! Looks now and then whether the volumes that this node leads are kept as they are wanted, and has
-//! changed what is not. What to change is [`crate::agent::placement::repair`]'s affair.
+//! Periodically checks the replicas and voters of the volumes that this node is master of, and
+//! applies the changes that [`crate::agent::placement::repair`] chooses.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! Gives the room of a copy back that its volume's placement does not name any more: once others hold all of
-//! it, its past included. A new copy begins with the newest snapshot, so the old one may alone have what was
-//! before; it stays, and gets nothing more, until that has gone by the volume's own scale.
+//! Deletes a replica that is no longer in its volume's placement, once other nodes hold all of its
+//! snapshots. A new replica starts from the newest snapshot, so an old one stays until retention
+//! would have pruned the history that only it has.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Finds out which volumes something concerns since the last pass of the reconcile loop: the map, the
-//! leases, the snapshots, the nodes that live, what runs here. It decides nothing about them.
+//! Detects which volumes were affected since the last pass by changes to the map, leases,
+//! snapshots, membership or running services.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,6 +1,5 @@
-//! `flocker conflict`, `quarantine`, `pending` and `repair`: what people settle in the placement
-//! map. Each is one call of the client and one rendering, but for `repair`, which works on a state
-//! folder whose agent does not run.
+//! `flocker conflict`, `quarantine`, `pending` and `repair`. All call the agent except `repair`,
+//! which works on a state directory.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;

@@ -1,5 +1,4 @@
-//! `flocker events`: what happened, and what happens. It asks the agent again and again, and prints
-//! each event once.
+//! `flocker events`: polls the agent and prints each event once.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! `flocker identity csr`: this node's key and a request for its certificate, for an authority outside
-//! the cluster. It asks no agent, prints no key, and never writes over one.
+//! `flocker identity csr`: creates this node's key and a certificate request for an external
+//! authority. It needs no agent, and never prints or overwrites a key.
 
 use std::fs;
 use std::path::Path;

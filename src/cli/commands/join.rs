@@ -1,5 +1,5 @@
-//! From what the command line, files and the environment say of joining to one join string. The
-//! form alone is looked at; what the token says is the agent's affair. No token is ever shown.
+//! Builds the join string from the command line, files and the environment. It checks only the
+//! syntax, and never shows a token.
 
 use crate::api::{ApiError, ErrorCode};
 

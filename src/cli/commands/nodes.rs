@@ -1,5 +1,4 @@
-//! The commands about tokens and nodes. Each is a call of the client and a rendering; only
-//! `node rm` asks twice, first what the removal would mean.
+//! `flocker token` and `flocker node`.
 
 use std::fmt::Write as _;
 use std::io::{self, BufRead, IsTerminal};

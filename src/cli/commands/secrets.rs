@@ -1,5 +1,4 @@
-//! `flocker secret`. A value is read, handed to the agent and forgotten; it must never be printed, nor
-//! stand on a command line.
+//! `flocker secret`. A value is never printed and never accepted as an argument.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 use std::path::Path;

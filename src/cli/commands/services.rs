@@ -1,5 +1,4 @@
-//! `flocker deploy`, and what `flocker service` does with one service. Each is a call of the client and a
-//! rendering; a log and a command go on for as long as somebody is here.
+//! `flocker deploy` and `flocker service`.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Read as _, Write as _};

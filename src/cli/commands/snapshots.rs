@@ -1,5 +1,5 @@
-//! `flocker snapshot`, and what `flocker volume` does beside listing and promoting. Each is one call
-//! of the client and one rendering; what cannot be taken back asks first.
+//! `flocker snapshot` and the `flocker volume` subcommands that change or inspect one volume.
+//! Irreversible commands ask for confirmation.
 
 use std::io::Write as _;
 use std::os::unix::ffi::OsStringExt;

@@ -1,4 +1,5 @@
-//! `flocker up`: from arguments to the agent's options. Says no before anything is made.
+//! `flocker up`: converts the arguments to the agent's options, and rejects invalid ones before
+//! anything is created.
 
 use std::fs::File;
 use std::io::{self, Read};

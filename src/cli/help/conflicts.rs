@@ -1,4 +1,4 @@
-//! The texts that teach `conflict`, `quarantine`, `pending` and `repair`.
+//! Help for `flocker conflict`, `quarantine`, `pending` and `repair`.
 
 use super::page;
 use crate::api::ErrorCode::{AlreadyRunning, Busy, FileMissing, NoAgent, NotFound};

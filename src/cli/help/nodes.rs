@@ -1,4 +1,4 @@
-//! What `flocker token` and `flocker node` teach.
+//! Help for `flocker token` and `flocker node`.
 
 use super::page;
 use crate::api::ErrorCode::{NoAgent, NotFound, NotPermitted};

@@ -1,4 +1,4 @@
-//! The texts that teach `flocker snapshot` and what `flocker volume` does with volumes and branches.
+//! Help for `flocker snapshot` and `flocker volume`.
 
 use super::page;
 use crate::api::ErrorCode::{Busy, CannotPlace, Fenced, NoAgent, NotFound};

@@ -1,4 +1,4 @@
-//! Whether volumes fail over by themselves, and what a person can do where one does not.
+//! Explains whether a volume can fail over automatically and, if not, what the operator can do.
 
 use std::time::Duration;
 

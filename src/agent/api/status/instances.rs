@@ -1,4 +1,4 @@
-//! A service without a volume in the status: its instances, wherever they are. Nothing is guessed.
+//! The status of a stateless service, built from the instances that nodes report.
 
 use flocker_gossip::model::ServiceSpec;
 

@@ -1,6 +1,5 @@
-//! Leaves out of an image what its taker has: Docker looks for a layer among its own before it opens the archive's.
-//! Which file is which layer the archive says only at its end, so it is read twice. It must never leave out a file that a
-//! later layer needs.
+//! Removes from an image archive the layers that the receiver already has. The manifest comes last
+//! in the archive, so it is read twice. A file that a later layer needs is never removed.
 
 use std::collections::BTreeSet;
 use std::io;

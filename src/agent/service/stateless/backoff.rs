@@ -1,4 +1,4 @@
-//! When something that failed is tried again: soon at first, then ever more rarely.
+//! Exponential backoff for failed instances and unreachable peers.
 
 use std::time::Duration;
 

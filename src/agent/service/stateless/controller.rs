@@ -1,6 +1,5 @@
-//! The loop of services without volumes: looks at what runs and what others say, has [`super::reconcile`] decide and
-//! [`super::executor`] do it, and tells peers. It starts nothing before it has heard who else lives, or it would begin
-//! to run everything alone.
+//! The reconcile loop of stateless services. It starts nothing until it has heard from the other
+//! nodes, or it would run every instance itself.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

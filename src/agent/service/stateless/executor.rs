@@ -1,5 +1,5 @@
-//! What is done to an instance: started, watched, and stopped once nobody is sent there any more. Each step may be
-//! cut short and repeated.
+//! Starts, health-checks, drains and stops one instance. Every step can be interrupted and
+//! repeated.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! What a node does next for a service without a volume: a pure function from what it runs and what others say.
-//! It must never stop an instance that answers before as many as are wanted answer without it.
+//! Decides this node's next step for a stateless service. Pure. A ready instance is never stopped
+//! until enough others are ready.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,4 @@
-//! What is to be thought of each copy of a volume, given what every one of them was found to hold. Pure:
-//! it reads nothing and mends nothing.
+//! Decides from a scrub's results which replicas are intact and which are damaged. Pure.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! Which volumes Docker has mounted here, by the ids that it counts its mounts with. It is durable before Docker is
-//! told: an agent that restarts knows what its volumes are used for. Nothing outlasts a boot of the machine.
+//! Docker's mounts of each volume, by mount id. A mount is stored durably before Docker is
+//! answered; the list survives an agent restart but not a reboot.
 //!
-//! Who uses a volume so is no service of flocker's. Nobody freezes or ends it when a lease is late, so such a volume
-//! must never go to another master by itself.
+//! The guard does not fence Docker's own containers, so a mounted volume must never fail over
+//! automatically.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
-//! What Docker calls a volume, and what the mesh does. Pure. Each of the two names stands for one of the other:
-//! Docker must never be told of a volume under a name that leads to another.
+//! Maps Docker's volume names to the mesh's and back. Pure. The mapping is one to one.
 //!
 //! | Docker | the mesh |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Holds Docker's own containers still for the end of a snapshot, where the storage needs that.
+//! Freezes Docker's own containers for the end of a snapshot, if the storage needs that.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! Why services did not start or did not go on, the newest of each. For people; nothing is decided by it.
+//! The most recent failures of each service. For display only.
 
 use std::collections::{BTreeMap, VecDeque};
 

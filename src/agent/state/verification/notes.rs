@@ -1,4 +1,4 @@
-//! A durable note of a snapshot for some of the volumes on this node.
+//! A durable map from volumes to one snapshot each.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
