@@ -12,7 +12,7 @@ use flocker_gossip::control::{Control, Handler, Kind, Wire};
 use flocker_gossip::identity::NodeIdentity;
 use flocker_gossip::join::{Doorkeeper, Seed};
 use flocker_gossip::lease::{self, LeaseEvent, Leases};
-use flocker_gossip::map::room::DiskOf;
+use flocker_gossip::map::free_space::DiskOf;
 use flocker_gossip::map::sync::{self, Peer, PeerView};
 use flocker_gossip::map::{Edit, Map, MapConfig};
 use flocker_gossip::membership::{
