@@ -58,9 +58,9 @@ pub enum Kind {
     Roster = 6,
     /// Who lives, between regions: [`crate::membership`].
     Bridges = 7,
-    /// Who has died: [`crate::membership::Lookout`].
+    /// Who has died: [`crate::membership::DetectorTask`].
     Watch = 8,
-    /// Which bridges have died: [`crate::membership::Lookout`].
+    /// Which bridges have died: [`crate::membership::DetectorTask`].
     BridgeWatch = 9,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   newcomer                                     any member
-//!   Token@seeds ── TLS, the authority pinned ──▶ Doorkeeper
+//!   Token@seeds ── TLS, the authority pinned ──▶ JoinServer
 //!   key, request ── proof bound to this TLS ───▶ judges, signs, records durably
 //!   NodeIdentity ◀── certificate, authority ──── replies
 //! ```
@@ -32,7 +32,7 @@ use flocker_base::StoreId;
 use serde::{Deserialize, Serialize};
 
 pub use self::admission::{Admitted, Preset, Refusal};
-pub use self::server::{BlockedTokens, Doorkeeper, Roster, TokenSource};
+pub use self::server::{BlockedTokens, JoinServer, Roster, TokenSource};
 pub use client::{Attempt, JoinError, Joined, Newcomer, join, join_as};
 pub use exchange::{MAX_REPLY_BYTES, MAX_REQUEST_BYTES, Takes};
 pub use redemptions::{RedeemError, Redemptions};
@@ -44,6 +44,9 @@ mod live;
 mod outside;
 #[cfg(test)]
 mod tests;
+
+/// The former name of [`JoinServer`].
+pub use self::server::JoinServer as Doorkeeper;
 
 /// A node and where it is reached, as one node tells another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -37,13 +37,16 @@ mod table;
 mod volumes;
 mod voter;
 
-pub use self::reconfiguration::MOST_VOTERS;
+pub use self::reconfiguration::MAX_VOTERS;
 pub use config::{LeaseConfig, LeaseConfigError};
 pub use core::LeaseCore;
 pub use driver::{LeaseDriver, StartError, start};
 pub use event::{CampaignFailure, Election, Held, LeaseError, LeaseEvent, LeaseView, VolumeFacts};
 pub use handle::Leases;
 pub use record::{Stamp, Start};
+
+/// The former name of [`MAX_VOTERS`].
+pub const MOST_VOTERS: usize = MAX_VOTERS;
 
 #[cfg(test)]
 mod invariants;

@@ -10,6 +10,18 @@
 //!     └────┴──▶ store (one durable database a node)
 //! ```
 //!
+//! A module imports only from lower lines; modules on one line are independent.
+//!
+//! ```layers
+//! fuzzing simulation
+//! seeds
+//! membership lease
+//! addresses store
+//! join map sealing
+//! control identity priority
+//! model
+//! ```
+//!
 //! Invariants:
 //! - Only an authenticated peer's bytes reach a decoder ([`control`]).
 //! - Suspicion ([`membership`]) never decides ownership; leases ([`lease`]) do.

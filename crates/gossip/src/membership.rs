@@ -3,9 +3,9 @@
 //! what a region's members are to the others.
 //!
 //! ```text
-//!   Wire ──▶ guard ──▶ inbox ──▶ chitchat ──▶ outlet ──▶ Wire     a pool, twice
+//!   Wire ─▶ validate ─▶ inbox ──▶ chitchat ──▶ outlet ──▶ Wire     a pool, twice
 //!                                   │
-//!   Wire ◀── calls ◀── shell ◀──▶ core: roll, bridge, rosters, scout
+//!   Wire ◀── calls ◀─ driver ◀──▶ core: view, bridge, roster, discovery
 //!                         │
 //!                        View ──▶ address book, events
 //! ```
@@ -14,12 +14,12 @@
 //! - Suspicion never decides ownership; it is a hint for views, repair and the moment to ask for
 //!   an election.
 //! - Only messages of authenticated peers arrive here, a reply goes to the peer that the wire says
-//!   it came from, and no byte reaches chitchat's decoder before the guard has read it whole.
+//!   it came from, and no byte reaches chitchat's decoder before `validate` has read it whole.
 //! - A node's generation comes from its durable store and rises with every start, so that no state
 //!   of an earlier start is taken for the present one.
 //! - What a node says of itself stays under [`MAX_STATE_BYTES`], and the number of states of a pool
 //!   under [`MAX_STATES`]: beyond, chitchat 0.11.2 stops or panics.
-//! - Decisions are the core's, which is synchronous; the shell waits, asks it and obeys.
+//! - Decisions are the core's, which is synchronous; the driver waits, asks it and obeys.
 
 mod bridge;
 mod chat_id;
@@ -49,16 +49,19 @@ use flocker_base::{BootTime, Clock, ClusterId, Incarnation, StoreId};
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use self::driver::{Asked, Desk, Shell};
+use self::driver::{Asked, Desk, Driver};
 use self::transport::Inlet;
 use crate::addresses::{AddressBookStore, AddressError};
 use crate::control::{Handler, Kind, Wire};
 use crate::model::{Load, NodeFacts};
 
 pub use self::config::MembershipConfig;
-pub use self::detector::driver::{Lookout, Scope, lookout};
+pub use self::detector::driver::{DetectorTask, Scope, lookout};
 pub use self::event::{Event, EventKind};
 pub use self::roster::MAX_REGIONS;
+
+/// The former name of [`DetectorTask`].
+pub use self::detector::driver::DetectorTask as Lookout;
 pub use self::validate::{
     MAX_ANNOUNCED_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_STATE_BYTES, MAX_STATES, MAX_VALUE_BYTES,
 };
@@ -431,7 +434,7 @@ impl Membership {
                 () = shutdown.cancelled() => return Ok(()),
             }
         }
-        let mut shell = Shell::start(inner).await?;
+        let mut shell = Driver::start(inner).await?;
         let result = shell.drive(&mut requests, &shutdown).await;
         shell.stop(result.is_ok()).await;
         result

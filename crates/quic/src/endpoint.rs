@@ -27,7 +27,7 @@ use crate::{probe, socket, tls};
 
 mod authenticate;
 
-use self::authenticate::Door;
+use self::authenticate::Authenticator;
 
 /// What the accepting side sends first, so that the dialling side knows that it was accepted: in
 /// TLS 1.3 a client's handshake ends before its certificate is checked.
@@ -56,7 +56,7 @@ struct Inner {
     /// How a connection for requests is to be treated that this node dials.
     requests: Arc<TransportConfig>,
     runtime: Handle,
-    admission: Arc<Door>,
+    admission: Arc<Authenticator>,
     handshakes: Mutex<Handshakes<Accepted>>,
 }
 
@@ -109,7 +109,7 @@ impl Endpoint {
             keep_buffers();
         }
         let server = server_side(config, identity, &clock)?;
-        let admission = Arc::new(Door {
+        let admission = Arc::new(Authenticator {
             store: identity.store,
             config: config.clone(),
             requests: RwLock::new(for_requests(config, &server)?),
@@ -319,8 +319,8 @@ impl Endpoint {
             return;
         }
         let remote = canonical(incoming.remote_address());
-        let (door, network) = (Arc::clone(&self.inner.admission), network_of(remote.ip()));
-        let handshake = async move { door.admit(incoming).await };
+        let (authenticator, network) = (Arc::clone(&self.inner.admission), network_of(remote.ip()));
+        let handshake = async move { authenticator.admit(incoming).await };
         let gave_way =
             handshakes.start(&self.inner.runtime, network, handshake, config.max_handshakes);
         if let Some(ip) = gave_way {

@@ -8,6 +8,18 @@
 //!                                          frame            AddressBook
 //! ```
 //!
+//! A module imports only from lower lines; modules on one line are independent.
+//!
+//! ```layers
+//! peers fuzzing
+//! endpoint testing
+//! join
+//! connection tls socket
+//! config runtime
+//! error identity batch
+//! frame handshakes probe refusals
+//! ```
+//!
 //! Invariants:
 //! - A [`Connection`] exists only for a peer that showed a certificate of this cluster's CA; its
 //!   name in that certificate, not its address nor what it says, is who it is.

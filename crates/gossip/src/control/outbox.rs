@@ -10,7 +10,7 @@ use flocker_base::StoreId;
 use super::Kind;
 
 /// Most bytes that wait for one peer, a kind.
-const MOST_BYTES: usize = 8 << 20;
+const MAX_BYTES: usize = 8 << 20;
 
 /// Whom messages wait for, and of which kind.
 pub(super) type Lane = (StoreId, Kind);
@@ -37,7 +37,7 @@ impl Outbox {
         let queue = lanes.entry(lane).or_default();
         queue.bytes += payload.len();
         queue.waiting.push_back(payload);
-        while queue.waiting.len() > lane.1.queue() || queue.bytes > MOST_BYTES {
+        while queue.waiting.len() > lane.1.queue() || queue.bytes > MAX_BYTES {
             let Some(oldest) = queue.waiting.pop_front() else { break };
             queue.bytes -= oldest.len();
             tracing::debug!(to = %lane.0, kind = ?lane.1, "the oldest waiting message was dropped");
@@ -112,6 +112,6 @@ mod tests {
         while outbox.take(lane).is_some() {
             kept += 1;
         }
-        assert_eq!(kept * payload.len(), MOST_BYTES);
+        assert_eq!(kept * payload.len(), MAX_BYTES);
     }
 }

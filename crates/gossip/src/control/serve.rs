@@ -30,7 +30,7 @@ const TURN_DEADLINE: Duration = Duration::from_secs(5);
 /// How long the end of a stream may come after all that counts of it.
 const END_DEADLINE: Duration = Duration::from_secs(1);
 /// Most streams of one connection under way at once; QUIC's own limit makes it rarely felt.
-const MOST_STREAMS: usize = 512;
+const MAX_STREAMS: usize = 512;
 
 /// One connection's peer, as its streams see it.
 struct Peer {
@@ -71,7 +71,7 @@ pub(super) async fn serve(connection: Connection, dispatch: Arc<Dispatch>) {
     let peer = Arc::new(Peer { store, dispatch, bounds, offences: AtomicU64::new(0) });
     let mut streams = JoinSet::new();
     loop {
-        let room = streams.len() < MOST_STREAMS;
+        let room = streams.len() < MAX_STREAMS;
         tokio::select! {
             opened = connection.accept_bi(), if room => match opened {
                 Ok((send, recv)) if peer.counts(&connection) => {

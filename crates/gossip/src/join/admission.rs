@@ -1,5 +1,5 @@
-//! Whether a newcomer is admitted: the pure core of the doorkeeper. It opens no socket, reads no
-//! clock, signs nothing and never sees a private key.
+//! Decides whether a joining node is admitted. It opens no socket, reads no clock, signs nothing
+//! and never sees a private key.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -44,7 +44,7 @@ impl Member {
         let token = Token { id: token_id(), secret: SECRET, ca: authority.fingerprint() };
         let cluster = Arc::new(Cluster::with_token());
         cluster.change(|t| t.expires = now + Duration::from_secs(3600));
-        let keeper = Arc::new(Doorkeeper::new(
+        let keeper = Arc::new(JoinServer::new(
             identity.clone(),
             Arc::<Cluster>::clone(&cluster),
             Arc::<Cluster>::clone(&cluster),

@@ -74,7 +74,7 @@ fn member(by: &Authority) -> Member {
     let identity = NodeIdentity::outside(cluster(), store(100), issued(by, 100));
     let cluster = Arc::new(Cluster::with_token());
     cluster.change(|t| t.expires = SystemClock.wall() + Duration::from_secs(3600));
-    let keeper = Doorkeeper::new(
+    let keeper = JoinServer::new(
         identity.clone(),
         Arc::<Cluster>::clone(&cluster),
         Arc::<Cluster>::clone(&cluster),

@@ -1,6 +1,5 @@
-//! The member's side of a join: reads the clocks, asks the core ([`super::admission`]), signs, records
-//! and replies. It decides nothing by itself, and it answers nothing before the newcomer is
-//! recorded durably.
+//! The member's side of a join: reads the clocks, asks [`super::admission`], signs the certificate,
+//! records the node and replies. It never replies before the record is durable.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -83,7 +82,7 @@ impl BlockedTokens {
 }
 
 /// Admits newcomers: see [`crate::join`].
-pub struct Doorkeeper {
+pub struct JoinServer {
     inner: Arc<Inner>,
     door: Arc<Mutex<Door>>,
 }
@@ -96,13 +95,13 @@ struct Inner {
     blocked: BlockedTokens,
 }
 
-impl std::fmt::Debug for Doorkeeper {
+impl std::fmt::Debug for JoinServer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Doorkeeper").field("identity", &self.inner.identity).finish_non_exhaustive()
     }
 }
 
-impl Doorkeeper {
+impl JoinServer {
     /// A doorkeeper that is this node and signs with its cluster's authority.
     #[must_use]
     pub fn new(
@@ -131,7 +130,7 @@ impl Doorkeeper {
 }
 
 #[async_trait]
-impl JoinHandler for Doorkeeper {
+impl JoinHandler for JoinServer {
     /// Judges one join request and answers it. Joins are handled one at a time, so that two
     /// newcomers can't both be given one name here. A caller that gives up waiting leaves a join
     /// that was begun to finish: the newcomer may then be recorded, and may simply try again.

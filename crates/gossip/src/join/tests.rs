@@ -348,7 +348,7 @@ fn the_limiters_memory_is_bounded_and_a_v6_network_counts_as_one() {
 // The doorkeeper's shell.
 
 struct Desk {
-    keeper: Doorkeeper,
+    keeper: JoinServer,
     cluster: Arc<Cluster>,
     authority: Authority,
 }
@@ -359,7 +359,7 @@ fn desk(cluster: Cluster) -> Desk {
     let authority = Authority::generate(id, NOW).expect("authority");
     let identity = NodeIdentity::found(id, store(100), authority.clone(), NOW).expect("identity");
     let clock: Arc<dyn Clock> = Arc::new(ManualClock::new(BOOT, NOW));
-    let keeper = Doorkeeper::new(
+    let keeper = JoinServer::new(
         identity,
         Arc::<Cluster>::clone(&cluster),
         Arc::<Cluster>::clone(&cluster),

@@ -1,5 +1,5 @@
-//! Whose snapshots a copy takes: those of no master below the highest epoch that was won, or that may still be
-//! by what this node granted. One that was claimed in vain keeps nobody out.
+//! The lowest epoch whose snapshots a replica accepts: the highest that was won, or that this
+//! node's grants could still let a candidate win. An election that failed fences no master.
 
 use flocker_base::{Epoch, StoreId, VolumeId};
 

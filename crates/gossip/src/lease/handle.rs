@@ -13,7 +13,7 @@ use super::record::Stamp;
 use crate::model::{VoterConfig, Voters};
 
 /// Most requests that wait for the driver.
-const MOST_REQUESTS: usize = 1_024;
+const MAX_REQUESTS: usize = 1_024;
 
 /// What was said of one volume since the driver last looked.
 #[derive(Debug, Default)]
@@ -273,7 +273,7 @@ impl Leases {
         let (answer, outcome) = oneshot::channel();
         {
             let mut inbox = self.shared.inbox();
-            if inbox.closed || inbox.asked.len() >= MOST_REQUESTS {
+            if inbox.closed || inbox.asked.len() >= MAX_REQUESTS {
                 return Err(LeaseError::Stopped);
             }
             inbox.asked.push_back((ask, answer));

@@ -1,5 +1,5 @@
-//! Heartbeats: when they go, what they offer, and what an answer proves of a peer. They renew
-//! nothing by themselves: see the holder.
+//! Heartbeats: when they are sent, what they offer, and what a reply proves about a peer. Renewing
+//! a lease is the holder's job.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,6 +1,6 @@
-//! Changing the voters of a volume, by its holder alone and one change at a time: a joint
-//! configuration that needs both majorities first, then the new one. No configuration takes
-//! effect before it is durable where it counts.
+//! Changes the voters of a volume. Only the holder does so, one change at a time: first to a joint
+//! configuration that needs both majorities, then to the new one. A configuration takes effect only
+//! once it is durable where it counts.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use super::state::{Change, Standing, Volume};
 use crate::model::{ConfigVersion, VoterConfig, Voters};
 
 /// Most voters of a volume.
-pub const MOST_VOTERS: usize = 5;
+pub const MAX_VOTERS: usize = 5;
 
 impl LeaseCore {
     pub(crate) fn on_change_request(
@@ -27,7 +27,7 @@ impl LeaseCore {
         let holding = self.volumes.get(&volume).and_then(|entry| entry.holding.as_ref());
         let outcome = match holding {
             Some(holding) if holding.is_valid(now) => {
-                if voters.len() > MOST_VOTERS || voters.len().is_multiple_of(2) {
+                if voters.len() > MAX_VOTERS || voters.len().is_multiple_of(2) {
                     Err(LeaseError::BadVoters(voters.len()))
                 } else if holding.change.is_some() || holding.config.joint.is_some() {
                     Err(LeaseError::ChangeInProgress(volume))

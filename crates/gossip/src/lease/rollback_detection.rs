@@ -1,9 +1,9 @@
-//! What a store tells of its own records, and what its peers make of it. A store that has fewer changes than
-//! it once told of was restored from a backup or a snapshot of its machine. It forgot what it promised: it
-//! must neither vote nor lead until it is another store.
+//! Detects stores that were restored from a backup or a machine snapshot. Such a store has fewer
+//! changes than it once announced and has forgotten its promises, so it must neither vote nor be
+//! master until it has a new store id.
 //!
-//! Only what is durable is told, and each start says how many changes it found. So a crash looks like
-//! nothing of the kind, and neither does a packet that comes late.
+//! Only durable changes are announced, and each start reports how many it found. A crash or a
+//! delayed packet is therefore never taken for a rollback.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,5 @@
-//! How much room the disk has left. A full disk is told before a change is begun, while nothing is
-//! half-done and the rest of the node can go on; a write that fails ends the process. It must
-//! never guess: a disk that does not say is taken to have room.
+//! Checks free disk space before a change to the map begins. A full disk is then reported while
+//! nothing is half done and the node can keep running; a write that fails would end the process.
 
 use std::fmt;
 use std::path::PathBuf;

@@ -3,11 +3,11 @@
 //! let a peer's bytes, slowness or number of messages hold up this node or its map.
 //!
 //! ```text
-//!   map's outbox, wire, membership ─▶ shell ─ events ─▶ core: waiting, inbox, links, choice, pull
-//!                 work (disk), wire ◀─ shell ◀─ commands ─┘
+//!   map's outbox, wire, membership ─▶ driver ─ events ─▶ core: waiting, inbox, links, choice, pull
+//!                 work (disk), wire ◀─ driver ◀─ commands ─┘
 //! ```
 //!
-//! `core` decides everything and is pure; `shell` waits and carries out; `work` is what takes the
+//! `core` decides everything and is pure; `driver` waits and carries out; `work` is what takes the
 //! disk. The simulation runs `core` and `work` as they are.
 
 use flocker_base::{Name, StoreId};

@@ -8,14 +8,14 @@ use std::time::Duration;
 use flocker_base::{BootTime, Name, StoreId};
 
 use super::bridge::{Bridge, RegionSight, Step};
-use super::discovery::{Scout, Way};
+use super::discovery::{Discovery, Way};
 use super::roster::follow::{Ask, Offer, Rosters};
 use super::roster::message::{
     self, Contact, Greeting, Notice, Reach, Request, Want, decode_digest, decode_notices,
     encode_digest, encode_notices,
 };
 use super::roster::{Part, RegionId};
-use super::view::{Changes, Reading, Roll, Sighting};
+use super::view::{Changes, MemberView, Reading, Sighting};
 use super::{KEY_NOTICES, KEY_ROSTER, Liveness, LocalNode, Suspicions, View};
 use crate::join::KnownNode;
 
@@ -71,10 +71,10 @@ pub(super) struct Core {
     view: Arc<View>,
     /// The live members of this node's region.
     mates: BTreeSet<StoreId>,
-    pub(super) roll: Roll,
+    pub(super) roll: MemberView,
     bridge: Bridge,
     rosters: Rosters,
-    scout: Scout,
+    scout: Discovery,
     limits: BTreeMap<StoreId, (BootTime, u32)>,
     said: (String, String),
     /// The revision of the rosters that was last handed on.
@@ -97,10 +97,10 @@ impl Core {
             contact: Contact { store: me, region: region.clone(), control, data },
             view: Arc::new(view.clone()),
             mates: BTreeSet::from([me]),
-            roll: Roll::new(me, generation, view),
+            roll: MemberView::new(me, generation, view),
             bridge: Bridge::new(me, now),
             rosters: Rosters::new(me, region.clone(), generation, grace),
-            scout: Scout::new(me, region),
+            scout: Discovery::new(me, region),
             limits: BTreeMap::new(),
             said: (String::new(), String::new()),
             relayed: 0,

@@ -1,6 +1,6 @@
-//! Finds the pools: whom to greet that is known of and not seen alive, what an answer tells of, and
-//! what to answer. The address book does not say who is of which region; a greeting does. It sends
-//! nothing itself.
+//! Finds the gossip pools: which known nodes to greet that are not seen alive, and how to answer
+//! and interpret a greeting. A greeting reveals a node's region, which the address book lacks.
+//! Nothing is sent from here.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub(super) enum Way {
 
 /// The scout.
 #[derive(Debug)]
-pub(super) struct Scout {
+pub(super) struct Discovery {
     me: StoreId,
     region: Name,
     regions: BTreeMap<StoreId, Name>,
@@ -49,7 +49,7 @@ pub(super) struct Scout {
     recent: BTreeMap<Name, VecDeque<(BootTime, Contact)>>,
 }
 
-impl Scout {
+impl Discovery {
     pub(super) fn new(me: StoreId, region: Name) -> Self {
         Self {
             me,
@@ -282,7 +282,7 @@ mod tests {
         let view =
             view(&[(1, "eu", Live), (2, "eu", Suspected), (3, "us", Suspected), (4, "eu", Live)]);
         let stores: Vec<_> = (1..6).map(store).collect();
-        let mut scout = Scout::new(store(1), name("eu"));
+        let mut scout = Discovery::new(store(1), name("eu"));
         let first = scout.next(&stores, &view, false);
         assert_eq!(first, [Way::Gossip(store(2)), Way::Greet(store(5))]);
         assert_eq!(
@@ -298,7 +298,7 @@ mod tests {
     #[test]
     fn a_node_is_unsettled_while_a_mate_may_be_missing() {
         let seen = view(&[(1, "eu", Liveness::Live), (4, "eu", Liveness::Live)]);
-        let mut scout = Scout::new(store(1), name("eu"));
+        let mut scout = Discovery::new(store(1), name("eu"));
         assert!(!scout.is_unsettled(&[store(1)], &seen), "it knows of nobody");
         assert!(!scout.is_unsettled(&[store(1), store(4)], &seen), "all are there");
         assert!(scout.is_unsettled(&[store(3)], &seen), "who knows of which region that is");
@@ -309,7 +309,7 @@ mod tests {
 
     #[test]
     fn an_answer_leads_to_the_pools() {
-        let mut scout = Scout::new(store(1), name("eu"));
+        let mut scout = Discovery::new(store(1), name("eu"));
         let greeting = Greeting {
             region: name("us"),
             mates: vec![contact(1, "eu"), contact(2, "eu"), contact(9, "us")],
@@ -335,7 +335,7 @@ mod tests {
             (5, "us", Liveness::Live),
             (6, "us", Liveness::Suspected),
         ]);
-        let mut scout = Scout::new(store(1), name("eu"));
+        let mut scout = Discovery::new(store(1), name("eu"));
         let first = scout.answer(START, &contact(7, "us"), &seen);
         assert_eq!(first.mates, [contact(5, "us")], "the live one");
         assert_eq!(first.bridges, [contact(1, "eu"), contact(5, "us")]);
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn what_is_remembered_is_bounded() {
-        let mut scout = Scout::new(store(1), name("eu"));
+        let mut scout = Discovery::new(store(1), name("eu"));
         for n in 0..200 {
             scout.answer(START, &contact(n, "us"), &View::default());
             scout.answer(START, &contact(n, &format!("r{n}")), &View::default());

@@ -1,5 +1,5 @@
-//! Runs membership: waits for ticks, answers and wishes, asks the core, and does what it says. It
-//! decides nothing about nodes.
+//! The task of membership: waits for ticks, replies and requests, steps the core and runs its
+//! commands. It makes no decisions about nodes.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -76,7 +76,7 @@ enum Called {
 type Ended = Pin<Box<dyn Future<Output = String> + Send>>;
 
 /// One run of membership.
-pub(super) struct Shell<'a> {
+pub(super) struct Driver<'a> {
     inner: &'a Inner,
     core: Core,
     region: Pool,
@@ -86,7 +86,7 @@ pub(super) struct Shell<'a> {
     stores: Vec<StoreId>,
 }
 
-impl<'a> Shell<'a> {
+impl<'a> Driver<'a> {
     pub(super) async fn start(inner: &'a Inner) -> Result<Self, MembershipError> {
         let generation = inner.next_generation()?;
         let core = Core::new(

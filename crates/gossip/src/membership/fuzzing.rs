@@ -32,7 +32,7 @@ use crate::model::NodeFacts;
 /// Messages of one input at most.
 const MOST: usize = 8;
 /// The same where they are short.
-const MOST_SHORT: usize = 32;
+const MAX_SHORT: usize = 32;
 const CLUSTER: ClusterId = ClusterId::from_bytes([9; 16]);
 
 const fn store(number: u8) -> StoreId {
@@ -175,7 +175,7 @@ pub(crate) fn watches(input: &[u8]) {
     let mut watch = Watch::new(store(1), run, WatchConfig::default(), 7);
     let members = (1..=MEMBERS).map(|number| (store(number), run)).collect();
     watch.step(now, Event::Members(members));
-    for message in split(input, MOST_SHORT) {
+    for message in split(input, MAX_SHORT) {
         let Some(([who, later], body)) = message.split_first_chunk() else { continue };
         now = now + Duration::from_millis(8) * u32::from(*later);
         let event = Message::decode(body).map_or(Event::Tick, |message| {
@@ -230,7 +230,7 @@ pub(crate) fn alarms() -> Vec<Vec<u8>> {
         }
     }
     let mut inputs: Vec<Vec<u8>> = said.iter().take(8).map(|one| joined(&[one])).collect();
-    inputs.extend(said.chunks(MOST_SHORT).map(joined));
+    inputs.extend(said.chunks(MAX_SHORT).map(joined));
     inputs
 }
 

@@ -15,7 +15,7 @@ use super::*;
 use crate::control::{Admission, Control};
 use crate::identity::{Authority, NodeIdentity};
 use crate::join::{
-    Admitted, Doorkeeper, JoinString, KnownNode, Newcomer, Roster, Token, TokenSource, join,
+    Admitted, JoinServer, JoinString, KnownNode, Newcomer, Roster, Token, TokenSource, join,
 };
 use crate::model::TokenSpec;
 
@@ -140,7 +140,7 @@ impl Mesh {
         .expect("starts");
         let (lookout, (kind, watch)) =
             lookout(Scope::Region, membership.clone(), control.wire(), Arc::clone(&clock), 1);
-        let keeper = Doorkeeper::new(identity.clone(), Arc::<Map>::clone(&map), map, clock);
+        let keeper = JoinServer::new(identity.clone(), Arc::<Map>::clone(&map), map, clock);
         let control = handlers
             .into_iter()
             .fold(control, |control, (kind, handler)| control.handle(kind, handler));

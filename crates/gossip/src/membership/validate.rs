@@ -1,6 +1,6 @@
-//! Reads every gossip message whole before chitchat's decoder may: its form, its decompressed
-//! size, and how much it would make this node remember. Only what honest nodes of this protocol
-//! send passes. The guard never changes a message, and knows nothing of who is alive.
+//! Validates every gossip message before chitchat decodes it: its structure, its decompressed size
+//! and how much state it would add. Only what a correct node can send passes. Messages are never
+//! changed.
 //!
 //! Why: chitchat 0.11.2 decompresses without a bound, keeps any state of any node that any peer
 //! tells it of, lets a peer write this node's own state, and asserts on versions that a peer

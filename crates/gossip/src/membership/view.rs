@@ -1,5 +1,5 @@
-//! The pure core of the view: what chitchat holds goes in, the view and what changed come out. It
-//! reads no clock and no chitchat.
+//! Computes the member view, and the changes to it, from chitchat's states. It reads no clock and
+//! does not call chitchat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -155,7 +155,7 @@ fn by_store<'a, 'b>(sightings: &'b [Sighting<'a>]) -> BTreeMap<StoreId, Vec<&'b 
 
 /// The roll of members.
 #[derive(Debug)]
-pub(super) struct Roll {
+pub(super) struct MemberView {
     me: StoreId,
     generation: u64,
     members: BTreeMap<StoreId, Entry>,
@@ -185,7 +185,7 @@ impl Entry {
     }
 }
 
-impl Roll {
+impl MemberView {
     /// A roll with this node alone on it, as the view says of it.
     pub(super) fn new(me: StoreId, generation: u64, mut view: View) -> Self {
         let own = view.nodes.remove(&me);

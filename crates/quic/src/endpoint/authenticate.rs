@@ -1,4 +1,5 @@
-//! Checks who comes in: nobody is handed out whose certificate does not name a node of this cluster.
+//! Authenticates incoming connections. One is accepted as a peer's only if its certificate names a
+//! node of this cluster.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -17,7 +18,7 @@ use crate::refusals::{Refusal, Refusals};
 use crate::tls;
 
 /// Checks whoever knocks.
-pub(super) struct Door {
+pub(super) struct Authenticator {
     pub(super) store: StoreId,
     pub(super) config: EndpointConfig,
     /// How those are met that connect for requests.
@@ -25,7 +26,7 @@ pub(super) struct Door {
     pub(super) refusals: Refusals,
 }
 
-impl Door {
+impl Authenticator {
     pub(super) async fn admit(&self, incoming: Incoming) -> Option<Accepted> {
         let remote = canonical(incoming.remote_address());
         let lane = Lane::of(incoming.orig_dst_cid().len());

@@ -17,7 +17,7 @@ use crate::endpoint::Endpoint;
 use crate::error::QuicError;
 
 /// Most dialled connections that nobody has taken yet; past it the oldest is not offered any more.
-const MOST_UNTAKEN: usize = 4096;
+const MAX_UNTAKEN: usize = 4096;
 
 pub(super) struct Pool {
     endpoint: Endpoint,
@@ -240,7 +240,7 @@ impl Pool {
     fn offer(&self, connection: Connection) {
         let mut untaken = lock(&self.untaken);
         untaken.retain(|connection| !connection.is_closed());
-        if untaken.len() >= MOST_UNTAKEN {
+        if untaken.len() >= MAX_UNTAKEN {
             tracing::warn!("nobody serves the connections that this node dials");
             untaken.pop_front();
         }

@@ -11,7 +11,7 @@ const SIMULTANEOUS: Duration = Duration::from_secs(5);
 /// A connection that ends sooner than this counts as a failed dial.
 const STABLE: Duration = Duration::from_secs(1);
 /// Most superseded connections of one peer; past it the oldest is closed at once.
-const MOST_RETIRED: usize = 3;
+const MAX_RETIRED: usize = 3;
 /// The pause after the first failed dial; each further one doubles it.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 /// The longest pause.
@@ -124,7 +124,7 @@ impl Slot {
         };
         self.retired.push(superseded);
         let mut superfluous = vec![Superfluous::Retire(superseded.id)];
-        if self.retired.len() > MOST_RETIRED {
+        if self.retired.len() > MAX_RETIRED {
             superfluous.push(Superfluous::Close(self.retired.remove(0).id));
         }
         superfluous
@@ -295,7 +295,7 @@ mod tests {
                     2 => { slot.discard(id); }
                     _ => { slot.wanted(now); }
                 }
-                prop_assert!(slot.retired.len() <= MOST_RETIRED);
+                prop_assert!(slot.retired.len() <= MAX_RETIRED);
                 if let Some(current) = slot.current() {
                     prop_assert!(!slot.is_retired(current));
                 }

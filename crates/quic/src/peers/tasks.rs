@@ -21,7 +21,7 @@ use crate::probe;
 /// The head start of each address over the next (compare RFC 8305, section 5).
 const STAGGER: Duration = Duration::from_millis(150);
 /// Most addresses of one node that are tried.
-const MOST_ADDRESSES: usize = 16;
+const MAX_ADDRESSES: usize = 16;
 /// How long a superseded connection stays open at least, for what is still on its way.
 const LINGER: Duration = Duration::from_secs(5);
 /// The longest time between two looks at a connection.
@@ -53,7 +53,7 @@ async fn first_to_answer(
 ) -> Result<Connection, QuicError> {
     let mut seen = BTreeSet::new();
     let mut waiting =
-        addresses.iter().copied().filter(|at| seen.insert(*at)).take(MOST_ADDRESSES).peekable();
+        addresses.iter().copied().filter(|at| seen.insert(*at)).take(MAX_ADDRESSES).peekable();
     let mut attempts = JoinSet::new();
     let mut tried = Vec::new();
     loop {
@@ -156,7 +156,7 @@ pub(super) fn where_it_listens(pool: &Pool, store: StoreId) -> Vec<(IpAddr, Sock
             return vec![(connection.local_ip().unwrap_or(from), at)];
         }
     }
-    known.into_iter().take(MOST_ADDRESSES).map(|at| (from, at)).collect()
+    known.into_iter().take(MAX_ADDRESSES).map(|at| (from, at)).collect()
 }
 
 /// Lets a superseded connection run out.

@@ -14,7 +14,7 @@ use super::agent::Placed;
 use super::world::Micros;
 
 /// Packets that wait for a core; more are dropped.
-const MOST_PACKETS: usize = 1_024;
+const MAX_PACKETS: usize = 1_024;
 /// Packets taken in one step.
 const PACKETS_AT_ONCE: usize = 64;
 
@@ -127,7 +127,7 @@ impl Inbox {
             (Event::Tick, _) => {}
             (Event::Persisted(ticket), _) => self.persisted = self.persisted.max(Some(ticket)),
             (packet @ Event::Packet { .. }, _) => {
-                if self.packets.len() < MOST_PACKETS {
+                if self.packets.len() < MAX_PACKETS {
                     self.packets.push_back(packet);
                 }
             }

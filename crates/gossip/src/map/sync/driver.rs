@@ -1,5 +1,5 @@
-//! The task that owns the core: it waits for what happens, steps, and has the commands carried
-//! out. It decides nothing, and blocks on nothing.
+//! The task that owns the synchronisation core: waits for events, steps the core and dispatches its
+//! commands. It makes no decisions and never blocks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

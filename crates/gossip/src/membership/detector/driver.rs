@@ -1,5 +1,5 @@
-//! The failure detector at work: the shell that owns a [`Watch`], brings it what the wire and the
-//! view tell, and does what it says. It decides nothing, and never waits for a peer.
+//! The task of the failure detector. It owns a [`Watch`], feeds it messages and view changes, and
+//! runs its commands. It makes no decisions and never waits for a peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -55,7 +55,7 @@ impl Scope {
 }
 
 /// A failure detector of this node. Build it with [`lookout`].
-pub struct Lookout {
+pub struct DetectorTask {
     scope: Scope,
     membership: Membership,
     wire: Arc<dyn Wire>,
@@ -73,7 +73,7 @@ struct Ear {
 }
 
 /// A lookout that tells this membership whom it suspects, and the handler of its messages with
-/// their kind. The seed decides its jitter. Nothing is sent before [`Lookout::run`].
+/// their kind. The seed decides its jitter. Nothing is sent before [`DetectorTask::run`].
 #[must_use]
 pub fn lookout(
     scope: Scope,
@@ -81,11 +81,11 @@ pub fn lookout(
     wire: Arc<dyn Wire>,
     clock: Arc<dyn Clock>,
     seed: u64,
-) -> (Lookout, (Kind, Arc<dyn Handler>)) {
+) -> (DetectorTask, (Kind, Arc<dyn Handler>)) {
     let (sender, inbox) = mpsc::channel(MAX_WAITING);
     let ear = Ear { clock: Arc::clone(&clock), inbox: sender, refused: Quiet::default() };
     let noted = Quiet::default();
-    let lookout = Lookout { scope, membership, wire, clock, seed, inbox, noted };
+    let lookout = DetectorTask { scope, membership, wire, clock, seed, inbox, noted };
     (lookout, (scope.kind(), Arc::new(ear)))
 }
 
@@ -108,7 +108,7 @@ impl Handler for Ear {
     }
 }
 
-impl Lookout {
+impl DetectorTask {
     /// Watches until told to shut down.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let mut view = self.membership.view();

@@ -45,7 +45,7 @@ fn seen<'a>(id: u8, start: u64, live: bool, values: &[(&'a str, &'a str)]) -> Si
 
 /// An update by the region's pool alone.
 fn update(
-    roll: &mut Roll,
+    roll: &mut MemberView,
     now: BootTime,
     region: &[Sighting<'_>],
     suspected: &Suspicions,
@@ -56,8 +56,8 @@ fn update(
     roll.update(now, &reading)
 }
 
-fn roll() -> Roll {
-    Roll::new(store(1), generation(5), View::default())
+fn roll() -> MemberView {
+    MemberView::new(store(1), generation(5), View::default())
 }
 
 #[test]
