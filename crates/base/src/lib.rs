@@ -16,6 +16,7 @@ pub mod clock;
 pub mod durable;
 pub mod epoch;
 pub mod ids;
+pub mod log_limit;
 pub mod protocol;
 pub mod sync;
 

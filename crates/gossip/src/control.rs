@@ -22,7 +22,6 @@ mod joins;
 mod memory;
 mod node;
 mod outbox;
-mod quiet;
 mod serve;
 mod wire;
 
@@ -38,7 +37,6 @@ use flocker_base::StoreId;
 
 pub use memory::MemoryNet;
 pub use node::Control;
-pub(crate) use quiet::Quiet;
 
 /// What a message or call is about, and so who handles it. The numbers are on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

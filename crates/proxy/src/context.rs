@@ -3,8 +3,10 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use flocker_base::log_limit::LogLimit;
 use flocker_base::{Clock, Protocol, ServiceId, StoreId};
 use rustls::ServerConfig;
 use tokio_util::sync::CancellationToken;
@@ -14,7 +16,6 @@ use crate::codec::ssh::key::SshKey;
 use crate::config::ProxyConfig;
 use crate::io::connection_limits::ConnectionLimits;
 use crate::io::fd_budget::FdBudget;
-use crate::io::log_limit::Throttle;
 use crate::io::workers::Workers;
 use crate::routing::certificate::{self, Certificate};
 use crate::routing::table::{Callers, Place, RouteTable, host_key};
@@ -25,6 +26,9 @@ use crate::service::gate::{Gate, Probe};
 use crate::service::stats::{Counts, RouteStats};
 use crate::upstream::dial::Dial;
 use crate::upstream::pool::{Pool, PoolContext, Route, Target};
+
+/// The limit on log lines about clients' mistakes.
+const LOG_LINES_PER_SECOND: u32 = 10;
 
 /// A port's [`Callers`], as connections look them up.
 #[derive(Clone, Debug)]
@@ -98,7 +102,7 @@ impl LoginTable {
 pub(crate) struct Shared {
     pub(crate) config: Arc<ProxyConfig>,
     pub(crate) context: PoolContext,
-    pub(crate) throttle: Throttle,
+    pub(crate) log_limit: LogLimit,
     pub(crate) clients: Arc<ConnectionLimits>,
     /// Those that come by links: the public's do not keep them out.
     pub(crate) linked: Arc<ConnectionLimits>,
@@ -165,7 +169,7 @@ impl Shared {
         Self {
             config,
             context,
-            throttle: Throttle::default(),
+            log_limit: LogLimit::new(LOG_LINES_PER_SECOND, Duration::from_secs(1)),
             clients: Arc::default(),
             linked: Arc::default(),
             workers: Workers::new(closing),

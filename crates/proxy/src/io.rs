@@ -5,7 +5,6 @@ pub(crate) mod connection_limits;
 pub(crate) mod deadlines;
 pub(crate) mod fd_budget;
 pub(crate) mod lazy_poll;
-pub(crate) mod log_limit;
 pub(crate) mod peek;
 pub(crate) mod rewind;
 pub(crate) mod stream;

@@ -264,7 +264,7 @@ fn keep_alive(listener: &TcpListener) {
 /// Tells a client, as far as that can be done without waiting, that there is no room.
 fn turn_away(shared: &Shared, stream: &TcpStream, from: SocketAddr, kind: PortKind) {
     let told = kind == PortKind::Http && stream.try_write(FULL).is_ok();
-    if let Some(held_back) = shared.throttle.allow(shared.context.clock.boot()) {
+    if let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot()) {
         tracing::warn!(%from, told, held_back, "connection refused: as many are open as may be");
     }
 }

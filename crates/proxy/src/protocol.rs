@@ -143,7 +143,7 @@ pub(crate) async fn serve(
     );
     if is_end {
         tracing::debug!(from, %protocol, "a client went away: {error}");
-    } else if let Some(held_back) = shared.throttle.allow(shared.context.clock.boot()) {
+    } else if let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot()) {
         tracing::info!(from, held_back, %protocol, "a client was not understood: {error}");
     }
 }

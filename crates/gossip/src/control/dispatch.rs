@@ -4,17 +4,18 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
+use flocker_base::log_limit::LogLimit;
 use flocker_base::{Clock, StoreId, SystemClock};
 use tokio::sync::Semaphore;
 
-use super::{Admission, Handler, Kind, Quiet};
+use super::{Admission, Handler, Kind};
 
 /// The handlers, who was removed, and the bounds of each peer.
 pub(super) struct Dispatch {
     pub(super) admission: Arc<dyn Admission>,
     handlers: RwLock<[Option<Arc<dyn Handler>>; Kind::ALL.len()]>,
     bounds: Mutex<HashMap<StoreId, Arc<Bounds>>>,
-    unhandled: Quiet,
+    unhandled: LogLimit,
 }
 
 /// How much of one peer's is under way at once, by kind: a kind that is slow holds up no other.
@@ -46,7 +47,7 @@ impl Dispatch {
             admission,
             handlers: RwLock::default(),
             bounds: Mutex::default(),
-            unhandled: Quiet::default(),
+            unhandled: LogLimit::default(),
         }
     }
 
@@ -79,7 +80,7 @@ impl Dispatch {
         match self.handler(kind) {
             Some(handler) => handler.on_message(from, payload).await,
             None => {
-                if let Some(unsaid) = self.unhandled.due(SystemClock.boot()) {
+                if let Some(unsaid) = self.unhandled.allow(SystemClock.boot()) {
                     tracing::warn!(%from, ?kind, unsaid, "dropped a message: nothing handles it");
                 }
             }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_base::log_limit::LogLimit;
 use flocker_base::{Clock, SystemClock};
 use flocker_quic::{
     Accepted, AddressBook, CloseCode, Connection, Endpoint, JOIN_EXPORTER_LABEL, JoinerConnection,
@@ -16,7 +17,7 @@ use super::dispatch::Dispatch;
 use super::joins::Joins;
 use super::serve::serve;
 use super::wire::QuicWire;
-use super::{Admission, Handler, JoinHandler, Kind, Quiet, Wire};
+use super::{Admission, Handler, JoinHandler, Kind, Wire};
 
 /// How often connections are checked against removals.
 const SWEEP: Duration = Duration::from_secs(1);
@@ -31,8 +32,8 @@ pub struct Control {
     endpoint: Endpoint,
     wire: Arc<QuicWire>,
     joiners: Option<Arc<dyn JoinHandler>>,
-    removed: Quiet,
-    turned_away: Arc<Quiet>,
+    removed: LogLimit,
+    turned_away: Arc<LogLimit>,
 }
 
 impl Control {
@@ -47,7 +48,7 @@ impl Control {
         let peers = Peers::new(endpoint.clone(), book);
         let dispatch = Arc::new(Dispatch::new(admission));
         let wire = Arc::new(QuicWire::new(endpoint.store(), peers, dispatch));
-        let (removed, turned_away) = (Quiet::default(), Arc::default());
+        let (removed, turned_away) = (LogLimit::default(), Arc::default());
         Self { endpoint, wire, joiners: None, removed, turned_away }
     }
 
@@ -133,7 +134,7 @@ impl Control {
         if !self.wire.dispatch.admission.is_removed(peer) {
             return true;
         }
-        if let Some(unsaid) = self.removed.due(SystemClock.boot()) {
+        if let Some(unsaid) = self.removed.allow(SystemClock.boot()) {
             tracing::warn!(
                 %peer, remote = %connection.remote_addr(), unsaid,
                 "refused a connection: this node was removed from the cluster"
@@ -157,14 +158,14 @@ impl Control {
     fn join(&self, joiner: JoinerConnection, joins: &Arc<Joins>, work: &mut JoinSet<()>) {
         let remote = joiner.remote_addr();
         let Some(handler) = self.joiners.clone() else {
-            if let Some(unsaid) = self.turned_away.due(SystemClock.boot()) {
+            if let Some(unsaid) = self.turned_away.allow(SystemClock.boot()) {
                 tracing::warn!(%remote, unsaid, "refused a request to join: this node admits none");
             }
             joiner.refuse("this node admits none: try another");
             return;
         };
         let Some(place) = joins.take(remote.ip()) else {
-            if let Some(unsaid) = self.turned_away.due(SystemClock.boot()) {
+            if let Some(unsaid) = self.turned_away.allow(SystemClock.boot()) {
                 tracing::warn!(%remote, unsaid, "refused a request to join: too many at once");
             }
             joiner.refuse("too many ask to join at once: try again");
@@ -173,7 +174,7 @@ impl Control {
         let turned_away = Arc::clone(&self.turned_away);
         work.spawn(async move {
             if let Err(e) = admit(joiner, &*handler).await
-                && let Some(unsaid) = turned_away.due(SystemClock.boot())
+                && let Some(unsaid) = turned_away.allow(SystemClock.boot())
             {
                 tracing::warn!(%remote, unsaid, "a request to join came to nothing: {e}");
             }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use flocker_base::log_limit::LogLimit;
 use flocker_base::{BootTime, Clock, StoreId, VolumeId, nap};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -22,7 +23,7 @@ use super::handle::{Leases, Shared};
 use super::message::{self, Message, Packet};
 use super::record::{Start, Write, WriteKey};
 use super::table;
-use crate::control::{Handler, Kind, Quiet, Wire};
+use crate::control::{Handler, Kind, Wire};
 use crate::priority;
 use crate::store::{StateDb, StoreError};
 
@@ -123,7 +124,7 @@ pub fn start(
         requests: 0,
         alarms: BTreeMap::new(),
     };
-    let inlet = Inlet { packets: packet_tx, clock, refused: Quiet::default() };
+    let inlet = Inlet { packets: packet_tx, clock, refused: LogLimit::default() };
     Ok((Leases::new(shared, event_rx), driver, Arc::new(inlet)))
 }
 
@@ -259,12 +260,12 @@ fn machine_boot() -> u64 {
 struct Inlet {
     packets: mpsc::Sender<(StoreId, Packet)>,
     clock: Arc<dyn Clock>,
-    refused: Quiet,
+    refused: LogLimit,
 }
 
 impl Inlet {
     fn refuse(&self, from: StoreId, why: &dyn std::fmt::Display) {
-        if let Some(unsaid) = self.refused.due(self.clock.boot()) {
+        if let Some(unsaid) = self.refused.allow(self.clock.boot()) {
             tracing::warn!(%from, unsaid, "refused a lease packet: {why}");
         }
     }

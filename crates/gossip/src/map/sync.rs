@@ -25,7 +25,6 @@ mod inbox;
 pub(crate) mod links;
 mod message;
 mod pull;
-mod refusals;
 mod waiting;
 pub(crate) mod work;
 

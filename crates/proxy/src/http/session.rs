@@ -247,7 +247,7 @@ impl Session {
         if let (Some(service), true) = (service, failed) {
             service.count_failure();
         }
-        let Some(held_back) = self.shared.throttle.allow(self.shared.context.clock.boot()) else {
+        let Some(held_back) = self.shared.log_limit.allow(self.shared.context.clock.boot()) else {
             return;
         };
         let status = answer.status.as_u16();

@@ -39,7 +39,7 @@ async fn terminate(
         Ok(Err(error)) => error,
         Err(late) => late.into(),
     };
-    if let Some(held_back) = shared.throttle.allow(shared.context.clock.boot()) {
+    if let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot()) {
         tracing::info!(from = origin.shown(), held_back, %error, "no TLS with a client");
     }
 }
@@ -83,7 +83,7 @@ pub(crate) async fn serve_tls(
         Ok(Err(error)) => (error.to_string(), error.alert()),
         Err(_late) => ("the TLS hello did not come in time".to_owned(), Vec::new()),
     };
-    if let Some(held_back) = shared.throttle.allow(shared.context.clock.boot()) {
+    if let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot()) {
         tracing::info!(from = origin.shown(), held_back, "TLS connection refused: {said}");
     }
     // A few bytes, which a fresh connection takes at once or never.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use flocker_base::StoreId;
+use flocker_base::log_limit::KeyedLogLimit;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
 use tokio_util::sync::CancellationToken;
@@ -15,10 +16,13 @@ use tokio_util::sync::CancellationToken;
 use super::core::SyncCore;
 use super::event::{Command, Event, Reply};
 use super::links::Member;
-use super::refusals::Refusals;
 use super::{Peer, PeerView, work};
 use crate::control::{Handler, Kind, Wire};
 use crate::map::{Map, MapError};
+
+/// Refused messages are logged once in this period for each peer, so that none hides another.
+const REFUSAL_LOG_PERIOD: Duration = Duration::from_secs(10);
+const MAX_REFUSED_PEERS: usize = 4_096;
 
 /// Messages on their way from the handlers to the core, which takes them at once. A peer whose
 /// message finds no room waits, and so do its next ones; there are few of each peer.
@@ -33,7 +37,7 @@ pub struct MapSync {
     peers: Arc<dyn PeerView>,
     core: SyncCore,
     incoming: mpsc::Receiver<Incoming>,
-    refusals: Refusals,
+    refusals: KeyedLogLimit<StoreId>,
     members: Arc<[Member]>,
     replies: BTreeMap<Reply, Answer>,
     replied: u64,
@@ -70,7 +74,7 @@ pub fn build(
         peers,
         core,
         incoming,
-        refusals: Refusals::default(),
+        refusals: KeyedLogLimit::new(REFUSAL_LOG_PERIOD, MAX_REFUSED_PEERS),
         members: Arc::from([]),
         replies: BTreeMap::new(),
         replied: 0,
@@ -157,7 +161,9 @@ impl MapSync {
                 drop(self.replies.remove(&reply).map(|answer| answer.send(Err(why))));
             }
             Command::Warn { from, what, why } => {
-                self.refusals.warn(self.map.inner.clock.boot(), from, &what, &why);
+                if let Some(unsaid) = self.refusals.allow(self.map.inner.clock.boot(), from) {
+                    tracing::warn!(%from, %why, unsaid, "refused {what} of a peer; nothing was changed");
+                }
             }
         }
     }

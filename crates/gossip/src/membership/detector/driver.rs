@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use flocker_base::log_limit::LogLimit;
 use flocker_base::{Clock, Incarnation, StoreId};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::{Command, Event, Message, Report, Verdict, Watch, WatchConfig};
-use crate::control::{Handler, Kind, Quiet, Wire};
+use crate::control::{Handler, Kind, Wire};
 use crate::membership::{Liveness, Membership, Verdicts, View};
 
 /// The most messages that wait for the watch; what does not fit is dropped.
@@ -62,14 +63,14 @@ pub struct DetectorTask {
     clock: Arc<dyn Clock>,
     seed: u64,
     inbox: mpsc::Receiver<(StoreId, Message)>,
-    noted: Quiet,
+    noted: LogLimit,
 }
 
 /// Takes the messages of peers.
 struct Ear {
     clock: Arc<dyn Clock>,
     inbox: mpsc::Sender<(StoreId, Message)>,
-    refused: Quiet,
+    refused: LogLimit,
 }
 
 /// A lookout that tells this membership whom it suspects, and the handler of its messages with
@@ -83,8 +84,8 @@ pub fn lookout(
     seed: u64,
 ) -> (DetectorTask, (Kind, Arc<dyn Handler>)) {
     let (sender, inbox) = mpsc::channel(MAX_WAITING);
-    let ear = Ear { clock: Arc::clone(&clock), inbox: sender, refused: Quiet::default() };
-    let noted = Quiet::default();
+    let ear = Ear { clock: Arc::clone(&clock), inbox: sender, refused: LogLimit::default() };
+    let noted = LogLimit::default();
     let lookout = DetectorTask { scope, membership, wire, clock, seed, inbox, noted };
     (lookout, (scope.kind(), Arc::new(ear)))
 }
@@ -96,7 +97,7 @@ impl Handler for Ear {
             // A full queue drops it: the sender asks again, and news are exchanged again.
             Some(message) => drop(self.inbox.try_send((from, message))),
             None => {
-                if let Some(more) = self.refused.due(self.clock.boot()) {
+                if let Some(more) = self.refused.allow(self.clock.boot()) {
                     tracing::warn!(%from, more, "a message of the watch can't be read");
                 }
             }
@@ -209,7 +210,7 @@ impl DetectorTask {
 
     /// Says why a member is suspected; that it is, the events of membership say.
     fn note(&self, report: Report) {
-        let Some(more) = self.noted.due(self.clock.boot()) else { return };
+        let Some(more) = self.noted.allow(self.clock.boot()) else { return };
         match report {
             Report::Convicted { store, by, why } => {
                 tracing::info!(%store, %by, ?why, more, "the watch holds a node for dead");

@@ -188,7 +188,7 @@ impl<'a, 'b> Login<'a, 'b> {
             Ok(()) => Ok(Ok(Other::Server(Box::new(server)))),
             Err(error) => {
                 let shared = &self.caller.shared;
-                if let Some(held_back) = shared.throttle.allow(shared.context.clock.boot()) {
+                if let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot()) {
                     let service = service.label();
                     tracing::warn!(%service, %error, held_back, "a service's SSH does not answer");
                 }
@@ -266,7 +266,7 @@ impl<'a, 'b> Login<'a, 'b> {
         if let Answer::Server(_, said) = &answer
             && said[0] == message::LOGIN_FAILED
             && said.last() == Some(&0)
-            && let Some(held_back) = shared.throttle.allow(shared.context.clock.boot())
+            && let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot())
         {
             let (user, line) = (self.user.escape_debug(), own.line());
             let text = "a service takes a user's key, but not the nodes': its authorized_keys needs this line";
