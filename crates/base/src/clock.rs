@@ -10,6 +10,8 @@ use std::time::{Duration, SystemTime};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
+use crate::sync::locked;
+
 /// An instant by this machine's own oscillator since it was booted, suspend included. All processes
 /// of the machine agree on it to a microsecond or so. Meaningless on any other machine and after a
 /// reboot, and no reading of any one clock of the kernel's: see [`SystemClock`].
@@ -210,12 +212,12 @@ impl ManualClock {
 
     /// Moves both clocks forward.
     pub fn advance(&self, span: Duration) {
-        let mut now = self.now.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut now = locked(&self.now);
         *now = (now.0 + span, now.1 + span);
     }
 
     fn read(&self) -> (BootTime, WallTime) {
-        *self.now.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        *locked(&self.now)
     }
 }
 

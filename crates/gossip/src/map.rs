@@ -18,8 +18,9 @@
 //!   ([`conflict::Alarm`]) where two values meet under one stamp and cannot be seen otherwise.
 
 use std::borrow::Borrow;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use flocker_base::sync::locked;
 use flocker_base::{Clock, StoreId};
 use redb::Database;
 use tokio::sync::watch;
@@ -447,11 +448,6 @@ fn load_sides(store: &MapStore, view: &mut MapView) -> Result<Option<Attendance>
         Ok(())
     })?;
     Ok(noted)
-}
-
-/// A panic under one of the map's locks left what it guards as it was or as it is on disk.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

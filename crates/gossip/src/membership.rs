@@ -42,9 +42,10 @@ mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Clock, ClusterId, Incarnation, StoreId};
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -385,7 +386,7 @@ impl Membership {
     /// [`ValueError::Total`] if too much else is announced.
     pub fn set_load(&self, load: Load) -> Result<(), ValueError> {
         let (now, load) = (self.inner.clock.boot(), load.in_steps());
-        let mut told = self.inner.load.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = locked(&self.inner.load);
         if told
             .is_some_and(|(at, before)| before == load || now.saturating_since(at) < LOAD_INTERVAL)
         {
@@ -408,7 +409,7 @@ impl Membership {
     }
 
     fn announce(&self, key: &str, value: String) -> Result<(), ValueError> {
-        let mut announced = self.inner.announced.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut announced = locked(&self.inner.announced);
         announce(&mut announced, key, value)?;
         drop(announced);
         self.inner.announcement.notify_one();
@@ -491,7 +492,7 @@ impl Inner {
     }
 
     fn announced_now(&self) -> BTreeMap<String, String> {
-        self.announced.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.announced).clone()
     }
 }
 

@@ -2,11 +2,12 @@
 //! It applies route changes and answers lookups; it handles no request.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use flocker_base::log_limit::LogLimit;
+use flocker_base::sync::locked;
 use flocker_base::{Clock, Protocol, ServiceId, StoreId};
 use rustls::ServerConfig;
 use tokio_util::sync::CancellationToken;
@@ -379,7 +380,7 @@ impl Shared {
     }
 
     fn changing(&self) -> MutexGuard<'_, HashMap<StoreId, Arc<Pool>>> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.changing)
     }
 }
 

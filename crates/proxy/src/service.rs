@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use flocker_base::sync::locked;
 use flocker_base::{ProxyProtocol, ServiceId};
 use hyper::header::HeaderValue;
 use tokio::time::Instant;
@@ -188,11 +189,11 @@ impl Service {
 
     /// The version of the PROXY protocol that connections to it begin with, if they do.
     pub(crate) fn told(&self) -> Option<ProxyProtocol> {
-        *self.told.lock().unwrap_or_else(PoisonError::into_inner)
+        *locked(&self.told)
     }
 
     pub(crate) fn set_told(&self, told: Option<ProxyProtocol>) {
-        *self.told.lock().unwrap_or_else(PoisonError::into_inner) = told;
+        *locked(&self.told) = told;
     }
 
     pub(crate) fn count_request(&self) {
@@ -232,20 +233,20 @@ impl Service {
 
     /// Notes that a tunnel's client begins to log in. Until it has, it is waited for only for a moment.
     pub(crate) fn begin_login(&self, slot: &mut TunnelSlot) {
-        *self.last_login.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *locked(&self.last_login) = Some(Instant::now());
         slot.let_be();
     }
 
     /// Whether somebody may be about to be let in.
     fn expects_login(&self) -> bool {
         self.tunnels.load(Relaxed) > self.awaited.load(Relaxed) && {
-            let last = *self.last_login.lock().unwrap_or_else(PoisonError::into_inner);
+            let last = *locked(&self.last_login);
             last.is_some_and(|began| began.elapsed() < LOGIN)
         }
     }
 
     fn places(&self) -> MutexGuard<'_, HashMap<Place, OfPlace>> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.places)
     }
 
     /// Has the tunnels to one of several places end, and cuts those that have not within this time.
@@ -255,7 +256,7 @@ impl Service {
     }
 
     fn ends(&self) -> MutexGuard<'_, Ends> {
-        self.ends.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.ends)
     }
 
     /// Cancelled when the answers that are under way now are to break off.

@@ -1,9 +1,10 @@
 //! Plain TCP forwarding for connections that belong to one service by port or by TLS server name. A
 //! connection waits at the gate like a request, then becomes a tunnel to one instance.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use flocker_base::sync::locked;
 use hyper::Request;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
@@ -101,7 +102,7 @@ pub(crate) async fn reach(
         session.log(&answer, Some(service));
         return Some(Err(answer));
     }
-    session.tunnel.lock().unwrap_or_else(PoisonError::into_inner).take().map(Ok)
+    locked(&session.tunnel).take().map(Ok)
 }
 
 /// Ends if the client's connection fails while nothing is read from it. One that has merely said all

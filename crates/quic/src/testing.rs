@@ -3,9 +3,10 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use flocker_base::{ClusterId, StoreId, WallTime};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use zeroize::Zeroizing;
@@ -150,7 +151,7 @@ impl Log {
     /// The lines so far that contain all of these.
     #[must_use]
     pub fn lines_with(&self, parts: &[&str]) -> Vec<String> {
-        let text = self.text.lock().unwrap_or_else(PoisonError::into_inner);
+        let text = locked(&self.text);
         String::from_utf8_lossy(&text)
             .lines()
             .filter(|line| parts.iter().all(|part| line.contains(part)))
@@ -169,7 +170,7 @@ struct Lines(Arc<Mutex<Vec<u8>>>);
 
 impl io::Write for Lines {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(bytes);
+        locked(&self.0).extend_from_slice(bytes);
         Ok(bytes.len())
     }
 

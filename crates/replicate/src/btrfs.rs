@@ -20,7 +20,7 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
 
@@ -53,6 +53,7 @@ mod volume;
 #[expect(clippy::disallowed_methods, reason = "tests write the files that users would")]
 pub(crate) mod tests;
 
+use flocker_base::sync::locked;
 pub use pool::{POOL_MIN_BYTES, Pool, PoolError};
 use record::Record;
 use volume::Volume;
@@ -106,7 +107,7 @@ impl BtrfsBackend {
 
     fn opened(&self) -> Result<MutexGuard<'_, HashMap<VolumeId, Arc<Volume>>>> {
         self.is_mounted()?;
-        Ok(self.volumes.lock().unwrap_or_else(PoisonError::into_inner))
+        Ok(locked(&self.volumes))
     }
 
     fn volume(&self, id: VolumeId) -> Result<Arc<Volume>> {

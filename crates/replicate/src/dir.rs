@@ -19,7 +19,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use flocker_base::{Clock, Epoch, Head, SystemClock, VolumeId, WallTime, durable};
@@ -63,6 +63,7 @@ mod volume;
 pub(crate) mod tests;
 
 use self::slots::Slots;
+use flocker_base::sync::locked;
 use state::{Kept, State};
 use volume::Volume;
 
@@ -144,7 +145,7 @@ impl DirBackend {
 
     fn opened(&self) -> Result<MutexGuard<'_, HashMap<VolumeId, Arc<Volume>>>> {
         is_there(&self.folder, &self.held)?;
-        Ok(self.volumes.lock().unwrap_or_else(PoisonError::into_inner))
+        Ok(locked(&self.volumes))
     }
 
     fn volume(&self, id: VolumeId) -> Result<Arc<Volume>> {
@@ -403,7 +404,7 @@ impl Backend for DirBackend {
     }
 
     fn trouble(&self) -> Result<Option<String>> {
-        let volumes = self.volumes.lock().unwrap_or_else(PoisonError::into_inner);
+        let volumes = locked(&self.volumes);
         let mut told: Vec<String> = volumes.values().filter_map(|it| it.trouble()).collect();
         drop(volumes);
         told.sort_unstable();

@@ -2,9 +2,10 @@
 //! open until the tree is dropped.
 
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use flocker_base::{StoreId, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -173,7 +174,7 @@ impl RemoteTree {
 
     /// Asks, and passes data on that comes before the answer.
     fn ask(&self, ask: &Ask, out: &mut dyn Write) -> Result<Answer> {
-        let mut held = self.stream.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = locked(&self.stream);
         let broken = |error: io::Error| of_peer(self.peer, &error);
         let mut stream = held.take().ok_or_else(|| broken(io::ErrorKind::NotConnected.into()))?;
         let bytes = encode(ask).map_err(broken)?;

@@ -11,7 +11,7 @@
 //! asks. A newer incoming stream for a volume takes the place of an older one.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use flocker_base::{BootTime, Clock, Epoch, Head, StoreId, VolumeId, WallTime};
@@ -49,6 +49,7 @@ mod tests;
 pub use self::verify::{BeingRead, Reading};
 pub use deferring::Deferred;
 pub use error::ReplicateError;
+use flocker_base::sync::locked;
 use incoming::Incoming;
 use schedule::Event;
 pub use schedule::ScheduleConfig;
@@ -259,7 +260,7 @@ impl Replicator {
 
     /// Says that the wall clock showed the right time when the boot clock showed this.
     pub fn agree_on_time(&self, wall: WallTime, boot: BootTime) {
-        *self.inner.agreed.lock().unwrap_or_else(PoisonError::into_inner) = Some((wall, boot));
+        *locked(&self.inner.agreed) = Some((wall, boot));
     }
 
     /// The time by which a snapshot's age is known; none while the wall clock may be ahead. Nothing goes for its age
@@ -399,7 +400,7 @@ const fn head_of(info: &SnapshotInfo) -> (Head, WallTime) {
 
 impl Inner {
     fn random(&self) -> MutexGuard<'_, StdRng> {
-        self.random.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.random)
     }
 
     fn guid(&self) -> Guid {
@@ -407,7 +408,7 @@ impl Inner {
     }
 
     fn turn(&self, volume: VolumeId, of: Turn) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut turns = locked(&self.turns);
         // Turns that nobody waits for are forgotten, so that there are never many.
         if turns.len() > 1024 {
             turns.retain(|_, turn| Arc::strong_count(turn) > 1);

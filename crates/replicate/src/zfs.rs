@@ -21,7 +21,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use flocker_base::{Clock, Epoch, Head, VolumeId, WallTime};
 
@@ -59,6 +59,7 @@ mod volume;
 use self::batch::Gather;
 use self::capabilities::Wants;
 use changes::Written;
+use flocker_base::sync::locked;
 use pool::{Abilities, Pool};
 use program::Programs;
 use record::{Live, Record};
@@ -123,7 +124,7 @@ impl ZfsBackend {
     }
 
     fn opened(&self) -> MutexGuard<'_, HashMap<VolumeId, Arc<Volume>>> {
-        self.volumes.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.volumes)
     }
 
     fn volume(&self, id: VolumeId) -> Result<Arc<Volume>> {

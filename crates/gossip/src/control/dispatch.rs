@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
 use flocker_base::log_limit::LogLimit;
+use flocker_base::sync::locked;
 use flocker_base::{Clock, StoreId, SystemClock};
 use tokio::sync::Semaphore;
 
@@ -63,12 +64,12 @@ impl Dispatch {
 
     /// The bounds of an authenticated peer: there are no more than stores in the cluster.
     pub(super) fn bounds(&self, peer: StoreId) -> Arc<Bounds> {
-        let mut bounds = self.bounds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bounds = locked(&self.bounds);
         Arc::clone(bounds.entry(peer).or_insert_with(|| Arc::new(Bounds::new())))
     }
 
     pub(super) fn forget(&self, peer: StoreId) {
-        self.bounds.lock().unwrap_or_else(PoisonError::into_inner).remove(&peer);
+        locked(&self.bounds).remove(&peer);
     }
 
     fn handler(&self, kind: Kind) -> Option<Arc<dyn Handler>> {

@@ -1,8 +1,9 @@
 //! Places for those who ask to join, strangers all: nobody gets so many that none are left for others.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use flocker_base::sync::locked;
 use flocker_quic::network_of;
 
 /// Most requests to join under way at once.
@@ -20,7 +21,7 @@ impl Joins {
     /// Takes a place, if there are more left than this one's network has.
     pub(super) fn take(self: &Arc<Self>, from: IpAddr) -> Option<Place> {
         let network = network_of(from);
-        let mut taken = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taken = locked(&self.0);
         let own = taken.iter().filter(|it| **it == network).count();
         if own >= MOST - taken.len() {
             return None;
@@ -32,7 +33,7 @@ impl Joins {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut taken = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taken = locked(&self.0.0);
         if let Some(at) = taken.iter().position(|it| *it == self.1) {
             taken.swap_remove(at);
         }

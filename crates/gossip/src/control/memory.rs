@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use flocker_base::StoreId;
+use flocker_base::sync::locked;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
@@ -57,12 +58,12 @@ impl MemoryNet {
     /// Registers who handles a kind at this node, in place of whoever did. A node without any
     /// handler can't be reached.
     pub fn handle(&self, store: StoreId, kind: Kind, handler: Arc<dyn Handler>) {
-        lock(&self.net.handlers).insert((store, kind), handler);
+        locked(&self.net.handlers).insert((store, kind), handler);
     }
 
     /// Takes a node off the network: its handlers are let go.
     pub fn remove(&self, store: StoreId) {
-        lock(&self.net.handlers).retain(|(node, _), _| *node != store);
+        locked(&self.net.handlers).retain(|(node, _), _| *node != store);
     }
 
     /// Cuts both ways between two nodes.
@@ -73,17 +74,17 @@ impl MemoryNet {
 
     /// Cuts one way: `to` does not hear `from`.
     pub fn cut_one_way(&self, from: StoreId, to: StoreId) {
-        lock(&self.net.cuts).insert((from, to));
+        locked(&self.net.cuts).insert((from, to));
     }
 
     /// Mends every cut between two nodes.
     pub fn heal(&self, a: StoreId, b: StoreId) {
-        lock(&self.net.cuts).retain(|cut| *cut != (a, b) && *cut != (b, a));
+        locked(&self.net.cuts).retain(|cut| *cut != (a, b) && *cut != (b, a));
     }
 
     /// Mends every cut.
     pub fn heal_all(&self) {
-        lock(&self.net.cuts).clear();
+        locked(&self.net.cuts).clear();
     }
 
     /// How many messages, requests and answers cuts have swallowed, so that a test can assert that
@@ -97,7 +98,7 @@ impl MemoryNet {
 impl Net {
     /// Whether something gets through; what does not is counted.
     fn passes(&self, from: StoreId, to: StoreId) -> bool {
-        let passes = !lock(&self.cuts).contains(&(from, to));
+        let passes = !locked(&self.cuts).contains(&(from, to));
         if !passes {
             self.swallowed.fetch_add(1, Ordering::Relaxed);
         }
@@ -105,15 +106,15 @@ impl Net {
     }
 
     fn handler(&self, node: StoreId, kind: Kind) -> Option<Arc<dyn Handler>> {
-        lock(&self.handlers).get(&(node, kind)).cloned()
+        locked(&self.handlers).get(&(node, kind)).cloned()
     }
 
     fn exists(&self, node: StoreId) -> bool {
-        lock(&self.handlers).keys().any(|(other, _)| *other == node)
+        locked(&self.handlers).keys().any(|(other, _)| *other == node)
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = lock(&self.tasks);
+        let mut tasks = locked(&self.tasks);
         while tasks.try_join_next().is_some() {}
         tasks.spawn(task);
     }
@@ -204,9 +205,4 @@ impl MemoryWire {
             Err(text) => Err(WireError::Refused(text)),
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing that runs under these locks leaves them half changed if it panics.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,10 +2,11 @@
 //! It sends nothing itself.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use flocker_base::StoreId;
+use flocker_base::sync::locked;
 
 use super::Kind;
 
@@ -73,7 +74,7 @@ impl Outbox {
     }
 
     fn lanes(&self) -> MutexGuard<'_, HashMap<Lane, Queue>> {
-        self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.lanes)
     }
 }
 

@@ -2,12 +2,13 @@
 //! node that was removed.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use flocker_base::StoreId;
+use flocker_base::sync::locked;
 use flocker_quic::frame::{self, FrameError};
 use flocker_quic::{Connection, Peers, QuicError};
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -44,7 +45,7 @@ impl Wire for QuicWire {
             return;
         }
         if self.outbox.push((to, kind), payload) {
-            self.ready.lock().unwrap_or_else(PoisonError::into_inner).push_back((to, kind));
+            locked(&self.ready).push_back((to, kind));
             self.wake.notify_one();
         }
     }
@@ -100,7 +101,7 @@ impl QuicWire {
     pub(super) async fn next_lane(&self) -> Lane {
         loop {
             let woken = self.wake.notified();
-            let next = self.ready.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+            let next = locked(&self.ready).pop_front();
             if let Some(lane) = next {
                 return lane;
             }

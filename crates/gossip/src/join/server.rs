@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use flocker_base::sync::locked;
 use flocker_base::{Clock, Name, StoreId, TokenId};
 use sha2::{Digest, Sha256};
 use tokio::sync::Mutex;
@@ -73,11 +74,11 @@ impl BlockedTokens {
     /// Whether this token is.
     #[must_use]
     pub fn contains(&self, token: TokenId) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(&token)
+        locked(&self.0).contains(&token)
     }
 
     fn set(&self, tokens: impl Iterator<Item = TokenId>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = tokens.collect();
+        *locked(&self.0) = tokens.collect();
     }
 }
 

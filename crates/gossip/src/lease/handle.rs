@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Epoch, Head, StoreId, VolumeId, WallTime};
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -70,7 +71,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     fn inbox(&self) -> MutexGuard<'_, Inbox> {
-        self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.inbox)
     }
 
     /// All that was said, as events, and all that was asked, in that order.
@@ -108,7 +109,7 @@ impl Shared {
         }
         drop(views);
         if is_news {
-            self.changed.lock().unwrap_or_else(PoisonError::into_inner).insert(volume);
+            locked(&self.changed).insert(volume);
             self.news.notify_one();
         }
     }
@@ -292,7 +293,7 @@ impl Leases {
     /// no news.
     #[must_use]
     pub fn take_changed(&self) -> BTreeSet<VolumeId> {
-        std::mem::take(&mut self.shared.changed.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut locked(&self.shared.changed))
     }
 
     /// Returns once there is something for [`Leases::take_changed`]. For one consumer. Cancel safe.
@@ -344,7 +345,7 @@ impl Leases {
     /// one volume are merged while the consumer is slow.
     #[must_use]
     pub fn events(&self) -> mpsc::Receiver<LeaseEvent> {
-        let taken = self.events.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let taken = locked(&self.events).take();
         taken.unwrap_or_else(|| {
             tracing::error!("lease events were taken twice: the second taker gets none");
             mpsc::channel(1).1

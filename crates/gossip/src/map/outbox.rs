@@ -2,8 +2,9 @@
 //! never hold up a change: what does not fit is left to the hash tree.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use flocker_base::sync::locked;
 use tokio::sync::Notify;
 
 use super::key::RecordKey;
@@ -25,7 +26,7 @@ impl Outbox {
         if hops >= MAX_HOPS {
             return;
         }
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = locked(&self.waiting);
         for key in keys {
             if waiting.len() < MAX_WAITING || waiting.contains_key(&key) {
                 let least = waiting.entry(key).or_insert(hops);
@@ -49,7 +50,7 @@ impl Outbox {
 
     /// The same, if any waits.
     pub(super) fn try_take(&self) -> Option<(Vec<RecordKey>, u8)> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = locked(&self.waiting);
         let taken = std::mem::take(&mut *waiting);
         drop(waiting);
         let hops = taken.values().copied().max()?;

@@ -2,13 +2,14 @@
 //! for what the guard lets through, as in a running node. And the values that they carry.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use chitchat::{ChitchatMessage, Deserializable};
 use data_encoding::BASE64_NOPAD;
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Clock, ClusterId, Incarnation, Name, StoreId, WallTime};
 use flocker_quic::fuzzing::{joined, split};
 use redb::Database;
@@ -270,7 +271,7 @@ struct Ear {
 #[async_trait]
 impl Handler for Ear {
     async fn on_message(&self, from: StoreId, payload: Bytes) {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner).push(payload.clone());
+        locked(&self.heard).push(payload.clone());
         self.handler.on_message(from, payload).await;
     }
 
@@ -304,5 +305,5 @@ async fn listen() -> Vec<Bytes> {
     tokio::time::sleep(Duration::from_secs(5)).await;
     shutdown.cancel();
     nodes.join_all().await;
-    std::mem::take(&mut *heard.lock().unwrap_or_else(PoisonError::into_inner))
+    std::mem::take(&mut *locked(&heard))
 }

@@ -1,10 +1,11 @@
 //! One chitchat pool, as membership uses it: started, read, spoken in, left. It decides nothing.
 
 use std::collections::{BTreeMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use chitchat::{ChitchatConfig, ChitchatHandle, FailureDetectorConfig, spawn_chitchat};
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, ClusterId, Name, StoreId};
 use tokio::time::timeout;
 
@@ -135,7 +136,7 @@ impl Pool {
     }
 
     fn pace(&self) -> MutexGuard<'_, Pace> {
-        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.pace)
     }
 
     /// Exchanges news with this node. Gossip that has ended does nothing; that is noticed elsewhere.

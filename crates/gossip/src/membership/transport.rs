@@ -4,13 +4,14 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Clock, StoreId};
 use tokio::sync::Notify;
 
@@ -41,7 +42,7 @@ struct Waiting {
 
 impl Inbox {
     pub(super) fn push(&self, from: StoreId, message: Bytes) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = locked(&self.waiting);
         waiting.bytes += message.len();
         waiting.messages.push_back((from, message));
         while waiting.messages.len() > MAX_WAITING || waiting.bytes > MAX_WAITING_BYTES {
@@ -53,7 +54,7 @@ impl Inbox {
     }
 
     pub(super) fn pop(&self) -> Option<(StoreId, Bytes)> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = locked(&self.waiting);
         let (from, message) = waiting.messages.pop_front()?;
         waiting.bytes -= message.len();
         Some((from, message))
@@ -106,43 +107,43 @@ impl Inlet {
 
     /// Opens for a run of this generation.
     pub(super) fn open(&self, generation: u64) -> Arc<Inbox> {
-        self.guard.lock().unwrap_or_else(PoisonError::into_inner).begin(generation);
+        locked(&self.guard).begin(generation);
         let inbox = Arc::new(Inbox::default());
-        *self.inbox.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&inbox));
+        *locked(&self.inbox) = Some(Arc::clone(&inbox));
         inbox
     }
 
     pub(super) fn close(&self) {
-        *self.inbox.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *locked(&self.inbox) = None;
     }
 
     /// Tells the guard what chitchat holds.
     pub(super) fn keep(&self, held: &[StateId]) {
-        self.guard.lock().unwrap_or_else(PoisonError::into_inner).keep(held);
+        locked(&self.guard).keep(held);
     }
 
     /// Messages refused so far.
     #[cfg(test)]
     pub(super) fn refused(&self) -> u64 {
-        self.refused.lock().unwrap_or_else(PoisonError::into_inner).in_all
+        locked(&self.refused).in_all
     }
 
     /// How many states the guard remembers.
     #[cfg(test)]
     pub(super) fn states(&self) -> usize {
-        self.guard.lock().unwrap_or_else(PoisonError::into_inner).states()
+        locked(&self.guard).states()
     }
 
     /// Whether a pool takes what comes in.
     #[cfg(test)]
     pub(super) fn is_open(&self) -> bool {
-        self.inbox.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        locked(&self.inbox).is_some()
     }
 
     /// A message for chitchat that the guard has not seen.
     #[cfg(test)]
     pub(super) fn push_unguarded(&self, from: StoreId, message: Bytes) {
-        if let Some(inbox) = &*self.inbox.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(inbox) = &*locked(&self.inbox) {
             inbox.push(from, message);
         }
     }
@@ -154,7 +155,7 @@ impl Inlet {
             return;
         }
         let now = self.clock.boot();
-        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refused = locked(&self.refused);
         refused.since += 1;
         refused.in_all += 1;
         if refused.logged.is_some_and(|last| now.saturating_since(last) < QUIET) {
@@ -170,12 +171,12 @@ impl Inlet {
 #[async_trait]
 impl Handler for Inlet {
     async fn on_message(&self, from: StoreId, payload: Bytes) {
-        let inbox = self.inbox.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let inbox = locked(&self.inbox).clone();
         let Some(inbox) = inbox else { return };
         let judged = if payload.len() > self.kind.max_frame() {
             Err(Reject::Length)
         } else {
-            self.guard.lock().unwrap_or_else(PoisonError::into_inner).admit(&payload)
+            locked(&self.guard).admit(&payload)
         };
         match judged {
             Ok(()) => inbox.push(from, payload),
@@ -214,7 +215,7 @@ impl Outlet {
         if !matches!(message, ChitchatMessage::Syn { .. }) {
             return Some(to);
         }
-        let mut pace = self.pace.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pace = locked(&self.pace);
         pace.aim(self.clock.boot(), to, message.serialized_len())
     }
 }

@@ -2,8 +2,9 @@
 //! empty page costs nothing, so that thousands fit into memory. It never loses what was synced.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use flocker_base::sync::locked;
 use redb::{Database, StorageBackend};
 use std::io;
 
@@ -46,7 +47,7 @@ impl Disk {
     }
 
     fn content(&self) -> MutexGuard<'_, Content> {
-        self.content.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.content)
     }
 }
 

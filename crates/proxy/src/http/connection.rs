@@ -3,12 +3,13 @@
 
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1::{Builder, Connection};
 use hyper::service::{HttpService, service_fn};
@@ -82,7 +83,7 @@ where
     let ended = watched(&mut connection, &watch, shutdown).await;
     let parts = connection.into_parts();
     let client = parts.io.into_inner().io;
-    let tunnel = session.tunnel.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let tunnel = locked(&session.tunnel).take();
     match (ended, tunnel) {
         (Ok(Ok(())), Some(tunnel)) => {
             tunnel::run(client, parts.read_buf, tunnel, config.tunnel_idle, shutdown).await;

@@ -1,10 +1,11 @@
 //! Carries one request through the gate to an endpoint. It retries, there or at the next endpoint,
 //! only if the upstream cannot have acted on the request.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, StoreId};
 use hyper::body::{Body, Incoming};
 use hyper::header::HeaderValue;
@@ -333,7 +334,7 @@ impl<'a> Exchange<'a> {
         let route = Arc::clone(pass.route());
         let slot = self.service.tunnel(route.place());
         let tunnel = Tunnel { io, early, slot, route, instance, is_file: false, protocol: None };
-        let mut place = self.session.tunnel.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut place = locked(&self.session.tunnel);
         *place = Some(tunnel);
     }
 

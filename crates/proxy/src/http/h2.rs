@@ -4,9 +4,10 @@
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use hyper::body::Incoming;
 use hyper::header::CONNECTION;
 use hyper::rt::Executor;
@@ -160,7 +161,7 @@ impl Requests {
     ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + use<> {
         let session = Arc::new(Session::new(Arc::clone(&self.shared), self.origin.clone()));
         let watch = Arc::clone(&session.context.watch);
-        *self.begun.lock().unwrap_or_else(PoisonError::into_inner) = Some(watch);
+        *locked(&self.begun) = Some(watch);
         async move {
             let mut response = session.exchange(request).await?;
             // A request's end does not end the connection.
@@ -180,7 +181,7 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     fn execute(&self, request: F) {
-        let begun = self.begun.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let begun = locked(&self.begun).take();
         self.open.now.fetch_add(1, Relaxed);
         let open = OpenRequest(Arc::clone(&self.open));
         let cut = self.cut.clone().cancelled_owned();

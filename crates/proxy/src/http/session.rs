@@ -2,8 +2,9 @@
 //! prepares the rest for the upstream. It sends nothing itself.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Clock, StoreId};
 use hyper::body::{Body, Incoming};
 use hyper::header::{HOST, HeaderValue, TRANSFER_ENCODING};
@@ -83,7 +84,7 @@ impl Session {
 
     /// The next request was counted already. `since`: when it first waited, if it did.
     pub(crate) fn begun(&self, since: Option<BootTime>) {
-        *lock(&self.begun) = Some(Begun { since });
+        *locked(&self.begun) = Some(Begun { since });
     }
 
     fn clock(&self) -> &Arc<dyn Clock> {
@@ -100,7 +101,7 @@ impl Session {
         let blame = Arc::clone(&service);
         let exchanged = async {
             let request = self.checked(request)?;
-            let begun = lock(&self.begun).take();
+            let begun = locked(&self.begun).take();
             if begun.is_none() {
                 service.count_request();
             }
@@ -258,10 +259,6 @@ impl Session {
             tracing::info!(status, from, held_back, "request refused: {text}");
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn host_of(request: &Request<Incoming>) -> Result<&str, ErrorResponse> {

@@ -4,10 +4,11 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use flocker_base::StoreId;
+use flocker_base::sync::locked;
 use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Request, Response, StatusCode};
 use tokio::net::TcpStream;
@@ -172,7 +173,7 @@ pub(crate) async fn answer(
         let text = format!("port {} of service '{label}' can't be reached: {error}", beside.port);
         ErrorResponse::new(StatusCode::BAD_GATEWAY, text)
     })?;
-    *session.tunnel.lock().unwrap_or_else(PoisonError::into_inner) = Some(tunnel);
+    *locked(&session.tunnel) = Some(tunnel);
     let mut response = Response::new(ResponseBody::Full(None));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     http_headers::plain(response.headers_mut());

@@ -3,7 +3,9 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use flocker_base::sync::locked;
 
 use crate::config::{ForwardedPolicy, ProxyConfig};
 
@@ -29,7 +31,7 @@ pub(crate) struct ConnectionSlot {
 impl ConnectionLimits {
     /// Counts one more, unless there are as many as may be.
     pub(crate) fn admit(self: &Arc<Self>, config: &ProxyConfig) -> Option<ConnectionSlot> {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = locked(&self.0);
         if counts.all >= config.max_connections {
             return None;
         }
@@ -50,7 +52,7 @@ impl ConnectionSlot {
         if most == 0 || in_front {
             return true;
         }
-        let mut counts = self.clients.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = locked(&self.clients.0);
         let count = counts.by_address.entry(address).or_insert(0);
         if *count >= most {
             return false;
@@ -63,7 +65,7 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let mut counts = self.clients.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = locked(&self.clients.0);
         counts.all -= 1;
         let Some(address) = self.address else { return };
         if let Some(count) = counts.by_address.get_mut(&address) {

@@ -7,10 +7,11 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flocker_base::sync::locked;
 use tokio::time::Instant;
 
 use super::{Backend, Client, is_end, names_of};
@@ -32,18 +33,18 @@ struct Known<'a>(&'a Sessions, Vec<u8>);
 
 impl Sessions {
     fn note(&self, key: Vec<u8>, service: Arc<Service>) -> Known<'_> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(key.clone(), service);
+        locked(&self.0).insert(key.clone(), service);
         Known(self, key)
     }
 
     fn find(&self, key: &[u8]) -> Option<Arc<Service>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(key).map(Arc::clone)
+        locked(&self.0).get(key).map(Arc::clone)
     }
 }
 
 impl Drop for Known<'_> {
     fn drop(&mut self) {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.1);
+        locked(&self.0.0).remove(&self.1);
     }
 }
 

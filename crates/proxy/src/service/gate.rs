@@ -6,9 +6,10 @@ pub(crate) mod core;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Clock, StoreId};
 use tokio::sync::oneshot;
 
@@ -296,7 +297,7 @@ impl Gate {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 
     fn pass(self: &Arc<Self>, ticket: Ticket, verdict: Verdict) -> Result<Pass, Refusal> {

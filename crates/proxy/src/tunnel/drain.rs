@@ -2,10 +2,11 @@
 //! database, between commands for IMAP, and after a short silence for any other protocol.
 
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use flocker_base::Protocol;
+use flocker_base::sync::locked;
 use tokio::time::Instant;
 
 use crate::service::TunnelSlot;
@@ -105,7 +106,7 @@ impl<'a> DrainTracker<'a> {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 
     /// Notes what was said and has been passed on already. An error if the conversation ends with it.

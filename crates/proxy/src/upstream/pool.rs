@@ -7,10 +7,11 @@ use std::pin::{Pin, pin};
 use std::sync::atomic::{
     AtomicBool, AtomicUsize, Ordering::AcqRel, Ordering::Acquire, Ordering::Relaxed,
 };
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Clock, StoreId};
 use tokio::io::{AsyncRead as _, ReadBuf};
 use tokio::net::TcpStream;
@@ -260,7 +261,7 @@ impl Pool {
         let (own, seats) = (workers::seat(), self.bare.len());
         (own..own + seats).find_map(|seat| {
             loop {
-                let (mut bare, until) = lock(&self.bare[seat % seats]).pop()?;
+                let (mut bare, until) = locked(&self.bare[seat % seats]).pop()?;
                 if until > now && bare.is_quiet() {
                     return if seat == own { Some(bare) } else { bare.moved() };
                 }
@@ -356,7 +357,7 @@ impl Pool {
     pub(crate) fn close_unused(&self) {
         drop(std::mem::take(&mut *self.idle()));
         for bare in &self.bare {
-            drop(std::mem::take(&mut *lock(bare)));
+            drop(std::mem::take(&mut *locked(bare)));
         }
     }
 
@@ -390,7 +391,8 @@ impl Pool {
     /// Closes what lay unused for too long. Whether the sweeping is over.
     fn sweep(&self) -> bool {
         let now = self.context.clock.boot();
-        let (mut idle, mut bare): (_, Vec<_>) = (self.idle(), self.bare.iter().map(lock).collect());
+        let (mut idle, mut bare): (_, Vec<_>) =
+            (self.idle(), self.bare.iter().map(locked).collect());
         idle.retain(|idle| idle.until > now);
         bare.iter_mut().for_each(|bare| bare.retain(|(_, until)| *until > now));
         let is_over = idle.is_empty() && bare.iter().all(|bare| bare.is_empty());
@@ -424,11 +426,11 @@ impl Pool {
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Idle>> {
-        lock(&self.idle)
+        locked(&self.idle)
     }
 
     fn bare(&self) -> MutexGuard<'_, Vec<(Bare, BootTime)>> {
-        lock(&self.bare[workers::seat()])
+        locked(&self.bare[workers::seat()])
     }
 }
 
@@ -448,10 +450,6 @@ impl Drop for OpenSlot {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn sweep(pool: Weak<Pool>, every: Duration) {

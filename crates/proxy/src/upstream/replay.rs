@@ -2,10 +2,11 @@
 //! to retry.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use flocker_base::sync::locked;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
 /// What outlives one giving-out.
@@ -47,7 +48,7 @@ impl ReplaySource {
     /// Gives the body out from its start. `None` if part of it is gone, or is still being given
     /// out.
     pub(crate) fn give(&self) -> Option<Replay> {
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = locked(&self.shared);
         if shared.lost {
             return None;
         }
@@ -62,7 +63,7 @@ impl Replay {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = locked(&self.shared);
         if let Some(piece) = shared.passed.get(self.given) {
             self.given += 1;
             self.given_bytes += piece.len() as u64;
@@ -105,7 +106,7 @@ impl Replay {
 
 impl Drop for Replay {
     fn drop(&mut self) {
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = locked(&self.shared);
         shared.rest = self.rest.take();
     }
 }

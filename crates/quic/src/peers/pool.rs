@@ -3,8 +3,9 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Clock, StoreId, SystemClock};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -76,14 +77,14 @@ impl Pool {
     }
 
     pub(super) fn existing(&self, to: StoreId) -> Option<Connection> {
-        let table = lock(&self.table);
+        let table = locked(&self.table);
         let entry = table.get(&to)?;
         let connection = entry.links.get(&entry.slot.current()?)?;
         (!connection.is_closed()).then(|| connection.clone())
     }
 
     pub(super) fn connected(&self) -> Vec<StoreId> {
-        let table = lock(&self.table);
+        let table = locked(&self.table);
         table.iter().filter(|(_, e)| e.slot.current().is_some()).map(|(store, _)| *store).collect()
     }
 
@@ -158,7 +159,7 @@ impl Pool {
     }
 
     pub(super) fn closed(&self, peer: StoreId, id: LinkId) {
-        let mut table = lock(&self.table);
+        let mut table = locked(&self.table);
         // A peer that was dropped is not entered again.
         if let Some(entry) = table.get_mut(&peer) {
             let jitter = jitter(self.endpoint.store(), peer, entry.slot.failures());
@@ -171,7 +172,7 @@ impl Pool {
 
     /// Closes a superseded connection that nothing uses any more. Whether it may go on lingering.
     pub(super) fn discard_if_unused(&self, peer: StoreId, id: LinkId) -> bool {
-        let mut table = lock(&self.table);
+        let mut table = locked(&self.table);
         let Some(entry) = table.get_mut(&peer) else { return false };
         if !entry.slot.is_retired(id) {
             return false;
@@ -187,7 +188,7 @@ impl Pool {
     }
 
     pub(super) fn forget(&self, store: StoreId) {
-        let entry = lock(&self.table).remove(&store);
+        let entry = locked(&self.table).remove(&store);
         for connection in entry.into_iter().flat_map(|entry| entry.links.into_values()) {
             connection.close(CloseCode::NotAMember, REMOVED);
         }
@@ -211,7 +212,7 @@ impl Pool {
         which: impl Fn(&Connection) -> bool,
     ) {
         let dropped: Vec<Connection> = {
-            let mut table = lock(&self.table);
+            let mut table = locked(&self.table);
             let Some(entry) = table.get_mut(&store) else { return };
             let jitter = jitter(self.endpoint.store(), store, entry.slot.failures());
             let mut older = entry.slot.older(before);
@@ -229,7 +230,7 @@ impl Pool {
     pub(super) async fn take_dialled(&self) -> Connection {
         loop {
             let taken = self.taken.notified();
-            let next = lock(&self.untaken).pop_front();
+            let next = locked(&self.untaken).pop_front();
             if let Some(connection) = next {
                 return connection;
             }
@@ -238,7 +239,7 @@ impl Pool {
     }
 
     fn offer(&self, connection: Connection) {
-        let mut untaken = lock(&self.untaken);
+        let mut untaken = locked(&self.untaken);
         untaken.retain(|connection| !connection.is_closed());
         if untaken.len() >= MAX_UNTAKEN {
             tracing::warn!("nobody serves the connections that this node dials");
@@ -249,7 +250,7 @@ impl Pool {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = lock(&self.tasks);
+        let mut tasks = locked(&self.tasks);
         while let Some(ended) = tasks.try_join_next() {
             if let Err(e) = ended
                 && e.is_panic()
@@ -262,7 +263,7 @@ impl Pool {
 
     fn with_entry<T>(&self, peer: StoreId, work: impl FnOnce(&mut Entry, u8) -> T) -> T {
         let mine = self.endpoint.store();
-        let mut table = lock(&self.table);
+        let mut table = locked(&self.table);
         let entry = table.entry(peer).or_insert_with(|| Entry {
             slot: Slot::new(mine < peer),
             links: HashMap::new(),
@@ -298,9 +299,4 @@ fn jitter(mine: StoreId, peer: StoreId, failures: u32) -> u8 {
     let hash =
         bytes.fold(0x811c_9dc5, |hash: u32, b| (hash ^ u32::from(*b)).wrapping_mul(16_777_619));
     hash.to_le_bytes().into_iter().fold(0, |all, b| all ^ b)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing that runs under these locks leaves them half changed if it panics.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

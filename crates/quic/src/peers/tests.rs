@@ -1,8 +1,9 @@
 //! The pool over real sockets on loopback: dialling, adopting, converging, losing a peer.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use flocker_base::sync::locked;
 use tokio::io::AsyncWriteExt as _;
 
 use super::*;
@@ -23,13 +24,13 @@ struct Book(Mutex<HashMap<StoreId, Vec<SocketAddr>>>);
 
 impl Book {
     fn set(&self, store: StoreId, at: &[SocketAddr]) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(store, at.to_vec());
+        locked(&self.0).insert(store, at.to_vec());
     }
 }
 
 impl AddressBook for Book {
     fn addresses(&self, store: StoreId) -> Vec<SocketAddr> {
-        let book = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let book = locked(&self.0);
         book.get(&store).cloned().unwrap_or_default()
     }
 }

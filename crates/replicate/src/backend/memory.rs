@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
 use rustix::io::Errno;
@@ -23,6 +23,7 @@ use crate::retention::Retention;
 mod line;
 mod tree;
 
+use flocker_base::sync::locked;
 use line::{Kept, Memory, acceptable, info};
 use tree::{Tree, encoded, read_tree, write_tree};
 
@@ -64,16 +65,16 @@ impl MemoryBackend {
     /// Lets the next so many attempts at the operation fail with a full disk; those to write to it at all
     /// with a broken one.
     pub fn fail(&self, operation: Operation, times: u32) {
-        lock(&self.failures).insert(operation, times);
+        locked(&self.failures).insert(operation, times);
     }
 
     /// How many of the failures asked for are still to come.
     pub fn failures_left(&self, operation: Operation) -> u32 {
-        lock(&self.failures).get(&operation).copied().unwrap_or(0)
+        locked(&self.failures).get(&operation).copied().unwrap_or(0)
     }
 
     fn may(&self, operation: Operation) -> Result<()> {
-        match lock(&self.failures).get_mut(&operation) {
+        match locked(&self.failures).get_mut(&operation) {
             Some(left) if *left > 0 => {
                 *left -= 1;
                 Err(BackendError::Full { action: "write", path: "memory".into() })
@@ -87,7 +88,7 @@ impl MemoryBackend {
     }
 
     fn with<T>(&self, volume: VolumeId, work: impl FnOnce(&mut Memory) -> Result<T>) -> Result<T> {
-        let mut volumes = lock(&self.volumes);
+        let mut volumes = locked(&self.volumes);
         work(volumes.get_mut(&volume).ok_or(BackendError::NoVolume(volume))?)
     }
 
@@ -136,11 +137,11 @@ impl Backend for MemoryBackend {
     }
 
     fn volumes(&self) -> Result<Vec<VolumeId>> {
-        Ok(lock(&self.volumes).keys().copied().collect())
+        Ok(locked(&self.volumes).keys().copied().collect())
     }
 
     fn create(&self, volume: VolumeId) -> Result<()> {
-        let mut volumes = lock(&self.volumes);
+        let mut volumes = locked(&self.volumes);
         if volumes.contains_key(&volume) {
             return Err(BackendError::Exists(volume));
         }
@@ -151,7 +152,7 @@ impl Backend for MemoryBackend {
     }
 
     fn exists(&self, volume: VolumeId) -> Result<bool> {
-        Ok(lock(&self.volumes).contains_key(&volume))
+        Ok(locked(&self.volumes).contains_key(&volume))
     }
 
     fn snapshot(
@@ -244,13 +245,13 @@ impl Backend for MemoryBackend {
     }
 
     fn partial(&self, volume: VolumeId) -> Result<Option<StreamHeader>> {
-        let volumes = lock(&self.volumes);
+        let volumes = locked(&self.volumes);
         let partial = volumes.get(&volume).and_then(|memory| memory.partial.as_ref());
         Ok(partial.map(|(header, _)| header.clone()))
     }
 
     fn received(&self, header: &StreamHeader) -> Result<u64> {
-        let volumes = lock(&self.volumes);
+        let volumes = locked(&self.volumes);
         let partial =
             volumes.get(&header.snapshot.volume).and_then(|memory| memory.partial.as_ref());
         Ok(match partial {
@@ -460,7 +461,7 @@ impl Backend for MemoryBackend {
             let before = base.map(|kept| kept.tree.clone()).unwrap_or_default();
             if memory.writable && before != tree { Err(unique("its tail")) } else { Ok(()) }
         })?;
-        lock(&self.volumes).remove(&volume);
+        locked(&self.volumes).remove(&volume);
         let folder = self.folder(volume);
         fs::remove_dir_all(&folder).map_err(|e| BackendError::io("remove", folder, e))
     }
@@ -489,8 +490,4 @@ impl Backend for MemoryBackend {
         let broken = |_full| BackendError::io("write to", "memory", Errno::IO);
         self.may(Operation::Probe).map_err(broken)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use data_encoding::HEXLOWER;
+use flocker_base::sync::locked;
 use flocker_base::{Head, VolumeId, durable};
 
 use super::incoming::Partial;
@@ -93,7 +94,7 @@ impl Volume {
         volume.tidy()?;
         volume.sift()?;
         let kept = volume.kept_part()?;
-        *volume.incoming.lock().unwrap_or_else(PoisonError::into_inner) = kept;
+        *locked(&volume.incoming) = kept;
         Ok(volume)
     }
 
@@ -144,7 +145,7 @@ impl Volume {
 
     /// Waits for its turn to work on the volume.
     pub(super) fn work(&self) -> MutexGuard<'_, Work> {
-        self.work.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.work)
     }
 
     /// Whether a snapshot is there, as it was taken.

@@ -2,7 +2,9 @@
 //! for one page or chunk at a time, so a slow reader delays no snapshot.
 
 use std::io::Write;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use flocker_base::sync::locked;
 
 use super::extent_index::{At, ExtentIndex};
 use super::manifest::{self, own};
@@ -46,7 +48,7 @@ impl SnapshotTree {
 
     /// The first entry that is not before this path.
     fn from(&self, reader: &mut Reader<'_>, path: &[u8]) -> Result<Option<Entry>> {
-        let mut pages = self.pages.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pages = locked(&self.pages);
         own(pages.from(reader, path), &self.volume.path("packs"))
     }
 
@@ -182,7 +184,7 @@ impl Tree for SnapshotTree {
 
 impl SnapshotTree {
     fn begun(&self) -> MutexGuard<'_, ExtentIndex> {
-        self.begun.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.begun)
     }
 
     fn content(&self, path: &[u8]) -> Result<Content> {

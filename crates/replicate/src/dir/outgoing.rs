@@ -4,8 +4,9 @@
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::Write;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
+use flocker_base::sync::locked;
 use serde::{Deserialize, Serialize};
 
 use super::chunk::{ChunkHash, FrameHeader};
@@ -40,7 +41,7 @@ impl Volume {
     }
 
     fn planned(&self, base: Option<Guid>, to: Guid) -> Result<Arc<Plan>> {
-        let mut planned = self.planned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut planned = locked(&self.planned);
         if let Some(plan) = planned.as_ref().filter(|plan| plan.base == base && plan.to == to) {
             return Ok(plan.clone());
         }
@@ -106,7 +107,7 @@ impl Volume {
                 if place.slot.header != *frame {
                     // Whoever plans has that lock first, and this one after it.
                     drop(work);
-                    *self.planned.lock().unwrap_or_else(PoisonError::into_inner) = None;
+                    *locked(&self.planned) = None;
                     return Err(changed());
                 }
                 if let std::collections::hash_map::Entry::Vacant(gap) = files.entry(place.pack) {

@@ -7,8 +7,9 @@
 //! others need it. Of what is built on next, nothing may be missing.
 
 use std::collections::HashSet;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
+
+use flocker_base::sync::locked;
 
 use super::chunk::ChunkHash;
 use super::manifest::own;
@@ -92,13 +93,13 @@ impl Volume {
                 damaged.push(kept.info.head);
             }
         }
-        *self.damaged.lock().unwrap_or_else(PoisonError::into_inner) = damaged;
+        *locked(&self.damaged) = damaged;
         Ok(needed.chunks)
     }
 
     /// What a person has to know of damage that was found when room was given back.
     pub(crate) fn trouble(&self) -> Option<String> {
-        let damaged = self.damaged.lock().unwrap_or_else(PoisonError::into_inner);
+        let damaged = locked(&self.damaged);
         let heads: Vec<String> = damaged.iter().map(ToString::to_string).collect();
         (!heads.is_empty()).then(|| {
             format!(

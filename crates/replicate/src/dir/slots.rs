@@ -3,6 +3,8 @@
 
 use std::sync::{Condvar, Mutex, PoisonError};
 
+use flocker_base::sync::locked;
+
 /// So many may work at once.
 #[derive(Debug)]
 pub(crate) struct Slots {
@@ -20,7 +22,7 @@ impl Slots {
 
     /// Blocks until there is a place.
     pub(crate) fn wait(&self) -> SlotGuard<'_> {
-        let free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
+        let free = locked(&self.free);
         let mut free =
             self.freed.wait_while(free, |free| *free == 0).unwrap_or_else(PoisonError::into_inner);
         *free -= 1;
@@ -30,7 +32,7 @@ impl Slots {
 
 impl Drop for SlotGuard<'_> {
     fn drop(&mut self) {
-        *self.0.free.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+        *locked(&self.0.free) += 1;
         self.0.freed.notify_one();
     }
 }

@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, PoisonError};
+
+use flocker_base::sync::locked;
 
 use super::chunk::{self, ChunkHash, FRAME_HEADER, FrameHeader, Packer};
 use super::pack::{self, PackWriter, Slot};
@@ -367,14 +369,14 @@ impl Writer<'_> {
 
     /// The same for content that has been found to have this hash.
     pub(crate) fn put_as(&self, hash: ChunkHash, content: &[u8]) -> Result<()> {
-        if self.store.contains(&hash) || !lock(&self.added).fresh.insert(hash) {
+        if self.store.contains(&hash) || !locked(&self.added).fresh.insert(hash) {
             return Ok(());
         }
-        let packer = lock(&self.packers).pop();
+        let packer = locked(&self.packers).pop();
         let mut packer = packer.unwrap_or_else(Packer::new);
         let (header, payload) = packer.pack(hash, content);
-        lock(&self.packers).push(packer);
-        let mut added = lock(&self.added);
+        locked(&self.packers).push(packer);
+        let mut added = locked(&self.added);
         let pack = match &mut added.pack {
             Some(pack) => pack,
             none => none.insert(PackWriter::create(self.temporary.clone())?),
@@ -387,7 +389,7 @@ impl Writer<'_> {
     pub(crate) fn put_list(&self, content: Vec<u8>) -> Result<ChunkHash> {
         let hash = self.put(&content)?;
         if !self.store.contains(&hash) {
-            lock(&self.lists).insert(hash, content);
+            locked(&self.lists).insert(hash, content);
         }
         Ok(hash)
     }
@@ -411,17 +413,13 @@ struct WithLists<'a> {
 
 impl Source for WithLists<'_> {
     fn read(&mut self, hash: &ChunkHash) -> Result<Vec<u8>> {
-        let list = lock(self.lists).get(hash).cloned();
+        let list = locked(self.lists).get(hash).cloned();
         list.map_or_else(|| self.reader.read(hash), Ok)
     }
 
     fn len_of(&self, hash: &ChunkHash) -> Option<u32> {
         self.reader.len_of(hash)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Length of a frame that holds this many stored bytes.

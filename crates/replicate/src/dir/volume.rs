@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
+use flocker_base::sync::locked;
 use flocker_base::{Clock, Head, VolumeId, durable};
 
 use super::apply::Apply;
@@ -134,7 +135,7 @@ impl Volume {
 
     /// Waits for its turn to work on the volume.
     pub(crate) fn work(&self) -> MutexGuard<'_, Work> {
-        self.work.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.work)
     }
 
     /// Replaces the record, durably. Whoever calls it holds the work lock.

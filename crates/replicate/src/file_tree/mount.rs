@@ -9,7 +9,7 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use fuser::{
@@ -26,6 +26,7 @@ use crate::fs::xattr::Attribute;
 
 mod numbers;
 
+use flocker_base::sync::locked;
 use numbers::{Listings, Numbers};
 
 /// How long the system keeps what it was told.
@@ -187,7 +188,7 @@ impl View {
         let answer = self.tree().and_then(|tree| question(&*tree));
         let answer = match answer {
             Err(BackendError::Peer { .. }) => {
-                *self.tree.lock().unwrap_or_else(PoisonError::into_inner) = None;
+                *locked(&self.tree) = None;
                 self.tree().and_then(|tree| question(&*tree))
             }
             answer => answer,
@@ -202,7 +203,7 @@ impl View {
     }
 
     fn tree(&self) -> Result<Arc<dyn Tree>> {
-        let mut held = self.tree.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = locked(&self.tree);
         if let Some(tree) = &*held {
             return Ok(tree.clone());
         }
@@ -211,7 +212,7 @@ impl View {
     }
 
     fn path(&self, number: INodeNo) -> std::result::Result<Arc<[u8]>, Errno> {
-        let numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
+        let numbers = locked(&self.numbers);
         numbers.path(number).ok_or(Errno::ESTALE)
     }
 
@@ -221,7 +222,7 @@ impl View {
 
     /// Gives the file a number and counts that the system knows it.
     fn known(&self, path: &[u8], info: &FileInfo) -> FileAttr {
-        let mut numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut numbers = locked(&self.numbers);
         attributes(numbers.give(path, info.id), info)
     }
 
@@ -259,7 +260,7 @@ impl View {
     }
 
     fn forget_one(&self, number: INodeNo, times: u64) {
-        self.numbers.lock().unwrap_or_else(PoisonError::into_inner).forget(number, times);
+        locked(&self.numbers).forget(number, times);
     }
 
     /// Answers with a part of the attributes of a file.
@@ -270,7 +271,7 @@ impl View {
         reply: ReplyXattr,
         choose: impl Fn(&[Attribute]) -> Option<Vec<u8>>,
     ) {
-        let mut held = self.attributes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = locked(&self.attributes);
         if held.as_ref().is_none_or(|(of, _)| *of != number) {
             let all = self.path(number).and_then(|path| self.ask(|tree| tree.attributes(&path)));
             match all {

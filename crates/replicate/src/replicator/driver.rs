@@ -2,9 +2,10 @@
 //! commands. It makes no decisions.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, VolumeId};
 use rand::RngExt;
 use tokio::task::{Id, JoinSet};
@@ -23,7 +24,7 @@ const NAP: Duration = Duration::from_secs(1);
 const LAST_HOOKS: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(inner: &Arc<Inner>, shutdown: CancellationToken) {
-    let inbox = inner.inbox.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let inbox = locked(&inner.inbox).take();
     let Some(mut inbox) = inbox else {
         tracing::error!("replication runs already");
         return;

@@ -2,9 +2,10 @@
 //! for the same volume; a pull is given what is held.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use bytes::Bytes;
+use flocker_base::sync::locked;
 use flocker_base::{Epoch, StoreId, VolumeId};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -47,7 +48,7 @@ impl Entered {
 
 impl Incoming {
     fn slots(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Slot>> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.slots)
     }
 
     /// Places for long streams, of so many for all. The rest is left to others: many masters may send a node that was

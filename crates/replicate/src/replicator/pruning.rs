@@ -1,9 +1,9 @@
 //! Thins out old snapshots, and removes those that a person names: never one that a stream still needs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, StoreId, VolumeId, WallTime};
 
 use super::{Inner, Replicator};
@@ -49,7 +49,7 @@ fn goes_on(agreed: (WallTime, BootTime), wall: WallTime, boot: BootTime) -> bool
 impl Inner {
     pub(super) fn proven_time(&self) -> Option<WallTime> {
         let (wall, boot) = (self.clock.wall(), self.clock.boot());
-        match *self.agreed.lock().unwrap_or_else(PoisonError::into_inner) {
+        match *locked(&self.agreed) {
             Some(agreed) => goes_on(agreed, wall, boot).then_some(wall),
             None => (!self.config.clock_unproven).then_some(wall),
         }

@@ -1,8 +1,9 @@
 //! Brings replicas up to date: sends them what they lack, or has them get it from one another.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use flocker_base::{StoreId, VolumeId};
 use tokio::time::timeout;
 
@@ -53,7 +54,7 @@ impl Source for Outgoing {
 
 impl Inner {
     fn refusals(&self) -> MutexGuard<'_, Refusals> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.refusals)
     }
 
     pub(super) fn source(self: &Arc<Self>, volume: VolumeId, to: StoreId) -> Outgoing {

@@ -3,8 +3,9 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Clock, StoreId, VolumeId};
 use tokio_util::sync::CancellationToken;
 
@@ -35,7 +36,7 @@ pub struct BeingRead(Arc<Inner>, (VolumeId, Guid));
 
 impl Drop for BeingRead {
     fn drop(&mut self) {
-        let mut read = self.0.read.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut read = locked(&self.0.read);
         if let Some(at) = read.iter().position(|it| *it == self.1) {
             read.swap_remove(at);
         }
@@ -44,13 +45,13 @@ impl Drop for BeingRead {
 
 impl Inner {
     fn keep(self: &Arc<Self>, volume: VolumeId, snapshot: Guid) -> BeingRead {
-        self.read.lock().unwrap_or_else(PoisonError::into_inner).push((volume, snapshot));
+        locked(&self.read).push((volume, snapshot));
         BeingRead(Arc::clone(self), (volume, snapshot))
     }
 
     /// The snapshots of a volume that are being read, as pruning has to know them.
     pub(super) fn being_read(&self, volume: VolumeId) -> Option<(StoreId, Vec<Guid>)> {
-        let read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
+        let read = locked(&self.read);
         let of = read.iter().filter(|(of, _)| *of == volume).map(|(_, guid)| *guid);
         Some((READERS, of.collect::<Vec<_>>())).filter(|(_, guids)| !guids.is_empty())
     }

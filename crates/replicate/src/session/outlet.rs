@@ -1,9 +1,10 @@
 //! The way out to one peer: content goes no faster than the limits for it allow.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flocker_base::sync::locked;
 use flocker_base::{Clock, Name};
 
 use super::SessionError;
@@ -86,7 +87,7 @@ impl Outlet {
     }
 
     pub(super) fn wait(&self, bytes: usize, small: bool) -> Duration {
-        let mut bandwidth = self.bandwidth.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bandwidth = locked(&self.bandwidth);
         if !bandwidth.is_limited() {
             return Duration::ZERO;
         }

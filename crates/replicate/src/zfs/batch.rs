@@ -1,7 +1,9 @@
 //! Takes the snapshots that several volumes request at the same time with one command. ZFS commits
 //! them together, so a thousand cost about as much as one.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use flocker_base::sync::locked;
 
 use super::program::Programs;
 use crate::error::Result;
@@ -32,20 +34,20 @@ impl Gather {
             return self.take(&[&name]);
         }
         let answer = Answer::default();
-        lock(&self.waiting).push((name, answer.clone()));
+        locked(&self.waiting).push((name, answer.clone()));
         loop {
             // Whoever comes to its turn serves all that came while the one before was at work.
-            let _turn = lock(&self.turn);
-            if let Some(result) = lock(&answer).take() {
+            let _turn = locked(&self.turn);
+            if let Some(result) = locked(&answer).take() {
                 return result;
             }
             let batch: Vec<(String, Answer)> = {
-                let mut waiting = lock(&self.waiting);
+                let mut waiting = locked(&self.waiting);
                 let most = waiting.len().min(MOST);
                 waiting.drain(..most).collect()
             };
             if let [(name, answer)] = &batch[..] {
-                *lock(answer) = Some(self.take(&[name]));
+                *locked(answer) = Some(self.take(&[name]));
                 continue;
             }
             let names: Vec<&str> = batch.iter().map(|(name, _)| name.as_str()).collect();
@@ -56,7 +58,7 @@ impl Gather {
                     Ok(()) => Ok(()),
                     Err(_) => self.take(&[name]),
                 };
-                *lock(answer) = Some(result);
+                *locked(answer) = Some(result);
             }
         }
     }
@@ -65,10 +67,6 @@ impl Gather {
         let args: Vec<&str> = std::iter::once("snapshot").chain(names.iter().copied()).collect();
         self.programs.zfs("snapshot", &args).map(drop)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -112,11 +110,11 @@ mod tests {
     fn ask_together(names: [&str; 3]) -> [Result<()>; 3] {
         let gather = &Gather::new(Programs::new(Arc::new(SystemClock)), true);
         thread::scope(|scope| {
-            let turn = lock(&gather.turn);
+            let turn = locked(&gather.turn);
             let asking = names.map(|name| {
-                let before = lock(&gather.waiting).len();
+                let before = locked(&gather.waiting).len();
                 let asks = scope.spawn(move || gather.snapshot(name.to_owned()));
-                while lock(&gather.waiting).len() == before && !asks.is_finished() {
+                while locked(&gather.waiting).len() == before && !asks.is_finished() {
                     thread::yield_now();
                 }
                 asks

@@ -5,9 +5,10 @@ use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Clock};
 use rustix::event::{PollFd, PollFlags, Timespec};
 
@@ -83,7 +84,7 @@ impl Programs {
     fn run(&self, program: &'static str, doing: &'static str, args: &[&str]) -> Result<String> {
         let target = args.last().copied().unwrap_or_default();
         let mounts = self.one_mount && args.first().is_some_and(|it| MOUNTING.contains(it));
-        let _alone = mounts.then(|| MOUNTS.lock().unwrap_or_else(PoisonError::into_inner));
+        let _alone = mounts.then(|| locked(&MOUNTS));
         let output = self.start(program, doing, args)?.finish(QUICK)?;
         String::from_utf8(output).map_err(|_cause| {
             BackendError::io(doing, target, io::Error::other("the program printed no text"))

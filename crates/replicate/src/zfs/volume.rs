@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
+use flocker_base::sync::locked;
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
 
 use super::datasets::Held;
@@ -133,7 +134,7 @@ impl Volume {
 
     /// Waits for its turn to work on the volume.
     pub(crate) fn work(&self) -> Work<'_> {
-        self.work.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.work)
     }
 
     /// The volume as it is.

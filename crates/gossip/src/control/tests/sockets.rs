@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use flocker_base::sync::locked;
 use flocker_quic::testing::{TestCa, capture_log, cluster, control};
 use flocker_quic::{
     AddressBook, Connection, Endpoint, EndpointConfig, Identity, JOIN_EXPORTER_LABEL,
@@ -24,18 +25,18 @@ struct World {
 
 impl AddressBook for World {
     fn addresses(&self, store: StoreId) -> Vec<SocketAddr> {
-        let addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        let addresses = locked(&self.addresses);
         addresses.get(&store).copied().into_iter().collect()
     }
 }
 
 impl Admission for World {
     fn is_removed(&self, store: StoreId) -> bool {
-        self.removed.lock().unwrap_or_else(PoisonError::into_inner).contains(&store)
+        locked(&self.removed).contains(&store)
     }
 
     fn refused_by(&self, peer: StoreId) {
-        self.refused_by.lock().unwrap_or_else(PoisonError::into_inner).insert(peer);
+        locked(&self.refused_by).insert(peer);
     }
 }
 
@@ -88,7 +89,7 @@ impl Mesh {
     }
 
     fn know(&self, store: StoreId, at: SocketAddr) {
-        let mut addresses = self.world.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut addresses = locked(&self.world.addresses);
         addresses.insert(store, at);
     }
 
@@ -97,7 +98,7 @@ impl Mesh {
     }
 
     fn remove(&self, number: u8) {
-        self.world.removed.lock().unwrap_or_else(PoisonError::into_inner).insert(store(number));
+        locked(&self.world.removed).insert(store(number));
     }
 
     /// A member of the cluster that speaks bytes of its own choice to node 1.
@@ -313,7 +314,7 @@ async fn a_dialled_connection_carries_the_other_sides_calls_too() {
     let (one, two) = (mesh.node(1, &echo), mesh.node(2, &echo));
     // Node 2 knows no address of node 1, as behind address translation.
     one.call(store(2), Kind::Lease, Bytes::from_static(b"x"), SOON).await.expect("answered");
-    mesh.world.addresses.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    locked(&mesh.world.addresses).clear();
     two.call(store(1), Kind::Lease, Bytes::from_static(b"x"), SOON).await.expect("answered");
     mesh.stop().await;
 }

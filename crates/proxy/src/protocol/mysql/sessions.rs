@@ -3,7 +3,9 @@
 //! server's.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use flocker_base::sync::locked;
 
 use crate::codec::mysql::packet;
 use crate::service::Service;
@@ -51,7 +53,7 @@ impl Sessions {
     }
 
     fn all(&self) -> MutexGuard<'_, HashMap<u32, Session>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 }
 

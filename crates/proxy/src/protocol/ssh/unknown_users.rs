@@ -1,8 +1,10 @@
 //! Refuses SSH users without a route in the same way, and as slowly, as a wrong password, so that
 //! user names cannot be enumerated.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
+
+use flocker_base::sync::locked;
 
 use crate::codec::ssh::wire::{Put as _, login_failed, message};
 
@@ -42,7 +44,7 @@ impl UnknownUsers {
     /// Notes what a server answered to somebody who has a route, and after what time: a refusal that leaves these
     /// methods, or a question.
     pub(super) fn learn(&self, attempt: Attempt, methods: Option<&str>, took: Duration) {
-        let mut manner = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut manner = locked(&self.0);
         if attempt == Attempt::Questions {
             manner.asks = methods.is_none();
         }
@@ -54,7 +56,7 @@ impl UnknownUsers {
 
     /// What somebody without a route is answered, and after what time.
     pub(super) fn answer(&self, attempt: Attempt) -> (Duration, Vec<u8>) {
-        let manner = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let manner = locked(&self.0).clone();
         let answer = if attempt == Attempt::Questions && manner.asks {
             // No name, no instruction, one question, whose answer is not shown.
             let question = vec![message::LOGIN_GOES_ON].put(&[0; 12]).put_number(1);

@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
+use flocker_base::sync::locked;
 use rustix::fs::{Dir, renameat};
 
 use super::{discard, is_free};
@@ -17,7 +18,7 @@ const PREFIX: &str = ".flocker-partial-";
 static UNDER_WAY: Mutex<BTreeSet<Vec<u8>>> = Mutex::new(BTreeSet::new());
 
 fn under_way() -> MutexGuard<'static, BTreeSet<Vec<u8>>> {
-    UNDER_WAY.lock().unwrap_or_else(PoisonError::into_inner)
+    locked(&UNDER_WAY)
 }
 
 /// Such a name in a folder. What has it when this ends is removed.

@@ -2,8 +2,9 @@
 //! the kernel forgets the file or closes the directory.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use flocker_base::sync::locked;
 use fuser::{Errno, FileHandle, INodeNo};
 
 use crate::file_tree::{FileId, FileInfo};
@@ -85,7 +86,7 @@ type Next<'a> = &'a dyn Fn(Option<&[u8]>, usize) -> Result<Vec<FileInfo>, Errno>
 
 impl Listings {
     pub(super) fn open(&self) -> FileHandle {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = locked(&self.open);
         open.0 += 1;
         let handle = FileHandle(open.0);
         open.1.insert(handle, Arc::default());
@@ -93,7 +94,7 @@ impl Listings {
     }
 
     pub(super) fn close(&self, handle: FileHandle) {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner).1.remove(&handle);
+        locked(&self.open).1.remove(&handle);
     }
 
     /// The entry at this place; `None` behind the last.
@@ -104,10 +105,10 @@ impl Listings {
         next: Next<'_>,
     ) -> Result<Option<FileInfo>, Errno> {
         let listing = {
-            let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+            let open = locked(&self.open);
             open.1.get(&handle).cloned().ok_or(Errno::EBADF)?
         };
-        let mut listing = listing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut listing = locked(&listing);
         if place < listing.first {
             // Someone went back: names are known by those before them, so it begins anew.
             *listing = Listing::default();
