@@ -1,5 +1,5 @@
-//! The ground that every Flocker crate stands on: ids, epochs, clocks, the names of protocols and the
-//! durable file writer. Nothing else may live here.
+//! The ground that every Flocker crate stands on: ids, epochs, clocks, the names of protocols, log
+//! rate limits, the lock helper and the durable file writer. Nothing else may live here.
 //!
 //! ```text
 //!   ids ─ epoch ─ clock ─ durable

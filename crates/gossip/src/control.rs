@@ -19,6 +19,7 @@ mod dispatch;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 mod joins;
+#[cfg(any(test, feature = "testing"))]
 mod memory;
 mod node;
 mod outbox;
@@ -35,6 +36,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use flocker_base::StoreId;
 
+#[cfg(any(test, feature = "testing"))]
 pub use memory::MemoryNet;
 pub use node::Control;
 
