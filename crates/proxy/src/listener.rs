@@ -130,7 +130,7 @@ pub(crate) async fn serve_link(
     let kind = PortKind::Link(service);
     match admit(&shared, &shared.linked, &client) {
         Some(place) => {
-            serve_client(shared, protocols, client, from, kind, place, shutdown.clone()).await
+            serve_client(shared, protocols, client, from, kind, place, shutdown.clone()).await;
         }
         None => turn_away(&shared, &client, from, kind),
     }
