@@ -67,6 +67,9 @@ use self::store::{MapStore, Side};
 use self::tree::{Hash, HashTree};
 use crate::model::Placement;
 
+/// The former name of [`free_space`].
+pub use self::free_space as room;
+
 /// Largest record that an edit may make, in bytes: some such edits of one record on many sides
 /// of a partition still fit into [`encoding::MAX_RECORD`] together.
 pub const MAX_EDITED: usize = 32 * 1024;
