@@ -23,15 +23,16 @@
 //! ```
 
 pub mod agent;
-pub mod api;
 pub mod cli;
 pub mod demo;
-pub mod engine;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
-pub mod guard;
-pub mod manifest;
 pub mod render;
 pub mod style;
 pub mod supervisor;
 pub mod tally;
+
+pub use flocker_api as api;
+pub use flocker_engine as engine;
+pub use flocker_engine::guard;
+pub use flocker_manifest as manifest;

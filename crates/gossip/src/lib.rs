@@ -37,7 +37,7 @@ pub mod join;
 pub mod lease;
 pub mod map;
 pub mod membership;
-pub mod model;
+pub use flocker_model as model;
 pub mod priority;
 pub mod sealing;
 pub mod seeds;

@@ -16,9 +16,7 @@ use zeroize::Zeroizing;
 use crate::identity::Authority;
 use crate::model::SecretName;
 
-/// The largest secret, in bytes: some values of one that was set on many sides of a partition still fit
-/// into one record.
-pub const MAX_SECRET: usize = 24 * 1024;
+pub use crate::model::MAX_SECRET;
 
 /// The bytes of a key of the operator's own.
 const KEY_FILE: std::ops::RangeInclusive<usize> = 32..=4096;

@@ -96,14 +96,6 @@ pub(super) fn decode(text: &str) -> Option<NodeFacts> {
     })
 }
 
-impl Load {
-    /// To the nearest step of ten, and no more than a hundred.
-    pub(super) fn in_steps(self) -> Self {
-        let step = |n: u8| n.min(100).saturating_add(5) / 10 * 10;
-        Self { cpu: step(self.cpu), memory: step(self.memory), disk: step(self.disk) }
-    }
-}
-
 pub(super) fn encode_load(load: Load) -> String {
     HEXLOWER.encode(&[load.cpu, load.memory, load.disk])
 }

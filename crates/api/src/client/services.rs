@@ -1,0 +1,88 @@
+//! The client's calls about one service, and the plan of a deployment.
+
+use http::{Method, StatusCode};
+use hyper_util::rt::TokioIo;
+use tokio::time::timeout;
+
+use super::{Client, Effect, MAX_DOCUMENT, Reply};
+use crate::attach::{AttachRequest, Duplex, PROTOCOL};
+use crate::error::ApiError;
+use crate::requests::{DeployRequest, Forecast, MoveRequest, Progress};
+use crate::routes::{RouteChanged, RouteRequest};
+use crate::secrets::{SecretReply, SecretRequest};
+use crate::services::{PlanReply, ServiceEvent, ServiceReply, ServiceRequest};
+use flocker_manifest::Deployment;
+
+impl Client {
+    /// What a deployment would do.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn plan(&self, deployment: Deployment) -> Result<PlanReply, ApiError> {
+        let request = DeployRequest { deployment };
+        self.call(Method::POST, "/v1/plan", Some(&request), Effect::Reads).await
+    }
+
+    /// Lists, sets or removes secrets.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn secret(&self, request: &SecretRequest) -> Result<SecretReply, ApiError> {
+        self.call(Method::POST, "/v1/secrets", Some(request), Effect::Changes).await
+    }
+
+    /// What a move would take.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn forecast(&self, request: &MoveRequest) -> Result<Forecast, ApiError> {
+        self.call(Method::POST, "/v1/forecasts", Some(request), Effect::Reads).await
+    }
+
+    /// Adds or removes a route.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn route(&self, request: &RouteRequest) -> Result<RouteChanged, ApiError> {
+        self.call(Method::POST, "/v1/routes", Some(request), Effect::Changes).await
+    }
+
+    /// Asks something of a service and tells what is waited for. Dropping the future leaves what changes
+    /// something running.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn service(
+        &self,
+        request: &ServiceRequest,
+        mut on_step: impl FnMut(&Progress),
+    ) -> Result<ServiceReply, ApiError> {
+        self.follow("/v1/services", request, MAX_DOCUMENT, |event| match event {
+            ServiceEvent::Step(step) => {
+                on_step(&step);
+                None
+            }
+            ServiceEvent::Done(reply) => Some(Ok(reply)),
+            ServiceEvent::Failed(error) => Some(Err(error)),
+        })
+        .await
+    }
+
+    /// Attaches to a service's log, or to a command beside it. The deadline is for the beginning alone.
+    ///
+    /// # Errors
+    /// As [`Self::status`]; what the service or the command is refused for comes as a word.
+    pub async fn attach(&self, request: &AttachRequest) -> Result<impl Duplex + use<>, ApiError> {
+        let attaching = async {
+            let body = Some(request);
+            let reply = self.exchange(Method::POST, "/v1/attach", body, Some(PROTOCOL)).await?;
+            if reply.response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                return Err(self.refusal(reply).await);
+            }
+            let Reply { response, _driver } = reply;
+            let upgraded = hyper::upgrade::on(response).await;
+            upgraded.map(TokioIo::new).map_err(|_broken| self.cut_off())
+        };
+        timeout(self.deadline, attaching).await.map_err(|_elapsed| self.late(Effect::Reads))?
+    }
+}

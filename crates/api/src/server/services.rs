@@ -1,0 +1,111 @@
+//! The calls about one service, the plan of a deployment, and the connections that become streams. These end
+//! with the server, for nobody ends them else.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::post;
+use hyper_util::rt::TokioIo;
+
+use super::{Envelopeless, Server, Shared, Told, answer, line};
+use crate::attach::{AttachRequest, PROTOCOL};
+use crate::error::{ApiError, ErrorCode};
+use crate::requests::{DeployRequest, MoveRequest};
+use crate::routes::RouteRequest;
+use crate::secrets::SecretRequest;
+use crate::services::{ServiceEvent, ServiceRequest};
+
+pub(super) fn routes() -> Router<Arc<Server>> {
+    Router::new()
+        .route("/v1/plan", post(plan))
+        .route("/v1/services", post(service))
+        .route("/v1/attach", post(attach))
+        .route("/v1/secrets", post(secret))
+        .route("/v1/routes", post(route))
+        .route("/v1/forecasts", post(forecast))
+}
+
+async fn plan(State(server): Shared, request: Request) -> Response {
+    let body: DeployRequest = match server.body(request).await {
+        Ok(body) => body,
+        Err(error) => return answer::<Envelopeless>(Err(error)),
+    };
+    answer(server.within_deadline(server.operations.plan(body.deployment)).await)
+}
+
+async fn secret(State(server): Shared, request: Request) -> Response {
+    let body: SecretRequest = match server.body(request).await {
+        Ok(body) => body,
+        Err(error) => return answer::<Envelopeless>(Err(error)),
+    };
+    let operations = Arc::clone(&server.operations);
+    answer(server.to_the_end(async move { operations.secret(body).await }).await)
+}
+
+async fn forecast(State(server): Shared, request: Request) -> Response {
+    let body: MoveRequest = match server.body(request).await {
+        Ok(body) => body,
+        Err(error) => return answer::<Envelopeless>(Err(error)),
+    };
+    answer(server.within_deadline(server.operations.forecast(body)).await)
+}
+
+async fn route(State(server): Shared, request: Request) -> Response {
+    let body: RouteRequest = match server.body(request).await {
+        Ok(body) => body,
+        Err(error) => return answer::<Envelopeless>(Err(error)),
+    };
+    let operations = Arc::clone(&server.operations);
+    answer(server.to_the_end(async move { operations.route(body).await }).await)
+}
+
+async fn service(State(server): Shared, request: Request) -> Response {
+    let body: ServiceRequest = match server.body(request).await {
+        Ok(body) => body,
+        Err(error) => return answer::<Envelopeless>(Err(error)),
+    };
+    let operations = Arc::clone(&server.operations);
+    let work = move |progress| async move { operations.service(body, progress).await };
+    server.told(work, |told| match told {
+        Told::Step(step) => line(ServiceEvent::Step(step)),
+        Told::Ended(ended) => line(ended.map_or_else(ServiceEvent::Failed, ServiceEvent::Done)),
+    })
+}
+
+async fn attach(State(server): Shared, mut request: Request) -> Response {
+    let asked = request.headers().get(header::UPGRADE).is_some_and(|it| it == PROTOCOL);
+    let upgrade = hyper::upgrade::on(&mut request);
+    let body: Result<AttachRequest, ApiError> = server.body(request).await;
+    let slot = Arc::clone(&server.attached).try_acquire_owned();
+    let (body, slot) = match (body, slot) {
+        (Ok(body), Ok(slot)) if asked => (body, slot),
+        (Err(error), _) => return answer::<Envelopeless>(Err(error)),
+        (Ok(_), Err(_)) => {
+            let most = server.config.max_attached;
+            let text =
+                format!("{most} people and programs read logs or run commands through this agent");
+            let error = ApiError::new(ErrorCode::Busy, text).hint("end one, or ask another node");
+            return answer::<Envelopeless>(Err(error));
+        }
+        (Ok(_), Ok(_)) => {
+            let text = format!("this call has to ask for an upgrade to {PROTOCOL}");
+            return answer::<Envelopeless>(Err(ApiError::new(ErrorCode::Usage, text)));
+        }
+    };
+    let (operations, stop) = (Arc::clone(&server.operations), server.stopping.clone());
+    server.running.spawn(async move {
+        let _slot = slot;
+        let attached = async {
+            match upgrade.await {
+                Ok(stream) => operations.attach(body, Box::new(TokioIo::new(stream))).await,
+                Err(error) => tracing::debug!(%error, "an API connection did not become a stream"),
+            }
+        };
+        stop.run_until_cancelled(attached).await;
+    });
+    let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, PROTOCOL)];
+    (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
+}

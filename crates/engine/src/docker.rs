@@ -1,0 +1,164 @@
+//! What the engine asks of Docker: to make, start and remove containers. Everything else it does to
+//! them itself, through the kernel: stop, freeze, kill, and notice their end. So a Docker that hangs
+//! or is gone keeps nothing from being fenced.
+//!
+//! ```text
+//!   agent ── ProcessEngine ──▶ flocker attend (a process of its own, guarded like any service)
+//!               │                    │ create, start ──▶ dockerd ──▶ container, in the attendant's
+//!               └ remains: removes   │ output, exit code              control group
+//!                 what is left over  └ SIGTERM ──▶ its first process
+//! ```
+//!
+//! No container is touched that does not carry this guard's label.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bollard::Docker as Client;
+use bollard::errors::Error;
+use bollard::query_parameters::{ListContainersOptions, RemoveContainerOptions};
+
+use super::ProcessGroup;
+use super::cgroup::Cgroup;
+
+pub(super) mod attach;
+pub(super) mod attend;
+mod create;
+pub(super) mod exec;
+mod fill;
+pub mod images;
+mod nested;
+pub(super) mod remains;
+pub mod revive;
+pub(super) mod standby;
+pub(super) mod stats;
+
+pub use attend::{SUBCOMMAND as ATTEND, run as attend};
+
+/// The labels that say whose a container is.
+pub mod label {
+    /// Which guard answers for it: the stem of its control groups' names.
+    pub const GUARD: &str = "org.flocker.guard";
+    /// Which start of its service it is: the same as in its control group's name.
+    pub const START: &str = "org.flocker.start";
+    /// The service's id.
+    pub const SERVICE: &str = "org.flocker.service";
+    /// The volume's id.
+    pub const VOLUME: &str = "org.flocker.volume";
+    /// The epoch that it was started under.
+    pub const EPOCH: &str = "org.flocker.epoch";
+    /// The cluster of the node that started it.
+    pub const CLUSTER: &str = "org.flocker.cluster";
+    /// That node.
+    pub const STORE: &str = "org.flocker.store";
+}
+
+/// How Docker is reached.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DockerConfig {
+    /// The socket that dockerd listens on.
+    pub socket: PathBuf,
+    /// What every container is labelled with beside [`label`].
+    pub labels: BTreeMap<String, String>,
+    /// A container that is not running after this has failed to start.
+    pub start_limit: Duration,
+}
+
+impl DockerConfig {
+    /// The defaults for a dockerd that listens there.
+    #[must_use]
+    pub const fn new(socket: PathBuf) -> Self {
+        Self { socket, labels: BTreeMap::new(), start_limit: Duration::from_secs(60) }
+    }
+}
+
+/// A question that takes longer has failed; a start may take as long as its engine lets it.
+const ANSWER_SECONDS: u64 = 120;
+
+/// A Docker that takes longer to say that it is there is not.
+const PING_LIMIT: Duration = Duration::from_secs(2);
+
+/// Speaks the version that this Docker knows.
+async fn connect(socket: &Path) -> Result<Client, String> {
+    connect_for(socket, ANSWER_SECONDS).await
+}
+
+/// The same for questions that may take so long.
+async fn connect_for(socket: &Path, seconds: u64) -> Result<Client, String> {
+    let path = socket.display().to_string();
+    let connect = || Client::connect_with_unix(&path, seconds, bollard::API_DEFAULT_VERSION);
+    let agreed = async { connect()?.negotiate_version().await };
+    agreed.await.map_err(|error| no_docker(socket, &error))
+}
+
+/// Whether a Docker answers there.
+pub async fn answers(socket: &Path) -> bool {
+    let asked = async { connect(socket).await?.ping().await.map_err(|error| words(&error)) };
+    matches!(tokio::time::timeout(PING_LIMIT, asked).await, Ok(Ok(_)))
+}
+
+fn no_docker(socket: &Path, error: &Error) -> String {
+    let socket = socket.display();
+    match error {
+        Error::SocketNotFoundError(_) => format!(
+            "there is no Docker at {socket}: install it and start dockerd, or say where it \
+             listens with --docker"
+        ),
+        Error::HyperLegacyError { .. } => {
+            format!("Docker at {socket} does not answer: see whether dockerd runs")
+        }
+        error => format!("Docker at {socket} does not answer: {}", words(error)),
+    }
+}
+
+/// What Docker said, without how the answer came.
+fn words(error: &Error) -> String {
+    match error {
+        Error::DockerResponseServerError { message, .. } => message.clone(),
+        error => error.to_string(),
+    }
+}
+
+/// Where a running container is.
+pub(super) struct Place {
+    /// The stem of the guard's control groups.
+    pub(super) guard: String,
+    /// Which start of its service it is.
+    pub(super) start: ProcessGroup,
+    /// Its own control group.
+    pub(super) cgroup: Option<Cgroup>,
+    /// Where its service's output goes.
+    pub(super) log: PathBuf,
+}
+
+/// One of our containers.
+struct Ours {
+    id: String,
+    /// The start that its label names.
+    start: String,
+}
+
+/// Every container with this guard's label, whatever its state.
+async fn ours(client: &Client, guard: &str) -> Result<Vec<Ours>, Error> {
+    let filter = format!("{}={guard}", label::GUARD);
+    let filters = HashMap::from([("label".to_owned(), vec![filter])]);
+    let options = ListContainersOptions { all: true, filters: Some(filters), ..Default::default() };
+    let found = client.list_containers(Some(options)).await?;
+    let ours = found.into_iter().filter_map(|container| {
+        let mut labels = container.labels?;
+        // The filter is Docker's; the proof is ours.
+        let proven = labels.get(label::GUARD).is_some_and(|found| found == guard);
+        let start = labels.remove(label::START).filter(|_| proven)?;
+        Some(Ours { id: container.id?, start })
+    });
+    Ok(ours.collect())
+}
+
+async fn remove(client: &Client, id: &str) -> Result<(), Error> {
+    let options = RemoveContainerOptions { force: true, v: true, ..Default::default() };
+    match client.remove_container(id, Some(options)).await {
+        Err(Error::DockerResponseServerError { status_code: 404, .. }) => Ok(()),
+        outcome => outcome,
+    }
+}

@@ -1,0 +1,357 @@
+//! `flocker attend`: a process that stands for a container, so that engine and guard treat it like
+//! any service.
+//!
+//! It is held back like one until the guard has it, then has Docker start the container beneath its
+//! own control group, writes the container's output where its own goes, passes the request to end on
+//! to it, and ends as it does. When the container's control group is frozen or killed, that is done to
+//! both by the kernel. It must never start a container before it is let go.
+//!
+//! ```text
+//!   engine ── order ──▶ attendant          a length before each
+//!          ◀─ started, or why not ─
+//!          ── the volume's folder ──▶      only if the container stands by (docker/standby.rs): its service may
+//!          ◀─ it runs, or why not ─        run from now on
+//! ```
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use bollard::Docker as Client;
+use bollard::container::LogOutput;
+use bollard::errors::Error;
+use bollard::query_parameters::{AttachContainerOptions, KillContainerOptions};
+use flocker_model::HealthCheck;
+use futures_util::{Stream, StreamExt as _};
+use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
+use tokio::io::unix::AsyncFd;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::{create, fill, standby, words};
+use crate::watch::{self, Running};
+use crate::{Container, Launch, launch};
+
+/// The hidden subcommand's name.
+pub const SUBCOMMAND: &str = "attend";
+/// The word that the container runs, with [`Started`] after it.
+pub(crate) const STARTED: u8 = b's';
+/// Its end as far as Docker tells none: Docker's own code for what went wrong outside a container.
+pub(crate) const UNKNOWN_CODE: u8 = 125;
+
+/// The longest thing said to or by an attendant. A container's test may be in it.
+const MOST_BYTES: u32 = 16 << 20;
+/// What a container said last may take so long to arrive.
+const LAST_WORDS: Duration = Duration::from_millis(500);
+/// Docker has so long to say how a container ended.
+const CODE_LIMIT: Duration = Duration::from_secs(5);
+/// Time between two tries to hear a container's output again.
+const HEAR_AGAIN: Duration = Duration::from_secs(1);
+
+/// What the engine wants started.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Order {
+    pub(crate) socket: PathBuf,
+    /// The stem of the guard's control groups.
+    pub(crate) guard: String,
+    /// Which start of the service it is.
+    pub(crate) start: String,
+    /// The control group to start it beneath, from the hierarchy's root.
+    pub(crate) cgroup: String,
+    pub(crate) labels: BTreeMap<String, String>,
+    /// The files of secrets, and where the container sees them.
+    pub(crate) secrets: Vec<(PathBuf, String)>,
+    /// The program that holds its command back, if the container is to stand by.
+    pub(crate) gate: Option<PathBuf>,
+    pub(crate) launch: Launch,
+    pub(crate) container: Container,
+}
+
+impl Order {
+    /// For people: the service's name, and something that no other start has.
+    pub(super) fn name(&self) -> String {
+        let unique = blake3::hash(format!("{} {}", self.guard, self.start).as_bytes()).to_hex();
+        format!("{}-{}", self.launch.name, &unique[..8])
+    }
+}
+
+/// What the engine is told of a container that runs.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Started {
+    pub(crate) address: SocketAddr,
+    /// How it is to be tested: its image may say so.
+    pub(crate) check: Option<HealthCheck>,
+}
+
+/// As it is said: with its length first.
+pub(crate) fn framed(words: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(words.len()).unwrap_or(u32::MAX);
+    [&length.to_le_bytes(), words].concat()
+}
+
+/// Hears one thing that was [`framed`].
+pub(crate) async fn receive(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+    let length = from.read_u32_le().await?;
+    if length > MOST_BYTES {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("{length} bytes are too many"),
+        ));
+    }
+    let mut words = vec![0; length as usize];
+    from.read_exact(&mut words).await?;
+    Ok(words)
+}
+
+/// Waits for the word and an order on standard input (a socket), then attends the container.
+///
+/// # Errors
+/// When not started by an engine, or when the engine went away.
+pub fn run() -> anyhow::Result<ExitCode> {
+    let control = launch::await_word()?;
+    control.set_nonblocking(true)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let mut control = UnixStream::from_std(control)?;
+        let order = receive(&mut control).await.context("no order came")?;
+        let order: Order =
+            serde_json::from_slice(&order).context("an order that makes no sense")?;
+        let mut attended = match start(&order).await {
+            Ok(attended) => attended,
+            Err(reason) => return refuse(&mut control, &reason).await,
+        };
+        let (address, check) = (attended.address, attended.check.clone());
+        let mut word = vec![STARTED];
+        serde_json::to_writer(&mut word, &Started { address, check })?;
+        let gone = "the agent went away before its container ran";
+        control.write_all(&framed(&word)).await.context(gone)?;
+        if order.gate.is_some() {
+            // If the agent goes away now, the container ends by itself: its input does.
+            let folder = tokio::select! {
+                folder = receive(&mut control) => folder.context(gone)?,
+                // Docker was restarted, say.
+                _ = attended.process.readable() => return Ok(ExitCode::FAILURE),
+            };
+            let folder = PathBuf::from(OsString::from_vec(folder));
+            if let Err(reason) = attended.let_go(&order, &folder).await {
+                return refuse(&mut control, &reason).await;
+            }
+            // Its record is whole: an agent that goes away now is followed by one that finds it.
+            drop(control.write_all(&framed(&[STARTED])).await);
+        }
+        drop(control);
+        Ok(attended.until_ended().await)
+    })
+}
+
+async fn refuse(control: &mut UnixStream, reason: &str) -> anyhow::Result<ExitCode> {
+    let told = control.write_all(&framed(&[&[launch::FAILED], reason.as_bytes()].concat())).await;
+    told.context("the agent went away")?;
+    Ok(ExitCode::FAILURE)
+}
+
+type Output = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
+type Input = Pin<Box<dyn AsyncWrite + Send>>;
+
+struct Attended {
+    client: Client,
+    id: String,
+    working: String,
+    address: SocketAddr,
+    check: Option<HealthCheck>,
+    /// The container's first process: its end is the container's.
+    process: AsyncFd<OwnedFd>,
+    stop_signal: String,
+    output: Option<Output>,
+    /// What stands by waits there.
+    input: Input,
+    asked: tokio::signal::unix::Signal,
+}
+
+async fn start(order: &Order) -> Result<Attended, String> {
+    let asked = signal(SignalKind::terminate()).map_err(|e| format!("cannot hear signals: {e}"))?;
+    let client = super::connect(&order.socket).await?;
+    let created = create::create(&client, order).await?;
+    // Before it starts, so that not a word is lost.
+    let heard = hear(&client, &created.id, order.gate.is_some()).await;
+    let (output, input) = heard.map_err(|error| words(&error))?;
+    let mut output = Some(output);
+    let running = match create::start(&client, order, &created).await {
+        Ok(running) => running,
+        Err(reason) => {
+            tokio::time::timeout(LAST_WORDS, write_all(&mut output)).await.ok();
+            return Err(reason);
+        }
+    };
+    let process = Running::handle(running.pid).and_then(watch::readable_fd);
+    let process = process.map_err(|e| format!("cannot watch pid {}: {e}", running.pid))?;
+    Ok(Attended {
+        client,
+        id: created.id,
+        working: created.working,
+        address: running.address,
+        check: created.check,
+        process,
+        stop_signal: created.stop_signal.unwrap_or_else(|| "SIGTERM".to_owned()),
+        output,
+        input,
+        asked,
+    })
+}
+
+/// What it says from now on, and where it listens if it is to hear something.
+async fn hear(client: &Client, id: &str, stdin: bool) -> Result<(Output, Input), Error> {
+    let options = AttachContainerOptions {
+        stream: true,
+        stdin,
+        stdout: true,
+        stderr: true,
+        ..Default::default()
+    };
+    let attached = client.attach_container(id, Some(options)).await?;
+    Ok((attached.output, attached.input))
+}
+
+/// Hears it again, after a while. A Docker that starts may take long to answer.
+async fn hear_again(client: &Client, id: &str) -> Option<Output> {
+    tokio::time::sleep(HEAR_AGAIN).await;
+    hear(client, id, false).await.ok().map(|(output, _)| output)
+}
+
+/// Until there is no more of it.
+async fn write_all(output: &mut Option<Output>) {
+    while let Some(heard) = output {
+        match heard.next().await {
+            Some(Ok(LogOutput::StdErr { message })) => drop(io::stderr().write_all(&message)),
+            Some(Ok(other)) => drop(io::stdout().write_all(&other.into_bytes())),
+            Some(Err(_)) | None => *output = None,
+        }
+    }
+    io::stdout().flush().ok();
+}
+
+impl Attended {
+    /// Brings the volume into a container that stands by, and lets its service run.
+    async fn let_go(&mut self, order: &Order, folder: &Path) -> Result<(), String> {
+        let at = &order.container.volume_path;
+        if !at.is_empty() {
+            let failed = |error| format!("cannot bring {} into it: {error}", folder.display());
+            if !fill::is_used(folder).map_err(failed)? {
+                return Err("its volume is empty, and has yet to be filled".to_owned());
+            }
+            standby::mount(self.process.get_ref(), folder, [at, &self.working]).map_err(failed)?;
+        }
+        let told = async {
+            self.input.write_all(standby::WORD).await?;
+            self.input.flush().await
+        };
+        told.await.map_err(|error| format!("it does not hear that it may run: {error}"))
+    }
+
+    async fn until_ended(mut self) -> ExitCode {
+        loop {
+            tokio::select! {
+                _ = self.process.readable() => break,
+                _ = self.asked.recv() => self.ask_to_end().await,
+                () = write_all(&mut self.output), if self.output.is_some() => {}
+                // Docker was restarted and let the container run on.
+                heard = hear_again(&self.client, &self.id), if self.output.is_none() => {
+                    self.output = heard;
+                }
+            }
+        }
+        tokio::time::timeout(LAST_WORDS, write_all(&mut self.output)).await.ok();
+        let code = tokio::time::timeout(CODE_LIMIT, self.code()).await.ok().flatten();
+        ExitCode::from(code.unwrap_or(UNKNOWN_CODE))
+    }
+
+    /// By the kernel, for Docker may hang. It is asked only for signals that few images want.
+    async fn ask_to_end(&self) {
+        if let Some(signal) = signal_named(&self.stop_signal) {
+            rustix::process::pidfd_send_signal(&self.process, signal).ok();
+            return;
+        }
+        let options = KillContainerOptions { signal: self.stop_signal.clone() };
+        let told = self.client.kill_container(&self.id, Some(options));
+        if !tokio::time::timeout(CODE_LIMIT, told).await.is_ok_and(|told| told.is_ok()) {
+            rustix::process::pidfd_send_signal(&self.process, Signal::TERM).ok();
+        }
+    }
+
+    async fn code(&self) -> Option<u8> {
+        match Box::pin(self.client.wait_container(&self.id, None)).next().await? {
+            Ok(ended) => u8::try_from(ended.status_code).ok(),
+            Err(Error::DockerContainerWaitError { code, .. }) => u8::try_from(code).ok(),
+            Err(_) => None,
+        }
+    }
+}
+
+/// With or without `SIG`, as images write it.
+fn signal_named(name: &str) -> Option<Signal> {
+    match name.strip_prefix("SIG").unwrap_or(name) {
+        "TERM" | "15" => Some(Signal::TERM),
+        "INT" | "2" => Some(Signal::INT),
+        "QUIT" | "3" => Some(Signal::QUIT),
+        "HUP" | "1" => Some(Signal::HUP),
+        "USR1" | "10" => Some(Signal::USR1),
+        "USR2" | "12" => Some(Signal::USR2),
+        "WINCH" | "28" => Some(Signal::WINCH),
+        "KILL" | "9" => Some(Signal::KILL),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::UnixListener;
+
+    use super::*;
+
+    /// As systemd's socket is while dockerd starts: it takes connections, and nobody answers.
+    #[tokio::test(start_paused = true)]
+    async fn the_end_is_noticed_while_docker_does_not_answer() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let socket = folder.path().join("docker.sock");
+        let listener = UnixListener::bind(&socket).expect("listens");
+        let path = socket.display().to_string();
+        let client = Client::connect_with_unix(&path, 120, bollard::API_DEFAULT_VERSION);
+        let mut container =
+            std::process::Command::new("sleep").arg("1000").spawn().expect("sleep runs");
+        let process = Running::handle(container.id()).and_then(watch::readable_fd);
+        let attended = Attended {
+            client: client.expect("a client"),
+            id: "x".to_owned(),
+            working: String::new(),
+            address: ([127, 0, 0, 1], 1).into(),
+            check: None,
+            process: process.expect("a handle"),
+            stop_signal: "SIGTERM".to_owned(),
+            output: None,
+            input: Box::pin(tokio::io::sink()),
+            asked: signal(SignalKind::user_defined2()).expect("hears signals"),
+        };
+        let ending = async {
+            let asked = listener.accept().await.expect("it asks for the output");
+            tokio::time::resume();
+            // Who asks how the container ended is told at once that nobody is there.
+            drop(listener);
+            container.kill().expect("kills");
+            container.wait().expect("ends");
+            asked
+        };
+        let both = async { tokio::join!(attended.until_ended(), ending).0 };
+        let code = tokio::time::timeout(Duration::from_secs(10), both).await;
+        assert_eq!(code.expect("it is not deaf"), ExitCode::from(UNKNOWN_CODE));
+    }
+}

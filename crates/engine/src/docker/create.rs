@@ -1,0 +1,299 @@
+//! Makes and starts one container beneath its attendant's control group.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use bollard::Docker as Client;
+use bollard::errors::Error;
+use bollard::models::{
+    ContainerCreateBody, ContainerInspectResponse, HealthConfig, HostConfig, HostConfigLogConfig,
+    ImageInspect, Mount, MountType, RestartPolicy, RestartPolicyNameEnum,
+    SystemInfoCgroupDriverEnum,
+};
+use bollard::query_parameters::{CreateContainerOptions, InspectContainerOptions};
+use flocker_model::{HealthCheck, Link};
+
+use super::attend::Order;
+use super::{fill, label, nested, no_docker, standby, words};
+use crate::Container;
+use crate::group::Stat;
+use crate::{cgroup, mark};
+
+/// What Docker keeps of the output, for those who ask it; the service's log has it too.
+const KEPT_OUTPUT: [(&str, &str); 2] = [("max-size", "4m"), ("max-file", "2")];
+
+/// What Docker does where an image says that it is to be tested, and not how often.
+const CHECK_EVERY: Duration = Duration::from_secs(30);
+const RETRIES: u32 = 3;
+
+/// What is to be known to start a container.
+pub(super) struct Created {
+    pub(super) id: String,
+    port: u16,
+    /// The signal that asks it to end, as its image says.
+    pub(super) stop_signal: Option<String>,
+    /// How it is to be tested, as its service says, or else its image.
+    pub(super) check: Option<HealthCheck>,
+    /// Its working folder, if that comes with the volume of one that stands by.
+    pub(super) working: String,
+}
+
+/// A running container.
+pub(super) struct Running {
+    pub(super) pid: u32,
+    pub(super) address: SocketAddr,
+}
+
+/// Makes the container; nothing of it runs yet.
+pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, String> {
+    let container = &order.container;
+    // Requests may be held meanwhile: nothing waits for what it does not need.
+    let info = async { client.info().await.map_err(|error| no_docker(&order.socket, &error)) };
+    let (info, image) = tokio::try_join!(info, image(client, &container.spec.image))?;
+    let slices = info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD);
+    let port = port(container, &image)?;
+    let config = image.config.unwrap_or_default();
+    let mut body = body(order, port, slices);
+    let volumes = config.volumes.clone().unwrap_or_default();
+    let mut working = String::new();
+    match &order.gate {
+        Some(gate) => working = standby::describe(&mut body, order, gate, config.clone())?,
+        None if container.volume_path.is_empty() => {}
+        None => {
+            fill::fill(client, order).await?;
+            let within = nested::binds(&order.launch.folder, &container.volume_path, &volumes);
+            let mounts = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
+            mounts.extend(within?.iter().map(|(folder, at)| bind(folder, at, false)));
+        }
+    }
+    let options = CreateContainerOptions { name: Some(order.name()), ..Default::default() };
+    let made = client.create_container(Some(options), body).await;
+    let id =
+        made.map_err(|error| format!("Docker cannot make its container: {}", words(&error)))?.id;
+    let check = container.spec.check.clone().or_else(|| of_image(config.healthcheck?));
+    Ok(Created { id, port, stop_signal: config.stop_signal, check, working })
+}
+
+/// The check that an image has. Docker's defaults stand where it gives nothing.
+fn of_image(check: HealthConfig) -> Option<HealthCheck> {
+    let span = |nanos: Option<i64>| {
+        let nanos = nanos.and_then(|nanos| u64::try_from(nanos).ok()).filter(|nanos| *nanos > 0);
+        nanos.map(Duration::from_nanos)
+    };
+    let retries = check.retries.and_then(|retries| u32::try_from(retries).ok());
+    Some(HealthCheck {
+        test: check.test?,
+        interval: span(check.interval).unwrap_or(CHECK_EVERY),
+        timeout: span(check.timeout).unwrap_or(CHECK_EVERY),
+        retries: retries.filter(|retries| *retries > 0).unwrap_or(RETRIES),
+        start_period: span(check.start_period).unwrap_or_default(),
+    })
+}
+
+async fn image(client: &Client, name: &str) -> Result<ImageInspect, String> {
+    client.inspect_image(name).await.map_err(|error| match error {
+        Error::DockerResponseServerError { status_code: 404, .. } => {
+            format!("this node has no image '{name}': load or pull it here")
+        }
+        error => format!("cannot look at image '{name}': {}", words(&error)),
+    })
+}
+
+fn port(container: &Container, image: &ImageInspect) -> Result<u16, String> {
+    if let Some(port) = container.spec.port {
+        return Ok(port);
+    }
+    let exposed = image.config.as_ref().and_then(|config| config.exposed_ports.as_deref());
+    let tcp = |port: &String| port.strip_suffix("/tcp").unwrap_or(port).parse().ok();
+    let ports: Vec<u16> = exposed.unwrap_or_default().iter().filter_map(tcp).collect();
+    match ports[..] {
+        // It listens nowhere, as what takes its work from a queue does.
+        [] => Ok(0),
+        [port] => Ok(port),
+        _ => Err(format!(
+            "image '{}' exposes {} TCP ports: say in 'expose' which one the service listens on",
+            container.spec.image,
+            ports.len()
+        )),
+    }
+}
+
+fn body(order: &Order, port: u16, slices: bool) -> ContainerCreateBody {
+    let (launch, Container { spec, volume_path }) = (&order.launch, &order.container);
+    let mut variables = launch.environment.clone();
+    for (name, value) in [
+        ("HOST", "0.0.0.0".to_owned()),
+        ("PORT", port.to_string()),
+        (mark::VOLUME, volume_path.clone()),
+        (mark::SERVICE, launch.service.to_string()),
+        (mark::EPOCH, launch.epoch.to_string()),
+    ] {
+        variables.insert(name.to_owned(), value);
+    }
+    if volume_path.is_empty() {
+        variables.remove(mark::VOLUME);
+    }
+    if port == 0 {
+        variables.retain(|name, _| name != "HOST" && name != "PORT");
+    }
+    for (name, value) in spec.links.iter().flat_map(|(alias, link)| link_variables(alias, *link)) {
+        variables.entry(name).or_insert(value);
+    }
+    let command = Some(launch.command.clone()).filter(|command| !command.is_empty());
+    ContainerCreateBody {
+        image: Some(spec.image.clone()),
+        hostname: Some(launch.name.to_string()),
+        cmd: command,
+        entrypoint: spec.entrypoint.clone(),
+        env: Some(variables.into_iter().map(|(name, value)| format!("{name}={value}")).collect()),
+        user: spec.user.clone(),
+        working_dir: spec.working_dir.clone(),
+        labels: Some(labels(order)),
+        // The engine runs the test itself: Docker would wait a whole interval before the first.
+        healthcheck: Some(HealthConfig {
+            test: Some(vec!["NONE".to_owned()]),
+            ..HealthConfig::default()
+        }),
+        host_config: Some(host_config(order, slices)),
+        ..ContainerCreateBody::default()
+    }
+}
+
+/// A link as Docker's own links were told to containers.
+fn link_variables(alias: &str, link: Link) -> [(String, String); 5] {
+    let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
+    let name: String = alias.chars().map(plain).collect();
+    let (address, port) = (Link::address_of(link.service), link.port);
+    let whole = format!("tcp://{address}:{port}");
+    [
+        (format!("{name}_PORT"), whole.clone()),
+        (format!("{name}_PORT_{port}_TCP"), whole),
+        (format!("{name}_PORT_{port}_TCP_ADDR"), address.to_string()),
+        (format!("{name}_PORT_{port}_TCP_PORT"), port.to_string()),
+        (format!("{name}_PORT_{port}_TCP_PROTO"), "tcp".to_owned()),
+    ]
+}
+
+pub(super) fn labels(order: &Order) -> HashMap<String, String> {
+    let launch = &order.launch;
+    let service = launch.one_of.map_or(launch.service, |many| many.service);
+    let ours = [
+        (label::GUARD, order.guard.clone()),
+        (label::START, order.start.clone()),
+        (label::SERVICE, service.to_string()),
+        (label::VOLUME, launch.volume.to_string()),
+        (label::EPOCH, launch.epoch.to_string()),
+    ];
+    let ours = ours.into_iter().map(|(name, value)| (name.to_owned(), value));
+    order.labels.clone().into_iter().chain(ours).collect()
+}
+
+fn host_config(order: &Order, slices: bool) -> HostConfig {
+    let spec = &order.container.spec;
+    // systemd finds the same folder by the slice's name alone.
+    let slice = order.cgroup.rsplit('/').next().unwrap_or_default();
+    let parent = if slices { slice } else { &order.cgroup };
+    let kept = KEPT_OUTPUT.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    HostConfig {
+        cgroup_parent: Some(parent.to_owned()),
+        // It runs only where and when its lease says so.
+        restart_policy: Some(RestartPolicy {
+            name: Some(RestartPolicyNameEnum::NO),
+            maximum_retry_count: None,
+        }),
+        mounts: Some(mounts(order)),
+        extra_hosts: (!spec.links.is_empty()).then(|| {
+            let host = |(alias, link): (&String, &Link)| {
+                format!("{alias}:{}", Link::address_of(link.service))
+            };
+            spec.links.iter().map(host).collect()
+        }),
+        memory: spec.memory.and_then(|most| i64::try_from(most).ok()),
+        nano_cpus: spec.cpus.map(|thousandths| i64::from(thousandths) * 1_000_000),
+        log_config: Some(HostConfigLogConfig {
+            typ: Some("local".to_owned()),
+            config: Some(HashMap::from(kept)),
+        }),
+        ..HostConfig::default()
+    }
+}
+
+fn bind(source: &Path, target: &str, read_only: bool) -> Mount {
+    Mount {
+        target: Some(target.to_owned()),
+        source: Some(source.display().to_string()),
+        typ: Some(MountType::BIND),
+        read_only: Some(read_only),
+        ..Mount::default()
+    }
+}
+
+/// Its volume, if it has one, and its secrets.
+fn mounts(order: &Order) -> Vec<Mount> {
+    let path = &order.container.volume_path;
+    let volume = (!path.is_empty()).then(|| bind(&order.launch.folder, path, false));
+    let secrets = order.secrets.iter().map(|(source, target)| bind(source, target, true));
+    volume.into_iter().chain(secrets).collect()
+}
+
+/// Starts it, and answers once its first process runs where it is guarded.
+pub(super) async fn start(
+    client: &Client,
+    order: &Order,
+    created: &Created,
+) -> Result<Running, String> {
+    let image = &order.container.spec.image;
+    client
+        .start_container(&created.id, None)
+        .await
+        .map_err(|error| format!("Docker cannot start image '{image}': {}", words(&error)))?;
+    let inspected = client.inspect_container(&created.id, None::<InspectContainerOptions>).await;
+    let found = inspected.map_err(|error| no_docker(&order.socket, &error))?;
+    let state = found.state.as_ref();
+    let pid = state.and_then(|state| u32::try_from(state.pid?).ok()).filter(|pid| *pid > 1);
+    let Some(pid) = pid.filter(|pid| Stat::read(*pid).is_some()) else {
+        let code = state.and_then(|state| state.exit_code).unwrap_or_default();
+        return Err(format!("its first process ended at once with code {code}: see its log"));
+    };
+    if !cgroup::is_below(pid, &order.cgroup) {
+        return Err(format!(
+            "Docker put it outside the control group {}, where it cannot be fenced: dockerd and \
+             the agent must run as root in the same control group namespace",
+            order.cgroup
+        ));
+    }
+    let address = address(&found).ok_or(
+        "it has no address: dockerd must have a bridge network, and not run with --bridge=none",
+    )?;
+    Ok(Running { pid, address: SocketAddr::new(address, created.port) })
+}
+
+fn address(found: &ContainerInspectResponse) -> Option<IpAddr> {
+    let networks = found.network_settings.as_ref()?.networks.as_ref()?;
+    networks.values().find_map(|network| network.ip_address.as_ref()?.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use flocker_base::ServiceId;
+
+    use super::*;
+
+    #[test]
+    fn a_link_is_told_as_docker_did() {
+        let link = Link { service: ServiceId::from_bytes([0; 16]), port: 5432 };
+        let told = link_variables("my-db", link).map(|(name, value)| format!("{name}={value}"));
+        assert_eq!(
+            told,
+            [
+                "MY_DB_PORT=tcp://198.18.0.1:5432",
+                "MY_DB_PORT_5432_TCP=tcp://198.18.0.1:5432",
+                "MY_DB_PORT_5432_TCP_ADDR=198.18.0.1",
+                "MY_DB_PORT_5432_TCP_PORT=5432",
+                "MY_DB_PORT_5432_TCP_PROTO=tcp",
+            ]
+        );
+    }
+}

@@ -1,0 +1,140 @@
+//! This node's images: which there are, and how one leaves and comes. Nothing here decides where an image is
+//! wanted, and none is ever removed.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bollard::Docker as Client;
+use bollard::errors::Error;
+use bollard::query_parameters::{CreateImageOptions, ImportImageOptions, ListImagesOptions};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+
+use super::{connect, connect_for, words};
+
+/// A Docker that takes longer to say what it has hangs.
+const LOOK_DEADLINE: Duration = Duration::from_secs(10);
+/// Docker answers only once it has all of an image.
+const LOAD_SECONDS: u64 = 3600;
+/// It writes all layers to its disk before it gives the first byte.
+const SAVE_SECONDS: u64 = 1800;
+
+/// Most images whose layers are looked at.
+const MOST_COMPARED: usize = 500;
+
+/// The images of the Docker at this socket.
+#[derive(Clone, Debug)]
+pub struct LocalImages(pub PathBuf);
+
+impl LocalImages {
+    /// The architecture that an image here is for, as Docker calls it; `None` if it is not here.
+    pub async fn architecture_of(&self, image: &str) -> Result<Option<String>, String> {
+        let asked = async { Ok(connect(&self.0).await?.inspect_image(image).await) };
+        match self.soon(asked).await? {
+            Ok(found) => Ok(Some(found.architecture.unwrap_or_default())),
+            Err(Error::DockerResponseServerError { status_code: 404, .. }) => Ok(None),
+            Err(error) => Err(format!("cannot look at image '{image}': {}", words(&error))),
+        }
+    }
+
+    /// A Docker that hangs must not keep from giving the service to another node.
+    async fn soon<T>(&self, asked: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+        let late = |_late| Err(format!("Docker at {} does not answer in time", self.0.display()));
+        tokio::time::timeout(LOOK_DEADLINE, asked).await.unwrap_or_else(late)
+    }
+
+    /// What this Docker runs, in the same words.
+    pub async fn architecture(&self) -> Result<String, String> {
+        let asked = async { Ok(connect(&self.0).await?.version().await) };
+        let version = self.soon(asked).await?.map_err(|error| words(&error))?;
+        Ok(version.arch.unwrap_or_default())
+    }
+
+    /// The layers of an image, the lowest first; none if it is larger than that.
+    pub async fn layers_of(&self, image: &str, most: u64) -> Result<Vec<String>, String> {
+        let asked = async { Ok(connect(&self.0).await?.inspect_image(image).await) };
+        let found = self.soon(asked).await?.map_err(|error| words(&error))?;
+        let fits = found.size.is_some_and(|size| u64::try_from(size).is_ok_and(|it| it <= most));
+        let layers = found.root_fs.and_then(|it| it.layers).filter(|_| fits);
+        Ok(layers.unwrap_or_default())
+    }
+
+    /// How many of these layers are here, counted from the lowest: some image begins with them.
+    pub async fn has_of(&self, layers: &[String]) -> Result<usize, String> {
+        let asked = async {
+            let client = connect(&self.0).await?;
+            let options = ListImagesOptions { all: true, ..Default::default() };
+            let images = client.list_images(Some(options)).await.map_err(|error| words(&error))?;
+            let mut most = 0;
+            for image in images.iter().take(MOST_COMPARED) {
+                // One that is removed meanwhile has nothing to say.
+                let Ok(found) = client.inspect_image(&image.id).await else { continue };
+                let own = found.root_fs.and_then(|it| it.layers).unwrap_or_default();
+                let same = own.iter().zip(layers).take_while(|(own, wanted)| own == wanted);
+                most = most.max(same.count());
+            }
+            Ok(most)
+        };
+        self.soon(asked).await
+    }
+
+    /// An image with its name and layers, as `docker save` writes it.
+    pub async fn save(
+        &self,
+        image: &str,
+    ) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + use<>, String> {
+        let client: Client = connect_for(&self.0, SAVE_SECONDS).await?;
+        let one = with_tag(image);
+        Ok(client.export_image(&one).map_err(|error| io::Error::other(words(&error))))
+    }
+
+    /// Takes what [`Self::save`] gave. Docker keeps nothing of half an image.
+    pub async fn load(
+        &self,
+        archive: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
+    ) -> Result<(), String> {
+        let client = connect_for(&self.0, LOAD_SECONDS).await?;
+        let options = ImportImageOptions { quiet: true, ..Default::default() };
+        let mut said = Box::pin(client.import_image_stream(options, archive, None));
+        while let Some(said) = said.next().await {
+            said.map_err(|error| words(&error))?;
+        }
+        Ok(())
+    }
+
+    /// Has Docker fetch it from its registry.
+    pub async fn pull(&self, image: &str) -> Result<(), String> {
+        let client = connect(&self.0).await?;
+        let from_image = Some(with_tag(image));
+        let options = CreateImageOptions { from_image, ..Default::default() };
+        let mut said = Box::pin(client.create_image(Some(options), None, None));
+        while let Some(said) = said.next().await {
+            said.map_err(|error| words(&error))?;
+        }
+        Ok(())
+    }
+}
+
+/// Without a tag Docker would fetch, or give, all that there are.
+fn with_tag(image: &str) -> String {
+    let last = image.rsplit('/').next().unwrap_or_default();
+    if last.contains([':', '@']) { image.to_owned() } else { format!("{image}:latest") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_tag_is_pulled_or_given_and_never_all() {
+        for (given, asked) in [
+            ("postgres", "postgres:latest"),
+            ("postgres:17", "postgres:17"),
+            ("host:5000/a/b", "host:5000/a/b:latest"),
+            ("host:5000/a/b@sha256:00", "host:5000/a/b@sha256:00"),
+        ] {
+            assert_eq!(with_tag(given), asked);
+        }
+    }
+}

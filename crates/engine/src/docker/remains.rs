@@ -1,0 +1,111 @@
+//! Takes away what containers leave behind when their attendants were killed: the containers that
+//! Docker still lists, and the frozen control groups that keep them from running should they start
+//! after all.
+//!
+//! A control group goes only after Docker has no container that could start in it.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use super::{connect, no_docker, ours, remove, words};
+use crate::Cgroups;
+use crate::cgroup::{self, Cgroup};
+
+/// The pauses between tries while something is left, the first and the longest.
+const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(30)];
+/// One try may take so long. A Docker that hangs is asked again later.
+const TRY_LIMIT: Duration = Duration::from_secs(20);
+/// Time for systemd to hear of one.
+const SYSTEMD_LIMIT: Duration = Duration::from_secs(5);
+
+/// What is looked at.
+#[derive(Clone, Debug)]
+pub(crate) struct Remains {
+    pub(crate) socket: PathBuf,
+    /// The stem of the guard's control groups.
+    pub(crate) guard: String,
+    pub(crate) cgroups: Cgroups,
+}
+
+impl Remains {
+    /// Clears them away now and whenever it is told that there may be some.
+    pub(crate) async fn run(self, told: Arc<Notify>) {
+        loop {
+            let [mut pause, longest] = PAUSES;
+            loop {
+                let tried = tokio::time::timeout(TRY_LIMIT, self.clear()).await;
+                match tried.unwrap_or_else(|_| Err("Docker does not answer in time".to_owned())) {
+                    Ok(()) if self.groups().is_empty() => break,
+                    // Something that was killed has not quite ended.
+                    Ok(()) => {}
+                    Err(_) if self.groups().is_empty() => break,
+                    Err(why) => tracing::warn!("containers that have ended are left: {why}"),
+                }
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(longest);
+            }
+            told.notified().await;
+        }
+    }
+
+    /// The groups that held a container and whose attendant is gone.
+    fn groups(&self) -> Vec<Cgroup> {
+        let all = self.cgroups.all().into_iter();
+        let boxed = all.filter(Cgroup::has_container_box);
+        boxed.filter(|c| c.start().is_some_and(|start| !start.leader_stands())).collect()
+    }
+
+    async fn clear(&self) -> Result<(), String> {
+        for group in self.groups() {
+            // Docker waits for one that has started late, and would remove none meanwhile.
+            group.kill().map_err(|error| format!("cannot kill {}: {error}", group.path()))?;
+        }
+        let client = connect(&self.socket).await?;
+        // Before the containers: what has none in a later list can have none that starts.
+        let groups = self.groups();
+        let listed = ours(&client, &self.guard).await;
+        let listed = listed.map_err(|error| no_docker(&self.socket, &error))?;
+        let mut kept = BTreeSet::new();
+        let mut failure = None;
+        for container in listed {
+            let Some(start) = cgroup::start_named(&container.start) else { continue };
+            if start.leader_stands() {
+                continue;
+            }
+            match remove(&client, &container.id).await {
+                Ok(()) => tracing::debug!(start = container.start, "removed an ended container"),
+                Err(error) => {
+                    failure = Some(words(&error));
+                    kept.insert(start);
+                }
+            }
+        }
+        for group in groups {
+            if group.start().is_some_and(|start| !kept.contains(&start)) {
+                group.forget_container();
+                end_slice(&group).await;
+            }
+        }
+        self.cgroups.close();
+        failure.map_or(Ok(()), Err)
+    }
+}
+
+/// Where Docker has systemd make its control groups, that keeps a unit for each, though its folder is gone.
+async fn end_slice(group: &Cgroup) {
+    if !Path::new("/run/systemd/system").is_dir() {
+        return;
+    }
+    let path = group.path();
+    let slice = path.rsplit('/').next().unwrap_or_default();
+    let mut ending = tokio::process::Command::new("systemctl");
+    ending.args(["stop", "--no-block", "--quiet", slice]).kill_on_drop(true);
+    match tokio::time::timeout(SYSTEMD_LIMIT, ending.output()).await {
+        Ok(Ok(done)) if done.status.success() => {}
+        told => tracing::debug!(slice, ?told, "systemd keeps a unit that nothing is in"),
+    }
+}

@@ -1,0 +1,178 @@
+//! Containers that stand by: started, with their network and all that takes Docker long, before their
+//! service may run. In each waits [a program](../../../../src/engine/docker/standby/gate.rs) that does nothing
+//! until it is told to, and then becomes the service's command.
+//!
+//! Its volume is not there yet, or still another's: it comes into the container when the service may run. What
+//! cannot be done so is refused, and started as usual.
+
+use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use bollard::models::{ContainerCreateBody, ImageConfig, Mount, MountType};
+use flocker_base::durable;
+use rustix::fs::CWD;
+use rustix::mount::{
+    MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount_change, move_mount, open_tree,
+};
+use rustix::thread::{
+    ThreadNameSpaceType, UnshareFlags, move_into_thread_name_spaces, unshare_unsafe,
+};
+
+use super::attend::Order;
+
+/// The program that waits; empty for a processor that it is not written for.
+const GATE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/gate"));
+/// Where a container has it.
+const PLACE: &str = "/.flocker-gate";
+/// What it waits for.
+pub(super) const WORD: &[u8] = b"g";
+/// What Docker puts into every container.
+const OF_DOCKER: [&str; 6] =
+    ["/dev", "/proc", "/sys", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
+
+/// Puts the program into the folder, for containers to run.
+///
+/// # Errors
+/// In words, also where there is none.
+pub(crate) fn put_gate(folder: &Path) -> Result<PathBuf, String> {
+    if GATE.is_empty() {
+        return Err("there is no gate for this machine's processor".to_owned());
+    }
+    let gate = folder.join("gate");
+    // The same one for all: containers that run have the file itself.
+    if std::fs::read(&gate).is_ok_and(|found| found == GATE) {
+        return Ok(gate);
+    }
+    let written = durable::write_plain(&gate, GATE, 0o755);
+    written.map(|()| gate).map_err(|error| error.to_string())
+}
+
+/// Makes of a container's description that of one that stands by. Answers its working folder, if that comes with the
+/// volume.
+pub(super) fn describe(
+    body: &mut ContainerCreateBody,
+    order: &Order,
+    gate: &Path,
+    image: ImageConfig,
+) -> Result<String, String> {
+    let volume = &order.container.volume_path;
+    let secrets = order.secrets.iter().map(|(_, target)| target.as_str());
+    let volumes = image.volumes.iter().flatten().map(String::as_str);
+    let below = secrets.chain(volumes).filter(|path| Path::new(path) != Path::new(volume));
+    if let Some(hidden) = below.chain(OF_DOCKER).find(|path| is_within(path, volume)) {
+        return Err(format!("a volume that comes to {volume} later would hide {hidden}"));
+    }
+    let own_command = body.cmd.take();
+    let usual = if body.entrypoint.is_none() { image.cmd } else { None };
+    let command = own_command.or(usual).unwrap_or_default();
+    let program = body.entrypoint.take().or(image.entrypoint).unwrap_or_default();
+    let command = [program, command].concat();
+    if command.is_empty() {
+        return Err("neither its image nor its service says what to run".to_owned());
+    }
+    let working = body.working_dir.clone().or(image.working_dir).unwrap_or_default();
+    let working = if is_within(&working, volume) { working } else { String::new() };
+    body.entrypoint = Some(vec![PLACE.to_owned(), working.clone()]);
+    body.cmd = Some(command);
+    body.open_stdin = Some(true);
+    body.stdin_once = Some(true);
+    let mounts = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
+    mounts.retain(|mount| volume.is_empty() || mount.target.as_ref() != Some(volume));
+    mounts.push(Mount {
+        target: Some(PLACE.to_owned()),
+        source: Some(gate.display().to_string()),
+        typ: Some(MountType::BIND),
+        read_only: Some(true),
+        ..Mount::default()
+    });
+    Ok(working)
+}
+
+fn is_within(path: &str, volume: &str) -> bool {
+    !volume.is_empty() && Path::new(path).starts_with(volume)
+}
+
+/// Has the container of this process see a folder at its place, and its working folder if that is there. What else
+/// is mounted in the folder comes with it.
+pub(super) fn mount(process: &OwnedFd, folder: &Path, [at, working]: [&str; 2]) -> io::Result<()> {
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    let tree = open_tree(CWD, folder, flags | OpenTreeFlags::AT_RECURSIVE)?;
+    // A number might be another's by now.
+    let process = process.try_clone()?;
+    let (at, working) = (PathBuf::from(at), PathBuf::from(working));
+    // What a thread that has gone there can see is the container's: it does nothing else, and ends.
+    let entered = std::thread::spawn(move || {
+        leave_shared_folders()?;
+        move_into_thread_name_spaces(process.as_fd(), ThreadNameSpaceType::MOUNT)?;
+        std::fs::create_dir_all(&at)?;
+        let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_SYMLINKS;
+        move_mount(&tree, "", CWD, &at, flags)?;
+        mount_change(&at, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
+        if !working.as_os_str().is_empty() {
+            std::fs::create_dir_all(&working)?;
+        }
+        Ok(())
+    });
+    entered.join().unwrap_or_else(|_panic| Err(io::Error::other("a thread panicked")))
+}
+
+/// Gives this thread a root and a working folder of its own.
+#[expect(unsafe_code, reason = "rustix has one function for this and for what is not safe")]
+fn leave_shared_folders() -> io::Result<()> {
+    // SAFETY: only a table of files that is not shared any more is of danger, and that stays as it is.
+    Ok(unsafe { unshare_unsafe(UnshareFlags::FS) }?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_lies_in_the_volume_is_hidden_by_it() {
+        for (path, volume, hidden) in [
+            ("/data/secret", "/data", true),
+            ("/data/secret", "/data/", true),
+            ("/database", "/data", false),
+            ("/etc/hosts", "/etc", true),
+            ("/etc/hosts", "", false),
+        ] {
+            assert_eq!(is_within(path, volume), hidden, "{path} in {volume}");
+        }
+    }
+
+    #[test]
+    fn the_gate_is_put_once_and_can_be_run() {
+        let folder = tempfile::tempdir().expect("folder");
+        let gate = put_gate(folder.path()).expect("puts");
+        let looked = || std::os::unix::fs::MetadataExt::ino(&gate.metadata().expect("is there"));
+        let first = looked();
+        assert_eq!(put_gate(folder.path()).expect("finds"), gate);
+        assert_eq!(looked(), first, "containers may run it");
+        let run = |words: &[&str], said: &[u8]| {
+            let mut command = std::process::Command::new(&gate);
+            command.args(words).env("PATH", "/nowhere::/bin:/usr/bin");
+            let piped = std::process::Stdio::piped;
+            command.stdin(piped()).stdout(piped());
+            let mut child = loop {
+                match command.spawn() {
+                    // Another test forked while the file was being written.
+                    Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {}
+                    started => break started.expect("it runs anywhere"),
+                }
+            };
+            let mut input = child.stdin.take().expect("a pipe");
+            io::Write::write_all(&mut input, said).expect("says");
+            drop(input);
+            let output = child.wait_with_output().expect("ends");
+            (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
+        };
+        let shell = ["/usr", "sh", "-c", "pwd; cat; echo $0 $1", "a", "b"];
+        assert_eq!(run(&shell, WORD), (Some(0), "/usr\na b\n".to_owned()));
+        assert_eq!(run(&shell, b""), (Some(125), String::new()), "nobody said go");
+        assert_eq!(run(&["/nowhere", "true"], WORD).0, Some(126));
+        assert_eq!(run(&["", "true"], WORD).0, Some(0), "it stays where it is");
+        assert_eq!(run(&["/", "no-such-program"], WORD).0, Some(127));
+        assert_eq!(run(&["/", "/etc/passwd"], WORD).0, Some(126));
+    }
+}

@@ -1,0 +1,184 @@
+//! How a container fares by the test that its service or its image names: a pure core that takes in how each run
+//! went, and says what follows and when to run it again.
+//!
+//! A test that passes makes it healthy. Until the first does, it is run soon again, so that what has started is
+//! noticed early; failures count then only when the container has had all the time that it may take.
+
+use std::time::Duration;
+
+use flocker_base::BootTime;
+use flocker_model::HealthCheck;
+
+/// The first pause between two tests of a container that starts, and the longest.
+const WHILE_STARTING: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(5)];
+/// The longest pause after a test that could not be run.
+const MADE_UP_FOR: Duration = Duration::from_secs(1);
+
+/// How a container fares.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Health {
+    /// No test has passed yet; with what the newest said.
+    Starting(String),
+    /// It is well, or nobody tests it.
+    Good,
+    /// So many tests in a row have failed as make it unhealthy; with what the newest said.
+    Bad(String),
+}
+
+impl Health {
+    /// Of a container that has just been started or found.
+    pub(super) fn at_first(check: Option<&HealthCheck>) -> Self {
+        check.map_or(Self::Good, |_| Self::Starting("its health check has not run yet".to_owned()))
+    }
+}
+
+/// What is run in a container to test it; nothing if it is not to be tested.
+pub(super) fn command(check: &HealthCheck) -> Option<Vec<String>> {
+    match check.test.split_first()? {
+        (kind, words) if kind == "CMD" && !words.is_empty() => Some(words.to_vec()),
+        (kind, [line]) if kind == "CMD-SHELL" => {
+            Some(vec!["/bin/sh".to_owned(), "-c".to_owned(), line.clone()])
+        }
+        _ => None,
+    }
+}
+
+/// The longest that a container may take until its test passes.
+pub(super) fn start_limit(check: &HealthCheck) -> Duration {
+    check.interval.saturating_mul(check.retries).saturating_add(check.start_period)
+}
+
+/// Nobody waits longer for a container to become healthy than so many times as long as it may take.
+const FAR_LONGER: u32 = 64;
+
+/// One container's tests.
+#[derive(Clone, Debug)]
+pub(super) struct Course {
+    check: HealthCheck,
+    started: BootTime,
+    /// Whether a test has passed since, or must have.
+    has_passed: bool,
+    /// Failures in a row.
+    failures: u32,
+}
+
+impl Course {
+    /// Of a container that was started then. One that this agent has found running, after far longer than it may take
+    /// to become healthy, was so under the agent before.
+    pub(super) fn new(check: HealthCheck, started: BootTime, found: Option<BootTime>) -> Self {
+        let ran = found.map(|found| found.saturating_since(started));
+        let has_passed =
+            ran.is_some_and(|ran| ran > start_limit(&check).saturating_mul(FAR_LONGER));
+        Self { check, started, has_passed, failures: 0 }
+    }
+
+    /// How it fares before the first test.
+    pub(super) fn at_first(&self) -> Health {
+        if self.has_passed { Health::Good } else { Health::at_first(Some(&self.check)) }
+    }
+
+    /// Takes in how a test went.
+    pub(super) fn note(&mut self, now: BootTime, outcome: Result<(), String>) -> Health {
+        let Err(why) = outcome else {
+            (self.has_passed, self.failures) = (true, 0);
+            return Health::Good;
+        };
+        if !self.has_passed {
+            let is_late = now.saturating_since(self.started) >= start_limit(&self.check);
+            return if is_late { Health::Bad(why) } else { Health::Starting(why) };
+        }
+        self.failures = self.failures.saturating_add(1);
+        if self.failures < self.check.retries { Health::Good } else { Health::Bad(why) }
+    }
+
+    /// Time until the next test, after one that was run or could not be.
+    pub(super) fn pause(&self, now: BootTime, was_run: bool) -> Duration {
+        let pause = self.regular_pause(now);
+        if was_run { pause } else { pause.min(MADE_UP_FOR) }
+    }
+
+    fn regular_pause(&self, now: BootTime) -> Duration {
+        let [first, longest] = WHILE_STARTING;
+        let regular = self.check.interval.max(first);
+        if self.has_passed {
+            return regular;
+        }
+        (now.saturating_since(self.started) / 4).clamp(first, longest).min(regular)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn check(test: &[&str]) -> HealthCheck {
+        HealthCheck {
+            test: test.iter().map(|word| (*word).to_owned()).collect(),
+            interval: 10 * SECOND,
+            timeout: SECOND,
+            retries: 2,
+            start_period: 20 * SECOND,
+        }
+    }
+
+    fn at(seconds: u64) -> BootTime {
+        BootTime::from_millis((100 + seconds) * 1000)
+    }
+
+    fn failed() -> Result<(), String> {
+        Err("no".to_owned())
+    }
+
+    #[test]
+    fn it_is_healthy_once_a_test_passes_and_unhealthy_after_so_many_failures() {
+        let mut course = Course::new(check(&["CMD", "x"]), at(0), None);
+        assert!(matches!(course.at_first(), Health::Starting(_)));
+        assert_eq!(course.pause(at(0), true), Duration::from_millis(100));
+        for seconds in [1, 19, 39] {
+            assert_eq!(course.note(at(seconds), failed()), Health::Starting("no".to_owned()));
+        }
+        assert_eq!(course.pause(at(12), true), 3 * SECOND);
+        assert_eq!(course.pause(at(39), true), 5 * SECOND);
+        assert_eq!(course.note(at(40), failed()), Health::Bad("no".to_owned()));
+        assert_eq!(course.note(at(41), Ok(())), Health::Good);
+        assert_eq!(course.pause(at(41), true), 10 * SECOND);
+        assert_eq!(course.note(at(51), failed()), Health::Good);
+        assert_eq!(course.note(at(61), Ok(())), Health::Good);
+        assert_eq!(course.note(at(71), failed()), Health::Good);
+        assert_eq!(course.note(at(81), failed()), Health::Bad("no".to_owned()));
+        assert_eq!(course.note(at(91), Ok(())), Health::Good);
+    }
+
+    #[test]
+    fn once_it_was_healthy_failures_count_though_it_might_still_start() {
+        let mut course = Course::new(check(&["CMD", "x"]), at(0), None);
+        course.note(at(1), Ok(()));
+        course.note(at(2), failed());
+        assert_eq!(course.note(at(3), failed()), Health::Bad("no".to_owned()));
+    }
+
+    #[test]
+    fn one_that_has_run_for_long_was_healthy_and_a_test_that_was_not_run_is_made_up_for() {
+        let long = start_limit(&check(&[])).as_secs() * u64::from(FAR_LONGER);
+        let found = |after| Course::new(check(&["CMD", "x"]), at(0), Some(at(after)));
+        assert!(matches!(found(long).at_first(), Health::Starting(_)));
+        let mut course = found(long + 1);
+        assert_eq!(course.at_first(), Health::Good);
+        assert_eq!(course.pause(at(long + 1), false), SECOND);
+        assert_eq!(course.pause(at(long + 1), true), 10 * SECOND);
+        assert_eq!(course.note(at(long + 2), failed()), Health::Good);
+        assert_eq!(course.note(at(long + 12), failed()), Health::Bad("no".to_owned()));
+    }
+
+    #[test]
+    fn a_line_is_for_the_containers_own_shell() {
+        let said = |test: &[&str]| command(&check(test)).map(|words| words.join(" "));
+        assert_eq!(said(&["CMD", "a", "b c"]).as_deref(), Some("a b c"));
+        assert_eq!(said(&["CMD-SHELL", "a b"]).as_deref(), Some("/bin/sh -c a b"));
+        for none in [&["NONE"][..], &["CMD"], &[], &["a", "b"]] {
+            assert_eq!(said(none), None, "{none:?}");
+        }
+    }
+}

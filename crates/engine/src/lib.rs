@@ -1,0 +1,418 @@
+//! Where services run: the engine's trait, what it starts and what it tells.
+//!
+//! ```text
+//!   agent ── start / freeze / stop ──▶ Engine ──▶ process::ProcessEngine ──▶ process groups
+//!     ▲                                  │             │ launch (holds the command back)
+//!     │                                  │             │ docker (attends a container)
+//!     └────────── exits, instances ──────┘             └ record (what was started, durable)
+//! ```
+//!
+//! Nothing here decides *whether* a service may run: the agent does, under a lease, and the guard
+//! ends it when the lease ends. An engine must never touch a process or container that it cannot
+//! prove to have started.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use flocker_base::{BootTime, Epoch, Name, ServiceId, VolumeId, WallTime};
+use flocker_model::ContainerSpec;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{broadcast, mpsc};
+
+pub mod beside;
+pub mod cgroup;
+pub mod docker;
+#[cfg(any(test, feature = "testing"))]
+pub mod fake;
+mod family;
+pub mod group;
+pub mod guard;
+mod health;
+mod holds;
+pub mod launch;
+pub mod log;
+pub mod mark;
+pub mod outsiders;
+mod port;
+pub mod process;
+mod readiness;
+mod record;
+pub mod secrets;
+mod watch;
+
+pub use beside::{Attached, Order};
+pub use cgroup::Cgroups;
+pub use flocker_model::exec::Ended;
+pub use group::ProcessGroup;
+pub use log::LogQuery;
+pub use record::boot_id;
+pub use secrets::SecretFile;
+
+/// Everything needed to start a service once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Launch {
+    /// Which service.
+    pub service: ServiceId,
+    /// What people call it.
+    pub name: Name,
+    /// Its volume. One of many has none, and its own id stands here.
+    pub volume: VolumeId,
+    /// The epoch that this node holds the volume under.
+    pub epoch: Epoch,
+    /// The program and its arguments.
+    pub command: Vec<String>,
+    /// The user's own variables. Those that the engine sets win over them.
+    pub environment: BTreeMap<String, String>,
+    /// The volume's folder, and the command's working folder.
+    pub folder: PathBuf,
+    /// The node's own address to listen on.
+    pub host: IpAddr,
+    /// Ready when a GET of this path answers 2xx or 3xx; without one, when the port is open. A container with
+    /// a health check must pass that, too.
+    pub health_path: Option<String>,
+    /// How long it may take to end by itself.
+    pub stop_grace: Duration,
+    /// The container that the command runs in; without one it is a plain process.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<Container>,
+    /// What it is one of many of, if it is. Then `service` is the id of this one alone, and `folder` an
+    /// empty one that goes with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub one_of: Option<OneOf>,
+    /// What a service with a volume was wanted as.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wanted_as: Option<WantedAs>,
+    /// What it reads from files in memory. It is never written down.
+    #[serde(skip)]
+    pub secrets: Vec<SecretFile>,
+}
+
+/// A service that runs many times at once, each without a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct OneOf {
+    /// The service.
+    pub service: ServiceId,
+    /// Tells the definition that it was started by from others.
+    pub definition: u64,
+}
+
+/// Tells what a service was wanted as when it was started from what it is wanted as at another time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WantedAs {
+    /// Its definition.
+    pub definition: u64,
+    /// What its secrets were.
+    pub secrets: u64,
+    /// The version of flocker that worked these out: another one may do so otherwise.
+    pub version: String,
+}
+
+/// A container with what is known only where it starts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Container {
+    /// What it is made of.
+    pub spec: ContainerSpec,
+    /// Where it sees the volume's folder; empty if it has no volume.
+    pub volume_path: String,
+}
+
+/// A service that runs here.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Instance {
+    /// Which service.
+    pub service: ServiceId,
+    /// Its volume.
+    pub volume: VolumeId,
+    /// The epoch that it was started under.
+    pub epoch: Epoch,
+    /// The leader of its process group: of a container, the process that attends it.
+    pub pid: u32,
+    /// The leader's start in clock ticks since the boot: with the pid, the proof of which process
+    /// it is. The guard asks for it.
+    pub start_ticks: u64,
+    /// Where it listens.
+    pub address: SocketAddr,
+    /// When it was started.
+    pub started: BootTime,
+    /// Whether it is frozen now.
+    pub frozen: bool,
+    /// What it is one of many of, if it is.
+    pub one_of: Option<OneOf>,
+    /// What a service with a volume was wanted as when it was started, if that is known.
+    pub wanted_as: Option<WantedAs>,
+    /// Whether its container fails its health check.
+    pub unhealthy: bool,
+    /// The time that its health check gives it until it is ready; nothing without one.
+    pub may_take: Duration,
+    /// The stop that the guard has yet to end, once the lease is known to stand.
+    pub to_resume: Option<Stop>,
+}
+
+/// One of a service's stops that the guard alone ends, by a number that rises: what is said of one may
+/// come when there has been another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Stop(pub u64);
+
+/// Why a service is held frozen. It runs again only when no hold is left, so that the end of a
+/// snapshot cannot thaw a service whose lease is late.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Hold {
+    /// A snapshot is being read.
+    Snapshot,
+    /// The lease was not renewed in time.
+    Lease,
+}
+
+/// A service that ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Exit {
+    /// Which service.
+    pub service: ServiceId,
+    /// Its volume.
+    pub volume: VolumeId,
+    /// The epoch that it was started under.
+    pub epoch: Epoch,
+    /// The leader's pid.
+    pub pid: u32,
+    /// How it ended.
+    pub how: Ended,
+    /// Whether the engine was told to end it.
+    pub asked: bool,
+}
+
+/// What a service has taken of its machine since it started, and what it has now.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stats {
+    /// Processor time, of all cores together.
+    pub cpu: Duration,
+    /// Bytes of memory, without what is only kept of files in case it is read again.
+    pub memory: u64,
+    /// Bytes that came and went by its own network, if it has one.
+    pub network: Option<(u64, u64)>,
+}
+
+/// Why an engine could not do as told.
+#[derive(Debug, thiserror::Error)]
+pub enum EngineError {
+    /// It runs already.
+    #[error("service {service} runs already as pid {pid}: stop it first")]
+    AlreadyRuns {
+        /// Which service.
+        service: ServiceId,
+        /// Its leader.
+        pid: u32,
+    },
+    /// Another call is starting it.
+    #[error("service {service} is being started already: wait for that start to end")]
+    Starting {
+        /// Which service.
+        service: ServiceId,
+    },
+    /// It does not run here.
+    #[error("service {service} does not run on this node")]
+    NotHere {
+        /// Which service.
+        service: ServiceId,
+    },
+    /// The start failed.
+    #[error("cannot start service '{name}': {reason}")]
+    Start {
+        /// Its name.
+        name: Name,
+        /// What went wrong and what to do.
+        reason: String,
+    },
+    /// It did not become ready in time.
+    #[error("service {service} is not ready after {}ms: {reason}; see {}", waited.as_millis(), log.display())]
+    NotReady {
+        /// Which service.
+        service: ServiceId,
+        /// How long it had.
+        waited: Duration,
+        /// What the newest probe met.
+        reason: String,
+        /// Where its output is.
+        log: PathBuf,
+    },
+    /// It ended before it was ready.
+    #[error("service {service} ended ({how}) before it was ready: see {}", log.display())]
+    Ended {
+        /// Which service.
+        service: ServiceId,
+        /// How.
+        how: Ended,
+        /// Where its output is.
+        log: PathBuf,
+    },
+    /// It could not be frozen or thawed in time.
+    #[error("service {service} (pid {pid}) did not {action} within {}ms: a process hangs in the kernel", within.as_millis())]
+    Stuck {
+        /// Which service.
+        service: ServiceId,
+        /// Its leader.
+        pid: u32,
+        /// What it should have done.
+        action: &'static str,
+        /// How long it had.
+        within: Duration,
+    },
+    /// It is frozen, so nothing can be run in its place.
+    #[error("service {service} is frozen at the moment")]
+    Frozen {
+        /// Which service.
+        service: ServiceId,
+    },
+    /// A command in its place failed.
+    #[error("'{command}' failed ({reason}): see {}", log.display())]
+    Command {
+        /// The command.
+        command: String,
+        /// How it ended, or why it could not begin.
+        reason: String,
+        /// Where its output is.
+        log: PathBuf,
+    },
+    /// The system refused.
+    #[error("cannot {action} service {service}: {source}")]
+    System {
+        /// What was attempted, as a verb.
+        action: &'static str,
+        /// Which service.
+        service: ServiceId,
+        /// What the system said.
+        source: io::Error,
+    },
+    /// The engine's own files are unreadable or unfit.
+    #[error("cannot open the process engine: {0}")]
+    Open(String),
+}
+
+/// Asked between a service's fork and its first instruction; the guard is told of the process
+/// here, so that no instant exists at which a service runs unguarded.
+#[async_trait]
+pub trait LaunchGate: Send + Sync {
+    /// Lets it run, or says why not.
+    ///
+    /// # Errors
+    /// The reason, in words; the process then ends without having run the command.
+    async fn admit(&self, launch: &Launch, group: ProcessGroup) -> Result<(), String>;
+}
+
+/// Starts, freezes and ends services.
+#[async_trait]
+pub trait Engine: Send + Sync {
+    /// Starts the service; it may not be ready yet. Dropping the future does not undo the start.
+    ///
+    /// # Errors
+    /// [`EngineError::AlreadyRuns`], [`EngineError::Starting`] or [`EngineError::Start`].
+    async fn start(&self, launch: &Launch) -> Result<Instance, EngineError>;
+
+    /// Does all that a start of just this launch takes long for, and that nothing of the service is run by. It may
+    /// run here as it was wanted before, and its volume's folder need not be there yet. What was made ready goes if
+    /// it is not needed soon. To drop the future does not undo it.
+    ///
+    /// # Errors
+    /// [`EngineError::Start`]: the service then starts as usual.
+    async fn prepare(&self, launch: &Launch) -> Result<(), EngineError>;
+
+    /// What runs here, with what was adopted from before a restart of the agent.
+    async fn instances(&self) -> Vec<Instance>;
+
+    /// Stops every thread of the service and returns when they all stand. May wait for a few
+    /// milliseconds. When that fails the hold stays: the caller thaws, hands over or kills.
+    ///
+    /// # Errors
+    /// [`EngineError::NotHere`], [`EngineError::Stuck`] or [`EngineError::System`].
+    fn freeze(&self, service: ServiceId, hold: Hold) -> Result<(), EngineError>;
+
+    /// Lifts this hold; the service runs on when it was the last one.
+    ///
+    /// # Errors
+    /// [`EngineError::NotHere`] or [`EngineError::System`].
+    fn thaw(&self, service: ServiceId, hold: Hold) -> Result<(), EngineError>;
+
+    /// Turns a snapshot's hold into one for the lease and leaves the service as it is: the guard is to
+    /// let it run on, see [`Instance::to_resume`].
+    ///
+    /// # Errors
+    /// [`EngineError::NotHere`].
+    fn hand_over(&self, service: ServiceId) -> Result<(), EngineError>;
+
+    /// The guard has ended this stop: lifts the hold for the lease, unless there was another since.
+    /// Nothing runs on by it.
+    ///
+    /// # Errors
+    /// [`EngineError::NotHere`].
+    fn resumed(&self, service: ServiceId, stop: Stop) -> Result<(), EngineError>;
+
+    /// Asks it to end, and kills it when the grace is over. A service held for its lease is killed
+    /// at once, for it may not run another instruction. Returns when nothing of it is left.
+    ///
+    /// # Errors
+    /// [`EngineError::NotHere`], [`EngineError::Stuck`] or [`EngineError::System`].
+    async fn stop(&self, service: ServiceId, grace: Duration) -> Result<Exit, EngineError>;
+
+    /// Waits until nothing of it can run any more. [`Self::stop`] may return much later: Docker clears up after a
+    /// container. Without end for a service that does not run here.
+    async fn until_still(&self, service: ServiceId);
+
+    /// Whether nothing of it can run at this moment, as of a service that does not run here.
+    fn is_still(&self, service: ServiceId) -> bool;
+
+    /// Kills it. Returns when nothing of it is left.
+    ///
+    /// # Errors
+    /// [`EngineError::NotHere`], [`EngineError::Stuck`] or [`EngineError::System`].
+    async fn kill(&self, service: ServiceId) -> Result<Exit, EngineError>;
+
+    /// Waits until it serves.
+    ///
+    /// # Errors
+    /// [`EngineError::NotHere`], [`EngineError::NotReady`] or [`EngineError::Ended`].
+    async fn ready(&self, service: ServiceId, deadline: Duration) -> Result<(), EngineError>;
+
+    /// Runs a command in the service's place: with its environment and in its folder, or in its
+    /// container. It is frozen and ends with the service, and is killed when the deadline is over.
+    ///
+    /// # Errors
+    /// [`EngineError::NotHere`], [`EngineError::Frozen`] or [`EngineError::Command`].
+    async fn run(
+        &self,
+        service: ServiceId,
+        command: &[String],
+        deadline: Duration,
+    ) -> Result<(), EngineError>;
+
+    /// Runs a command in the service's place as [`Self::run`] does, for somebody who speaks with it. It ends
+    /// when nobody takes what it says any more.
+    ///
+    /// # Errors
+    /// [`EngineError::NotHere`], [`EngineError::Frozen`] or [`EngineError::Command`].
+    async fn attach(&self, service: ServiceId, order: &Order) -> Result<Attached, EngineError>;
+
+    /// What the service has said here, of all its starts, as far as it is kept. Nothing if it never ran here.
+    async fn logs(&self, service: ServiceId, query: LogQuery) -> mpsc::Receiver<io::Result<Bytes>>;
+
+    /// Removes the logs of services that are not among these, if nobody has written to them for seven days. Blocks:
+    /// for a thread that may.
+    fn remove_logs(&self, _known: &BTreeSet<ServiceId>, _now: WallTime) {}
+
+    /// What the service takes of its machine.
+    ///
+    /// # Errors
+    /// [`EngineError::NotHere`] or [`EngineError::System`].
+    async fn stats(&self, service: ServiceId) -> Result<Stats, EngineError>;
+
+    /// Tells of each end from now on. A receiver that lags loses the oldest: [`Self::instances`]
+    /// has the truth.
+    fn exits(&self) -> broadcast::Receiver<Exit>;
+}

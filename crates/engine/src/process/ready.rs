@@ -1,0 +1,174 @@
+//! Whether a service serves: its port or health path is asked, and a container's own test is run in it for as long as
+//! it runs. Nothing follows from that here but the answer.
+
+use std::collections::VecDeque;
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::ServiceId;
+use flocker_model::HealthCheck;
+
+use super::{Inner, ProcessEngine};
+use crate::docker::exec::{self, Failure};
+use crate::health::{self, Course, Health};
+use crate::watch::Running;
+use crate::{EngineError, readiness};
+
+/// What is kept of the words of a test.
+const LAST_WORDS: usize = 400;
+
+/// Waits until the service serves.
+pub(super) async fn ready(
+    engine: &ProcessEngine,
+    service: ServiceId,
+    deadline: Duration,
+) -> Result<(), EngineError> {
+    let running = engine.inner.running(service)?;
+    let log = || engine.log_path(service);
+    let mut reason = "not probed yet".to_owned();
+    let serves = async {
+        passes(&running, &mut reason).await;
+        answers(&engine.inner, &running, |why| reason = why).await;
+    };
+    let ready = tokio::select! {
+        exit = running.has_ended() => {
+            return Err(EngineError::Ended { service, how: exit.how, log: log() });
+        }
+        outcome = tokio::time::timeout(deadline, serves) => outcome.is_ok(),
+    };
+    if ready {
+        return Ok(());
+    }
+    Err(EngineError::NotReady { service, waited: deadline, reason, log: log() })
+}
+
+/// Waits until the container passes its test, if it has one.
+async fn passes(running: &Running, reason: &mut String) {
+    let mut health = running.health.subscribe();
+    loop {
+        match &*health.borrow_and_update() {
+            Health::Good => return,
+            Health::Starting(why) | Health::Bad(why) => reason.clone_from(why),
+        }
+        if health.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// Waits until its port or health path answers.
+async fn answers(inner: &Inner, running: &Running, mut say: impl FnMut(String)) {
+    let (address, launch) = (running.record.address, &running.record.launch);
+    if address.port() == 0 {
+        // It listens nowhere: that it runs is all there is to know.
+        return;
+    }
+    let (path, mut pauses) = (launch.health_path.as_deref(), readiness::Pauses::begin());
+    while let Err(unready) = readiness::probe(address, path, pauses.last()).await {
+        let ran = inner.clock.boot().saturating_since(running.record.started);
+        let pause = pauses.next(&unready, ran);
+        say(unready.why);
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Tests a container for as long as it runs.
+pub(super) async fn test(inner: Arc<Inner>, running: Arc<Running>, check: HealthCheck) {
+    let testing = async {
+        let found = running.is_adopted.then(|| inner.clock.boot());
+        let mut course = Course::new(check.clone(), running.record.started, found);
+        // A look at its port costs far less than a command in it.
+        answers(&inner, &running, |why| drop(running.health.send_replace(Health::Starting(why))))
+            .await;
+        running.health.send_replace(course.at_first());
+        loop {
+            let outcome = run(&inner, &running, &check).await;
+            let was_run = outcome.is_some();
+            if let Some(outcome) = outcome {
+                let health = course.note(inner.clock.boot(), outcome);
+                running.health.send_if_modified(|known| tell(&running, known, health));
+            }
+            tokio::time::sleep(course.pause(inner.clock.boot(), was_run)).await;
+        }
+    };
+    tokio::select! {
+        _ended = running.has_ended() => {}
+        () = testing => {}
+    }
+}
+
+/// Says so when it becomes unhealthy or well again.
+fn tell(running: &Running, known: &mut Health, health: Health) -> bool {
+    let service = &running.record.launch.name;
+    match (&*known, &health) {
+        (Health::Starting(_) | Health::Good, Health::Bad(why)) => {
+            tracing::warn!(%service, why, "a container is unhealthy");
+        }
+        (Health::Bad(_), Health::Good) => tracing::info!(%service, "a container is healthy again"),
+        _ => {}
+    }
+    let is_new = *known != health;
+    *known = health;
+    is_new
+}
+
+/// How one test went; nothing if it could not be run, which says nothing about the container.
+async fn run(inner: &Inner, running: &Running, check: &HealthCheck) -> Option<Result<(), String>> {
+    let (command, docker) = (health::command(check)?, inner.config.docker.as_ref()?);
+    inner.in_place_of(running.record.launch.service).ok()?;
+    let place = inner.container_place(running);
+    let mut said = Tail::default();
+    match exec::run(&docker.socket, &place, &command, check.timeout, &mut said).await {
+        Ok(()) => Some(Ok(())),
+        Err(Failure::Command(how)) => {
+            Some(Err(format!("its health check fails ({how}){}", said.last_line())))
+        }
+        Err(Failure::Docker(why)) => {
+            tracing::debug!(service = %running.record.launch.name, why, "a health check is not run");
+            None
+        }
+    }
+}
+
+/// The end of what is written to it.
+#[derive(Default)]
+struct Tail(VecDeque<u8>);
+
+impl Tail {
+    fn last_line(&self) -> String {
+        let text: Vec<u8> = self.0.iter().copied().collect();
+        let text = String::from_utf8_lossy(&text);
+        let last = text.lines().rfind(|line| !line.trim().is_empty());
+        last.map_or_else(String::new, |line| format!(": {}", line.trim()))
+    }
+}
+
+impl Write for Tail {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let last = &bytes[bytes.len().saturating_sub(LAST_WORDS)..];
+        self.0.extend(last);
+        let more = self.0.len().saturating_sub(LAST_WORDS);
+        self.0.drain(..more);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_what_a_test_says_the_last_line_is_kept() {
+        let mut said = Tail::default();
+        assert_eq!(said.last_line(), "");
+        said.write_all(b"first\nno response\r\n\n").expect("writes");
+        assert_eq!(said.last_line(), ": no response");
+        said.write_all(&[b'x'; 9999]).expect("writes");
+        assert_eq!(said.last_line().len(), LAST_WORDS + 2);
+    }
+}

@@ -1,0 +1,240 @@
+//! Containers that stand by for their service's start: see [`crate::docker`]. They are no instances:
+//! nothing of the service runs in them, and the guard hears of them when that is to change.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use flocker_base::ServiceId;
+use tokio::sync::{Semaphore, watch};
+
+use super::start::{HeldBack, fork};
+use super::{Inner, ProcessEngine, Slot, lock};
+use crate::docker::attend::Started;
+use crate::docker::standby::put_gate;
+use crate::{EngineError, Instance, Launch, ProcessGroup};
+
+/// One that is not needed within this time is ended.
+const KEPT: Duration = Duration::from_secs(120);
+/// So many are started at a time: Docker may have to start others that are needed sooner.
+const AT_ONCE: usize = 4;
+
+/// What is made ready for services, one for each at most.
+pub(super) struct Standing {
+    all: Mutex<Places>,
+    turns: Semaphore,
+}
+
+#[derive(Default)]
+struct Places {
+    of: BTreeMap<ServiceId, Next>,
+    /// How many there have been: tells them apart.
+    count: u64,
+}
+
+struct Next {
+    number: u64,
+    launch: Launch,
+    /// The process that attends it, once there is one.
+    attendant: Option<u32>,
+    state: State,
+}
+
+enum State {
+    /// Whoever waits for it hears when it is so no more.
+    UnderWay(watch::Sender<()>),
+    Ready(Box<StandingBy>),
+}
+
+/// A container that waits for its word.
+struct StandingBy {
+    held: HeldBack,
+    group: ProcessGroup,
+    started: Started,
+}
+
+impl Default for Standing {
+    fn default() -> Self {
+        Self { all: Mutex::default(), turns: Semaphore::new(AT_ONCE) }
+    }
+}
+
+impl Standing {
+    fn all(&self) -> MutexGuard<'_, Places> {
+        lock(&self.all)
+    }
+
+    /// The process that attends the next container of a service.
+    pub(super) fn attendant(&self, service: ServiceId) -> Option<u32> {
+        self.all().of.get(&service)?.attendant
+    }
+
+    /// Takes the service's place, if it has none for this very launch; answers with the place's number.
+    fn begin(&self, launch: &Launch) -> Option<u64> {
+        let mut all = self.all();
+        if all.of.contains_key(&launch.service) {
+            return None;
+        }
+        all.count += 1;
+        let (number, launch) = (all.count, launch.clone());
+        let state = State::UnderWay(watch::Sender::new(()));
+        all.of.insert(launch.service, Next { number, launch, attendant: None, state });
+        Some(number)
+    }
+
+    /// Changes the place of this number; false if nobody wants it any more.
+    fn change(&self, service: ServiceId, number: u64, change: impl FnOnce(&mut Next)) -> bool {
+        let mut all = self.all();
+        let place = all.of.get_mut(&service).filter(|next| next.number == number);
+        place.map(change).is_some()
+    }
+
+    /// Takes what is there for a launch, and waits for it if Docker is at work on it already.
+    async fn claim(&self, wanted: &Launch) -> Option<Next> {
+        loop {
+            let mut under_way =
+                {
+                    let mut all = self.all();
+                    match all.of.get(&wanted.service)? {
+                        Next {
+                            launch, attendant: Some(_), state: State::UnderWay(ended), ..
+                        } if launch == wanted => ended.subscribe(),
+                        _ => return all.of.remove(&wanted.service),
+                    }
+                };
+            // Its end is the sender's.
+            drop(under_way.changed().await);
+        }
+    }
+}
+
+/// The launch without what comes last: its volume.
+fn without_volume(launch: &Launch) -> Launch {
+    Launch { folder: Path::new("/").to_owned(), ..launch.clone() }
+}
+
+/// Has one started. Runs on the engine's own task.
+pub(super) async fn prepare(engine: &ProcessEngine, launch: &Launch) -> Result<(), EngineError> {
+    let (inner, service) = (&engine.inner, launch.service);
+    // A process that runs has its secrets where the next start's would be; a container has the files themselves.
+    let runs_plain = match inner.slots().get(&service) {
+        Some(Slot::Running(running)) => running.record.launch.container.is_none(),
+        _ => false,
+    };
+    if launch.container.is_none() || inner.config.docker.is_none() || runs_plain {
+        return Ok(());
+    }
+    let wanted = without_volume(launch);
+    end(inner, service, |next| next.launch != wanted).await;
+    let Some(number) = inner.standing.begin(&wanted) else { return Ok(()) };
+    let made = make(inner, &wanted, number).await;
+    let failed = |reason| EngineError::Start { name: launch.name.clone(), reason };
+    let standing = match made {
+        Ok(standing) => Box::new(standing),
+        Err(reason) => {
+            end(inner, service, |next| next.number == number).await;
+            forget(inner, service);
+            return Err(failed(reason));
+        }
+    };
+    let mut standing = Some(standing);
+    let ready = |next: &mut Next| {
+        if let Some(standing) = standing.take() {
+            next.state = State::Ready(standing);
+        }
+    };
+    inner.standing.change(service, number, ready);
+    if let Some(unwanted) = standing {
+        unwanted.held.abandon(inner, service).await;
+        return Err(failed("it was given up meanwhile".to_owned()));
+    }
+    let later = Arc::clone(inner);
+    engine.carry(async move {
+        tokio::time::sleep(KEPT).await;
+        end(&later, service, |next| next.number == number).await;
+    });
+    Ok(())
+}
+
+async fn make(inner: &Inner, wanted: &Launch, number: u64) -> Result<StandingBy, String> {
+    let docker = inner.config.docker.as_ref().ok_or("this node runs no containers")?;
+    let _turn = inner.standing.turns.acquire().await.map_err(|error| error.to_string())?;
+    let (service, mut launch) = (wanted.service, wanted.clone());
+    let given_up = || "it was given up meanwhile".to_owned();
+    if !inner.standing.change(service, number, |_| {}) {
+        return Err(given_up());
+    }
+    inner.secrets.write(&mut launch)?;
+    let gate = put_gate(&inner.config.state_dir)?;
+    let mut held = fork(inner, &launch, std::net::SocketAddr::new(launch.host, 0))?;
+    let attendant = Some(held.pid);
+    let made = if inner.standing.change(service, number, |next| next.attendant = attendant) {
+        let (limit, made) = (docker.start_limit, held.prepare(inner, &launch, gate));
+        let made = tokio::time::timeout(limit, made).await;
+        made.unwrap_or_else(|_| Err(format!("it did not start within {limit:?}")))
+    } else {
+        Err(given_up())
+    };
+    match made {
+        Ok((group, started)) => Ok(StandingBy { held, group, started }),
+        Err(reason) => {
+            held.abandon(inner, service).await;
+            Err(reason)
+        }
+    }
+}
+
+/// Starts the service in the container that stands by for just this launch, if there is one. One for another
+/// launch, and one that cannot be used, are ended: the service then starts as usual.
+pub(super) async fn resume(
+    engine: &ProcessEngine,
+    launch: &Launch,
+    limit: Duration,
+) -> Option<Instance> {
+    let (inner, service, wanted) = (&engine.inner, launch.service, without_volume(launch));
+    let Ok(claimed) = tokio::time::timeout(limit, inner.standing.claim(&wanted)).await else {
+        end(inner, service, |_| true).await;
+        return None;
+    };
+    let Next { launch: made_for, state: State::Ready(standing), .. } = claimed? else {
+        return None;
+    };
+    let StandingBy { mut held, group, started } = *standing;
+    let outcome = if made_for == wanted {
+        let resumed = held.resume(inner, (group, started), launch.clone());
+        let resumed = tokio::time::timeout(limit, resumed).await;
+        resumed.unwrap_or_else(|_| Err(format!("it did not start within {limit:?}")))
+    } else {
+        Err("it was made for another definition or epoch".to_owned())
+    };
+    match outcome {
+        Ok(record) => Some(held.runs(engine, record)),
+        Err(why) => {
+            tracing::warn!(service = %launch.name, why, "a container that stood by is of no use");
+            inner.forget(service);
+            held.abandon(inner, service).await;
+            None
+        }
+    }
+}
+
+/// Ends the one that stands by for a service, if it is meant. One that is under way ends when it is made.
+async fn end(inner: &Inner, service: ServiceId, is_meant: impl Fn(&Next) -> bool) {
+    let next = {
+        let mut all = inner.standing.all();
+        if all.of.get(&service).is_some_and(is_meant) { all.of.remove(&service) } else { None }
+    };
+    if let Some(Next { state: State::Ready(standing), .. }) = next {
+        standing.held.abandon(inner, service).await;
+        forget(inner, service);
+    }
+}
+
+/// Its secrets go, unless the service itself runs, or another start of it has them.
+fn forget(inner: &Inner, service: ServiceId) {
+    let is_next = inner.standing.all().of.contains_key(&service);
+    if !is_next && !inner.slots().contains_key(&service) {
+        inner.secrets.forget(service);
+    }
+}

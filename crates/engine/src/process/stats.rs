@@ -1,0 +1,71 @@
+//! What a service takes of its machine: the kernel says it of each process, Docker of a container.
+
+use std::fs;
+use std::io;
+use std::time::Duration;
+
+use super::Inner;
+use crate::group::Stat;
+use crate::watch::Running;
+use crate::{Stats, docker};
+
+pub(super) async fn of(inner: &Inner, running: &Running) -> io::Result<Stats> {
+    let mut network = None;
+    if let (Some(_), Some(docker)) = (&running.record.launch.container, &inner.config.docker) {
+        let place = inner.container_place(running);
+        match docker::stats::of(&docker.socket, &place).await {
+            // It looks for the container where it has put it, and not all control groups are there.
+            Ok(said) if said.memory == 0 => network = said.network,
+            Ok(said) => return Ok(said),
+            Err(why) => {
+                let service = &running.record.launch.name;
+                tracing::debug!(%service, "no figures of Docker: {why}");
+            }
+        }
+    }
+    let enclosed = inner.container_box(&running.record).or_else(|| inner.cgroup(running));
+    let group = running.record.group();
+    // The kernel goes through all of a process's memory.
+    let looked = tokio::task::spawn_blocking(move || {
+        let pids = match enclosed {
+            Some(cgroup) => cgroup.pids()?,
+            None => group.members()?.iter().map(|member| member.pid).collect(),
+        };
+        Ok(pids
+            .into_iter()
+            .filter_map(of_process)
+            .fold((Duration::ZERO, 0), |all, one| (all.0 + one.0, all.1 + one.1)))
+    });
+    let (cpu, memory) = looked.await.map_err(io::Error::other).flatten()?;
+    Ok(Stats { cpu, memory, network })
+}
+
+/// Its processor time and its memory; `None` if it has ended.
+fn of_process(pid: u32) -> Option<(Duration, u64)> {
+    let ticks = Stat::read(pid)?.cpu_ticks;
+    let nanos =
+        ticks.saturating_mul(1_000_000_000) / rustix::param::clock_ticks_per_second().max(1);
+    let rollup = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
+    Some((Duration::from_nanos(nanos), proportional(&rollup).unwrap_or_default()))
+}
+
+/// The proportional set size, in bytes: pages that several processes have count once in all.
+fn proportional(rollup: &str) -> Option<u64> {
+    let line = rollup.lines().find_map(|line| line.strip_prefix("Pss:"))?;
+    line.split_ascii_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn this_process_has_memory_and_one_that_is_gone_has_nothing() {
+        let (_cpu, memory) = of_process(std::process::id()).expect("it runs");
+        assert!(memory > 100_000, "{memory}");
+        assert_eq!(of_process(0), None);
+        let rollup = "0-1 ---p 0 00:00 0 [rollup]\nRss:  9 kB\nPss:  4 kB\n";
+        assert_eq!(proportional(rollup), Some(4096));
+        assert_eq!(proportional("Pss: 99999999999999999999 kB"), None);
+    }
+}

@@ -1,0 +1,260 @@
+//! Deployment files: a subset of the Compose format with `x-flocker` for what Compose lacks.
+//!
+//! ```text
+//!   bytes ─▶ yaml (tree with lines, bounded) ─▶ interpolate (${VAR}) ─▶ compose ─▶ Deployment
+//! ```
+//!
+//! The files of Flocker's first version are read as well (`version1`).
+//!
+//! A key that is not understood is refused by name, never ignored. Reading a file has no effect
+//! and asks nobody: ids are the agent's to give.
+
+mod compose;
+mod container;
+mod credentials;
+mod error;
+mod instances;
+mod interpolate;
+pub mod keys;
+mod links;
+mod mount;
+pub mod policy;
+mod read;
+pub mod route;
+mod secrets;
+mod version1;
+mod words;
+mod yaml;
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::path::Path;
+use std::time::Duration;
+
+pub use error::{Fault, ManifestError};
+pub use instances::MAX_INSTANCES;
+pub use policy::PolicyDraft;
+pub use read::did_you_mean;
+pub use secrets::{SecretDraft, SecretSource, SecretValue, read_file};
+
+use flocker_base::{Name, ProxyProtocol};
+use flocker_model::{EngineKind, RouteKey, SecretName, SecretUse, VolumePolicy};
+use serde::{Deserialize, Serialize};
+
+/// Largest deployment file.
+pub const MAX_BYTES: usize = 1024 * 1024;
+
+/// Reads a deployment file, with variables from this process's environment, and the files of its secrets.
+/// `-` is the standard input.
+///
+/// # Errors
+/// [`ManifestError`] says which line and key is wrong and what to write instead.
+pub fn load(path: &Path) -> Result<Deployment, ManifestError> {
+    let (name, bytes) = bytes_of(path)?;
+    let lookup = |variable: &str| std::env::var(variable).ok();
+    let mut deployment = parse(&name, &bytes, &lookup).map_err(ManifestError::Wrong)?;
+    let folder = path.parent().unwrap_or(path);
+    secrets::resolve(&mut deployment.secrets, &name, folder, &lookup)?;
+    Ok(deployment)
+}
+
+/// Reads a deployment file, and of it what another file has on some node: where that is to be, by the node's name
+/// or address.
+///
+/// # Errors
+/// As for [`load`].
+pub fn load_placed(
+    path: &Path,
+    places: &Path,
+) -> Result<(Deployment, BTreeMap<Name, String>), ManifestError> {
+    let mut deployment = load(path)?;
+    let (file, bytes) = bytes_of(places)?;
+    let places = parse_places(&file, &bytes).map_err(ManifestError::Wrong)?;
+    let is_there = |name: &Name| deployment.services.iter().any(|it| it.name == *name);
+    if let Some(name) = places.keys().find(|name| !is_there(name)) {
+        let what = format!("there is no application {name} in {}", path.display());
+        let problem = error::Problem::new(0, "nodes", what).hint("add it there, or leave it out");
+        return Err(ManifestError::Wrong(problem.in_file(&file)));
+    }
+    deployment.services.retain(|it| places.contains_key(&it.name));
+    deployment.routes.retain(|it| places.contains_key(&it.service));
+    let used = |volume: &VolumeDraft| {
+        deployment.services.iter().any(|it| it.volume.as_ref() == Some(&volume.name))
+    };
+    deployment.volumes.retain(used);
+    Ok((deployment, places))
+}
+
+/// The bytes of a file, no more than it may have, and what to call it.
+fn bytes_of(path: &Path) -> Result<(String, Vec<u8>), ManifestError> {
+    let unreadable = |source| ManifestError::Unreadable { path: path.to_owned(), source };
+    let mut bytes = Vec::new();
+    let limit = u64::try_from(MAX_BYTES).unwrap_or(u64::MAX).saturating_add(1);
+    let name = if path == Path::new("-") {
+        std::io::stdin().lock().take(limit).read_to_end(&mut bytes).map_err(unreadable)?;
+        "<stdin>".to_owned()
+    } else {
+        let file = std::fs::File::open(path).map_err(|source| match source.kind() {
+            std::io::ErrorKind::NotFound => ManifestError::Missing(path.to_owned()),
+            _ => unreadable(source),
+        })?;
+        file.take(limit).read_to_end(&mut bytes).map_err(unreadable)?;
+        path.display().to_string()
+    };
+    Ok((name, bytes))
+}
+
+/// Reads the bytes of a deployment file that is called `file` in messages.
+///
+/// # Errors
+/// The first thing that is wrong.
+pub fn parse(
+    file: &str,
+    bytes: &[u8],
+    lookup: &dyn Fn(&str) -> Option<String>,
+) -> Result<Deployment, Fault> {
+    let read = || {
+        let mut tree = tree(bytes)?;
+        if version1::is_it(&tree) {
+            // A dollar sign was one then.
+            return version1::applications(tree);
+        }
+        interpolate::tree(&mut tree, "", lookup)?;
+        compose::deployment(tree)
+    };
+    read().map_err(|problem| problem.in_file(file))
+}
+
+/// Reads a `deployment.yml` of version 1: on which node, by its name or address, each service is to be.
+///
+/// # Errors
+/// The first thing that is wrong.
+pub fn parse_places(file: &str, bytes: &[u8]) -> Result<BTreeMap<Name, String>, Fault> {
+    tree(bytes).and_then(version1::places).map_err(|problem| problem.in_file(file))
+}
+
+fn tree(bytes: &[u8]) -> Result<yaml::Node, error::Problem> {
+    if bytes.len() > MAX_BYTES {
+        let what = format!("larger than {MAX_BYTES} bytes");
+        return Err(error::Problem::new(0, "", what).hint("split it"));
+    }
+    let text = std::str::from_utf8(bytes).map_err(|error| {
+        let good = &bytes[..error.valid_up_to()];
+        let line = 1 + good.iter().filter(|byte| **byte == b'\n').count();
+        error::Problem::new(line, "", "not UTF-8 text").hint("save it as UTF-8")
+    })?;
+    yaml::parse(text)
+}
+
+/// What a deployment file asks for, checked in itself: every volume that a service mounts is
+/// there, no volume is mounted twice, no route is given twice.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Deployment {
+    /// The volumes, by name.
+    pub volumes: Vec<VolumeDraft>,
+    /// The services, by name.
+    pub services: Vec<ServiceDraft>,
+    /// The routes, by address.
+    pub routes: Vec<RouteDraft>,
+    /// The secrets that the services read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<SecretDraft>,
+}
+
+/// A volume that is to be. It has no id yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct VolumeDraft {
+    /// Its name.
+    pub name: Name,
+    /// How it is to be kept.
+    #[serde(default)]
+    pub policy: PolicyDraft,
+}
+
+impl VolumeDraft {
+    /// A volume of this name that says nothing else.
+    #[must_use]
+    pub fn with_defaults(name: Name) -> Self {
+        Self { name, policy: PolicyDraft::default() }
+    }
+
+    /// Its policy, if it is new.
+    #[must_use]
+    pub fn policy(&self) -> VolumePolicy {
+        self.policy.onto(&VolumePolicy::default())
+    }
+}
+
+/// A service that is to be. It has no id yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ServiceDraft {
+    /// Its name.
+    pub name: Name,
+    /// A program and its arguments; empty if the image has them.
+    pub command: Vec<String>,
+    /// Environment variables.
+    pub environment: BTreeMap<String, String>,
+    /// The volume that it runs with; without one it runs anywhere, as often as asked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<Name>,
+    /// Where a container sees that volume.
+    #[serde(default)]
+    pub volume_path: String,
+    /// Path of the HTTP GET that answers 2xx once it is ready.
+    pub health_path: Option<String>,
+    /// Time between the request to stop and the kill.
+    pub stop_grace_ms: u64,
+    /// What runs it.
+    pub engine: EngineKind,
+    /// How many are to run; nothing leaves the number as it is, which is one for a new service. With a volume
+    /// each gets one of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instances: Option<u16>,
+    /// The services that it reaches, by the names that it has for them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub links: BTreeMap<String, Name>,
+    /// The secrets that it reads.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<SecretUse>,
+}
+
+impl ServiceDraft {
+    /// Time between the request to stop and the kill.
+    #[must_use]
+    pub const fn stop_grace(&self) -> Duration {
+        Duration::from_millis(self.stop_grace_ms)
+    }
+}
+
+/// A route that is to be.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RouteDraft {
+    /// What it is found by.
+    pub key: RouteKey,
+    /// The service that answers.
+    pub service: Name,
+    /// The secret with the certificate by which the nodes end its TLS. Without it the service does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<SecretName>,
+    /// How the service is told whose connection each is, if it is.
+    #[serde(default)]
+    pub told: Option<ProxyProtocol>,
+}
+
+impl std::fmt::Display for RouteDraft {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.key.fmt(f)
+    }
+}
+
+/// A span as the API writes it.
+fn millis(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests;

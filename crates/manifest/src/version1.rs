@@ -1,0 +1,319 @@
+//! The files of Flocker's first version: `application.yml` says what runs, `deployment.yml` on which nodes. They become
+//! what a Compose file would: an external port is a route on every node, and a link leads to the service that has
+//! the external port.
+//!
+//! As ever, a key that is not understood is refused by name, never ignored.
+
+use std::collections::BTreeMap;
+
+use flocker_base::Name;
+use flocker_model::{ContainerSpec, EngineKind, RouteKey};
+
+use super::compose::{self, DEFAULT_GRACE_MS, Service};
+use super::credentials::Credentials;
+use super::error::Problem;
+use super::keys::{
+    APPLICATION, APPLICATION_LINK, APPLICATION_PORT, APPLICATION_VOLUME, APPLICATIONS, PLACES,
+    RESTART_POLICY,
+};
+use super::read::{self, Fields};
+use super::yaml::{Entry, Node, Value};
+use super::{Deployment, ServiceDraft, VolumeDraft, container, policy};
+
+/// Whether the tree is an `application.yml`.
+pub(super) fn is_it(root: &Node) -> bool {
+    matches!(&root.value, Value::Map(entries) if entries.iter().any(|it| it.key == "applications"))
+}
+
+/// Reads what runs.
+pub(super) fn applications(root: Node) -> Result<Deployment, Problem> {
+    let mut top = Fields::open(root, "", &APPLICATIONS)?;
+    version(&mut top)?;
+    let Some(entry) = top.take("applications") else {
+        return Err(Problem::new(0, "applications", "the file describes no applications"));
+    };
+    let applications = compose::named(entry, "applications", application)?;
+    let reached: BTreeMap<u16, (Name, u16)> = applications
+        .iter()
+        .filter_map(|(name, it)| Some((it.port?.1, (name.clone(), it.port?.0))))
+        .collect();
+    let (mut volumes, mut services) = (BTreeMap::new(), BTreeMap::new());
+    for (name, mut application) in applications {
+        for link in application.links {
+            let service = link.leads_to(&reached)?;
+            application.service.draft.links.insert(link.alias, service);
+        }
+        volumes.extend(application.volume.map(|volume| (name.clone(), volume)));
+        services.insert(name, application.service);
+    }
+    compose::combine(volumes, services, Vec::new())
+}
+
+/// Reads where: the applications of each node, by its name or address.
+pub(super) fn places(root: Node) -> Result<BTreeMap<Name, String>, Problem> {
+    let mut top = Fields::open(root, "", &PLACES)?;
+    version(&mut top)?;
+    let mut places = BTreeMap::new();
+    let nodes = top.take("nodes").map(|entry| entry.value);
+    let Some(Node { value: Value::Map(nodes), .. }) = nodes else {
+        return Err(Problem::new(0, "nodes", "the file names no nodes")
+            .hint("write 'nodes: {10.1.0.1: [web]}'"));
+    };
+    for node in nodes {
+        let path = format!("nodes.{}", read::shown(&node.key));
+        for (index, item) in read::list(node.value, &path)?.into_iter().enumerate() {
+            let path = format!("{path}[{index}]");
+            let name = Name::new(read::text(&item, &path)?)
+                .map_err(|error| Problem::new(item.line, &path, error.to_string()))?;
+            if let Some(other) = places.insert(name, node.key.clone()) {
+                let what = format!("it is to be on {} as well", read::shown(&other));
+                return Err(Problem::new(item.line, &path, what).hint("name it on one node"));
+            }
+        }
+    }
+    Ok(places)
+}
+
+fn version(top: &mut Fields) -> Result<(), Problem> {
+    let Some(entry) = top.take("version") else { return Ok(()) };
+    read::choice(&entry.value, "version", &[("1", ())])
+}
+
+/// One application, and what it says of others.
+struct Application {
+    service: Service,
+    volume: Option<VolumeDraft>,
+    /// The port within, and the one of every node.
+    port: Option<(u16, u16)>,
+    links: Vec<Link>,
+}
+
+/// `alias:local` leads to whatever has this external port.
+struct Link {
+    line: usize,
+    path: String,
+    alias: String,
+    local: u16,
+    remote: u16,
+}
+
+impl Link {
+    fn leads_to(&self, reached: &BTreeMap<u16, (Name, u16)>) -> Result<Name, Problem> {
+        let problem = |what: String| Problem::new(self.line, &self.path, what);
+        let Some((service, port)) = reached.get(&self.remote) else {
+            let what = format!("no application has the external port {}", self.remote);
+            return Err(problem(what).hint("give the one that is meant this 'external' port"));
+        };
+        if *port == self.local {
+            return Ok(service.clone());
+        }
+        let what = format!("{service} is reached at the port {port} that it listens on");
+        Err(problem(what).hint(format!("write 'local_port: {port}'")))
+    }
+}
+
+fn application(name: Name, entry: Entry, path: &str) -> Result<Application, Problem> {
+    let line = entry.line;
+    let below = |key: &str| format!("{path}.{key}");
+    let mut fields = Fields::open(entry.value, path, &APPLICATION)?;
+    let Some(image) = fields.take("image") else {
+        return Err(Problem::new(line, path, "the application has no 'image'"));
+    };
+    let (port, routes) = match fields.take("ports") {
+        Some(entry) => ports(entry, &below("ports"))?,
+        None => (None, Vec::new()),
+    };
+    let spec = ContainerSpec {
+        image: container::image_name(&image, &below("image"))?,
+        port: port.map(|(internal, _)| internal),
+        memory: match fields.take("mem_limit") {
+            Some(entry) => Some(container::bytes(&entry, &below("mem_limit"))?),
+            None => None,
+        },
+        ..ContainerSpec::default()
+    };
+    let command = fields.take("command_line");
+    let command = command.map(|entry| compose::words(entry, &below("command_line")));
+    let environment = fields.take("environment");
+    let environment =
+        environment.map(|entry| compose::variables(entry, &below("environment"))).transpose()?;
+    if let Some(entry) = fields.take("restart_policy") {
+        let path = below("restart_policy");
+        let mut fields = Fields::open(entry.value, &path, &RESTART_POLICY)?;
+        if let Some(entry) = fields.take("name") {
+            read::choice(&entry.value, &format!("{path}.name"), &[("always", ())])?;
+        }
+    }
+    let links = fields.take("links").map(|entry| links(entry, &below("links"))).transpose()?;
+    let volume = fields.take("volume").map(|entry| volume(&name, entry, &below("volume")));
+    let (volume, volume_path) = volume.transpose()?.unzip();
+    let draft = ServiceDraft {
+        name: name.clone(),
+        command: command.transpose()?.unwrap_or_default(),
+        environment: environment.unwrap_or_default(),
+        volume: volume.is_some().then_some(name),
+        volume_path: volume_path.unwrap_or_default(),
+        health_path: None,
+        stop_grace_ms: DEFAULT_GRACE_MS,
+        engine: EngineKind::Container(Box::new(spec)),
+        instances: None,
+        links: BTreeMap::new(),
+        secrets: Vec::new(),
+    };
+    let mount = (line, path.to_owned());
+    let service = Service {
+        draft,
+        mount,
+        secrets_line: line,
+        routes,
+        credentials: Credentials::default(),
+        told: None,
+    };
+    Ok(Application { service, volume, port, links: links.unwrap_or_default() })
+}
+
+/// The volume and where the application sees it.
+fn volume(name: &Name, entry: Entry, path: &str) -> Result<(VolumeDraft, String), Problem> {
+    let line = entry.line;
+    let mut fields = Fields::open(entry.value, path, &APPLICATION_VOLUME)?;
+    let mut volume = VolumeDraft::with_defaults(name.clone());
+    if let Some(entry) = fields.take("maximum_size") {
+        let path = format!("{path}.maximum_size");
+        let text = read::text(&entry.value, &path)?;
+        let what = format!("'{}' is not a size here", read::shown(text));
+        let wrong = |hint| Problem::new(entry.line, &path, what).hint(hint);
+        volume.policy.size = Some(policy::size(text).map_err(wrong)?);
+    }
+    let Some(entry) = fields.take("mountpoint") else {
+        return Err(Problem::new(line, path, "the volume has no 'mountpoint'"));
+    };
+    let path = format!("{path}.mountpoint");
+    let target = read::text(&entry.value, &path)?;
+    Ok((volume, super::mount::target(target, entry.line, &path)?))
+}
+
+type Ports = (Option<(u16, u16)>, Vec<(RouteKey, usize, String)>);
+
+/// The one port that it is reached at, and its route.
+fn ports(entry: Entry, path: &str) -> Result<Ports, Problem> {
+    let mut items = read::list(entry.value, path)?.into_iter();
+    let Some(item) = items.next() else { return Ok((None, Vec::new())) };
+    if let Some(second) = items.next() {
+        let what = "a service is reached at one port, and this is a second";
+        return Err(Problem::new(second.line, path, what)
+            .hint("leave out what only the application itself uses"));
+    }
+    let (line, path) = (item.line, format!("{path}[0]"));
+    let mut fields = Fields::open(item, &path, &APPLICATION_PORT)?;
+    let internal = port(&mut fields, "internal", line, &path)?;
+    let external = port(&mut fields, "external", line, &path)?;
+    Ok((Some((internal, external)), vec![(RouteKey::TcpPort(external), line, path)]))
+}
+
+fn port(fields: &mut Fields, key: &str, line: usize, path: &str) -> Result<u16, Problem> {
+    let number = match fields.take(key) {
+        Some(entry) => read::text(&entry.value, &format!("{path}.{key}"))?.parse().ok(),
+        None => None,
+    };
+    number.filter(|port| *port != 0).ok_or_else(|| {
+        let what = format!("'{key}' is not a TCP port");
+        Problem::new(line, path, what).hint("write one such as 5432")
+    })
+}
+
+fn links(entry: Entry, path: &str) -> Result<Vec<Link>, Problem> {
+    let read = |(index, item): (usize, Node)| {
+        let (line, path) = (item.line, format!("{path}[{index}]"));
+        let mut fields = Fields::open(item, &path, &APPLICATION_LINK)?;
+        let local = port(&mut fields, "local_port", line, &path)?;
+        let remote = port(&mut fields, "remote_port", line, &path)?;
+        let Some(alias) = fields.take("alias") else {
+            return Err(Problem::new(line, &path, "the link has no 'alias'"));
+        };
+        let alias = super::links::alias(read::text(&alias.value, &path)?, line, &path)?;
+        Ok(Link { line, path, alias, local, remote })
+    };
+    read::list(entry.value, path)?.into_iter().enumerate().map(read).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Fault, parse, parse_places};
+    use super::*;
+
+    const SHOP: &str = r#"
+"version": 1
+"applications":
+  "db":
+    "image": "postgres:17"
+    "ports": [{"internal": 5432, "external": 15432}]
+    "environment": {"PASSWORD": "pa$$word"}
+    "volume": {"mountpoint": "/var/lib/postgresql", "maximum_size": "1G"}
+    "mem_limit": 100000000
+    "restart_policy": {"name": "always"}
+  "web":
+    "image": "shop"
+    "command_line": ["serve", "--all"]
+    "ports": [{"internal": 8080, "external": 80}]
+    "links": [{"local_port": 5432, "remote_port": 15432, "alias": "database"}]
+"#;
+
+    fn read(text: &str) -> Result<Deployment, Fault> {
+        parse("application.yml", text.as_bytes(), &|_| None)
+    }
+
+    #[test]
+    fn applications_are_services() {
+        let deployment = read(SHOP).expect("reads");
+        let [db, web] = &deployment.services[..] else { panic!("{deployment:?}") };
+        assert_eq!(db.volume.as_ref(), Some(&db.name));
+        assert_eq!(db.volume_path, "/var/lib/postgresql");
+        assert_eq!(db.environment["PASSWORD"], "pa$$word", "nothing was filled in then");
+        assert_eq!(deployment.volumes[0].policy.size, Some(1 << 30));
+        let spec = db.engine.container().expect("a container");
+        assert_eq!((spec.port, spec.memory), (Some(5432), Some(100_000_000)));
+        assert_eq!(web.links["database"], db.name);
+        assert_eq!((web.command.len(), web.volume.as_ref()), (2, None));
+        let routes: Vec<_> = deployment.routes.iter().map(ToString::to_string).collect();
+        assert_eq!(routes, ["tcp://:80", "tcp://:15432"]);
+    }
+
+    #[test]
+    fn what_was_not_meant_so_is_refused_by_name() {
+        for (from, to, says) in [
+            ("\"version\": 1", "\"version\": 2", "not a choice"),
+            ("\"image\": \"shop\"", "\"imge\": \"shop\"", "unknown key 'imge'"),
+            ("\"mem_limit\": 100000000", "\"cpu_shares\": 5", "'cpu_shares' is not supported"),
+            ("\"always\"", "\"never\"", "not a choice"),
+            ("\"remote_port\": 15432", "\"remote_port\": 1", "no application has"),
+            ("\"local_port\": 5432", "\"local_port\": 1", "port 5432 that it listens on"),
+            ("\"internal\": 8080", "\"internal\": 0", "not a TCP port"),
+            ("\"external\": 80}", "\"external\": 80}, {\"internal\": 1}", "a second"),
+            ("\"mountpoint\": \"/var", "\"mountpoint\": \"var", "not an absolute path"),
+        ] {
+            let text = SHOP.replacen(from, to, 1);
+            assert_ne!(text, SHOP, "{from}");
+            let fault = read(&text).expect_err(says);
+            assert!(fault.to_string().contains(says), "{says}: {fault}");
+        }
+    }
+
+    #[test]
+    fn nodes_are_named_with_what_they_run() {
+        let read = |text: &str| parse_places("deployment.yml", text.as_bytes());
+        let places =
+            read("version: 1\nnodes: {10.0.0.1: [db], eu-2: [web], eu-3: }").expect("reads");
+        let places: Vec<_> = places.iter().map(|(name, at)| format!("{name} {at}")).collect();
+        assert_eq!(places, ["db 10.0.0.1", "web eu-2"]);
+        for (text, says) in [
+            ("nodes: {a: [db], b: [db]}", "on a as well"),
+            ("nodes: {a: [d_b]}", "name"),
+            ("nodes: 7", "names no nodes"),
+            ("nods: {}", "did you mean"),
+        ] {
+            let fault = read(text).expect_err(says);
+            let said = format!("{fault} {}", fault.hint);
+            assert!(said.contains(says), "{says}: {said}");
+        }
+    }
+}
