@@ -18,7 +18,7 @@ use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::care::{MapReply, MapRequest};
+use super::conflicts::{MapReply, MapRequest};
 use super::error::{ApiError, ErrorCode};
 use super::events::{EventList, EventQuery};
 use super::export::{ExportEvent, ExportRequest, Exported};

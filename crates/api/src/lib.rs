@@ -9,7 +9,8 @@
 //! [`Operations`]. Nothing here may decide about a volume, a service or a lease.
 
 pub mod attach;
-pub mod care;
+pub mod conflicts;
+pub use conflicts as care;
 pub mod client;
 pub mod error;
 pub mod events;
@@ -27,7 +28,7 @@ pub mod tokens;
 pub mod volumes;
 
 pub use attach::{AttachRequest, AttachTo, Duplex};
-pub use care::{
+pub use conflicts::{
     ConflictList, FieldConflict, FieldValue, MapReply, MapRequest, NameConflict, PendingEdit,
     PendingList, QuarantineList, QuarantinedRecord, Settled, UnreadableRecord,
 };

@@ -31,7 +31,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::care::MapRequest;
+use super::conflicts::MapRequest;
 use super::error::{ApiError, ErrorCode};
 use super::events::EventQuery;
 use super::export::{ExportEvent, ExportRequest};

@@ -23,18 +23,18 @@ use super::ProcessGroup;
 use super::cgroup::Cgroup;
 
 pub(super) mod attach;
-pub(super) mod attend;
 mod create;
 pub(super) mod exec;
-mod fill;
+pub(super) mod gc;
 pub mod images;
 mod nested;
-pub(super) mod remains;
+mod populate;
 pub mod revive;
+pub(super) mod shim;
 pub(super) mod standby;
 pub(super) mod stats;
 
-pub use attend::{SUBCOMMAND as ATTEND, run as attend};
+pub use shim::{SUBCOMMAND as ATTEND, run as attend};
 
 /// The labels that say whose a container is.
 pub mod label {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flocker_base::{Clock, ServiceId};
 use tokio::sync::{broadcast, mpsc, watch};
 
-use super::beside::Output;
+use super::exec::Output;
 use super::holds::Holds;
 use super::{
     Attached, Ended, Engine, EngineError, Exit, Hold, Instance, Launch, LogQuery, Order, Stats,

@@ -11,11 +11,11 @@ use std::io::{self, Read as _};
 use flocker_base::ServiceId;
 use rustix::process::{Pid, PidfdFlags, Signal};
 
-use super::family::Look;
 use super::mark;
+use super::process_tree::Look;
 
 /// Longer than any `/proc/<pid>/stat`: some fifty numbers and a short name.
-const MOST_STAT_BYTES: usize = 2048;
+const MAX_STAT_BYTES: usize = 2048;
 
 /// One process as `/proc/<pid>/stat` shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Stat {
 
     /// The same, but for a lack of descriptors or memory: that says nothing of the process.
     pub(super) fn look(pid: u32) -> io::Result<Option<Self>> {
-        let mut text = [0; MOST_STAT_BYTES];
+        let mut text = [0; MAX_STAT_BYTES];
         // The kernel writes it anew for each reader, and all of it at the first reading.
         match File::open(format!("/proc/{pid}/stat")).and_then(|mut file| file.read(&mut text)) {
             Ok(length) => Ok(parse(&text[..length])),

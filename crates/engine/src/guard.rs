@@ -27,14 +27,14 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 
 mod client;
-mod hands;
-mod notes;
 mod peer;
 mod serve;
+mod signals;
 mod store;
 pub mod table;
 mod watchdog;
 pub mod wire;
+mod writer;
 
 pub use client::{ClientConfig, Guard, GuardError, GuardLink, GuardStatus};
 pub use wire::{Extension, Phase, Protected};

@@ -24,12 +24,12 @@ use flocker_model::ContainerSpec;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, mpsc};
 
-pub mod beside;
 pub mod cgroup;
 pub mod docker;
+pub mod exec;
 #[cfg(any(test, feature = "testing"))]
 pub mod fake;
-mod family;
+pub mod foreign_containers;
 pub mod group;
 pub mod guard;
 mod health;
@@ -37,21 +37,23 @@ mod holds;
 pub mod launch;
 pub mod log;
 pub mod mark;
-pub mod outsiders;
 mod port;
 pub mod process;
+mod process_tree;
 mod readiness;
 mod record;
 pub mod secrets;
 mod watch;
 
-pub use beside::{Attached, Order};
+pub use exec::{Attached, Order};
+// The names of the first release.
 pub use cgroup::Cgroups;
 pub use flocker_model::exec::Ended;
 pub use group::ProcessGroup;
 pub use log::LogQuery;
 pub use record::boot_id;
 pub use secrets::SecretFile;
+pub use {exec as beside, foreign_containers as outsiders};
 
 /// Everything needed to start a service once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

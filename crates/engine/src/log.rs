@@ -22,7 +22,7 @@ const PIECE: u64 = 64 * 1024;
 /// Time between two looks for more.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Most notes of when the file had come how far; then every second one goes.
-const MOST_NOTES: usize = 4096;
+const MAX_NOTES: usize = 4096;
 /// The shortest time between two.
 const NOTE_EVERY: Duration = Duration::from_secs(1);
 
@@ -161,7 +161,7 @@ impl State {
             return;
         }
         self.notes.push_back((now, end));
-        if self.notes.len() > MOST_NOTES {
+        if self.notes.len() > MAX_NOTES {
             let mut stays = false;
             self.notes.retain(|_| {
                 stays = !stays;

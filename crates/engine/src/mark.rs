@@ -24,7 +24,7 @@ pub const VOLUME: &str = "FLOCKER_VOLUME";
 pub const GUARD: &str = "FLOCKER_GUARD";
 
 /// No more of an environment is read than this.
-const MOST_ENVIRONMENT_BYTES: u64 = 2 << 20;
+const MAX_ENVIRONMENT_BYTES: u64 = 2 << 20;
 
 /// Whether the process was started for this service.
 #[must_use]
@@ -99,7 +99,7 @@ fn kill_where(proven: impl Fn(u32, &[u8]) -> bool) -> io::Result<usize> {
 fn environment(pid: u32) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     let file = File::open(format!("/proc/{pid}/environ")).ok()?;
-    file.take(MOST_ENVIRONMENT_BYTES).read_to_end(&mut bytes).ok()?;
+    file.take(MAX_ENVIRONMENT_BYTES).read_to_end(&mut bytes).ok()?;
     (!bytes.is_empty()).then_some(bytes)
 }
 

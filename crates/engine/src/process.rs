@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 
 use super::cgroup::{self, Cgroup, Cgroups};
 use super::docker;
-use super::docker::remains::Remains;
+use super::docker::gc::Collector;
 use super::group::Sent;
 use super::log::{self, Journal};
 use super::record::{Record, boot_id};
@@ -143,7 +143,8 @@ impl ProcessEngine {
         let inner = &self.inner;
         if let (Some(docker), Some(cgroups)) = (&inner.config.docker, &inner.cgroups) {
             let (socket, cgroups) = (docker.socket.clone(), cgroups.clone());
-            let remains = Remains { socket, guard: cgroup::stem(&inner.config.guard_dir), cgroups };
+            let remains =
+                Collector { socket, guard: cgroup::stem(&inner.config.guard_dir), cgroups };
             lock(&self.tasks).spawn(remains.run(Arc::clone(&inner.remains)));
         }
     }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{Launch, ProcessGroup, health};
 
 const VERSION: u8 = 1;
-const MOST_BYTES: usize = 1 << 20;
+const MAX_BYTES: usize = 1 << 20;
 const EXTENSION: &str = "instance";
 
 /// One started service.
@@ -67,7 +67,7 @@ impl Record {
             if path.extension().is_none_or(|e| e != EXTENSION) {
                 continue;
             }
-            let read = durable::read(&path, VERSION, MOST_BYTES).map_err(|e| e.to_string())?;
+            let read = durable::read(&path, VERSION, MAX_BYTES).map_err(|e| e.to_string())?;
             if let Some((_, content)) = read {
                 let record = serde_json::from_slice(&content)
                     .map_err(|e| format!("{} is no record of ours: {e}", path.display()))?;

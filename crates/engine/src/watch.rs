@@ -17,11 +17,11 @@ use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
 use super::cgroup::Cgroup;
-use super::docker::attend::UNKNOWN_CODE;
-use super::family::Family;
+use super::docker::shim::UNKNOWN_CODE;
 use super::health::{self, Health};
 use super::holds::Holds;
 use super::process::Inner;
+use super::process_tree::Family;
 use super::record::Record;
 use super::{Ended, EngineError, Exit, Hold, Instance, ProcessGroup, Stop};
 

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use super::exec::{container, kill};
 use super::{Place, connect, words};
 use crate::Ended;
-use crate::beside::{Attached, Input, Order, Output, QUEUE, Window};
+use crate::exec::{Attached, Input, Order, Output, QUEUE, Window};
 
 type Said = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
 

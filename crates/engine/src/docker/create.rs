@@ -15,8 +15,8 @@ use bollard::models::{
 use bollard::query_parameters::{CreateContainerOptions, InspectContainerOptions};
 use flocker_model::{HealthCheck, Link};
 
-use super::attend::Order;
-use super::{fill, label, nested, no_docker, standby, words};
+use super::shim::Order;
+use super::{label, nested, no_docker, populate, standby, words};
 use crate::Container;
 use crate::group::Stat;
 use crate::{cgroup, mark};
@@ -62,7 +62,7 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
         Some(gate) => working = standby::describe(&mut body, order, gate, config.clone())?,
         None if container.volume_path.is_empty() => {}
         None => {
-            fill::fill(client, order).await?;
+            populate::populate(client, order).await?;
             let within = nested::binds(&order.launch.folder, &container.volume_path, &volumes);
             let mounts = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
             mounts.extend(within?.iter().map(|(folder, at)| bind(folder, at, false)));

@@ -21,7 +21,7 @@ const LOAD_SECONDS: u64 = 3600;
 const SAVE_SECONDS: u64 = 1800;
 
 /// Most images whose layers are looked at.
-const MOST_COMPARED: usize = 500;
+const MAX_COMPARED: usize = 500;
 
 /// The images of the Docker at this socket.
 #[derive(Clone, Debug)]
@@ -67,7 +67,7 @@ impl LocalImages {
             let options = ListImagesOptions { all: true, ..Default::default() };
             let images = client.list_images(Some(options)).await.map_err(|error| words(&error))?;
             let mut most = 0;
-            for image in images.iter().take(MOST_COMPARED) {
+            for image in images.iter().take(MAX_COMPARED) {
                 // One that is removed meanwhile has nothing to say.
                 let Ok(found) = client.inspect_image(&image.id).await else { continue };
                 let own = found.root_fs.and_then(|it| it.layers).unwrap_or_default();

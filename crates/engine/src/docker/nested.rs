@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use super::fill;
+use super::populate;
 
 /// The folders in the volume's folder that belong at these places below its own, each with its place. Those that are
 /// not there are made.
@@ -59,7 +59,7 @@ fn within(folder: &Path, below: &Path) -> io::Result<PathBuf> {
         && (is_new || is_mount_point(&at)?)
     {
         // The image says nothing of its owner.
-        fill::make_like(&at, parent)?;
+        populate::make_like(&at, parent)?;
     }
     Ok(at)
 }

@@ -19,7 +19,7 @@ use rustix::thread::{
     ThreadNameSpaceType, UnshareFlags, move_into_thread_name_spaces, unshare_unsafe,
 };
 
-use super::attend::Order;
+use super::shim::Order;
 
 /// The program that waits; empty for a processor that it is not written for.
 const GATE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/gate"));

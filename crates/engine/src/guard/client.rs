@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::table::forward;
-use super::wire::{Extension, MOST_EXTENSIONS, Phase, Protected, Reply, Request};
+use super::wire::{Extension, MAX_EXTENSIONS, Phase, Protected, Reply, Request};
 use crate::ProcessGroup;
 
 mod connect;
@@ -279,7 +279,7 @@ impl GuardLink {
 
     async fn extend(&mut self, extensions: &[Extension]) -> Result<Vec<ServiceId>, GuardError> {
         let mut missed = Vec::new();
-        for part in extensions.chunks(MOST_EXTENSIONS) {
+        for part in extensions.chunks(MAX_EXTENSIONS) {
             match self.call(&Request::Extend(part.to_vec())).await? {
                 Reply::Extended(services) => missed.extend(services),
                 other => return Err(unexpected(&other)),

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use flocker_base::{BootTime, Incarnation};
 use rustix::event::PollFlags;
 
-use super::wire::{MOST_REPLY_BYTES, MOST_REQUEST_BYTES, Request, WireError, split_frame};
+use super::wire::{MAX_REPLY_BYTES, MAX_REQUEST_BYTES, Request, WireError, split_frame};
 
 const READ_BYTES: usize = 16 << 10;
 
@@ -66,7 +66,7 @@ impl Peer {
 
     /// The next whole request.
     pub(super) fn next_request(&mut self) -> Result<Option<Request>, PeerError> {
-        let Some((payload, taken)) = split_frame(&self.incoming, MOST_REQUEST_BYTES)? else {
+        let Some((payload, taken)) = split_frame(&self.incoming, MAX_REQUEST_BYTES)? else {
             return Ok(None);
         };
         let request = Request::from_payload(payload)?;
@@ -75,7 +75,7 @@ impl Peer {
     }
 
     pub(super) fn reply(&mut self, frame: &[u8]) -> Result<(), PeerError> {
-        if self.outgoing.len() > MOST_REPLY_BYTES {
+        if self.outgoing.len() > MAX_REPLY_BYTES {
             return Err(PeerError::Deaf);
         }
         self.outgoing.extend_from_slice(frame);

@@ -16,19 +16,19 @@ use rustix::fs::FlockOperation;
 use rustix::process::{Resource, Signal};
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
 
-use super::hands::{Hands, Sight};
-use super::notes::Notes;
 use super::peer::{Peer, PeerError};
+use super::signals::{Hands, Sight};
 use super::store::{self, Found};
 use super::table::{Action, Event, Table};
 use super::watchdog::{FEED_EVERY, Watchdog};
 use super::wire::{Protected, Reply, Request};
+use super::writer::Notes;
 use super::{GuardOptions, LOCK, SOCKET};
-use crate::family::Look;
 use crate::group::{Sent, Stat, living_groups};
+use crate::process_tree::Look;
 use crate::{ProcessGroup, mark};
 
-const MOST_PEERS: usize = 16;
+const MAX_PEERS: usize = 16;
 /// A connection that has not said who it is by then is closed.
 const HELLO_LIMIT: Duration = Duration::from_secs(5);
 /// The first agent gets at least this long to connect.
@@ -250,7 +250,7 @@ impl Shell {
                 self.notes.say("refused a connection of another user".to_owned());
                 continue;
             }
-            if self.peers.len() >= MOST_PEERS {
+            if self.peers.len() >= MAX_PEERS {
                 let stranger = self.peers.iter().position(|p| p.incarnation.is_none());
                 self.peers.remove(stranger.unwrap_or_default());
             }

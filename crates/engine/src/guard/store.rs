@@ -10,8 +10,8 @@ use std::path::Path;
 
 use flocker_base::Incarnation;
 
-use super::table::{MOST_PROTECTED, Table};
-use super::wire::{MOST_REPLY_BYTES, Phase, Reader, WireError, put_protected};
+use super::table::{MAX_PROTECTED, Table};
+use super::wire::{MAX_REPLY_BYTES, Phase, Reader, WireError, put_protected};
 
 const MAGIC: &[u8; 4] = b"FLKG";
 /// Rises with the form, and when deadlines are told by another clock.
@@ -63,7 +63,7 @@ fn decode(bytes: &[u8], boot: &str) -> Result<Option<Table>, WireError> {
         return Ok(None);
     }
     let newest = Incarnation(reader.u64()?);
-    let held = reader.many(MOST_PROTECTED, |r| {
+    let held = reader.many(MAX_PROTECTED, |r| {
         let protected = r.protected()?;
         let phase = match r.take()? {
             [0] => Phase::Running,
@@ -79,7 +79,7 @@ fn decode(bytes: &[u8], boot: &str) -> Result<Option<Table>, WireError> {
 pub(super) fn load(folder: &Path, boot: &str) -> Found {
     let path = folder.join(FILE);
     let mut bytes = Vec::new();
-    let most = 2 * MOST_REPLY_BYTES as u64;
+    let most = 2 * MAX_REPLY_BYTES as u64;
     let read = fs::File::open(&path).and_then(|f| f.take(most).read_to_end(&mut bytes));
     match read {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Found::Nothing,

@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use flocker_base::{BootTime, Incarnation, ServiceId};
 
-use super::wire::{Extension, MOST_EXTENSIONS, Phase, Protected, Reply, Request};
+use super::wire::{Extension, MAX_EXTENSIONS, Phase, Protected, Reply, Request};
 use crate::ProcessGroup;
 
 /// Services held at once.
-pub const MOST_PROTECTED: usize = 16_000;
+pub const MAX_PROTECTED: usize = 16_000;
+#[doc(hidden)]
+pub use MAX_PROTECTED as MOST_PROTECTED;
 /// A freeze is said again this often, should someone else thaw the service, and a kill too.
 const AGAIN: Duration = Duration::from_millis(25);
 
@@ -221,8 +223,8 @@ impl Table {
                     held.protected.group.leader
                 )),
             },
-            Request::Extend(extensions) if extensions.len() > MOST_EXTENSIONS => {
-                Reply::Refused(format!("more than {MOST_EXTENSIONS} extensions at once"))
+            Request::Extend(extensions) if extensions.len() > MAX_EXTENSIONS => {
+                Reply::Refused(format!("more than {MAX_EXTENSIONS} extensions at once"))
             }
             Request::Extend(extensions) => {
                 let missed = extensions.iter().filter(|e| !self.extend(now, e, actions));
@@ -245,8 +247,8 @@ impl Table {
             old.deadline = forward(old.deadline, wanted.deadline);
             return Reply::Done;
         }
-        if self.held.len() >= MOST_PROTECTED {
-            return Reply::Refused(format!("{MOST_PROTECTED} services are held already"));
+        if self.held.len() >= MAX_PROTECTED {
+            return Reply::Refused(format!("{MAX_PROTECTED} services are held already"));
         }
         self.held.insert(wanted.group, Held::new(wanted, Phase::Running));
         Reply::Done

@@ -20,13 +20,19 @@ use crate::ProcessGroup;
 /// The version that this binary speaks. The first one's instants were of another clock.
 pub const VERSION: u8 = 3;
 /// The longest request. It holds more than a thousand extensions.
-pub const MOST_REQUEST_BYTES: usize = 64 << 10;
+pub const MAX_REQUEST_BYTES: usize = 64 << 10;
+#[doc(hidden)]
+pub use MAX_REQUEST_BYTES as MOST_REQUEST_BYTES;
 /// The longest reply: the list of everything.
-pub const MOST_REPLY_BYTES: usize = 1 << 20;
+pub const MAX_REPLY_BYTES: usize = 1 << 20;
+#[doc(hidden)]
+pub use MAX_REPLY_BYTES as MOST_REPLY_BYTES;
 /// The longest path of a device.
-const MOST_PATH_BYTES: usize = 4_096;
+const MAX_PATH_BYTES: usize = 4_096;
 /// Extensions in one request.
-pub const MOST_EXTENSIONS: usize = 1_000;
+pub const MAX_EXTENSIONS: usize = 1_000;
+#[doc(hidden)]
+pub use MAX_EXTENSIONS as MOST_EXTENSIONS;
 
 /// What the guard is to hold a service to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,7 +145,7 @@ impl Request {
             Self::List => framed(5, |_| ()),
             Self::Ping => framed(6, |_| ()),
             Self::Watch(device) => {
-                framed(7, |o| o.extend(device.as_os_str().as_bytes().iter().take(MOST_PATH_BYTES)))
+                framed(7, |o| o.extend(device.as_os_str().as_bytes().iter().take(MAX_PATH_BYTES)))
             }
         }
     }
@@ -153,7 +159,7 @@ impl Request {
         let request = match kind {
             1 => Self::Hello(Incarnation(body.u64()?)),
             2 => Self::Protect(body.protected()?),
-            3 => Self::Extend(body.many(MOST_EXTENSIONS, Reader::extension)?),
+            3 => Self::Extend(body.many(MAX_EXTENSIONS, Reader::extension)?),
             4 => Self::Release(body.service()?),
             5 => Self::List,
             6 => Self::Ping,
@@ -194,7 +200,7 @@ impl Reply {
         let reply = match kind {
             129 => Self::Done,
             130 => Self::Refused(String::from_utf8_lossy(body.rest()).into_owned()),
-            131 => Self::Extended(body.many(MOST_EXTENSIONS, Reader::service)?),
+            131 => Self::Extended(body.many(MAX_EXTENSIONS, Reader::service)?),
             132 => Self::Held(body.many(usize::MAX, |r| Ok((r.protected()?, r.phase()?)))?),
             other => return Err(WireError::Kind(other)),
         };
@@ -269,7 +275,7 @@ pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 impl<'a> Reader<'a> {
     fn path(&mut self) -> Result<PathBuf, WireError> {
         let path = PathBuf::from(OsStr::from_bytes(self.rest()));
-        let short = path.as_os_str().len() <= MOST_PATH_BYTES;
+        let short = path.as_os_str().len() <= MAX_PATH_BYTES;
         if short && path.is_absolute() { Ok(path) } else { Err(WireError::Malformed) }
     }
 

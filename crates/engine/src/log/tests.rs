@@ -91,5 +91,5 @@ fn what_was_written_since_is_known_from_the_time_on_that_it_was_watched() {
     for second in 0..20_000 {
         state.note(at(100 + second), 1000 + second);
     }
-    assert!(state.notes.len() <= MOST_NOTES);
+    assert!(state.notes.len() <= MAX_NOTES);
 }

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::exec::{Beside, Ends};
 use super::{Inner, ProcessEngine, Running, docker};
-use crate::beside::{Attached, Input, Order, Output, QUEUE, Window, hear};
+use crate::exec::{Attached, Input, Order, Output, QUEUE, Window, hear};
 
 /// What a terminal's user types to say that there is no more.
 const END_OF_INPUT: u8 = 4;

@@ -19,7 +19,7 @@ use crate::watch::{self, Running};
 use crate::{Ended, ProcessGroup, docker, launch as shim, log};
 
 /// The longest word from a launcher that could not run its command.
-const MOST_REPLY_BYTES: u64 = 4096;
+const MAX_REPLY_BYTES: u64 = 4096;
 
 /// Runs it to its end, and kills it when that takes too long.
 pub(super) async fn run(
@@ -148,7 +148,7 @@ impl Beside {
             give(&control, &input).map_err(lost)?;
         }
         let mut reply = Vec::new();
-        (&mut control).take(MOST_REPLY_BYTES).read_to_end(&mut reply).await.map_err(lost)?;
+        (&mut control).take(MAX_REPLY_BYTES).read_to_end(&mut reply).await.map_err(lost)?;
         match reply.split_first() {
             None => Ok(()),
             Some((_, text)) => Err(String::from_utf8_lossy(text).into_owned()),

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::start::{HeldBack, fork};
 use super::{Inner, ProcessEngine, Slot, lock};
-use crate::docker::attend::Started;
+use crate::docker::shim::Started;
 use crate::docker::standby::put_gate;
 use crate::{EngineError, Instance, Launch, ProcessGroup};
 

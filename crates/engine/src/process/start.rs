@@ -15,14 +15,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 use super::{Inner, ProcessConfig, ProcessEngine, Record, Slot, standby};
-use crate::docker::attend;
+use crate::docker::shim;
 use crate::watch::Running;
-use crate::{EngineError, Instance, Launch, ProcessGroup, cgroup, launch as shim, log, mark, port};
+use crate::{EngineError, Instance, Launch, ProcessGroup, cgroup, launch, log, mark, port};
 
 /// What of the agent's own environment a service may see.
 const PASSED_ON: [&str; 3] = ["PATH", "HOME", "LANG"];
 /// The longest word from a launcher. A container's test may be in it, and Linux takes no longer arguments.
-const MOST_REPLY_BYTES: u64 = 256 << 10;
+const MAX_REPLY_BYTES: u64 = 256 << 10;
 
 /// Keeps a second start of the same service out until this one has ended either way.
 pub(super) struct Reserved {
@@ -147,9 +147,9 @@ pub(super) fn fork(
     command.env_clear();
     if is_container {
         // Not in the volume's folder, which it would keep in use.
-        command.arg(attend::SUBCOMMAND).current_dir("/");
+        command.arg(shim::SUBCOMMAND).current_dir("/");
     } else {
-        command.arg(shim::SUBCOMMAND).arg("--").args(&launch.command);
+        command.arg(launch::SUBCOMMAND).arg("--").args(&launch.command);
         set_environment(&mut command, launch, address);
     }
     set_marks(&mut command, config, launch);
@@ -191,7 +191,7 @@ fn order(
     let cgroup = inner.cgroups.as_ref().and_then(|cgroups| cgroups.of(group)).ok_or(
         "this node cannot fence containers: that needs control groups, and an agent that runs as root",
     )?;
-    let order = attend::Order {
+    let order = shim::Order {
         socket: docker.socket.clone(),
         guard: cgroup::stem(&inner.config.guard_dir),
         start: cgroup::start_name(group),
@@ -203,7 +203,7 @@ fn order(
         container,
     };
     let order = serde_json::to_vec(&order).map_err(|e| format!("cannot write an order: {e}"))?;
-    Ok(attend::framed(&order))
+    Ok(shim::framed(&order))
 }
 
 impl HeldBack {
@@ -222,11 +222,11 @@ impl HeldBack {
         }
         self.control.shutdown().await.map_err(lost)?;
         let mut reply = Vec::new();
-        let read = (&mut self.control).take(MOST_REPLY_BYTES).read_to_end(&mut reply).await;
+        let read = (&mut self.control).take(MAX_REPLY_BYTES).read_to_end(&mut reply).await;
         read.map_err(lost)?;
         match reply.split_first() {
             None => Ok(record),
-            Some((&shim::FAILED, text)) => Err(String::from_utf8_lossy(text).into_owned()),
+            Some((&launch::FAILED, text)) => Err(String::from_utf8_lossy(text).into_owned()),
             Some(_) => Err("its launcher said something unknown".to_owned()),
         }
     }
@@ -237,7 +237,7 @@ impl HeldBack {
         inner: &Inner,
         launch: &Launch,
         gate: PathBuf,
-    ) -> Result<(ProcessGroup, attend::Started), String> {
+    ) -> Result<(ProcessGroup, shim::Started), String> {
         let group = self.enclose(inner, launch).await?;
         let order = order(inner, launch, &group, Some(gate))?;
         self.let_go(&order).await?;
@@ -248,14 +248,14 @@ impl HeldBack {
     pub(super) async fn resume(
         &mut self,
         inner: &Arc<Inner>,
-        (group, started): (ProcessGroup, attend::Started),
+        (group, started): (ProcessGroup, shim::Started),
         launch: Launch,
     ) -> Result<Record, String> {
         self.address = started.address;
         let (folder, mut launch) = (launch.folder.clone(), launch);
         tested(&mut launch, started.check);
         let record = self.record(inner, group, launch).await?;
-        let folder = attend::framed(folder.as_os_str().as_encoded_bytes());
+        let folder = shim::framed(folder.as_os_str().as_encoded_bytes());
         self.control.write_all(&folder).await.map_err(lost)?;
         self.reply().await.map(|_nothing| record)
     }
@@ -264,7 +264,7 @@ impl HeldBack {
     async fn enclose(&mut self, inner: &Inner, launch: &Launch) -> Result<ProcessGroup, String> {
         let mut word = [0];
         self.control.read_exact(&mut word).await.map_err(lost)?;
-        if word != [shim::READY] {
+        if word != [launch::READY] {
             return Err(format!("{} is not this flocker", inner.config.exe.display()));
         }
         let group = ProcessGroup::led_by(launch.service, self.pid)
@@ -303,10 +303,10 @@ impl HeldBack {
     }
 
     async fn let_go(&mut self, order: &[u8]) -> Result<(), String> {
-        self.control.write_all(&[&[shim::GO], order].concat()).await.map_err(lost)
+        self.control.write_all(&[&[launch::GO], order].concat()).await.map_err(lost)
     }
 
-    async fn started(&mut self) -> Result<attend::Started, String> {
+    async fn started(&mut self) -> Result<shim::Started, String> {
         let started = self.reply().await?;
         serde_json::from_slice(&started)
             .map_err(|e| format!("its attendant said something unknown: {e}"))
@@ -314,11 +314,11 @@ impl HeldBack {
 
     /// What its attendant has to say, if all is well.
     async fn reply(&mut self) -> Result<Vec<u8>, String> {
-        let reply = attend::receive(&mut self.control).await;
+        let reply = shim::receive(&mut self.control).await;
         let reply = reply.map_err(|_gone| "its attendant ended: see its log".to_owned())?;
         match reply.split_first() {
-            Some((&attend::STARTED, word)) => Ok(word.to_vec()),
-            Some((&shim::FAILED, text)) => Err(String::from_utf8_lossy(text).into_owned()),
+            Some((&shim::STARTED, word)) => Ok(word.to_vec()),
+            Some((&launch::FAILED, text)) => Err(String::from_utf8_lossy(text).into_owned()),
             _ => Err("its attendant said something unknown".to_owned()),
         }
     }

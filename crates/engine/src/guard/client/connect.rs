@@ -15,11 +15,11 @@ use tokio::time::{sleep, timeout};
 use super::{ClientConfig, GuardError};
 use crate::group::Stat;
 use crate::guard::serve::socket_path;
-use crate::guard::wire::{MOST_REPLY_BYTES, Reply, Request};
+use crate::guard::wire::{MAX_REPLY_BYTES, Reply, Request};
 use crate::guard::{GuardOptions, LOCK, LOG, SUBCOMMAND};
 
 /// A log that is longer is begun anew when a guard is started.
-const MOST_LOG_BYTES: u64 = 1 << 20;
+const MAX_LOG_BYTES: u64 = 1 << 20;
 const LOOK: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
@@ -112,7 +112,7 @@ impl Connection {
         let exchange = async {
             self.stream.write_all(&request.to_frame()).await.map_err(|e| e.to_string())?;
             let length = self.stream.read_u32_le().await.map_err(|e| e.to_string())? as usize;
-            if length > MOST_REPLY_BYTES {
+            if length > MAX_REPLY_BYTES {
                 return Err(format!("it sent {length} bytes at once"));
             }
             let mut payload = vec![0; length];
@@ -145,7 +145,7 @@ async fn dial(folder: &Path) -> std::io::Result<UnixStream> {
 /// Its own environment is bare: it must not carry a service's mark or the agent's secrets.
 fn start(config: &ClientConfig) -> Result<tokio::process::Child, String> {
     let path = config.runtime_dir.join(LOG);
-    let is_long = std::fs::metadata(&path).is_ok_and(|m| m.len() > MOST_LOG_BYTES);
+    let is_long = std::fs::metadata(&path).is_ok_and(|m| m.len() > MAX_LOG_BYTES);
     let mut log = OpenOptions::new();
     log.create(true).mode(0o600);
     if is_long {

@@ -299,7 +299,7 @@ fn what_still_runs_is_not_released() {
 
 #[test]
 fn the_table_is_bounded() {
-    let held = (0..u32::try_from(MOST_PROTECTED).expect("fits"))
+    let held = (0..u32::try_from(MAX_PROTECTED).expect("fits"))
         .map(|n| (Protected { group: group(1, n), ..protected(1, 1, 2) }, Phase::Running));
     let mut d =
         Driven { table: Table::restored(Incarnation(1), held.collect()), ..Driven::default() };

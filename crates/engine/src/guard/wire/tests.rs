@@ -81,10 +81,10 @@ fn replies_keep_their_bytes() {
 
 #[test]
 fn the_largest_messages_fit_their_frames() {
-    let extend = Request::Extend(vec![extension(); MOST_EXTENSIONS]);
-    assert!(extend.to_frame().len() <= MOST_REQUEST_BYTES);
-    let held = vec![(protected(), Phase::Running); super::super::table::MOST_PROTECTED];
-    assert!(Reply::Held(held).to_frame().len() <= MOST_REPLY_BYTES);
+    let extend = Request::Extend(vec![extension(); MAX_EXTENSIONS]);
+    assert!(extend.to_frame().len() <= MAX_REQUEST_BYTES);
+    let held = vec![(protected(), Phase::Running); super::super::table::MAX_PROTECTED];
+    assert!(Reply::Held(held).to_frame().len() <= MAX_REPLY_BYTES);
 }
 
 #[test]
@@ -97,8 +97,8 @@ fn what_is_off_by_anything_is_refused() {
     assert_eq!(Request::from_payload(&longer), Err(WireError::Malformed));
     assert_eq!(Request::from_payload(&[1, 6]), Err(WireError::Version(1)));
     assert_eq!(Request::from_payload(&[VERSION, 77]), Err(WireError::Kind(77)));
-    let huge = u32::try_from(MOST_REQUEST_BYTES + 1).expect("fits").to_le_bytes();
-    assert!(matches!(split_frame(&huge, MOST_REQUEST_BYTES), Err(WireError::TooLong(_))));
+    let huge = u32::try_from(MAX_REQUEST_BYTES + 1).expect("fits").to_le_bytes();
+    assert!(matches!(split_frame(&huge, MAX_REQUEST_BYTES), Err(WireError::TooLong(_))));
     assert_eq!(split_frame(&[5, 0, 0, 0, 1], 10), Ok(None));
     let claims_many = [&[VERSION, 3][..], &u32::MAX.to_le_bytes()].concat();
     assert_eq!(Request::from_payload(&claims_many), Err(WireError::Malformed));

@@ -10,8 +10,8 @@ use rustix::process::Signal;
 use super::table::Action;
 use super::wire::Protected;
 use crate::cgroup::Cgroup;
-use crate::family::{self, Look};
 use crate::group::{Sent, Stat};
+use crate::process_tree::{self, Look};
 use crate::{Cgroups, ProcessGroup, mark};
 
 /// One look at all processes for all that is to be done at a time, if any of it needs one.
@@ -43,7 +43,7 @@ impl Hands {
             return cgroup.freeze().map(|()| Sent::Delivered);
         }
         let sent = group.signal(Signal::STOP)?;
-        family::halt(&family(group, sight)?, group)?;
+        process_tree::halt(&family(group, sight)?, group)?;
         Ok(sent)
     }
 
@@ -67,8 +67,8 @@ impl Hands {
                 cgroup.container_box().thaw()?;
                 group.signal(Signal::CONT)
             }
-            Some(cgroup) => family::release(&family::enclosed(&cgroup)?, group),
-            None => family::release(&family(group, sight)?, group),
+            Some(cgroup) => process_tree::release(&process_tree::enclosed(&cgroup)?, group),
+            None => process_tree::release(&family(group, sight)?, group),
         }
     }
 
@@ -85,7 +85,7 @@ impl Hands {
             _ => None,
         });
         let free: Vec<_> = killed.filter(|group| self.cgroup(group).is_none()).collect();
-        family::round_up(&free)
+        process_tree::round_up(&free)
     }
 
     pub(super) fn kill(&self, group: &ProcessGroup) -> io::Result<Sent> {
@@ -110,7 +110,7 @@ impl Hands {
     pub(super) fn is_of(&self, pid: u32, held: &[Protected], folder: &Path) -> bool {
         let groups: Vec<ProcessGroup> = held.iter().map(|protected| protected.group).collect();
         let encloses = |cgroup: Cgroup| cgroup.pids().is_ok_and(|pids| pids.contains(&pid));
-        family::is_of(pid, &groups)
+        process_tree::is_of(pid, &groups)
             || held.iter().any(|Protected { group, epoch, .. }| {
                 (group.is_proven() && mark::is_of_start(pid, folder, group.service, *epoch))
                     || self.cgroup(group).is_some_and(encloses)

@@ -24,14 +24,14 @@ const SYSTEMD_LIMIT: Duration = Duration::from_secs(5);
 
 /// What is looked at.
 #[derive(Clone, Debug)]
-pub(crate) struct Remains {
+pub(crate) struct Collector {
     pub(crate) socket: PathBuf,
     /// The stem of the guard's control groups.
     pub(crate) guard: String,
     pub(crate) cgroups: Cgroups,
 }
 
-impl Remains {
+impl Collector {
     /// Clears them away now and whenever it is told that there may be some.
     pub(crate) async fn run(self, told: Arc<Notify>) {
         loop {

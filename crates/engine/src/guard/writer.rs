@@ -7,9 +7,9 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use super::store;
-use crate::outsiders;
+use crate::foreign_containers;
 
-const MOST_LINES: usize = 256;
+const MAX_LINES: usize = 256;
 
 #[derive(Debug, Default)]
 struct Pending {
@@ -42,7 +42,7 @@ impl Notes {
 
     pub(super) fn say(&self, line: String) {
         self.change(|pending| {
-            if pending.lines.len() < MOST_LINES {
+            if pending.lines.len() < MAX_LINES {
                 pending.lines.push(line);
             }
         });
@@ -82,7 +82,7 @@ fn write(folder: &std::path::Path, shared: &(Mutex<Pending>, Condvar)) {
             writeln!(std::io::stderr(), "flocker guard: {line}").ok();
         }
         if pending.orphaned {
-            outsiders::let_go(folder);
+            foreign_containers::let_go(folder);
         }
         if let Some(encoded) = pending.table {
             let saved = store::save(folder, &encoded);

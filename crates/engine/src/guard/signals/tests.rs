@@ -111,7 +111,7 @@ fn an_orphan_that_runs_counts_as_moving_and_is_not_taken_for_anothers() {
     let group = protected.group;
     let orphan = || {
         let look = Look::take().expect("readable");
-        let mut left = look.all().iter().filter(|stat| !family::is_of(stat.pid, &[group]));
+        let mut left = look.all().iter().filter(|stat| !process_tree::is_of(stat.pid, &[group]));
         left.find(|stat| sleeps(stat) && mark::is_of_start(stat.pid, folder.path(), SERVICE, EPOCH))
             .copied()
     };

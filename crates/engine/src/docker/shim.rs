@@ -38,7 +38,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{create, fill, standby, words};
+use super::{create, populate, standby, words};
 use crate::watch::{self, Running};
 use crate::{Container, Launch, launch};
 
@@ -50,7 +50,7 @@ pub(crate) const STARTED: u8 = b's';
 pub(crate) const UNKNOWN_CODE: u8 = 125;
 
 /// The longest thing said to or by an attendant. A container's test may be in it.
-const MOST_BYTES: u32 = 16 << 20;
+const MAX_BYTES: u32 = 16 << 20;
 /// What a container said last may take so long to arrive.
 const LAST_WORDS: Duration = Duration::from_millis(500);
 /// Docker has so long to say how a container ended.
@@ -102,7 +102,7 @@ pub(crate) fn framed(words: &[u8]) -> Vec<u8> {
 /// Hears one thing that was [`framed`].
 pub(crate) async fn receive(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let length = from.read_u32_le().await?;
-    if length > MOST_BYTES {
+    if length > MAX_BYTES {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!("{length} bytes are too many"),
@@ -163,7 +163,7 @@ async fn refuse(control: &mut UnixStream, reason: &str) -> anyhow::Result<ExitCo
 type Output = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
 type Input = Pin<Box<dyn AsyncWrite + Send>>;
 
-struct Attended {
+struct Shim {
     client: Client,
     id: String,
     working: String,
@@ -178,7 +178,7 @@ struct Attended {
     asked: tokio::signal::unix::Signal,
 }
 
-async fn start(order: &Order) -> Result<Attended, String> {
+async fn start(order: &Order) -> Result<Shim, String> {
     let asked = signal(SignalKind::terminate()).map_err(|e| format!("cannot hear signals: {e}"))?;
     let client = super::connect(&order.socket).await?;
     let created = create::create(&client, order).await?;
@@ -195,7 +195,7 @@ async fn start(order: &Order) -> Result<Attended, String> {
     };
     let process = Running::handle(running.pid).and_then(watch::readable_fd);
     let process = process.map_err(|e| format!("cannot watch pid {}: {e}", running.pid))?;
-    Ok(Attended {
+    Ok(Shim {
         client,
         id: created.id,
         working: created.working,
@@ -240,13 +240,13 @@ async fn write_all(output: &mut Option<Output>) {
     io::stdout().flush().ok();
 }
 
-impl Attended {
+impl Shim {
     /// Brings the volume into a container that stands by, and lets its service run.
     async fn let_go(&mut self, order: &Order, folder: &Path) -> Result<(), String> {
         let at = &order.container.volume_path;
         if !at.is_empty() {
             let failed = |error| format!("cannot bring {} into it: {error}", folder.display());
-            if !fill::is_used(folder).map_err(failed)? {
+            if !populate::is_used(folder).map_err(failed)? {
                 return Err("its volume is empty, and has yet to be filled".to_owned());
             }
             standby::mount(self.process.get_ref(), folder, [at, &self.working]).map_err(failed)?;
@@ -329,7 +329,7 @@ mod tests {
         let mut container =
             std::process::Command::new("sleep").arg("1000").spawn().expect("sleep runs");
         let process = Running::handle(container.id()).and_then(watch::readable_fd);
-        let attended = Attended {
+        let attended = Shim {
             client: client.expect("a client"),
             id: "x".to_owned(),
             working: String::new(),

@@ -26,7 +26,7 @@ use bollard::models::{
 };
 use bollard::query_parameters::CreateContainerOptions;
 
-use super::attend::Order;
+use super::shim::Order;
 use super::{create, remove, words};
 
 /// How the folder's name begins that Docker fills. It ends with the start's own, for a Docker that was
@@ -47,7 +47,7 @@ enum State {
 }
 
 /// Fills the order's folder if it is new.
-pub(super) async fn fill(client: &Client, order: &Order) -> Result<(), String> {
+pub(super) async fn populate(client: &Client, order: &Order) -> Result<(), String> {
     let folder = &order.launch.folder;
     let failed = |error: io::Error| format!("cannot fill {}: {error}", folder.display());
     match state(folder).map_err(failed)? {

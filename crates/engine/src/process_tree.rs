@@ -16,7 +16,7 @@ use super::cgroup::Cgroup;
 use super::group::{Sent, Stat, every_pid};
 
 /// Before a service is killed it is looked this often at most who has just been started in it.
-const MOST_LOOKS: usize = 5;
+const MAX_LOOKS: usize = 5;
 
 /// All processes of the machine that this one may see, by their parents.
 #[derive(Debug, Default)]
@@ -129,7 +129,7 @@ pub(crate) fn round_up(groups: &[ProcessGroup]) -> Vec<Stat> {
     // Who can't be stopped can't be killed either, and that is when it is told.
     groups.iter().for_each(|group| drop(group.signal(Signal::STOP)));
     let (mut known, mut found) = (BTreeSet::new(), Vec::new());
-    let looks = if groups.is_empty() { 0 } else { MOST_LOOKS };
+    let looks = if groups.is_empty() { 0 } else { MAX_LOOKS };
     for _ in 0..looks {
         let Ok(look) = Look::take() else { break };
         let mut fresh = Vec::new();
