@@ -17,9 +17,6 @@
 //! demo
 //! agent render tally
 //! style supervisor
-//! api
-//! engine guard
-//! manifest
 //! ```
 
 pub mod agent;
