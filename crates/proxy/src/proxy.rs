@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::{Clock, ServiceId, StoreId};
+use futures_util::future::BoxFuture;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
@@ -83,13 +84,12 @@ impl Proxy {
         from: SocketAddr,
         shutdown: &CancellationToken,
     ) {
-        let (shared, protocols) = (Arc::clone(&self.shared), &self.protocols);
-        listener::serve_link(shared, protocols, service, client, from, shutdown).await;
+        self.link(service, client, from, shutdown).await;
     }
 
     /// Serves the requests on a stream that the peer `from` opened, until it ends.
     pub async fn serve_forwarded(&self, from: StoreId, stream: Box<dyn Stream>) {
-        listener::serve_forwarded(Arc::clone(&self.shared), from, stream).await;
+        self.forwarded(from, stream).await;
     }
 
     /// Holds the requests that come for a service from now on, until [`Proxy::release`].
@@ -165,14 +165,34 @@ impl Proxy {
         }
     }
 
-    async fn listen(
+    // The future of an `async fn` is compiled in the crate that polls it. Boxed here, the request path is
+    // compiled once, with this crate's optimisation level.
+    #[inline(never)]
+    fn listen(
         &self,
         listener: TcpListener,
         kind: PortKind,
         listening: CancellationToken,
         shutdown: CancellationToken,
-    ) {
+    ) -> BoxFuture<'static, ()> {
         let (shared, protocols) = (Arc::clone(&self.shared), Arc::clone(&self.protocols));
-        listener::serve(shared, protocols, listener, kind, listening, shutdown).await;
+        Box::pin(listener::serve(shared, protocols, listener, kind, listening, shutdown))
+    }
+
+    #[inline(never)]
+    fn link<'a>(
+        &'a self,
+        service: ServiceId,
+        client: TcpStream,
+        from: SocketAddr,
+        shutdown: &'a CancellationToken,
+    ) -> BoxFuture<'a, ()> {
+        let shared = Arc::clone(&self.shared);
+        Box::pin(listener::serve_link(shared, &self.protocols, service, client, from, shutdown))
+    }
+
+    #[inline(never)]
+    fn forwarded(&self, from: StoreId, stream: Box<dyn Stream>) -> BoxFuture<'static, ()> {
+        Box::pin(listener::serve_forwarded(Arc::clone(&self.shared), from, stream))
     }
 }
