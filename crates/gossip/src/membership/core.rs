@@ -15,7 +15,8 @@ use super::roster::message::{
     encode_digest, encode_notices,
 };
 use super::roster::{Part, RegionId};
-use super::view::{Changes, MemberView, Reading, Sighting};
+use super::sighting::Sighting;
+use super::view::{Changes, MemberView, Reading};
 use super::{KEY_NOTICES, KEY_ROSTER, Liveness, LocalNode, Suspicions, View};
 use crate::join::KnownNode;
 

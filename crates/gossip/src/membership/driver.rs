@@ -17,8 +17,8 @@ use super::core::{Command, Core, Sights};
 use super::pool::{Pool, sightings};
 use super::roster::RegionId;
 use super::roster::message::{MAX_REQUEST, Request, encode};
+use super::sighting::Sighting;
 use super::validate::StateId;
-use super::view::Sighting;
 use super::{
     ALARM_STATES, Inner, KEY_FACTS, MAX_STATES, MembershipError, STEPPED_DOWN, STOPPED, Verdicts,
 };

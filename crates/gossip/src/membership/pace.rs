@@ -18,8 +18,8 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
+use super::sighting::Sighting;
 use super::validate::StateId;
-use super::view::Sighting;
 use super::{KEY_LOAD, KEY_ROOT, MembershipConfig, Suspicions};
 
 /// How long every round goes out after something has changed: enough for news to reach all of a

@@ -10,8 +10,8 @@ use flocker_base::{BootTime, ClusterId, Name, StoreId};
 use tokio::time::timeout;
 
 use super::pace::Pace;
+use super::sighting::Sighting;
 use super::transport::{Inlet, Outlet};
-use super::view::Sighting;
 use super::{KEY_LEFT, KEY_LOAD, KEY_ROOT, MembershipConfig, MembershipError, Suspicions, chat_id};
 use crate::control::Wire;
 

@@ -5,14 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_base::{BootTime, Incarnation, Name, StoreId};
+use flocker_base::{BootTime, Name, StoreId};
 
 use super::event::{Event, Told};
 use super::roster::{Line, Lines};
+use super::sighting::Sighting;
 use super::validate::StateId;
 use super::{
-    ALARM_STATES, KEY_FACTS, KEY_LEFT, KEY_LOAD, KEY_ROOT, Liveness, Member, OWN_KEYS,
-    STEPPED_DOWN, Suspicions, View, chat_id, facts,
+    ALARM_STATES, KEY_FACTS, KEY_LEFT, KEY_LOAD, KEY_ROOT, Liveness, Member, OWN_KEYS, Suspicions,
+    View, chat_id, facts,
 };
 use crate::join::KnownNode;
 
@@ -21,36 +22,6 @@ mod tests;
 
 /// Time between two warnings of one kind.
 const QUIET: Duration = Duration::from_secs(300);
-
-/// A state as chitchat holds it: one run of one node.
-#[derive(Clone, Debug)]
-pub(super) struct Sighting<'a> {
-    pub(super) store: StoreId,
-    pub(super) generation: u64,
-    pub(super) live: bool,
-    pub(super) version: u64,
-    pub(super) values: Vec<(&'a str, &'a str)>,
-}
-
-impl Sighting<'_> {
-    /// Whether it is no bridge any more, and lives on in its region.
-    pub(super) fn has_stepped_down(&self) -> bool {
-        self.value(KEY_LEFT) == Some(STEPPED_DOWN)
-    }
-
-    /// Whether it says that it goes, from the pool or altogether.
-    pub(super) fn is_leaving(&self) -> bool {
-        self.value(KEY_LEFT).is_some()
-    }
-
-    pub(super) const fn incarnation(&self) -> Incarnation {
-        chat_id::incarnation(self.generation)
-    }
-
-    pub(super) fn value(&self, key: &str) -> Option<&str> {
-        self.values.iter().find(|(k, _)| *k == key).map(|(_, v)| *v)
-    }
-}
 
 /// What a reading changed.
 #[derive(Debug, Default)]

@@ -12,7 +12,7 @@ fn keep(number: u8) -> Keep {
 }
 
 #[test]
-#[ignore = "needs OpenZFS: run by scripts/openzfs"]
+#[ignore = "run by scripts/openzfs: it needs OpenZFS"]
 fn on_openzfs_encrypted_volumes_travel_as_they_are_and_open_with_the_same_key() {
     assert!(is_modern(), "zfs-fuse cannot run this test");
     // Of a passphrase each node makes a key of its own.

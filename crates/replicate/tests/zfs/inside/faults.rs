@@ -76,7 +76,7 @@ fn a_stream_goes_on_where_it_was_cut() {
 }
 
 #[test]
-#[ignore = "needs OpenZFS: run by scripts/openzfs"]
+#[ignore = "run by scripts/openzfs: it needs OpenZFS"]
 fn on_openzfs_a_receiver_that_is_killed_shows_nothing_and_goes_on() {
     assert!(is_modern(), "zfs-fuse cannot run this test");
     let pool = Pool::new(512);
@@ -131,7 +131,7 @@ fn a_part_that_is_not_wanted_any_more_is_in_nobodys_way() {
 }
 
 #[test]
-#[ignore = "needs OpenZFS: run by scripts/openzfs"]
+#[ignore = "run by scripts/openzfs: it needs OpenZFS"]
 fn on_openzfs_a_note_of_another_stream_gives_nothing_away() {
     assert!(is_modern(), "zfs-fuse cannot run this test");
     let pool = Pool::new(512);
