@@ -173,15 +173,11 @@ impl Agent {
             seeds: [random.random(), random.random()],
         };
         let (plane, control) = control_plane::start(&state_dir, setup).await?;
-        let started = build_context(
-            options,
-            (&state_dir, &storage),
-            (&plane, &supervisor),
-            clock,
-            random,
-            fencing,
-        )
-        .await;
+        let engine =
+            deadlines::engine_and_guard(options, &state_dir, &plane, &supervisor, &clock, fencing);
+        let stores = (&state_dir, &storage);
+        let started =
+            build_context(options, stores, &plane, engine, Arc::clone(&clock), random).await;
         let (cx, guard, data) = match started {
             Ok(started) => started,
             Err(error) => {

@@ -407,3 +407,6 @@ impl Steps<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

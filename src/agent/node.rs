@@ -2,7 +2,7 @@
 //! plane. Nothing here knows about the reconcile loop or requests.
 
 pub(crate) mod address;
-mod admission;
+pub(crate) mod admission;
 mod capacity;
 pub(crate) mod certificate;
 pub(crate) mod control_plane;

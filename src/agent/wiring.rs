@@ -24,17 +24,16 @@ use crate::agent::node::removed::RemovedFlag;
 use crate::agent::node::state_dir::StateDir;
 use crate::agent::node::storage::{self, Storage};
 use crate::agent::routing;
-use crate::agent::service::deadlines::{self, Fencing};
 use crate::agent::state::events::EventLog;
 use crate::agent::state::operations::Moves;
+use crate::agent::state::readiness::Admitted;
 use crate::agent::state::wakeups::Wake;
 use crate::agent::state::{
     self, docker_volumes, health, ingress, locks, masters, mounts, promoted, readiness,
     verification,
 };
 use crate::agent::volume::fence::LeaseFence;
-use crate::guard::Guard;
-use crate::supervisor::Supervisor;
+use crate::engine::Engine;
 
 fn data_endpoint(
     options: &UpOptions,
@@ -45,15 +44,16 @@ fn data_endpoint(
     Endpoint::bind_with_clock(&config, &state_dir.identity.to_quic(), clock).map_err(in_use)
 }
 
-/// Builds the context on top of the control plane.
-pub(crate) async fn build_context(
+/// Builds the context on top of the control plane. `open_engine` yields the engine and its guard;
+/// it runs once the data port is bound.
+pub(crate) async fn build_context<G>(
     options: &UpOptions,
     (state_dir, storage): (&StateDir, &Storage),
-    (plane, supervisor): (&ControlPlane, &Supervisor),
+    plane: &ControlPlane,
+    open_engine: impl Future<Output = Result<(Arc<dyn Engine>, G, Admitted)>>,
     clock: Arc<dyn Clock>,
     mut random: StdRng,
-    fencing: Fencing,
-) -> Result<(Arc<Context>, Guard, (Endpoint, Peers))> {
+) -> Result<(Arc<Context>, G, (Endpoint, Peers))> {
     let (wake, masters) = (Arc::<Wake>::default(), Arc::<masters::Masters>::default());
     let promoted = Arc::new(promoted::Promoted::open(&state_dir.folder.join("promoted"))?);
     let endpoint = data_endpoint(options, state_dir, Arc::clone(&clock))?;
@@ -64,8 +64,7 @@ pub(crate) async fn build_context(
     let (config, peers) = (storage::replication(options), Arc::new(dialer.clone()));
     let (seed, backend) = (random.random(), Arc::clone(&storage.backend));
     let replicator = Replicator::new(config, backend, fence, peers, Arc::clone(&clock), seed)?;
-    let (engine, guard, admitted) =
-        deadlines::engine_and_guard(options, state_dir, plane, supervisor, &clock, fencing).await?;
+    let (engine, guard, admitted) = open_engine.await?;
     let cx = Context {
         dialer: dialer.clone(),
         images: ImageStore::new(&options.docker, dialer.images()),
@@ -89,7 +88,7 @@ pub(crate) async fn build_context(
         backend: Arc::clone(&storage.backend),
         health: health::NodeHealth::default(),
         replicator,
-        engine: Arc::new(engine),
+        engine,
         admitted,
         promoted,
         docker_volumes: docker_volumes::DockerVolumes::open(options, &state_dir.folder)?,
@@ -115,3 +114,6 @@ pub(crate) async fn build_context(
     };
     Ok((Arc::new(cx), guard, (endpoint, data_peers)))
 }
+
+#[cfg(test)]
+pub(crate) mod testing;

@@ -19,7 +19,7 @@ use crate::agent::state::quiesce::Renewal;
 use crate::agent::state::readiness::Admitted;
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::process::{ProcessConfig, ProcessEngine};
-use crate::engine::{Launch, LaunchGate, ProcessGroup};
+use crate::engine::{Engine, Launch, LaunchGate, ProcessGroup};
 use crate::guard::{ClientConfig, Guard, GuardError, Protected};
 use crate::supervisor::Supervisor;
 
@@ -86,7 +86,7 @@ pub(crate) async fn engine_and_guard(
     supervisor: &Supervisor,
     clock: &Arc<dyn Clock>,
     fencing: Fencing,
-) -> Result<(ProcessEngine, Guard, Admitted)> {
+) -> Result<(Arc<dyn Engine>, Guard, Admitted)> {
     let exe = std::env::current_exe().context("cannot tell where this program is")?;
     let guard_dir = state_dir.folder.join("guard");
     let mut config = ClientConfig::new(exe.clone(), guard_dir.clone(), state_dir.db.incarnation());
@@ -128,7 +128,7 @@ pub(crate) async fn engine_and_guard(
         async move { containers.run(clock, stop).await }
     });
     let engine = ProcessEngine::open(config, Arc::clone(clock), Some(Arc::new(gate)))?;
-    Ok((engine, guard, admitted))
+    Ok((Arc::new(engine), guard, admitted))
 }
 
 fn lease_end(leases: &Leases, volume: VolumeId, epoch: Epoch, now: BootTime) -> Option<BootTime> {

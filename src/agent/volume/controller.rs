@@ -406,3 +406,6 @@ impl Controller {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -372,3 +372,6 @@ pub(crate) fn quiesce(
         None => cx.docker_volumes.users(&cx.backend, volume),
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,112 @@
+//! Single steps, run by hand on a node whose reconcile loop does not run.
+
+use flocker_base::{Epoch, Head, WallTime};
+use flocker_gossip::lease::VolumeFacts;
+use flocker_gossip::model::{VolumeSpec, VoterConfig};
+use flocker_replicate::BackendError;
+
+use super::run;
+use crate::agent::context::error::StepError;
+use crate::agent::volume::reconcile::Step;
+use crate::agent::wiring::testing::{DATABASE, TestCluster, TestNode, eventually};
+
+/// One node that has won the lease of a new volume and done nothing else.
+async fn leaseholder() -> (TestCluster, VolumeSpec, Epoch) {
+    let cluster = TestCluster::without_controllers(1).await;
+    cluster.deploy(DATABASE).await;
+    let (cx, volume) = (&cluster.nodes[0].cx, cluster.nodes[0].volume("data"));
+    let config = VoterConfig::birth(volume.birth.voters.clone());
+    cx.leases.observe(VolumeFacts {
+        volume: volume.id,
+        config,
+        lag_limit: volume.policy.lag_limit,
+    });
+    cx.leases.set_local_head(volume.id, Head::NONE, WallTime::default());
+    cx.leases.campaign(volume.id, 0, "test".to_owned());
+    let epoch = eventually("the lease is won", async || cx.holds(volume.id)).await;
+    (cluster, volume, epoch)
+}
+
+async fn step(node: &TestNode, volume: &VolumeSpec, step: Step) -> Result<(), StepError> {
+    Box::pin(run(&node.cx, volume, step)).await
+}
+
+#[tokio::test]
+async fn promoting_records_the_epoch_and_can_be_repeated() {
+    let (cluster, volume, epoch) = leaseholder().await;
+    let node = &cluster.nodes[0];
+    assert_eq!(node.live(volume.id), None);
+
+    step(node, &volume, Step::Promote { epoch }).await.expect("promotes");
+    assert_eq!(node.cx.promoted.epoch(volume.id), Some(epoch));
+    node.write(volume.id, "table", "rows");
+
+    step(node, &volume, Step::Promote { epoch }).await.expect("promotes again");
+    assert_eq!(node.read(volume.id, "table"), "rows");
+}
+
+#[tokio::test]
+async fn steps_under_an_epoch_that_is_not_held_change_nothing() {
+    let (cluster, volume, held) = leaseholder().await;
+    let (node, epoch) = (&cluster.nodes[0], held.next());
+    for refused in [Step::Promote { epoch }, Step::Announce { epoch }] {
+        let result = step(node, &volume, refused).await;
+        assert!(matches!(result, Err(StepError::LeaseEnded(id)) if id == volume.id), "{result:?}");
+    }
+    assert_eq!(node.live(volume.id), None);
+    assert_eq!(node.cx.promoted.epoch(volume.id), None);
+    assert_eq!(node.cx.placement(volume.id), None);
+}
+
+#[tokio::test]
+async fn each_announcement_names_this_node_and_raises_the_sequence() {
+    let (cluster, volume, epoch) = leaseholder().await;
+    let node = &cluster.nodes[0];
+    for sequence in [1, 2] {
+        step(node, &volume, Step::Announce { epoch }).await.expect("announces");
+        let placed = node.cx.placement(volume.id).expect("a placement");
+        assert_eq!((placed.holder, placed.epoch, placed.sequence), (node.cx.me, epoch, sequence));
+        assert_eq!(placed.replicas, [node.cx.me]);
+    }
+}
+
+#[tokio::test]
+async fn an_announced_volume_that_is_missing_here_is_not_recreated_empty() {
+    let (cluster, volume, epoch) = leaseholder().await;
+    let node = &cluster.nodes[0];
+    step(node, &volume, Step::Announce { epoch }).await.expect("announces");
+
+    let result = step(node, &volume, Step::Promote { epoch }).await;
+    assert!(matches!(result, Err(StepError::Backend(BackendError::NoVolume(_)))), "{result:?}");
+    assert!(!node.cx.backend.exists(volume.id).expect("the backend answers"));
+    assert_eq!(node.cx.promoted.epoch(volume.id), None);
+}
+
+#[tokio::test]
+async fn unreplicated_writes_are_kept_when_the_volume_becomes_a_replica() {
+    let (cluster, volume, epoch) = leaseholder().await;
+    let node = &cluster.nodes[0];
+    step(node, &volume, Step::Promote { epoch }).await.expect("promotes");
+    node.write(volume.id, "table", "not replicated");
+
+    step(node, &volume, Step::KeepTail { epoch }).await.expect("demotes");
+    assert_eq!(node.live(volume.id), None);
+    assert_eq!(node.cx.promoted.epoch(volume.id), None);
+    let branches = node.cx.backend.branches(volume.id).expect("lists the branches");
+    let [branch] = &branches[..] else { panic!("expected one branch: {branches:?}") };
+    assert!(branch.name.starts_with("tail-node-1-"), "{}", branch.name);
+    let tip = branch.snapshots.last().expect("a snapshot").guid;
+    let mut content = Vec::new();
+    let snapshot = node.cx.backend.open(volume.id, tip).expect("opens");
+    snapshot.read(b"table", 0, &mut content).expect("reads");
+    assert_eq!(content, b"not replicated");
+}
+
+#[tokio::test]
+async fn stepping_down_releases_the_lease_and_records_an_event() {
+    let (cluster, volume, epoch) = leaseholder().await;
+    let node = &cluster.nodes[0];
+    step(node, &volume, Step::GiveUp { epoch }).await.expect("steps down");
+    assert_eq!(node.cx.holds(volume.id), None);
+    assert_eq!(node.event_kinds().await, ["volume.given-up"]);
+}
