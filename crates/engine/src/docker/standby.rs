@@ -1,5 +1,5 @@
 //! Containers that stand by: started, with their network and all that takes Docker long, before their
-//! service may run. In each waits [a program](../../../../src/engine/docker/standby/gate.rs) that does nothing
+//! service may run. In each waits a program (`standby/gate.rs`) that does nothing
 //! until it is told to, and then becomes the service's command.
 //!
 //! Its volume is not there yet, or still another's: it comes into the container when the service may run. What
