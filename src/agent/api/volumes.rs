@@ -64,13 +64,8 @@ pub(crate) async fn run(
         }
         VolumeRequest::Scrub { volume } => {
             let volume = find_volume(cx, &volume)?.spec.id;
-            operations::run_on(
-                cx,
-                master(cx, volume)?,
-                SnapshotCommand::Scrub { volume },
-                &progress,
-            )
-            .await?
+            let master = master(cx, volume)?;
+            operations::run_on(cx, master, SnapshotCommand::Scrub { volume }, &progress).await?
         }
         VolumeRequest::RemoveSnapshot { volume, snapshot, dry_run } => {
             delete::remove_snapshot(cx, &volume, &snapshot, dry_run, &progress).await?
