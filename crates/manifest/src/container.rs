@@ -248,6 +248,7 @@ mod tests {
                 start_period: Duration::ZERO,
             }),
             links: BTreeMap::new(),
+            options: flocker_model::ContainerOptions::default(),
         };
         assert_eq!(service.engine.container(), Some(&expected));
         let least = read_service("image: web").expect("reads").services.remove(0);

@@ -19,6 +19,7 @@ pub mod keys;
 mod links;
 mod mount;
 pub mod policy;
+pub mod project;
 mod read;
 pub mod route;
 mod secrets;

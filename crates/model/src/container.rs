@@ -7,6 +7,8 @@ use std::time::Duration;
 use flocker_base::ServiceId;
 use serde::{Deserialize, Serialize};
 
+use crate::ContainerOptions;
+
 /// A container as its owner wants it. What is left out is as the image says.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -33,6 +35,9 @@ pub struct ContainerSpec {
     /// The services that it reaches by a name of its own for them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub links: BTreeMap<String, Link>,
+    /// Its mounts, Docker settings and lifecycle.
+    #[serde(skip_serializing_if = "ContainerOptions::is_empty")]
+    pub options: ContainerOptions,
 }
 
 /// Another service as a container reaches it, wherever either runs.

@@ -13,14 +13,24 @@ use serde::{Deserialize, Serialize};
 mod container;
 pub mod exec;
 mod hooks;
+mod mount;
 mod node;
+mod options;
+mod project;
 mod secret;
 mod token;
 mod voters;
 
 pub use container::{ContainerSpec, HealthCheck, Link};
 pub use hooks::SnapshotHooks;
+pub use mount::{BundleId, HostPath, InitialContent, InvalidBundleId, Mount, MountSource};
 pub use node::{LabelError, LabelKey, MAX_LABEL_VALUE, MAX_LABELS, NodeSpec, Origin, Removal};
+pub use options::{
+    Condition, ContainerOptions, Dependency, NetworkMode, RestartPolicy, is_default,
+};
+pub use project::{
+    Endpoints, ProjectService, ProjectSpec, ProjectVolume, PublishedPort, Transport,
+};
 pub use secret::{MAX_SECRET, NoSecretName, SECRETS_VARIABLE, SecretName, SecretSpec, SecretUse};
 pub use token::{KEPT_AFTER_END, MAX_NOTE_BYTES, MAX_USES, TokenSpec};
 pub use voters::Voters;

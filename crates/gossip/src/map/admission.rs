@@ -69,7 +69,13 @@ pub fn admit(
 const fn is_intent(kind: Kind) -> bool {
     matches!(
         kind,
-        Kind::VOLUME | Kind::SERVICE | Kind::ROUTE | Kind::TOKEN | Kind::NODE | Kind::SECRET
+        Kind::VOLUME
+            | Kind::SERVICE
+            | Kind::ROUTE
+            | Kind::TOKEN
+            | Kind::NODE
+            | Kind::SECRET
+            | Kind::PROJECT
     )
 }
 

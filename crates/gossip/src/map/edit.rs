@@ -12,7 +12,8 @@ use super::stamp::Stamp;
 use super::typed::{self, BIRTH, NAME, Typed};
 use super::view::MapView;
 use crate::model::{
-    NodeSpec, RouteKey, RouteSpec, SecretName, SecretSpec, ServiceSpec, TokenSpec, VolumeSpec,
+    NodeSpec, ProjectSpec, RouteKey, RouteSpec, SecretName, SecretSpec, ServiceSpec, TokenSpec,
+    VolumeSpec,
 };
 
 mod members;
@@ -62,6 +63,10 @@ pub enum Edit {
         /// The value, by its writer and its stamp; nothing for the one that is shown.
         to: Option<(StoreId, Stamp)>,
     },
+    /// Creates the project, again if it was deleted, or changes what differs.
+    PutProject(ProjectSpec),
+    /// Deletes the project. No change if it is deleted.
+    DeleteProject(Name),
 }
 
 /// Who edits, when, and what that one sees.
@@ -84,6 +89,8 @@ impl Edit {
             Self::DeleteRoute(key) => RouteSpec::key_of(key),
             Self::PutSecret(spec) => SecretSpec::key_of(&spec.name),
             Self::DeleteSecret(name) => SecretSpec::key_of(name),
+            Self::PutProject(spec) => ProjectSpec::key_of(&spec.name),
+            Self::DeleteProject(name) => ProjectSpec::key_of(name),
             Self::PutToken(spec) => TokenSpec::key_of(&spec.id),
             Self::ChangeToken(id, _) | Self::DeleteToken(id) => TokenSpec::key_of(id),
             Self::PutNode(spec) | Self::AdmitNode(spec) => NodeSpec::key_of(&spec.store),
@@ -111,18 +118,9 @@ impl Edit {
                 put(spec, &mut intent, author)?;
             }
             Self::PutService(spec) => put(spec, &mut intent, author)?,
-            Self::PutRoute(spec) => {
-                if let Some(intent) = &mut intent {
-                    intent.revive();
-                }
-                put(spec, &mut intent, author)?;
-            }
-            Self::PutSecret(spec) => {
-                if let Some(intent) = &mut intent {
-                    intent.revive();
-                }
-                put(spec, &mut intent, author)?;
-            }
+            Self::PutRoute(spec) => put_or_revive(spec, &mut intent, author)?,
+            Self::PutSecret(spec) => put_or_revive(spec, &mut intent, author)?,
+            Self::PutProject(spec) => put_or_revive(spec, &mut intent, author)?,
             Self::PutToken(spec) => put(spec, &mut intent, author)?,
             Self::ChangeToken(_, change) => {
                 members::change_token(&key, change, intent.as_mut(), author)?;
@@ -136,6 +134,7 @@ impl Edit {
             | Self::DeleteService(_)
             | Self::DeleteRoute(_)
             | Self::DeleteSecret(_)
+            | Self::DeleteProject(_)
             | Self::DeleteToken(_) => {
                 let intent = intent.as_mut().ok_or(MapError::Unknown { key: key.clone() })?;
                 let (stamp, actor) = (author.stamp, author.actor);
@@ -147,6 +146,18 @@ impl Edit {
         }
         Ok(Record::Intent(intent.ok_or(MapError::Unknown { key })?))
     }
+}
+
+/// For the kinds whose key is a name, which can be used again after a deletion.
+fn put_or_revive<T: Typed>(
+    spec: &T,
+    intent: &mut Option<Intent>,
+    author: &Author<'_>,
+) -> Result<(), MapError> {
+    if let Some(intent) = intent {
+        intent.revive();
+    }
+    put(spec, intent, author)
 }
 
 /// Writes the fields of `spec` that differ from what is shown now.

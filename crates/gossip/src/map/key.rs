@@ -26,6 +26,8 @@ impl Kind {
     pub const PLACEMENT: Self = Self(6);
     /// [`crate::model::SecretSpec`].
     pub const SECRET: Self = Self(7);
+    /// [`crate::model::ProjectSpec`].
+    pub const PROJECT: Self = Self(8);
 
     const fn word(self) -> Option<&'static str> {
         match self {
@@ -36,6 +38,7 @@ impl Kind {
             Self::NODE => Some("node"),
             Self::PLACEMENT => Some("placement"),
             Self::SECRET => Some("secret"),
+            Self::PROJECT => Some("project"),
             _ => None,
         }
     }

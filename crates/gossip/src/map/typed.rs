@@ -26,6 +26,9 @@ pub const NAME: FieldId = 1;
 /// The field that holds how many of a service run.
 pub const INSTANCES: FieldId = 16;
 
+/// The field that holds a container's options, as JSON.
+const OPTIONS: FieldId = 21;
+
 /// The field that holds a volume's birth.
 pub(super) const BIRTH: FieldId = 2;
 
@@ -98,6 +101,7 @@ pub(super) const fn emptied(kind: Kind, field: FieldId) -> Option<&'static [u8]>
     match (kind, field) {
         // Links, secrets and ports: no items. Whether a service is told whose connections it gets: no.
         (Kind::SERVICE, 18..=20) | (Kind::ROUTE, 4 | 5) => Some(&[0]),
+        (Kind::SERVICE, OPTIONS) => Some(b"{}"),
         _ => None,
     }
 }
@@ -159,6 +163,18 @@ fn get_or<T: DeserializeOwned>(fields: &Fields, id: FieldId, or: T) -> Result<T,
     if fields.contains_key(&id) { get(fields, id) } else { Ok(or) }
 }
 
+/// JSON, unlike postcard, lets a stored type gain fields.
+fn put_json<T: Serialize>(fields: &mut Fields, id: FieldId, value: &T) {
+    if let Ok(bytes) = serde_json::to_vec(value) {
+        fields.insert(id, bytes);
+    }
+}
+
+fn get_json<T: DeserializeOwned + Default>(fields: &Fields, id: FieldId) -> Result<T, Unreadable> {
+    let Some(bytes) = fields.get(&id) else { return Ok(T::default()) };
+    serde_json::from_slice(bytes).map_err(|_refused| Unreadable::Field(id))
+}
+
 macro_rules! key_by_uuid {
     ($id:ty) => {
         type Id = $id;
@@ -175,6 +191,7 @@ macro_rules! key_by_uuid {
 
 // After the macro that it uses.
 pub(in crate::map) mod members;
+mod project;
 
 impl Typed for VolumeSpec {
     const KIND: Kind = Kind::VOLUME;
@@ -265,8 +282,9 @@ impl Typed for ServiceSpec {
         }
         put(&mut fields, 5, &self.health_path);
         put(&mut fields, 6, &self.stop_grace);
-        // The number says what runs it; an older version that knows none but 0 runs nothing else.
-        put(&mut fields, 7, &u8::from(self.engine.container().is_some()));
+        // An agent runs only the engine codes that it knows: 2 is a container with options.
+        let code = self.engine.container().map_or(0_u8, |it| 1 + u8::from(!it.options.is_empty()));
+        put(&mut fields, 7, &code);
         if let Some(container) = self.engine.container() {
             put(&mut fields, 8, &container.image);
             put(&mut fields, 9, &container.entrypoint);
@@ -281,6 +299,9 @@ impl Typed for ServiceSpec {
             }
             if !container.ports.is_empty() {
                 put(&mut fields, 20, &container.ports);
+            }
+            if !container.options.is_empty() {
+                put_json(&mut fields, OPTIONS, &container.options);
             }
         }
         put(&mut fields, INSTANCES, &self.instances);
@@ -306,7 +327,7 @@ impl Typed for ServiceSpec {
             stop_grace: get_or(fields, 6, Duration::from_secs(10))?,
             engine: match get(fields, 7)? {
                 0_u8 => EngineKind::Process,
-                1 => EngineKind::Container(Box::new(container(fields)?)),
+                1 | 2 => EngineKind::Container(Box::new(container(fields)?)),
                 _ => return Err(Unreadable::Field(7)),
             },
             instances: get_or(fields, INSTANCES, 1)?,
@@ -334,6 +355,7 @@ fn container(fields: &Fields) -> Result<ContainerSpec, Unreadable> {
         check: get_or(fields, 15, None)?,
         links: get_or(fields, 18, BTreeMap::new())?,
         ports: get_or(fields, 20, Vec::new())?,
+        options: get_json(fields, OPTIONS)?,
     })
 }
 

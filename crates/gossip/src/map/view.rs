@@ -17,8 +17,8 @@ use super::table::Table;
 use super::tree::Hash;
 use super::typed::{self, Typed, Unreadable};
 use crate::model::{
-    NodeSpec, Placement, RouteKey, RouteSpec, SecretName, SecretSpec, ServiceSpec, TokenSpec,
-    VolumeSpec,
+    NodeSpec, Placement, ProjectSpec, RouteKey, RouteSpec, SecretName, SecretSpec, ServiceSpec,
+    TokenSpec, VolumeSpec,
 };
 
 /// Most alarms kept; the log has them all.
@@ -63,6 +63,7 @@ pub struct MapView {
     mounts: RedBlackTreeSetSync<(VolumeId, ServiceId)>,
     routes: Table<RouteSpec>,
     secrets: Table<SecretSpec>,
+    projects: Table<ProjectSpec>,
     tokens: Table<TokenSpec>,
     nodes: Table<NodeSpec>,
     placements: RedBlackTreeMapSync<VolumeId, Arc<Placement>>,
@@ -96,6 +97,7 @@ impl MapView {
     listing!(service, services, services, ServiceSpec, ServiceId);
     listing!(route, routes, routes, RouteSpec, RouteKey);
     listing!(secret, secrets, secrets, SecretSpec, SecretName);
+    listing!(project, projects, projects, ProjectSpec, Name);
     listing!(token, tokens, tokens, TokenSpec, TokenId);
     listing!(node, nodes, nodes, NodeSpec, StoreId);
 
@@ -111,12 +113,20 @@ impl MapView {
         self.services.named(name)
     }
 
-    /// The service that runs with this volume; of several, which no deployment makes, the first.
+    /// The first of the services that run with this volume.
     #[must_use]
     pub fn service_with(&self, volume: &VolumeId) -> Option<&Arc<Listed<ServiceSpec>>> {
-        let from = (*volume, ServiceId::from_bytes([0; 16]));
-        let (_, service) = self.mounts.range(from..).next().filter(|(of, _)| of == volume)?;
-        self.service(service)
+        self.services_with(*volume).next()
+    }
+
+    /// The services that run with this volume, by id: several if it is a group.
+    pub fn services_with(
+        &self,
+        volume: VolumeId,
+    ) -> impl Iterator<Item = &Arc<Listed<ServiceSpec>>> {
+        let from = (volume, ServiceId::from_bytes([0; 16]));
+        let mounts = self.mounts.range(from..).take_while(move |(of, _)| *of == volume);
+        mounts.filter_map(|(_, service)| self.service(service))
     }
 
     /// The node that goes by this name.
@@ -246,6 +256,7 @@ impl MapView {
             (Kind::VOLUME, Record::Intent(it)) => show_in(&mut self.volumes, key, it),
             (Kind::SERVICE, Record::Intent(it)) => self.show_service(key, it),
             (Kind::ROUTE, Record::Intent(it)) => show_in(&mut self.routes, key, it),
+            (Kind::PROJECT, Record::Intent(it)) => show_in(&mut self.projects, key, it),
             (Kind::SECRET, Record::Intent(it)) => show_in(&mut self.secrets, key, it),
             (Kind::TOKEN, Record::Intent(it)) => show_in(&mut self.tokens, key, it),
             (Kind::NODE, Record::Intent(it)) => show_in(&mut self.nodes, key, it),

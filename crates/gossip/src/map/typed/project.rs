@@ -1,0 +1,41 @@
+//! The fields of a project's record.
+
+use flocker_base::Name;
+
+use super::{Fields, Typed, Unreadable, get_json, put_json};
+use crate::map::key::{Kind, RecordKey};
+use crate::model::ProjectSpec;
+
+impl Typed for ProjectSpec {
+    const KIND: Kind = Kind::PROJECT;
+    type Id = Name;
+
+    fn id(&self) -> Name {
+        self.name.clone()
+    }
+
+    fn key_of(id: &Name) -> RecordKey {
+        RecordKey::new(Self::KIND, id.as_str().as_bytes())
+    }
+
+    fn id_of(key: &RecordKey) -> Option<Name> {
+        Name::new(std::str::from_utf8(key.id()).ok()?).ok()
+    }
+
+    fn fields(&self) -> Fields {
+        let mut fields = Fields::new();
+        put_json(&mut fields, 2, &self.services);
+        put_json(&mut fields, 3, &self.volumes);
+        put_json(&mut fields, 4, &self.secrets);
+        fields
+    }
+
+    fn read(name: Name, fields: &Fields) -> Result<Self, Unreadable> {
+        Ok(Self {
+            name,
+            services: get_json(fields, 2)?,
+            volumes: get_json(fields, 3)?,
+            secrets: get_json(fields, 4)?,
+        })
+    }
+}
