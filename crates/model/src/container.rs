@@ -35,7 +35,7 @@ pub struct ContainerSpec {
     /// The services that it reaches by a name of its own for them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub links: BTreeMap<String, Link>,
-    /// Its mounts, Docker settings and lifecycle.
+    /// Its Docker settings and peers.
     #[serde(skip_serializing_if = "ContainerOptions::is_empty")]
     pub options: ContainerOptions,
 }

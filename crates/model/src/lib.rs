@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 mod container;
 pub mod exec;
 mod hooks;
-mod mount;
 mod node;
 mod options;
 mod project;
@@ -23,12 +22,11 @@ mod voters;
 
 pub use container::{ContainerSpec, HealthCheck, Link};
 pub use hooks::SnapshotHooks;
-pub use mount::{BundleId, HostPath, InitialContent, InvalidBundleId, Mount, MountSource};
 pub use node::{LabelError, LabelKey, MAX_LABEL_VALUE, MAX_LABELS, NodeSpec, Origin, Removal};
-pub use options::{
+pub use options::ContainerOptions;
     Condition, ContainerOptions, Dependency, NetworkMode, RestartPolicy, is_default,
 };
-pub use project::{
+pub use project::ProjectSpec;
     Endpoints, ProjectService, ProjectSpec, ProjectVolume, PublishedPort, Transport,
 };
 pub use secret::{MAX_SECRET, NoSecretName, SECRETS_VARIABLE, SecretName, SecretSpec, SecretUse};
