@@ -24,11 +24,7 @@ pub use container::{ContainerSpec, HealthCheck, Link};
 pub use hooks::SnapshotHooks;
 pub use node::{LabelError, LabelKey, MAX_LABEL_VALUE, MAX_LABELS, NodeSpec, Origin, Removal};
 pub use options::ContainerOptions;
-    Condition, ContainerOptions, Dependency, NetworkMode, RestartPolicy, is_default,
-};
 pub use project::ProjectSpec;
-    Endpoints, ProjectService, ProjectSpec, ProjectVolume, PublishedPort, Transport,
-};
 pub use secret::{MAX_SECRET, NoSecretName, SECRETS_VARIABLE, SecretName, SecretSpec, SecretUse};
 pub use token::{KEPT_AFTER_END, MAX_NOTE_BYTES, MAX_USES, TokenSpec};
 pub use voters::Voters;
