@@ -32,6 +32,7 @@ use super::{Envelope, Schema};
 use flocker_manifest::Deployment;
 
 mod members;
+mod projects;
 mod services;
 mod volumes;
 

@@ -16,6 +16,7 @@ pub mod error;
 pub mod events;
 pub mod export;
 pub mod nodes;
+pub mod projects;
 pub mod promote;
 pub mod requests;
 pub mod routes;
@@ -39,6 +40,7 @@ pub use nodes::{
     NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList, NodeOperations,
     NodeRemove, NodeRemoved, NodeState, NodeVolume,
 };
+pub use projects::{DownRequest, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest};
 pub use promote::{PromoteRequest, Promoted};
 pub use requests::{
     Change, ChangeKind, ChangedRecord, DeployReply, DeployRequest, Destination, Forecast,
@@ -92,6 +94,21 @@ pub trait Operations: TokenOperations + NodeOperations {
     /// What the same deployment would do now. It changes nothing.
     async fn plan(&self, _deployment: Deployment) -> Result<PlanReply, ApiError> {
         Err(ApiError::internal("this agent plans nothing"))
+    }
+
+    /// Deploys a Compose project, or plans that.
+    async fn deploy_project(&self, _request: ProjectRequest) -> Result<ProjectReply, ApiError> {
+        Err(ApiError::internal("this agent has no projects"))
+    }
+
+    /// The Compose projects.
+    async fn projects(&self) -> Result<ProjectList, ApiError> {
+        Err(ApiError::internal("this agent has no projects"))
+    }
+
+    /// Removes a project's services and routes. Its volumes stay unless the request says otherwise.
+    async fn down(&self, _request: DownRequest) -> Result<DeployReply, ApiError> {
+        Err(ApiError::internal("this agent has no projects"))
     }
 
     /// The services.

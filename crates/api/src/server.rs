@@ -41,6 +41,7 @@ use super::socket::ApiSocket;
 use super::{Envelope, Operations, Schema};
 
 mod members;
+mod projects;
 mod services;
 mod volumes;
 
@@ -167,6 +168,7 @@ fn router(server: Arc<Server>) -> Router {
         .route("/v1/map", post(map))
         .route("/v1/version", get(version))
         .merge(members::routes())
+        .merge(projects::routes())
         .merge(services::routes())
         .merge(volumes::routes())
         .fallback(no_such_call)

@@ -1,0 +1,89 @@
+//! The client's calls about Compose projects.
+
+use flocker_manifest::ServiceDraft;
+use http::Method;
+
+use super::{Client, Effect};
+use crate::error::{ApiError, ErrorCode};
+use crate::projects::{DownRequest, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest};
+use crate::requests::DeployReply;
+
+/// How the server's error for an unknown route begins.
+const UNKNOWN_ROUTE: &str = "the API has no ";
+/// The warning for a deployment through an agent of release 0.1.
+const WITHOUT_PROJECT: &str = "the agent runs release 0.1, which has no projects: services, volumes \
+    and secrets are shared by name with other applications, and services reach one another only \
+    through 'links'; restart the agent with this release";
+
+impl Client {
+    /// Deploys a project, or plans that. An agent of release 0.1 gets the plain deployment if the
+    /// request needs nothing newer, and the reply has a warning that says so.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn deploy_project(&self, request: &ProjectRequest) -> Result<ProjectReply, ApiError> {
+        let effect = if request.plan { Effect::Reads } else { Effect::Changes };
+        match self.call(Method::POST, "/v1/projects", Some(request), effect).await {
+            Err(error) if is_unknown_route(&error) && fits_old_agent(request) => {
+                self.deploy_without_project(request).await
+            }
+            reply => reply.map_err(explain),
+        }
+    }
+
+    /// The projects.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn projects(&self) -> Result<ProjectList, ApiError> {
+        self.call(Method::GET, "/v1/projects", None::<&()>, Effect::Reads).await.map_err(explain)
+    }
+
+    /// Removes a project's services and routes.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn down(&self, request: &DownRequest) -> Result<DeployReply, ApiError> {
+        let path = "/v1/projects/down";
+        self.call(Method::POST, path, Some(request), Effect::Changes).await.map_err(explain)
+    }
+
+    async fn deploy_without_project(
+        &self,
+        request: &ProjectRequest,
+    ) -> Result<ProjectReply, ApiError> {
+        let deployment = request.project.deployment.clone();
+        let names = deployment.services.iter().map(|it| (it.name.clone(), it.name.clone()));
+        let services = names.collect();
+        let outcome = if request.plan {
+            let mut reply = self.plan(deployment).await?;
+            reply.warnings.push(WITHOUT_PROJECT.to_owned());
+            ProjectOutcome::Planned(reply)
+        } else {
+            let mut reply = self.deploy(deployment).await?;
+            reply.warnings.push(WITHOUT_PROJECT.to_owned());
+            ProjectOutcome::Deployed(reply)
+        };
+        Ok(ProjectReply { services, outcome })
+    }
+}
+
+fn fits_old_agent(request: &ProjectRequest) -> bool {
+    let is_plain =
+        |service: &ServiceDraft| service.engine.container().is_none_or(|it| it.options.is_empty());
+    !request.remove_orphans
+        && request.adopt != Some(false)
+        && request.project.deployment.services.iter().all(is_plain)
+}
+
+fn is_unknown_route(error: &ApiError) -> bool {
+    error.code == ErrorCode::NotFound && error.message.starts_with(UNKNOWN_ROUTE)
+}
+
+fn explain(error: ApiError) -> ApiError {
+    if !is_unknown_route(&error) {
+        return error;
+    }
+    ApiError::new(ErrorCode::Usage, "the agent runs release 0.1, which has no Compose projects")
+        .hint("restart the agent with this release; 'flocker version' shows both versions")
+}
