@@ -30,10 +30,12 @@ pub mod images;
 mod nested;
 mod populate;
 pub mod revive;
+mod settings;
 pub(super) mod shim;
 pub(super) mod standby;
 pub(super) mod stats;
 
+pub use populate::is_used as is_volume_used;
 pub use shim::{SUBCOMMAND as ATTEND, run as attend};
 
 /// The labels that say whose a container is.

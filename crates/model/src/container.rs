@@ -21,7 +21,7 @@ pub struct ContainerSpec {
     pub user: Option<String>,
     /// Where its first process starts.
     pub working_dir: Option<String>,
-    /// The port that it listens on; without one, the only one that the image exposes.
+    /// The port that it listens on; without one, the lowest TCP port that the image exposes.
     pub port: Option<u16>,
     /// All ports that it listens on, if there are several. Protocols find their own among them.
     #[serde(skip_serializing_if = "Vec::is_empty")]

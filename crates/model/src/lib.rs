@@ -23,7 +23,7 @@ mod voters;
 pub use container::{ContainerSpec, HealthCheck, Link};
 pub use hooks::SnapshotHooks;
 pub use node::{LabelError, LabelKey, MAX_LABEL_VALUE, MAX_LABELS, NodeSpec, Origin, Removal};
-pub use options::ContainerOptions;
+pub use options::{ContainerOptions, UnsupportedSetting};
 pub use project::ProjectSpec;
 pub use secret::{MAX_SECRET, NoSecretName, SECRETS_VARIABLE, SecretName, SecretSpec, SecretUse};
 pub use token::{KEPT_AFTER_END, MAX_NOTE_BYTES, MAX_USES, TokenSpec};

@@ -1,6 +1,6 @@
 //! Makes and starts one container beneath its attendant's control group.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
@@ -9,14 +9,15 @@ use bollard::Docker as Client;
 use bollard::errors::Error;
 use bollard::models::{
     ContainerCreateBody, ContainerInspectResponse, HealthConfig, HostConfig, HostConfigLogConfig,
-    ImageInspect, Mount, MountType, RestartPolicy, RestartPolicyNameEnum,
+    ImageConfig, ImageInspect, Mount, MountType, RestartPolicy, RestartPolicyNameEnum,
     SystemInfoCgroupDriverEnum,
 };
 use bollard::query_parameters::{CreateContainerOptions, InspectContainerOptions};
-use flocker_model::{HealthCheck, Link};
+use flocker_base::ServiceId;
+use flocker_model::{ContainerSpec, HealthCheck, Link};
 
 use super::shim::Order;
-use super::{label, nested, no_docker, populate, standby, words};
+use super::{label, nested, no_docker, populate, settings, standby, words};
 use crate::Container;
 use crate::group::Stat;
 use crate::{cgroup, mark};
@@ -32,7 +33,7 @@ const RETRIES: u32 = 3;
 pub(super) struct Created {
     pub(super) id: String,
     port: u16,
-    /// The signal that asks it to end, as its image says.
+    /// The signal that asks it to end, as its service says, or else its image.
     pub(super) stop_signal: Option<String>,
     /// How it is to be tested, as its service says, or else its image.
     pub(super) check: Option<HealthCheck>,
@@ -53,9 +54,10 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
     let info = async { client.info().await.map_err(|error| no_docker(&order.socket, &error)) };
     let (info, image) = tokio::try_join!(info, image(client, &container.spec.image))?;
     let slices = info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD);
-    let port = port(container, &image)?;
     let config = image.config.unwrap_or_default();
-    let mut body = body(order, port, slices);
+    let port = port(&container.spec, &config);
+    let mut body = settings::merge(body(order, port, &config, slices), &container.spec.options)?;
+    let stop_signal = body.stop_signal.clone().or_else(|| config.stop_signal.clone());
     let volumes = config.volumes.clone().unwrap_or_default();
     let mut working = String::new();
     match &order.gate {
@@ -73,7 +75,7 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
     let id =
         made.map_err(|error| format!("Docker cannot make its container: {}", words(&error)))?.id;
     let check = container.spec.check.clone().or_else(|| of_image(config.healthcheck?));
-    Ok(Created { id, port, stop_signal: config.stop_signal, check, working })
+    Ok(Created { id, port, stop_signal, check, working })
 }
 
 /// The check that an image has. Docker's defaults stand where it gives nothing.
@@ -101,31 +103,49 @@ async fn image(client: &Client, name: &str) -> Result<ImageInspect, String> {
     })
 }
 
-fn port(container: &Container, image: &ImageInspect) -> Result<u16, String> {
-    if let Some(port) = container.spec.port {
-        return Ok(port);
-    }
-    let exposed = image.config.as_ref().and_then(|config| config.exposed_ports.as_deref());
-    let tcp = |port: &String| port.strip_suffix("/tcp").unwrap_or(port).parse().ok();
-    let ports: Vec<u16> = exposed.unwrap_or_default().iter().filter_map(tcp).collect();
-    match ports[..] {
-        // It listens nowhere, as what takes its work from a queue does.
-        [] => Ok(0),
-        [port] => Ok(port),
-        _ => Err(format!(
-            "image '{}' exposes {} TCP ports: say in 'expose' which one the service listens on",
-            container.spec.image,
-            ports.len()
-        )),
-    }
+/// The main port: the service's, or else the lowest TCP port that the image exposes. 0 if it listens nowhere.
+fn port(spec: &ContainerSpec, image: &ImageConfig) -> u16 {
+    let tcp = |port: &String| port.strip_suffix("/tcp").unwrap_or(port).parse::<u16>().ok();
+    let lowest = || image.exposed_ports.iter().flatten().filter_map(tcp).min();
+    spec.port.or_else(lowest).unwrap_or_default()
 }
 
-fn body(order: &Order, port: u16, slices: bool) -> ContainerCreateBody {
+/// `HOST`, `PORT` and the variables of links, except those that the image sets.
+fn default_variables(
+    spec: &ContainerSpec,
+    port: u16,
+    image: &ImageConfig,
+) -> BTreeMap<String, String> {
+    let mut variables = BTreeMap::new();
+    if port != 0 {
+        variables.insert("HOST".to_owned(), "0.0.0.0".to_owned());
+        variables.insert("PORT".to_owned(), port.to_string());
+    }
+    for (name, value) in spec.links.iter().flat_map(|(alias, link)| link_variables(alias, *link)) {
+        variables.entry(name).or_insert(value);
+    }
+    for (name, _) in image.env.iter().flatten().filter_map(|entry| entry.split_once('=')) {
+        variables.remove(name);
+    }
+    variables
+}
+
+/// The entries of `/etc/hosts` for links and peers. Docker resolves a container's own host name to the
+/// container, so a service that binds to that name or connects to it while it starts is not proxied.
+fn extra_hosts(spec: &ContainerSpec, own: ServiceId, default_hostname: &str) -> Vec<String> {
+    let hostname = spec.options.config.get("Hostname").and_then(|name| name.as_str());
+    let hostname = hostname.unwrap_or(default_hostname);
+    let mut hosts = spec.options.peers.clone();
+    hosts.retain(|name, service| *service != own || name != hostname);
+    hosts.extend(spec.links.iter().map(|(alias, link)| (alias.clone(), link.service)));
+    hosts.iter().map(|(name, service)| format!("{name}:{}", Link::address_of(*service))).collect()
+}
+
+fn body(order: &Order, port: u16, image: &ImageConfig, slices: bool) -> ContainerCreateBody {
     let (launch, Container { spec, volume_path }) = (&order.launch, &order.container);
-    let mut variables = launch.environment.clone();
+    let mut variables = default_variables(spec, port, image);
+    variables.extend(launch.environment.clone());
     for (name, value) in [
-        ("HOST", "0.0.0.0".to_owned()),
-        ("PORT", port.to_string()),
         (mark::VOLUME, volume_path.clone()),
         (mark::SERVICE, launch.service.to_string()),
         (mark::EPOCH, launch.epoch.to_string()),
@@ -134,12 +154,6 @@ fn body(order: &Order, port: u16, slices: bool) -> ContainerCreateBody {
     }
     if volume_path.is_empty() {
         variables.remove(mark::VOLUME);
-    }
-    if port == 0 {
-        variables.retain(|name, _| name != "HOST" && name != "PORT");
-    }
-    for (name, value) in spec.links.iter().flat_map(|(alias, link)| link_variables(alias, *link)) {
-        variables.entry(name).or_insert(value);
     }
     let command = Some(launch.command.clone()).filter(|command| !command.is_empty());
     ContainerCreateBody {
@@ -195,6 +209,8 @@ fn host_config(order: &Order, slices: bool) -> HostConfig {
     // systemd finds the same folder by the slice's name alone.
     let slice = order.cgroup.rsplit('/').next().unwrap_or_default();
     let parent = if slices { slice } else { &order.cgroup };
+    let own = order.launch.one_of.map_or(order.launch.service, |many| many.service);
+    let hosts = extra_hosts(spec, own, order.launch.name.as_str());
     let kept = KEPT_OUTPUT.map(|(name, value)| (name.to_owned(), value.to_owned()));
     HostConfig {
         cgroup_parent: Some(parent.to_owned()),
@@ -204,12 +220,7 @@ fn host_config(order: &Order, slices: bool) -> HostConfig {
             maximum_retry_count: None,
         }),
         mounts: Some(mounts(order)),
-        extra_hosts: (!spec.links.is_empty()).then(|| {
-            let host = |(alias, link): (&String, &Link)| {
-                format!("{alias}:{}", Link::address_of(link.service))
-            };
-            spec.links.iter().map(host).collect()
-        }),
+        extra_hosts: Some(hosts).filter(|hosts| !hosts.is_empty()),
         memory: spec.memory.and_then(|most| i64::try_from(most).ok()),
         nano_cpus: spec.cpus.map(|thousandths| i64::from(thousandths) * 1_000_000),
         log_config: Some(HostConfigLogConfig {
@@ -277,9 +288,43 @@ fn address(found: &ContainerInspectResponse) -> Option<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use flocker_base::ServiceId;
-
     use super::*;
+
+    fn image(exposed: &[&str], env: &[&str]) -> ImageConfig {
+        let owned = |texts: &[&str]| Some(texts.iter().map(|text| (*text).to_owned()).collect());
+        ImageConfig { exposed_ports: owned(exposed), env: owned(env), ..ImageConfig::default() }
+    }
+
+    #[test]
+    fn the_main_port_is_the_services_or_the_images_lowest() {
+        let (mut spec, mysql) = (ContainerSpec::default(), ["33060/tcp", "53/udp", "3306/tcp"]);
+        assert_eq!(port(&spec, &image(&mysql, &[])), 3306);
+        assert_eq!(port(&spec, &image(&["53/udp"], &[])), 0);
+        spec.port = Some(33060);
+        assert_eq!(port(&spec, &image(&mysql, &[])), 33060);
+    }
+
+    #[test]
+    fn the_images_variables_win_over_the_defaults() {
+        let mut spec = ContainerSpec::default();
+        assert!(default_variables(&spec, 0, &image(&[], &[])).is_empty());
+        let link = Link { service: ServiceId::from_bytes([0; 16]), port: 5432 };
+        spec.links.insert("db".to_owned(), link);
+        let variables = default_variables(&spec, 80, &image(&[], &["PORT=3000", "DB_PORT=5432"]));
+        assert!(!variables.contains_key("PORT") && !variables.contains_key("DB_PORT"));
+        assert_eq!(variables["HOST"], "0.0.0.0");
+        assert_eq!(variables["DB_PORT_5432_TCP_PORT"], "5432");
+    }
+
+    #[test]
+    fn peers_are_hosts_except_the_containers_own_host_name() {
+        let (own, db) = (ServiceId::from_bytes([1; 16]), ServiceId::from_bytes([0; 16]));
+        let mut spec = ContainerSpec::default();
+        spec.options.peers = [("web".to_owned(), own), ("db".to_owned(), db)].into();
+        assert_eq!(extra_hosts(&spec, own, "web"), ["db:198.18.0.1"]);
+        spec.options.config.insert("Hostname".to_owned(), "front".into());
+        assert_eq!(extra_hosts(&spec, own, "web"), ["db:198.18.0.1", "web:198.19.1.2"]);
+    }
 
     #[test]
     fn a_link_is_told_as_docker_did() {

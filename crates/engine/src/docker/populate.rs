@@ -63,7 +63,10 @@ pub(super) async fn populate(client: &Client, order: &Order) -> Result<(), Strin
 }
 
 /// Whether nothing is to be filled in there.
-pub(super) fn is_used(folder: &Path) -> io::Result<bool> {
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn is_used(folder: &Path) -> io::Result<bool> {
     Ok(state(folder)? == State::Used)
 }
 

@@ -18,8 +18,10 @@ use rustix::mount::{
 use rustix::thread::{
     ThreadNameSpaceType, UnshareFlags, move_into_thread_name_spaces, unshare_unsafe,
 };
+use serde_json::Value;
 
 use super::shim::Order;
+use crate::Container;
 
 /// The program that waits; empty for a processor that it is not written for.
 const GATE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/gate"));
@@ -30,6 +32,36 @@ pub(super) const WORD: &[u8] = b"g";
 /// What Docker puts into every container.
 const OF_DOCKER: [&str; 6] =
     ["/dev", "/proc", "/sys", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
+
+/// Docker settings that interfere with the gate, its standard input, or mounting the volume later.
+const INCOMPATIBLE: [&str; 8] = [
+    "Init",
+    "OpenStdin",
+    "PidMode",
+    "ReadonlyRootfs",
+    "Runtime",
+    "SecurityOpt",
+    "Tty",
+    "UsernsMode",
+];
+
+/// Whether a container's Docker settings let it stand by. If not, it gets an ordinary start.
+pub(crate) fn is_possible(container: &Container) -> bool {
+    let options = &container.spec.options;
+    let mut all = options.config.iter().chain(&options.host_config);
+    let is_on = |value: &Value| !matches!(value, Value::Null | Value::Bool(false));
+    if all.any(|(name, value)| INCOMPATIBLE.contains(&name.as_str()) && is_on(value)) {
+        return false;
+    }
+    let field = |name: &str| options.host_config.get(name);
+    let list = |name: &str| field(name).and_then(Value::as_array).into_iter().flatten();
+    let binds = list("Binds").filter_map(|bind| bind.as_str()?.split(':').nth(1));
+    let devices = list("Devices").filter_map(|device| device.get("PathInContainer")?.as_str());
+    let tmpfs = field("Tmpfs").and_then(Value::as_object).into_iter().flatten();
+    let mut targets = binds.chain(devices).chain(tmpfs.map(|(path, _)| path.as_str()));
+    // The volume would hide what is mounted below it.
+    !targets.any(|target| is_within(target, &container.volume_path))
+}
 
 /// Puts the program into the folder, for containers to run.
 ///
@@ -138,6 +170,24 @@ mod tests {
             ("/etc/hosts", "", false),
         ] {
             assert_eq!(is_within(path, volume), hidden, "{path} in {volume}");
+        }
+    }
+
+    #[test]
+    fn some_settings_need_an_ordinary_start() {
+        use serde_json::json;
+        for (options, expected) in [
+            (json!({}), true),
+            (json!({"host_config": {"Init": false, "ShmSize": 1, "Tmpfs": {"/run": ""}}}), true),
+            (json!({"host_config": {"Binds": ["/data/zone:/etc/localtime:ro"]}}), true),
+            (json!({"host_config": {"Binds": ["/etc/localtime:/data/zone:ro"]}}), false),
+            (json!({"host_config": {"Tmpfs": {"/data/cache": ""}}}), false),
+            (json!({"host_config": {"Init": true}}), false),
+            (json!({"config": {"Tty": true}}), false),
+        ] {
+            let spec = serde_json::from_value(json!({"options": options})).expect("a container");
+            let container = Container { spec, volume_path: "/data".to_owned() };
+            assert_eq!(is_possible(&container), expected, "{options}");
         }
     }
 

@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, watch};
 use super::start::{HeldBack, fork};
 use super::{Inner, ProcessEngine, Slot, lock};
 use crate::docker::shim::Started;
-use crate::docker::standby::put_gate;
+use crate::docker::standby::{is_possible, put_gate};
 use crate::{EngineError, Instance, Launch, ProcessGroup};
 
 /// One that is not needed within this time is ended.
@@ -122,7 +122,8 @@ pub(super) async fn prepare(engine: &ProcessEngine, launch: &Launch) -> Result<(
         Some(Slot::Running(running)) => running.record.launch.container.is_none(),
         _ => false,
     };
-    if launch.container.is_none() || inner.config.docker.is_none() || runs_plain {
+    let can_stand_by = launch.container.as_ref().is_some_and(is_possible);
+    if !can_stand_by || inner.config.docker.is_none() || runs_plain {
         return Ok(());
     }
     let wanted = without_volume(launch);
