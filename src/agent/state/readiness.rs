@@ -46,6 +46,8 @@ pub(crate) struct Readiness {
     starts: Mutex<HashMap<ServiceId, (BootTime, Option<Duration>)>>,
     /// How often in a row each was ended because it did not answer in time.
     late: Mutex<HashMap<ServiceId, u32>>,
+    /// Those that were started on a new volume and have not been ready since.
+    initializing: Mutex<HashSet<ServiceId>>,
     /// How often each has failed here.
     failures: Mutex<HashMap<ServiceId, u64>>,
     /// Those that somebody wants started anew though nothing about them changed.
@@ -56,6 +58,7 @@ impl Readiness {
     pub(crate) fn note(&self, service: ServiceId, epoch: Epoch, now: BootTime) {
         let is_new = locked(&self.set).insert((service, epoch));
         locked(&self.late).remove(&service);
+        locked(&self.initializing).remove(&service);
         if let Some((began, took @ None)) =
             locked(&self.starts).get_mut(&service).filter(|_| is_new)
         {
@@ -68,6 +71,16 @@ impl Readiness {
     pub(crate) fn patience(&self, service: ServiceId, least: Duration) -> Duration {
         let late = locked(&self.late).get(&service).copied().unwrap_or_default();
         least.saturating_mul(1 << late.min(MAX_DOUBLED))
+    }
+
+    /// The service starts on a new volume.
+    pub(crate) fn begin_initializing(&self, service: ServiceId) {
+        locked(&self.initializing).insert(service);
+    }
+
+    /// Whether it was started on a new volume and has not been ready since.
+    pub(crate) fn is_initializing(&self, service: ServiceId) -> bool {
+        locked(&self.initializing).contains(&service)
     }
 
     /// It did not start, or ended by itself.
@@ -172,6 +185,17 @@ mod tests {
         assert_eq!(ready.patience(service, least), 64 * least);
         ready.note(service, Epoch::new(0, 1), BootTime::ZERO);
         assert_eq!(ready.patience(service, least), least);
+    }
+
+    #[test]
+    fn a_service_initializes_until_it_is_ready_for_the_first_time() {
+        let (service, ready) = (ServiceId::from_bytes([1; 16]), Readiness::default());
+        assert!(!ready.is_initializing(service));
+        ready.begin_initializing(service);
+        ready.forget(service);
+        assert!(ready.is_initializing(service), "it exited before it was ready");
+        ready.note(service, Epoch::new(0, 1), BootTime::ZERO);
+        assert!(!ready.is_initializing(service));
     }
 
     #[test]

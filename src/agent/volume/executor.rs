@@ -18,7 +18,8 @@ use crate::agent::context::replicas::failover_candidates;
 use crate::agent::service::{images, secrets};
 use crate::agent::state::quiesce::Freezer;
 use crate::agent::state::readiness;
-use crate::engine::{Container, EngineError, Launch};
+use crate::engine::docker::is_volume_used;
+use crate::engine::{Container, EngineError, Instance, Launch};
 
 /// How long one look at a starting service takes at most, so that a lost lease is noticed between
 /// two of them.
@@ -263,6 +264,12 @@ async fn start(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(),
     if !awaited.map_err(StepError::Image)? {
         return Ok(());
     }
+    if service.engine.container().is_some() {
+        let path = folder.clone();
+        if !tokio::task::spawn_blocking(move || is_volume_used(&path)).await?.unwrap_or(false) {
+            cx.readiness.begin_initializing(service.id);
+        }
+    }
     still_held(cx, volume, epoch)?;
     let launch = launch(cx, service, (volume, epoch), folder)?;
     if let Some(wanted) = launch.wanted_as.clone() {
@@ -322,7 +329,15 @@ async fn await_ready(cx: &Arc<Context>, volume: VolumeId) -> Result<(), StepErro
             // One that an earlier agent started may have served for long, and be busy at this moment.
             let began = instance.started.max(cx.started);
             let least = READY_DEADLINE.max(instance.may_take);
-            if cx.now() - began < cx.readiness.patience(instance.service, least) {
+            let patience = cx.readiness.patience(instance.service, least);
+            if cx.now() - began < patience {
+                return Ok(());
+            }
+            if may_be_initializing(cx, &instance) {
+                if patience == least {
+                    cx.readiness.was_late(instance.service);
+                    tracing::warn!(%error, "a container that may be initializing its volume is left running");
+                }
                 return Ok(());
             }
             cx.readiness.was_late(instance.service);
@@ -335,6 +350,15 @@ async fn await_ready(cx: &Arc<Context>, volume: VolumeId) -> Result<(), StepErro
         }
         Err(error) => Err(error.into()),
     }
+}
+
+/// Whether stopping this container could leave a half-initialized database in its volume. That cannot
+/// be ruled out for one that an earlier agent started.
+fn may_be_initializing(cx: &Context, instance: &Instance) -> bool {
+    let service = cx.service_of(instance.volume);
+    let is_container = service.is_some_and(|service| service.engine.container().is_some());
+    is_container
+        && (instance.started < cx.started || cx.readiness.is_initializing(instance.service))
 }
 
 /// Fetches a fresher snapshot from the peer that has it, so that the campaign can go on.
