@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) mod links;
 mod local_route;
+mod redirect;
 
 use crate::agent::context::Context;
 

@@ -5,6 +5,7 @@ mod containers;
 mod dockerd;
 mod guarded;
 mod moves;
+mod peers;
 mod plugin;
 mod protocols;
 mod redis;

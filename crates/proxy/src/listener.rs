@@ -44,8 +44,8 @@ pub(crate) enum PortKind {
     Tls,
     /// Anything, for the service that has this port, or for those that its clients ask for by their protocol.
     Port(u16),
-    /// Anything, for this service.
-    Link(ServiceId),
+    /// Anything, for this service, and for this port of it if one is given.
+    Link(ServiceId, Option<u16>),
 }
 
 /// Accepts public connections while it is `listening`, and serves them until `shutdown`; then lets them finish for a
@@ -122,12 +122,11 @@ pub(crate) async fn serve(
 pub(crate) async fn serve_link(
     shared: Arc<Shared>,
     protocols: &protocol::State,
-    service: ServiceId,
+    kind: PortKind,
     client: TcpStream,
     from: SocketAddr,
     shutdown: &CancellationToken,
 ) {
-    let kind = PortKind::Link(service);
     match admit(&shared, &shared.linked, &client) {
         Some(place) => {
             serve_client(shared, protocols, client, from, kind, place, shutdown.clone()).await;
@@ -194,7 +193,7 @@ async fn serve_client(
         }
     };
     // A service's own connections are as many as it likes.
-    if !matches!(kind, PortKind::Link(_)) && !place.is_of(from.ip().to_canonical(), &shared.config)
+    if !matches!(kind, PortKind::Link(..)) && !place.is_of(from.ip().to_canonical(), &shared.config)
     {
         // A socket that has come to another thread can't be written to at once.
         let _in_time = tokio::time::timeout(PARTING, stream.writable()).await;
@@ -227,7 +226,12 @@ async fn serve_client(
             });
             Box::pin(tcp::serve(shared, service, origin, stream, false, &shutdown)).await;
         }
-        PortKind::Link(service) => {
+        PortKind::Link(service, port @ Some(_)) => {
+            let Some(service) = shared.service(service) else { return };
+            let early = Bytes::new();
+            Box::pin(tcp::carry(shared, service, origin, stream, early, port, &shutdown)).await;
+        }
+        PortKind::Link(service, None) => {
             let service = shared.service(service);
             Box::pin(tcp::serve(shared, service, origin, stream, true, &shutdown)).await;
         }
@@ -241,7 +245,7 @@ async fn told_address(
     from: SocketAddr,
     kind: PortKind,
 ) -> io::Result<SocketAddr> {
-    let is_link = matches!(kind, PortKind::Link(_));
+    let is_link = matches!(kind, PortKind::Link(..));
     if is_link || !shared.config.proxies.iter().any(|net| net.contains(from.ip())) {
         return Ok(from);
     }

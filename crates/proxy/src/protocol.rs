@@ -240,8 +240,9 @@ impl<'a> Client<'a> {
     async fn reach(&self, service: &Arc<Service>) -> io::Result<Result<Backend, ErrorResponse>> {
         let (shared, origin) = (Arc::clone(&self.shared), self.origin.clone());
         let ports = ports(self.listing.protocol, self.port());
+        let port = service.port_for(&ports);
         let reached =
-            tcp::reach(shared, service, origin, self.socket(), 0, &ports, self.shutdown).await;
+            tcp::reach(shared, service, origin, self.socket(), 0, port, self.shutdown).await;
         let Some(reached) = reached else {
             return Err(io::ErrorKind::ConnectionAborted.into());
         };

@@ -84,7 +84,22 @@ impl Proxy {
         from: SocketAddr,
         shutdown: &CancellationToken,
     ) {
-        self.link(service, client, from, shutdown).await;
+        let kind = PortKind::Link(service, None);
+        self.link(kind, client, from, shutdown).await;
+    }
+
+    /// Like [`Proxy::serve_link`], but to the given port of a service in [`RouteTable::apart`]; any other service
+    /// has one port only. If the port is closed and the service does not declare it, the connection is closed too.
+    pub async fn serve_link_to_port(
+        &self,
+        service: ServiceId,
+        port: u16,
+        client: TcpStream,
+        from: SocketAddr,
+        shutdown: &CancellationToken,
+    ) {
+        let kind = PortKind::Link(service, Some(port));
+        self.link(kind, client, from, shutdown).await;
     }
 
     /// Serves the requests on a stream that the peer `from` opened, until it ends.
@@ -182,13 +197,13 @@ impl Proxy {
     #[inline(never)]
     fn link<'a>(
         &'a self,
-        service: ServiceId,
+        kind: PortKind,
         client: TcpStream,
         from: SocketAddr,
         shutdown: &'a CancellationToken,
     ) -> BoxFuture<'a, ()> {
         let shared = Arc::clone(&self.shared);
-        Box::pin(listener::serve_link(shared, &self.protocols, service, client, from, shutdown))
+        Box::pin(listener::serve_link(shared, &self.protocols, kind, client, from, shutdown))
     }
 
     #[inline(never)]

@@ -33,7 +33,7 @@ pub(crate) async fn serve(
 ) {
     match service {
         Some(service) => {
-            let port = client.local_addr().map(|at| at.port()).unwrap_or_default();
+            let port = client.local_addr().ok().and_then(|at| service.port_for(&[at.port()]));
             let early =
                 if is_link { Bytes::new() } else { introduction(&service, &origin, &client) };
             carry(shared, service, origin, client, early, port, shutdown).await;
@@ -50,27 +50,27 @@ pub(crate) fn introduction(service: &Service, origin: &Origin, client: &TcpStrea
     }
 }
 
-/// Carries a connection of which `early` was read already. `port` is the one that it is wanted at, if it has several.
+/// Carries a connection of which `early` was read already. Without a `port` it goes to the main one.
 pub(crate) async fn carry(
     shared: Arc<Shared>,
     service: Arc<Service>,
     origin: Origin,
     client: TcpStream,
     early: Bytes,
-    port: u16,
+    port: Option<u16>,
     shutdown: &CancellationToken,
 ) {
     let length = early.len() as u64;
     let reached =
-        reach(Arc::clone(&shared), &service, origin, &client, length, &[port], shutdown).await;
+        reach(Arc::clone(&shared), &service, origin, &client, length, port, shutdown).await;
     // There is no word for a refusal that every protocol knows: the connection is closed.
     if let Some(Ok(tunnel)) = reached {
         tunnel::run_plain(client, early, tunnel, shared.config.tunnel_idle, shutdown).await;
     }
 }
 
-/// Makes the way to a service's instance for a client's connection, of which `early` bytes are kept meanwhile. Of the
-/// service's ports the first in `ports` is meant, if it has several. Nothing if the client went away, or the proxy shuts
+/// Makes the way to a service's instance for a client's connection, of which `early` bytes are kept meanwhile. Without
+/// a `port` the service's main port is meant. Nothing if the client went away, or the proxy shuts
 /// down; a refusal has been logged.
 pub(crate) async fn reach(
     shared: Arc<Shared>,
@@ -78,14 +78,14 @@ pub(crate) async fn reach(
     origin: Origin,
     client: &TcpStream,
     early: u64,
-    ports: &[u16],
+    port: Option<u16>,
     shutdown: &CancellationToken,
 ) -> Option<Result<Tunnel, ErrorResponse>> {
     service.count_request();
     let session = Session::new(Arc::clone(&shared), origin);
     let mut request = Request::new(RequestBody::empty());
     http_headers::plain(request.headers_mut());
-    if let Some(port) = service.port_for(ports) {
+    if let Some(port) = port {
         request.headers_mut().insert(PORT, port.into());
     }
     let weight = WEIGHT_BYTES + early;

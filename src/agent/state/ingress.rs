@@ -17,7 +17,14 @@ pub(crate) struct IngressState {
 
 /// Why this node does not listen where routes want it to.
 #[derive(Debug, Default)]
-pub(crate) struct ClosedPorts(pub(crate) Mutex<BTreeMap<u16, String>>, Mutex<Option<String>>);
+pub(crate) struct ClosedPorts(pub(crate) Mutex<BTreeMap<u16, String>>, Mutex<LinkProblems>);
+
+/// Why containers on this node cannot reach other services.
+#[derive(Debug, Default)]
+struct LinkProblems {
+    listeners: Option<String>,
+    redirect: Option<String>,
+}
 
 impl ClosedPorts {
     /// The ports and the reasons.
@@ -27,15 +34,25 @@ impl ClosedPorts {
 
     /// Why links don't work here, if they should.
     pub(crate) fn links(&self) -> Option<String> {
-        locked(&self.1).clone()
+        let problems = locked(&self.1);
+        problems.listeners.clone().or_else(|| problems.redirect.clone())
     }
 
     pub(crate) fn note_links(&self, trouble: Option<String>) {
         let mut noted = locked(&self.1);
-        if let Some(why) = trouble.as_ref().filter(|why| noted.as_ref() != Some(*why)) {
+        if let Some(why) = trouble.as_ref().filter(|why| noted.listeners.as_ref() != Some(*why)) {
             tracing::warn!(why, "links between containers don't work here");
         }
-        *noted = trouble;
+        noted.listeners = trouble;
+    }
+
+    /// Records why connections to peers cannot be redirected, or that they can.
+    pub(crate) fn note_peers(&self, problem: Option<String>) {
+        let mut noted = locked(&self.1);
+        if let Some(why) = problem.as_ref().filter(|why| noted.redirect.as_ref() != Some(*why)) {
+            tracing::warn!(why, "containers here cannot reach their peers");
+        }
+        noted.redirect = problem;
     }
 
     pub(crate) fn close(&self, port: u16, why: &str) {

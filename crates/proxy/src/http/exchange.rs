@@ -174,9 +174,13 @@ impl<'a> Exchange<'a> {
         request: Request<RequestBody>,
         pass: Pass,
     ) -> Result<Attempt, ErrorResponse> {
-        // Only ports that the service has: others at the same address may be another's.
         let wanted = request.headers().get(PORT).and_then(|port| port.to_str().ok()?.parse().ok());
-        let port = wanted.and_then(|port| self.service.port_for(&[port]));
+        let declared = wanted.and_then(|port| self.service.port_for(&[port]));
+        // Any other port only if the instance has its own address: at a shared one it may be another service's.
+        let is_main = |port| matches!(pass.route().place(), Place::Local { address, .. } if address.port() == port);
+        let undeclared =
+            wanted.filter(|port| declared.is_none() && self.service.is_apart() && !is_main(*port));
+        let port = declared.or(undeclared);
         match pass.route().pool().open(port).await {
             Ok((io, _slot)) => {
                 let mut response = Response::new(ResponseBody::Full(None));
@@ -192,7 +196,13 @@ impl<'a> Exchange<'a> {
             }
             Err(error) if error.is_limit() => Err(self.busy(&error)),
             Err(error) => {
-                tracing::debug!(service = %self.service.label(), %error, "place unreachable");
+                let label = self.service.label();
+                if let Some(port) = undeclared {
+                    // This says nothing about the instance, so the gate must not hold other clients for it.
+                    let text = format!("port {port} of service '{label}' accepts no connection");
+                    return Err(ErrorResponse::new(StatusCode::BAD_GATEWAY, text));
+                }
+                tracing::debug!(service = %label, %error, "place unreachable");
                 Ok(Attempt::Again(request, pass))
             }
         }

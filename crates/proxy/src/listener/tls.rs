@@ -73,7 +73,8 @@ pub(crate) async fn serve_tls(
                     let mut early = introduction(&service, &origin, &client).to_vec();
                     early.extend_from_slice(&hello.bytes);
                     let early = early.into();
-                    return carry(shared, service, origin, client, early, TLS_PORT, shutdown).await;
+                    let port = service.port_for(&[TLS_PORT]);
+                    return carry(shared, service, origin, client, early, port, shutdown).await;
                 }
                 None => {
                     (format!("no route for {}", hello.shown()), client_hello::UNKNOWN_NAME.to_vec())

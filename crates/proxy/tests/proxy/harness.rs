@@ -179,6 +179,19 @@ impl Node {
         address
     }
 
+    /// Takes connections for this port of the service. Where it is reached.
+    pub(crate) async fn open_link_to_port(&self, mesh: &Mesh, port: u16) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+        let address = listener.local_addr().expect("address");
+        let (proxy, shutdown) = (self.proxy.clone(), mesh.shutdown.clone());
+        mesh.spawn(async move {
+            while let Ok((client, from)) = listener.accept().await {
+                proxy.serve_link_to_port(SERVICE, port, client, from, &shutdown).await;
+            }
+        });
+        address
+    }
+
     /// Opens the port for TLS. Where it is reached.
     pub(crate) async fn open_tls(&self, mesh: &Mesh) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");

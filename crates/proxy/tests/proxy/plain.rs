@@ -348,3 +348,30 @@ async fn a_link_leads_to_its_service_alone() {
         assert_eq!(raw(nobody, b"x", PATIENCE).await, "");
     }
 }
+
+#[tokio::test]
+async fn a_link_reaches_any_port_of_an_instance_with_its_own_address() {
+    let mesh = Mesh::new();
+    let second = raw_backend(&mesh, |_, mut stream| async move {
+        let _gone = stream.write_all(b"second").await;
+    })
+    .await;
+    // Bound, so that no other test gets the port, but not listening.
+    let closed = tokio::net::TcpSocket::new_v4().expect("a socket");
+    closed.bind(([127, 0, 0, 1], 0).into()).expect("bind");
+    let closed_port = closed.local_addr().expect("address").port();
+    let (address, nodes) = (backend(&mesh).await, pair(&mesh).await);
+    for node in &nodes {
+        // An instance that shares its address has one port only.
+        greeted(node.open_link_to_port(&mesh, second.port()).await).await;
+    }
+    let table = routes(Place::Local { address, epoch: epoch(2) });
+    nodes[0].proxy.set_routes(&RouteTable { apart: [SERVICE].into(), ..table });
+    for node in &nodes {
+        let to_closed = node.open_link_to_port(&mesh, closed_port).await;
+        assert_eq!(raw(to_closed, b"", PATIENCE).await, "");
+        let to_second = node.open_link_to_port(&mesh, second.port()).await;
+        assert_eq!(raw(to_second, b"", PATIENCE).await, "second");
+        greeted(node.open_link_to_port(&mesh, address.port()).await).await;
+    }
+}

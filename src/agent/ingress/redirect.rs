@@ -1,0 +1,80 @@
+//! The iptables rules that redirect containers' TCP connections for any port of a service address to
+//! one listener, and the lookup of a redirected connection's original destination.
+//!
+//! The rules are the same for every agent and stay when it exits, so agents never undo each other's.
+
+use std::io;
+use std::net::SocketAddrV4;
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use flocker_gossip::model::Link;
+use tokio::net::TcpStream;
+use tokio::process::Command;
+use tokio_util::sync::CancellationToken;
+
+use crate::agent::context::Context;
+
+/// Where redirected connections arrive: the one address that no service has, at a port above the ephemeral range.
+pub(super) const LISTENER: SocketAddrV4 = SocketAddrV4::new(Link::NETWORK, 61_900);
+
+const CHAIN: &str = "FLOCKER-PEERS";
+/// A firewall reload may flush the rules; they are restored within this time.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Keeps the rules in place until told to stop, and reports in the node's status if it cannot.
+pub(super) async fn maintain(cx: &Context, stop: &CancellationToken) {
+    let checking = async {
+        loop {
+            let problem = install().await.err().map(|error| {
+                format!("names without 'links' need iptables with NAT on this node: {error:#}")
+            });
+            cx.ingress.closed.note_peers(problem);
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        () = stop.cancelled() => {}
+        () = checking => {}
+    }
+    cx.ingress.closed.note_peers(None);
+}
+
+/// The address and port that the client of a redirected connection asked for.
+pub(super) fn original_destination(client: &TcpStream) -> io::Result<SocketAddrV4> {
+    Ok(rustix::net::sockopt::ip_original_dst(client)?)
+}
+
+/// Adds the rules that are missing.
+async fn install() -> anyhow::Result<()> {
+    let (network, listener) = (format!("{}/{}", Link::NETWORK, Link::BITS), LISTENER.to_string());
+    let rules: [(&str, &[&str]); 3] = [
+        // A port with a listener on that very address is a link's, possibly of another agent.
+        ("--insert", &[CHAIN, "-m", "socket", "-j", "RETURN"]),
+        ("--append", &[CHAIN, "-p", "tcp", "-j", "DNAT", "--to-destination", &listener]),
+        // Before Docker's rule, which sends published ports of all local addresses to its containers.
+        ("--insert", &["PREROUTING", "-d", &network, "-p", "tcp", "-j", CHAIN]),
+    ];
+    for (action, rule) in rules {
+        if iptables("--check", rule).await?.status.success() {
+            continue;
+        }
+        // This fails if the chain exists. Any other cause makes the next command fail too.
+        iptables("--new-chain", &[CHAIN]).await?;
+        let added = iptables(action, rule).await?;
+        ensure!(added.status.success(), "{}", String::from_utf8_lossy(&added.stderr).trim());
+    }
+    Ok(())
+}
+
+async fn iptables(action: &str, arguments: &[&str]) -> anyhow::Result<Output> {
+    let path = std::env::var("PATH").unwrap_or_else(|_| "/usr/bin".to_owned());
+    let mut command = Command::new("iptables");
+    command.env("PATH", format!("{path}:/usr/sbin:/sbin"));
+    command.args(["--wait", "--table", "nat", action]).args(arguments);
+    let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
+    let output = tokio::time::timeout(COMMAND_TIMEOUT, output).await;
+    output.context("iptables does not finish")?.context("cannot run iptables")
+}
