@@ -138,7 +138,7 @@ fn run(context: &Context, command: Command) -> Result<ExitCode, Ended> {
 async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
     match command {
         Command::Status(args) => commands::status(context, &args).await,
-        Command::Deploy(args) => services::deploy(context, &args).await,
+        Command::Deploy(args) => commands::deploy::deploy(context, &args).await,
         Command::Service(args) => commands::service(context, &args).await,
         Command::Volume(args) => commands::volume(context, args).await,
         Command::Snapshot(command) => snapshots::snapshot(context, command).await,

@@ -252,7 +252,7 @@ async fn alone(arguments: &[&str]) -> (i32, String, String) {
 async fn each_mistake_is_one_line_that_says_what_to_do() {
     let folder = tempfile::tempdir().expect("folder");
     let misspelt = "services:\n  web:\n    comand: x\n";
-    let unset = "services:\n  web:\n    command: $NOPE\n    volumes: [v:/v]\nvolumes: {v: }\n";
+    let unset = "services:\n  web:\n    command: ${NOPE:?}\n    volumes: [v:/v]\nvolumes: {v: }\n";
     for (file, text) in [("misspelt.yaml", misspelt), ("unset.yaml", unset), ("seeds", "a b\n")] {
         flocker_base::durable::write_plain(&folder.path().join(file), text.as_bytes(), 0o600)
             .expect("writes");

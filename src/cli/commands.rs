@@ -8,6 +8,7 @@ use flocker_base::Name;
 use serde::{Deserialize, Serialize};
 
 pub(crate) mod conflicts;
+pub(crate) mod deploy;
 pub(crate) mod events;
 pub(crate) mod identity;
 mod join;

@@ -22,7 +22,7 @@ use super::yaml::{Entry, Node, Value};
 use super::{Deployment, RouteDraft, SecretDraft, ServiceDraft, VolumeDraft};
 
 /// Most services and most volumes of one file.
-const MAX_RECORDS: usize = 1_000;
+pub(super) const MAX_RECORDS: usize = 1_000;
 /// Longest stop grace: an hour.
 const MAX_GRACE_MS: u64 = 3_600_000;
 /// Compose's own default.
@@ -191,7 +191,7 @@ pub(super) fn named<T>(
         .collect()
 }
 
-fn volume(name: Name, entry: Entry, path: &str) -> Result<VolumeDraft, Problem> {
+pub(super) fn volume(name: Name, entry: Entry, path: &str) -> Result<VolumeDraft, Problem> {
     let mut draft = VolumeDraft::with_defaults(name);
     let mut fields = Fields::open(entry.value, path, &VOLUME)?;
     if let Some(given) = fields.take("name") {
@@ -283,7 +283,7 @@ fn hooks(fields: &mut Fields, path: &str) -> Result<Hooks, Problem> {
     Ok((before, after, failure.transpose()?))
 }
 
-fn service(name: Name, entry: Entry, path: &str) -> Result<Service, Problem> {
+pub(super) fn service(name: Name, entry: Entry, path: &str) -> Result<Service, Problem> {
     let line = entry.line;
     let mut fields = Fields::open(entry.value, path, &SERVICE)?;
     let container = container::read(&mut fields, path)?;
@@ -480,5 +480,5 @@ pub(super) fn variables(entry: Entry, path: &str) -> Result<BTreeMap<String, Str
 }
 
 /// What the engine sets for every service.
-const RESERVED: [&str; 5] =
+pub(super) const RESERVED: [&str; 5] =
     ["HOST", "PORT", "FLOCKER_VOLUME", "FLOCKER_MEMBER", flocker_model::SECRETS_VARIABLE];

@@ -1,8 +1,8 @@
 //! `$VAR`, `${VAR}`, `${VAR:-default}`, `${VAR-default}`, `${VAR:?text}`, `${VAR?text}`,
 //! `${VAR:+text}`, `${VAR+text}` and `$$` as Compose has them. Values only, never keys.
 //!
-//! A variable that is not set and has no default is an error here, where Compose warns and takes
-//! nothing: a service that starts with half its settings is worse than one that does not start.
+//! [`tree`] is strict: an unset variable without a default and a lone `$` are errors. [`lenient`] follows
+//! Compose: the first is empty and reported to the caller, and the second is kept.
 
 use super::error::Problem;
 use super::yaml::{Node, Value};
@@ -41,10 +41,33 @@ pub(super) fn tree(node: &mut Node, path: &str, lookup: Lookup<'_>) -> Result<()
 type Wrong = (String, String);
 
 fn text(value: &str, lookup: Lookup<'_>) -> Result<String, Wrong> {
-    expand(value, lookup, 0)
+    expand(value, &mut Scope { lookup, unset: None }, 0)
 }
 
-fn expand(value: &str, lookup: Lookup<'_>, depth: usize) -> Result<String, Wrong> {
+/// The interpolated text, and the variables in it that are unset and have no default.
+pub(super) fn lenient(value: &str, lookup: Lookup<'_>) -> Result<(String, Vec<String>), Wrong> {
+    let mut scope = Scope { lookup, unset: Some(Vec::new()) };
+    let text = expand(value, &mut scope, 0)?;
+    Ok((text, scope.unset.unwrap_or_default()))
+}
+
+struct Scope<'a> {
+    lookup: Lookup<'a>,
+    /// The unset variables so far; `None` if one is an error.
+    unset: Option<Vec<String>>,
+}
+
+impl Scope<'_> {
+    fn value(&mut self, name: &str) -> Result<String, Wrong> {
+        if let Some(value) = (self.lookup)(name) {
+            return Ok(value);
+        }
+        self.unset.as_mut().ok_or_else(|| unset(name))?.push(name.to_owned());
+        Ok(String::new())
+    }
+}
+
+fn expand(value: &str, scope: &mut Scope<'_>, depth: usize) -> Result<String, Wrong> {
     if depth > MAX_DEPTH {
         return Err(("defaults are nested too deep".to_owned(), "flatten them".to_owned()));
     }
@@ -57,14 +80,17 @@ fn expand(value: &str, lookup: Lookup<'_>, depth: usize) -> Result<String, Wrong
             out.push('$');
             rest = after;
         } else if let Some(after) = rest.strip_prefix('{') {
-            let end = closing(after).ok_or_else(|| {
+            let balanced = scope.unset.as_ref().and_then(|_| closing(after, true));
+            let end = balanced.or_else(|| closing(after, false)).ok_or_else(|| {
                 (
                     "'${' has no '}'".to_owned(),
                     "close it, or write '$$' for a dollar sign".to_owned(),
                 )
             })?;
-            out.push_str(&braced(&after[..end], lookup, depth)?);
+            out.push_str(&braced(&after[..end], scope, depth)?);
             rest = &after[end + 1..];
+        } else if scope.unset.is_some() && name_length(rest) == 0 {
+            out.push('$');
         } else {
             let length = name_length(rest);
             if length == 0 {
@@ -74,7 +100,7 @@ fn expand(value: &str, lookup: Lookup<'_>, depth: usize) -> Result<String, Wrong
                 ));
             }
             let (name, after) = rest.split_at(length);
-            out.push_str(&lookup(name).ok_or_else(|| unset(name))?);
+            out.push_str(&scope.value(name)?);
             rest = after;
         }
         if out.len() > MAX_RESULT {
@@ -86,22 +112,22 @@ fn expand(value: &str, lookup: Lookup<'_>, depth: usize) -> Result<String, Wrong
 }
 
 /// What stands between the braces.
-fn braced(inside: &str, lookup: Lookup<'_>, depth: usize) -> Result<String, Wrong> {
+fn braced(inside: &str, scope: &mut Scope<'_>, depth: usize) -> Result<String, Wrong> {
     let (name, operation) = inside.split_at(name_length(inside));
     if name.is_empty() {
         let hint = "a variable's name has letters, digits and '_' and starts with no digit";
         return Err((format!("'${{{inside}}}' names no variable"), hint.to_owned()));
     }
-    let value = lookup(name);
+    let value = (scope.lookup)(name);
     let (empty_is_unset, operation) =
         operation.strip_prefix(':').map_or((false, operation), |after| (true, after));
     let present = value.filter(|value| !(empty_is_unset && value.is_empty()));
     let mut characters = operation.chars();
     match (characters.next(), characters.as_str()) {
-        (None, _) if !empty_is_unset => present.ok_or_else(|| unset(name)),
-        (Some('-'), default) => present.map_or_else(|| expand(default, lookup, depth + 1), Ok),
+        (None, _) if !empty_is_unset => scope.value(name),
+        (Some('-'), default) => present.map_or_else(|| expand(default, scope, depth + 1), Ok),
         (Some('+'), other) => {
-            present.map_or_else(|| Ok(String::new()), |_| expand(other, lookup, depth + 1))
+            present.map_or_else(|| Ok(String::new()), |_| expand(other, scope, depth + 1))
         }
         (Some('?'), text) => present.ok_or_else(|| {
             let (what, hint) = unset(name);
@@ -128,13 +154,13 @@ fn name_length(text: &str) -> usize {
     text.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(text.len())
 }
 
-/// Where the brace that is already open closes.
-fn closing(text: &str) -> Option<usize> {
+/// Where the brace that is already open closes. Nested `${` count, and with `bare` so does any `{`.
+fn closing(text: &str, bare: bool) -> Option<usize> {
     let mut open = 0_usize;
     let mut before = '\0';
     for (at, character) in text.char_indices() {
         match character {
-            '{' if before == '$' => open += 1,
+            '{' if bare || before == '$' => open += 1,
             '}' if open == 0 => return Some(at),
             '}' => open -= 1,
             _ => {}

@@ -65,11 +65,11 @@ mappings! {
         groups: &[Group {
             title: "The file",
             keys: &[
-                ("services", "the services by name: 1 to 63 of a-z, 0-9 and '-'"),
+                ("services", "the services by name: 1 to 63 letters, digits, '-', '_' and '.'"),
                 ("volumes", "the volumes that services mount, by name"),
                 ("secrets", "the secrets that services read, by name"),
-                ("name", "may be there for Compose; it says nothing here"),
-                ("version", "the same"),
+                ("name", "the project's name [the directory's]"),
+                ("version", "has no effect"),
             ],
         }],
         unsupported: &[
@@ -87,9 +87,9 @@ mappings! {
                     ("command", "the program with its arguments: a list, or a string that is split as a shell \
                         does; of a container what its image says [needed without an image]"),
                     ("environment", "variables, as a mapping or as a list of NAME=value; flocker itself gives \
-                        HOST, PORT, FLOCKER_VOLUME, FLOCKER_MEMBER and FLOCKER_SECRETS [none]"),
+                        FLOCKER_VOLUME, FLOCKER_MEMBER, FLOCKER_SECRETS, and HOST and PORT, which a container may set [none]"),
                     ("volumes", "a list of one VOLUME:/path, which a process finds in $FLOCKER_VOLUME; without \
-                        one the service runs on any nodes [none]"),
+                        one the service runs on any nodes; a container may also mount /path:/path:ro and sockets of its node [none]"),
                     ("stop_grace_period", "time from the request to stop to the kill, up to 1h [10s]"),
                     ("secrets", "a list of secrets, which it reads from files in memory: a container from \
                         /run/secrets/NAME, a process from $FLOCKER_SECRETS/NAME; see below for the long form [none]"),
@@ -107,7 +107,7 @@ mappings! {
                     ("working_dir", "the folder that it starts in [the image's]"),
                     ("expose", "a list of the TCP ports that it is reached at: what has a usual port among them goes \
                         there, all else to the first; '[]' if it listens nowhere [the only one that the image exposes]"),
-                    ("ports", "the same; one of the machine before it is refused: 'routes' makes a port public"),
+                    ("ports", "a list of NODE_PORT:PORT: every node forwards that TCP port to the service's main port [none]"),
                     ("mem_limit", "the most memory: bytes, or with k, m or g, at least 6m [no limit]"),
                     ("cpus", "the most processor time, in processors, such as 0.5 [no limit]"),
                     ("links", "a list of services, or of SERVICE:ALIAS: it reaches each by that name, at the port \
@@ -184,7 +184,7 @@ mappings! {
         groups: &[Group {
             title: "volumes of a service, in the long form",
             keys: &[
-                ("type", "volume, the only one"),
+                ("type", "volume, bind or tmpfs [volume]"),
                 ("source", "the volume"),
                 ("target", "where a container sees it"),
             ],

@@ -1,4 +1,7 @@
-//! Deployment files: a subset of the Compose format with `x-flocker` for what Compose lacks.
+//! Deployment files: the Compose format, with `x-flocker` for what Compose lacks.
+//!
+//! [`loader`] loads a Compose project as Docker Compose does. It builds on the strict reader of a single
+//! file, [`load`] and [`parse`], which takes a subset of the format:
 //!
 //! ```text
 //!   bytes ─▶ yaml (tree with lines, bounded) ─▶ interpolate (${VAR}) ─▶ compose ─▶ Deployment
@@ -6,7 +9,7 @@
 //!
 //! The files of Flocker's first version are read as well (`version1`).
 //!
-//! A key that is not understood is refused by name, never ignored. Reading a file has no effect
+//! There a key that is not understood is refused by name, never ignored. Reading a file has no effect
 //! and asks nobody: ids are the agent's to give.
 
 mod compose;
@@ -17,6 +20,7 @@ mod instances;
 mod interpolate;
 pub mod keys;
 mod links;
+pub mod loader;
 mod mount;
 pub mod policy;
 pub mod project;
@@ -135,6 +139,11 @@ pub fn parse_places(file: &str, bytes: &[u8]) -> Result<BTreeMap<Name, String>, 
 }
 
 fn tree(bytes: &[u8]) -> Result<yaml::Node, error::Problem> {
+    yaml::parse(text_of(bytes)?)
+}
+
+/// The text of a file, without its byte order mark.
+fn text_of(bytes: &[u8]) -> Result<&str, error::Problem> {
     if bytes.len() > MAX_BYTES {
         let what = format!("larger than {MAX_BYTES} bytes");
         return Err(error::Problem::new(0, "", what).hint("split it"));
@@ -144,7 +153,7 @@ fn tree(bytes: &[u8]) -> Result<yaml::Node, error::Problem> {
         let line = 1 + good.iter().filter(|byte| **byte == b'\n').count();
         error::Problem::new(line, "", "not UTF-8 text").hint("save it as UTF-8")
     })?;
-    yaml::parse(text)
+    Ok(text.strip_prefix('\u{feff}').unwrap_or(text))
 }
 
 /// What a deployment file asks for, checked in itself: every volume that a service mounts is

@@ -17,7 +17,7 @@ use super::read::{self, Fields};
 use super::yaml::{Entry, Node, Value};
 
 /// Most secrets of one file, and most of one service.
-const MAX_SECRETS: usize = 256;
+pub(super) const MAX_SECRETS: usize = 256;
 /// Where containers have them unless told otherwise.
 const FOLDER: &str = "/run/secrets";
 /// Everybody in the container may read them, as in Compose.

@@ -47,6 +47,61 @@ pub(super) struct Entry {
     pub(super) line: usize,
     /// The value.
     pub(super) value: Node,
+    /// How it combines with the same key of an earlier file.
+    pub(super) merge: Merge,
+}
+
+/// How a value combines with the one that an earlier file, or an extended service, has for its key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Merge {
+    /// By Compose's rules for that key.
+    #[default]
+    Combine,
+    /// `!override`: it replaces the earlier value.
+    Override,
+    /// `!reset`: the key is removed.
+    Reset,
+}
+
+impl Entry {
+    pub(super) fn new(key: impl Into<String>, line: usize, value: Value) -> Self {
+        Self { key: key.into(), line, value: Node { line, value }, merge: Merge::Combine }
+    }
+}
+
+impl Node {
+    pub(super) fn scalar(line: usize, text: impl Into<String>) -> Self {
+        Self { line, value: Value::Scalar(text.into()) }
+    }
+
+    /// The text, if this is a scalar.
+    pub(super) fn as_str(&self) -> Option<&str> {
+        if let Value::Scalar(text) = &self.value { Some(text) } else { None }
+    }
+
+    /// The entries, if this is a mapping.
+    pub(super) fn entries(&self) -> &[Entry] {
+        if let Value::Map(entries) = &self.value { entries } else { &[] }
+    }
+
+    /// The entries, if this is a mapping.
+    pub(super) fn entries_mut(&mut self) -> &mut [Entry] {
+        if let Value::Map(entries) = &mut self.value { entries } else { &mut [] }
+    }
+
+    pub(super) fn get(&self, key: &str) -> Option<&Self> {
+        self.entries().iter().find(|entry| entry.key == key).map(|entry| &entry.value)
+    }
+
+    pub(super) fn get_mut(&mut self, key: &str) -> Option<&mut Self> {
+        self.entries_mut().iter_mut().find(|entry| entry.key == key).map(|entry| &mut entry.value)
+    }
+
+    pub(super) fn remove(&mut self, key: &str) -> Option<Entry> {
+        let Value::Map(entries) = &mut self.value else { return None };
+        let at = entries.iter().position(|entry| entry.key == key)?;
+        Some(entries.remove(at))
+    }
 }
 
 impl Value {
@@ -63,6 +118,15 @@ impl Value {
 
 /// The tree of a file with one YAML document.
 pub(super) fn parse(text: &str) -> Result<Node, Problem> {
+    build(text, None)
+}
+
+/// The same, where the value of a key may have the tag `!reset` or `!override`.
+pub(super) fn parse_mergeable(text: &str) -> Result<Node, Problem> {
+    build(text, Some(HashMap::new()))
+}
+
+fn build(text: &str, merges: Option<HashMap<usize, Merge>>) -> Result<Node, Problem> {
     let options = granit_parser::options! {
         emit_comments: false,
         flow_nesting_limit: MAX_DEPTH,
@@ -71,6 +135,7 @@ pub(super) fn parse(text: &str) -> Result<Node, Problem> {
     let mut builder = Builder {
         events: Parser::new_from_str_with_options(text, options),
         anchors: HashMap::new(),
+        merges,
         nodes: 0,
         text: 0,
     };
@@ -95,6 +160,8 @@ pub(super) fn parse(text: &str) -> Result<Node, Problem> {
 struct Builder<'text> {
     events: Parser<'text, granit_parser::StrInput<'text>>,
     anchors: HashMap<usize, Node>,
+    /// The merge tags of anchored values; `None` if such tags are refused.
+    merges: Option<HashMap<usize, Merge>>,
     nodes: usize,
     text: usize,
 }
@@ -171,7 +238,8 @@ impl<'text> Builder<'text> {
                 let what = format!("a key has to be a word, not {}", key.value.kind());
                 return Err(Problem::new(at, "", what));
             };
-            let (event, span) = self.following(at)?;
+            let (mut event, span) = self.following(at)?;
+            let merge = self.take_merge_tag(&mut event);
             let value = self.node(event, &span, depth + 1)?;
             if plain && text == "<<" {
                 merged.extend(sources(value)?);
@@ -181,7 +249,7 @@ impl<'text> Builder<'text> {
                 let what = format!("'{text}' is given twice, first on line {first}");
                 return Err(Problem::new(at, "", what).hint("keep one of the two"));
             }
-            own.push(Entry { key: text, line: at, value });
+            own.push(Entry { key: text, line: at, value, merge });
         }
         // What a mapping says itself comes before what it merges, and earlier sources first.
         for entry in merged {
@@ -191,6 +259,25 @@ impl<'text> Builder<'text> {
             }
         }
         Ok(Value::Map(own))
+    }
+
+    fn take_merge_tag(&mut self, event: &mut Event<'text>) -> Merge {
+        let Some(merges) = &mut self.merges else { return Merge::Combine };
+        let (anchor, tag) = match event {
+            Event::Scalar(_, _, anchor, tag)
+            | Event::SequenceStart(_, anchor, tag)
+            | Event::MappingStart(_, anchor, tag) => (*anchor, tag),
+            Event::Alias(anchor) => return merges.get(anchor).copied().unwrap_or_default(),
+            _ => return Merge::Combine,
+        };
+        let merge = match tag.as_ref().map(|tag| tag.original()).as_deref() {
+            Some("!reset") => Merge::Reset,
+            Some("!override") => Merge::Override,
+            _ => return Merge::Combine,
+        };
+        *tag = None;
+        merges.insert(anchor, merge);
+        merge
     }
 
     fn alias(&mut self, anchor: usize, line: usize, depth: usize) -> Result<Node, Problem> {
@@ -238,7 +325,7 @@ fn sources(value: Node) -> Result<Vec<Entry>, Problem> {
 }
 
 /// Nodes, bytes of text and height of a tree. Its depth is bounded, so this may recurse.
-fn size(node: &Node) -> (usize, usize, usize) {
+pub(super) fn size(node: &Node) -> (usize, usize, usize) {
     let sum = |(nodes, text, height): (usize, usize, usize), child: &Node, key: usize| {
         let (n, t, h) = size(child);
         (nodes + n + usize::from(key > 0), text + t + key, height.max(h + 1))

@@ -10,12 +10,36 @@ use crate::cli::help;
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Deploy {
-    /// The deployment file; `-` is the standard input.
-    #[arg(value_name = "FILE")]
-    pub(in crate::cli) file: PathBuf,
+    /// The Compose file; `-` is the standard input [default: compose.yaml and its override file].
+    #[arg(value_name = "FILE", conflicts_with = "files")]
+    pub(in crate::cli) file: Option<PathBuf>,
     /// A `deployment.yml` of Flocker's first version: deploys what it has on some node, and brings there what has a volume.
     #[arg(value_name = "PLACES")]
     pub(in crate::cli) places: Option<PathBuf>,
+    /// A Compose file. Several are merged in order.
+    #[arg(short = 'f', long = "file", value_name = "FILE")]
+    pub(in crate::cli) files: Vec<PathBuf>,
+    /// The project's name [default: `name` in the file, or the directory's name].
+    #[arg(short, long, value_name = "PROJECT")]
+    pub(in crate::cli) project_name: Option<String>,
+    /// Read variables from this file instead of `.env`. May be repeated.
+    #[arg(long = "env-file", value_name = "FILE")]
+    pub(in crate::cli) env_files: Vec<PathBuf>,
+    /// Also deploy the services of this profile. May be repeated.
+    #[arg(long = "profile", value_name = "PROFILE")]
+    pub(in crate::cli) profiles: Vec<String>,
+    /// Remove the project's services that the files no longer have. Their volumes stay.
+    #[arg(long)]
+    pub(in crate::cli) remove_orphans: bool,
+    /// Take over services and volumes of the same name that belong to no project.
+    #[arg(long, conflicts_with = "no_adopt")]
+    pub(in crate::cli) adopt: bool,
+    /// Leave them alone, and create the project's own.
+    #[arg(long)]
+    pub(in crate::cli) no_adopt: bool,
+    /// Only load the files and show what they resolve to. Needs no agent.
+    #[arg(long, conflicts_with_all = ["plan", "wait"])]
+    pub(in crate::cli) check: bool,
     /// Only show what would be made, changed and left alone. Exits with 15 if it is anything but the last.
     #[arg(long, conflicts_with = "wait")]
     pub(in crate::cli) plan: bool,

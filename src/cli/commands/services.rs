@@ -1,144 +1,39 @@
-//! `flocker deploy` and `flocker service`.
+//! `flocker service`.
 
-use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
-use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flocker_base::Name;
 use rustix::termios::{OptionalActions, Termios};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWrite;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, relocate, unless_interrupted};
+use super::{Context, MAY_GO_ON, NOTHING_CHANGED, READING, unless_interrupted};
 use crate::api::attach::{Said, hear, say};
 use crate::api::client::Client;
 use crate::api::{
-    ApiError, AttachRequest, AttachTo, ErrorCode, NodeStatus, Schema, ServiceReply, ServiceRequest,
-    ServiceStatus,
+    ApiError, AttachRequest, AttachTo, ErrorCode, Schema, ServiceReply, ServiceRequest,
 };
-use crate::cli::args::Move;
-use crate::cli::args::services::{Deploy, Exec, Logs, One, Scale, Stats, Tail};
-use crate::cli::error;
+use crate::cli::args::services::{Exec, Logs, One, Scale, Stats, Tail};
 use crate::cli::output::{self, Ended};
 use crate::engine::beside::{Input, Window};
 use crate::engine::{LogQuery, Order};
-use crate::manifest::{self, Deployment};
 use crate::render::Harmless;
 use crate::render::values::clean;
 
-/// How long services are waited for after a deployment.
-const WAITING: Duration = Duration::from_secs(300);
-/// The agent ends its waits itself; what it says of them gets so much longer.
-const ANSWER: Duration = Duration::from_secs(15);
 /// Time for a service to stop or start. The agent gives up sooner.
 const SETTLING: Duration = Duration::from_secs(3600);
 /// The longest line of a log that is one document.
 const MAX_LINE: usize = 64 * 1024;
 
-pub(in crate::cli) async fn deploy(context: &Context, args: &Deploy) -> Result<(), Ended> {
-    let loaded = match &args.places {
-        Some(places) => manifest::load_placed(&args.file, places),
-        None => manifest::load(&args.file).map(|deployment| (deployment, BTreeMap::new())),
-    };
-    let (deployment, places) = loaded.map_err(|error| error::of_manifest(&error))?;
-    let places = nodes_of(context, &deployment, places).await?;
-    if args.plan {
-        return plan(context, deployment).await;
-    }
-    let services: Vec<Name> = deployment.services.iter().map(|it| it.name.clone()).collect();
-    let client = context.client(CHANGING);
-    let reply = unless_interrupted(client.deploy(deployment), MAY_GO_ON).await?;
-    if context.json() {
-        output::document(reply)?;
-    } else {
-        warn(&reply.warnings);
-        if !context.quiet() {
-            output::result(&crate::render::changes(&reply))?;
-        }
-    }
-    if services.is_empty() || (!args.wait && places.is_empty()) {
-        return Ok(());
-    }
-    let within = context.timeout().unwrap_or(WAITING);
-    let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
-    let client = Client::new(context.socket(), within.saturating_add(ANSWER));
-    change(context, &client, ServiceRequest::Await { services, within_ms }).await?;
-    bring(context, places).await
-}
-
-/// The nodes on which services with volumes are to be, each given by its name or address.
-async fn nodes_of(
-    context: &Context,
-    deployment: &Deployment,
-    places: BTreeMap<Name, String>,
-) -> Result<Vec<(Name, Name)>, Ended> {
-    if places.is_empty() {
-        return Ok(Vec::new());
-    }
-    let status = unless_interrupted(context.client(READING).status(), NOTHING_CHANGED).await?;
-    let mut found = Vec::new();
-    for (service, at) in places {
-        let address = at.parse::<IpAddr>().ok();
-        let is_meant = |node: &&NodeStatus| {
-            let mut own = [node.control, node.data, node.http].into_iter().flatten();
-            node.name.as_str() == at || own.any(|own| Some(own.ip()) == address)
-        };
-        let Some(node) = status.nodes.iter().find(is_meant) else {
-            return Err(ApiError::not_found(format!("no node has the name or address {at}"))
-                .hint("see 'flocker node ls'")
-                .into());
-        };
-        // One without a volume runs anywhere.
-        if deployment.services.iter().any(|it| it.name == service && it.volume.is_some()) {
-            found.push((service, node.name.clone()));
-        }
-    }
-    Ok(found)
-}
-
-/// Moves services to where they are to be.
-async fn bring(context: &Context, places: Vec<(Name, Name)>) -> Result<(), Ended> {
-    if places.is_empty() {
-        return Ok(());
-    }
-    let status = unless_interrupted(context.client(READING).status(), MAY_GO_ON).await?;
-    for (service, node) in places {
-        let is_there = |it: &ServiceStatus| it.name == service && it.node.as_ref() == Some(&node);
-        if !status.services.iter().any(is_there) {
-            relocate(context, Move { service, to: Some(node), region: None, dry_run: false })
-                .await?;
-        }
-    }
-    Ok(())
-}
-
-fn warn(warnings: &[String]) {
-    for warning in warnings {
-        output::note(&format!("warning: {}", clean(warning)));
-    }
-}
-
-async fn plan(context: &Context, deployment: Deployment) -> Result<(), Ended> {
-    let client = context.client(READING);
-    let plan = unless_interrupted(client.plan(deployment), NOTHING_CHANGED).await?;
-    let changes = plan.changed() > 0;
-    if context.json() {
-        output::document(plan)?;
-    } else {
-        warn(&plan.warnings);
-        if !context.quiet() {
-            output::result(&crate::render::plan(&plan, &context.style()))?;
-        }
-    }
-    if changes { Err(Ended::Code(ErrorCode::Changes.exit_code())) } else { Ok(()) }
-}
-
 /// Has something done and says what is waited for meanwhile.
-async fn change(context: &Context, client: &Client, request: ServiceRequest) -> Result<(), Ended> {
+pub(super) async fn change(
+    context: &Context,
+    client: &Client,
+    request: ServiceRequest,
+) -> Result<(), Ended> {
     let asking = client.service(&request, |step| {
         if !context.json() && !context.quiet() {
             output::note(&crate::render::step(step, &context.style()));

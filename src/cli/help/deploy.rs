@@ -50,15 +50,32 @@ With --plan it changes nothing and shows what it would do, setting by setting: b
 Values of variables that look like secrets are not shown. With --wait it goes on until each service \
 of the file answers, and if that takes too long says what stands in the way.
 
-The file is a subset of the Compose format, with 'x-flocker' for what Compose lacks, or the application.yml of \
-Flocker's first version, with its deployment.yml as the second file; all their keys are \
-below. Any other is refused by name, never ignored. In values, ${NAME}, ${NAME:-default} and the other forms \
-of Compose are filled in from the environment; $$ is a dollar sign.";
+The file is a Compose file, with 'x-flocker' for what Compose lacks. It is loaded as Docker Compose loads it: \
+compose.yaml or docker-compose.yml with its override file unless files are named, variables from the shell and \
+from .env, profiles, 'extends' and 'include'. One run lists every problem. A key without effect gets a note; one \
+that cannot be honoured is an error, and nothing is changed. With --check the files are only loaded.
+
+A service with 'build' is built first, by the 'docker' command and in the Docker that it uses. That must be the \
+Docker of a node.
+
+The application.yml of Flocker's first version is read too, with its deployment.yml as the second file.";
+
+/// The keys that mean what they mean to Docker Compose, and those that are refused.
+const COMPOSE: &str = "\
+As in Docker Compose: build, container_name, env_file, extends, include, networks and their aliases,
+profiles, scale, tmpfs, deploy.resources, and container settings such as cap_add, devices, dns,
+extra_hosts, hostname, init, labels, logging, privileged, read_only, shm_size, sysctls and ulimits.
+A service is always restarted, and depends_on does not order starts.
+
+Refused: several volumes for a service, shared, read-only and external volumes, relative or writable
+bind mounts, configs, jobs, UDP and address-bound ports, external networks and network_mode.
+docs/DEPLOYING.md lists every key.
+";
 
 pub(in crate::cli) fn deploy() -> String {
     let mut text = format!(
         "A file that works as it is:\n\n{PROCESS}\nThe same with containers, on nodes that have Docker:\n\n\
-         {CONTAINERS}\nWhat stands in brackets holds without the key. Times have units, such as 500ms, 10s or \
+         {CONTAINERS}\n{COMPOSE}\nWhat stands in brackets holds without the key. Times have units, such as 500ms, 10s or \
          1m30s.\n\n"
     );
     for group in keys::ALL.iter().flat_map(|known| known.groups()) {
@@ -66,6 +83,9 @@ pub(in crate::cli) fn deploy() -> String {
     }
     text.push_str(&page(
         &[
+            ("Deploy the project in this directory:", "flocker deploy"),
+            ("Merge files, under a name:", "flocker deploy -f compose.yaml -f live.yaml -p shop"),
+            ("List the problems, without an agent:", "flocker deploy --check"),
             ("Deploy a file:", "flocker deploy shop.yaml"),
             ("What would it change?", "flocker deploy shop.yaml --plan"),
             ("In a script, until all of it works:", "flocker deploy shop.yaml --wait --timeout 2m"),

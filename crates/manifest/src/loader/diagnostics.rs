@@ -1,0 +1,116 @@
+//! The errors, warnings and notes of one run, in file order.
+//!
+//! Trees of several files are merged, so a node's `line` holds a *position* here: the number of its file times
+//! [`LINES_PER_FILE`], plus its line. Positions sort in file order.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use crate::error::{Fault, Problem};
+
+/// More than a file of [`crate::MAX_BYTES`] can have.
+const LINES_PER_FILE: usize = 2 * crate::MAX_BYTES;
+
+/// How serious a diagnostic is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Severity {
+    /// A key has no effect, or another one than with Docker Compose.
+    Note,
+    /// The result may not be what the author intended.
+    Warning,
+    /// Nothing is deployed.
+    Error,
+}
+
+/// One finding about the files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Diagnostic {
+    /// How serious it is.
+    pub severity: Severity,
+    /// Where it is, what it is, and what to do.
+    pub fault: Fault,
+}
+
+impl fmt::Display for Diagnostic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let severity = match self.severity {
+            Severity::Note => "note",
+            Severity::Warning => "warning",
+            Severity::Error => "error",
+        };
+        write!(f, "{severity}: {}", self.fault)?;
+        if self.fault.hint.is_empty() { Ok(()) } else { write!(f, "; {}", self.fault.hint) }
+    }
+}
+
+/// Collects diagnostics.
+#[derive(Default)]
+pub(super) struct Log {
+    files: Vec<String>,
+    found: Vec<(Severity, Problem)>,
+    errors: usize,
+    /// Positions whose further errors would only follow from the first.
+    muted: BTreeSet<usize>,
+    /// Likely causes of errors, reported only if there are errors.
+    suspects: Vec<Problem>,
+}
+
+impl Log {
+    /// Registers a file, and returns what to add to its lines to get positions.
+    pub(super) fn add_file(&mut self, name: String) -> usize {
+        self.files.push(name);
+        (self.files.len() - 1) * LINES_PER_FILE
+    }
+
+    pub(super) const fn errors(&self) -> usize {
+        self.errors
+    }
+
+    pub(super) fn error(&mut self, problem: Problem) {
+        self.errors += 1;
+        if !self.muted.contains(&problem.line) {
+            self.found.push((Severity::Error, problem));
+        }
+    }
+
+    /// Reports a key or value that cannot be honoured, and what to do.
+    pub(super) fn refuse(&mut self, line: usize, path: &str, what: impl Into<String>, hint: &str) {
+        self.error(Problem::new(line, path, what).hint(hint));
+    }
+
+    pub(super) fn warn(&mut self, problem: Problem) {
+        self.found.push((Severity::Warning, problem));
+    }
+
+    pub(super) fn note(&mut self, line: usize, path: &str, what: impl Into<String>) {
+        self.found.push((Severity::Note, Problem::new(line, path, what)));
+    }
+
+    /// The value, or `None` once the error is reported.
+    pub(super) fn check<T>(&mut self, result: Result<T, Problem>) -> Option<T> {
+        result.map_err(|problem| self.error(problem)).ok()
+    }
+
+    pub(super) fn mute(&mut self, positions: Vec<usize>) {
+        self.muted.extend(positions);
+    }
+
+    pub(super) fn suspect(&mut self, problem: Problem) {
+        self.suspects.push(problem);
+    }
+
+    pub(super) fn finish(mut self) -> Vec<Diagnostic> {
+        if self.errors > 0 {
+            self.found.extend(self.suspects.into_iter().map(|it| (Severity::Warning, it)));
+        }
+        self.found.sort_by_key(|(_, problem)| problem.line);
+        self.found.dedup();
+        let locate = |(severity, mut problem): (Severity, Problem)| {
+            let file =
+                self.files.get(problem.line / LINES_PER_FILE).map_or("<arguments>", String::as_str);
+            problem.line %= LINES_PER_FILE;
+            Diagnostic { severity, fault: problem.in_file(file) }
+        };
+        self.found.into_iter().map(locate).collect()
+    }
+}

@@ -1,0 +1,74 @@
+//! A service's variables: its `env_file` entries in order, then `environment`.
+
+use std::path::Path;
+
+use super::files::Files;
+use super::section::Section;
+use super::{Variables, dotenv};
+use crate::yaml::Value;
+use crate::{ManifestError, compose, read};
+
+pub(super) fn read(
+    service: &mut Section,
+    is_container: bool,
+    project: &Variables,
+    files: &mut Files<'_>,
+) -> Variables {
+    let path = service.at("environment");
+    let written = service.named("environment", files.log);
+    let lookup = |name: &str| {
+        let own = || written.iter().find(|it| it.key == name)?.value.as_str().map(str::to_owned);
+        project.get(name).cloned().or_else(own)
+    };
+    let mut found = Variables::new();
+    for (item, path) in service.items("env_file", files.log) {
+        let line = item.line;
+        let mut fields = Section::open(item, &path, files.log);
+        let file = fields.required("path", files.log);
+        let required = fields.flag("required", files.log).unwrap_or(true);
+        let format = fields.take("format");
+        let format = format.map(|entry| read::choice(&entry.value, &path, &[("raw", ())]));
+        let raw = files.log.check(format.transpose()).flatten().is_some();
+        fields.finish(files.log);
+        let text = match file.map(|file| files.text(Path::new(&file))) {
+            None => continue,
+            Some(Err(ManifestError::Missing(_))) if !required => continue,
+            Some(text) => files.referenced(text, line, &path).flatten(),
+        };
+        if let Some((text, offset)) = text.filter(|(text, _)| files.spend(line, text.len())) {
+            dotenv::read((&text, offset), raw, &lookup, &mut found, files.log);
+            files.spend(line, found.values().map(String::len).sum());
+        }
+    }
+    for entry in &written {
+        if entry.value.value == Value::Null {
+            found.remove(&entry.key);
+        } else if let Some(value) =
+            files.log.check(read::text(&entry.value, &read::below(&path, &read::shown(&entry.key))))
+        {
+            found.insert(entry.key.clone(), value.to_owned());
+        }
+    }
+    for (name, value) in &found {
+        if let Some((what, hint)) = objection(name, value, is_container) {
+            let line = written.iter().find(|it| it.key == *name).map_or(service.line, |it| it.line);
+            files.log.refuse(line, &path, format!("'{}' {what}", read::shown(name)), hint);
+        }
+    }
+    found
+}
+
+/// Why a service cannot have a variable, and what to do.
+fn objection(name: &str, value: &str, is_container: bool) -> Option<(&'static str, &'static str)> {
+    if name.is_empty() || name.contains(|c: char| c == '=' || c.is_whitespace() || c.is_control()) {
+        Some(("is not the name of a variable", "remove spaces and '=' from the name"))
+    } else if value.contains('\0') {
+        Some(("has a zero byte in its value", "remove it"))
+    } else if compose::RESERVED.contains(&name)
+        && !(is_container && matches!(name, "HOST" | "PORT"))
+    {
+        Some(("is set by Flocker", "leave it out"))
+    } else {
+        None
+    }
+}

@@ -1,0 +1,114 @@
+//! Rewrites one file's short forms as long ones and its relative paths as absolute ones, so that files can be
+//! merged. What has no known form is left for the translation to report.
+
+use std::collections::HashMap;
+use std::path::{Component, Path, PathBuf};
+
+use super::section::long_form;
+use crate::interpolate::Lookup;
+use crate::yaml::{Entry, Node, Value};
+
+pub(super) fn file(tree: &mut Node, directory: &Path, lookup: Lookup<'_>) {
+    let anchor = |node: &mut Node| {
+        let Value::Scalar(text) = &mut node.value else { return };
+        let at_home = text.strip_prefix("~/").zip(lookup("HOME"));
+        let path = at_home
+            .map_or_else(|| directory.join(&text), |(rest, home)| Path::new(&home).join(rest));
+        *text = path.display().to_string();
+    };
+    for entry in tree.get_mut("services").map(Node::entries_mut).unwrap_or_default() {
+        service(&mut entry.value, &anchor, lookup);
+    }
+    for entry in tree.get_mut("secrets").map(Node::entries_mut).unwrap_or_default() {
+        entry.value.get_mut("file").into_iter().for_each(anchor);
+    }
+}
+
+fn service(service: &mut Node, anchor: &dyn Fn(&mut Node), lookup: Lookup<'_>) {
+    for Entry { key, value: node, .. } in service.entries_mut() {
+        match key.as_str() {
+            "environment" => inherit(node, lookup),
+            "labels" | "annotations" | "sysctls" | "depends_on" | "networks" => mapping(node),
+            "dns" | "dns_search" | "tmpfs" => list(node),
+            "env_file" => {
+                list(node);
+                let Value::List(items) = &mut node.value else { continue };
+                for item in items {
+                    *item = long_form(item.clone(), "path");
+                    item.get_mut("path").into_iter().for_each(anchor);
+                }
+            }
+            "build" => {
+                *node = long_form(node.clone(), "context");
+                node.get_mut("context").filter(|it| !is_remote(it)).into_iter().for_each(anchor);
+                node.get_mut("labels").into_iter().for_each(mapping);
+                node.get_mut("args").into_iter().for_each(|args| inherit(args, lookup));
+                // The default context, which must not replace the context of an earlier file.
+                let mut here = Node::scalar(node.line, ".");
+                anchor(&mut here);
+                if let Value::Map(entries) = &mut node.value {
+                    entries.push(Entry::new(DEFAULT_CONTEXT, here.line, here.value));
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The key under `build` that holds the directory of the file.
+pub(super) const DEFAULT_CONTEXT: &str = "x-flocker-directory";
+
+fn is_remote(context: &Node) -> bool {
+    context.as_str().is_some_and(|it| {
+        it.contains("://") || it.starts_with("git@") || it.starts_with("github.com/")
+    })
+}
+
+/// A single value as a list of one.
+fn list(node: &mut Node) {
+    if node.as_str().is_some() {
+        node.value = Value::List(vec![node.clone()]);
+    }
+}
+
+/// A list of `KEY=value` or `KEY` as a mapping. The last of two equal keys wins.
+fn mapping(node: &mut Node) {
+    let Value::List(items) = &node.value else { return };
+    let (mut entries, mut index) = (Vec::new(), HashMap::new());
+    for item in items {
+        let Some(text) = item.as_str() else { return };
+        let entry = match text.split_once('=') {
+            Some((key, value)) => Entry::new(key, item.line, Value::Scalar(value.to_owned())),
+            None => Entry::new(text, item.line, Value::Null),
+        };
+        let at = *index.entry(entry.key.clone()).or_insert(entries.len());
+        match entries.get_mut(at) {
+            Some(earlier) => *earlier = entry,
+            None => entries.push(entry),
+        }
+    }
+    node.value = Value::Map(entries);
+}
+
+/// Variables as a mapping, where one without a value takes that of the shell or of `.env`.
+fn inherit(node: &mut Node, lookup: Lookup<'_>) {
+    mapping(node);
+    for entry in node.entries_mut().iter_mut().filter(|it| it.value.value == Value::Null) {
+        if let Some(value) = lookup(&entry.key) {
+            entry.value.value = Value::Scalar(value);
+        }
+    }
+}
+
+/// An absolute path without `.` and `..`.
+pub(super) fn clean(path: &Path) -> PathBuf {
+    let mut cleaned = PathBuf::new();
+    for component in path.components() {
+        if component == Component::ParentDir {
+            cleaned.pop();
+        } else {
+            cleaned.push(component);
+        }
+    }
+    cleaned
+}

@@ -1,0 +1,343 @@
+//! One service. The keys that only Compose has are taken out or rewritten; the strict reader gets the rest.
+
+use flocker_base::Name;
+use flocker_model::{ContainerOptions, EngineKind};
+
+use super::build::{self, Build};
+use super::diagnostics::Log;
+use super::files::Files;
+use super::networks::{self, Membership};
+use super::section::{self, Section};
+use super::translate::{Context, Definitions};
+use super::{environment, mounts, ports, settings};
+use crate::error::Problem;
+use crate::keys::{DEPLOY, HEALTHCHECK, SECRET_USE, SERVICE};
+use crate::yaml::{Entry, Node, Value};
+use crate::{compose, read};
+
+/// The keys that cannot be honoured, with what to do.
+const REFUSED: &[(&[&str], &str)] = &[
+    (&["configs"], "put the file into the image with 'build', or mount it from 'secrets'"),
+    (&["cgroup_parent"], "Flocker chooses the control group: leave it out"),
+    (&["volumes_from"], "give each service a volume of its own"),
+    (&["external_links"], "use 'links', which may name a service outside the file"),
+    (&["label_file"], "write the labels in 'labels'"),
+    (&["mac_address"], "addresses cannot be fixed: leave it out"),
+    (&["post_start", "pre_start", "pre_stop"], "run the command from the image's entrypoint"),
+    (&["gpus"], "list the device files in 'devices'"),
+    (&["use_api_socket"], "mount /var/run/docker.sock in 'volumes'"),
+    (&["blkio_config", "cpu_count", "cpu_percent", "credential_spec", "isolation"], "leave it out"),
+    (&["models", "provider"], "run it as a service with an 'image'"),
+];
+
+/// A service as translated.
+pub(super) struct Translated {
+    /// `None` if an error left too little of it.
+    pub(super) service: Option<compose::Service>,
+    pub(super) volume: Option<mounts::Volume>,
+    /// `None` for a process.
+    pub(super) membership: Option<Membership>,
+    pub(super) build: Option<Build>,
+}
+
+pub(super) fn read(
+    name: &Name,
+    entry: &Entry,
+    (context, defined): (&Context, &Definitions),
+    files: &mut Files<'_>,
+) -> Translated {
+    let path = format!("services.{}", read::shown(&entry.key));
+    let errors = files.log.errors();
+    let mut fields = Section::open(entry.value.clone(), &path, files.log);
+    fields.line = entry.line;
+    fields.take("profiles");
+    let build = image(&mut fields, &entry.key, context, files.log);
+    let is_container = fields.peek("image").is_some();
+    let variables = environment::read(&mut fields, is_container, &context.variables, files);
+    let log = &mut *files.log;
+    for (keys, hint) in REFUSED {
+        fields.refuse(keys, hint, log);
+    }
+    fields.ignore(&["attach", "develop"], "'flocker deploy' does not stay attached", log);
+    dependencies(&mut fields, defined, log);
+    let (mut routes, mut membership, mut clears_entrypoint) = (Vec::new(), None, false);
+    let has_port = ["ports", "expose"]
+        .iter()
+        .any(|key| fields.peek(key).is_some_and(|it| !section::is_empty(it)));
+    deploy(&mut fields, has_port || !is_container, log);
+    if is_container {
+        routes = ports::read(&mut fields, log);
+        membership = Some(networks::read(&mut fields, &entry.key, &defined.networks, log));
+        clears_entrypoint = container_forms(&mut fields, log);
+    } else {
+        fields.refuse(
+            &["networks", "network_mode", "container_name"],
+            "add 'image', or leave it out",
+            log,
+        );
+    }
+    let mut options = settings::read(&mut fields, log);
+    let volume = mounts::read(&mut fields, &mut options, log);
+    secrets(&mut fields, &defined.secrets, log);
+    let rest = fields.rest(&SERVICE, log);
+    // A missing image or command usually follows from an earlier error, such as a misspelt key.
+    let is_readable = is_container || rest.get("command").is_some() || log.errors() == errors;
+    let mut service = is_readable.then(|| strict(name, entry.line, rest, &path, log)).flatten();
+    if let Some(service) = &mut service {
+        service.draft.environment = variables;
+        routes.retain(|(key, ..)| service.routes.iter().all(|(known, ..)| known != key));
+        service.routes.extend(routes);
+        match &mut service.draft.engine {
+            EngineKind::Container(container) => {
+                container.options = options;
+                if clears_entrypoint {
+                    container.entrypoint = Some(Vec::new());
+                }
+            }
+            _ if options == ContainerOptions::default() => {}
+            _ => {
+                let what = "the service has container settings or mounts, but no 'image'";
+                log.refuse(entry.line, &path, what, "add 'image', or leave them out");
+            }
+        }
+    }
+    Translated { service, volume, membership, build }
+}
+
+/// Runs the strict reader, and again without each key that it refuses, to find all errors.
+fn strict(
+    name: &Name,
+    line: usize,
+    mut rest: Node,
+    path: &str,
+    log: &mut Log,
+) -> Option<compose::Service> {
+    loop {
+        let problem =
+            match compose::service(name.clone(), Entry::new("", line, rest.value.clone()), path) {
+                Ok(service) => return Some(service),
+                Err(problem) => problem,
+            };
+        let below = problem.path.strip_prefix(path).unwrap_or_default();
+        let key = below.split(['.', '[']).nth(1).unwrap_or_default().to_owned();
+        log.error(problem);
+        rest.remove(&key)?;
+        if key == "image" || (rest.get("image").is_none() && rest.get("command").is_none()) {
+            return None;
+        }
+    }
+}
+
+/// Reads `build` and the keys that say where the image comes from, and names a built image in `image`.
+fn image(service: &mut Section, written: &str, context: &Context, log: &mut Log) -> Option<Build> {
+    let is_built = service.peek("build").is_some_and(|build| build.value != Value::Null);
+    if let Some((policy, line)) = service.located("pull_policy", log) {
+        let path = service.at("pull_policy");
+        match policy.as_str() {
+            "missing" | "if_not_present" => {}
+            "build" | "never" if is_built => {}
+            "never" => log.refuse(
+                line,
+                &path,
+                "'never' is not supported",
+                "leave it out: an image is pulled if the mesh lacks it",
+            ),
+            _ => {
+                log.note(
+                    line,
+                    &path,
+                    "has no effect: an image is pulled only if the mesh lacks it",
+                );
+            }
+        }
+    }
+    service.ignore(&["pull_refresh_after"], "an image is pulled only if the mesh lacks it", log);
+    let fields = service.section("build", log);
+    if !is_built {
+        service.ignore(&["platform"], "each node runs the image for its own platform", log);
+        return None;
+    }
+    let (tag, line) =
+        service.located("image", log).filter(|(tag, _)| !tag.is_empty()).unwrap_or_else(|| {
+            (format!("{}-{}", context.written_name(), written.to_ascii_lowercase()), fields.line)
+        });
+    service.put(Entry::new("image", line, Value::Scalar(tag.clone())));
+    let platform = service.text("platform", log);
+    Some(build::read(fields, tag, platform, &context.directory, log))
+}
+
+fn dependencies(service: &mut Section, defined: &Definitions, log: &mut Log) {
+    let path = service.at("depends_on");
+    let mut first = None;
+    for entry in service.named("depends_on", log) {
+        let (line, name) = (entry.line, entry.key);
+        let mut fields = Section::open(entry.value, &read::below(&path, &read::shown(&name)), log);
+        let required = fields.flag("required", log).unwrap_or(true);
+        fields.ignore(&["restart"], "a service is not restarted with its dependencies", log);
+        let conditions = [
+            ("service_started", false),
+            ("service_healthy", false),
+            ("service_completed_successfully", true),
+        ];
+        let condition = fields
+            .take("condition")
+            .map(|it| read::choice(&it.value, &fields.at("condition"), &conditions));
+        if log.check(condition.transpose()).flatten() == Some(true) {
+            let what = "waiting for a job to complete is not supported";
+            log.refuse(
+                line,
+                &fields.path,
+                what,
+                "run the job from this service's entrypoint, or with 'flocker service exec'",
+            );
+        } else if required && defined.services.get(&name).is_none() {
+            log.error(section::undefined("service", &name, &defined.services, (line, &path)));
+        } else if required && defined.disabled.contains(&name) {
+            log.error(disabled(&name, line, &path));
+        } else {
+            first.get_or_insert(line);
+        }
+        fields.finish(log);
+    }
+    if let Some(line) = first {
+        log.note(
+            line,
+            &path,
+            "the start order is not enforced; connections wait until the dependency is ready",
+        );
+    }
+}
+
+/// The error for a reference to a service of an inactive profile.
+pub(super) fn disabled(name: &str, line: usize, path: &str) -> Problem {
+    Problem::new(line, path, format!("the service '{}' is in no active profile", read::shown(name)))
+        .hint("activate one of its profiles with --profile")
+}
+
+/// Reads `restart`, `scale` and `deploy`. Limits move to the service's own keys for them.
+fn deploy(service: &mut Section, is_server: bool, log: &mut Log) {
+    let mut deploy = service.section("deploy", log);
+    let mut policy = deploy.section("restart_policy", log);
+    for (fields, key) in [(&mut *service, "restart"), (&mut policy, "condition")] {
+        let Some((value, line)) = fields.located(key, log) else { continue };
+        let path = fields.at(key);
+        match value.split(':').next().unwrap_or_default() {
+            "" | "always" | "unless-stopped" | "any" => {}
+            "no" | "false" | "none" | "on-failure" if is_server => {
+                log.note(line, &path, "has no effect: the service is restarted whenever it exits");
+            }
+            "no" | "false" | "none" | "on-failure" => {
+                let what =
+                    "a service with this policy and no port is a job, which is not supported";
+                log.refuse(
+                    line,
+                    &path,
+                    what,
+                    "remove the policy if the service may be restarted whenever it exits",
+                );
+            }
+            _ => log.error(section::invalid(
+                &Node::scalar(line, value),
+                &path,
+                "a restart policy",
+                "always",
+            )),
+        }
+    }
+    policy.ignore(
+        &["delay", "max_attempts", "window"],
+        "the service is restarted whenever it exits",
+        log,
+    );
+    policy.finish(log);
+    if let Some((mode, line)) = deploy.located("mode", log).filter(|(mode, _)| mode != "replicated")
+    {
+        let what = format!("the mode '{}' is not supported", read::shown(&mode));
+        log.refuse(line, &deploy.at("mode"), what, "set the number of instances in 'replicas'");
+    }
+    let swarm = ["endpoint_mode", "labels", "placement", "rollback_config", "update_config"];
+    deploy.ignore(&swarm, "it applies to Docker Swarm", log);
+    let mut resources = deploy.section("resources", log);
+    let (mut limits, mut reservations) =
+        (resources.section("limits", log), resources.section("reservations", log));
+    for (entry, key) in [
+        (limits.take("memory"), "mem_limit"),
+        (limits.take("cpus"), "cpus"),
+        (limits.take("pids"), "pids_limit"),
+        (reservations.take("memory"), "mem_reservation"),
+    ] {
+        entry.into_iter().for_each(|entry| set_once(service, key, entry, log));
+    }
+    reservations.ignore(&["cpus", "generic_resources"], "it applies to Docker Swarm", log);
+    reservations.refuse(&["devices"], "list the device files in the service's 'devices'", log);
+    [limits, reservations, resources].into_iter().for_each(|fields| fields.finish(log));
+    if let Some(scale) = service.take("scale") {
+        set_once(&mut deploy, "replicas", scale, log);
+    }
+    let rest = deploy.rest(&DEPLOY, log);
+    service.put(Entry::new("deploy", rest.line, rest.value));
+}
+
+/// Sets a key from its synonym. If both are there, they must agree.
+fn set_once(fields: &mut Section, key: &str, synonym: Entry, log: &mut Log) {
+    let amount = |node: &Node| settings::bytes(node, "").ok().filter(|_| key.starts_with("mem_"));
+    let number = |node: &Node| node.as_str()?.parse::<f64>().ok();
+    if let Some(own) = fields.peek(key)
+        && (amount(own), number(own).filter(|_| amount(own).is_none()))
+            != (amount(&synonym.value), number(&synonym.value).filter(|_| amount(own).is_none()))
+    {
+        let what = format!("'{}' sets another value", synonym.key);
+        log.refuse(own.line, &fields.at(key), what, "remove one of the two");
+    }
+    fields.put(Entry { key: key.to_owned(), ..synonym });
+}
+
+/// Rewrites the forms that the strict reader does not take. Tells whether the image's entrypoint is cleared.
+fn container_forms(service: &mut Section, log: &mut Log) -> bool {
+    let is_blank = |node: &Node| match &node.value {
+        Value::List(items) => items.len() <= 1 && items.iter().all(section::is_empty),
+        _ => section::is_empty(node),
+    };
+    let clears_entrypoint =
+        service.peek("entrypoint").is_some_and(|it| it.value != Value::Null && is_blank(it));
+    for key in ["command", "entrypoint"] {
+        if service.peek(key).is_some_and(is_blank) {
+            service.take(key);
+        }
+    }
+    if service.peek("cpus").and_then(Node::as_str).is_some_and(|cpus| cpus.parse() == Ok(0.0)) {
+        service.take("cpus");
+    }
+    if let Some(entry) = service.take("mem_limit")
+        && let Some(bytes @ 1..) =
+            log.check(settings::bytes(&entry.value, &service.at("mem_limit")))
+    {
+        service.put(Entry::new("mem_limit", entry.line, Value::Scalar(bytes.to_string())));
+    }
+    let mut check = service.section("healthcheck", log);
+    check.ignore(&["start_interval"], "the test is repeated quickly until it first passes", log);
+    if let Some(disable) = check.flag("disable", log) {
+        check.put(Entry::new("disable", check.line, Value::Scalar(disable.to_string())));
+    }
+    let rest = check.rest(&HEALTHCHECK, log);
+    if !section::is_empty(&rest) {
+        service.put(Entry::new("healthcheck", rest.line, rest.value));
+    }
+    clears_entrypoint
+}
+
+/// Drops extensions from the service's `secrets`, and reports those that are not defined.
+fn secrets(service: &mut Section, defined: &Node, log: &mut Log) {
+    let mut kept = Vec::new();
+    for (item, path) in service.items("secrets", log) {
+        let item =
+            Section::open(section::long_form(item, "source"), &path, log).rest(&SECRET_USE, log);
+        match item.get("source").and_then(Node::as_str) {
+            Some(name) if defined.get(name).is_none() => {
+                log.error(section::undefined("secret", name, defined, (item.line, &path)));
+            }
+            _ => kept.push(item),
+        }
+    }
+    service.put(Entry::new("secrets", service.line, Value::List(kept)));
+}

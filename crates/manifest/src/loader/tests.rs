@@ -1,0 +1,391 @@
+//! Projects on disk, loaded as `flocker deploy` loads them.
+
+use serde_json::json;
+
+use super::*;
+use crate::ServiceDraft;
+
+type Outcome = Result<(Project, Vec<Build>, Vec<String>), Vec<String>>;
+
+/// Loads these files from a directory named `My_Shop`. Its path reads `/DIR` in build arguments.
+fn load_with(files: &[(&str, &str)], change: impl FnOnce(&mut Options)) -> Outcome {
+    let root = tempfile::tempdir().expect("a directory");
+    let directory = root.path().join("My_Shop");
+    for (name, text) in files {
+        let path = directory.join(name);
+        std::fs::create_dir_all(path.parent().expect("a parent")).expect("creates");
+        flocker_base::durable::write_plain(&path, text.as_bytes(), 0o600).expect("writes");
+    }
+    let mut options = Options { directory: directory.clone(), ..Options::default() };
+    change(&mut options);
+    let lines = |found: Vec<Diagnostic>| found.iter().map(Diagnostic::to_string).collect();
+    match load(&options) {
+        Ok((Loaded::Project(project, mut builds), found)) => {
+            assert_eq!(name(&options).expect("a name"), project.name);
+            for argument in builds.iter_mut().flat_map(|build| &mut build.arguments) {
+                *argument = argument.replace(&directory.display().to_string(), "/DIR");
+            }
+            Ok((project, builds, lines(found)))
+        }
+        Ok((other, _)) => panic!("not a project: {other:?}"),
+        Err(LoadError::Invalid(found)) => Err(lines(found)),
+        Err(LoadError::File(error)) => Err(vec![error.to_string()]),
+    }
+}
+
+fn project(files: &[(&str, &str)]) -> Project {
+    load_with(files, |_| {}).expect("loads").0
+}
+
+fn one(text: &str) -> Outcome {
+    load_with(&[("compose.yaml", text)], |_| {})
+}
+
+fn service<'a>(project: &'a Project, name: &str) -> &'a ServiceDraft {
+    project.deployment.services.iter().find(|it| it.name.as_str() == name).expect(name)
+}
+
+fn variables(project: &Project, name: &str) -> serde_json::Value {
+    json!(service(project, name).environment)
+}
+
+fn routes(project: &Project) -> Vec<String> {
+    project.deployment.routes.iter().map(|it| format!("{it} {}", it.service)).collect()
+}
+
+fn shell(name: &str, value: &str) -> impl FnOnce(&mut Options) {
+    let pair = (name.to_owned(), value.to_owned());
+    |options| options.environment.extend([pair])
+}
+
+const PANTRY: &str = "\
+services:
+  pantry:
+    image: busybox
+    environment:
+      PASSWORD: ${PASSWORD:-changeme}
+";
+
+#[test]
+fn the_shell_wins_over_dotenv_and_that_over_the_default() {
+    let files = [("compose.yaml", PANTRY), (".env", "PASSWORD=fig\n"), ("b.env", "PASSWORD=plum")];
+    let password =
+        |outcome: Outcome| variables(&outcome.expect("loads").0, "pantry")["PASSWORD"].clone();
+    assert_eq!(password(one(PANTRY)), "changeme");
+    assert_eq!(password(load_with(&files, |_| {})), "fig");
+    assert_eq!(password(load_with(&files, shell("PASSWORD", "pear"))), "pear");
+    assert_eq!(password(load_with(&files, |it| it.env_files.push("b.env".into()))), "plum");
+    let missing = load_with(&files, |it| it.env_files.push("c.env".into()));
+    assert_eq!(missing.expect_err("missing"), ["there is no file c.env"]);
+}
+
+#[test]
+fn files_as_people_save_them_give_the_same_result() {
+    let windows = format!("\u{feff}{}", PANTRY.replace('\n', "\r\n"));
+    for dotenv in [
+        "\u{feff}PASSWORD=a b\r\n",
+        "export PASSWORD=a b # comment",
+        "PASSWORD = \"a b\" # comment\r\n",
+        "# comment\n\n  PASSWORD='a b'  ",
+        "PASSWORD=\u{a0}a b\u{a0}",
+        "A=a\nPASSWORD: ${A} b",
+    ] {
+        let project = project(&[("docker-compose.yml", &windows), (".env", dotenv)]);
+        assert_eq!(variables(&project, "pantry"), json!({"PASSWORD": "a b"}), "{dotenv:?}");
+    }
+    for pasted in [PANTRY.replace("  ", "\u{a0} "), PANTRY.replace("image: ", "image:\u{a0}")] {
+        let errors = one(&pasted).expect_err("refused").join("\n");
+        assert!(errors.contains("no-break space"), "{errors}");
+    }
+    for broken in ["PASSWORD=\"hunter2", "PASSWORD='hunter2' x", "hunter2 x", "A=${hunter2"] {
+        let errors =
+            load_with(&[("compose.yaml", PANTRY), (".env", broken)], |_| {}).expect_err(broken);
+        assert!(
+            errors[0].starts_with("error: .env:1: ") && !errors[0].contains("hunter2"),
+            "{errors:?}"
+        );
+    }
+}
+
+#[test]
+fn env_files_are_read_in_order_and_environment_wins() {
+    let text = "services: {a: {image: a, environment: {COLOUR: amber}, env_file: \
+                [a.env, {path: absent.env, required: false}, {path: raw.env, format: raw}]}}";
+    let env = "COLOUR=green\nexport WICK=short # remark\nMOTTO=\"burn ${WICK}\"\nPRICE='5$ $each'\n\
+               LINES=\"a\\n\\\"b\\\"\nc \\$d\"\nHASH=a#b\n";
+    let project = project(&[("compose.yaml", text), ("a.env", env), ("raw.env", "RAW='$a' # b")]);
+    let expected = json!({"COLOUR": "amber", "WICK": "short", "MOTTO": "burn short", "PRICE": "5$ $each",
+        "LINES": "a\n\"b\"\nc $d", "HASH": "a#b", "RAW": "'$a' # b"});
+    assert_eq!(variables(&project, "a"), expected);
+}
+
+#[test]
+fn every_form_of_a_variable_is_read() {
+    let text = "services: {a: {image: a, environment: [PORT=3100, HOST=0.0.0.0, cluster.mode=single, GIVEN, \
+                ABSENT, 'RELAY=${UNSET}', 'PATTERN=^[a-z]+$', 'JSON=${GIVEN:-{a: {b}}}', 'P=$COMPOSE_PROJECT_NAME']}}";
+    let (project, _, found) =
+        load_with(&[("compose.yaml", text)], shell("GIVEN", "$x")).expect("loads");
+    let expected = json!({"PORT": "3100", "HOST": "0.0.0.0", "cluster.mode": "single", "GIVEN": "$x",
+        "RELAY": "", "PATTERN": "^[a-z]+$", "JSON": "$x", "P": "my_shop"});
+    assert_eq!(variables(&project, "a"), expected);
+    assert!(
+        matches!(&found[..], [it] if it.starts_with("warning") && it.contains("UNSET")),
+        "{found:?}"
+    );
+}
+
+#[test]
+fn a_project_is_named_by_flag_variable_file_or_directory() {
+    let named = format!("name: ${{N:-in_file}}\n{PANTRY}");
+    let name = |outcome: Outcome| {
+        outcome.map(|(it, ..)| (it.name.to_string(), it.explicit_name)).expect("loads")
+    };
+    let files = [("compose.yaml", named.as_str()), (".env", "COMPOSE_PROJECT_NAME=variable")];
+    assert_eq!(name(one(PANTRY)), ("my-shop".to_owned(), false));
+    assert_eq!(name(one(&named)), ("in-file".to_owned(), true));
+    assert_eq!(name(load_with(&files, |_| {})).0, "variable");
+    assert_eq!(name(load_with(&files, |it| it.project_name = Some("flag".to_owned()))).0, "flag");
+    assert_eq!(
+        name(load_with(&[("compose.yaml", PANTRY), ("sub/a", "")], |it| it.directory.push("sub")))
+            .0,
+        "my-shop"
+    );
+    assert!(load_with(&files, |it| it.project_name = Some("a b".to_owned())).is_err());
+}
+
+#[test]
+fn everyday_keys_become_settings_and_peers() {
+    let text = "
+services:
+  Tide_db:
+    image: postgres
+    container_name: tide-postgres
+    hostname: tides
+    restart: unless-stopped
+    shm_size: 128mb
+    networks: {inner: {aliases: [sql]}}
+    logging: {driver: json-file, options: {max-size: 5m}}
+    labels: [team=coast]
+    ulimits: {nofile: {soft: 1, hard: 2}}
+    deploy: {resources: {limits: {memory: 1.5G}}, x-team: a}
+    volumes: ['tide_data:/data', '/etc/localtime:/etc/localtime:ro', {type: tmpfs, target: /t, tmpfs: {size: 1k}}]
+  web: {image: web, networks: [inner, default], ports: ['8080:80', {target: 80, published: 81}], volumes: [/cache]}
+  other: {image: other, links: ['Tide_db:db', web]}
+volumes: {tide_data: {driver: local}}
+networks: {inner: }
+";
+    let project = project(&[("compose.yaml", text)]);
+    let db = service(&project, "tide-db");
+    let container = db.engine.container().expect("a container");
+    assert_eq!((json!(db.volume), container.memory), (json!("tide-data"), Some(3 << 29)));
+    let expected = json!({
+        "config": {"Hostname": "tides", "Labels": {"team": "coast"}},
+        "host_config": {
+            "ShmSize": 128 << 20, "Binds": ["/etc/localtime:/etc/localtime:ro"], "Tmpfs": {"/t": "size=1024"},
+            "LogConfig": {"Type": "json-file", "Config": {"max-size": "5m"}},
+            "Ulimits": [{"Name": "nofile", "Soft": 1, "Hard": 2}],
+        },
+    });
+    assert_eq!(json!(container.options), expected);
+    let expected = json!({
+        "tide-db": {"web": "web"},
+        "web": {"Tide_db": "tide-db", "tide-postgres": "tide-db", "tides": "tide-db", "sql": "tide-db", "other": "other"},
+        "other": {"db": "tide-db", "web": "web"},
+    });
+    assert_eq!(json!(project.peers), expected);
+    assert_eq!(json!(service(&project, "other").links), json!({"web": "web"}));
+    assert_eq!(routes(&project), ["tcp://:81 web", "tcp://:8080 web"]);
+    assert_eq!(json!(service(&project, "web").volume), "web-data");
+}
+
+#[test]
+fn an_override_file_is_merged_by_the_rules_of_compose() {
+    let base = "
+x-base: &base {image: a, user: me}
+services:
+  a: {<<: *base, command: [one, two], environment: [A=1, B=1, C=1], ports: ['1:80'], volumes: ['./src:/data']}
+  b: {<<: *base, ports: ['3:80']}
+  c: *base
+";
+    let over = "
+services:
+  a: {command: [three], environment: {B: 2, C: !reset null}, ports: ['2:80'], volumes: ['v:/data']}
+  b: {ports: !override ['4:80'], user: !reset null}
+  c: !reset null
+volumes: {v: }
+";
+    let files = [("compose.yaml", base), ("compose.override.yaml", over)];
+    let project = project(&files);
+    assert_eq!(project.deployment.services.len(), 2);
+    assert_eq!(service(&project, "a").command, ["three"]);
+    assert_eq!(variables(&project, "a"), json!({"A": "1", "B": "2"}));
+    assert_eq!(routes(&project), ["tcp://:1 a", "tcp://:2 a", "tcp://:4 b"]);
+    assert_eq!(service(&project, "b").engine.container().expect("a container").user, None);
+    let alone = load_with(&files, |it| it.files.push("compose.yaml".into()));
+    assert!(alone.expect_err("no override")[0].contains("relative bind mount"));
+}
+
+#[test]
+fn extends_and_include_resolve_paths_beside_their_own_file() {
+    let project = project(&[
+        (
+            "compose.yaml",
+            "include: [db/c.yaml]\nservices: {a: {extends: b, environment: {OWN: a}}, \
+                          b: {extends: {file: lib/c.yaml, service: base}, depends_on: [db]}}",
+        ),
+        ("lib/c.yaml", "services: {base: {image: base, env_file: base.env}}"),
+        ("lib/base.env", "BASE=1"),
+        (
+            "db/c.yaml",
+            "services: {db: {image: db, environment: [OWN], secrets: [s]}}\nsecrets: {s: {file: s.txt}}",
+        ),
+        ("db/.env", "OWN=db"),
+        ("db/s.txt", "value"),
+    ]);
+    assert_eq!(variables(&project, "a"), json!({"BASE": "1", "OWN": "a"}));
+    assert_eq!(variables(&project, "db"), json!({"OWN": "db"}));
+    let value = crate::SecretSource::Value(crate::SecretValue::new(b"value".to_vec()));
+    assert_eq!(project.deployment.secrets[0].source, value);
+    for cycle in ["include: [compose.yaml]", "services: {a: {extends: b}, b: {extends: a}}"] {
+        assert!(one(cycle).expect_err(cycle).iter().all(|it| it.contains("cycle")), "{cycle}");
+    }
+}
+
+#[test]
+fn services_of_other_profiles_are_left_out_with_their_volumes() {
+    let text = "services: {a: {image: a}, b: {image: b, profiles: [debug], volumes: ['v:/v']}}\nvolumes: {v: }";
+    let files = [("compose.yaml", text)];
+    let without = project(&files);
+    assert_eq!(
+        (json!(without.disabled_services), without.deployment.volumes.len()),
+        (json!(["b"]), 0)
+    );
+    let by_flag = load_with(&files, |it| it.profiles.push("debug".to_owned()));
+    for with in [by_flag, load_with(&files, shell("COMPOSE_PROFILES", "x,debug"))] {
+        let deployment = with.expect("loads").0.deployment;
+        assert_eq!((deployment.services.len(), deployment.volumes.len()), (2, 1));
+    }
+}
+
+#[test]
+fn a_build_is_an_argument_vector() {
+    let text = "services: {a: {build: ./app}, b: {image: 'b:1', build: {dockerfile: D, target: t, args: ['A=x; y', UNSET]}}}";
+    let (project, builds, _) = one(text).expect("loads");
+    assert_eq!(builds[0].arguments, ["build", "--tag=my_shop-a", "--", "/DIR/app"]);
+    assert_eq!(
+        builds[1].arguments,
+        ["build", "--tag=b:1", "--file=/DIR/D", "--build-arg=A=x; y", "--target=t", "--", "/DIR"]
+    );
+    assert_eq!(service(&project, "a").engine.container().expect("a container").image, "my_shop-a");
+}
+
+#[test]
+fn one_run_lists_every_problem_in_file_order() {
+    let text = "\
+services:
+  z:
+    image: z
+    restrat: always
+    cpus: many
+    stop_grace_period: soon
+    depends_on: [a]
+  a:
+    image: ${IMAGE:?name one}
+    ports: ['53:53/udp']
+";
+    let files =
+        [("compose.yaml", text), ("compose.override.yml", "volumes: {v: {external: true}}")];
+    let found = load_with(&files, |_| {}).expect_err("refused");
+    let expected = [
+        "error: compose.yaml:4: services.z.restrat: unknown key 'restrat'; did you mean 'restart'?",
+        "error: compose.yaml:5: services.z.cpus",
+        "error: compose.yaml:6: services.z.stop_grace_period",
+        "note: compose.yaml:7: services.z.depends_on",
+        "error: compose.yaml:9: services.a.image: the environment variable IMAGE is not set: name one",
+        "error: compose.yaml:10: services.a.ports[0]",
+        "error: compose.override.yml:1: volumes.v.external",
+    ];
+    assert_eq!(found.len(), expected.len(), "{found:#?}");
+    assert!(found.iter().zip(expected).all(|(line, start)| line.starts_with(start)), "{found:#?}");
+}
+
+#[test]
+fn what_cannot_be_honoured_is_refused_with_advice() {
+    for (keys, says) in [
+        ("volumes: ['v:/a', /b]", "a second volume"),
+        ("volumes: ['used:/a']", "sharing a volume"),
+        ("volumes: ['v:/a:ro']", "read-only volume"),
+        ("volumes: ['./a:/a:ro']", "relative bind mount"),
+        ("volumes: ['/srv:/a']", "writable path"),
+        ("volumes: ['nope:/a']", "no volume 'nope'"),
+        ("ports: ['127.0.0.1:80:80']", "bound to one address"),
+        ("ports: ['80:80', '443:443']", "main port, 80,"),
+        ("ports: ['80-81:80-81']", "range"),
+        ("restart: 'no'", "is a job"),
+        ("depends_on: {b: {condition: service_completed_successfully}}", "job to complete"),
+        ("depends_on: [c]", "no service 'c'"),
+        ("network_mode: host", "network mode 'host'"),
+        ("networks: [outside]", "'external' is not supported"),
+        ("networks: {default: {ipv4_address: 10.0.0.2}}", "cannot be fixed"),
+        ("deploy: {mode: global}", "'global'"),
+        ("mem_limit: 1g, deploy: {resources: {limits: {memory: 2g}}}", "another value"),
+        ("configs: [c]", "'configs' is not supported"),
+        ("pid: 'service:b'", "namespace"),
+        ("environment: {FLOCKER_VOLUME: a}", "set by Flocker"),
+        ("x-floker: {}", "did you mean 'x-flocker'"),
+        ("env_file: nope.env", "no file nope.env"),
+        ("secrets: [nope]", "no secret 'nope'"),
+    ] {
+        let text = format!(
+            "services: {{b: {{image: b, volumes: ['used:/u']}}, a: {{image: a, {keys}}}}}\n\
+             volumes: {{v: , used: }}\nnetworks: {{outside: {{external: true}}}}"
+        );
+        let found = one(&text).expect_err(keys);
+        assert!(
+            matches!(&found[..], [it] if it.contains(says) && it.contains("; ")),
+            "{keys}: {found:?}"
+        );
+    }
+    assert!(
+        one("services: {a_b: {image: a}, a-b: {image: a}}").expect_err("equal")[0]
+            .contains("both named")
+    );
+}
+
+#[test]
+fn what_the_strict_reader_accepts_keeps_its_meaning() {
+    let text = "
+name: Any Name
+services:
+  tally:
+    command: flocker tally
+    environment: [A=$$b]
+    volumes: [{source: data, target: /data}]
+    secrets: [key, {source: key, target: other, mode: 0400}]
+    x-flocker: {health: /healthz, routes: ['http://a.example.com', 'tcp://:7000'], instances: 2}
+  web:
+    image: web
+    links: [mail, 'elsewhere:far']
+    ports: [80]
+    mem_limit: 64m
+    deploy: {replicas: 3}
+    healthcheck: {test: [CMD, 'true'], interval: 1s}
+  mail: {image: mail, expose: [143, 25], ports: [110], entrypoint: run, cpus: 0.5}
+  worker: {image: worker, expose: [], volumes: [], healthcheck: {disable: true}}
+  plain: {image: plain, expose: , ports: [], environment: }
+volumes: {data: {name: data, x-flocker: {replicas: 2}}, unused: }
+secrets: {key: {external: true, name: key}}
+";
+    let strict = crate::parse("a", text.as_bytes(), &|_| None).expect("parses");
+    assert_eq!(project(&[("compose.yaml", text)]).deployment, strict);
+}
+
+#[test]
+fn a_small_project_cannot_expand_without_bound() {
+    let doubling: String = (0..40).map(|n| format!("V{}=$V{n}$V{n}\n", n + 1)).collect();
+    let files = [("compose.yaml", PANTRY), (".env", &format!("V0=x\n{doubling}"))];
+    assert!(load_with(&files, |_| {}).is_err());
+    let text = format!("x-a: [{}]\n{PANTRY}", "$BIG,".repeat(100));
+    let found = load_with(&[("compose.yaml", &text)], shell("BIG", &"x".repeat(1 << 19)));
+    assert!(found.expect_err("too large")[0].contains("when expanded"));
+}

@@ -1,0 +1,230 @@
+//! `flocker deploy`: loads the files, builds their images, and sends the result to the agent.
+
+mod build;
+mod check;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use flocker_base::Name;
+
+use super::services::change;
+use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, relocate, unless_interrupted};
+use crate::api::client::Client;
+use crate::api::{
+    ApiError, DeployReply, ErrorCode, NodeStatus, PlanReply, ProjectOutcome, ProjectRequest,
+    ServiceRequest, ServiceStatus,
+};
+use crate::cli::args::Move;
+use crate::cli::args::services::Deploy;
+use crate::cli::error;
+use crate::cli::output::{self, Ended};
+use crate::manifest::loader::{self, Build, Diagnostic, LoadError, Loaded, Options, Severity};
+use crate::manifest::project::Project;
+use crate::manifest::{self, Deployment};
+use crate::render::values::clean;
+
+/// How long services are waited for after a deployment.
+const WAITING: Duration = Duration::from_secs(300);
+/// The agent ends its waits itself; its answer gets this much longer.
+const ANSWER: Duration = Duration::from_secs(15);
+
+pub(in crate::cli) async fn deploy(context: &Context, args: &Deploy) -> Result<(), Ended> {
+    if let (Some(file), Some(places)) = (&args.file, &args.places) {
+        let loaded = manifest::load_placed(file, places);
+        let (deployment, places) = loaded.map_err(|error| error::of_manifest(&error))?;
+        return deploy_version1(context, args, deployment, places).await;
+    }
+    let options = Options {
+        files: args.file.iter().chain(&args.files).cloned().collect(),
+        env_files: args.env_files.clone(),
+        profiles: args.profiles.clone(),
+        ..options(args.project_name.as_deref())?
+    };
+    let (loaded, diagnostics) = loader::load(&options).map_err(|error| refusal(context, error))?;
+    report(context, &diagnostics);
+    match loaded {
+        Loaded::Project(project, builds) => deploy_project(context, args, project, builds).await,
+        Loaded::Version1(deployment) => {
+            deploy_version1(context, args, deployment, BTreeMap::new()).await
+        }
+    }
+}
+
+/// The loader's options for this process's directory and environment.
+fn options(project_name: Option<&str>) -> Result<Options, ApiError> {
+    let directory = std::env::current_dir()
+        .map_err(|it| error::of_io(format!("cannot find the working directory: {it}"), &it))?;
+    let environment = std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+        .collect();
+    let project_name = project_name.map(str::to_owned);
+    Ok(Options { directory, project_name, environment, ..Options::default() })
+}
+
+fn report(context: &Context, diagnostics: &[Diagnostic]) {
+    for diagnostic in diagnostics {
+        if diagnostic.severity != Severity::Note || !context.quiet() {
+            output::note(&clean(&diagnostic.to_string()));
+        }
+    }
+}
+
+/// Prints why the files are refused. With `--json` that is one error, with a line for each problem.
+fn refusal(context: &Context, error: LoadError) -> Ended {
+    match error {
+        LoadError::File(error) => error::of_manifest(&error).into(),
+        LoadError::Invalid(diagnostics) if context.json() => {
+            let errors = diagnostics.iter().filter(|it| it.severity == Severity::Error);
+            let (lines, hints): (Vec<_>, Vec<_>) =
+                errors.map(|it| (it.fault.to_string(), it.fault.hint.as_str())).unzip();
+            ApiError::new(ErrorCode::BadManifest, lines.join("\n")).hint(hints.join("\n")).into()
+        }
+        LoadError::Invalid(diagnostics) => {
+            report(context, &diagnostics);
+            Ended::Code(ErrorCode::BadManifest.exit_code())
+        }
+    }
+}
+
+async fn deploy_project(
+    context: &Context,
+    args: &Deploy,
+    project: Project,
+    builds: Vec<Build>,
+) -> Result<(), Ended> {
+    if args.check {
+        return check::show(context, Some(project.name), project.deployment, project.peers, builds);
+    }
+    for image in &builds {
+        if !args.plan {
+            unless_interrupted(build::run(image), NOTHING_CHANGED).await?;
+        } else if !context.quiet() {
+            output::note(&format!("note: the image {} would be built", clean(&image.tag)));
+        }
+    }
+    let adopt = (args.adopt || args.no_adopt).then_some(args.adopt);
+    let request =
+        ProjectRequest { project, plan: args.plan, remove_orphans: args.remove_orphans, adopt };
+    let (limit, interrupted) =
+        if args.plan { (READING, NOTHING_CHANGED) } else { (CHANGING, MAY_GO_ON) };
+    let client = context.client(limit);
+    let reply = unless_interrupted(client.deploy_project(&request), interrupted).await?;
+    match reply.outcome {
+        ProjectOutcome::Planned(plan) => return show_plan(context, plan),
+        ProjectOutcome::Deployed(changes) => show_changes(context, changes)?,
+    }
+    if args.wait { wait(context, reply.services.into_values().collect()).await } else { Ok(()) }
+}
+
+async fn deploy_version1(
+    context: &Context,
+    args: &Deploy,
+    deployment: Deployment,
+    places: BTreeMap<Name, String>,
+) -> Result<(), Ended> {
+    if args.project_name.is_some() || args.remove_orphans || args.adopt || args.no_adopt {
+        let what = "the files of Flocker's first version belong to no project";
+        let hint = "leave out -p, --remove-orphans, --adopt and --no-adopt";
+        return Err(ApiError::new(ErrorCode::Usage, what).hint(hint).into());
+    }
+    if args.check {
+        return check::show(context, None, deployment, BTreeMap::new(), Vec::new());
+    }
+    let places = nodes_of(context, &deployment, places).await?;
+    if args.plan {
+        let client = context.client(READING);
+        let plan = unless_interrupted(client.plan(deployment), NOTHING_CHANGED).await?;
+        return show_plan(context, plan);
+    }
+    let services: Vec<Name> = deployment.services.iter().map(|it| it.name.clone()).collect();
+    let client = context.client(CHANGING);
+    let reply = unless_interrupted(client.deploy(deployment), MAY_GO_ON).await?;
+    show_changes(context, reply)?;
+    if services.is_empty() || (!args.wait && places.is_empty()) {
+        return Ok(());
+    }
+    wait(context, services).await?;
+    bring(context, places).await
+}
+
+async fn wait(context: &Context, services: Vec<Name>) -> Result<(), Ended> {
+    let within = context.timeout().unwrap_or(WAITING);
+    let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
+    let client = Client::new(context.socket(), within.saturating_add(ANSWER));
+    change(context, &client, ServiceRequest::Await { services, within_ms }).await
+}
+
+/// The nodes on which services with volumes are to be, each given by its name or address.
+async fn nodes_of(
+    context: &Context,
+    deployment: &Deployment,
+    places: BTreeMap<Name, String>,
+) -> Result<Vec<(Name, Name)>, Ended> {
+    if places.is_empty() {
+        return Ok(Vec::new());
+    }
+    let status = unless_interrupted(context.client(READING).status(), NOTHING_CHANGED).await?;
+    let mut found = Vec::new();
+    for (service, at) in places {
+        let address = at.parse::<IpAddr>().ok();
+        let is_meant = |node: &&NodeStatus| {
+            let mut own = [node.control, node.data, node.http].into_iter().flatten();
+            node.name.as_str() == at || own.any(|own| Some(own.ip()) == address)
+        };
+        let Some(node) = status.nodes.iter().find(is_meant) else {
+            return Err(ApiError::not_found(format!("no node has the name or address {at}"))
+                .hint("see 'flocker node ls'")
+                .into());
+        };
+        // One without a volume runs anywhere.
+        if deployment.services.iter().any(|it| it.name == service && it.volume.is_some()) {
+            found.push((service, node.name.clone()));
+        }
+    }
+    Ok(found)
+}
+
+/// Moves services to where they are to be.
+async fn bring(context: &Context, places: Vec<(Name, Name)>) -> Result<(), Ended> {
+    if places.is_empty() {
+        return Ok(());
+    }
+    let status = unless_interrupted(context.client(READING).status(), MAY_GO_ON).await?;
+    for (service, node) in places {
+        let is_there = |it: &ServiceStatus| it.name == service && it.node.as_ref() == Some(&node);
+        if !status.services.iter().any(is_there) {
+            relocate(context, Move { service, to: Some(node), region: None, dry_run: false })
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+fn warn(warnings: &[String]) {
+    for warning in warnings {
+        output::note(&format!("warning: {}", clean(warning)));
+    }
+}
+
+fn show_changes(context: &Context, reply: DeployReply) -> Result<(), Ended> {
+    if context.json() {
+        return output::document(reply);
+    }
+    warn(&reply.warnings);
+    if context.quiet() { Ok(()) } else { output::result(&crate::render::changes(&reply)) }
+}
+
+fn show_plan(context: &Context, plan: PlanReply) -> Result<(), Ended> {
+    let changes = plan.changed() > 0;
+    if context.json() {
+        output::document(plan)?;
+    } else {
+        warn(&plan.warnings);
+        if !context.quiet() {
+            output::result(&crate::render::plan(&plan, &context.style()))?;
+        }
+    }
+    if changes { Err(Ended::Code(ErrorCode::Changes.exit_code())) } else { Ok(()) }
+}

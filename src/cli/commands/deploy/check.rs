@@ -1,0 +1,77 @@
+//! `flocker deploy --check`: what the files resolve to. It never prints the value of a secret.
+
+use std::collections::BTreeMap;
+
+use flocker_base::Name;
+use flocker_model::SecretName;
+use serde::{Deserialize, Serialize};
+
+use crate::api::Schema;
+use crate::cli::commands::Context;
+use crate::cli::output::{self, Ended};
+use crate::manifest::loader::Build;
+use crate::manifest::{Deployment, ServiceDraft};
+use crate::render::values::clean;
+
+type Peers = BTreeMap<Name, BTreeMap<String, Name>>;
+
+/// The resolved files, for programs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Resolved {
+    /// `None` for the files of Flocker's first version.
+    project: Option<Name>,
+    /// Without its secrets.
+    deployment: Deployment,
+    secrets: Vec<SecretName>,
+    peers: Peers,
+    builds: Vec<Build>,
+}
+
+impl Schema for Resolved {
+    const SCHEMA: &'static str = "flocker.check/1";
+}
+
+pub(super) fn show(
+    context: &Context,
+    project: Option<Name>,
+    mut deployment: Deployment,
+    peers: Peers,
+    builds: Vec<Build>,
+) -> Result<(), Ended> {
+    let secrets = deployment.secrets.drain(..).map(|secret| secret.name).collect();
+    let resolved = Resolved { project, deployment, secrets, peers, builds };
+    if context.json() {
+        return output::document(resolved);
+    }
+    if context.quiet() {
+        return Ok(());
+    }
+    let mut lines: Vec<String> =
+        resolved.project.iter().map(|it| format!("project {it}")).collect();
+    for service in &resolved.deployment.services {
+        lines.push(format!("service {}", service.name));
+        let shown = details(service, &resolved).into_iter().filter(|(_, value)| !value.is_empty());
+        lines.extend(shown.map(|(label, value)| format!("  {label:<12} {}", clean(&value))));
+    }
+    output::result(&(lines.join("\n") + "\n"))
+}
+
+/// What is shown of a service. Variables appear by name only.
+fn details(service: &ServiceDraft, resolved: &Resolved) -> [(&'static str, String); 7] {
+    fn joined(items: impl Iterator<Item = impl ToString>) -> String {
+        items.map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+    }
+    let image = service.engine.container().map(|it| it.image.clone()).unwrap_or_default();
+    let is_built = resolved.builds.iter().any(|build| build.tag == image);
+    let routes = resolved.deployment.routes.iter().filter(|route| route.service == service.name);
+    let peers = resolved.peers.get(&service.name).into_iter().flat_map(BTreeMap::keys);
+    [
+        (if is_built { "builds" } else { "image" }, image),
+        ("command", service.command.join(" ")),
+        ("environment", joined(service.environment.keys())),
+        ("volume", joined(service.volume.iter().map(|it| format!("{it}:{}", service.volume_path)))),
+        ("secrets", joined(service.secrets.iter().map(|it| &it.secret))),
+        ("routes", joined(routes)),
+        ("reaches", joined(peers)),
+    ]
+}
