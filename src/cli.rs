@@ -28,7 +28,7 @@ use crate::api::{ApiError, ErrorCode};
 use crate::demo::DemoOptions;
 use args::{Cli, Command};
 use commands::{
-    Context, conflicts, events, identity, nodes, routes, secrets, services, snapshots, up,
+    Context, conflicts, deploy, events, identity, nodes, routes, secrets, snapshots, up,
 };
 use output::Ended;
 
@@ -138,7 +138,7 @@ fn run(context: &Context, command: Command) -> Result<ExitCode, Ended> {
 async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
     match command {
         Command::Status(args) => commands::status(context, &args).await,
-        Command::Deploy(args) => commands::deploy::deploy(context, &args).await,
+        Command::Deploy(args) => deploy::deploy(context, &args).await,
         Command::Service(args) => commands::service(context, &args).await,
         Command::Volume(args) => commands::volume(context, args).await,
         Command::Snapshot(command) => snapshots::snapshot(context, command).await,

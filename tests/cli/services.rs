@@ -266,3 +266,32 @@ async fn a_command_gets_the_input_and_its_exit_code_is_passed_on() {
     assert_eq!(agent.run(&["service", "exec", "web", "--", "a"]).await.0, 5);
     agent.stop().await;
 }
+
+#[tokio::test]
+async fn a_project_is_checked_without_an_agent() {
+    let folder = tempfile::tempdir().expect("folder");
+    let good =
+        "services: {Web_1: {image: 'web:$TAG', secrets: [key]}}\nsecrets: {key: {file: key}}\n";
+    let bad = "services:\n  Web_1:\n    cpus: many\n    restrat: always\n";
+    for (file, text) in
+        [("compose.yaml", good), ("bad.yaml", bad), ("a.env", "TAG=7"), ("key", "pw")]
+    {
+        flocker_base::durable::write_plain(&folder.path().join(file), text.as_bytes(), 0o600)
+            .expect("writes");
+    }
+    let run = |more: &[&str]| {
+        let arguments =
+            [&["deploy", "--check", "-p", "shop", "--env-file", "a.env"][..], more].concat();
+        ends(flocker(folder.path(), &arguments))
+    };
+    let (code, out, err) = run(&[]).await;
+    let text = "project shop\nservice web-1\n  image        web:7\n  secrets      key\n";
+    assert_eq!((code, out.as_str(), err.as_str()), (0, text, ""));
+    let (_, out, _) = run(&["--json"]).await;
+    let document: serde_json::Value = serde_json::from_str(&out).expect("one document");
+    assert_eq!(document["secrets"], serde_json::json!(["key"]));
+    assert!(document["deployment"].get("secrets").is_none(), "{out}");
+    let (code, out, err) = run(&["-f", "compose.yaml", "-f", "bad.yaml"]).await;
+    assert_eq!((code, out.as_str(), err.lines().count()), (10, "", 2), "{err}");
+    assert!(err.starts_with("error: bad.yaml:3: services.Web_1.cpus"), "{err}");
+}
