@@ -306,7 +306,8 @@ impl Agent {
     }
 
     fn spawn_api(&self, socket: ApiSocket, authority: ([u8; 32], bool), tokens: TokenContext) {
-        let operations = Arc::new(AgentOperations { cx: Arc::clone(&self.cx), authority, tokens });
+        let (cx, project_edits) = (Arc::clone(&self.cx), Arc::default());
+        let operations = Arc::new(AgentOperations { cx, authority, tokens, project_edits });
         let path = socket.path().to_owned();
         let first = Arc::new(Mutex::new(Some(socket)));
         self.supervisor.spawn("api", move |stop| {

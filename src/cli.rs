@@ -28,7 +28,7 @@ use crate::api::{ApiError, ErrorCode};
 use crate::demo::DemoOptions;
 use args::{Cli, Command};
 use commands::{
-    Context, conflicts, deploy, events, identity, nodes, routes, secrets, snapshots, up,
+    Context, conflicts, deploy, events, identity, nodes, projects, routes, secrets, snapshots, up,
 };
 use output::Ended;
 
@@ -139,6 +139,8 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
     match command {
         Command::Status(args) => commands::status(context, &args).await,
         Command::Deploy(args) => deploy::deploy(context, &args).await,
+        Command::Ps(args) => projects::ps(context, &args).await,
+        Command::Down(args) => projects::down(context, &args).await,
         Command::Service(args) => commands::service(context, &args).await,
         Command::Volume(args) => commands::volume(context, args).await,
         Command::Snapshot(command) => snapshots::snapshot(context, command).await,

@@ -11,13 +11,14 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use flocker_base::{Name, StoreId};
 use flocker_gossip::map::{Amendment, Edit, MapView};
-use flocker_gossip::model::{RouteKey, ServiceSpec};
+use flocker_gossip::model::{ProjectSpec, RouteKey, ServiceSpec};
 use tokio::sync::mpsc;
 
 mod conflicts;
 pub(crate) mod exec;
 mod id_prefix;
 mod nodes;
+mod projects;
 pub(crate) mod reports;
 pub(crate) mod rollout;
 mod routes;
@@ -32,9 +33,9 @@ mod volumes;
 use crate::agent::catalog::browse;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_service, remote_master};
-use crate::agent::context::nodes::candidates;
+use crate::agent::context::nodes::{candidates, old_node};
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
-use crate::agent::deploy::{self, Existing};
+use crate::agent::deploy::{self, Existing, Peers};
 use crate::agent::maintenance::node_removal;
 use crate::agent::migration::start::{mounted, resolve_move, start_move};
 use crate::agent::migration::{estimate, promote};
@@ -42,11 +43,11 @@ use crate::agent::rpc::{Reply, Request};
 use crate::agent::snapshot::export;
 use crate::agent::volume::pending_edits::{self, Outcome, waits};
 use crate::api::{
-    ApiError, AttachRequest, DeployReply, Duplex, ErrorCode, EventList, EventQuery, ExportRequest,
-    Exported, FileRequest, Forecast, MapReply, MapRequest, MoveReport, MoveRequest, Operations,
-    PlanReply, Progress, PromoteRequest, Promoted, Removed, RouteChanged, RouteRequest,
-    SecretReply, SecretRequest, ServiceList, ServiceReply, ServiceRequest, Status, Version,
-    VolumeList, VolumeReply, VolumeRequest,
+    ApiError, AttachRequest, DeployReply, DownRequest, Duplex, ErrorCode, EventList, EventQuery,
+    ExportRequest, Exported, FileRequest, Forecast, MapReply, MapRequest, MoveReport, MoveRequest,
+    Operations, PlanReply, Progress, ProjectList, ProjectReply, ProjectRequest, PromoteRequest,
+    Promoted, Removed, RouteChanged, RouteRequest, SecretReply, SecretRequest, ServiceList,
+    ServiceReply, ServiceRequest, Status, Version, VolumeList, VolumeReply, VolumeRequest,
 };
 use crate::manifest::Deployment;
 use reports::gather;
@@ -65,6 +66,8 @@ pub(crate) struct AgentOperations {
     /// SHA-256 of the authority's certificate, which a token pins, and whether that is outside.
     pub(crate) authority: ([u8; 32], bool),
     pub(crate) tokens: tokens::TokenContext,
+    /// Held while project records are read and rewritten, so that two projects never get one name here.
+    pub(crate) project_edits: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[async_trait]
@@ -76,61 +79,23 @@ impl Operations for AgentOperations {
     }
 
     async fn deploy(&self, deployment: Deployment) -> Result<DeployReply, ApiError> {
-        let cx = &self.cx;
-        lookup::require_member(cx)?;
-        let existing = existing(cx);
-        let (now, candidates) = (cx.clock.wall(), candidates(cx));
-        let (secrets, mut changes) = secrets::deployed(cx, &deployment)?;
-        let plan = deploy::plan(&deployment, &existing, &candidates, now, || cx.random10())?;
-        // They come before those who read them.
-        secrets::write(cx, secrets)?;
-        changes.extend(plan.changes);
-        for shortfall in &plan.shortfalls {
-            tracing::warn!("{shortfall}");
-        }
-        // Volumes first: a service whose volume is not known would have nowhere to run.
-        let mut here = Vec::new();
-        let view = cx.map_view();
-        let mut warnings = plan.shortfalls;
-        for volume in plan.volumes {
-            match view.volume(&volume.id) {
-                Some(seen) => {
-                    let amendment = Amendment::to(seen, &volume);
-                    let outcome = pending_edits::amend(cx, volume.id, amendment).await?;
-                    warnings.extend(waits(outcome, &format!("volume {}", volume.name)));
-                }
-                None => here.push(Edit::PutVolume(volume)),
-            }
-        }
-        for service in plan.services {
-            match view.service(&service.id) {
-                Some(seen) => {
-                    let amendment = Amendment::to(seen, &service);
-                    let outcome = pending_edits::amend_service(cx, &service, amendment).await?;
-                    if outcome == Outcome::Made {
-                        let is_so = |map: &MapView| {
-                            map.service(&service.id).is_none_or(|it| it.spec == service)
-                        };
-                        cx.until_map(is_so).await;
-                    }
-                    warnings.extend(waits(outcome, &format!("service {}", service.name)));
-                }
-                None => here.push(Edit::PutService(service)),
-            }
-        }
-        here.extend(plan.routes.into_iter().map(Edit::PutRoute));
-        if !here.is_empty() {
-            cx.map.edit(here).map_err(|e| ApiError::internal(e.to_string()))?;
-        }
-        for member in plan.surplus {
-            warnings.push(shrink(cx, &member).await?);
-        }
-        cx.wake.for_all();
-        Ok(DeployReply { changes, warnings })
+        apply(&self.cx, &deployment, &Peers::new(), None).await
+    }
+
+    async fn deploy_project(&self, request: ProjectRequest) -> Result<ProjectReply, ApiError> {
+        Box::pin(projects::deploy(self, request)).await
+    }
+
+    async fn projects(&self) -> Result<ProjectList, ApiError> {
+        Ok(projects::list(&self.cx))
+    }
+
+    async fn down(&self, request: DownRequest) -> Result<DeployReply, ApiError> {
+        Box::pin(projects::down(self, request)).await
     }
 
     async fn plan(&self, deployment: Deployment) -> Result<PlanReply, ApiError> {
-        services::plan(&self.cx, &deployment)
+        services::plan(&self.cx, &deployment, &Peers::new())
     }
 
     async fn service(
@@ -162,7 +127,11 @@ impl Operations for AgentOperations {
     async fn remove_service(&self, service: Name) -> Result<Removed, ApiError> {
         let cx = &self.cx;
         lookup::require_member(cx)?;
-        remove(cx, &find_service(cx, &service)?).await
+        lookup::require_unambiguous_service(cx, &service)?;
+        let removed = remove(cx, &find_service(cx, &service)?).await?;
+        let _turn = self.project_edits.lock().await;
+        projects::release(cx, &removed.service, removed.volume_kept.as_ref()).await?;
+        Ok(removed)
     }
 
     async fn volumes(&self) -> Result<VolumeList, ApiError> {
@@ -244,7 +213,71 @@ impl Operations for AgentOperations {
     }
 }
 
-/// Forgets a service with its routes. Its volume stays.
+/// Plans a deployment and writes it. The project's record comes first, so that what is created has an owner.
+async fn apply(
+    cx: &Context,
+    deployment: &Deployment,
+    peers: &Peers,
+    project: Option<&ProjectSpec>,
+) -> Result<DeployReply, ApiError> {
+    lookup::require_member(cx)?;
+    deploy::project::check_version(deployment, old_node(cx).as_ref())?;
+    let existing = existing(cx);
+    let (now, candidates) = (cx.clock.wall(), candidates(cx));
+    let (secrets, mut changes) = secrets::deployed(cx, deployment)?;
+    let plan =
+        deploy::plan_with_peers(deployment, peers, &existing, &candidates, now, || cx.random10())?;
+    if let Some(project) = project {
+        projects::write(cx, project).await?;
+    }
+    // Secrets come before those who read them.
+    secrets::write(cx, secrets)?;
+    changes.extend(plan.changes);
+    for shortfall in &plan.shortfalls {
+        tracing::warn!("{shortfall}");
+    }
+    // Volumes first: a service whose volume is not known would have nowhere to run.
+    let mut here = Vec::new();
+    let view = cx.map_view();
+    let mut warnings = plan.shortfalls;
+    for volume in plan.volumes {
+        match view.volume(&volume.id) {
+            Some(seen) => {
+                let amendment = Amendment::to(seen, &volume);
+                let outcome = pending_edits::amend(cx, volume.id, amendment).await?;
+                warnings.extend(waits(outcome, &format!("volume {}", volume.name)));
+            }
+            None => here.push(Edit::PutVolume(volume)),
+        }
+    }
+    for service in plan.services {
+        match view.service(&service.id) {
+            Some(seen) => {
+                let amendment = Amendment::to(seen, &service);
+                let outcome = pending_edits::amend_service(cx, &service, amendment).await?;
+                if outcome == Outcome::Made {
+                    let is_so = |map: &MapView| {
+                        map.service(&service.id).is_none_or(|it| it.spec == service)
+                    };
+                    cx.until_map(is_so).await;
+                }
+                warnings.extend(waits(outcome, &format!("service {}", service.name)));
+            }
+            None => here.push(Edit::PutService(service)),
+        }
+    }
+    here.extend(plan.routes.into_iter().map(Edit::PutRoute));
+    if !here.is_empty() {
+        cx.map.edit(here).map_err(|e| ApiError::internal(e.to_string()))?;
+    }
+    for member in plan.surplus {
+        warnings.push(shrink(cx, &member).await?);
+    }
+    cx.wake.for_all();
+    Ok(DeployReply { changes, warnings })
+}
+
+/// Removes a service that no other links to.
 async fn remove(cx: &Context, spec: &ServiceSpec) -> Result<Removed, ApiError> {
     let (view, service) = (cx.map_view(), spec.name.clone());
     if let Some(user) = view.services().map(|s| &s.spec).find(|user| links_to(user, spec)) {
@@ -252,6 +285,12 @@ async fn remove(cx: &Context, spec: &ServiceSpec) -> Result<Removed, ApiError> {
         return Err(ApiError::new(ErrorCode::Busy, text)
             .hint(format!("remove {0} first, or deploy {0} without the link", user.name)));
     }
+    forget(cx, spec).await
+}
+
+/// Forgets a service with its routes. Its volume stays.
+async fn forget(cx: &Context, spec: &ServiceSpec) -> Result<Removed, ApiError> {
+    let (view, service) = (cx.map_view(), spec.name.clone());
     let keys: Vec<RouteKey> =
         view.routes().filter(|r| r.spec.service == spec.id).map(|r| r.spec.key.clone()).collect();
     let seen = view.service(&spec.id).map_or_else(|| spec.clone(), |s| s.written());

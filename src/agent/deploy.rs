@@ -7,12 +7,16 @@ use flocker_base::{Name, ServiceId, StoreId, VolumeId, WallTime};
 use flocker_gossip::model::{RouteKey, RouteSpec, ServiceSpec, VolumeMount, VolumeSpec};
 
 mod linking;
+pub mod project;
 mod sets;
 
 use crate::agent::placement::allocate::{Candidate, allocate};
 use crate::api::{ApiError, Change, ChangeKind, ChangedRecord, ErrorCode};
 use crate::manifest::{Deployment, ServiceDraft, VolumeDraft, policy, route};
 use sets::{Expanded, apart_from, expand};
+
+/// For each service or set, the services that it reaches on any port, by host name.
+pub type Peers = BTreeMap<Name, BTreeMap<String, Name>>;
 
 /// What there is already, by name.
 #[derive(Clone, Debug, Default)]
@@ -49,6 +53,21 @@ pub struct Plan {
 /// cannot be made to what exists.
 pub fn plan(
     deployment: &Deployment,
+    existing: &Existing,
+    candidates: &[Candidate],
+    now: WallTime,
+    random: impl FnMut() -> [u8; 10],
+) -> Result<Plan, ApiError> {
+    plan_with_peers(deployment, &Peers::new(), existing, candidates, now, random)
+}
+
+/// Plans a deployment whose containers reach other services by name.
+///
+/// # Errors
+/// As [`plan`].
+pub fn plan_with_peers(
+    deployment: &Deployment,
+    peers: &Peers,
     existing: &Existing,
     candidates: &[Candidate],
     now: WallTime,
@@ -94,6 +113,8 @@ pub fn plan(
         let id = service_ids[&draft.name];
         let engine = linking::engine(draft, &deployment, existing, &service_ids)?;
         let member = members.get(&draft.name).cloned();
+        let hosts = peers.get(member.as_ref().map_or(&draft.name, |it| &it.set));
+        let engine = linking::with_peers(engine, hosts, &service_ids);
         let (stopped, restarts) = old.map_or((false, 0), |s| (s.stopped, s.restarts));
         // Somebody may have scaled it since.
         let instances = draft.instances.or(old.map(|s| s.instances)).unwrap_or(1);
@@ -102,6 +123,16 @@ pub fn plan(
         let change = plan.put(old, new, |p| &mut p.services);
         plan.note(ChangedRecord::Service, draft.name.to_string(), change);
     }
+    plan_routes(&mut plan, &deployment, existing, &service_ids)?;
+    Ok(plan)
+}
+
+fn plan_routes(
+    plan: &mut Plan,
+    deployment: &Deployment,
+    existing: &Existing,
+    service_ids: &BTreeMap<&Name, ServiceId>,
+) -> Result<(), ApiError> {
     for draft in &deployment.routes {
         let service = service_ids.get(&draft.service).copied().ok_or_else(|| {
             bad(format!("{draft} leads to service {}, which is nowhere", draft.service))
@@ -115,7 +146,7 @@ pub fn plan(
         let change = plan.put(existing.routes.get(&new.key), new, |p| &mut p.routes);
         plan.note(ChangedRecord::Route, draft.to_string(), change);
     }
-    Ok(plan)
+    Ok(())
 }
 
 impl Plan {
@@ -288,7 +319,7 @@ mod tests {
         }
     }
 
-    fn nodes() -> Vec<Candidate> {
+    pub(super) fn nodes() -> Vec<Candidate> {
         let node = |n: u8, region| Candidate {
             store: StoreId::from_bytes([n; 16]),
             region: name(region),

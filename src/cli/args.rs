@@ -10,7 +10,9 @@ use flocker_base::Name;
 use flocker_proxy::TrustedNet;
 use flocker_replicate::BandwidthLimit;
 
+mod identity;
 mod nodes;
+pub(super) mod projects;
 pub(super) mod routes;
 pub(super) mod secrets;
 pub(super) mod services;
@@ -21,6 +23,7 @@ use crate::agent::config::Advertise;
 use crate::agent::config::storage::StorageChoice;
 use crate::style::ColourChoice;
 
+pub(super) use identity::{Identity, IdentityCsr};
 pub(super) use nodes::{Node, NodeLabel, NodeRm, Token, TokenCreate, TokenRevoke};
 pub(super) use services::{Deploy, Service};
 
@@ -122,6 +125,12 @@ pub(super) enum Command {
     /// Make services, volumes and routes what a file says.
     #[command(long_about = help::DEPLOY, after_long_help = help::deploy())]
     Deploy(Deploy),
+    /// List the services of a Compose project.
+    #[command(long_about = help::PS, after_long_help = help::ps())]
+    Ps(projects::Ps),
+    /// Remove the services of a Compose project, and keep its volumes.
+    #[command(long_about = help::DOWN, after_long_help = help::down())]
+    Down(projects::Down),
     /// List services, read their logs, run commands there, stop and start them.
     #[command(subcommand, arg_required_else_help = true)]
     Service(Service),
@@ -462,26 +471,6 @@ pub(super) struct Move {
     /// Only say how long its requests would wait.
     #[arg(long)]
     pub(super) dry_run: bool,
-}
-
-#[derive(Debug, Subcommand)]
-pub(super) enum Identity {
-    /// Write a request for this node's certificate, for an authority outside the cluster to sign.
-    #[command(long_about = help::IDENTITY_CSR, after_long_help = help::identity_csr())]
-    Csr(IdentityCsr),
-}
-
-#[derive(Debug, Args)]
-pub(super) struct IdentityCsr {
-    /// Where the node's state is kept [default: as for `flocker up`].
-    #[arg(long, env = "FLOCKER_STATE_DIR", hide_env_values = true, value_name = "FOLDER")]
-    pub(super) state_dir: Option<PathBuf>,
-    /// The private key: made if there is none [default: node.key in the state folder].
-    #[arg(long, value_name = "FILE")]
-    pub(super) key: Option<PathBuf>,
-    /// Where to write the request [default: the standard output].
-    #[arg(long, value_name = "FILE")]
-    pub(super) out: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]

@@ -13,6 +13,7 @@ pub(crate) mod events;
 pub(crate) mod identity;
 mod join;
 pub(crate) mod nodes;
+pub(crate) mod projects;
 pub(crate) mod routes;
 pub(crate) mod secrets;
 pub(crate) mod services;
@@ -25,7 +26,7 @@ use super::output::{self, Ended};
 use crate::api::client::Client;
 use crate::api::{
     ApiError, Destination, ErrorCode, ExportRequest, MoveEvent, MoveRequest, PromoteRequest,
-    Schema, TrashList, Version,
+    Schema, ServiceList, TrashList, Version,
 };
 use crate::style::Style;
 
@@ -116,13 +117,7 @@ pub(super) async fn service(context: &Context, args: &args::Service) -> Result<(
         args::Service::Ls => {
             let client = context.client(READING);
             let list = unless_interrupted(client.services(), NOTHING_CHANGED).await?;
-            if context.json() {
-                output::document(list)
-            } else if context.quiet() {
-                output::result(&names(list.services.iter().map(|service| &service.name)))
-            } else {
-                output::result(&crate::render::services(&list.services, &context.style))
-            }
+            list_services(context, list)
         }
         args::Service::Show(one) => services::show(context, one).await,
         args::Service::Logs(args) => services::logs(context, args).await,
@@ -133,6 +128,16 @@ pub(super) async fn service(context: &Context, args: &args::Service) -> Result<(
         args::Service::Start(one) => services::start(context, one).await,
         args::Service::Scale(args) => services::scale(context, args).await,
         args::Service::Rm(args) => remove_service(context, args).await,
+    }
+}
+
+fn list_services(context: &Context, list: ServiceList) -> Result<(), Ended> {
+    if context.json() {
+        output::document(list)
+    } else if context.quiet() {
+        output::result(&names(list.services.iter().map(|service| &service.name)))
+    } else {
+        output::result(&crate::render::services(&list.services, &context.style))
     }
 }
 

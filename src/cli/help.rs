@@ -10,6 +10,7 @@ use ErrorCode::{
 pub(crate) mod conflicts;
 mod deploy;
 mod nodes;
+mod projects;
 mod routes;
 mod secrets;
 mod services;
@@ -20,6 +21,7 @@ use crate::api::ErrorCode;
 pub(super) use deploy::*;
 
 pub(super) use nodes::*;
+pub(super) use projects::*;
 pub(super) use routes::*;
 pub(super) use secrets::*;
 pub(super) use services::*;

@@ -8,6 +8,8 @@ async fn every_command_has_help_that_teaches() {
         &["up"][..],
         &["status"],
         &["deploy"],
+        &["ps"],
+        &["down"],
         &["service", "ls"],
         &["service", "show"],
         &["service", "logs"],

@@ -11,6 +11,7 @@ mod kills;
 mod mending;
 mod pending;
 mod ports;
+mod projects;
 mod promotion;
 mod refusals;
 mod removal;

@@ -96,9 +96,18 @@ pub trait Operations: TokenOperations + NodeOperations {
         Err(ApiError::internal("this agent plans nothing"))
     }
 
-    /// Deploys a Compose project, or plans that.
-    async fn deploy_project(&self, _request: ProjectRequest) -> Result<ProjectReply, ApiError> {
-        Err(ApiError::internal("this agent has no projects"))
+    /// Deploys a Compose project, or plans that. By default it is a plain deployment under the names
+    /// of its file.
+    async fn deploy_project(&self, request: ProjectRequest) -> Result<ProjectReply, ApiError> {
+        let deployment = request.project.deployment;
+        let names = deployment.services.iter().map(|it| (it.name.clone(), it.name.clone()));
+        let services = names.collect();
+        let outcome = if request.plan {
+            ProjectOutcome::Planned(self.plan(deployment).await?)
+        } else {
+            ProjectOutcome::Deployed(self.deploy(deployment).await?)
+        };
+        Ok(ProjectReply { services, outcome })
     }
 
     /// The Compose projects.

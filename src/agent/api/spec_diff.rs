@@ -53,6 +53,18 @@ pub(super) fn of_service(service: &ServiceSpec, volume: &str) -> Vec<Line> {
         lines.add_some("cpus", cpus);
         let links: Vec<&str> = container.links.keys().map(String::as_str).collect();
         lines.add_some("links", Some(links.join(", ")).filter(|links| !links.is_empty()));
+        let peers: Vec<&str> = container.options.peers.keys().map(String::as_str).collect();
+        lines.add_some("peers", Some(peers.join(", ")).filter(|peers| !peers.is_empty()));
+        for (field, value) in container.options.config.iter().chain(&container.options.host_config)
+        {
+            // Labels and logging options often hold credentials.
+            let is_secret = matches!(field.as_str(), "Labels" | "LogConfig");
+            lines.0.push(Line {
+                name: format!("docker.{field}"),
+                value: value.to_string(),
+                is_secret,
+            });
+        }
         if let Some(check) = &container.check {
             lines.add("healthcheck.test", &line(&check.test));
             lines.add("healthcheck.interval", &span(check.interval));

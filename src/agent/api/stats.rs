@@ -28,9 +28,8 @@ pub(super) async fn everywhere(
     cx: &Arc<Context>,
     services: Vec<Name>,
 ) -> Result<ServiceStats, ApiError> {
-    for service in &services {
-        find_service(cx, service)?;
-    }
+    let wanted = services.iter().map(|name| find_service(cx, name).map(|it| it.name));
+    let wanted = wanted.collect::<Result<BTreeSet<Name>, _>>()?;
     let nodes: Vec<StoreId> = cx.members.borrow().nodes.keys().copied().collect();
     let mut asked = JoinSet::new();
     for node in nodes.into_iter().filter(|node| *node == cx.me || cx.is_live(*node)) {
@@ -53,7 +52,6 @@ pub(super) async fn everywhere(
             None => all.silent.push(cx.name_of(node)),
         }
     }
-    let wanted: BTreeSet<Name> = services.into_iter().collect();
     all.instances.retain(|it| wanted.is_empty() || wanted.contains(&it.service));
     all.instances.sort();
     all.silent.sort();

@@ -48,6 +48,7 @@ pub(crate) async fn run(
                 let text = "a volume stays in the trash from a second to ten years";
                 return Err(ApiError::new(ErrorCode::Usage, text).hint("--keep 7d is usual"));
             }
+            lookup::require_unambiguous_volume(cx, &volume)?;
             trash::remove(cx, &volume, Duration::from_millis(keep_ms), dry_run).await?
         }
         VolumeRequest::Undelete { volume, name } => trash::undelete(cx, &volume, name).await?,
@@ -82,6 +83,7 @@ pub(crate) async fn run(
         }
         VolumeRequest::Unmount { at } => mount::unmount(cx, at).await?,
         VolumeRequest::Rollback { volume, snapshot, dry_run } => {
+            lookup::require_unambiguous_volume(cx, &volume)?;
             rollback(cx, &volume, &snapshot, dry_run, &progress).await?
         }
         VolumeRequest::Show { volume } => {

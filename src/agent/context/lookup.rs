@@ -1,11 +1,12 @@
 //! Lookups and precondition checks that several request handlers share. Failures are API errors
 //! with a hint.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flocker_base::{Name, StoreId, VolumeId};
 use flocker_gossip::map::{Listed, MapView};
-use flocker_gossip::model::{ServiceSpec, Trash, VolumeSpec};
+use flocker_gossip::model::{ProjectSpec, ServiceSpec, Trash, VolumeSpec};
 
 use super::Context;
 use crate::agent::node::removed::is_removed;
@@ -23,8 +24,58 @@ pub(crate) fn require_master(cx: &Context, volume: VolumeId) -> Result<(), ApiEr
     .hint("try again in a moment"))
 }
 
+/// Selects a project's services or its volumes.
+type Table = fn(&ProjectSpec) -> &BTreeMap<Name, Name>;
+
+/// The mesh's name for `PROJECT-NAME`, if exactly one project has such a record.
+fn qualified<'a>(view: &'a MapView, name: &Name, table: Table) -> Option<&'a Name> {
+    let mut found = view.projects().filter_map(|project| {
+        let key = name.as_str().strip_prefix(project.spec.name.as_str())?.strip_prefix('-')?;
+        table(&project.spec).get(&Name::new(key).ok()?)
+    });
+    found.next().filter(|_| found.next().is_none())
+}
+
+/// The volume with this name in the mesh, or else the one that `PROJECT-NAME` refers to.
+pub(crate) fn volume_named<'a>(
+    view: &'a MapView,
+    name: &Name,
+) -> Option<&'a Arc<Listed<VolumeSpec>>> {
+    view.volume_named(name).or_else(|| view.volume_named(qualified(view, name, |it| &it.volumes)?))
+}
+
+/// Refuses a plain name that several projects have for a service.
+pub(crate) fn require_unambiguous_service(cx: &Context, name: &Name) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    unambiguous(&view, name, |it| &it.services, |it| view.service_named(it).is_some())
+}
+
+/// Refuses a plain name that several projects have for a volume.
+pub(crate) fn require_unambiguous_volume(cx: &Context, name: &Name) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    unambiguous(&view, name, |it| &it.volumes, |it| view.volume_named(it).is_some())
+}
+
+fn unambiguous(
+    view: &MapView,
+    name: &Name,
+    table: Table,
+    exists: impl Fn(&Name) -> bool,
+) -> Result<(), ApiError> {
+    let users = view.projects().filter_map(|project| {
+        let own = table(&project.spec).get(name).filter(|it| exists(it))?;
+        Some(if own == name { format!("{}-{name}", project.spec.name) } else { own.to_string() })
+    });
+    let names: Vec<String> = users.collect();
+    if names.len() < 2 {
+        return Ok(());
+    }
+    Err(ApiError::new(ErrorCode::Usage, format!("several projects use the name {name}"))
+        .hint(format!("name one of: {}", names.join(", "))))
+}
+
 pub(crate) fn find_volume(cx: &Context, name: &Name) -> Result<Arc<Listed<VolumeSpec>>, ApiError> {
-    cx.map_view().volume_named(name).cloned().ok_or_else(|| {
+    volume_named(&cx.map_view(), name).cloned().ok_or_else(|| {
         let error = ApiError::not_found(format!("there is no volume {name}"));
         let in_trash = trashed_volumes(&cx.map_view()).iter().any(|it| it.name == *name);
         error.hint(if in_trash {
@@ -61,7 +112,8 @@ pub(crate) fn trashed_volumes(view: &MapView) -> Vec<TrashStatus> {
 
 pub(crate) fn find_service(cx: &Context, name: &Name) -> Result<ServiceSpec, ApiError> {
     let view = cx.map_view();
-    view.service_named(name).map(|s| s.spec.clone()).ok_or_else(|| {
+    let qualified = || view.service_named(qualified(&view, name, |it| &it.services)?);
+    view.service_named(name).or_else(qualified).map(|s| s.spec.clone()).ok_or_else(|| {
         let near = did_you_mean(name.as_str(), view.services().map(|s| s.spec.name.as_str()));
         let hint = near.map_or_else(String::new, |near| format!("{near} "));
         ApiError::not_found(format!("there is no service {name}"))

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flocker_base::StoreId;
+use flocker_base::{Name, StoreId};
 use flocker_gossip::membership::Liveness;
 
 use super::Context;
@@ -14,6 +14,17 @@ pub(crate) fn has_docker(cx: &Context, store: StoreId) -> bool {
     let members = cx.members.borrow();
     let told = || members.nodes.get(&store).is_some_and(|member| member.facts.docker);
     if store == cx.me { cx.docker.answers() } else { told() }
+}
+
+/// A node that may run services and last reported release 0.1, which cannot read container options.
+pub(crate) fn old_node(cx: &Context) -> Option<Name> {
+    let (members, view) = (Arc::clone(&cx.members.borrow()), cx.map_view());
+    let is_full = |store: &StoreId| {
+        *store != cx.me && view.node(store).is_none_or(|it| !it.spec.removed && !it.spec.witness)
+    };
+    let full = members.nodes.iter().filter(|(store, _)| is_full(store));
+    let old = full.filter(|(_, member)| member.facts.version.starts_with("0.1."));
+    old.map(|(_, member)| member.facts.name.clone()).min()
 }
 
 /// What is told of the share of a disk that is in use may be off by so many hundredths.
@@ -31,7 +42,7 @@ pub(crate) fn nodes(cx: &Context) -> Vec<Node> {
         Some(m) => Presence::Away(now.saturating_since(m.since)),
         None => Presence::Away(now.saturating_since(cx.started)),
     };
-    let candidate = |store: StoreId, region: flocker_base::Name, witness: bool| Candidate {
+    let candidate = |store: StoreId, region: Name, witness: bool| Candidate {
         store,
         region,
         witness,

@@ -13,7 +13,7 @@ use crate::api::ApiError;
 use crate::manifest::{Deployment, RouteDraft, ServiceDraft, VolumeDraft};
 
 /// Tells a member which one it is.
-const MEMBER: &str = "FLOCKER_MEMBER";
+pub(super) const MEMBER: &str = "FLOCKER_MEMBER";
 /// Longest name of a host.
 const MAX_HOST: usize = 253;
 

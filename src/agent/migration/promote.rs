@@ -42,8 +42,9 @@ pub(crate) async fn run(cx: &Arc<Context>, request: PromoteRequest) -> Result<Pr
 pub(crate) async fn here(cx: &Arc<Context>, request: PromoteRequest) -> Result<Promoted, ApiError> {
     lookup::require_member(cx)?;
     let view = cx.map_view();
-    let name = &request.volume;
-    let volume = view.volume_named(name).map(|found| found.spec.clone()).ok_or_else(|| {
+    let named = lookup::volume_named(&view, &request.volume);
+    let name = named.map_or(&request.volume, |found| &found.spec.name);
+    let volume = named.map(|found| found.spec.clone()).ok_or_else(|| {
         ApiError::not_found(format!("there is no volume {name}"))
             .hint("list them: flocker volume ls")
     })?;

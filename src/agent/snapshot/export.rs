@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::changed;
 use crate::agent::catalog::browse::{Found, with_tree};
-use crate::agent::context::Context;
+use crate::agent::context::{Context, lookup};
 use crate::api::{
     ApiError, ErrorCode, ExportRequest, Exported, FilePath, Progress, StepState, VolumeChanged,
 };
@@ -22,10 +22,11 @@ pub(crate) async fn run(
     progress: &mpsc::Sender<Progress>,
 ) -> Result<Exported, ApiError> {
     let view = cx.map_view();
-    let volume = view.volume_named(&request.volume).map(|v| v.spec.id).ok_or_else(|| {
-        ApiError::not_found(format!("there is no volume {}", request.volume))
-            .hint("list them: flocker volume ls")
-    })?;
+    let volume =
+        lookup::volume_named(&view, &request.volume).map(|v| v.spec.id).ok_or_else(|| {
+            ApiError::not_found(format!("there is no volume {}", request.volume))
+                .hint("list them: flocker volume ls")
+        })?;
     if !request.into.is_absolute() {
         return Err(ApiError::new(ErrorCode::Usage, "the folder to export into must be absolute"));
     }

@@ -30,6 +30,7 @@ pub(crate) async fn remove(
     dry_run: bool,
 ) -> Result<VolumeChanged, ApiError> {
     let volume = find_volume(cx, name)?;
+    let name = &volume.spec.name;
     unused(cx, &volume.spec)?;
     let since = cx.clock.wall();
     let until = since + keep;

@@ -53,7 +53,7 @@ pub(in crate::cli) async fn deploy(context: &Context, args: &Deploy) -> Result<(
 }
 
 /// The loader's options for this process's directory and environment.
-fn options(project_name: Option<&str>) -> Result<Options, ApiError> {
+pub(super) fn options(project_name: Option<&str>) -> Result<Options, ApiError> {
     let directory = std::env::current_dir()
         .map_err(|it| error::of_io(format!("cannot find the working directory: {it}"), &it))?;
     let environment = std::env::vars_os()
@@ -72,7 +72,7 @@ fn report(context: &Context, diagnostics: &[Diagnostic]) {
 }
 
 /// Prints why the files are refused. With `--json` that is one error, with a line for each problem.
-fn refusal(context: &Context, error: LoadError) -> Ended {
+pub(super) fn refusal(context: &Context, error: LoadError) -> Ended {
     match error {
         LoadError::File(error) => error::of_manifest(&error).into(),
         LoadError::Invalid(diagnostics) if context.json() => {
@@ -208,7 +208,7 @@ fn warn(warnings: &[String]) {
     }
 }
 
-fn show_changes(context: &Context, reply: DeployReply) -> Result<(), Ended> {
+pub(super) fn show_changes(context: &Context, reply: DeployReply) -> Result<(), Ended> {
     if context.json() {
         return output::document(reply);
     }

@@ -38,6 +38,18 @@ impl LocalImages {
         }
     }
 
+    /// The paths that an image here declares as `VOLUME`, sorted.
+    ///
+    /// # Errors
+    /// The image is not here, or Docker does not answer.
+    pub async fn volumes_of(&self, image: &str) -> Result<Vec<String>, String> {
+        let asked = async { Ok(connect(&self.0).await?.inspect_image(image).await) };
+        let found = self.soon(asked).await?.map_err(|error| words(&error))?;
+        let mut paths = found.config.and_then(|it| it.volumes).unwrap_or_default();
+        paths.sort();
+        Ok(paths)
+    }
+
     /// A Docker that hangs must not keep from giving the service to another node.
     async fn soon<T>(&self, asked: impl Future<Output = Result<T, String>>) -> Result<T, String> {
         let late = |_late| Err(format!("Docker at {} does not answer in time", self.0.display()));

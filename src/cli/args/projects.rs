@@ -1,0 +1,23 @@
+//! The arguments of `flocker ps` and `flocker down`.
+
+use clap::Args;
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Ps {
+    /// The project [default: that of the Compose file in this directory].
+    #[arg(short, long = "project-name", value_name = "PROJECT")]
+    pub(in crate::cli) project: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Down {
+    /// The project [default: that of the Compose file in this directory].
+    #[arg(short, long = "project-name", value_name = "PROJECT")]
+    pub(in crate::cli) project: Option<String>,
+    /// Also move the project's volumes to the trash, for a week.
+    #[arg(short, long)]
+    pub(in crate::cli) volumes: bool,
+    /// Do not ask.
+    #[arg(short, long)]
+    pub(in crate::cli) yes: bool,
+}

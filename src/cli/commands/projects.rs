@@ -1,0 +1,55 @@
+//! `flocker ps` and `flocker down`.
+
+use flocker_model::ProjectSpec;
+
+use super::deploy::{options, refusal, show_changes};
+use super::{
+    CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, confirm, list_services,
+    unless_interrupted,
+};
+use crate::api::{ApiError, DownRequest};
+use crate::cli::args::projects::{Down, Ps};
+use crate::cli::output::Ended;
+use crate::manifest::loader;
+
+pub(in crate::cli) async fn ps(context: &Context, args: &Ps) -> Result<(), Ended> {
+    let project = find(context, args.project.as_deref()).await?;
+    let client = context.client(READING);
+    let mut list = unless_interrupted(client.services(), NOTHING_CHANGED).await?;
+    // A set's member is `SET-N`, with the volume `VOLUME-N`.
+    let has = |name: &str| project.services.values().any(|it| it.as_str() == name);
+    list.services.retain(|service| {
+        let set = service.name.as_str().rsplit_once('-');
+        let volume = service.volume.as_ref();
+        let is_member = set.is_some_and(|(set, number)| has(set) && number.parse::<u16>().is_ok())
+            && project.volumes.values().any(|it| Some(it) == volume);
+        has(service.name.as_str()) || is_member
+    });
+    list_services(context, list)
+}
+
+pub(in crate::cli) async fn down(context: &Context, args: &Down) -> Result<(), Ended> {
+    let project = find(context, args.project.as_deref()).await?.name;
+    if !args.yes {
+        let volumes = if args.volumes { "go to the trash" } else { "stay" };
+        confirm(&format!("Remove the services of project {project}? Its volumes {volumes}."))?;
+    }
+    let (client, request) =
+        (context.client(CHANGING), DownRequest { project, volumes: args.volumes });
+    let reply = unless_interrupted(client.down(&request), MAY_GO_ON).await?;
+    show_changes(context, reply)
+}
+
+/// The project of this name, or that of the Compose file in the current directory.
+async fn find(context: &Context, given: Option<&str>) -> Result<ProjectSpec, Ended> {
+    let name = loader::name(&options(given)?).map_err(|error| refusal(context, error))?;
+    let list = unless_interrupted(context.client(READING).projects(), NOTHING_CHANGED).await?;
+    let names: Vec<&str> = list.projects.iter().map(|it| it.name.as_str()).collect();
+    let hint = match names.join(", ") {
+        names if names.is_empty() => "'flocker deploy' creates one".to_owned(),
+        names => format!("name one with -p: {names}"),
+    };
+    let project = list.projects.into_iter().find(|it| it.name == name);
+    project
+        .ok_or_else(|| ApiError::not_found(format!("there is no project {name}")).hint(hint).into())
+}
