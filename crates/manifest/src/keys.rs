@@ -106,7 +106,7 @@ mappings! {
                     ("user", "whom it runs as: a name or number, with a group after a colon [the image's]"),
                     ("working_dir", "the folder that it starts in [the image's]"),
                     ("expose", "a list of the TCP ports that it is reached at: what has a usual port among them goes \
-                        there, all else to the first; '[]' if it listens nowhere [the only one that the image exposes]"),
+                        there, all else to the first; '[]' if it listens nowhere [the lowest that the image exposes]"),
                     ("ports", "a list of NODE_PORT:PORT: every node forwards that TCP port to the service's main port [none]"),
                     ("mem_limit", "the most memory: bytes, or with k, m or g, at least 6m [no limit]"),
                     ("cpus", "the most processor time, in processors, such as 0.5 [no limit]"),
@@ -273,7 +273,7 @@ mappings! {
             title: "One application of it",
             keys: &[
                 ("image", "its image [needed]"),
-                ("ports", "a list of the one port that it is reached at [the only one that the image exposes]"),
+                ("ports", "a list of the one port that it is reached at [the lowest that the image exposes]"),
                 ("volume", "its volume; without one it runs on any node [none]"),
                 ("environment", "variables, by name [none]"),
                 ("links", "a list of the others that it reaches by name [none]"),
