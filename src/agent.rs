@@ -291,9 +291,8 @@ impl Agent {
     /// The ports that clients come to.
     fn spawn_ingress(&self, address: SocketAddr, listener: StdListener, https_port: u16) {
         let p = Arc::clone(&self.cx);
-        self.supervisor.spawn("ports", move |stop| {
-            ingress::run(Arc::clone(&p), address.ip(), https_port, stop)
-        });
+        self.supervisor
+            .spawn("ports", move |stop| ingress::run(Arc::clone(&p), address, https_port, stop));
         let p = Arc::clone(&self.cx);
         self.supervisor.spawn("http proxy", move |stop| {
             let listener = listener.try_clone().and_then(TcpListener::from_std);

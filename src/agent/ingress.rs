@@ -2,7 +2,7 @@
 //! proxy. A port that cannot be bound is reported and retried.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ enum Use {
 /// Keeps the listeners as the map wants them, until told to stop. `tls` is the port for TLS routes.
 pub(crate) async fn run(
     cx: Arc<Context>,
-    address: IpAddr,
+    http: SocketAddr,
     tls: u16,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
@@ -46,7 +46,9 @@ pub(crate) async fn run(
     let mut open: BTreeMap<u16, (Use, CancellationToken)> = BTreeMap::new();
     let mut serving = JoinSet::new();
     loop {
-        let (wanted, contested) = wanted(&map.borrow_and_update(), tls);
+        let (mut wanted, contested) = wanted(&map.borrow_and_update(), tls);
+        // The HTTP listener serves a route for its own port.
+        wanted.retain(|port, what| (*port, *what) != (http.port(), Use::Service));
         open.retain(|port, (was, listening)| {
             let stays = wanted.get(port) == Some(was);
             if !stays {
@@ -59,7 +61,7 @@ pub(crate) async fn run(
             if open.contains_key(&port) {
                 continue;
             }
-            match TcpListener::bind(SocketAddr::new(address, port)).await {
+            match TcpListener::bind(SocketAddr::new(http.ip(), port)).await {
                 Ok(listener) => {
                     locked(&cx.ingress.closed.0).remove(&port);
                     let (listening, stop) = (CancellationToken::new(), stop.clone());

@@ -2,7 +2,7 @@
 //! It applies route changes and answers lookups; it handles no request.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -108,6 +108,8 @@ pub(crate) struct Shared {
     /// Those that come by links: the public's do not keep them out.
     pub(crate) linked: Arc<ConnectionLimits>,
     pub(crate) workers: Workers,
+    /// The port of the HTTP listener, once there is one.
+    pub(crate) http_port: OnceLock<u16>,
     table: ArcSwap<Table>,
     /// Changes to the table and to gates happen one at a time.
     changing: Mutex<HashMap<StoreId, Arc<Pool>>>,
@@ -174,6 +176,7 @@ impl Shared {
             clients: Arc::default(),
             linked: Arc::default(),
             workers: Workers::new(closing),
+            http_port: OnceLock::new(),
             table: ArcSwap::from_pointee(Table::default()),
             changing: Mutex::new(HashMap::new()),
         }
@@ -195,9 +198,11 @@ impl Shared {
         all
     }
 
-    /// The service that a host name (as [`host_key`] makes it) belongs to.
+    /// The service that a host name (as [`host_key`] makes it) belongs to. A service that has a route
+    /// for the HTTP port itself gets the names without a route.
     pub(crate) fn host(&self, key: &str) -> Option<RouteEntry> {
-        self.table.load().hosts.get(key).cloned()
+        let table = self.table.load();
+        table.hosts.get(key).or_else(|| table.ports.get(self.http_port.get()?)).cloned()
     }
 
     /// The service that a TLS client's name (as [`host_key`] makes it) belongs to, and the certificate if

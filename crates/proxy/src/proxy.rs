@@ -44,6 +44,9 @@ impl Proxy {
     /// Serves public connections until `shutdown`; then lets those in flight finish for
     /// `shutdown_grace` and returns. Cancel safe in that dropping it closes all of them.
     pub async fn serve(&self, listener: TcpListener, shutdown: CancellationToken) {
+        if let Ok(address) = listener.local_addr() {
+            self.shared.http_port.get_or_init(|| address.port());
+        }
         let listening = shutdown.clone();
         self.listen(listener, PortKind::Http, listening, shutdown).await;
     }

@@ -158,3 +158,17 @@ async fn a_removed_service_is_unknown_and_its_held_requests_are_told() {
     assert_eq!(answer.status, StatusCode::NOT_FOUND);
     assert!(answer.text.contains("'tally' was removed"), "{}", answer.text);
 }
+
+#[tokio::test]
+async fn a_route_for_the_http_port_gets_the_names_without_a_route() {
+    let mesh = Mesh::new();
+    let backend = Backend::start(&mesh, Duration::ZERO).await;
+    let node = mesh.node(1, config()).await;
+    let mut table = routes(Place::Local { address: backend.address, epoch: epoch(1) });
+    table.hosts.clear();
+    node.proxy.set_routes(&table);
+    assert_eq!(node.client().await.get("/").await.status, StatusCode::NOT_FOUND);
+    table.ports.insert(node.address.port(), SERVICE);
+    node.proxy.set_routes(&table);
+    assert_eq!(node.client().await.get("/").await.text, "request 1");
+}
