@@ -56,7 +56,10 @@ fn check(parent: &str, files: &[(String, String)]) -> Vec<String> {
     let base = module_of(parent);
     let mut faults = Vec::new();
     for (path, text) in files.iter().filter(|(path, _)| !source::is_test(path)) {
-        if !path.starts_with(&format!("{root}src/")) || path == "src/main.rs" {
+        if !path.starts_with(&format!("{root}src/"))
+            || path == "src/main.rs"
+            || is_test_module(path, files)
+        {
             continue;
         }
         let module = module_of(path);
@@ -74,6 +77,17 @@ fn check(parent: &str, files: &[(String, String)]) -> Vec<String> {
         }
     }
     faults
+}
+
+/// Whether the file's parent declares it under `#[cfg(test)]`.
+fn is_test_module(path: &str, files: &[(String, String)]) -> bool {
+    let Some((parent, name)) = path.trim_end_matches(".rs").rsplit_once('/') else { return false };
+    let (parent, declaration) = (format!("{parent}.rs"), format!("mod {name};"));
+    let declares =
+        |text: &str| source::production(text).iter().any(|it| it.ends_with(&declaration));
+    files
+        .iter()
+        .any(|(path, text)| *path == parent && text.contains(&declaration) && !declares(text))
 }
 
 /// Each listed module's line in the block, from 0 at the top.
