@@ -263,7 +263,9 @@ fn a_flipped_bit_anywhere_is_refused() {
     fs::write(live.join("other"), "text ".repeat(1000)).expect("write");
     master.take(2).expect("second");
     let (header, good) = master.stream(Some([1; 16]));
-    for at in (0..good.len()).step_by(5) {
+    // Bit 4 after a zstd frame's magic number is unused (RFC 8878): the content stays the same.
+    let is_unused = |at: usize| at % 8 == 4 && good[..at].ends_with(&[0x28, 0xb5, 0x2f, 0xfd]);
+    for at in (0..good.len()).step_by(5).filter(|at| !is_unused(*at)) {
         let mut bad = good.clone();
         bad[at] ^= 1 << (at % 8);
         let result = replica.backend.receive(&header, 0, &mut bad.as_slice());
