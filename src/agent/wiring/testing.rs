@@ -253,7 +253,12 @@ impl TestCluster {
 
         let AdmissionState { redemptions, blocked, .. } = plane.standing;
         let tokens = TokenContext { own_address: LOOPBACK, redemptions, blocked };
-        let api = AgentOperations { cx: Arc::clone(&cx), authority: ([0; 32], false), tokens };
+        let api = AgentOperations {
+            cx: Arc::clone(&cx),
+            authority: ([0; 32], false),
+            tokens,
+            project_edits: Arc::default(),
+        };
         let lease_events = Some(plane.lease_events);
         self.nodes.push(TestNode { cx, engine, api, lease_events, directory });
         address
