@@ -78,7 +78,8 @@ async fn all(fleet: &Fleet) -> Result<()> {
 
     let address = exec(fleet, "visitor", "awk '$2 == \"server\" {print $1}' /etc/hosts")?;
     for port in [8001, 8002] {
-        let fetch = format!("wget -qO- -T 20 http://{}:{port}/ || echo refused", address.trim());
+        let fetch =
+            format!("timeout 20 wget -qO- http://{}:{port}/ || echo refused", address.trim());
         ensure!(exec(fleet, "visitor", &fetch)? != "refused\n", "{fetch} fails in the project");
         let answer = exec(fleet, "stranger", &fetch)?;
         ensure!(answer == "refused\n", "another project reaches port {port}: {answer:?}");
@@ -88,7 +89,8 @@ async fn all(fleet: &Fleet) -> Result<()> {
 
 /// The server has its settings, the visitor reaches both ports, and every node publishes the first.
 async fn check_server(fleet: &Fleet) -> Result<()> {
-    let script = "wget -qO- -T 20 http://server:8001/ && wget -qO- -T 20 http://server:8002/";
+    let script =
+        "timeout 20 wget -qO- http://server:8001/ && timeout 20 wget -qO- http://server:8002/";
     let pages = exec(fleet, "visitor", script)?;
     ensure!(pages == "front\nback\n", "the visitor reads {pages:?}");
     let script = "hostname; echo $PORT; df -k /dev/shm | awk 'NR == 2 {print $2}'";
