@@ -58,8 +58,11 @@ async fn removed(mesh: &mut Mesh) -> Result<()> {
         mesh.until(intact, PATIENCE, "all have it", |s| head(s) > last).await?;
     }
     let copies = mesh.nodes()[emptied].state_dir().join("volumes").join("volumes");
+    // Paused, so that it writes no snapshot into the directory while that is removed.
+    mesh.node_mut(emptied)?.pause()?;
     std::fs::remove_dir_all(&copies)?;
     std::fs::create_dir(&copies)?;
+    mesh.node_mut(emptied)?.resume()?;
     mesh.node_mut(master)?.kill().await?;
     // The first may have been on its way to the node that died.
     let lines = match client.get("/entries", PATIENCE).await {
