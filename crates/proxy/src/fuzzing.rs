@@ -19,7 +19,7 @@ pub fn http(bytes: &[u8]) {
     equivalence::response(bytes);
 }
 
-/// What [`http`] begins with.
+/// What [`http()`] begins with.
 #[must_use]
 pub fn http_seeds() -> Vec<Vec<u8>> {
     let asked = b"POST /a?b=c HTTP/1.1\r\nhost: x\r\ncontent-length: 4\r\nconnection: keep-alive\r\n\r\nbody";

@@ -14,7 +14,7 @@ pub struct MembershipConfig {
     /// The longest time between two rounds that a node begins.
     pub longest_rest: Duration,
     /// How long a node may be silent before its heartbeats alone make it dead. Well before that a
-    /// watch finds out: see [`super::detector::driver`].
+    /// watch finds out: see [`super::DetectorTask`].
     pub heartbeat_lasts: Duration,
     /// How long the state of a node that is dead by its heartbeats is kept. Until half of this has
     /// passed it is still told to others.
