@@ -23,7 +23,8 @@
 //! context
 //! state
 //! node
-//! deploy routing
+//! deploy
+//! routing
 //! placement rpc config
 //! ```
 
@@ -72,7 +73,7 @@ use api::AgentOperations;
 use api::tokens::{self, TokenContext};
 use config::UpOptions;
 use context::Context;
-use ingress::links;
+use ingress::{links, names, published};
 use maintenance::node_removal::{self, NodeRemoval};
 use migration::evacuate;
 use node::address::Advertised;
@@ -286,6 +287,8 @@ impl Agent {
             .spawn("waiting edits", move |stop| pending_edits::run(Arc::clone(&p), stop));
         let p = Arc::clone(cx);
         self.supervisor.spawn("links", move |stop| links::run(Arc::clone(&p), stop));
+        let p = Arc::clone(cx);
+        self.supervisor.spawn("host names", move |stop| names::run(Arc::clone(&p), stop));
     }
 
     /// The ports that clients come to.
@@ -293,6 +296,10 @@ impl Agent {
         let p = Arc::clone(&self.cx);
         self.supervisor
             .spawn("ports", move |stop| ingress::run(Arc::clone(&p), address, https_port, stop));
+        let p = Arc::clone(&self.cx);
+        self.supervisor.spawn("published ports", move |stop| {
+            published::run(Arc::clone(&p), address, https_port, stop)
+        });
         let p = Arc::clone(&self.cx);
         self.supervisor.spawn("http proxy", move |stop| {
             let listener = listener.try_clone().and_then(TcpListener::from_std);

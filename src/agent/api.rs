@@ -35,7 +35,7 @@ use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_service, remote_master};
 use crate::agent::context::nodes::{candidates, old_node};
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
-use crate::agent::deploy::{self, Existing, Peers};
+use crate::agent::deploy::{self, Existing};
 use crate::agent::maintenance::node_removal;
 use crate::agent::migration::start::{mounted, resolve_move, start_move};
 use crate::agent::migration::{estimate, promote};
@@ -74,12 +74,13 @@ pub(crate) struct AgentOperations {
 impl Operations for AgentOperations {
     async fn status(&self) -> Result<Status, ApiError> {
         let mut status = status::build(&gather(&self.cx).await);
+        projects::add_published_ports(&self.cx, &mut status);
         node_removal::annotate_status(&self.cx, &mut status);
         Ok(status)
     }
 
     async fn deploy(&self, deployment: Deployment) -> Result<DeployReply, ApiError> {
-        apply(&self.cx, &deployment, &Peers::new(), None).await
+        apply(&self.cx, &deployment, None).await
     }
 
     async fn deploy_project(&self, request: ProjectRequest) -> Result<ProjectReply, ApiError> {
@@ -95,7 +96,7 @@ impl Operations for AgentOperations {
     }
 
     async fn plan(&self, deployment: Deployment) -> Result<PlanReply, ApiError> {
-        services::plan(&self.cx, &deployment, &Peers::new())
+        services::plan(&self.cx, &deployment)
     }
 
     async fn service(
@@ -217,7 +218,6 @@ impl Operations for AgentOperations {
 async fn apply(
     cx: &Context,
     deployment: &Deployment,
-    peers: &Peers,
     project: Option<&ProjectSpec>,
 ) -> Result<DeployReply, ApiError> {
     lookup::require_member(cx)?;
@@ -225,8 +225,7 @@ async fn apply(
     let existing = existing(cx);
     let (now, candidates) = (cx.clock.wall(), candidates(cx));
     let (secrets, mut changes) = secrets::deployed(cx, deployment)?;
-    let plan =
-        deploy::plan_with_peers(deployment, peers, &existing, &candidates, now, || cx.random10())?;
+    let plan = deploy::plan(deployment, &existing, &candidates, now, || cx.random10())?;
     if let Some(project) = project {
         projects::write(cx, project).await?;
     }

@@ -15,9 +15,6 @@ use crate::api::{ApiError, Change, ChangeKind, ChangedRecord, ErrorCode};
 use crate::manifest::{Deployment, ServiceDraft, VolumeDraft, policy, route};
 use sets::{Expanded, apart_from, expand};
 
-/// For each service or set, the services that it reaches on any port, by host name.
-pub type Peers = BTreeMap<Name, BTreeMap<String, Name>>;
-
 /// What there is already, by name.
 #[derive(Clone, Debug, Default)]
 pub struct Existing {
@@ -53,21 +50,6 @@ pub struct Plan {
 /// cannot be made to what exists.
 pub fn plan(
     deployment: &Deployment,
-    existing: &Existing,
-    candidates: &[Candidate],
-    now: WallTime,
-    random: impl FnMut() -> [u8; 10],
-) -> Result<Plan, ApiError> {
-    plan_with_peers(deployment, &Peers::new(), existing, candidates, now, random)
-}
-
-/// Plans a deployment whose containers reach other services by name.
-///
-/// # Errors
-/// As [`plan`].
-pub fn plan_with_peers(
-    deployment: &Deployment,
-    peers: &Peers,
     existing: &Existing,
     candidates: &[Candidate],
     now: WallTime,
@@ -113,8 +95,6 @@ pub fn plan_with_peers(
         let id = service_ids[&draft.name];
         let engine = linking::engine(draft, &deployment, existing, &service_ids)?;
         let member = members.get(&draft.name).cloned();
-        let hosts = peers.get(member.as_ref().map_or(&draft.name, |it| &it.set));
-        let engine = linking::with_peers(engine, hosts, &service_ids);
         let (stopped, restarts) = old.map_or((false, 0), |s| (s.stopped, s.restarts));
         // Somebody may have scaled it since.
         let instances = draft.instances.or(old.map(|s| s.instances)).unwrap_or(1);

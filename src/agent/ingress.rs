@@ -15,8 +15,11 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+mod conntrack;
 pub(crate) mod links;
 mod local_route;
+pub(crate) mod names;
+pub(crate) mod published;
 mod redirect;
 
 use crate::agent::context::Context;
@@ -56,14 +59,14 @@ pub(crate) async fn run(
             }
             stays
         });
-        locked(&cx.ingress.closed.0).retain(|port, _| wanted.contains_key(port));
+        locked(&cx.ingress.closed.routed).retain(|port, _| wanted.contains_key(port));
         for (port, what) in wanted {
             if open.contains_key(&port) {
                 continue;
             }
             match TcpListener::bind(SocketAddr::new(http.ip(), port)).await {
                 Ok(listener) => {
-                    locked(&cx.ingress.closed.0).remove(&port);
+                    locked(&cx.ingress.closed.routed).remove(&port);
                     let (listening, stop) = (CancellationToken::new(), stop.clone());
                     let proxy = cx.proxy.clone();
                     open.insert(port, (what, listening.clone()));
@@ -82,7 +85,7 @@ pub(crate) async fn run(
         for (port, why) in contested {
             cx.ingress.closed.close(port, why);
         }
-        let some_closed = !locked(&cx.ingress.closed.0).is_empty();
+        let some_closed = !locked(&cx.ingress.closed.routed).is_empty();
         tokio::select! {
             () = stop.cancelled() => break,
             changed = map.changed() => changed.context("the map is gone")?,

@@ -4,10 +4,11 @@ use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 
 use flocker_base::{Epoch, ServiceId, StoreId, VolumeId};
-use flocker_gossip::model::{RouteKey, RouteSpec, SecretName, ServiceSpec};
+use flocker_gossip::model::{NetworkMode, RouteKey, RouteSpec, SecretName, ServiceSpec};
 use flocker_proxy::{Callers, ForwardedPolicy, Place, ProxyConfig, RouteTable};
 
 pub(crate) mod certificates;
+pub(crate) mod networks;
 
 use crate::agent::config::UpOptions;
 use certificates::Credential;
@@ -108,7 +109,8 @@ pub(crate) fn route_table<'a>(
         if let Some(container) = service.engine.container().filter(|it| !it.ports.is_empty()) {
             table.exposed.insert(service.id, container.ports.clone());
         }
-        if service.engine.container().is_some() {
+        let mode = service.engine.container().map(|it| it.options.network_mode);
+        if matches!(mode, Some(None | Some(NetworkMode::Internal))) {
             table.apart.insert(service.id);
         }
         if service.stopped {

@@ -285,7 +285,7 @@ async fn a_project_is_checked_without_an_agent() {
         ends(flocker(folder.path(), &arguments))
     };
     let (code, out, err) = run(&[]).await;
-    let text = "project shop\nservice web-1\n  image        web:7\n  secrets      key\n";
+    let text = "project shop\nservice web-1\n  image        web:7\n  secrets      key\n  networks     shop_default\n";
     assert_eq!((code, out.as_str(), err.as_str()), (0, text, ""));
     let (_, out, _) = run(&["--json"]).await;
     let document: serde_json::Value = serde_json::from_str(&out).expect("one document");

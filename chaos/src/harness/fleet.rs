@@ -17,7 +17,7 @@ use anyhow::{Context, Result, bail, ensure};
 use flocker_base::BootTime;
 use rustix::process::Pid;
 
-use crate::harness::machine::Machine;
+use crate::harness::machine::{DOCKER_IPTABLES, Machine};
 use crate::harness::mesh::Mesh;
 use crate::harness::netns::{Hosts, address};
 use crate::harness::node::{Node, PLUGIN};
@@ -300,7 +300,7 @@ pub fn run(
     if std::env::var_os(ISOLATED).is_some() {
         return check(hosts, holds);
     }
-    relaunch(&current_test()?, images, false)
+    relaunch(&current_test()?, images, Setup::Usual)
 }
 
 /// Like [`run`], with cgroup v2 as the only hierarchy.
@@ -315,7 +315,22 @@ pub fn run_with_cgroup_v2(
     if std::env::var_os(ISOLATED).is_some() {
         return check(hosts, holds);
     }
-    relaunch(&current_test()?, images, true)
+    relaunch(&current_test()?, images, Setup::CgroupV2)
+}
+
+/// Like [`run`], with Docker's default iptables rules on each machine.
+///
+/// # Errors
+/// As for [`run`].
+pub fn run_with_docker_iptables(
+    hosts: &[&str],
+    images: &[&str],
+    holds: impl AsyncFnOnce(&mut Fleet) -> Result<()>,
+) -> Result<()> {
+    if std::env::var_os(ISOLATED).is_some() {
+        return check(hosts, holds);
+    }
+    relaunch(&current_test()?, images, Setup::DockerIptables)
 }
 
 /// Builds the images and runs the test `on_machines_of_their_own` of the caller's module in its own namespaces.
@@ -324,7 +339,7 @@ pub fn run_with_cgroup_v2(
 /// # Errors
 /// As for [`apart`] and [`image`], and if that test is missing or fails.
 pub fn test(images: &[&str]) -> Result<()> {
-    relaunch(&inner_test()?, images, false)
+    relaunch(&inner_test()?, images, Setup::Usual)
 }
 
 /// Like [`test()`], with cgroup v2 as the only hierarchy.
@@ -332,7 +347,7 @@ pub fn test(images: &[&str]) -> Result<()> {
 /// # Errors
 /// As for [`test()`], and if the kernel has no cgroup v2.
 pub fn test_with_unified_groups(images: &[&str]) -> Result<()> {
-    relaunch(&inner_test()?, images, true)
+    relaunch(&inner_test()?, images, Setup::CgroupV2)
 }
 
 /// The test harness names each thread after its test.
@@ -347,8 +362,16 @@ fn inner_test() -> Result<String> {
         .map_or_else(|| INNER.to_owned(), |(module, _)| format!("{module}::{INNER}")))
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Setup {
+    Usual,
+    CgroupV2,
+    DockerIptables,
+}
+
 /// Runs one test of this program in new namespaces.
-fn relaunch(test: &str, images: &[&str], cgroup_v2: bool) -> Result<()> {
+fn relaunch(test: &str, images: &[&str], setup: Setup) -> Result<()> {
+    let cgroup_v2 = setup == Setup::CgroupV2;
     let program = std::env::current_exe().context("cannot tell where this program is")?;
     let selection = [test, "--exact", "--include-ignored"];
     // The test harness reports success when a name matches nothing.
@@ -362,6 +385,7 @@ fn relaunch(test: &str, images: &[&str], cgroup_v2: bool) -> Result<()> {
     if cgroup_v2 {
         command.args(["-c", UNIFIED]).arg(&program);
     }
+    command.envs((setup == Setup::DockerIptables).then_some((DOCKER_IPTABLES, "1")));
     images.iter().try_for_each(|name| image(name).map(drop))?;
     command.args(selection).arg("--nocapture").env(ISOLATED, "1").stdin(Stdio::null());
     let status = command.status().context("cannot run unshare")?;

@@ -25,6 +25,10 @@ const DOCKER_CONFIG: &str = "/run/docker.json";
 const FIRST_PROCESS: &str = "mount -t tmpfs -o mode=755 run /run && echo '{}' >\"$0\" && \
      : >/run/up && while :; do sleep 3600; done";
 
+/// If this variable is set, each Docker installs its default iptables rules.
+pub const DOCKER_IPTABLES: &str = "FLOCKER_TEST_DOCKER_IPTABLES";
+const NO_IPTABLES: [&str; 3] = ["--iptables=false", "--ip6tables=false", "--ip-forward=false"];
+
 /// A machine that runs.
 #[derive(Debug)]
 pub struct Machine {
@@ -134,7 +138,7 @@ impl Machine {
             .args([Path::new("--data-root"), &data])
             .args(["--host", &format!("unix://{}", socket.display())])
             .args(["--bip", &format!("172.{}.0.1/24", 20 + host % 10)])
-            .args(["--iptables=false", "--ip6tables=false", "--ip-forward=false"])
+            .args(if std::env::var_os(DOCKER_IPTABLES).is_some() { &[][..] } else { &NO_IPTABLES })
             .args(["--userland-proxy=false", "--exec-opt", "native.cgroupdriver=cgroupfs"])
             .args(["--cgroup-parent", &format!("/{}", self.cgroup())])
             .stdin(Stdio::null())

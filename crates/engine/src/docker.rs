@@ -28,6 +28,7 @@ pub(super) mod exec;
 pub(super) mod gc;
 pub mod images;
 mod nested;
+pub mod network;
 mod populate;
 pub mod revive;
 mod settings;

@@ -37,6 +37,7 @@ mod holds;
 pub mod launch;
 pub mod log;
 pub mod mark;
+pub mod netlink;
 mod port;
 pub mod process;
 mod process_tree;

@@ -8,9 +8,6 @@ use super::error::Problem;
 use super::read;
 use super::yaml::Entry;
 
-/// The longest part of a host's name.
-const MAX_ALIAS: usize = 63;
-
 /// The services by the names that this one has for them. Each is written as `db` or `db:database`.
 pub(super) fn read(entry: Entry, path: &str) -> Result<BTreeMap<String, Name>, Problem> {
     let mut links = BTreeMap::new();
@@ -31,9 +28,7 @@ pub(super) fn read(entry: Entry, path: &str) -> Result<BTreeMap<String, Name>, P
 
 /// The name that a service has for another.
 pub(super) fn alias(text: &str, line: usize, path: &str) -> Result<String, Problem> {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-    let begins = text.starts_with(|first: char| first.is_ascii_alphanumeric());
-    if begins && text.len() <= MAX_ALIAS && text.bytes().all(plain) {
+    if flocker_model::is_host_name(text) {
         return Ok(text.to_owned());
     }
     let what = format!("'{}' is not the name of a host", read::shown(text));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use flocker_base::Name;
+use flocker_model::Endpoints;
 use serde::{Deserialize, Serialize};
 
 use crate::Deployment;
@@ -18,9 +19,9 @@ pub struct Project {
     pub explicit_name: bool,
     /// The services of the active profiles, with their volumes, routes and secrets.
     pub deployment: Deployment,
-    /// For each container, the services of the project that it reaches, by host name.
+    /// The networks and published ports of each container.
     #[serde(default)]
-    pub peers: BTreeMap<Name, BTreeMap<String, Name>>,
+    pub endpoints: BTreeMap<Name, Endpoints>,
     /// The services of other profiles. They are neither deployed nor orphans.
     #[serde(default)]
     pub disabled_services: Vec<Name>,

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 mod container;
 pub mod exec;
 mod hooks;
+mod network;
 mod node;
 mod options;
 mod project;
@@ -22,6 +23,9 @@ mod voters;
 
 pub use container::{ContainerSpec, HealthCheck, Link};
 pub use hooks::SnapshotHooks;
+pub use network::{
+    Endpoints, MAX_PUBLISHED_PORTS, NetworkMode, PublishedPort, Transport, is_host_name,
+};
 pub use node::{LabelError, LabelKey, MAX_LABEL_VALUE, MAX_LABELS, NodeSpec, Origin, Removal};
 pub use options::{ContainerOptions, UnsupportedSetting};
 pub use project::ProjectSpec;

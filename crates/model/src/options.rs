@@ -83,7 +83,11 @@ pub struct ContainerOptions {
     /// Fields of the Docker Engine API's `HostConfig`, by their names there (`ShmSize`).
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub host_config: BTreeMap<String, serde_json::Value>,
-    /// The services that it reaches on any TCP port, by host name.
+    /// Its network stack, if that is not an ordinary one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub network_mode: Option<crate::NetworkMode>,
+    /// The services that it reaches on any port, by host name. The agent adds those of its networks when
+    /// it starts the container.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub peers: BTreeMap<String, ServiceId>,
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use flocker_base::Name;
 use serde::{Deserialize, Serialize};
 
-use crate::SecretName;
+use crate::{Endpoints, SecretName};
 
 /// A project as the map has it. Each table leads from a name in the Compose file to the mesh's name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +17,9 @@ pub struct ProjectSpec {
     pub name: Name,
     /// Its services. Of a set, this is the set's name.
     pub services: BTreeMap<Name, Name>,
+    /// The networks and published ports of its containers, by their names in the file.
+    #[serde(default)]
+    pub endpoints: BTreeMap<Name, Endpoints>,
     /// Its volumes.
     pub volumes: BTreeMap<Name, Name>,
     /// Its secrets.

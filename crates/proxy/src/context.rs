@@ -19,7 +19,7 @@ use crate::io::connection_limits::ConnectionLimits;
 use crate::io::fd_budget::FdBudget;
 use crate::io::workers::Workers;
 use crate::routing::certificate::{self, Certificate};
-use crate::routing::table::{Callers, Place, RouteTable, host_key};
+use crate::routing::table::{Callers, DefaultRoute, Place, RouteTable, host_key};
 use crate::service::Service;
 use crate::service::balancer::Balancer;
 use crate::service::gate::core::Limits;
@@ -110,6 +110,7 @@ pub(crate) struct Shared {
     pub(crate) workers: Workers,
     /// The port of the HTTP listener, once there is one.
     pub(crate) http_port: OnceLock<u16>,
+    pub(crate) default_routes: ArcSwap<Vec<DefaultRoute>>,
     table: ArcSwap<Table>,
     /// Changes to the table and to gates happen one at a time.
     changing: Mutex<HashMap<StoreId, Arc<Pool>>>,
@@ -177,6 +178,7 @@ impl Shared {
             linked: Arc::default(),
             workers: Workers::new(closing),
             http_port: OnceLock::new(),
+            default_routes: ArcSwap::default(),
             table: ArcSwap::from_pointee(Table::default()),
             changing: Mutex::new(HashMap::new()),
         }
@@ -199,10 +201,21 @@ impl Shared {
     }
 
     /// The service that a host name (as [`host_key`] makes it) belongs to. A service that has a route
-    /// for the HTTP port itself gets the names without a route.
+    /// for the HTTP port itself, or publishes it, gets the names without a route.
     pub(crate) fn host(&self, key: &str) -> Option<RouteEntry> {
         let table = self.table.load();
-        table.hosts.get(key).or_else(|| table.ports.get(self.http_port.get()?)).cloned()
+        let routed = table.hosts.get(key).or_else(|| table.ports.get(self.http_port.get()?));
+        routed.cloned().or_else(|| {
+            let (port, routes) = (*self.http_port.get()?, self.default_routes.load());
+            let route = routes.iter().find(|it| it.published == port && it.takes_requests())?;
+            let service = Arc::clone(table.services.get(&route.service)?);
+            Some(RouteEntry { service, counts: None })
+        })
+    }
+
+    /// Whether any host name has a route.
+    pub(crate) fn has_hosts(&self) -> bool {
+        !self.table.load().hosts.is_empty()
     }
 
     /// The service that a TLS client's name (as [`host_key`] makes it) belongs to, and the certificate if

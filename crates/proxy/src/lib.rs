@@ -15,7 +15,7 @@
 //! proxy fuzzing
 //! listener
 //! protocol
-//! tcp
+//! tcp udp
 //! http
 //! tunnel context
 //! service
@@ -54,6 +54,7 @@ mod routing;
 mod service;
 mod tcp;
 mod tunnel;
+mod udp;
 mod upstream;
 
 pub use codec::ssh::key::{SshKey, SshKeyError};
@@ -61,9 +62,10 @@ pub use config::{ConfigError, ForwardedPolicy, ProxyConfig, TrustedNet};
 pub use io::stream::Stream;
 pub use proxy::Proxy;
 pub use routing::certificate::{Certificate, CertificateError, MAX_PEM_BYTES};
-pub use routing::table::{Callers, Place, RouteTable};
+pub use routing::table::{Callers, DefaultRoute, Place, RouteTable};
 pub use service::stats::RouteStats;
 pub use service::{Drained, ServiceStats};
+pub use udp::{MAX_UDP_FLOWS, UdpFlows, UdpRouter};
 pub use upstream::dial::Dial;
 
 /// The former name of [`MAX_PEM_BYTES`].

@@ -24,6 +24,7 @@ use crate::io::stream::Stream;
 use crate::protocol;
 use crate::tcp;
 
+mod published;
 pub(crate) mod tls;
 
 const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: text/plain\r\n\
@@ -44,6 +45,8 @@ pub(crate) enum PortKind {
     Tls,
     /// Anything, for the service that has this port, or for those that its clients ask for by their protocol.
     Port(u16),
+    /// Anything, for this port of this service.
+    Published(ServiceId, u16),
     /// Anything, for this service, and for this port of it if one is given.
     Link(ServiceId, Option<u16>),
 }
@@ -202,16 +205,10 @@ async fn serve_client(
     let origin = Origin::client(from, &shared.config.forwarded);
     // Boxed but for the commonest: every connection would be as large as the largest of them.
     match kind {
-        PortKind::Http => {
-            let spoken = tokio::select! {
-                spoken = h2::spoken(&stream, shared.config.header_timeout) => spoken,
-                () = shutdown.cancelled() => return,
-            };
-            match spoken {
-                Spoken::Http1 => serve_one(shared, origin, stream, &shutdown).await,
-                Spoken::Http2 => Box::pin(h2::serve(shared, origin, stream, &shutdown)).await,
-                Spoken::Nothing => {}
-            }
+        PortKind::Http => serve_http(shared, origin, stream, &shutdown).await,
+        PortKind::Published(service, port) => {
+            let (target, early) = ((service, port), Bytes::new());
+            Box::pin(published::carry(shared, target, origin, stream, early, &shutdown)).await;
         }
         PortKind::Tls => Box::pin(tls::serve_tls(shared, origin, stream, &shutdown)).await,
         PortKind::Port(port) => {
@@ -235,6 +232,32 @@ async fn serve_client(
             let service = shared.service(service);
             Box::pin(tcp::serve(shared, service, origin, stream, true, &shutdown)).await;
         }
+    }
+}
+
+async fn serve_http(
+    shared: Arc<Shared>,
+    origin: Origin,
+    stream: TcpStream,
+    shutdown: &CancellationToken,
+) {
+    let passthrough = tokio::select! {
+        biased;
+        route = published::passthrough(&shared, &stream) => route,
+        () = shutdown.cancelled() => return,
+    };
+    if let Some(route) = passthrough {
+        let (target, early) = ((route.service, route.target), Bytes::new());
+        return Box::pin(published::carry(shared, target, origin, stream, early, shutdown)).await;
+    }
+    let spoken = tokio::select! {
+        spoken = h2::spoken(&stream, shared.config.header_timeout) => spoken,
+        () = shutdown.cancelled() => return,
+    };
+    match spoken {
+        Spoken::Http1 => serve_one(shared, origin, stream, shutdown).await,
+        Spoken::Http2 => Box::pin(h2::serve(shared, origin, stream, shutdown)).await,
+        Spoken::Nothing => {}
     }
 }
 

@@ -15,9 +15,10 @@ use crate::context::Shared;
 use crate::io::stream::Stream;
 use crate::listener::{self, PortKind};
 use crate::protocol;
-use crate::routing::table::{Place, RouteTable};
+use crate::routing::table::{DefaultRoute, Place, RouteTable};
 use crate::service::stats::RouteStats;
 use crate::service::{Drained, ServiceStats};
+use crate::udp::{self, UdpFlows};
 use crate::upstream::dial::Dial;
 
 /// The proxy. Clones are handles to the same one.
@@ -76,6 +77,35 @@ impl Proxy {
         shutdown: CancellationToken,
     ) {
         self.listen(listener, PortKind::Port(port), listening, shutdown).await;
+    }
+
+    /// Like [`Proxy::serve_port`], for a published port that leads to this port of this service.
+    pub async fn serve_published(
+        &self,
+        (service, port): (ServiceId, u16),
+        listener: TcpListener,
+        listening: CancellationToken,
+        shutdown: CancellationToken,
+    ) {
+        self.listen(listener, PortKind::Published(service, port), listening, shutdown).await;
+    }
+
+    /// Replaces the default routes of the HTTP and TLS listeners.
+    pub fn set_default_routes(&self, routes: Vec<DefaultRoute>) {
+        self.shared.default_routes.store(Arc::new(routes));
+    }
+
+    /// A new table of UDP flows, with limits of its own.
+    #[must_use]
+    pub fn udp_flows(&self) -> UdpFlows {
+        UdpFlows::new(Arc::clone(&self.shared))
+    }
+
+    /// Serves the UDP flow on a stream that a peer opened, until it ends.
+    pub async fn serve_forwarded_udp(&self, stream: Box<dyn Stream>) {
+        if let Err(error) = udp::upstream::serve_forwarded(&self.shared, stream).await {
+            tracing::debug!(%error, "a forwarded UDP flow ended");
+        }
     }
 
     /// Carries one connection to a service, whatever its protocol, as [`Proxy::serve_port`] does. Whether it may

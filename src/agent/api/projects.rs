@@ -14,13 +14,14 @@ use super::{AgentOperations, apply, existing, forget, services};
 use crate::agent::context::Context;
 use crate::agent::context::lookup::require_member;
 use crate::agent::context::nodes::old_node;
-use crate::agent::deploy::project::{self, ImageVolumes, Mesh, Resolved, unit};
+use crate::agent::deploy::project::{self, ImageVolumes, Mesh, Resolved, endpoints, unit};
 use crate::agent::node::image_store::is_name;
+use crate::agent::routing::networks::Networks;
 use crate::agent::service::images;
 use crate::agent::snapshot::trash;
 use crate::api::{
     ApiError, Change, ChangeKind, ChangedRecord, DeployReply, DownRequest, ErrorCode,
-    PlannedChange, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest,
+    PlannedChange, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest, RouteStatus, Status,
 };
 
 /// Time to fetch and inspect all images of a deployment: half of what the API allows a request.
@@ -53,17 +54,28 @@ pub(super) async fn deploy(
     if !request.plan {
         // A project that is refused fetches nothing.
         let trial = project::resolve(&request, &mesh(cx), &images)?;
-        services::plan(cx, &trial.deployment, &trial.peers)?;
+        services::plan(cx, &trial.deployment)?;
         let fetched = inspect(cx, &request, true).await;
         images = fetched.into_iter().chain(images).collect();
     }
     let _turn = if request.plan { None } else { Some(ops.project_edits.lock().await) };
-    let Resolved { record, deployment, peers, orphans, warnings } =
-        project::resolve(&request, &mesh(cx), &images)?;
+    let mesh = mesh(cx);
+    let Resolved { record, deployment, orphans, warnings } =
+        project::resolve(&request, &mesh, &images)?;
+    let removed: Vec<&Name> = orphans.iter().map(unit).collect();
+    let ports = endpoints::port_changes(&mesh, &record, &removed);
+    let mut networks = endpoints::network_changes(&mesh, &record);
     let mut services = record.services.clone();
     services.retain(|_, name| deployment.services.iter().any(|it| it.name == *name));
     if request.plan {
-        let mut reply = services::plan(cx, &deployment, &peers)?;
+        let mut reply = services::plan(cx, &deployment)?;
+        for change in reply.changes.iter_mut().filter(|it| it.record == ChangedRecord::Service) {
+            if let Some(field) = networks.remove(&change.name) {
+                change.change = ChangeKind::Changed;
+                change.fields.push(field);
+            }
+        }
+        reply.changes.extend(ports);
         reply.warnings.extend(warnings);
         reply.changes.extend(orphans.iter().map(|it| PlannedChange {
             record: ChangedRecord::Service,
@@ -73,7 +85,13 @@ pub(super) async fn deploy(
         }));
         return Ok(ProjectReply { services, outcome: ProjectOutcome::Planned(reply) });
     }
-    let mut reply = apply(cx, &deployment, &peers, Some(&record)).await?;
+    let mut reply = apply(cx, &deployment, Some(&record)).await?;
+    for change in reply.changes.iter_mut().filter(|it| it.record == ChangedRecord::Service) {
+        if networks.contains_key(&change.name) {
+            change.change = ChangeKind::Changed;
+        }
+    }
+    reply.changes.extend(ports.into_iter().map(made));
     reply.warnings.extend(warnings);
     if !orphans.is_empty() {
         remove_services(cx, record, &orphans, &mut reply).await?;
@@ -116,7 +134,8 @@ pub(super) async fn down(
     let cx = &ops.cx;
     require_member(cx)?;
     let _turn = ops.project_edits.lock().await;
-    let Mesh { existing, projects, .. } = mesh(cx);
+    let mesh = mesh(cx);
+    let Mesh { existing, projects, .. } = mesh.clone();
     let (own, others): (Vec<_>, Vec<_>) =
         projects.into_iter().partition(|it| it.name == request.project);
     let mut record = own.into_iter().next().ok_or_else(|| {
@@ -134,7 +153,9 @@ pub(super) async fn down(
     project::check_unlinked(&services, existing.services.values())?;
     let volumes: Vec<Name> = record.volumes.values().cloned().collect();
     let mut reply = DeployReply { changes: Vec::new(), warnings: Vec::new() };
+    let ports = endpoints::port_changes(&mesh, &record, &Vec::from_iter(record.services.values()));
     remove_services(cx, record, &services, &mut reply).await?;
+    reply.changes.extend(ports.into_iter().filter(|it| it.change == ChangeKind::Removed).map(made));
     for name in volumes.iter().filter(|it| request.volumes && existing.volumes.contains_key(*it)) {
         match trash::remove(cx, name, TRASH_TIME, false).await {
             Ok(done) if done.warnings.is_empty() => {
@@ -171,8 +192,26 @@ async fn remove_services(
     }
     let left: BTreeSet<Name> = cx.map_view().services().map(|it| unit(&it.spec).clone()).collect();
     record.services.retain(|_, name| left.contains(name));
+    record.endpoints.retain(|key, _| record.services.contains_key(key));
     write(cx, &record).await?;
     failure.map_or(Ok(()), Err)
+}
+
+fn made(PlannedChange { record, name, change, .. }: PlannedChange) -> Change {
+    Change { record, name, change }
+}
+
+/// Lists the published ports among the routes.
+pub(super) fn add_published_ports(cx: &Context, status: &mut Status) {
+    let view = cx.map_view();
+    for (_, service, port) in Networks::of(&view).published() {
+        let node =
+            status.services.iter().find(|it| it.id == service.id).and_then(|it| it.node.clone());
+        let route = RouteStatus { route: port.to_string(), service: service.name.clone(), node };
+        if !status.routes.contains(&route) {
+            status.routes.push(route);
+        }
+    }
 }
 
 const fn removal(record: ChangedRecord, name: String) -> Change {
@@ -189,6 +228,7 @@ pub(super) async fn release(
     for mut record in list(cx).projects {
         if record.services.get(service) == Some(service) {
             record.services.remove(service);
+            record.endpoints.remove(service);
             record.volumes.retain(|key, name| key != name || Some(key) != volume);
             write(cx, &record).await?;
         }

@@ -17,7 +17,7 @@ use crate::agent::context::lookup::{self, find_service};
 use crate::agent::context::nodes::{candidates, old_node};
 use crate::agent::context::replicas::replica_nodes;
 use crate::agent::context::rpc_client::{self, call_peer};
-use crate::agent::deploy::{self, Existing, Peers, Plan};
+use crate::agent::deploy::{self, Existing, Plan};
 use crate::agent::rpc::{Reply, Request, ServiceReport};
 use crate::agent::service::stateless;
 use crate::agent::volume::pending_edits::{self, Outcome, master_of};
@@ -313,18 +313,13 @@ async fn standings(cx: &Arc<Context>, spec: &ServiceSpec) -> Vec<ServiceReport> 
 }
 
 /// What the deployment would do now.
-pub(super) fn plan(
-    cx: &Context,
-    deployment: &Deployment,
-    peers: &Peers,
-) -> Result<PlanReply, ApiError> {
+pub(super) fn plan(cx: &Context, deployment: &Deployment) -> Result<PlanReply, ApiError> {
     lookup::require_member(cx)?;
     deploy::project::check_version(deployment, old_node(cx).as_ref())?;
     let existing = existing(cx);
     let (now, candidates) = (cx.clock.wall(), candidates(cx));
     let (_, secrets) = secrets::deployed(cx, deployment)?;
-    let plan =
-        deploy::plan_with_peers(deployment, peers, &existing, &candidates, now, || cx.random10())?;
+    let plan = deploy::plan(deployment, &existing, &candidates, now, || cx.random10())?;
     let places = |stores: &[StoreId]| {
         let names: Vec<String> = stores.iter().map(|it| cx.name_of(*it).to_string()).collect();
         names.join(", ")

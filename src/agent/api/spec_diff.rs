@@ -53,8 +53,8 @@ pub(super) fn of_service(service: &ServiceSpec, volume: &str) -> Vec<Line> {
         lines.add_some("cpus", cpus);
         let links: Vec<&str> = container.links.keys().map(String::as_str).collect();
         lines.add_some("links", Some(links.join(", ")).filter(|links| !links.is_empty()));
-        let peers: Vec<&str> = container.options.peers.keys().map(String::as_str).collect();
-        lines.add_some("peers", Some(peers.join(", ")).filter(|peers| !peers.is_empty()));
+        let mode = container.options.network_mode.map(|it| format!("{it:?}").to_lowercase());
+        lines.add_some("network_mode", mode);
         for (field, value) in container.options.config.iter().chain(&container.options.host_config)
         {
             // Labels and logging options often hold credentials.

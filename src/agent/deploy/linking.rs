@@ -66,23 +66,6 @@ pub(super) fn engine(
     Ok(engine)
 }
 
-/// Adds the services that a container reaches by name. A link to another service keeps its name.
-pub(super) fn with_peers(
-    mut engine: EngineKind,
-    hosts: Option<&BTreeMap<String, Name>>,
-    ids: &BTreeMap<&Name, ServiceId>,
-) -> EngineKind {
-    if let EngineKind::Container(container) = &mut engine {
-        for (host, name) in hosts.into_iter().flatten() {
-            let Some(id) = ids.get(name) else { continue };
-            if container.links.get(host).is_none_or(|link| link.service == *id) {
-                container.options.peers.insert(host.clone(), *id);
-            }
-        }
-    }
-    engine
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::tests::{after, deployment, name, run};

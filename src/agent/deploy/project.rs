@@ -9,12 +9,13 @@ use flocker_base::Name;
 use flocker_gossip::model::{ProjectSpec, SecretName, ServiceSpec};
 
 mod adoption;
+pub mod endpoints;
 mod image_volumes;
 mod names;
 
 pub use image_volumes::ImageVolumes;
 
-use super::{Existing, Peers, bad};
+use super::{Existing, bad};
 use crate::api::{ApiError, ErrorCode, ProjectRequest};
 use crate::manifest::{Deployment, SecretSource, ServiceDraft};
 use names::{Usage, numbered};
@@ -39,8 +40,6 @@ pub struct Resolved {
     pub record: ProjectSpec,
     /// What to deploy.
     pub deployment: Deployment,
-    /// The services that each service reaches by name.
-    pub peers: Peers,
     /// The services to remove after the deployment.
     pub orphans: Vec<ServiceSpec>,
     /// What the user needs to know, a sentence each.
@@ -71,6 +70,7 @@ pub fn resolve(
     let record = record.unwrap_or_else(|| ProjectSpec {
         name: name.clone(),
         services: BTreeMap::new(),
+        endpoints: BTreeMap::new(),
         volumes: BTreeMap::new(),
         secrets: BTreeMap::new(),
     });
@@ -83,15 +83,9 @@ pub fn resolve(
     resolver.name_secrets(&deployment)?;
     resolver.check_routes(&deployment)?;
     resolver.rename(&mut deployment)?;
-    let peers = resolver.peers();
+    resolver.record_endpoints(&deployment)?;
     let orphans = resolver.orphans(&deployment)?;
-    Ok(Resolved {
-        record: resolver.record,
-        deployment,
-        peers,
-        orphans,
-        warnings: resolver.warnings,
-    })
+    Ok(Resolved { record: resolver.record, deployment, orphans, warnings: resolver.warnings })
 }
 
 /// Refuses container options while a node cannot read them.
@@ -306,32 +300,6 @@ impl<'a> Resolver<'a> {
             service.secrets.iter_mut().for_each(|it| replace(&mut it.secret, secrets));
         }
         Ok(())
-    }
-
-    fn peers(&mut self) -> Peers {
-        let mut peers = Peers::new();
-        for (key, hosts) in &self.request.project.peers {
-            let mut reached = BTreeMap::new();
-            for (host, target) in hosts {
-                let Some(name) = self.service(target) else { continue };
-                match self.sets.get(target) {
-                    Some(size) => reached.extend(
-                        (1..=*size)
-                            .filter_map(|n| Some((format!("{host}-{n}"), numbered(&name, n)?))),
-                    ),
-                    None => reached.extend([(host.clone(), name)]),
-                }
-            }
-            peers.extend(self.service(key).filter(|_| !reached.is_empty()).map(|it| (it, reached)));
-        }
-        if let Some(node) = self.mesh.old_node.as_ref().filter(|_| !peers.is_empty()) {
-            self.warnings.push(format!(
-                "services reach one another only through 'links', because node {node} has release \
-                 0.1: upgrade it and deploy again"
-            ));
-            peers.clear();
-        }
-        peers
     }
 
     /// The project's services that the file does not have, if they are to be removed.

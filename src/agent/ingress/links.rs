@@ -1,24 +1,29 @@
 //! Links and peers between containers. A service has a virtual address that is the same on every node;
 //! the agent accepts connections there and forwards them, so either end can move.
 //!
-//! A link's port has its own listener. All other ports share one, by way of [`redirect`]. Only
-//! containers whose service has the other as a link or peer may connect.
+//! A link's port has its own listener. All other ports share one for TCP and one for UDP, by way of
+//! [`redirect`]. Only containers that link to the service or share a network with it may connect.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use async_trait::async_trait;
 use flocker_base::ServiceId;
+use flocker_base::sync::locked;
 use flocker_gossip::map::MapView;
-use flocker_gossip::model::{Link, ServiceSpec};
-use tokio::net::{TcpListener, TcpStream};
+use flocker_gossip::model::{Link, ServiceSpec, Transport};
+use flocker_proxy::UdpRouter;
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{RETRY, local_route, redirect};
+use super::{RETRY, conntrack, local_route, redirect};
 use crate::agent::context::Context;
+use crate::agent::routing::networks::Networks;
+use crate::engine::netlink;
 
 /// A container may connect before its address is known here: it is looked for so often.
 const LOOKS: u32 = 10;
@@ -93,12 +98,24 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
 
 /// The listeners that the map's links and peers need.
 fn wanted(view: &MapView) -> BTreeMap<SocketAddr, Target> {
+    let networks = Networks::of(view);
+    // A port that is published on all addresses can have no second listener, so its links are redirected.
+    let is_published = |link: &&Link| {
+        networks.published().any(|(_, _, it)| {
+            it.transport == Transport::Tcp
+                && it.host_ip.is_none()
+                && it.ports().contains(&link.port)
+        })
+    };
     let links = view.services().flat_map(|service| links_of(&service.spec));
-    let there = links.filter(|link| view.service(&link.service).is_some());
+    let (redirected, own): (Vec<&Link>, Vec<&Link>) =
+        links.filter(|link| view.service(&link.service).is_some()).partition(is_published);
     let mut containers = view.services().filter_map(|service| service.spec.engine.container());
-    let has_peers = containers.any(|container| !container.options.peers.is_empty());
+    let has_peers = networks.has_peers()
+        || !redirected.is_empty()
+        || containers.any(|container| !container.options.peers.is_empty());
     let peers = has_peers.then_some((redirect::LISTENER.into(), Target::Peers));
-    there.map(|link| (link.at().into(), Target::Link(link.service))).chain(peers).collect()
+    own.iter().map(|link| (link.at().into(), Target::Link(link.service))).chain(peers).collect()
 }
 
 fn links_of(service: &ServiceSpec) -> impl Iterator<Item = &Link> {
@@ -108,10 +125,45 @@ fn links_of(service: &ServiceSpec) -> impl Iterator<Item = &Link> {
 async fn serve(cx: Arc<Context>, target: Target, listener: TcpListener, stop: CancellationToken) {
     let rules = async {
         if target == Target::Peers {
-            redirect::maintain(&cx, &stop).await;
+            tokio::join!(redirect::maintain(&cx, &stop), serve_udp(&cx, &stop));
         }
     };
     tokio::join!(rules, accept(&cx, target, listener, &stop));
+}
+
+async fn serve_udp(cx: &Arc<Context>, stop: &CancellationToken) {
+    let flows = cx.proxy.udp_flows();
+    let serve = async || {
+        let conntrack = Mutex::new(netlink::Socket::netfilter()?);
+        let router = Arc::new(Redirected { cx: Arc::clone(cx), conntrack });
+        flows.serve(UdpSocket::bind(redirect::LISTENER).await?, router, stop).await
+    };
+    while let Err(error) = serve().await {
+        tracing::warn!(%error, "containers here cannot reach their peers by UDP");
+        if stop.run_until_cancelled(tokio::time::sleep(TELL_EVERY)).await.is_none() {
+            return;
+        }
+    }
+}
+
+/// Routes the datagrams that containers send to the addresses of services.
+struct Redirected {
+    cx: Arc<Context>,
+    conntrack: Mutex<netlink::Socket>,
+}
+
+#[async_trait]
+impl UdpRouter for Redirected {
+    fn destination(&self, client: SocketAddr, _local: SocketAddr) -> Option<SocketAddr> {
+        let SocketAddr::V4(client) = client else { return None };
+        conntrack::original_destination(&mut locked(&self.conntrack), client, redirect::LISTENER)
+            .map(SocketAddr::V4)
+    }
+
+    async fn target(&self, client: SocketAddr, to: SocketAddr) -> Option<(ServiceId, u16)> {
+        let is_meant = |service| to.ip() == Link::address_of(service);
+        Some((wait_until_allowed(&self.cx, client.ip(), is_meant).await?, to.port()))
+    }
 }
 
 async fn accept(
@@ -167,18 +219,28 @@ async fn carry(
         Some(original) => Link::address_of(service) == *original.ip(),
         None => target == Target::Link(service),
     };
-    for look in 0..LOOKS {
-        if look > 0 {
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-        let Some(service) = allowed_service(&cx, from.ip(), is_meant).await else { continue };
-        match original {
-            Some(to) => cx.proxy.serve_link_to_port(service, to.port(), client, from, &stop).await,
-            None => cx.proxy.serve_link(service, client, from, &stop).await,
-        }
-        return None;
+    let Some(service) = wait_until_allowed(&cx, from.ip(), is_meant).await else {
+        return Some(from.ip());
+    };
+    match original {
+        Some(to) => cx.proxy.serve_link_to_port(service, to.port(), client, from, &stop).await,
+        None => cx.proxy.serve_link(service, client, from, &stop).await,
     }
-    Some(from.ip())
+    None
+}
+
+async fn wait_until_allowed(
+    cx: &Context,
+    from: IpAddr,
+    is_meant: impl Fn(ServiceId) -> bool + Copy,
+) -> Option<ServiceId> {
+    for _ in 1..LOOKS {
+        if let Some(service) = allowed_service(cx, from, is_meant).await {
+            return Some(service);
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    allowed_service(cx, from, is_meant).await
 }
 
 /// The service that is meant, among the links and peers of the local container with this address.
@@ -189,11 +251,13 @@ async fn allowed_service(
 ) -> Option<ServiceId> {
     let all = cx.engine.instances().await;
     let view = cx.map_view();
+    let networks = Networks::of(&view);
     let mut here = all.iter().filter(|instance| instance.address.ip() == from);
     here.find_map(|instance| {
         let id = instance.one_of.map_or(instance.service, |many| many.service);
         let container = view.service(&id)?.spec.engine.container()?;
         let links = container.links.values().map(|link| link.service);
-        links.chain(container.options.peers.values().copied()).find(|service| is_meant(*service))
+        let peers = container.options.peers.values().copied().chain(networks.reached_by(id));
+        links.chain(peers).find(|service| is_meant(*service))
     })
 }

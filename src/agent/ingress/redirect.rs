@@ -1,5 +1,5 @@
-//! The iptables rules that redirect containers' TCP connections for any port of a service address to
-//! one listener, and the lookup of a redirected connection's original destination.
+//! The iptables rules that redirect containers' TCP and UDP traffic for any port of a service address to
+//! one listener each, and the lookup of a redirected connection's original destination.
 //!
 //! The rules are the same for every agent and stay when it exits, so agents never undo each other's.
 
@@ -50,12 +50,14 @@ pub(super) fn original_destination(client: &TcpStream) -> io::Result<SocketAddrV
 /// Adds the rules that are missing.
 async fn install() -> anyhow::Result<()> {
     let (network, listener) = (format!("{}/{}", Link::NETWORK, Link::BITS), LISTENER.to_string());
-    let rules: [(&str, &[&str]); 3] = [
+    let rules: [(&str, &[&str]); 5] = [
         // A port with a listener on that very address is a link's, possibly of another agent.
         ("--insert", &[CHAIN, "-m", "socket", "-j", "RETURN"]),
         ("--append", &[CHAIN, "-p", "tcp", "-j", "DNAT", "--to-destination", &listener]),
+        ("--append", &[CHAIN, "-p", "udp", "-j", "DNAT", "--to-destination", &listener]),
         // Before Docker's rule, which sends published ports of all local addresses to its containers.
         ("--insert", &["PREROUTING", "-d", &network, "-p", "tcp", "-j", CHAIN]),
+        ("--insert", &["PREROUTING", "-d", &network, "-p", "udp", "-j", CHAIN]),
     ];
     for (action, rule) in rules {
         if iptables("--check", rule).await?.status.success() {

@@ -35,6 +35,7 @@ pub(crate) enum StreamKind {
     Look = 3,
     Image = 4,
     Attach = 5,
+    Udp = 6,
 }
 
 impl StreamKind {
@@ -58,6 +59,7 @@ impl StreamKind {
             3 => Some(Self::Look),
             4 => Some(Self::Image),
             5 => Some(Self::Attach),
+            6 => Some(Self::Udp),
             _ => None,
         }
     }
@@ -99,7 +101,7 @@ impl DataDialer {
                 self.peers.connection(to, CONNECT_DEADLINE).await
             }
             // Who reads these may be slow, and nobody else is to wait for that.
-            StreamKind::Forward | StreamKind::Attach => {
+            StreamKind::Forward | StreamKind::Attach | StreamKind::Udp => {
                 self.peers.connection_for_requests(to, CONNECT_DEADLINE).await
             }
         };
@@ -126,6 +128,11 @@ impl flocker_replicate::Transport for DataDialer {
 impl flocker_proxy::Dial for DataDialer {
     async fn open(&self, node: StoreId) -> io::Result<Box<dyn flocker_proxy::Stream>> {
         let opening = TokioContext::new(self.open(node, StreamKind::Forward), self.home.clone());
+        Ok(Box::new(opening.await?))
+    }
+
+    async fn open_udp(&self, node: StoreId) -> io::Result<Box<dyn flocker_proxy::Stream>> {
+        let opening = TokioContext::new(self.open(node, StreamKind::Udp), self.home.clone());
         Ok(Box::new(opening.await?))
     }
 }

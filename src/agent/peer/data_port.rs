@@ -143,6 +143,7 @@ async fn serve_stream(connection: &Connection, mut stream: DataStream, services:
         Ok(Ok(Ok(StreamKind::Forward))) => {
             services.proxy.serve_forwarded(from, Box::new(stream)).await;
         }
+        Ok(Ok(Ok(StreamKind::Udp))) => services.proxy.serve_forwarded_udp(Box::new(stream)).await,
         Ok(Ok(Ok(StreamKind::Look))) => {
             let (backend, replicator) = (Arc::clone(&services.backend), &services.replicator);
             let keep = |volume, snapshot| replicator.keep(volume, snapshot);

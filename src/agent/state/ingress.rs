@@ -15,31 +15,40 @@ pub(crate) struct IngressState {
     pub(crate) certificates: Mutex<Certificates>,
 }
 
-/// Why this node does not listen where routes want it to.
+/// Why this node does not listen where routes and published ports want it to.
 #[derive(Debug, Default)]
-pub(crate) struct ClosedPorts(pub(crate) Mutex<BTreeMap<u16, String>>, Mutex<LinkProblems>);
+pub(crate) struct ClosedPorts {
+    pub(crate) routed: Mutex<BTreeMap<u16, String>>,
+    published: Mutex<BTreeMap<u16, String>>,
+    links: Mutex<LinkProblems>,
+}
 
 /// Why containers on this node cannot reach other services.
 #[derive(Debug, Default)]
 struct LinkProblems {
     listeners: Option<String>,
     redirect: Option<String>,
+    names: Option<String>,
 }
 
 impl ClosedPorts {
     /// The ports and the reasons.
     pub(crate) fn list(&self) -> BTreeMap<u16, String> {
-        locked(&self.0).clone()
+        let mut all = locked(&self.routed).clone();
+        all.extend(locked(&self.published).clone());
+        all
     }
 
     /// Why links don't work here, if they should.
     pub(crate) fn links(&self) -> Option<String> {
-        let problems = locked(&self.1);
-        problems.listeners.clone().or_else(|| problems.redirect.clone())
+        let problems = locked(&self.links);
+        [&problems.listeners, &problems.redirect, &problems.names]
+            .into_iter()
+            .find_map(Clone::clone)
     }
 
     pub(crate) fn note_links(&self, trouble: Option<String>) {
-        let mut noted = locked(&self.1);
+        let mut noted = locked(&self.links);
         if let Some(why) = trouble.as_ref().filter(|why| noted.listeners.as_ref() != Some(*why)) {
             tracing::warn!(why, "links between containers don't work here");
         }
@@ -48,15 +57,33 @@ impl ClosedPorts {
 
     /// Records why connections to peers cannot be redirected, or that they can.
     pub(crate) fn note_peers(&self, problem: Option<String>) {
-        let mut noted = locked(&self.1);
+        let mut noted = locked(&self.links);
         if let Some(why) = problem.as_ref().filter(|why| noted.redirect.as_ref() != Some(*why)) {
             tracing::warn!(why, "containers here cannot reach their peers");
         }
         noted.redirect = problem;
     }
 
+    /// Records why a running container lacks its names or its isolation, or that none does.
+    pub(crate) fn note_names(&self, problem: Option<String>) {
+        let mut noted = locked(&self.links);
+        if let Some(why) = problem.as_ref().filter(|why| noted.names.as_ref() != Some(*why)) {
+            tracing::warn!(why, "cannot configure a container's network");
+        }
+        noted.names = problem;
+    }
+
+    /// Records the published ports that cannot be opened, and why.
+    pub(crate) fn note_published(&self, problems: BTreeMap<u16, String>) {
+        let mut noted = locked(&self.published);
+        for (port, why) in problems.iter().filter(|(port, why)| noted.get(port) != Some(why)) {
+            tracing::warn!(port, why, "cannot listen on a published port");
+        }
+        *noted = problems;
+    }
+
     pub(crate) fn close(&self, port: u16, why: &str) {
-        if locked(&self.0).insert(port, why.to_owned()).is_none_or(|before| before != why) {
+        if locked(&self.routed).insert(port, why.to_owned()).is_none_or(|before| before != why) {
             tracing::warn!(port, why, "cannot listen on a port that a route needs");
         }
     }

@@ -15,6 +15,7 @@ use super::{handover, replica_gc};
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::replicas::failover_candidates;
+use crate::agent::routing::networks::Networks;
 use crate::agent::service::{images, secrets};
 use crate::agent::state::quiesce::Freezer;
 use crate::agent::state::readiness;
@@ -290,8 +291,8 @@ fn launch(
     let view = cx.map_view();
     let secrets = secrets::files(cx, &view, &service).map_err(StepError::Secrets)?;
     let wanted_as = Some(readiness::spec_hash(&view, &service));
+    let container = Networks::of(&view).container(&service);
     let volume_path = service.volume.map(|mount| mount.path).unwrap_or_default();
-    let container = service.engine.container();
     Ok(Launch {
         service: service.id,
         name: service.name,
@@ -303,7 +304,7 @@ fn launch(
         host: cx.host,
         health_path: service.health_path,
         stop_grace: service.stop_grace,
-        container: container.map(|spec| Container { spec: spec.clone(), volume_path }),
+        container: container.map(|spec| Container { spec, volume_path }),
         one_of: None,
         wanted_as,
         secrets,

@@ -95,7 +95,13 @@ async fn deploy_project(
     builds: Vec<Build>,
 ) -> Result<(), Ended> {
     if args.check {
-        return check::show(context, Some(project.name), project.deployment, project.peers, builds);
+        return check::show(
+            context,
+            Some(project.name),
+            project.deployment,
+            project.endpoints,
+            builds,
+        );
     }
     for image in &builds {
         if !args.plan {

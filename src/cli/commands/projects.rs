@@ -1,6 +1,6 @@
 //! `flocker ps` and `flocker down`.
 
-use flocker_model::ProjectSpec;
+use flocker_model::{ProjectSpec, PublishedPort};
 
 use super::deploy::{options, refusal, show_changes};
 use super::{
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::api::{ApiError, DownRequest};
 use crate::cli::args::projects::{Down, Ps};
-use crate::cli::output::Ended;
+use crate::cli::output::{self, Ended};
 use crate::manifest::loader;
 
 pub(in crate::cli) async fn ps(context: &Context, args: &Ps) -> Result<(), Ended> {
@@ -25,7 +25,18 @@ pub(in crate::cli) async fn ps(context: &Context, args: &Ps) -> Result<(), Ended
             && project.volumes.values().any(|it| Some(it) == volume);
         has(service.name.as_str()) || is_member
     });
-    list_services(context, list)
+    list_services(context, list)?;
+    let mut lines = String::new();
+    for (key, endpoints) in &project.endpoints {
+        let Some(name) = project.services.get(key) else { continue };
+        let line =
+            |port: &PublishedPort| format!("{port} leads to {name}:{}\n", port.target_text());
+        lines.extend(endpoints.ports.iter().map(line));
+    }
+    if context.json() || context.quiet() || lines.is_empty() {
+        return Ok(());
+    }
+    output::result(&format!("\n{lines}"))
 }
 
 pub(in crate::cli) async fn down(context: &Context, args: &Down) -> Result<(), Ended> {

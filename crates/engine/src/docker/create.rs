@@ -1,23 +1,22 @@
 //! Makes and starts one container beneath its attendant's control group.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use bollard::Docker as Client;
 use bollard::errors::Error;
 use bollard::models::{
-    ContainerCreateBody, ContainerInspectResponse, HealthConfig, HostConfig, HostConfigLogConfig,
-    ImageConfig, ImageInspect, Mount, MountType, RestartPolicy, RestartPolicyNameEnum,
-    SystemInfoCgroupDriverEnum,
+    ContainerCreateBody, HealthConfig, HostConfig, HostConfigLogConfig, ImageConfig, ImageInspect,
+    Mount, MountType, RestartPolicy, RestartPolicyNameEnum, SystemInfoCgroupDriverEnum,
 };
 use bollard::query_parameters::{CreateContainerOptions, InspectContainerOptions};
 use flocker_base::ServiceId;
 use flocker_model::{ContainerSpec, HealthCheck, Link};
 
 use super::shim::Order;
-use super::{label, nested, no_docker, populate, settings, standby, words};
+use super::{label, nested, network, no_docker, populate, settings, standby, words};
 use crate::Container;
 use crate::group::Stat;
 use crate::{cgroup, mark};
@@ -57,6 +56,7 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
     let config = image.config.unwrap_or_default();
     let port = port(&container.spec, &config);
     let mut body = settings::merge(body(order, port, &config, slices), &container.spec.options)?;
+    network::set_mode(&mut body, &container.spec);
     let stop_signal = body.stop_signal.clone().or_else(|| config.stop_signal.clone());
     let volumes = config.volumes.clone().unwrap_or_default();
     let mut working = String::new();
@@ -275,15 +275,9 @@ pub(super) async fn start(
             order.cgroup
         ));
     }
-    let address = address(&found).ok_or(
-        "it has no address: dockerd must have a bridge network, and not run with --bridge=none",
-    )?;
+    let own = order.launch.one_of.map_or(order.launch.service, |many| many.service);
+    let address = network::complete(&found, &order.container.spec, (own, created.port))?;
     Ok(Running { pid, address: SocketAddr::new(address, created.port) })
-}
-
-fn address(found: &ContainerInspectResponse) -> Option<IpAddr> {
-    let networks = found.network_settings.as_ref()?.networks.as_ref()?;
-    networks.values().find_map(|network| network.ip_address.as_ref()?.parse().ok())
 }
 
 #[cfg(test)]

@@ -1,24 +1,29 @@
-//! Networks, aliases and links: by which names each container reaches the others.
+//! Networks, aliases, links and the network mode: where each container is reached, and by which names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::Name;
+use flocker_model::{Endpoints, NetworkMode};
 
 use super::diagnostics::Log;
+use super::ports;
 use super::section::{self, Section};
 use crate::error::Problem;
 use crate::yaml::{Entry, Node};
 use crate::{links, read};
 
-/// A container's place in the project's networks.
+/// The longest name of a network.
+const MAX_NETWORK_NAME: usize = 128;
+
+/// A container's network keys.
 #[derive(Default)]
 pub(super) struct Membership {
-    /// Its service's name as written.
-    pub(super) service: String,
     line: usize,
-    /// Its networks, with its other names in each.
-    pub(super) networks: BTreeMap<String, Vec<String>>,
+    pub(super) mode: Option<NetworkMode>,
+    /// The keys of its networks in the file.
+    pub(super) networks: BTreeSet<String>,
     pub(super) links: Vec<Link>,
+    endpoints: Endpoints,
 }
 
 /// One item of `links`.
@@ -32,35 +37,106 @@ pub(super) struct Link {
 /// Checks the definition of a network that a service uses.
 pub(super) fn check(network: &Entry, log: &mut Log) {
     let path = format!("networks.{}", read::shown(&network.key));
+    let name = mesh_name("", &network.key, Some(&network.value));
+    if matches!(name.as_str(), "bridge" | "host" | "none") {
+        let what = format!("'{name}' is one of Docker's own networks");
+        log.refuse(network.line, &path, what, "use 'network_mode' in the service");
+    } else if name.len() > MAX_NETWORK_NAME || name.contains(char::is_control) {
+        let what = format!("a network's name has at most {MAX_NETWORK_NAME} printable characters");
+        log.refuse(network.line, &path, what, "rename it");
+    }
     let mut fields = Section::open(network.value.clone(), &path, log);
-    let hint = "a network belongs to one project: remove 'external', and reach other projects by their published ports";
-    fields.refuse(&["external"], hint, log);
-    fields.refuse(&["internal"], "remove it if the containers may reach outside addresses", log);
+    if fields.peek("external").is_some_and(|it| it.as_str().is_none()) {
+        let mut external = fields.section("external", log);
+        external.text("name", log);
+        external.finish(log);
+    }
+    let _ = (fields.flag("external", log), fields.flag("internal", log), fields.text("name", log));
     if let Some((driver, line)) = fields.located("driver", log)
         && !matches!(driver.as_str(), "bridge" | "overlay" | "default")
     {
         let what = format!("the network driver '{}' is not supported", read::shown(&driver));
         log.refuse(line, &fields.at("driver"), what, "leave it out");
     }
-    fields.ignore(&["name", "attachable"], "only this project's services join the network", log);
+    fields.ignore(&["attachable"], "only the services of projects join a network", log);
     let unused = ["driver_opts", "enable_ipv4", "enable_ipv6", "ipam", "labels"];
     fields.ignore(&unused, "a network only decides which services reach each other by name", log);
     fields.finish(log);
 }
 
-/// Takes a container's network keys, except `hostname`, which is also a setting.
+fn is_set(definition: Option<&Node>, key: &str) -> bool {
+    definition.and_then(|it| it.get(key)).is_some_and(|it| section::flag(it, "") == Ok(true))
+}
+
+/// The name that Compose gives a network. Projects that use the same name share the network.
+fn mesh_name(project: &str, key: &str, definition: Option<&Node>) -> String {
+    let name = |node: &Node| Some(node.get("name")?.as_str()?.to_owned());
+    let given = definition.and_then(|it| name(it).or_else(|| name(it.get("external")?)));
+    given.filter(|it| !it.is_empty()).unwrap_or_else(|| {
+        if is_set(definition, "external") { key.to_owned() } else { format!("{project}_{key}") }
+    })
+}
+
+/// Takes a container's network keys and ports, except `hostname`, which is also a setting.
 pub(super) fn read(
     service: &mut Section,
-    written: &str,
+    (project, written): (&str, &str),
     defined: &Node,
     log: &mut Log,
 ) -> Membership {
-    let mut names: Vec<String> = service.text("container_name", log).into_iter().collect();
+    let mut names: BTreeSet<String> = service.text("container_name", log).into_iter().collect();
     names.extend(service.peek("hostname").and_then(Node::as_str).map(str::to_owned));
-    names.retain(|name| !name.is_empty());
-    let mut membership =
-        Membership { service: written.to_owned(), line: service.line, ..Membership::default() };
-    let path = service.at("networks");
+    names.remove("");
+    let mut joined = joined(service, defined, log);
+    let mut membership = Membership { line: service.line, ..Membership::default() };
+    match service.located("network_mode", log).filter(|(mode, _)| !mode.is_empty()) {
+        Some((_, line)) if !joined.is_empty() => {
+            let what = "'network_mode' and 'networks' exclude each other";
+            log.refuse(line, &service.at("network_mode"), what, "remove one of the two");
+        }
+        Some((mode, line)) => {
+            membership.mode =
+                log.check(self::mode(&mode, line, &service.at("network_mode"))).flatten();
+        }
+        None if joined.is_empty() => drop(joined.insert("default".to_owned(), Vec::new())),
+        None => {}
+    }
+    if !joined.is_empty() && joined.keys().all(|key| is_set(defined.get(key), "internal")) {
+        membership.mode = Some(NetworkMode::Internal);
+    }
+    let endpoints = &mut membership.endpoints;
+    for (key, aliases) in joined {
+        let known = endpoints.networks.entry(mesh_name(project, &key, defined.get(&key)));
+        known.or_default().extend(names.iter().cloned().chain(aliases));
+        membership.networks.insert(key);
+    }
+    for name in endpoints.networks.values().flatten().collect::<BTreeSet<_>>() {
+        log.check(links::alias(name, service.line, &service.path));
+    }
+    written.clone_into(&mut endpoints.name);
+    endpoints.ports = ports::read(service, membership.mode, log);
+    membership.links = links(service, "links", &mut endpoints.links, log);
+    links(service, "external_links", &mut endpoints.links, log);
+    membership
+}
+
+fn mode(text: &str, line: usize, path: &str) -> Result<Option<NetworkMode>, Problem> {
+    let hint = match text {
+        "bridge" | "default" => return Ok(None),
+        "host" => return Ok(Some(NetworkMode::Host)),
+        "none" => return Ok(Some(NetworkMode::None)),
+        _ if text.starts_with("service:") || text.starts_with("container:") => {
+            "containers cannot share a network stack: remove it, and reach the other by its name"
+        }
+        _ => "write 'bridge', 'host' or 'none', or name the network in 'networks'",
+    };
+    let what = format!("the network mode '{}' is not supported", read::shown(text));
+    Err(Problem::new(line, path, what).hint(hint))
+}
+
+/// The service's `networks`, with its aliases in each.
+fn joined(service: &mut Section, defined: &Node, log: &mut Log) -> BTreeMap<String, Vec<String>> {
+    let (path, mut joined) = (service.at("networks"), BTreeMap::new());
     for entry in service.named("networks", log) {
         if entry.key != "default" && defined.get(&entry.key).is_none() {
             log.error(section::undefined("network", &entry.key, defined, (entry.line, &path)));
@@ -68,40 +144,36 @@ pub(super) fn read(
         let mut fields =
             Section::open(entry.value, &read::below(&path, &read::shown(&entry.key)), log);
         let aliases = fields.texts("aliases", log);
-        let fixed = ["ipv4_address", "ipv6_address", "link_local_ips", "mac_address"];
-        fields.refuse(
-            &fixed,
-            "addresses cannot be fixed: remove it, and use the service's name",
-            log,
-        );
+        for key in ["ipv4_address", "ipv6_address"] {
+            if let Some((address, line)) = fields.located(key, log) {
+                let what = format!("the container does not get {}", read::shown(&address));
+                let hint = "where another service uses this address, use the service's name";
+                log.warn(Problem::new(line, &fields.at(key), what).hint(hint));
+            }
+        }
+        let hint = "addresses cannot be fixed: remove it, and use the service's name";
+        fields.refuse(&["link_local_ips", "mac_address"], hint, log);
         let unused = ["driver_opts", "gw_priority", "interface_name", "priority"];
         fields.ignore(&unused, "a container has one network interface", log);
         fields.finish(log);
-        membership.networks.insert(entry.key, [names.clone(), aliases].concat());
+        joined.insert(entry.key, aliases);
     }
-    match service.located("network_mode", log).filter(|(mode, _)| !mode.is_empty()) {
-        Some((mode, line)) if !matches!(mode.as_str(), "bridge" | "default") => {
-            let what = format!("the network mode '{}' is not supported", read::shown(&mode));
-            log.refuse(
-                line,
-                &service.at("network_mode"),
-                what,
-                "remove it, and publish the service's port in 'ports'",
-            );
-        }
-        None if membership.networks.is_empty() => {
-            membership.networks.insert("default".to_owned(), names);
-        }
-        _ => {}
-    }
-    for name in membership.networks.values().flatten().collect::<BTreeSet<_>>() {
-        log.check(links::alias(name, service.line, &service.path));
-    }
-    for (item, path) in service.items("links", log) {
+    joined
+}
+
+/// Reads a list of `NAME[:ALIAS]`, and adds it to `aliases`.
+fn links(
+    service: &mut Section,
+    key: &'static str,
+    aliases: &mut BTreeMap<String, String>,
+    log: &mut Log,
+) -> Vec<Link> {
+    let mut found = Vec::new();
+    for (item, path) in service.items(key, log) {
         let Some(text) = log.check(read::text(&item, &path)) else { continue };
         let (target, alias) = text.split_once(':').unwrap_or((text, text));
         let Some(alias) = log.check(links::alias(alias, item.line, &path)) else { continue };
-        if membership.links.iter().any(|link| link.alias == alias && link.service != target) {
+        if aliases.insert(alias.clone(), target.to_owned()).is_some_and(|other| other != target) {
             log.refuse(
                 item.line,
                 &path,
@@ -109,48 +181,30 @@ pub(super) fn read(
                 "rename one",
             );
         }
-        membership.links.push(Link { service: target.to_owned(), alias, line: item.line, path });
+        found.push(Link { service: target.to_owned(), alias, line: item.line, path });
     }
-    membership
+    found
 }
 
-/// For each container, the others that it reaches by host name. A link's alias takes precedence over a
-/// service's name, and that over other names.
-pub(super) fn peers(
-    all: &BTreeMap<Name, Membership>,
+/// The endpoints of all containers. Warns of an alias that several have in one network.
+pub(super) fn endpoints(
+    all: BTreeMap<Name, Membership>,
     log: &mut Log,
-) -> BTreeMap<Name, BTreeMap<String, Name>> {
-    let (mut peers, mut ambiguous) = (BTreeMap::new(), BTreeSet::new());
-    for (name, own) in all {
-        let (mut aliases, mut names) = (BTreeMap::new(), Vec::new());
-        for (other, theirs) in all.iter().filter(|(other, _)| *other != name) {
-            for (_, known_as) in
-                theirs.networks.iter().filter(|(it, _)| own.networks.contains_key(*it))
-            {
-                names.push((theirs.service.clone(), other.clone()));
-                for alias in known_as {
-                    let first = aliases.entry(alias.clone()).or_insert_with(|| other.clone());
-                    if first != other && ambiguous.insert(alias) {
-                        let what = format!(
-                            "several services are named '{}'; it leads only to '{first}'",
-                            read::shown(alias)
-                        );
-                        let path = format!("services.{}", theirs.service);
-                        log.warn(
-                            Problem::new(theirs.line, &path, what).hint("give each its own name"),
-                        );
-                    }
+) -> BTreeMap<Name, Endpoints> {
+    let mut owners = BTreeMap::new();
+    for (name, Membership { line, endpoints, .. }) in &all {
+        for (network, aliases) in &endpoints.networks {
+            for alias in aliases {
+                let first = *owners.entry((network, alias)).or_insert(name);
+                if first != name {
+                    let alias = read::shown(alias);
+                    let what =
+                        format!("several services are named '{alias}'; it leads only to '{first}'");
+                    let path = format!("services.{}", endpoints.name);
+                    log.warn(Problem::new(*line, &path, what).hint("give each its own name"));
                 }
             }
         }
-        aliases.extend(names);
-        for link in &own.links {
-            let target = all.iter().find(|(_, theirs)| theirs.service == link.service);
-            aliases.extend(target.map(|(target, _)| (link.alias.clone(), target.clone())));
-        }
-        if !aliases.is_empty() {
-            peers.insert(name.clone(), aliases);
-        }
     }
-    peers
+    all.into_iter().map(|(name, membership)| (name, membership.endpoints)).collect()
 }

@@ -1,8 +1,10 @@
-//! `ports` and `expose`. A published port becomes a TCP route, which leads to the service's main port.
+//! `ports` and `expose`: the ports that the nodes publish, and the container's main port.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use flocker_model::RouteKey;
+use flocker_model::{MAX_PUBLISHED_PORTS, NetworkMode, PublishedPort, Transport};
 
 use super::diagnostics::Log;
 use super::section::{self, Section};
@@ -10,19 +12,27 @@ use crate::error::Problem;
 use crate::read;
 use crate::yaml::{Entry, Node, Value};
 
-/// Longest range that is expanded. The strict reader has a lower limit for a service's ports.
-const MAX_RANGE: usize = 64;
+/// The most ports that a container's definition lists. Its other ports are reached all the same.
+const MAX_DECLARED: usize = 16;
+/// The nodes' default HTTP port. The proxy sends HTTP requests to the main port.
+const HTTP_PORT: u16 = 80;
 
 /// One item of `ports` or `expose`.
 struct Port {
-    published: Option<u16>,
+    host_ip: Option<IpAddr>,
+    published: Option<RangeInclusive<u16>>,
     targets: RangeInclusive<u16>,
+    transport: Transport,
     line: usize,
     path: String,
 }
 
-/// Leaves the container's ports in `expose`, the main one first, and returns the routes of the published ones.
-pub(super) fn read(service: &mut Section, log: &mut Log) -> Vec<(RouteKey, usize, String)> {
+/// Leaves the container's declared TCP ports in `expose`, the main one first, and returns the published ports.
+pub(super) fn read(
+    service: &mut Section,
+    mode: Option<NetworkMode>,
+    log: &mut Log,
+) -> Vec<PublishedPort> {
     let expose =
         service.peek("expose").filter(|node| node.value != Value::Null).map(|node| node.line);
     let mut parsed = |key| -> Vec<Port> {
@@ -30,44 +40,72 @@ pub(super) fn read(service: &mut Section, log: &mut Log) -> Vec<(RouteKey, usize
         items.filter_map(|(item, path)| port(item, path, key == "expose", log)).collect()
     };
     let (exposed, ports) = (parsed("expose"), parsed("ports"));
-    let all = exposed.iter().chain(&ports);
-    let mut targets: Vec<u16> = all.flat_map(|port| port.targets.clone().take(MAX_RANGE)).collect();
-    // The routes and the health path of `x-flocker` depend on the order of `expose`.
-    let is_fixed = !exposed.is_empty() && service.peek("x-flocker").is_some();
-    let first =
-        ports.iter().find(|port| port.published.is_some()).map(|port| *port.targets.start());
-    let is_allowed =
-        |port: &u16| exposed.is_empty() || exposed.iter().any(|it| it.targets.contains(port));
-    if let Some(main) = first.filter(|port| !is_fixed && is_allowed(port)) {
-        targets.insert(0, main);
-    }
-    let mut routes: Vec<(RouteKey, usize, String)> = Vec::new();
-    for Port { published, targets: range, line, path } in &ports {
-        let Some(key) = published.map(RouteKey::TcpPort) else {
-            log.note(
-                *line,
-                path,
-                "is not published on a random port; write NODE_PORT:PORT to publish it",
-            );
-            continue;
-        };
-        let main = targets.first().copied().unwrap_or_default();
-        if *range != (main..=main) {
-            let what = format!("only the service's main port, {main}, can be published");
-            let hint = "publish one port of the container, and list it first if there is an 'expose'; \
-                        other services reach all its ports";
-            log.refuse(*line, path, what, hint);
-        } else if routes.iter().all(|(known, ..)| *known != key) {
-            routes.push((key, *line, path.clone()));
-        }
-    }
-    if let Some(line) = expose.or(ports.first().map(|port| port.line)) {
-        let mut seen = std::collections::BTreeSet::new();
-        let unique = targets.into_iter().filter(|port| seen.insert(*port));
-        let items = unique.map(|port| Node::scalar(line, port.to_string())).collect();
+    let has_extension = service.peek("x-flocker").is_some();
+    if mode == Some(NetworkMode::None) {
+        service.put(Entry::new("expose", service.line, Value::List(Vec::new())));
+    } else if let Some(line) = expose.or(ports.first().map(|port| port.line)) {
+        let declared = declared(&exposed, &ports, has_extension).into_iter();
+        let items = declared.map(|port| Node::scalar(line, port.to_string())).collect();
         service.put(Entry::new("expose", line, Value::List(items)));
     }
-    routes
+    let mut published = Vec::new();
+    for port in &ports {
+        let (line, path) = (port.line, &port.path);
+        if matches!(mode, Some(NetworkMode::Host | NetworkMode::None)) {
+            log.note(line, path, "is not published: this network mode publishes no ports");
+        } else if has_extension && port.published.is_none() && port.host_ip.is_none() {
+            // In the files of release 0.1 this form publishes nothing.
+            log.note(line, path, "is not published beside 'x-flocker'; write NODE_PORT:PORT");
+        } else if let Some(new) = log.check(publish(port)).filter(|it| !published.contains(it)) {
+            if let Some(address) = new.host_ip.filter(|it| !it.is_loopback()) {
+                log.note(line, path, format!("is published only on a node that has {address}"));
+            }
+            published.push(new);
+        }
+    }
+    published
+}
+
+/// The TCP ports of the container's definition. Of the targets of published ports only the main port is
+/// among them, so that publishing another restarts nothing.
+fn declared(exposed: &[Port], ports: &[Port], has_extension: bool) -> Vec<u16> {
+    let is_tcp = |port: &&Port| port.transport == Transport::Tcp;
+    let exposed: Vec<&Port> = exposed.iter().filter(is_tcp).collect();
+    let (published, bare): (Vec<&Port>, Vec<&Port>) =
+        ports.iter().filter(is_tcp).partition(|port| port.published.is_some());
+    let http = published.iter().find(|port| port.published == Some(HTTP_PORT..=HTTP_PORT));
+    let main = http.or(published.first()).map(|port| *port.targets.start());
+    // The routes and the health path of `x-flocker` depend on the order of `expose`.
+    let main = main.filter(|main| {
+        exposed.is_empty() || !has_extension && exposed.iter().any(|it| it.targets.contains(main))
+    });
+    let others = exposed.iter().chain(&bare).flat_map(|it| it.targets.clone().take(MAX_DECLARED));
+    let mut seen = BTreeSet::new();
+    main.into_iter().chain(others).filter(|port| seen.insert(*port)).take(MAX_DECLARED).collect()
+}
+
+fn publish(port: &Port) -> Result<PublishedPort, Problem> {
+    let refusal = |what: String, hint| Problem::new(port.line, &port.path, what).hint(hint);
+    let length = port.targets.len();
+    let count = u16::try_from(length).ok().filter(|_| length <= MAX_PUBLISHED_PORTS);
+    let count = count.ok_or_else(|| {
+        let what = format!("a project publishes at most {MAX_PUBLISHED_PORTS} ports");
+        refusal(what, "publish a smaller range, or use 'network_mode: host'")
+    })?;
+    let range = port.published.clone().unwrap_or(PublishedPort::DYNAMIC);
+    let is_chosen = port.published.is_none() || (count == 1 && range.len() > 1);
+    if !is_chosen && range.len() != length {
+        let what = format!("{} ports of the node cannot lead to {length}", range.len());
+        return Err(refusal(what, "give both ranges the same length"));
+    }
+    Ok(PublishedPort {
+        host_ip: port.host_ip,
+        published: *range.start(),
+        choose_up_to: is_chosen.then_some(*range.end()),
+        target: *port.targets.start(),
+        count,
+        transport: port.transport,
+    })
 }
 
 fn port(item: Node, path: String, only_exposed: bool, log: &mut Log) -> Option<Port> {
@@ -79,34 +117,29 @@ fn port(item: Node, path: String, only_exposed: bool, log: &mut Log) -> Option<P
     let (addresses, protocol) = text.split_once('/').unwrap_or((&text, "tcp"));
     let mut parts = addresses.rsplitn(3, ':');
     let (target, published) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-    let address = parts.next().unwrap_or_default();
-    let published = Some(published).filter(|it| !matches!(*it, "" | "0")).map(range);
+    let address = parts.next().unwrap_or_default().trim_start_matches('[').trim_end_matches(']');
+    let published = Some(published).filter(|it| !matches!(*it, "" | "0"));
     let refusal = |what: &str, hint| {
         Problem::new(line, &path, format!("'{}' {what}", read::shown(&text))).hint(hint)
     };
-    let problem = match (range(target), published) {
-        _ if !protocol.eq_ignore_ascii_case("tcp") => refusal(
-            "is not a TCP port, and only TCP is supported",
-            "remove it if the service works without it",
-        ),
-        (Some(_), _) if !matches!(address, "" | "0.0.0.0" | "::" | "[::]") => refusal(
-            "is bound to one address, which is not supported",
-            "remove the address to publish the port on all addresses of every node, or remove the port",
-        ),
-        (Some(targets), None) => return Some(Port { published: None, targets, line, path }),
-        (Some(targets), Some(Some(published))) if !only_exposed => {
-            if published.start() == published.end() {
-                return Some(Port { published: Some(*published.start()), targets, line, path });
-            }
-            refusal("publishes a range, which is not supported", "publish a single port")
-        }
-        _ => {
-            let example = if only_exposed { "5432" } else { "8080:80" };
-            section::invalid(&Node::scalar(line, text.as_str()), &path, "a port", example)
-        }
+    let invalid = || {
+        let example = if only_exposed { "5432" } else { "8080:80" };
+        section::invalid(&Node::scalar(line, text.as_str()), &path, "a port", example)
     };
-    log.error(problem);
-    None
+    let transport = log.check(match protocol.to_ascii_lowercase().as_str() {
+        "tcp" | "" => Ok(Transport::Tcp),
+        "udp" => Ok(Transport::Udp),
+        _ => Err(refusal("is neither a TCP nor a UDP port", "use 'network_mode: host' for it")),
+    })?;
+    let host_ip = Some(address).filter(|it| !it.is_empty()).map(str::parse::<IpAddr>).transpose();
+    let host_ip = log.check(host_ip.map_err(|_invalid| {
+        refusal("does not begin with an IP address", "write one such as '127.0.0.1:8080:80'")
+    }))?;
+    let host_ip = host_ip.map(|it| it.to_canonical()).filter(|it| !it.is_unspecified());
+    let targets = log.check(range(target).ok_or_else(invalid))?;
+    let published = published.map(|it| range(it).filter(|_| !only_exposed).ok_or_else(invalid));
+    let published = log.check(published.transpose())?;
+    Some(Port { host_ip, published, targets, transport, line, path })
 }
 
 /// The long form as `ADDRESS:PUBLISHED:TARGET/PROTOCOL`.

@@ -9,7 +9,7 @@ use super::files::Files;
 use super::networks::{self, Membership};
 use super::section::{self, Section};
 use super::translate::{Context, Definitions};
-use super::{environment, mounts, ports, settings};
+use super::{environment, mounts, settings};
 use crate::error::Problem;
 use crate::keys::{DEPLOY, HEALTHCHECK, SECRET_USE, SERVICE};
 use crate::yaml::{Entry, Node, Value};
@@ -20,7 +20,6 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["configs"], "put the file into the image with 'build', or mount it from 'secrets'"),
     (&["cgroup_parent"], "Flocker chooses the control group: leave it out"),
     (&["volumes_from"], "give each service a volume of its own"),
-    (&["external_links"], "use 'links', which may name a service outside the file"),
     (&["label_file"], "write the labels in 'labels'"),
     (&["mac_address"], "addresses cannot be fixed: leave it out"),
     (&["post_start", "pre_start", "pre_stop"], "run the command from the image's entrypoint"),
@@ -60,23 +59,24 @@ pub(super) fn read(
     }
     fields.ignore(&["attach", "develop"], "'flocker deploy' does not stay attached", log);
     dependencies(&mut fields, defined, log);
-    let (mut routes, mut membership, mut clears_entrypoint) = (Vec::new(), None, false);
+    let (mut membership, mut clears_entrypoint) = (None, false);
     let has_port = ["ports", "expose"]
         .iter()
         .any(|key| fields.peek(key).is_some_and(|it| !section::is_empty(it)));
     deploy(&mut fields, has_port || !is_container, log);
     if is_container {
-        routes = ports::read(&mut fields, log);
-        membership = Some(networks::read(&mut fields, &entry.key, &defined.networks, log));
+        let names = (context.written_name(), entry.key.as_str());
+        membership = Some(networks::read(&mut fields, names, &defined.networks, log));
         clears_entrypoint = container_forms(&mut fields, log);
     } else {
         fields.refuse(
-            &["networks", "network_mode", "container_name"],
+            &["networks", "network_mode", "container_name", "external_links"],
             "add 'image', or leave it out",
             log,
         );
     }
     let mut options = settings::read(&mut fields, log);
+    options.network_mode = membership.as_ref().and_then(|it| it.mode);
     let volume = mounts::read(&mut fields, &mut options, log);
     secrets(&mut fields, &defined.secrets, log);
     let rest = fields.rest(&SERVICE, log);
@@ -85,8 +85,6 @@ pub(super) fn read(
     let mut service = is_readable.then(|| strict(name, entry.line, rest, &path, log)).flatten();
     if let Some(service) = &mut service {
         service.draft.environment = variables;
-        routes.retain(|(key, ..)| service.routes.iter().all(|(known, ..)| known != key));
-        service.routes.extend(routes);
         match &mut service.draft.engine {
             EngineKind::Container(container) => {
                 container.options = options;

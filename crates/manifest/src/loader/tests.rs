@@ -49,8 +49,10 @@ fn variables(project: &Project, name: &str) -> serde_json::Value {
     json!(service(project, name).environment)
 }
 
-fn routes(project: &Project) -> Vec<String> {
-    project.deployment.routes.iter().map(|it| format!("{it} {}", it.service)).collect()
+fn ports(project: &Project) -> Vec<String> {
+    let all =
+        project.endpoints.iter().flat_map(|(name, it)| it.ports.iter().map(move |it| (name, it)));
+    all.map(|(name, port)| format!("{port} {name}:{}", port.target_text())).collect()
 }
 
 fn shell(name: &str, value: &str) -> impl FnOnce(&mut Options) {
@@ -188,14 +190,71 @@ networks: {inner: }
     });
     assert_eq!(json!(container.options), expected);
     let expected = json!({
-        "tide-db": {"web": "web"},
-        "web": {"Tide_db": "tide-db", "tide-postgres": "tide-db", "tides": "tide-db", "sql": "tide-db", "other": "other"},
-        "other": {"db": "tide-db", "web": "web"},
+        "name": "Tide_db", "networks": {"my_shop_inner": ["sql", "tide-postgres", "tides"]},
     });
-    assert_eq!(json!(project.peers), expected);
+    assert_eq!(json!(project.endpoints)["tide-db"], expected);
+    assert_eq!(json!(project.endpoints)["other"]["links"], json!({"db": "Tide_db", "web": "web"}));
     assert_eq!(json!(service(&project, "other").links), json!({"web": "web"}));
-    assert_eq!(routes(&project), ["tcp://:81 web", "tcp://:8080 web"]);
+    assert_eq!(ports(&project), ["tcp://:8080 web:80", "tcp://:81 web:80"]);
     assert_eq!(json!(service(&project, "web").volume), "web-data");
+}
+
+#[test]
+fn every_form_of_a_port_is_published() {
+    let text = "
+services:
+  a:
+    image: a
+    ports: ['443:8443', '80:8080', '0.0.0.0:53:53/udp', '[::]:53:53/udp', '127.0.0.1:81-82:91-92',
+            '[::1]:83:93', {target: 94, published: 84-86}, '127.0.0.1::95']
+  b: {image: b, ports: ['54:54/udp']}
+  c: {image: c, ports: [80], x-flocker: {}}
+  d: {image: d, ports: ['85:85'], network_mode: host}
+";
+    let project = project(&[("compose.yaml", text)]);
+    let expected = [
+        "tcp://:443 a:8443",
+        "tcp://:80 a:8080",
+        "udp://:53 a:53",
+        "tcp://127.0.0.1:81-82 a:91-92",
+        "tcp://[::1]:83 a:93",
+        "tcp://:84 a:94",
+        "tcp://127.0.0.1:62000 a:95",
+        "udp://:54 b:54",
+    ];
+    assert_eq!(ports(&project), expected);
+    let choices =
+        project.endpoints.values().flat_map(|it| &it.ports).flat_map(|it| it.choose_up_to);
+    assert_eq!(choices.collect::<Vec<_>>(), [86, 65_535]);
+    let main = |name| service(&project, name).engine.container().expect("a container").port;
+    assert_eq!(["a", "b", "c", "d"].map(main), [8080, 0, 80, 85].map(Some));
+}
+
+#[test]
+fn networks_have_the_names_that_compose_gives_them() {
+    let text = "
+services:
+  a: {image: a, networks: [default, proxy, named, legacy, inner], external_links: ['far:near']}
+  b: {image: b, networks: [inner]}
+  c: {image: c, network_mode: none, expose: [80]}
+  d: {image: d, network_mode: bridge}
+networks: {proxy: {external: true}, named: {name: edge}, legacy: {external: {name: old}}, inner: {internal: true}}
+";
+    let project = project(&[("compose.yaml", text)]);
+    let networks =
+        json!({"my_shop_default": [], "proxy": [], "edge": [], "old": [], "my_shop_inner": []});
+    let endpoints = json!(project.endpoints);
+    assert_eq!(
+        endpoints["a"],
+        json!({"name": "a", "networks": networks, "links": {"near": "far"}})
+    );
+    assert_eq!(endpoints["d"], json!({"name": "d"}));
+    let container = |name| service(&project, name).engine.container().expect("a container");
+    let modes = ["a", "b", "c", "d"].map(|name| container(name).options.network_mode);
+    assert_eq!(
+        (json!(modes), container("c").port),
+        (json!([null, "internal", "none", null]), Some(0))
+    );
 }
 
 #[test]
@@ -219,7 +278,7 @@ volumes: {v: }
     assert_eq!(project.deployment.services.len(), 2);
     assert_eq!(service(&project, "a").command, ["three"]);
     assert_eq!(variables(&project, "a"), json!({"A": "1", "B": "2"}));
-    assert_eq!(routes(&project), ["tcp://:1 a", "tcp://:2 a", "tcp://:4 b"]);
+    assert_eq!(ports(&project), ["tcp://:1 a:80", "tcp://:2 a:80", "tcp://:4 b:80"]);
     assert_eq!(service(&project, "b").engine.container().expect("a container").user, None);
     let alone = load_with(&files, |it| it.files.push("compose.yaml".into()));
     assert!(alone.expect_err("no override")[0].contains("relative bind mount"));
@@ -291,7 +350,7 @@ services:
     depends_on: [a]
   a:
     image: ${IMAGE:?name one}
-    ports: ['53:53/udp']
+    ports: ['53:53/sctp']
 ";
     let files =
         [("compose.yaml", text), ("compose.override.yml", "volumes: {v: {external: true}}")];
@@ -318,15 +377,17 @@ fn what_cannot_be_honoured_is_refused_with_advice() {
         ("volumes: ['./a:/a:ro']", "relative bind mount"),
         ("volumes: ['/srv:/a']", "writable path"),
         ("volumes: ['nope:/a']", "no volume 'nope'"),
-        ("ports: ['127.0.0.1:80:80']", "bound to one address"),
-        ("ports: ['80:80', '443:443']", "main port, 80,"),
-        ("ports: ['80-81:80-81']", "range"),
+        ("ports: ['localhost:80:80']", "IP address"),
+        ("ports: ['80:65536']", "not a port"),
+        ("ports: ['80-82:80-81']", "same length"),
+        ("ports: ['1-5000:1-5000']", "at most 4096"),
         ("restart: 'no'", "is a job"),
         ("depends_on: {b: {condition: service_completed_successfully}}", "job to complete"),
         ("depends_on: [c]", "no service 'c'"),
-        ("network_mode: host", "network mode 'host'"),
-        ("networks: [outside]", "'external' is not supported"),
-        ("networks: {default: {ipv4_address: 10.0.0.2}}", "cannot be fixed"),
+        ("network_mode: 'service:b'", "share a network stack"),
+        ("network_mode: host, networks: [default]", "exclude each other"),
+        ("networks: [outside]", "Docker's own networks"),
+        ("networks: {default: {mac_address: '2:0:0:0:0:1'}}", "cannot be fixed"),
         ("deploy: {mode: global}", "'global'"),
         ("mem_limit: 1g, deploy: {resources: {limits: {memory: 2g}}}", "another value"),
         ("configs: [c]", "'configs' is not supported"),
@@ -338,7 +399,7 @@ fn what_cannot_be_honoured_is_refused_with_advice() {
     ] {
         let text = format!(
             "services: {{b: {{image: b, volumes: ['used:/u']}}, a: {{image: a, {keys}}}}}\n\
-             volumes: {{v: , used: }}\nnetworks: {{outside: {{external: true}}}}"
+             volumes: {{v: , used: }}\nnetworks: {{outside: {{external: true, name: host}}}}"
         );
         let found = one(&text).expect_err(keys);
         assert!(

@@ -130,12 +130,12 @@ pub(super) fn project(
     }
     let log = &mut *files.log;
     for network in defined.networks.entries() {
-        if memberships.values().any(|it| it.networks.contains_key(&network.key)) {
+        if memberships.values().any(|it| it.networks.contains(&network.key)) {
             networks::check(network, log);
         }
     }
     link(&mut services, &memberships, &defined, log);
-    let peers = networks::peers(&memberships, log);
+    let endpoints = networks::endpoints(memberships, log);
     // A secret whose definition has an error is not reported again where it is used.
     for Service { draft, .. } in services.values_mut() {
         draft.secrets.retain(|used| secrets.iter().any(|secret| secret.name == used.secret));
@@ -159,7 +159,7 @@ pub(super) fn project(
     }
     let (name, explicit_name) = (context.name.clone(), context.explicit_name);
     Ok(Some(Loaded::Project(
-        Project { name, explicit_name, deployment, peers, disabled_services },
+        Project { name, explicit_name, deployment, endpoints, disabled_services },
         builds,
     )))
 }

@@ -8,6 +8,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
+use super::published;
 use crate::codec::client_hello;
 use crate::codec::http_headers::Origin;
 use crate::context::Shared;
@@ -77,6 +78,10 @@ pub(crate) async fn serve_tls(
                     return carry(shared, service, origin, client, early, port, shutdown).await;
                 }
                 None => {
+                    if let Some(route) = published::default_route(&shared, &client) {
+                        let (to, early) = ((route.service, route.target), hello.bytes);
+                        return published::carry(shared, to, origin, client, early, shutdown).await;
+                    }
                     (format!("no route for {}", hello.shown()), client_hello::UNKNOWN_NAME.to_vec())
                 }
             }

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use flocker_base::{Epoch, Protocol, ProxyProtocol, ServiceId, StoreId};
 
@@ -73,6 +73,28 @@ pub struct RouteTable {
     /// Nodes that answer nobody, as far as is known. What was sent to one of them is waited for until
     /// its service is known to be elsewhere.
     pub silent: HashSet<StoreId>,
+}
+
+/// A service that publishes the port of the HTTP or TLS listener. It gets the names without a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DefaultRoute {
+    /// The listener's port.
+    pub published: u16,
+    /// The address that clients must connect to, if not any.
+    pub address: Option<IpAddr>,
+    /// The service.
+    pub service: ServiceId,
+    /// Its port.
+    pub target: u16,
+    /// Whether that is its main port.
+    pub is_main: bool,
+}
+
+impl DefaultRoute {
+    /// Whether HTTP is proxied request by request. Otherwise whole connections are passed through.
+    pub(crate) const fn takes_requests(&self) -> bool {
+        self.is_main && self.address.is_none()
+    }
 }
 
 /// Whom the clients of one port can ask for.

@@ -22,4 +22,12 @@ pub trait Dial: Send + Sync {
     /// # Errors
     /// Whatever keeps the peer from being reached; the request then waits.
     async fn open(&self, node: StoreId) -> io::Result<Box<dyn Stream>>;
+
+    /// Opens a stream that the peer hands to its own `serve_forwarded_udp`.
+    ///
+    /// # Errors
+    /// As [`Dial::open`]; the datagram is then dropped.
+    async fn open_udp(&self, _node: StoreId) -> io::Result<Box<dyn Stream>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }

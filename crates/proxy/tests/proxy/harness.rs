@@ -89,6 +89,15 @@ impl Dial for NodeDial {
         });
         Ok(Box::new(near))
     }
+
+    async fn open_udp(&self, node: StoreId) -> io::Result<Box<dyn Stream>> {
+        let proxy = self.net.proxies.lock().expect("lock")[&node].clone();
+        let (near, far) = tokio::io::duplex(64 * 1024);
+        let tasks = self.net.tasks.lock().expect("lock").clone().expect("set at the start");
+        let serving = async move { proxy.serve_forwarded_udp(Box::new(far)).await };
+        tasks.lock().expect("lock").spawn(serving);
+        Ok(Box::new(near))
+    }
 }
 
 impl Mesh {

@@ -13,6 +13,7 @@ mod hostile;
 mod lost;
 mod moving;
 mod plain;
+mod published;
 mod routing;
 mod secure;
 mod shared;

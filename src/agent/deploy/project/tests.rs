@@ -1,13 +1,16 @@
 //! Projects are resolved and planned against a mesh that keeps what each deployment wrote.
 
 use flocker_base::WallTime;
-use flocker_gossip::model::{ContainerSpec, EngineKind, RouteKey, SecretUse};
+use flocker_gossip::model::{ContainerSpec, Endpoints, EngineKind, RouteKey, SecretUse};
 
 use super::*;
 use crate::agent::deploy::tests::{deployment, name, nodes};
-use crate::agent::deploy::{Plan, plan_with_peers};
+use crate::agent::deploy::{Plan, plan};
+use crate::agent::routing::networks::Networks;
 use crate::manifest::project::Project;
 use crate::manifest::{RouteDraft, SecretDraft, SecretValue};
+
+mod network;
 
 #[derive(Default)]
 struct World {
@@ -17,9 +20,9 @@ struct World {
 }
 
 impl World {
-    fn write(&mut self, deployment: &Deployment, peers: &Peers) -> Result<Plan, ApiError> {
+    fn write(&mut self, deployment: &Deployment) -> Result<Plan, ApiError> {
         let (existing, now) = (&mut self.mesh.existing, WallTime::from_millis(5));
-        let plan = plan_with_peers(deployment, peers, existing, &nodes(), now, || {
+        let plan = plan(deployment, existing, &nodes(), now, || {
             self.ids += 1;
             [self.ids; 10]
         })?;
@@ -33,13 +36,13 @@ impl World {
     /// As release 0.1 deploys.
     fn with_unowned(request: &ProjectRequest) -> Self {
         let mut world = Self::default();
-        world.write(&request.project.deployment, &Peers::new()).expect("deploys");
+        world.write(&request.project.deployment).expect("deploys");
         world
     }
 
     fn deploy(&mut self, request: &ProjectRequest) -> Result<(Resolved, Plan), ApiError> {
         let resolved = resolve(request, &self.mesh, &self.images)?;
-        let plan = self.write(&resolved.deployment, &resolved.peers)?;
+        let plan = self.write(&resolved.deployment)?;
         self.mesh.projects.retain(|it| it.name != resolved.record.name);
         self.mesh.projects.push(resolved.record.clone());
         Ok((resolved, plan))
@@ -51,6 +54,15 @@ impl World {
 
     fn container(&self, service: &str) -> &ContainerSpec {
         self.service(service).engine.container().expect("a container")
+    }
+
+    fn networks(&self) -> Networks<'_> {
+        Networks::new(self.mesh.projects.iter(), self.mesh.existing.services.values())
+    }
+
+    /// The host names that a service's container is started with.
+    fn names(&self, service: &str) -> BTreeMap<String, flocker_base::ServiceId> {
+        self.networks().container(self.service(service)).expect("a container").options.peers
     }
 
     fn volume_of(&self, service: &str) -> Option<&str> {
@@ -79,7 +91,7 @@ fn request(project: &str) -> ProjectRequest {
         name: name(project),
         explicit_name: false,
         deployment,
-        peers: BTreeMap::new(),
+        endpoints: BTreeMap::new(),
         disabled_services: Vec::new(),
     };
     ProjectRequest { project, plan: false, remove_orphans: false, adopt: None }
@@ -93,8 +105,16 @@ fn db(request: &mut ProjectRequest) -> &mut ServiceDraft {
 fn with_web(mut request: ProjectRequest) -> ProjectRequest {
     let web = ServiceDraft { name: name("web"), volume: None, ..db(&mut request).clone() };
     request.project.deployment.services.push(web);
-    request.project.peers.insert(name("web"), [("db".to_owned(), name("db"))].into());
+    let network = format!("{}_default", request.project.name);
+    for service in ["db", "web"] {
+        endpoints_of(&mut request, service).networks.insert(network.clone(), BTreeSet::new());
+    }
     request
+}
+
+fn endpoints_of<'a>(request: &'a mut ProjectRequest, service: &str) -> &'a mut Endpoints {
+    let new = || Endpoints { name: service.to_owned(), ..Endpoints::default() };
+    request.project.endpoints.entry(name(service)).or_insert_with(new)
 }
 
 fn without_volume(project: &str) -> ProjectRequest {
@@ -122,9 +142,9 @@ fn a_second_project_shares_nothing_with_the_first() {
     assert_eq!(world.volume_of("harbour-db"), Some("harbour-data"));
     let own = world.service("harbour-db");
     assert_eq!(own.secrets[0].secret.as_str(), "harbour-password");
-    assert_eq!(world.container("harbour-web").options.peers["db"], own.id);
+    assert_eq!(world.names("harbour-web")["db"], own.id);
     assert_eq!(world.container("harbour-web").links["store"].service, own.id);
-    assert_eq!(world.container("web").options.peers["db"], before.id);
+    assert_eq!(world.names("web")["db"], before.id);
     let (again, plan) = world.deploy(&second).expect("deploys");
     assert!(plan.services.is_empty() && plan.volumes.is_empty() && again.warnings.is_empty());
 }
@@ -151,7 +171,7 @@ fn members_of_a_set_are_owned_and_reached_by_number() {
     db(&mut first).instances = Some(2);
     let mut world = World::default();
     world.deploy(&first).expect("deploys");
-    assert_eq!(world.container("web").options.peers["db-2"], world.service("db-2").id);
+    assert_eq!(world.names("web")["db-2"], world.service("db-2").id);
     let mut second = request("harbour");
     (db(&mut second).name, db(&mut second).volume) = (name("db-1"), Some(name("data-1")));
     second.project.deployment.volumes[0].name = name("data-1");
@@ -229,7 +249,7 @@ fn an_old_node_gets_no_options() {
     let mut world = World::default();
     world.mesh.old_node = Some(name("eu-1"));
     let (mut resolved, _) = world.deploy(&with_web(request("shop"))).expect("deploys");
-    assert!(world.container("web").options.is_empty() && warns(&resolved, "node eu-1"));
+    assert!(!world.names("web").contains_key("db") && warns(&resolved, "node eu-1"));
     let old = world.mesh.old_node.as_ref();
     assert_eq!(check_version(&resolved.deployment, old), Ok(()));
     let mut container = world.container("db").clone();

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use crate::agent::config::LONGEST_GRACE;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
+use crate::agent::routing::networks::Networks;
 use crate::agent::service::secrets;
 use crate::agent::state::stateless::{LocalInstance, definition, place_of};
 use crate::engine::{Container, EngineError, Launch, OneOf};
@@ -44,14 +45,13 @@ pub(super) async fn start(
     let view = cx.map_view();
     let secrets = secrets::files(cx, &view, &service).map_err(StepError::Secrets)?;
     let one_of = Some(OneOf { service: service.id, definition: definition(&view, &service) });
-    let container = service.engine.container();
+    let container = Networks::of(&view).container(&service);
     let launch = Launch {
         service: id,
         name: service.name.clone(),
         volume: VolumeId::from_bytes(*id.as_bytes()),
         epoch: Epoch::ZERO,
-        container: container
-            .map(|spec| Container { spec: spec.clone(), volume_path: String::new() }),
+        container: container.map(|spec| Container { spec, volume_path: String::new() }),
         command: service.command,
         environment: service.environment,
         folder,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use flocker_base::Name;
-use flocker_model::SecretName;
+use flocker_model::{Endpoints, SecretName};
 use serde::{Deserialize, Serialize};
 
 use crate::api::Schema;
@@ -13,8 +13,6 @@ use crate::manifest::loader::Build;
 use crate::manifest::{Deployment, ServiceDraft};
 use crate::render::values::clean;
 
-type Peers = BTreeMap<Name, BTreeMap<String, Name>>;
-
 /// The resolved files, for programs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Resolved {
@@ -23,7 +21,7 @@ struct Resolved {
     /// Without its secrets.
     deployment: Deployment,
     secrets: Vec<SecretName>,
-    peers: Peers,
+    endpoints: BTreeMap<Name, Endpoints>,
     builds: Vec<Build>,
 }
 
@@ -35,11 +33,11 @@ pub(super) fn show(
     context: &Context,
     project: Option<Name>,
     mut deployment: Deployment,
-    peers: Peers,
+    endpoints: BTreeMap<Name, Endpoints>,
     builds: Vec<Build>,
 ) -> Result<(), Ended> {
     let secrets = deployment.secrets.drain(..).map(|secret| secret.name).collect();
-    let resolved = Resolved { project, deployment, secrets, peers, builds };
+    let resolved = Resolved { project, deployment, secrets, endpoints, builds };
     if context.json() {
         return output::document(resolved);
     }
@@ -57,14 +55,18 @@ pub(super) fn show(
 }
 
 /// What is shown of a service. Variables appear by name only.
-fn details(service: &ServiceDraft, resolved: &Resolved) -> [(&'static str, String); 7] {
+fn details(service: &ServiceDraft, resolved: &Resolved) -> [(&'static str, String); 8] {
     fn joined(items: impl Iterator<Item = impl ToString>) -> String {
         items.map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
     }
     let image = service.engine.container().map(|it| it.image.clone()).unwrap_or_default();
     let is_built = resolved.builds.iter().any(|build| build.tag == image);
     let routes = resolved.deployment.routes.iter().filter(|route| route.service == service.name);
-    let peers = resolved.peers.get(&service.name).into_iter().flat_map(BTreeMap::keys);
+    let endpoints = resolved.endpoints.get(&service.name).into_iter();
+    let ports = endpoints.clone().flat_map(|it| &it.ports).map(|port| match port.choose_up_to {
+        Some(_) => format!("a free {} port to {}", port.transport, port.target_text()),
+        None => format!("{port} to {}", port.target_text()),
+    });
     [
         (if is_built { "builds" } else { "image" }, image),
         ("command", service.command.join(" ")),
@@ -72,6 +74,7 @@ fn details(service: &ServiceDraft, resolved: &Resolved) -> [(&'static str, Strin
         ("volume", joined(service.volume.iter().map(|it| format!("{it}:{}", service.volume_path)))),
         ("secrets", joined(service.secrets.iter().map(|it| &it.secret))),
         ("routes", joined(routes)),
-        ("reaches", joined(peers)),
+        ("ports", joined(ports)),
+        ("networks", joined(endpoints.flat_map(|it| it.networks.keys()))),
     ]
 }

@@ -25,6 +25,7 @@ impl Typed for ProjectSpec {
     fn fields(&self) -> Fields {
         let mut fields = Fields::new();
         put_json(&mut fields, 2, &self.services);
+        put_json(&mut fields, 10, &self.endpoints);
         put_json(&mut fields, 3, &self.volumes);
         put_json(&mut fields, 4, &self.secrets);
         fields
@@ -34,6 +35,7 @@ impl Typed for ProjectSpec {
         Ok(Self {
             name,
             services: get_json(fields, 2)?,
+            endpoints: get_json(fields, 10)?,
             volumes: get_json(fields, 3)?,
             secrets: get_json(fields, 4)?,
         })

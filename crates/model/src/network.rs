@@ -1,0 +1,193 @@
+//! A container's place in the mesh's networks, and the ports that the nodes publish for it. Both are
+//! in the project's record, so changing them restarts nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+/// The most ports that one project publishes. Each takes a socket on every node.
+pub const MAX_PUBLISHED_PORTS: usize = 4096;
+
+/// The longest host name of a container.
+const MAX_HOST_NAME: usize = 63;
+
+/// How one service is reached.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Endpoints {
+    /// Its name as the Compose file writes it.
+    pub name: String,
+    /// Its networks, with its aliases in each. Network names are mesh-wide: `shop_default`, or the plain
+    /// name of an external network.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub networks: BTreeMap<String, BTreeSet<String>>,
+    /// The aliases that only this service uses, each with the name that it stands for.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub links: BTreeMap<String, String>,
+    /// The ports that every node publishes for it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<PublishedPort>,
+}
+
+impl Endpoints {
+    /// The first of its names that is not a valid host name.
+    #[must_use]
+    pub fn invalid_name(&self) -> Option<&str> {
+        let names = self.networks.values().flatten().chain(self.links.keys()).chain([&self.name]);
+        names.map(String::as_str).find(|name| !is_host_name(name))
+    }
+}
+
+/// Whether a container can have this name. Unlike DNS, Docker allows underscores.
+#[must_use]
+pub fn is_host_name(text: &str) -> bool {
+    text.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && text.len() <= MAX_HOST_NAME
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+}
+
+/// Consecutive ports of every node that lead to as many ports of a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PublishedPort {
+    /// The address to listen on; without one, all addresses of the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_ip: Option<IpAddr>,
+    /// The node's first port.
+    pub published: u16,
+    /// In a request: the first port may be any from `published` to this one, and the agent chooses it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub choose_up_to: Option<u16>,
+    /// The container's first port.
+    pub target: u16,
+    /// The number of ports.
+    pub count: u16,
+    /// TCP or UDP.
+    pub transport: Transport,
+}
+
+impl PublishedPort {
+    /// Where ports without a published number go: above Linux's ephemeral ports.
+    pub const DYNAMIC: RangeInclusive<u16> = 62_000..=65_535;
+
+    /// Whether all its ports are between 1 and 65535.
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
+        let fits = |first: u16| first > 0 && first.checked_add(self.count - 1).is_some();
+        self.count > 0 && fits(self.published) && fits(self.target)
+    }
+
+    /// The node's ports.
+    #[must_use]
+    pub const fn ports(&self) -> RangeInclusive<u16> {
+        self.published..=self.published.saturating_add(self.count.saturating_sub(1))
+    }
+
+    /// The container's ports.
+    #[must_use]
+    pub const fn targets(&self) -> RangeInclusive<u16> {
+        self.target..=self.target.saturating_add(self.count.saturating_sub(1))
+    }
+
+    /// Each of the node's ports with the container's port that it leads to.
+    pub fn pairs(&self) -> impl Iterator<Item = (u16, u16)> + use<> {
+        self.ports().zip(self.targets())
+    }
+
+    /// Whether both need the same socket.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.transport == other.transport
+            && self.host_ip.zip(other.host_ip).is_none_or(|(own, other)| own == other)
+            && self.published <= *other.ports().end()
+            && other.published <= *self.ports().end()
+    }
+
+    /// The container's ports as text: `80` or `8000-8010`.
+    #[must_use]
+    pub fn target_text(&self) -> String {
+        range_text(&self.targets())
+    }
+}
+
+/// In the form of a route: `tcp://:8080`, `udp://127.0.0.1:5000-5010`.
+impl fmt::Display for PublishedPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (transport, ports) = (self.transport, range_text(&self.ports()));
+        match self.host_ip {
+            None => write!(f, "{transport}://:{ports}"),
+            Some(IpAddr::V4(address)) => write!(f, "{transport}://{address}:{ports}"),
+            Some(IpAddr::V6(address)) => write!(f, "{transport}://[{address}]:{ports}"),
+        }
+    }
+}
+
+fn range_text(range: &RangeInclusive<u16>) -> String {
+    match (range.start(), range.end()) {
+        (first, last) if first == last => first.to_string(),
+        (first, last) => format!("{first}-{last}"),
+    }
+}
+
+/// The transport protocol of a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Transport {
+    /// TCP.
+    Tcp,
+    /// UDP.
+    Udp,
+}
+
+impl fmt::Display for Transport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Tcp => "tcp",
+            Self::Udp => "udp",
+        })
+    }
+}
+
+/// A container's network stack, if it is not an ordinary one on Docker's bridge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NetworkMode {
+    /// Its own, with routes only to other services and the bridge: all its networks are `internal`.
+    Internal,
+    /// The node's.
+    Host,
+    /// Its own, with loopback only.
+    None,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn port(host_ip: &str, published: u16, count: u16, transport: Transport) -> PublishedPort {
+        let host_ip = host_ip.parse().ok();
+        PublishedPort { host_ip, published, choose_up_to: None, target: 1, count, transport }
+    }
+
+    #[test]
+    fn ports_overlap_by_transport_address_and_range() {
+        let range = port("127.0.0.1", 8000, 10, Transport::Tcp);
+        assert_eq!(range.to_string(), "tcp://127.0.0.1:8000-8009");
+        for (other, overlaps) in [
+            (port("", 8009, 1, Transport::Tcp), true),
+            (port("127.0.0.1", 7999, 2, Transport::Tcp), true),
+            (port("", 8010, 1, Transport::Tcp), false),
+            (port("", 8000, 1, Transport::Udp), false),
+            (port("::1", 8000, 1, Transport::Tcp), false),
+        ] {
+            assert_eq!((range.overlaps(&other), other.overlaps(&range)), (overlaps, overlaps));
+        }
+        for (published, count, valid) in
+            [(65_535, 1, true), (65_535, 2, false), (0, 1, false), (1, 0, false)]
+        {
+            assert_eq!(port("", published, count, Transport::Tcp).is_valid(), valid);
+        }
+    }
+}
