@@ -8,6 +8,8 @@
 //! | a failover | `volume/failover`, `volume/reconcile`, then `volume/executor` |
 //! | a route | `routing` (the table), `ingress` (the ports), `api/routes` (edits) |
 //! | a stateless service | `service/stateless` |
+//! | a volume group | `deploy/project/groups`, then `volume/group` |
+//! | a job, or `depends_on` | `state/lifecycle`, `service/progress` |
 //!
 //! A module may import only from the lines below its own. Modules on one line are independent.
 //!
@@ -86,8 +88,6 @@ use node::storage::Storage;
 use peer::data_port::{self, DataPort};
 use peer::rpc_server::RpcServer;
 use service::deadlines::{self, Fencing};
-use service::images;
-use service::stateless;
 use snapshot::scrub;
 use volume::hooks::{self, HookState};
 use volume::pending_edits;
@@ -205,8 +205,7 @@ impl Agent {
         telemetry::spawn(&agent.supervisor, &agent.cx, options.metrics);
         plugin::spawn(&agent.supervisor, &agent.cx);
         hooks::spawn(&agent.supervisor, &agent.cx, hook_state);
-        for spawn in [maintenance::spawn, scrub::spawn, images::spawn, stateless::controller::spawn]
-        {
+        for spawn in [maintenance::spawn, scrub::spawn, service::spawn] {
             spawn(&agent.supervisor, &agent.cx);
         }
         Ok(agent)
@@ -312,8 +311,9 @@ impl Agent {
     }
 
     fn spawn_api(&self, socket: ApiSocket, authority: ([u8; 32], bool), tokens: TokenContext) {
-        let (cx, project_edits) = (Arc::clone(&self.cx), Arc::default());
-        let operations = Arc::new(AgentOperations { cx, authority, tokens, project_edits });
+        let (cx, project_edits, fetches) = (Arc::clone(&self.cx), Arc::default(), Arc::default());
+        let operations =
+            Arc::new(AgentOperations { cx, authority, tokens, project_edits, fetches });
         let path = socket.path().to_owned();
         let first = Arc::new(Mutex::new(Some(socket)));
         self.supervisor.spawn("api", move |stop| {

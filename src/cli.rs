@@ -140,6 +140,7 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
         Command::Status(args) => commands::status(context, &args).await,
         Command::Deploy(args) => deploy::deploy(context, &args).await,
         Command::Ps(args) => projects::ps(context, &args).await,
+        Command::Logs(args) => projects::logs(context, &args).await,
         Command::Down(args) => projects::down(context, &args).await,
         Command::Service(args) => commands::service(context, &args).await,
         Command::Volume(args) => commands::volume(context, args).await,

@@ -14,10 +14,13 @@ use flocker_gossip::map::{Amendment, Edit, MapView};
 use flocker_gossip::model::{ProjectSpec, RouteKey, ServiceSpec};
 use tokio::sync::mpsc;
 
+mod bundles;
 mod conflicts;
 pub(crate) mod exec;
 mod id_prefix;
+mod lifecycle;
 mod nodes;
+mod project_images;
 mod projects;
 pub(crate) mod reports;
 pub(crate) mod rollout;
@@ -43,11 +46,12 @@ use crate::agent::rpc::{Reply, Request};
 use crate::agent::snapshot::export;
 use crate::agent::volume::pending_edits::{self, Outcome, waits};
 use crate::api::{
-    ApiError, AttachRequest, DeployReply, DownRequest, Duplex, ErrorCode, EventList, EventQuery,
-    ExportRequest, Exported, FileRequest, Forecast, MapReply, MapRequest, MoveReport, MoveRequest,
-    Operations, PlanReply, Progress, ProjectList, ProjectReply, ProjectRequest, PromoteRequest,
-    Promoted, Removed, RouteChanged, RouteRequest, SecretReply, SecretRequest, ServiceList,
-    ServiceReply, ServiceRequest, Status, Version, VolumeList, VolumeReply, VolumeRequest,
+    ApiError, AttachRequest, BundleReply, BundleRequest, DeployReply, DownRequest, Duplex,
+    ErrorCode, EventList, EventQuery, ExportRequest, Exported, FileRequest, Forecast, MapReply,
+    MapRequest, MoveReport, MoveRequest, Operations, PlanReply, Progress, ProjectList,
+    ProjectReply, ProjectRequest, PromoteRequest, Promoted, Removed, RouteChanged, RouteRequest,
+    SecretReply, SecretRequest, ServiceList, ServiceReply, ServiceRequest, Status, Version,
+    VolumeList, VolumeReply, VolumeRequest,
 };
 use crate::manifest::Deployment;
 use reports::gather;
@@ -68,6 +72,7 @@ pub(crate) struct AgentOperations {
     pub(crate) tokens: tokens::TokenContext,
     /// Held while project records are read and rewritten, so that two projects never get one name here.
     pub(crate) project_edits: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) fetches: Arc<project_images::Fetches>,
 }
 
 #[async_trait]
@@ -76,6 +81,7 @@ impl Operations for AgentOperations {
         let mut status = status::build(&gather(&self.cx).await);
         projects::add_published_ports(&self.cx, &mut status);
         node_removal::annotate_status(&self.cx, &mut status);
+        lifecycle::annotate_status(&self.cx, &mut status);
         Ok(status)
     }
 
@@ -85,6 +91,10 @@ impl Operations for AgentOperations {
 
     async fn deploy_project(&self, request: ProjectRequest) -> Result<ProjectReply, ApiError> {
         Box::pin(projects::deploy(self, request)).await
+    }
+
+    async fn bundle(&self, request: BundleRequest) -> Result<BundleReply, ApiError> {
+        bundles::handle(&self.cx, request).await
     }
 
     async fn projects(&self) -> Result<ProjectList, ApiError> {
@@ -249,11 +259,18 @@ async fn apply(
             None => here.push(Edit::PutVolume(volume)),
         }
     }
+    let changes_volume = |new: &ServiceSpec| {
+        view.service(&new.id).is_some_and(|old| old.spec.volume_id() != new.volume_id())
+    };
+    if !here.is_empty() && plan.services.iter().any(changes_volume) {
+        cx.map.edit(std::mem::take(&mut here)).map_err(|e| ApiError::internal(e.to_string()))?;
+    }
+    plan.services.iter().for_each(|it| lifecycle::keep_running(cx, &view, it));
     for service in plan.services {
         match view.service(&service.id) {
             Some(seen) => {
                 let amendment = Amendment::to(seen, &service);
-                let outcome = pending_edits::amend_service(cx, &service, amendment).await?;
+                let outcome = pending_edits::amend_service(cx, &seen.spec, amendment).await?;
                 if outcome == Outcome::Made {
                     let is_so = |map: &MapView| {
                         map.service(&service.id).is_none_or(|it| it.spec == service)
@@ -302,7 +319,8 @@ async fn forget(cx: &Context, spec: &ServiceSpec) -> Result<Removed, ApiError> {
     }
     // Whoever deploys it again here must not find it unchanged.
     cx.until_map(|map| map.service(&spec.id).is_none()).await;
-    let edits = keys.iter().cloned().map(Edit::DeleteRoute).collect::<Vec<_>>();
+    let progress = cx.map_view().progress(&spec.id).map(|_| Edit::DeleteProgress(spec.id));
+    let edits = keys.iter().cloned().map(Edit::DeleteRoute).chain(progress).collect::<Vec<_>>();
     if !edits.is_empty() {
         cx.map.edit(edits).map_err(|e| ApiError::internal(e.to_string()))?;
     }

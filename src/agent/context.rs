@@ -16,7 +16,7 @@ use flocker_gossip::lease::{LeaseView, Leases};
 use flocker_gossip::map::{Map, MapView};
 use flocker_gossip::membership::{Liveness, View};
 use flocker_gossip::model::{Placement, ServiceSpec};
-use flocker_proxy::Proxy;
+use flocker_proxy::{Place, Proxy};
 use flocker_quic::Peers;
 use flocker_replicate::{Backend, Guid, Replicator};
 use rand::Rng as _;
@@ -24,11 +24,13 @@ use rand::rngs::StdRng;
 use tokio::sync::watch;
 
 pub(crate) mod error;
+mod groups;
 pub(crate) mod lookup;
 pub(crate) mod nodes;
 pub(crate) mod replicas;
 pub(crate) mod rpc_client;
 
+use crate::agent::node::bundle_store::BundleStore;
 use crate::agent::node::certificate::Certificate;
 use crate::agent::node::data_dialer::DataDialer;
 use crate::agent::node::docker::DockerStatus;
@@ -40,6 +42,8 @@ use crate::agent::state::elections::ElectionHints;
 use crate::agent::state::events::EventLog;
 use crate::agent::state::health::NodeHealth;
 use crate::agent::state::ingress::IngressState;
+use crate::agent::state::layout_gate::LayoutGate;
+use crate::agent::state::lifecycle::{Phase, Runs};
 use crate::agent::state::locks::VolumeLocks;
 use crate::agent::state::masters::Masters;
 use crate::agent::state::mounts::SnapshotMounts;
@@ -84,6 +88,7 @@ pub(crate) struct Context {
     /// Opens streams to other nodes: to look into snapshots that they hold, for logs and commands.
     pub(crate) dialer: DataDialer,
     pub(crate) images: Arc<ImageStore>,
+    pub(crate) bundles: Arc<BundleStore>,
     pub(crate) replicator: Replicator,
     pub(crate) proxy: Proxy,
     pub(crate) engine: Arc<dyn Engine>,
@@ -101,6 +106,8 @@ pub(crate) struct Context {
     /// What is done here with snapshots.
     pub(crate) snapshot_operations: Arc<OperationLog<VolumeChanged>>,
     pub(crate) readiness: Readiness,
+    pub(crate) runs: Runs,
+    pub(crate) layout_gate: Arc<LayoutGate>,
     /// What runs here with volumes.
     pub(crate) instances: Mutex<Vec<Instance>>,
     /// What runs without volumes, here and elsewhere.
@@ -245,15 +252,12 @@ impl Context {
         self.map_view().placement(&volume).map(|p| Placement::clone(p))
     }
 
+    /// One of the services of a volume.
     pub(crate) fn service_of(&self, volume: VolumeId) -> Option<ServiceSpec> {
         self.map_view().service_with(&volume).map(|s| s.spec.clone())
     }
 
-    /// The same, unless it is stopped: what is to run with the volume.
-    pub(crate) fn wanted_with(&self, volume: VolumeId) -> Option<ServiceSpec> {
-        self.service_of(volume).filter(|service| !service.stopped)
-    }
-
+    /// One of the instances that run here with a volume.
     pub(crate) fn instance_of(&self, volume: VolumeId) -> Option<Instance> {
         locked(&self.instances).iter().find(|i| i.volume == volume).cloned()
     }
@@ -278,13 +282,20 @@ impl Context {
             silent: self.silent(),
             certificates: certificates.of(&view, || self.certificate.sealing_key()),
         };
-        let table = route_table(
+        let mut table = route_table(
             self.me,
             view.routes().map(|r| &r.spec),
             view.services().map(|s| &s.spec),
             known,
             |volume| self.masters.of(volume),
         );
+        for record in view.progress_records().filter(|it| it.spec.exited.is_some()) {
+            let service = view.service(&record.spec.service).map(|it| &it.spec);
+            if service.is_some_and(|it| matches!(self.phase(it), Phase::Exited(_))) {
+                table.shared.remove(&record.spec.service);
+                table.services.insert(record.spec.service, Place::Stopped);
+            }
+        }
         self.proxy.set_routes(&table);
     }
 
@@ -336,17 +347,16 @@ impl Context {
         }
     }
 
-    /// Waits until the service is served, here or by another master; answers where.
+    /// Waits until a volume's services are served, here or by another master; answers where.
     pub(crate) async fn until_served(
         &self,
-        service: ServiceId,
         volume: VolumeId,
         deadline: Duration,
     ) -> Option<StoreId> {
         let served = async {
             let mut passed = self.reconciled.subscribe();
             loop {
-                if self.serving().contains_key(&service) {
+                if self.serves(volume).is_some() {
                     return Some(self.me);
                 }
                 let elsewhere = self.masters.of(volume).filter(|(_, store)| *store != self.me);
@@ -377,18 +387,15 @@ impl Context {
         tokio::time::timeout(deadline, serving).await.ok().flatten()
     }
 
-    /// The epoch under which this node is a working master: the service, if there is one, answers.
+    /// The epoch under which this node is a working master: every service that is to run answers, jobs apart.
     pub(crate) fn serves(&self, volume: VolumeId) -> Option<Epoch> {
         let epoch = self.holds(volume)?;
         if self.promoted.epoch(volume) != Some(epoch) {
             return None;
         }
-        match self.wanted_with(volume) {
-            None => Some(epoch),
-            Some(service) => {
-                self.serving().get(&service.id).filter(|s| s.epoch == epoch).map(|s| s.epoch)
-            }
-        }
+        let (serving, services) = (self.serving(), self.active_with(volume));
+        let serves = |it: &ServiceSpec| serving.get(&it.id).is_some_and(|it| it.epoch == epoch);
+        services.iter().all(|it| it.options().job || serves(it)).then_some(epoch)
     }
 
     /// How many volumes each node is master of.

@@ -1,16 +1,18 @@
 //! From a deployment to the records that have to change: a pure plan. Everything is checked
 //! before anything is written, so that a refused deployment changes nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::{Name, ServiceId, StoreId, VolumeId, WallTime};
-use flocker_gossip::model::{RouteKey, RouteSpec, ServiceSpec, VolumeMount, VolumeSpec};
+use flocker_gossip::model::{
+    RouteKey, RouteSpec, ServiceSpec, VolumeMount, VolumePolicy, VolumeSpec,
+};
 
 mod linking;
 pub mod project;
 mod sets;
 
-use crate::agent::placement::allocate::{Candidate, allocate};
+use crate::agent::placement::allocate::{Allocation, Candidate, allocate};
 use crate::api::{ApiError, Change, ChangeKind, ChangedRecord, ErrorCode};
 use crate::manifest::{Deployment, ServiceDraft, VolumeDraft, policy, route};
 use sets::{Expanded, apart_from, expand};
@@ -43,7 +45,7 @@ pub struct Plan {
     pub shortfalls: Vec<String>,
 }
 
-/// Plans a deployment on these nodes. `random` gives the random part of new ids.
+/// Plans a deployment on these nodes, of which the first is the one that deploys. `random` gives the random part of new ids.
 ///
 /// # Errors
 /// [`ErrorCode::CannotPlace`] without a live node, [`ErrorCode::BadManifest`] for a change that
@@ -67,8 +69,10 @@ pub fn plan(
             None => {
                 let id = VolumeId::new(now, random());
                 volume_ids.insert(&draft.name, id);
-                let mut users = deployment.services.iter();
-                let user = users.find(|s| s.volume.as_ref() == Some(&draft.name));
+                let users = || {
+                    deployment.services.iter().filter(|s| s.volume.as_ref() == Some(&draft.name))
+                };
+                let (user, pinned) = (users().next(), users().any(|it| it.engine.options().pinned));
                 let contained = user.is_some_and(|s| s.engine.container().is_some());
                 let set = user.and_then(|s| Some(members.get(&s.name)?.set.clone()));
                 let mut none = Vec::new();
@@ -76,7 +80,7 @@ pub fn plan(
                     Some(set) => leaders.entry(set).or_default(),
                     None => &mut none,
                 };
-                create_volume(&mut plan, draft, id, &mut candidates, contained, others)?;
+                create_volume(&mut plan, draft, id, &mut candidates, (contained, pinned), others)?;
                 ChangeKind::Created
             }
         };
@@ -98,13 +102,56 @@ pub fn plan(
         let (stopped, restarts) = old.map_or((false, 0), |s| (s.stopped, s.restarts));
         // Somebody may have scaled it since.
         let instances = draft.instances.or(old.map(|s| s.instances)).unwrap_or(1);
+        if let Some(left) = existing
+            .volumes
+            .values()
+            .find(|it| old.and_then(ServiceSpec::volume_id) == Some(it.id) && volume != Some(it.id))
+        {
+            plan.shortfalls.push(format!(
+                "service {} no longer uses volume {}, which is kept",
+                draft.name, left.name
+            ));
+        }
         let new = service_spec(draft, id, volume);
         let new = ServiceSpec { engine, instances, member, stopped, restarts, ..new };
         let change = plan.put(old, new, |p| &mut p.services);
         plan.note(ChangedRecord::Service, draft.name.to_string(), change);
     }
+    rerun_jobs(&mut plan, existing);
+    order_by_dependencies(&mut plan.services);
     plan_routes(&mut plan, &deployment, existing, &service_ids)?;
     Ok(plan)
+}
+
+/// A job runs once for each deployment that changes a service.
+fn rerun_jobs(plan: &mut Plan, existing: &Existing) {
+    if plan.services.is_empty() {
+        return;
+    }
+    let services = plan.changes.iter_mut().filter(|it| it.record == ChangedRecord::Service);
+    for change in services.filter(|it| it.change == ChangeKind::Unchanged) {
+        let old =
+            Name::new(change.name.as_str()).ok().and_then(|name| existing.services.get(&name));
+        if let Some(job) = old.filter(|it| it.options().job) {
+            plan.services
+                .push(ServiceSpec { restarts: job.restarts.wrapping_add(1), ..job.clone() });
+            change.change = ChangeKind::Changed;
+        }
+    }
+}
+
+/// Puts each service after those that it depends on, so that none sees a dependency as it was before.
+fn order_by_dependencies(services: &mut Vec<ServiceSpec>) {
+    let mut left = std::mem::take(services);
+    while !left.is_empty() {
+        let names: BTreeSet<Name> = left.iter().map(|it| project::unit(it).clone()).collect();
+        let is_free = |it: &ServiceSpec| {
+            it.options().depends_on.iter().all(|it| !names.contains(&it.service))
+        };
+        // In a cycle any order will do.
+        let is_cycle = !left.iter().any(is_free);
+        services.extend(left.extract_if(.., |it| is_cycle || is_free(it)));
+    }
 }
 
 fn plan_routes(
@@ -168,11 +215,12 @@ fn create_volume(
     draft: &VolumeDraft,
     id: VolumeId,
     candidates: &mut [Candidate],
-    contained: bool,
+    (contained, pinned): (bool, bool),
     others: &mut Vec<StoreId>,
 ) -> Result<(), ApiError> {
     let policy = draft.policy();
-    let place = allocate(&policy, &apart_from(candidates, others), contained).ok_or_else(|| {
+    let here = pinned.then(|| allocate_on_first(&policy, candidates)).flatten();
+    let place = here.or_else(|| allocate(&policy, &apart_from(candidates, others), contained)).ok_or_else(|| {
         let what = format!("no live node can take volume {}", draft.name);
         let hint = if contained && candidates.iter().any(|n| !n.witness) {
             "its service is a container, and no node has a Docker that answers: install one, or say \
@@ -203,6 +251,24 @@ fn create_volume(
     Ok(())
 }
 
+/// Makes the first node a new volume's master, if it can be: a pinned service's path is on that node.
+fn allocate_on_first(policy: &VolumePolicy, candidates: &[Candidate]) -> Option<Allocation> {
+    let first = candidates.first().filter(|it| it.docker && !it.witness)?;
+    let others = candidates.iter().skip(1);
+    let others = others.map(|it| Candidate {
+        load: it.load + 1,
+        witness: it.witness || it.storage != first.storage,
+        ..it.clone()
+    });
+    let nodes: Vec<Candidate> =
+        std::iter::once(Candidate { load: 0, ..first.clone() }).chain(others).collect();
+    // Otherwise a region with room for more replicas would be preferred.
+    let near =
+        nodes.iter().filter(|it| it.region == first.region && it.docker && !it.witness).count() - 1;
+    let local_replicas = policy.local_replicas.min(u8::try_from(near).unwrap_or(u8::MAX));
+    allocate(&VolumePolicy { local_replicas, ..policy.clone() }, &nodes, true)
+}
+
 fn change_volume(
     plan: &mut Plan,
     draft: &VolumeDraft,
@@ -220,16 +286,28 @@ fn check_volume_free(
     volume: Option<VolumeId>,
     old: Option<&ServiceSpec>,
 ) -> Result<(), ApiError> {
-    if old.is_some_and(|s| s.volume_id() != volume) {
+    // A container may gain a volume, and a group's member may lose its own. Any other change would most
+    // likely start a service on an empty volume by mistake.
+    let is_whole = |it: &ServiceSpec| it.volume.as_ref().is_some_and(|it| !it.path.is_empty());
+    let may_change =
+        |it: &ServiceSpec| !is_whole(it) && it.engine.container().is_some() && it.instances == 1;
+    if old.is_some_and(|s| s.volume_id() != volume && !may_change(s)) {
         return Err(bad(format!(
             "service {} runs with another volume or none, and cannot change that",
             draft.name
         ))
         .hint(format!("remove it first: flocker service rm {}", draft.name)));
     }
-    let Some(mounted) = &draft.volume else { return Ok(()) };
+    // Only the services of a group, which have no path of their own, share a volume.
+    let Some(mounted) = draft
+        .volume
+        .as_ref()
+        .filter(|_| !draft.volume_path.is_empty() || draft.engine.container().is_none())
+    else {
+        return Ok(());
+    };
     let mut others = existing.services.values().filter(|s| s.name != draft.name);
-    match others.find(|s| s.volume_id() == volume) {
+    match others.find(|s| s.volume_id() == volume && (is_whole(s) || s.engine.container().is_none())) {
         Some(other) => Err(bad(format!(
             "volume {mounted} belongs to service {}, and a volume is mounted in one place at a time",
             other.name

@@ -1,17 +1,18 @@
-//! A planned move of a service and its volume, run by the volume's master: pre-copy, drain, stop,
+//! A planned move of a volume and its services, run by the volume's master: pre-copy, drain, stop,
 //! last snapshot, lease transfer, start. Each step has a deadline and reports progress. After a
 //! failure the service runs where it was.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flocker_base::clock::millis;
-use flocker_base::{BootTime, Epoch, StoreId};
+use flocker_base::{BootTime, Epoch, ServiceId, StoreId, VolumeId};
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 use flocker_proxy::Drained;
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::mpsc;
 
 pub(crate) mod estimate;
@@ -24,9 +25,10 @@ pub(crate) mod start;
 use crate::agent::config::LONGEST_GRACE;
 use crate::agent::context::Context;
 use crate::agent::context::replicas::replica_nodes;
+use crate::agent::state::lifecycle::Phase;
 use crate::agent::state::locks::VolumeLock;
-use crate::agent::volume::announce;
 use crate::agent::volume::handover::{self, bring_up_to_date, check_can_lead, release, take_over};
+use crate::agent::volume::{announce, services};
 use crate::api::{ApiError, ErrorCode, MoveReport, Progress, StepState};
 use crate::engine::EngineError;
 use prepare::{have_container, have_image};
@@ -55,6 +57,7 @@ const UNDO_DEADLINE: Duration = Duration::from_secs(20);
 /// What is moved, and where to.
 #[derive(Clone, Debug)]
 pub(crate) struct Move {
+    /// The service that the move is named after. The others of its volume go with it.
     pub(crate) service: ServiceSpec,
     pub(crate) volume: VolumeSpec,
     pub(crate) target: StoreId,
@@ -75,11 +78,11 @@ pub(crate) async fn run(
     }
     let led = leads(cx, &plan.volume)?;
     let held_at = cx.clock.boot();
-    let mut clearing = None;
+    let mut clearing = Vec::new();
     let switched = switch(cx, plan, &steps, &mut clearing).await;
     let now = cx.clock.boot();
     drop(steps);
-    until_cleared(cx, plan, clearing).await;
+    until_cleared(cx, clearing).await;
     drop(lock);
     match switched {
         Ok(Switched { epoch, drained }) => Ok(MoveReport {
@@ -89,8 +92,8 @@ pub(crate) async fn run(
             epoch,
             pause_ms: millis(now - held_at),
             elapsed_ms: millis(now - began),
-            ended: drained.tunnels_ended + drained.answers_ended,
-            cut: drained.tunnels_cut + drained.answers_ended,
+            ended: drained.iter().map(|it| it.tunnels_ended + it.answers_ended).sum(),
+            cut: drained.iter().map(|it| it.tunnels_cut + it.answers_ended).sum(),
         }),
         Err(error) => {
             cx.wake.for_volume(plan.volume.id);
@@ -117,9 +120,9 @@ pub(crate) async fn run_at_shutdown(
 ) -> Result<Epoch, ApiError> {
     let steps = Steps { cx, lock, progress, began: cx.clock.boot(), is_leaving: true };
     prepare(cx, plan, &steps, THERE_WITHIN_LEAVING).await?;
-    let mut clearing = None;
+    let mut clearing = Vec::new();
     let switched = switch(cx, plan, &steps, &mut clearing).await;
-    until_cleared(cx, plan, clearing).await;
+    until_cleared(cx, clearing).await;
     switched.map(|it| it.epoch)
 }
 
@@ -127,22 +130,28 @@ pub(crate) async fn run_at_shutdown(
 struct Switched {
     epoch: Epoch,
     /// Connections and answers that were ended for it.
-    drained: Drained,
+    drained: Vec<Drained>,
 }
 
 /// What is left to do after a service's end, by its engine alone. Nobody waits for it but who is to start it here.
-type Clearing = BoxFuture<'static, Result<(), EngineError>>;
+type Clearing = (ServiceId, BoxFuture<'static, Result<(), EngineError>>);
 
-async fn until_cleared(cx: &Context, plan: &Move, clearing: Option<Clearing>) {
-    let cleared = tokio::time::timeout(CLEARING_LIMIT, OptionFuture::from(clearing)).await;
-    let ended = match cleared {
-        Ok(ended) => ended.unwrap_or(Ok(())),
-        // The guard holds still what has no lease any more, and it could not end by itself.
-        Err(_late) => cx.engine.kill(plan.service.id).await.map(drop),
+async fn until_cleared(cx: &Context, all: Vec<Clearing>) {
+    let one = async |(service, clearing): Clearing| {
+        let ended = match tokio::time::timeout(CLEARING_LIMIT, clearing).await {
+            Ok(ended) => ended,
+            // The guard holds still what has no lease any more, and it could not end by itself.
+            Err(_late) => cx.engine.kill(service).await.map(drop),
+        };
+        if let Err(error) = ended {
+            tracing::warn!(%error, %service, "what was moved has not quite ended here");
+        }
     };
-    if let Err(error) = ended {
-        tracing::warn!(%error, service = %plan.service.name, "what was moved has not quite ended here");
+    let mut each = Vec::new();
+    for clearing in all {
+        each.push(one(clearing).boxed());
     }
+    join_all(each).await;
 }
 
 /// All that takes long, while the service runs.
@@ -154,8 +163,12 @@ async fn prepare(
 ) -> Result<(), ApiError> {
     check_can_lead(cx, plan.target).await?;
     cx.dialer.expect_requests(plan.target);
-    if let Some(container) = plan.service.engine.container() {
-        let had = have_image(cx, plan, container.image.clone(), image_within);
+    let mut all = cx.services_of(plan.volume.id);
+    all.retain(|it| !matches!(cx.phase(it), Phase::Exited(_)));
+    let images: BTreeSet<String> =
+        all.iter().filter_map(|it| Some(it.engine.container()?.image.clone())).collect();
+    for image in images.clone() {
+        let had = have_image(cx, plan, image, image_within);
         steps.run("image", "seeing that the container's image is there", had).await?;
     }
     let copied = async {
@@ -163,7 +176,7 @@ async fn prepare(
         pre_copy(cx, &plan.volume, plan.target).await
     };
     steps.run("pre-copy", "copying the volume while the service runs", copied).await?;
-    if plan.service.engine.container().is_some() {
+    if !images.is_empty() {
         let made = async {
             have_container(cx, plan, container_within).await?;
             // What was written meanwhile.
@@ -223,15 +236,33 @@ async fn switch(
     cx: &Context,
     plan: &Move,
     steps: &Steps<'_>,
-    clearing: &mut Option<Clearing>,
+    clearing: &mut Vec<Clearing>,
 ) -> Result<Switched, ApiError> {
     steps.lock.pause_reconcile();
     cx.settled(plan.volume.id).await;
     cx.docker_volumes.unused(&cx.name, &plan.volume)?;
-    cx.proxy.hold(plan.service.id);
-    let drained = drain(cx, plan, steps.is_leaving);
-    let drained = steps.run("drain", "letting the requests in flight finish", drained).await?;
-    *clearing = steps.run("stop", "stopping the service", stop(cx, plan, steps.is_leaving)).await?;
+    cx.refresh_instances().await;
+    if !steps.is_leaving {
+        start::check_jobs(cx, plan.volume.id)?;
+    }
+    let mut drained = Vec::new();
+    // A service is held only once those that use it have stopped: their requests in flight may need it.
+    for layer in services::stop_order(cx, plan.volume.id) {
+        layer.iter().for_each(|id| cx.proxy.hold(*id));
+        let draining = async {
+            let each = layer.iter().map(|id| drain(cx, *id, steps.is_leaving));
+            join_all(each).await.into_iter().collect::<Result<Vec<_>, _>>()
+        };
+        drained
+            .extend(steps.run("drain", "letting the requests in flight finish", draining).await?);
+        let stopping = async {
+            let each = join_all(layer.iter().map(|id| stop(cx, *id, steps.is_leaving))).await;
+            let stopped: Vec<_> =
+                each.into_iter().map(|it| it.map(|left| clearing.extend(left))).collect();
+            stopped.into_iter().collect::<Result<(), _>>()
+        };
+        steps.run("stop", "stopping the service", stopping).await?;
+    }
     // Other replicas would share the network with the target, and get the last snapshot from there.
     let _others = cx.replicator.defer(plan.volume.id, LAST_DEADLINE);
     let sent = copy_while_held(cx, plan);
@@ -241,13 +272,22 @@ async fn switch(
     let epoch = steps.run("start", "starting the service there", started).await?;
     cx.masters.learn(plan.volume.id, epoch, plan.target);
     cx.refresh_routes();
-    cx.proxy.release(plan.service.id);
+    release_requests(cx, plan.volume.id);
     Ok(Switched { epoch, drained })
 }
 
+/// Lets the held requests of a volume's services go on.
+fn release_requests(cx: &Context, volume: VolumeId) {
+    services::stop_order(cx, volume).concat().into_iter().for_each(|id| cx.proxy.release(id));
+}
+
+fn name_of(cx: &Context, service: ServiceId) -> String {
+    cx.map_view().service(&service).map_or_else(|| service.short(), |it| it.spec.name.to_string())
+}
+
 /// Which connections and answers were ended. An agent that leaves can't wait for the rest, nor spare it.
-async fn drain(cx: &Context, plan: &Move, is_leaving: bool) -> Result<Drained, ApiError> {
-    let drained = cx.proxy.drain(plan.service.id, DRAIN_DEADLINE).await;
+async fn drain(cx: &Context, service: ServiceId, is_leaving: bool) -> Result<Drained, ApiError> {
+    let drained = cx.proxy.drain(service, DRAIN_DEADLINE).await;
     if drained.in_flight_left == 0 || is_leaving {
         return Ok(drained);
     }
@@ -256,7 +296,7 @@ async fn drain(cx: &Context, plan: &Move, is_leaving: bool) -> Result<Drained, A
         format!(
             "{} requests of {} had no answer within {} s",
             drained.in_flight_left,
-            plan.service.name,
+            name_of(cx, service),
             DRAIN_DEADLINE.as_secs()
         ),
     )
@@ -264,9 +304,9 @@ async fn drain(cx: &Context, plan: &Move, is_leaving: bool) -> Result<Drained, A
 }
 
 /// Returns once nothing of it can run: Docker then has much to do that no request need wait for.
-async fn stop(cx: &Context, plan: &Move, is_leaving: bool) -> Result<Option<Clearing>, ApiError> {
+async fn stop(cx: &Context, id: ServiceId, is_leaving: bool) -> Result<Option<Clearing>, ApiError> {
     let longest = if is_leaving { LONGEST_GRACE } else { Duration::MAX };
-    let (id, grace) = (plan.service.id, plan.service.stop_grace.min(longest));
+    let grace = services::grace(cx, id).min(longest);
     cx.readiness.forget(id);
     let engine = Arc::clone(&cx.engine);
     let mut stopping = async move { engine.stop(id, grace).await.map(drop) }.boxed();
@@ -277,13 +317,20 @@ async fn stop(cx: &Context, plan: &Move, is_leaving: bool) -> Result<Option<Clea
     };
     cx.refresh_routes();
     match stopped {
-        None => Ok(Some(stopping)),
-        Some(Err(EngineError::NotHere { .. })) if plan.service.stopped => Ok(None),
+        None => Ok(Some((id, stopping))),
+        Some(Err(EngineError::NotHere { .. })) if !is_alone_and_due(cx, id) => Ok(None),
         Some(Err(error)) => {
-            Err(ApiError::internal(format!("cannot stop {}: {error}", plan.service.name)))
+            Err(ApiError::internal(format!("cannot stop {}: {error}", name_of(cx, id))))
         }
         Some(Ok(())) => Ok(None),
     }
+}
+
+/// Whether a service is its volume's only one and should be running: a move of one that is not would fail
+/// at its target.
+fn is_alone_and_due(cx: &Context, service: ServiceId) -> bool {
+    let volume = cx.map_view().service(&service).and_then(|it| it.spec.volume_id());
+    volume.is_some_and(|volume| matches!(&cx.services_of(volume)[..], [only] if cx.is_active(only)))
 }
 
 /// Copies what has changed, but waits for no target that is gone.
@@ -346,10 +393,10 @@ async fn undo(cx: &Context, plan: &Move, led: Epoch, error: ApiError) -> ApiErro
     let back = if error.code == ErrorCode::CannotPlace {
         tokio::time::timeout(UNDO_DEADLINE, until_announced(cx, plan, led)).await.ok().flatten()
     } else {
-        cx.until_served(plan.service.id, plan.volume.id, UNDO_DEADLINE).await
+        cx.until_served(plan.volume.id, UNDO_DEADLINE).await
     };
     cx.refresh_routes();
-    cx.proxy.release(plan.service.id);
+    release_requests(cx, plan.volume.id);
     let state = match back {
         Some(store) => format!("the service runs on {}", cx.name_of(store)),
         None => "the service is not back yet: see flocker status".to_owned(),

@@ -3,6 +3,7 @@
 
 pub(crate) mod address;
 pub(crate) mod admission;
+pub(crate) mod bundle_store;
 mod capacity;
 pub(crate) mod certificate;
 pub(crate) mod control_plane;

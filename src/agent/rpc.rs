@@ -127,6 +127,8 @@ pub enum Request {
     Stats,
     /// Stop and start this service, whose volume is yours.
     Restart(ServiceId),
+    /// Send what was written to this volume, which is yours, to its replicas.
+    Replicate(VolumeId),
     /// Is this time past by your clock?
     IsPast {
         /// The time.

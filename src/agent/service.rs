@@ -1,7 +1,21 @@
-//! What runs services apart from the volume controller: stateless services, images, secret files
-//! and the guard's deadlines.
+//! What runs services apart from the volume controller: stateless services, images, deployed
+//! files, secret files, the record of each service's progress, and the guard's deadlines.
 
+pub(crate) mod bundles;
 pub(crate) mod deadlines;
 pub(crate) mod images;
+pub(crate) mod progress;
 pub(crate) mod secrets;
 pub(crate) mod stateless;
+
+use std::sync::Arc;
+
+use crate::agent::context::Context;
+use crate::supervisor::Supervisor;
+
+/// Starts the tasks of this layer, apart from the guard's.
+pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
+    for spawn in [images::spawn, bundles::spawn, progress::spawn, stateless::controller::spawn] {
+        spawn(supervisor, cx);
+    }
+}

@@ -6,6 +6,8 @@ pub(crate) mod elections;
 pub(crate) mod events;
 pub(crate) mod health;
 pub(crate) mod ingress;
+pub(crate) mod layout_gate;
+pub(crate) mod lifecycle;
 pub(crate) mod locks;
 pub(crate) mod masters;
 pub(crate) mod mounts;

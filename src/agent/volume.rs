@@ -1,4 +1,4 @@
-//! The volume controller: keeps each volume's lease, replicas and service as the map specifies, and
+//! The volume controller: keeps each volume's lease, replicas and services as the map specifies, and
 //! fails over when a master is lost.
 //!
 //! ```text
@@ -14,12 +14,15 @@ mod election_events;
 pub(crate) mod executor;
 mod failover;
 pub(crate) mod fence;
+mod group;
 pub(crate) mod handover;
 pub(crate) mod hooks;
+mod members;
 mod observe;
 pub(crate) mod pending_edits;
 mod queue;
 pub mod reconcile;
 mod repair;
 pub(crate) mod replica_gc;
+pub(crate) mod services;
 mod triggers;

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use crate::agent::config::UpOptions;
 use crate::agent::context::Context;
 use crate::agent::node::address;
+use crate::agent::node::bundle_store::BundleStore;
 use crate::agent::node::certificate::Certificate;
 use crate::agent::node::control_plane::{ControlPlane, in_use};
 use crate::agent::node::data_dialer::DataDialer;
@@ -68,6 +69,7 @@ pub(crate) async fn build_context<G>(
     let cx = Context {
         dialer: dialer.clone(),
         images: ImageStore::new(&options.docker, dialer.images()),
+        bundles: BundleStore::open(&state_dir.folder, dialer.bundles())?,
         proxy: Proxy::new(routing::config(options), Arc::new(dialer), Arc::clone(&clock)),
         me: state_dir.db.store_id(),
         name: state_dir.name.clone(),
@@ -100,6 +102,8 @@ pub(crate) async fn build_context<G>(
         snapshot_mounts: mounts::SnapshotMounts::none(state_dir.db.store_id()),
         snapshot_operations: Arc::default(),
         readiness: readiness::Readiness::default(),
+        runs: state::lifecycle::Runs::default(),
+        layout_gate: Arc::default(),
         instances: Mutex::default(),
         stateless: state::stateless::StatelessState::new(state_dir, data_peers.clone()),
         ingress: ingress::IngressState::default(),

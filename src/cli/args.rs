@@ -128,6 +128,9 @@ pub(super) enum Command {
     /// List the services of a Compose project.
     #[command(long_about = help::PS, after_long_help = help::ps())]
     Ps(projects::Ps),
+    /// Print the logs of a Compose project's services.
+    #[command(long_about = help::PROJECT_LOGS, after_long_help = help::project_logs())]
+    Logs(projects::ProjectLogs),
     /// Remove the services of a Compose project, and keep its volumes.
     #[command(long_about = help::DOWN, after_long_help = help::down())]
     Down(projects::Down),

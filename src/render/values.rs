@@ -95,6 +95,9 @@ pub(super) const fn of_service(state: ServiceState) -> (Mark, &'static str) {
         ServiceState::Held => (Mark::Partly, "held"),
         ServiceState::Moving => (Mark::Partly, "moving"),
         ServiceState::Stopped => (Mark::Down, "stopped"),
+        ServiceState::Waiting => (Mark::Partly, "waiting"),
+        ServiceState::Completed => (Mark::Good, "completed"),
+        ServiceState::Failed => (Mark::Down, "failed"),
         ServiceState::Unknown => (Mark::Unknown, "unknown"),
     }
 }

@@ -9,6 +9,7 @@ async fn every_command_has_help_that_teaches() {
         &["status"],
         &["deploy"],
         &["ps"],
+        &["logs"],
         &["down"],
         &["service", "ls"],
         &["service", "show"],

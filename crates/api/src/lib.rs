@@ -9,6 +9,7 @@
 //! [`Operations`]. Nothing here may decide about a volume, a service or a lease.
 
 pub mod attach;
+pub mod bundles;
 pub mod conflicts;
 pub use conflicts as care;
 pub mod client;
@@ -29,6 +30,7 @@ pub mod tokens;
 pub mod volumes;
 
 pub use attach::{AttachRequest, AttachTo, Duplex};
+pub use bundles::{BundleReply, BundleRequest};
 pub use conflicts::{
     ConflictList, FieldConflict, FieldValue, MapReply, MapRequest, NameConflict, PendingEdit,
     PendingList, QuarantineList, QuarantinedRecord, Settled, UnreadableRecord,
@@ -107,7 +109,12 @@ pub trait Operations: TokenOperations + NodeOperations {
         } else {
             ProjectOutcome::Deployed(self.deploy(deployment).await?)
         };
-        Ok(ProjectReply { services, outcome })
+        Ok(ProjectReply { services, notes: Vec::new(), outcome })
+    }
+
+    /// Takes one step of uploading a bundle.
+    async fn bundle(&self, _request: BundleRequest) -> Result<BundleReply, ApiError> {
+        Err(ApiError::internal("this agent takes no files"))
     }
 
     /// The Compose projects.

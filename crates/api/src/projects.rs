@@ -34,6 +34,9 @@ pub struct ProjectRequest {
 pub struct ProjectReply {
     /// The mesh's name of each service in the request, by its name in the file.
     pub services: BTreeMap<Name, Name>,
+    /// Which services move together, and which cannot move, a sentence each.
+    #[serde(default)]
+    pub notes: Vec<String>,
     /// The changes, under the mesh's names.
     pub outcome: ProjectOutcome,
 }
@@ -50,6 +53,8 @@ pub enum ProjectOutcome {
     Deployed(DeployReply),
     /// The request asked for a plan.
     Planned(PlanReply),
+    /// Nothing was changed yet, because these images are still being fetched. Send the request again.
+    Fetching(Vec<String>),
 }
 
 /// The projects of the mesh.

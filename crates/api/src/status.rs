@@ -244,6 +244,12 @@ pub enum ServiceState {
     Moving,
     /// Not running.
     Stopped,
+    /// Not started yet, because of `depends_on`.
+    Waiting,
+    /// Exited with code 0, and is not restarted.
+    Completed,
+    /// Exited with another code, and is not restarted.
+    Failed,
     /// Not known here.
     #[serde(other)]
     Unknown,

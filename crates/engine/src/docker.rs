@@ -27,6 +27,7 @@ mod create;
 pub(super) mod exec;
 pub(super) mod gc;
 pub mod images;
+mod mounts;
 mod nested;
 pub mod network;
 mod populate;
@@ -35,7 +36,9 @@ mod settings;
 pub(super) mod shim;
 pub(super) mod standby;
 pub(super) mod stats;
+mod user;
 
+pub use mounts::has_empty_part;
 pub use populate::is_used as is_volume_used;
 pub use shim::{SUBCOMMAND as ATTEND, run as attend};
 

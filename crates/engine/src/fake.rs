@@ -88,6 +88,11 @@ impl FakeEngine {
         self.end(service, Ended::Signal(9), false).ok();
     }
 
+    /// The service exits by itself with this code.
+    pub fn exit(&self, service: ServiceId, code: i32) {
+        self.end(service, Ended::Code(code), false).ok();
+    }
+
     /// Whether the service is here and not frozen.
     #[must_use]
     pub fn is_running(&self, service: ServiceId) -> bool {
@@ -147,7 +152,7 @@ impl Engine for FakeEngine {
             return Err(EngineError::AlreadyRuns { service, pid: faked.instance.pid });
         }
         self.check(Operation::Start, service)?;
-        if launch.command.first().is_none_or(|c| c == NO_SUCH_PROGRAM) {
+        if launch.command.first().map_or(launch.container.is_none(), |c| c == NO_SUCH_PROGRAM) {
             let reason = format!("cannot run {NO_SUCH_PROGRAM}: no such file");
             return Err(EngineError::Start { name: launch.name.clone(), reason });
         }

@@ -24,6 +24,7 @@ use flocker_model::ContainerSpec;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, mpsc};
 
+pub mod bundle;
 pub mod cgroup;
 pub mod docker;
 pub mod exec;
@@ -35,6 +36,7 @@ pub mod guard;
 mod health;
 mod holds;
 pub mod launch;
+pub mod layout;
 pub mod log;
 pub mod mark;
 pub mod netlink;

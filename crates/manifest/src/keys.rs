@@ -88,8 +88,8 @@ mappings! {
                         does; of a container what its image says [needed without an image]"),
                     ("environment", "variables, as a mapping or as a list of NAME=value; flocker itself gives \
                         FLOCKER_VOLUME, FLOCKER_MEMBER, FLOCKER_SECRETS, and HOST and PORT, which a container may set [none]"),
-                    ("volumes", "a list of one VOLUME:/path, which a process finds in $FLOCKER_VOLUME; without \
-                        one the service runs on any nodes; a container may also mount /path:/path:ro and sockets of its node [none]"),
+                    ("volumes", "a list of VOLUME:/path; a process has one, and finds it in $FLOCKER_VOLUME; without \
+                        one the service runs on any nodes; a container may also mount relative and absolute paths [none]"),
                     ("stop_grace_period", "time from the request to stop to the kill, up to 1h [10s]"),
                     ("secrets", "a list of secrets, which it reads from files in memory: a container from \
                         /run/secrets/NAME, a process from $FLOCKER_SECRETS/NAME; see below for the long form [none]"),
@@ -107,7 +107,7 @@ mappings! {
                     ("working_dir", "the folder that it starts in [the image's]"),
                     ("expose", "a list of the TCP ports that it is reached at: what has a usual port among them goes \
                         there, all else to the first; '[]' if it listens nowhere [the lowest that the image exposes]"),
-                    ("ports", "a list of NODE_PORT:PORT: every node forwards that TCP port to the service's main port [none]"),
+                    ("ports", "a list of NODE_PORT:PORT: every node forwards that port to the container [none]"),
                     ("mem_limit", "the most memory: bytes, or with k, m or g, at least 6m [no limit]"),
                     ("cpus", "the most processor time, in processors, such as 0.5 [no limit]"),
                     ("links", "a list of services, or of SERVICE:ALIAS: it reaches each by that name, at the port \

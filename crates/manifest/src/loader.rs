@@ -8,10 +8,12 @@
 //! error. Loading only reads files: it starts no program and asks no agent.
 
 mod build;
+mod configs;
 mod diagnostics;
 mod dotenv;
 mod environment;
 mod files;
+mod lifecycle;
 mod merge;
 mod mounts;
 mod networks;
@@ -20,7 +22,9 @@ mod ports;
 mod section;
 mod service;
 mod settings;
+mod storage;
 mod translate;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -71,7 +75,7 @@ pub struct Options {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loaded {
     /// A Compose project, and the images to build before it is deployed.
-    Project(Project, Vec<Build>),
+    Project(Box<Project>, Vec<Build>),
     /// An `application.yml` of Flocker's first version, which belongs to no project.
     Version1(Deployment),
 }

@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::Deployment;
 
+mod storage;
+
+pub use storage::{FileMount, LocalFiles, Origin, Storage, VolumeSource, anonymous_key, key};
+
 /// An application that is to be. Names are the Compose file's, in lower case and with `-` for what a
 /// [`Name`] cannot hold. The agent maps them to mesh-wide names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +23,9 @@ pub struct Project {
     pub explicit_name: bool,
     /// The services of the active profiles, with their volumes, routes and secrets.
     pub deployment: Deployment,
+    /// Where its volumes and files come from.
+    #[serde(default)]
+    pub storage: Storage,
     /// The networks and published ports of each container.
     #[serde(default)]
     pub endpoints: BTreeMap<Name, Endpoints>,

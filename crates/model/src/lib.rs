@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use flocker_base::{
@@ -13,6 +14,8 @@ use serde::{Deserialize, Serialize};
 mod container;
 pub mod exec;
 mod hooks;
+mod lifecycle;
+mod mount;
 mod network;
 mod node;
 mod options;
@@ -23,12 +26,14 @@ mod voters;
 
 pub use container::{ContainerSpec, HealthCheck, Link};
 pub use hooks::SnapshotHooks;
+pub use lifecycle::{Condition, Dependency, RestartPolicy, ServiceProgress};
+pub use mount::{BundleId, InitialContent, InvalidBundleId, Mount, MountSource, VolumePart};
 pub use network::{
     Endpoints, MAX_PUBLISHED_PORTS, NetworkMode, PublishedPort, Transport, is_host_name,
 };
 pub use node::{LabelError, LabelKey, MAX_LABEL_VALUE, MAX_LABELS, NodeSpec, Origin, Removal};
-pub use options::{ContainerOptions, UnsupportedSetting};
-pub use project::ProjectSpec;
+pub use options::{ContainerOptions, PullPolicy, UnsupportedSetting};
+pub use project::{ProjectSpec, ProjectVolume};
 pub use secret::{MAX_SECRET, NoSecretName, SECRETS_VARIABLE, SecretName, SecretSpec, SecretUse};
 pub use token::{KEPT_AFTER_END, MAX_NOTE_BYTES, MAX_USES, TokenSpec};
 pub use voters::Voters;
@@ -270,6 +275,12 @@ impl ServiceSpec {
     pub fn volume_id(&self) -> Option<VolumeId> {
         self.volume.as_ref().map(|mount| mount.volume)
     }
+
+    /// Its container's options. A process has none set.
+    #[must_use]
+    pub fn options(&self) -> &ContainerOptions {
+        self.engine.options()
+    }
 }
 
 /// A service's place in a set of alike ones.
@@ -308,6 +319,21 @@ impl EngineKind {
         match self {
             Self::Process => None,
             Self::Container(container) => Some(container),
+        }
+    }
+
+    /// The container's options. A process has none set.
+    #[must_use]
+    pub fn options(&self) -> &ContainerOptions {
+        static NONE: LazyLock<ContainerOptions> = LazyLock::new(ContainerOptions::default);
+        self.container().map_or(&NONE, |container| &container.options)
+    }
+
+    /// The same for changing them, if it is a container.
+    pub fn options_mut(&mut self) -> Option<&mut ContainerOptions> {
+        match self {
+            Self::Process => None,
+            Self::Container(container) => Some(&mut container.options),
         }
     }
 }

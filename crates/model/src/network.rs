@@ -160,6 +160,8 @@ pub enum NetworkMode {
     Host,
     /// Its own, with loopback only.
     None,
+    /// That of another service of its group: see [`crate::ContainerOptions::network_of`].
+    Service,
 }
 
 #[cfg(test)]

@@ -4,8 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use flocker_base::ServiceId;
+use flocker_base::{Name, ServiceId};
 use serde::{Deserialize, Serialize};
+
+use crate::{Dependency, Mount, RestartPolicy};
 
 /// The fields of `ContainerConfig` that a service may set.
 const CONFIG_FIELDS: &[&str] =
@@ -73,10 +75,50 @@ const HOST_CONFIG_FIELDS: &[&str] = &[
 #[error("the Docker setting '{}' is not supported", .0.escape_debug())]
 pub struct UnsupportedSetting(pub String);
 
-/// Docker settings of a container, and the services that it reaches by name.
+/// Mounts, lifecycle and Docker settings of a container, and the services that it reaches by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ContainerOptions {
+    /// What it mounts from its group's volume and from the deployment.
+    #[serde(skip_serializing_if = "is_default")]
+    pub mounts: Vec<Mount>,
+    /// Set if its group began as a plain volume: data that is still in the volume's root, as after a
+    /// rollback, belongs to this member.
+    #[serde(skip_serializing_if = "is_default")]
+    pub root_member: Option<Name>,
+    /// Whether its group's snapshot hooks run in this container.
+    #[serde(skip_serializing_if = "is_default")]
+    pub runs_hooks: bool,
+    /// Whether it keeps data in a path of its node, and so can neither move nor fail over.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pinned: bool,
+    /// What happens when it exits by itself.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restart: RestartPolicy,
+    /// Whether it is a job: it is done when it has exited, not when it is ready.
+    #[serde(skip_serializing_if = "is_default")]
+    pub job: bool,
+    /// What the first start of each revision waits for.
+    #[serde(skip_serializing_if = "is_default")]
+    pub depends_on: Vec<Dependency>,
+    /// Whether one instance runs on every node that has Docker.
+    #[serde(skip_serializing_if = "is_default")]
+    pub global: bool,
+    /// The service whose network stack it uses.
+    #[serde(skip_serializing_if = "is_default")]
+    pub network_of: Option<Name>,
+    /// For one start only, never in the map: the id of that service.
+    #[serde(skip_serializing_if = "is_default")]
+    pub network_of_id: Option<ServiceId>,
+    /// The platform of its image, such as `linux/amd64`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub platform: Option<String>,
+    /// When its image is pulled from a registry.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pull_policy: PullPolicy,
+    /// For one start only, never in the map: after so many seconds it counts as ready without listening.
+    #[serde(skip_serializing_if = "is_default")]
+    pub listen_within: Option<u32>,
     /// Fields of the Docker Engine API's `ContainerConfig`, by their names there (`Hostname`).
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub config: BTreeMap<String, serde_json::Value>,
@@ -90,6 +132,19 @@ pub struct ContainerOptions {
     /// it starts the container.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub peers: BTreeMap<String, ServiceId>,
+}
+
+/// When an image is pulled from a registry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PullPolicy {
+    /// If no node has it.
+    #[default]
+    Missing,
+    /// At every deployment.
+    Always,
+    /// Never.
+    Never,
 }
 
 impl ContainerOptions {
@@ -112,6 +167,11 @@ impl ContainerOptions {
         }
         Ok(())
     }
+}
+
+/// For `skip_serializing_if`.
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 #[cfg(test)]

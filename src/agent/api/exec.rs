@@ -99,7 +99,9 @@ async fn id_there(
     instance: Option<ServiceId>,
 ) -> ServiceId {
     let all = engine.instances().await;
-    let one = all.iter().find(|it| it.one_of.is_some_and(|many| many.service == service));
+    let own = all.iter().filter(|it| it.one_of.is_some_and(|many| many.service == service));
+    // An older one may be on its way out.
+    let one = own.max_by_key(|it| it.started);
     one.map(|one| one.service).or(instance).unwrap_or(service)
 }
 
@@ -112,7 +114,12 @@ fn instance_on(node: StoreId, spec: &ServiceSpec) -> Option<ServiceId> {
 fn place_of(cx: &Context, spec: &ServiceSpec) -> Option<StoreId> {
     match spec.volume_id() {
         Some(volume) => master_of(cx, volume),
-        None => stateless::nodes_of(cx, spec.id).first().copied(),
+        None => {
+            let ended = state::lifecycle::progress(&cx.map_view(), spec.id)
+                .node
+                .filter(|_| !cx.is_active(spec));
+            stateless::nodes_of(cx, spec.id).first().copied().or(ended)
+        }
     }
 }
 

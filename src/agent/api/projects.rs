@@ -1,35 +1,27 @@
 //! Deploys, lists and takes down Compose projects. [`project::resolve`] decides; this module reads the
 //! map, inspects images and writes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flocker_base::Name;
 use flocker_gossip::map::{Edit, MapView};
-use flocker_gossip::model::{ProjectSpec, ServiceSpec};
-use futures_util::{StreamExt as _, stream};
-use tokio::time::{Instant, timeout_at};
+use flocker_gossip::model::{ProjectSpec, PullPolicy, ServiceSpec};
 
-use super::{AgentOperations, apply, existing, forget, services};
+use super::project_images::{inspect, pin};
+use super::{AgentOperations, apply, bundles, existing, forget, lifecycle, services};
 use crate::agent::context::Context;
-use crate::agent::context::lookup::require_member;
+use crate::agent::context::lookup::{remote_master, require_member};
 use crate::agent::context::nodes::old_node;
 use crate::agent::deploy::project::{self, ImageVolumes, Mesh, Resolved, endpoints, unit};
-use crate::agent::node::image_store::is_name;
 use crate::agent::routing::networks::Networks;
-use crate::agent::service::images;
 use crate::agent::snapshot::trash;
 use crate::api::{
     ApiError, Change, ChangeKind, ChangedRecord, DeployReply, DownRequest, ErrorCode,
     PlannedChange, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest, RouteStatus, Status,
 };
+use crate::manifest::Deployment;
 
-/// Time to fetch and inspect all images of a deployment: half of what the API allows a request.
-const FETCH_DEADLINE: Duration = Duration::from_secs(30);
-/// Time to inspect the images that are here.
-const INSPECT_DEADLINE: Duration = Duration::from_secs(3);
-/// Images that are fetched at the same time.
-const MAX_FETCHES: usize = 4;
 /// How long `down --volumes` keeps volumes in the trash.
 const TRASH_TIME: Duration = Duration::from_secs(7 * 86_400);
 
@@ -46,22 +38,57 @@ fn mesh(cx: &Context) -> Mesh {
 
 pub(super) async fn deploy(
     ops: &AgentOperations,
-    request: ProjectRequest,
+    mut request: ProjectRequest,
 ) -> Result<ProjectReply, ApiError> {
     let cx = &ops.cx;
     require_member(cx)?;
-    let mut images = inspect(cx, &request, false).await;
+    let mut failed = BTreeMap::new();
     if !request.plan {
         // A project that is refused fetches nothing.
-        let trial = project::resolve(&request, &mesh(cx), &images)?;
+        let trial =
+            project::resolve(&request, &mesh(cx), &inspect(cx, &request.project.deployment).await)?;
         services::plan(cx, &trial.deployment)?;
-        let fetched = inspect(cx, &request, true).await;
-        images = fetched.into_iter().chain(images).collect();
+        bundles::check(cx, &mut request.project.storage)?;
+        failed = match ops.fetches.fetch(cx, &request.project.deployment).await {
+            Ok(failed) => failed,
+            Err(late) => {
+                let outcome = ProjectOutcome::Fetching(late);
+                return Ok(ProjectReply { services: BTreeMap::new(), notes: Vec::new(), outcome });
+            }
+        };
     }
+    pin(cx, &mut request.project.deployment, request.plan).await;
+    let mut images = inspect(cx, &request.project.deployment).await;
+    let mut stale = Vec::new();
+    for (image, why) in failed {
+        if request.project.deployment.services.iter().any(|it| {
+            it.engine.options().pull_policy == PullPolicy::Always
+                && it.engine.container().is_some_and(|it| it.image.starts_with(&image))
+        }) {
+            stale.push(format!(
+                "image {image} could not be pulled, so an older one may be used: {why}"
+            ));
+        }
+        images.entry(image).or_insert(Err(why));
+    }
+    let mut reply = deploy_with(ops, &request, &images).await?;
+    if let ProjectOutcome::Deployed(reply) = &mut reply.outcome {
+        reply.warnings.extend(stale);
+    }
+    Ok(reply)
+}
+
+async fn deploy_with(
+    ops: &AgentOperations,
+    request: &ProjectRequest,
+    images: &ImageVolumes,
+) -> Result<ProjectReply, ApiError> {
+    let cx = &ops.cx;
     let _turn = if request.plan { None } else { Some(ops.project_edits.lock().await) };
     let mesh = mesh(cx);
-    let Resolved { record, deployment, orphans, warnings } =
-        project::resolve(&request, &mesh, &images)?;
+    let Resolved { record, deployment, orphans, warnings, notes } =
+        project::resolve(request, &mesh, images)?;
+    check_pins(cx, &deployment)?;
     let removed: Vec<&Name> = orphans.iter().map(unit).collect();
     let ports = endpoints::port_changes(&mesh, &record, &removed);
     let mut networks = endpoints::network_changes(&mesh, &record);
@@ -83,9 +110,10 @@ pub(super) async fn deploy(
             change: ChangeKind::Removed,
             fields: Vec::new(),
         }));
-        return Ok(ProjectReply { services, outcome: ProjectOutcome::Planned(reply) });
+        return Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Planned(reply) });
     }
     let mut reply = apply(cx, &deployment, Some(&record)).await?;
+    lifecycle::rerun_exited(cx, &mut reply).await?;
     for change in reply.changes.iter_mut().filter(|it| it.record == ChangedRecord::Service) {
         if networks.contains_key(&change.name) {
             change.change = ChangeKind::Changed;
@@ -96,35 +124,28 @@ pub(super) async fn deploy(
     if !orphans.is_empty() {
         remove_services(cx, record, &orphans, &mut reply).await?;
     }
-    Ok(ProjectReply { services, outcome: ProjectOutcome::Deployed(reply) })
+    Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Deployed(reply) })
 }
 
-/// The `VOLUME` paths of the project's images. Without `fetch`, only of those that are here.
-async fn inspect(cx: &Context, request: &ProjectRequest, fetch: bool) -> ImageVolumes {
-    let containers = request.project.deployment.services.iter();
-    let wanted: BTreeSet<String> =
-        containers.filter_map(|it| Some(it.engine.container()?.image.clone())).collect();
-    let until = Instant::now() + if fetch { FETCH_DEADLINE } else { INSPECT_DEADLINE };
-    let mut looks = Vec::new();
-    for image in wanted {
-        looks.push(Box::pin(async move {
-            let found = timeout_at(until, volumes_of(cx, &image, fetch)).await;
-            (image, found.unwrap_or_else(|_late| Err("it is not on this node yet".to_owned())))
-        }));
+/// A service is pinned to the node that deploys it, where its path is. Its volume must be there first.
+fn check_pins(cx: &Context, deployment: &Deployment) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    for service in deployment.services.iter().filter(|it| it.engine.options().pinned) {
+        let volume =
+            service.volume.as_ref().and_then(|it| view.volume_named(it)).map(|it| it.spec.id);
+        if let Some(master) =
+            volume.filter(|it| cx.pinned_by(*it).is_none()).and_then(|it| remote_master(cx, it))
+        {
+            let (name, there) = (&service.name, cx.name_of(master));
+            let text = format!(
+                "service {name} would write to a path of {}, and its volume is on {there}",
+                cx.name
+            );
+            return Err(ApiError::new(ErrorCode::CannotPlace, text)
+                .hint(format!("move it to {} first, or deploy on {there}", cx.name)));
+        }
     }
-    let mut all: ImageVolumes = stream::iter(looks).buffer_unordered(MAX_FETCHES).collect().await;
-    all.retain(|_, found| fetch || found.is_ok());
-    all
-}
-
-async fn volumes_of(cx: &Context, image: &str, fetch: bool) -> Result<Vec<String>, String> {
-    if !is_name(image) {
-        return Err("that is not an image name".to_owned());
-    }
-    if fetch {
-        Box::pin(images::have(cx, None, image)).await?;
-    }
-    cx.images.local.volumes_of(image).await
+    Ok(())
 }
 
 pub(super) async fn down(
@@ -151,7 +172,9 @@ pub(super) async fn down(
     let is_own = |service: &&ServiceSpec| record.services.values().any(|it| it == unit(service));
     let services: Vec<ServiceSpec> = existing.services.values().filter(is_own).cloned().collect();
     project::check_unlinked(&services, existing.services.values())?;
-    let volumes: Vec<Name> = record.volumes.values().cloned().collect();
+    let is_external = |key: &Name| record.volume_details.get(key).is_some_and(|it| it.external);
+    let mut volumes: BTreeSet<Name> = record.volumes.values().cloned().collect();
+    volumes.retain(|name| !record.volumes.iter().any(|(key, it)| it == name && is_external(key)));
     let mut reply = DeployReply { changes: Vec::new(), warnings: Vec::new() };
     let ports = endpoints::port_changes(&mesh, &record, &Vec::from_iter(record.services.values()));
     remove_services(cx, record, &services, &mut reply).await?;
@@ -229,7 +252,16 @@ pub(super) async fn release(
         if record.services.get(service) == Some(service) {
             record.services.remove(service);
             record.endpoints.remove(service);
-            record.volumes.retain(|key, name| key != name || Some(key) != volume);
+            let is_used = volume
+                .and_then(|it| {
+                    cx.map_view().volume_named(it).and_then(|it| cx.service_of(it.spec.id))
+                })
+                .is_some();
+            // Only the record knows where the members of a group are.
+            let details = &record.volume_details;
+            record.volumes.retain(|key, name| {
+                key != name || Some(key) != volume || is_used || details.contains_key(key)
+            });
             write(cx, &record).await?;
         }
     }

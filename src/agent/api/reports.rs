@@ -102,13 +102,13 @@ fn failing(cx: &Context) -> BTreeMap<ServiceId, String> {
         let Some(spec) = view.service(service).map(|listed| &listed.spec) else { return false };
         let is_due = match spec.volume_id() {
             Some(volume) => {
-                let runs = cx.instance_of(volume);
+                let runs = cx.instances_of(volume).into_iter().find(|it| it.service == *service);
                 cx.holds(volume).is_some()
                     && !runs.is_some_and(|it| cx.readiness.has(it.service, it.epoch))
             }
             None => cx.stateless.wants(*service) && !serving.contains(service),
         };
-        is_due && !spec.stopped
+        is_due && cx.is_active(spec)
     };
     let failures = cx.events.newest_failures().into_iter().filter(|(service, _)| fails(service));
     let shorten = |text: String| text.chars().take(MAX_REASON).collect();
@@ -218,7 +218,7 @@ pub(crate) async fn gather(cx: &Arc<Context>) -> Sources {
             .map(|v| (v.spec.clone(), cx.placement(v.spec.id)))
             .collect(),
         trash: lookup::trashed_volumes(&view),
-        services: view.services().map(|s| s.spec.clone()).collect(),
+        services: view.services().map(|s| super::lifecycle::as_expected(cx, &s.spec)).collect(),
         routes: view.routes().map(|r| r.spec.clone()).collect(),
         conflicts: conflicts::attention(cx, &view),
         certificate: cx.certificate.attention(),

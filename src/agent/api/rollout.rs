@@ -11,12 +11,14 @@ use flocker_base::{Name, ServiceId, StoreId};
 use flocker_gossip::model::ServiceSpec;
 use tokio::sync::mpsc;
 
+use super::lifecycle;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{remote_master, require_master};
 use crate::agent::context::rpc_client::{self, call_peer};
 use crate::agent::rpc::{Reply, Request, RunningReport, ServiceReport};
 use crate::agent::service::stateless::{self, Count};
 use crate::agent::state;
+use crate::agent::state::lifecycle::Phase;
 use crate::api::{ApiError, ErrorCode, Progress, StepState};
 
 /// Time between two looks.
@@ -100,6 +102,15 @@ pub(super) async fn wait(
             // A caller that is slow or gone misses lines.
             drop(progress.try_send(Progress { step, text, state, elapsed_ms: millis(elapsed) }));
         };
+        for (spec, _) in left.values().filter(|(spec, _)| !spec.stopped) {
+            if let Phase::Exited(code) = cx.phase(spec)
+                && code != 0
+            {
+                let text = format!("service {} exited with code {code}", spec.name);
+                return Err(ApiError::internal(text)
+                    .hint(format!("see why: flocker service logs {}", spec.name)));
+            }
+        }
         let reasons = reasons(cx, left.values().map(|(spec, _)| *spec)).await;
         left.retain(|id, (spec, said)| match reasons.get(id) {
             Some(why) => {
@@ -110,7 +121,13 @@ pub(super) async fn wait(
                 true
             }
             None => {
-                let text = if spec.stopped { "is stopped" } else { "answers" };
+                let text = if spec.stopped {
+                    "is stopped"
+                } else if cx.is_active(spec) {
+                    "answers"
+                } else {
+                    "has completed"
+                };
                 tell(&spec.name, text, StepState::Done);
                 false
             }
@@ -146,12 +163,28 @@ async fn reasons<'a>(
     let mut at: BTreeMap<StoreId, Vec<&'a ServiceSpec>> = BTreeMap::new();
     let mut reasons = BTreeMap::new();
     for spec in wanted {
+        match cx.phase(spec) {
+            _ if spec.stopped => {}
+            Phase::Exited(0) => continue,
+            Phase::Waiting(dependency) => {
+                reasons.insert(spec.id, format!("it {}", lifecycle::waits_for(&dependency)));
+                continue;
+            }
+            Phase::Exited(_) => drop(reasons.insert(spec.id, "it has failed".to_owned())),
+            // A more precise reason replaces this one.
+            Phase::Active if spec.options().job => {
+                drop(reasons.insert(spec.id, "it is running".to_owned()));
+            }
+            Phase::Active => {}
+        }
         let Some(volume) = spec.volume_id() else {
             let count =
                 stateless::count(cx, spec.id, state::stateless::definition(&cx.map_view(), spec));
             let unable = stateless::unable(cx, spec.id);
             let unable: Vec<Name> = unable.into_iter().map(|node| cx.name_of(node)).collect();
-            reasons.extend(reason_of_many(spec, count, &unable).map(|why| (spec.id, why)));
+            let expected =
+                ServiceSpec { stopped: spec.stopped, ..lifecycle::as_expected(cx, spec) };
+            reasons.extend(reason_of_many(&expected, count, &unable).map(|why| (spec.id, why)));
             continue;
         };
         let here = cx.holds(volume).map(|_| cx.me);

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::spec_diff::{Line, changes, of_service, of_volume};
-use super::{AgentOperations, existing, rollout, secrets, stats};
+use super::{AgentOperations, existing, lifecycle, rollout, secrets, stats};
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_service};
 use crate::agent::context::nodes::{candidates, old_node};
@@ -20,6 +20,7 @@ use crate::agent::context::rpc_client::{self, call_peer};
 use crate::agent::deploy::{self, Existing, Plan};
 use crate::agent::rpc::{Reply, Request, ServiceReport};
 use crate::agent::service::stateless;
+use crate::agent::state::lifecycle::Phase;
 use crate::agent::volume::pending_edits::{self, Outcome, master_of};
 use crate::api::{
     ApiError, Change, ChangeKind, ChangedRecord, ErrorCode, FieldChange, Operations as _,
@@ -91,6 +92,13 @@ async fn restart(
         return Err(ApiError::new(ErrorCode::Usage, text)
             .hint(format!("start it: flocker service start {name}")));
     }
+    if matches!(cx.phase(&spec), Phase::Exited(_)) {
+        rollout::wait(cx, &[lifecycle::rerun(cx, &spec).await?], SETTLED_WITHIN, progress).await?;
+        return Ok(ServiceChanged {
+            services: vec![name.clone()],
+            text: format!("service {name} was run again"),
+        });
+    }
     let Some(volume) = spec.volume_id() else {
         return replace_all(cx, spec, progress).await;
     };
@@ -114,7 +122,8 @@ async fn replace_all(
     spec: ServiceSpec,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<ServiceChanged, ApiError> {
-    let wanted = ServiceSpec { restarts: spec.restarts.wrapping_add(1), ..spec };
+    let wanted = ServiceSpec { restarts: spec.restarts.wrapping_add(1), ..spec.clone() };
+    lifecycle::keep_running(cx, &cx.map_view(), &wanted);
     amend(cx, &wanted).await?;
     let replacing = wanted.stop_grace.saturating_add(SETTLED_WITHIN);
     let within = replacing.saturating_mul(wanted.instances.into()).min(LONGEST_WAIT);
@@ -252,6 +261,12 @@ fn check_without_volume(service: &ServiceSpec) -> Result<(), ApiError> {
                 "with a volume each it can run several times: remove it (flocker service rm {name}, its \
                  volume stays), and deploy it with 'instances' in 'x-flocker'"
             ),
+        ),
+        (None, None) if service.options().global || service.options().job => (
+            format!(
+                "service {name} is a job or a global service, whose instances cannot be counted"
+            ),
+            "change 'deploy.mode' or 'depends_on' in its file".to_owned(),
         ),
         (None, None) => return Ok(()),
     };

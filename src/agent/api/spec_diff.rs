@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use flocker_gossip::model::{Failover, SecretUse, ServiceSpec, VolumePolicy};
+use flocker_gossip::model::{Failover, RestartPolicy, SecretUse, ServiceSpec, VolumePolicy};
 
 use crate::api::{FieldChange, Setting};
 
@@ -91,12 +91,51 @@ pub(super) fn of_service(service: &ServiceSpec, volume: &str) -> Vec<Line> {
     let secrets: Vec<String> = service.secrets.iter().map(read).collect();
     lines.add_some("secrets", Some(secrets.join(", ")).filter(|all| !all.is_empty()));
     match &service.volume {
+        Some(mount) if mount.path.is_empty() => lines.add("group", volume),
         Some(mount) => lines.add("volumes", &format!("{volume}:{}", mount.path)),
+        None if service.options().global => lines.add("instances", "one on each node"),
         None => lines.add("instances", &service.instances.to_string()),
     }
+    add_options(&mut lines, service, volume);
     lines.add_some("health", service.health_path.clone());
     lines.add("stop_grace_period", &span(service.stop_grace));
     lines.0
+}
+
+/// A container's mounts and lifecycle.
+fn add_options(lines: &mut Lines, service: &ServiceSpec, volume: &str) {
+    let options = service.options();
+    for mount in &options.mounts {
+        let files = mount.bundle().map(|id| format!("deployed files {id:.12}"));
+        let part = mount.part().map(|part| {
+            let path = format!(
+                "{}/{}",
+                part.member.as_ref().map_or(volume, |it| it.as_str()),
+                part.subpath
+            );
+            path.trim_end_matches('/').to_owned()
+        });
+        let source = part.into_iter().chain(files).collect::<Vec<_>>().join(", from ");
+        lines.add(
+            &format!("mount {}", mount.target),
+            &(source + if mount.read_only { " (read-only)" } else { "" }),
+        );
+    }
+    let restart = match options.restart {
+        RestartPolicy::Always | RestartPolicy::Unset => None,
+        RestartPolicy::OnFailure(None) => Some("on-failure".to_owned()),
+        RestartPolicy::OnFailure(Some(limit)) => Some(format!("on-failure:{limit}")),
+        RestartPolicy::Never => Some("no".to_owned()),
+    };
+    lines.add_some("restart", restart);
+    lines.add_some("platform", options.platform.clone());
+    lines.add_some("job", options.job.then(|| format!("run {}", u64::from(service.restarts) + 1)));
+    for dependency in &options.depends_on {
+        lines.add(
+            &format!("depends_on.{}", dependency.service),
+            &format!("{:?}", dependency.condition).to_lowercase(),
+        );
+    }
 }
 
 /// How a volume is kept.

@@ -40,6 +40,8 @@ pub(crate) enum StepError {
     Unfit(String),
     #[error("cannot start the service: {0}")]
     Secrets(String),
+    #[error("the deployed files are not on this node: {0}")]
+    Files(String),
     #[error("cannot make or remove an instance's folder: {0}")]
     Folder(#[from] std::io::Error),
     #[error("work on the disk was cut short: {0}")]

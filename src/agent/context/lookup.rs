@@ -41,7 +41,19 @@ pub(crate) fn volume_named<'a>(
     view: &'a MapView,
     name: &Name,
 ) -> Option<&'a Arc<Listed<VolumeSpec>>> {
-    view.volume_named(name).or_else(|| view.volume_named(qualified(view, name, |it| &it.volumes)?))
+    // The name of a group's member must not stand for the whole group.
+    let is_member = |it: &ProjectSpec| {
+        it.volume_details.iter().any(|(key, details)| {
+            details.is_member
+                && it.volumes.get(key) != Some(key)
+                && name.as_str() == format!("{}-{key}", it.name)
+        })
+    };
+    let qualified = || {
+        qualified(view, name, |it| &it.volumes)
+            .filter(|_| !view.projects().any(|it| is_member(&it.spec)))
+    };
+    view.volume_named(name).or_else(|| view.volume_named(qualified()?))
 }
 
 /// Refuses a plain name that several projects have for a service.
@@ -77,6 +89,21 @@ fn unambiguous(
 pub(crate) fn find_volume(cx: &Context, name: &Name) -> Result<Arc<Listed<VolumeSpec>>, ApiError> {
     volume_named(&cx.map_view(), name).cloned().ok_or_else(|| {
         let error = ApiError::not_found(format!("there is no volume {name}"));
+        let view = cx.map_view();
+        let member_of = |project: &ProjectSpec| {
+            project
+                .volume_details
+                .get(name)
+                .filter(|it| it.is_member)
+                .and(project.volumes.get(name))
+                .cloned()
+        };
+        if let Some(group) =
+            view.projects().find_map(|it| member_of(&it.spec)).filter(|it| it != name)
+        {
+            return error
+                .hint(format!("it is the directory {name} of the group {group}: name that"));
+        }
         let in_trash = trashed_volumes(&cx.map_view()).iter().any(|it| it.name == *name);
         error.hint(if in_trash {
             format!("one of that name is in the trash: flocker volume undelete {name}")

@@ -91,8 +91,10 @@ pub(crate) fn nodes(cx: &Context) -> Vec<Node> {
     nodes
 }
 
-/// The nodes that may take a volume: those that live.
+/// The nodes that may take a volume: those that live, this one first.
 pub(crate) fn candidates(cx: &Context) -> Vec<Candidate> {
-    let nodes = nodes(cx).into_iter();
+    let mut nodes = nodes(cx);
+    nodes.sort_by_key(|it| it.candidate.store != cx.me);
+    let nodes = nodes.into_iter();
     nodes.filter(|n| n.presence == Presence::Live).map(|n| n.candidate).collect()
 }

@@ -9,9 +9,14 @@ use flocker_base::Name;
 use flocker_gossip::model::{ProjectSpec, SecretName, ServiceSpec};
 
 mod adoption;
+mod containers;
 pub mod endpoints;
+mod groups;
+mod homes;
 mod image_volumes;
+mod layout;
 mod names;
+mod renamed;
 
 pub use image_volumes::ImageVolumes;
 
@@ -44,6 +49,8 @@ pub struct Resolved {
     pub orphans: Vec<ServiceSpec>,
     /// What the user needs to know, a sentence each.
     pub warnings: Vec<String>,
+    /// What moves together and what does not move, a sentence each.
+    pub notes: Vec<String>,
 }
 
 struct Resolver<'a> {
@@ -72,20 +79,32 @@ pub fn resolve(
         services: BTreeMap::new(),
         endpoints: BTreeMap::new(),
         volumes: BTreeMap::new(),
+        volume_details: BTreeMap::new(),
+        image_volumes: BTreeMap::new(),
         secrets: BTreeMap::new(),
     });
     let mut resolver =
         Resolver { request, mesh, record, sets: BTreeMap::new(), warnings: Vec::new() };
     let mut deployment = request.project.deployment.clone();
     resolver.name_services(&deployment)?;
-    resolver.add_image_volumes(&mut deployment, images)?;
+    resolver.add_image_volumes(&mut deployment, images);
+    let groups = resolver.form_groups(&mut deployment)?;
+    resolver.complete_containers(&mut deployment)?;
     resolver.name_volumes(&deployment)?;
     resolver.name_secrets(&deployment)?;
     resolver.check_routes(&deployment)?;
     resolver.rename(&mut deployment)?;
+    resolver.keep_unset_secrets(&mut deployment)?;
+    let notes = resolver.finish_groups(groups, &mut deployment);
     resolver.record_endpoints(&deployment)?;
     let orphans = resolver.orphans(&deployment)?;
-    Ok(Resolved { record: resolver.record, deployment, orphans, warnings: resolver.warnings })
+    Ok(Resolved {
+        record: resolver.record,
+        deployment,
+        orphans,
+        warnings: resolver.warnings,
+        notes,
+    })
 }
 
 /// Refuses container options while a node cannot read them.
@@ -141,7 +160,7 @@ impl<'a> Resolver<'a> {
             .services
             .retain(|key, name| in_file.contains(&key) || !mesh.services(name).is_empty());
         for draft in &deployment.services {
-            let members = draft.instances.filter(|n| *n > 1 && draft.volume.is_some());
+            let members = draft.instances.filter(|n| *n > 1 && groups::has_volume(draft));
             let usage = |name: &Name| {
                 let owner = with_members(name, members).find_map(|it| self.service_owner(&it));
                 let exists =
@@ -163,12 +182,6 @@ impl<'a> Resolver<'a> {
         Ok(())
     }
 
-    /// The service that has this volume.
-    fn volume_user(&self, name: &Name) -> Option<&'a ServiceSpec> {
-        let id = self.mesh.existing.volumes.get(name)?.id;
-        self.mesh.existing.services.values().find(|it| it.volume_id() == Some(id))
-    }
-
     fn volume_owner(&self, name: &Name) -> Option<&'a Name> {
         self.owner(|project| project.volumes.values().any(|it| it == name))
     }
@@ -182,7 +195,7 @@ impl<'a> Resolver<'a> {
             let is_new = !self.record.volumes.contains_key(key);
             let usage = |name: &Name| {
                 let all = || with_members(name, members);
-                let users = || all().filter_map(|it| self.volume_user(&it)).filter(|_| is_new);
+                let users = || all().flat_map(|it| self.users(&it)).filter(|_| is_new);
                 let owner = all().find_map(|it| self.volume_owner(&it));
                 let owner = owner.or_else(|| users().find_map(|it| self.service_owner(&it.name)));
                 if owner.is_none() && !declared && users().next().is_some() {
@@ -192,11 +205,21 @@ impl<'a> Resolver<'a> {
             };
             let choice = self.choose("volume", key, &self.record.volumes, &in_file, usage)?;
             let wanted = user.and_then(|it| self.record.services.get(&it.name));
-            match (self.volume_user(&choice.name), wanted) {
-                (Some(other), Some(wanted)) if other.name != *wanted && members.is_none() => {
+            // A volume is shared only by a group, and never by mistake with another application.
+            let is_alone = user.is_some_and(|it| !it.volume_path.is_empty());
+            let is_rival = |it: &&ServiceSpec| {
+                Some(&it.name) != wanted
+                    && (is_alone && layout::mounts_whole(it) || choice.adopted && !self.is_own(it))
+            };
+            match (self.users(&choice.name).find(is_rival), wanted) {
+                (Some(other), Some(_)) if members.is_none() => {
                     return Err(adoption::volume_in_use(&choice.name, other, choice.adopted));
                 }
-                (None, Some(_)) if choice.adopted && members.is_none() => {
+                (None, Some(_))
+                    if choice.adopted
+                        && members.is_none()
+                        && self.users(&choice.name).next().is_none() =>
+                {
                     let (project, name) = (&self.record.name, &choice.name);
                     self.warnings
                         .push(format!("project {project} adopts the existing volume {name}"));
@@ -297,6 +320,11 @@ impl<'a> Resolver<'a> {
             }
             replace(&mut service.name, services);
             service.volume.iter_mut().for_each(|it| replace(it, volumes));
+            let dependencies =
+                service.engine.options_mut().into_iter().flat_map(|it| &mut it.depends_on);
+            dependencies.for_each(|it| replace(&mut it.service, services));
+            let owner = service.engine.options_mut().and_then(|it| it.network_of.as_mut());
+            owner.into_iter().for_each(|it| replace(it, services));
             service.secrets.iter_mut().for_each(|it| replace(&mut it.secret, secrets));
         }
         Ok(())

@@ -27,6 +27,7 @@ use crate::engine::netlink;
 
 /// A container may connect before its address is known here: it is looked for so often.
 const LOOKS: u32 = 10;
+const LOOKS_WHILE_STARTING: u32 = 100;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The pause after a connection that could not be accepted.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -237,6 +238,14 @@ async fn wait_until_allowed(
     for _ in 1..LOOKS {
         if let Some(service) = allowed_service(cx, from, is_meant).await {
             return Some(service);
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    // Docker may take longer to report the address of a container that runs already.
+    for _ in 0..LOOKS_WHILE_STARTING {
+        let is_known = cx.engine.instances().await.iter().any(|it| it.address.ip() == from);
+        if is_known || !cx.is_starting_container() {
+            break;
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }

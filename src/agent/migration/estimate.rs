@@ -20,7 +20,8 @@ pub(crate) async fn forecast(cx: &Context, plan: &Move) -> Result<Forecast, ApiE
     let copies = cx.placement(volume.id).map(|it| it.replicas);
     let has_copy = copies.as_ref().unwrap_or(&volume.birth.replicas).contains(target);
     let last = if has_copy { last_snapshot(cx, plan).await } else { None };
-    let start = cx.readiness.took(service.id);
+    let all = cx.services_of(volume.id);
+    let start = all.iter().filter_map(|it| cx.readiness.took(it.id)).max();
     Ok(Forecast {
         service: service.name.clone(),
         from: cx.name.clone(),
@@ -28,7 +29,7 @@ pub(crate) async fn forecast(cx: &Context, plan: &Move) -> Result<Forecast, ApiE
         has_copy,
         last_snapshot_ms: last.map(millis),
         start_ms: start.map(millis),
-        stop_within_ms: millis(service.stop_grace),
+        stop_within_ms: millis(super::evacuate::longest_stop(cx, volume.id, Duration::MAX)),
     })
 }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Head, StoreId, VolumeId};
 use flocker_gossip::model::VolumeSpec;
+use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -25,7 +26,7 @@ use crate::agent::migration;
 use crate::agent::service::stateless::executor;
 use crate::agent::state::locks::{VolumeLock, VolumeLocks};
 use crate::agent::state::mounts::SnapshotMounts;
-use crate::agent::volume::handover;
+use crate::agent::volume::{handover, services};
 use crate::api::ApiError;
 use crate::engine::{EngineError, Instance};
 
@@ -88,7 +89,8 @@ pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) -> Vec<VolumeLo
             // Some may only have been about to start when this began.
             cx.refresh_instances().await;
             let found = locked(&cx.instances).clone();
-            for instance in found.into_iter().filter(|it| seen.insert((it.service, it.pid))) {
+            // The services of a volume leave together.
+            for instance in found.into_iter().filter(|it| seen.insert(it.volume)) {
                 let cx = Arc::clone(cx);
                 leaving.spawn(async move { evacuate_one(&cx, &instance, hand_over).await });
             }
@@ -120,8 +122,8 @@ fn is_starting(cx: &Context) -> bool {
 
 /// Hands over what can go elsewhere, one after the other, and lets the rest run: this node should not lead.
 pub(crate) async fn move_all_away(cx: &Arc<Context>) {
-    let instances = locked(&cx.instances).clone();
-    for instance in instances {
+    let (instances, mut seen) = (locked(&cx.instances).clone(), BTreeSet::new());
+    for instance in instances.into_iter().filter(|it| seen.insert(it.volume)) {
         let Some(plan) = destinations(cx, &instance).into_iter().next() else { continue };
         let text = format!("hand {} over", plan.service.name);
         let Ok(lock) = cx.locks.acquire(instance.volume, text, cx.now()) else { continue };
@@ -151,7 +153,7 @@ async fn evacuate_one(
             break;
         }
         let (progress, _nobody_reads) = mpsc::channel(1);
-        let within = HANDED_OVER_WITHIN + plan.service.stop_grace.min(LONGEST_GRACE);
+        let within = HANDED_OVER_WITHIN + longest_stop(cx, instance.volume, LONGEST_GRACE);
         let handed = migration::run_at_shutdown(cx, &lock, plan, progress);
         let late = |_late| Err(ApiError::internal(format!("not within {} s", within.as_secs())));
         match tokio::time::timeout(within, handed).await.unwrap_or_else(late) {
@@ -171,7 +173,7 @@ async fn evacuate_one(
         if cx.holds(instance.volume).is_none() {
             // Those who wait here can be served by whoever leads now.
             cx.refresh_routes();
-            cx.proxy.release(instance.service);
+            migration::release_requests(cx, instance.volume);
         }
     }
     Some(lock)
@@ -194,7 +196,13 @@ async fn lock_volume(
 }
 
 async fn runs(cx: &Context, instance: &Instance) -> bool {
-    cx.engine.instances().await.iter().any(|it| it.service == instance.service)
+    cx.engine.instances().await.iter().any(|it| it.volume == instance.volume)
+}
+
+/// The longest that a volume's services take to stop, if none gets more than `limit`.
+pub(super) fn longest_stop(cx: &Context, volume: VolumeId, limit: Duration) -> Duration {
+    let layers = cx.layers_of(volume).into_iter();
+    layers.filter_map(|layer| layer.iter().map(|it| it.stop_grace.min(limit)).max()).sum()
 }
 
 /// What was written last to volumes with which nothing runs any more is here alone until their next snapshots.
@@ -259,7 +267,9 @@ async fn save_last(cx: &Context, volume: VolumeId, plans: &[Move]) {
 
 /// Where the service may go, the best first: live replicas, if the volume can be had without this node's vote.
 fn destinations(cx: &Context, instance: &Instance) -> Vec<Move> {
-    let Some(service) = cx.service_of(instance.volume) else { return Vec::new() };
+    let service =
+        cx.service_of(instance.volume).filter(|_| cx.pinned_by(instance.volume).is_none());
+    let Some(service) = service else { return Vec::new() };
     let view = cx.map_view();
     let volume = view.volume(&instance.volume).map(|listed| listed.spec.clone());
     let placement = cx.placement(instance.volume).filter(|p| p.holder == cx.me);
@@ -277,19 +287,27 @@ fn destinations(cx: &Context, instance: &Instance) -> Vec<Move> {
     targets.into_iter().map(plan).collect()
 }
 
-/// Whether it has ended.
+/// Stops the services of the instance's volume. Says whether all have ended.
 async fn stop(cx: &Context, instance: &Instance, lock: &VolumeLock) -> bool {
     lock.pause_reconcile();
-    cx.proxy.hold(instance.service);
-    cx.readiness.forget(instance.service);
-    let grace = cx.service_of(instance.volume).map_or(STOP_GRACE, |s| s.stop_grace);
-    match cx.engine.stop(instance.service, grace.min(LONGEST_GRACE)).await {
-        Ok(_) | Err(EngineError::NotHere { .. }) => true,
-        Err(error) => {
-            tracing::warn!(%error, "a service does not stop: the guard ends it with its lease");
-            false
+    // Another of them may be starting at this moment.
+    drop(tokio::time::timeout(STOP_GRACE, cx.settled(instance.volume)).await);
+    let mut all_ended = true;
+    for layer in services::stop_order(cx, instance.volume) {
+        let stops = layer.into_iter().map(|id| {
+            cx.proxy.hold(id);
+            cx.readiness.forget(id);
+            let grace = cx.map_view().service(&id).map_or(STOP_GRACE, |it| it.spec.stop_grace);
+            cx.engine.stop(id, grace.min(LONGEST_GRACE))
+        });
+        for error in join_all(stops).await.into_iter().filter_map(Result::err) {
+            if !matches!(error, EngineError::NotHere { .. }) {
+                tracing::warn!(%error, "a service does not stop: the guard ends it with its lease");
+                all_ended = false;
+            }
         }
     }
+    all_ended
 }
 
 #[cfg(test)]

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flocker_base::{ServiceId, StoreId, VolumeId};
+use flocker_base::{StoreId, VolumeId};
 use flocker_gossip::model::ServiceSpec;
 use tokio::sync::oneshot;
 
 use crate::agent::context::Context;
 use crate::agent::volume::handover::{self, TAKEOVER_DEADLINE, check_can_lead};
+use crate::agent::volume::services;
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::EngineError;
 
@@ -29,12 +30,15 @@ pub(crate) fn begin(
     from: StoreId,
 ) -> oneshot::Receiver<ApiError> {
     let (tell, told) = oneshot::channel();
-    let Some(service) = cx.wanted_with(volume) else { return told };
-    let before = cx.readiness.failures(service.id);
+    let with_failures = |service: ServiceSpec| (cx.readiness.failures(service.id), service);
+    let before: Vec<_> = cx.active_with(volume).into_iter().map(with_failures).collect();
+    if before.is_empty() {
+        return told;
+    }
     let watching = Arc::clone(cx);
     cx.moves.tasks.spawn(async move {
         let cx = &watching;
-        let Some(why) = until_failed(cx, volume, service.id, before).await else { return };
+        let Some((service, why)) = until_failed(cx, volume, &before).await else { return };
         if let Err(error) = check_can_lead(cx, from).await {
             return tracing::warn!(%error, service = %service.name, "what does not start here stays here");
         }
@@ -42,20 +46,20 @@ pub(crate) fn begin(
         let hint = format!("see why: flocker service logs {}", service.name);
         let _waits_no_longer = tell.send(ApiError::new(ErrorCode::CannotPlace, &text).hint(hint));
         cx.events.add(cx.clock.wall(), "move.undone", service.name.as_str(), text);
-        if let Err(error) = give_back(cx, volume, &service, from).await {
+        if let Err(error) = give_back(cx, volume, service, from).await {
             tracing::warn!(%error, service = %service.name, "what does not start here stays here");
         }
     });
     told
 }
 
-/// Why the service fails, once it has. Nothing once it answers, is not this node's to start, or the move is over.
-async fn until_failed(
+/// The service that fails, and why, once one has. `before` has each one's earlier failures. Nothing once all
+/// answer, are not this node's to start, or the move is over.
+async fn until_failed<'a>(
     cx: &Context,
     volume: VolumeId,
-    service: ServiceId,
-    before: u64,
-) -> Option<String> {
+    before: &'a [(u64, ServiceSpec)],
+) -> Option<(&'a ServiceSpec, String)> {
     let (began, mut led) = (cx.now(), None);
     let mut passed = cx.reconciled.subscribe();
     while cx.serves(volume).is_none() && !cx.shutting_down.load(Ordering::Relaxed) {
@@ -66,9 +70,11 @@ async fn until_failed(
         }
         // A copy that can't be made writable has nothing to send back: it is given up as any other is.
         let is_writable = led.is_some() && cx.promoted.epoch(volume) == led;
-        if is_writable && cx.readiness.failures(service) >= before + FAILURES {
-            let newest = cx.events.failures_of(service).into_iter().next();
-            return Some(newest.map(|failure| failure.text).unwrap_or_default());
+        let failing =
+            before.iter().find(|(before, it)| cx.readiness.failures(it.id) >= before + FAILURES);
+        if let Some((_, service)) = failing.filter(|_| is_writable) {
+            let newest = cx.events.failures_of(service.id).into_iter().next();
+            return Some((service, newest.map(|failure| failure.text).unwrap_or_default()));
         }
         passed.changed().await.ok()?;
     }
@@ -90,10 +96,12 @@ async fn give_back(
     let (Some(spec), Some(epoch), None) = (spec, cx.holds(volume), cx.serves(volume)) else {
         return Ok(());
     };
-    cx.readiness.forget(service.id);
-    match cx.engine.stop(service.id, service.stop_grace).await {
-        Ok(_) | Err(EngineError::NotHere { .. }) => {}
-        Err(error) => return Err(ApiError::internal(error.to_string())),
+    for id in services::stop_order(cx, volume).concat() {
+        cx.readiness.forget(id);
+        match cx.engine.stop(id, services::grace(cx, id)).await {
+            Ok(_) | Err(EngineError::NotHere { .. }) => {}
+            Err(error) => return Err(ApiError::internal(error.to_string())),
+        }
     }
     // The other node takes nothing before it has made its own copy a replica.
     let began = cx.now();

@@ -57,6 +57,7 @@ pub(crate) fn resolve_move(cx: &Context, request: &MoveRequest) -> Result<Move, 
         )
         .hint("see where it is: flocker status"));
     }
+    check_movable(cx, id)?;
     let replicas = cx.placement(id).map_or_else(|| volume.birth.replicas.clone(), |p| p.replicas);
     let can_run = |store: StoreId| service.engine.container().is_none() || has_docker(cx, store);
     let target = choose_target(cx, &request.to, &replicas, can_run)?;
@@ -73,6 +74,47 @@ pub(crate) fn resolve_move(cx: &Context, request: &MoveRequest) -> Result<Move, 
         .hint("name another node or region"));
     }
     Ok(Move { service, volume, target })
+}
+
+/// Refuses to move a volume that is tied to this node, or whose services are not ready for it.
+fn check_movable(cx: &Context, volume: VolumeId) -> Result<(), ApiError> {
+    if let Some(pinned) = cx.pinned_by(volume) {
+        let text = format!("{pinned} keeps data in a path of {}, so it cannot move", cx.name);
+        return Err(ApiError::new(ErrorCode::CannotPlace, text)
+            .hint("mount a volume or a relative path instead, or add ':ro'"));
+    }
+    check_jobs(cx, volume)?;
+    // The others would be held for as long as the target waits for it.
+    let (running, active) = (cx.instances_of(volume), cx.active_with(volume));
+    let is_ready = |it: &&ServiceSpec| {
+        it.options().job
+            || running
+                .iter()
+                .any(|runs| runs.service == it.id && cx.readiness.has(it.id, runs.epoch))
+    };
+    match active.iter().find(|it| !is_ready(it)).filter(|_| active.len() > 1) {
+        Some(unready) => Err(ApiError::new(
+            ErrorCode::Busy,
+            format!("{} is in the same group, and is not ready", unready.name),
+        )
+        .hint(format!("wait for it, or move without it: flocker service stop {}", unready.name))),
+        None => Ok(()),
+    }
+}
+
+/// Refuses to interrupt a job, or the recording of its result.
+pub(super) fn check_jobs(cx: &Context, volume: VolumeId) -> Result<(), ApiError> {
+    let running = cx.instances_of(volume);
+    let is_running = |job: &ServiceSpec| {
+        cx.runs.of(job.id).is_some() || running.iter().any(|it| it.service == job.id)
+    };
+    match cx.services_of(volume).into_iter().find(|it| it.options().job && is_running(it)) {
+        Some(job) => {
+            Err(ApiError::new(ErrorCode::Busy, format!("the job {} is running", job.name))
+                .hint("try again when it has finished"))
+        }
+        None => Ok(()),
+    }
 }
 
 /// The node that is meant: of a region the one whose copy is there already, if one is.

@@ -34,6 +34,7 @@ pub(crate) enum StreamKind {
     Forward = 2,
     Look = 3,
     Image = 4,
+    Bundle = 8,
     Attach = 5,
     Udp = 6,
 }
@@ -41,7 +42,7 @@ pub(crate) enum StreamKind {
 impl StreamKind {
     /// Whether much may come of it, for which nobody waits at that moment: requests go before it.
     const fn is_bulk(self) -> bool {
-        matches!(self, Self::Replicate | Self::Look | Self::Image)
+        matches!(self, Self::Replicate | Self::Look | Self::Image | Self::Bundle)
     }
 
     /// Has a connection carry a stream of this use as it should.
@@ -58,6 +59,7 @@ impl StreamKind {
             2 => Some(Self::Forward),
             3 => Some(Self::Look),
             4 => Some(Self::Image),
+            8 => Some(Self::Bundle),
             5 => Some(Self::Attach),
             6 => Some(Self::Udp),
             _ => None,
@@ -97,7 +99,7 @@ impl DataDialer {
             return Err(io::Error::other("that node was removed from the cluster"));
         }
         let connection = match for_what {
-            StreamKind::Replicate | StreamKind::Image | StreamKind::Look => {
+            StreamKind::Replicate | StreamKind::Image | StreamKind::Look | StreamKind::Bundle => {
                 self.peers.connection(to, CONNECT_DEADLINE).await
             }
             // Who reads these may be slow, and nobody else is to wait for that.
@@ -150,6 +152,11 @@ impl DataDialer {
     /// To read logs of services that run elsewhere, and to run commands beside them.
     pub(crate) async fn attach(&self, to: StoreId) -> io::Result<impl Duplex + use<>> {
         self.open(to, StreamKind::Attach).await
+    }
+
+    /// To ask peers for deployed files.
+    pub(crate) fn bundles(&self) -> Arc<dyn flocker_replicate::Transport> {
+        Arc::new(Opener(self.clone(), StreamKind::Bundle))
     }
 
     /// To ask peers for images.

@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::agent::api::exec;
 use crate::agent::context::Context;
+use crate::agent::node::bundle_store::BundleStore;
 use crate::agent::node::data_dialer::{DataStream, StreamKind};
 use crate::agent::node::image_store::ImageStore;
 use crate::engine::Engine;
@@ -28,6 +29,7 @@ pub(crate) struct DataPort {
     backend: Arc<dyn Backend>,
     proxy: Proxy,
     images: Arc<ImageStore>,
+    bundles: Arc<BundleStore>,
     engine: Arc<dyn Engine>,
     admission: Arc<dyn Admission>,
 }
@@ -39,6 +41,7 @@ impl DataPort {
             backend: Arc::clone(&cx.backend),
             proxy: cx.proxy.clone(),
             images: Arc::clone(&cx.images),
+            bundles: Arc::clone(&cx.bundles),
             engine: Arc::clone(&cx.engine),
             admission: Arc::clone(admission),
         }
@@ -150,6 +153,11 @@ async fn serve_stream(connection: &Connection, mut stream: DataStream, services:
             let served = flocker_replicate::tree::serve(backend, keep, Box::new(stream));
             if let Err(error) = served.await {
                 tracing::debug!(from = %from.short(), %error, "a look into a snapshot broke off");
+            }
+        }
+        Ok(Ok(Ok(StreamKind::Bundle))) => {
+            if let Err(error) = services.bundles.serve(&mut stream).await {
+                tracing::debug!(from = %from.short(), %error, "a bundle was not sent");
             }
         }
         Ok(Ok(Ok(StreamKind::Image))) => {

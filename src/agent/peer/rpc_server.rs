@@ -10,6 +10,7 @@ use bytes::Bytes;
 use flocker_base::{StoreId, VolumeId, WallTime};
 use flocker_gossip::control::Handler;
 use flocker_gossip::map::Edit;
+use futures_util::FutureExt as _;
 use futures_util::future::OptionFuture;
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
@@ -22,9 +23,9 @@ use crate::agent::context::lookup::require_master;
 use crate::agent::migration::start::{resolve_move, start_move};
 use crate::agent::migration::{estimate, promote, rollback};
 use crate::agent::rpc::{self, Reply, Request};
-use crate::agent::service::{images, stateless};
+use crate::agent::service::{images, progress, stateless};
 use crate::agent::snapshot::{operations, scrub, verify};
-use crate::agent::volume::{executor, pending_edits, replica_gc};
+use crate::agent::volume::{pending_edits, replica_gc, services};
 use crate::api::{ApiError, ErrorCode, MoveRequest};
 
 /// How long this node may take to serve what it was asked to take over; less than what the asker
@@ -107,7 +108,7 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
         Request::MayLead => may_lead(cx).map(|()| Reply::Done),
         Request::HaveImage { volume, image } => have_image(cx, volume, &image).await,
         Request::Prepare { volume, next } => {
-            let prepared = executor::prepare(cx, volume, next).await;
+            let prepared = services::prepare(cx, volume, next).await;
             prepared.map(|()| Reply::Done).map_err(|error| ApiError::internal(error.to_string()))
         }
         Request::Amend(amendment) => pending_edits::answer(cx, amendment),
@@ -137,6 +138,9 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
         Request::Standings(services) => Ok(Reply::Standings(rollout::own(cx, &services))),
         Request::Stats => Ok(Reply::Stats(stats::own(cx).await)),
         Request::Restart(service) => rollout::restart(cx, service).map(|()| Reply::Done),
+        Request::Replicate(volume) => {
+            Ok(progress::replicate(cx, volume).map(|()| Reply::Done).await)
+        }
         Request::IsPast { time } => Ok(is_past(cx, time)),
         Request::Clock => Ok(Reply::Clock(cx.now())),
         Request::PutService(spec) => {

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Epoch, StoreId, VolumeId};
-use flocker_gossip::model::{ServiceSpec, VolumeSpec};
+use flocker_gossip::model::{ContainerOptions, PullPolicy, ServiceSpec, VolumeSpec};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::context::Context;
 use crate::agent::context::replicas::{has_failover_candidate, replica_nodes};
 use crate::agent::node::image_store::{Answer, Wanted};
+use crate::agent::state::lifecycle;
 use crate::supervisor::Supervisor;
 
 /// Time between two looks at what is wanted here.
@@ -43,16 +44,37 @@ pub(crate) async fn have(
     volume: Option<VolumeId>,
     image: &str,
 ) -> Result<(), String> {
-    let images = &cx.images;
-    if images.local.architecture_of(image).await?.is_some() {
+    let view = cx.map_view();
+    let mut containers = view.services().filter_map(|it| it.spec.engine.container());
+    let options = containers.find(|it| it.image == image).map(|it| it.options.clone());
+    have_as(cx, volume, image, &options.unwrap_or_default()).await
+}
+
+/// The same by the platform and pull policy in these options.
+pub(crate) async fn have_as(
+    cx: &Context,
+    volume: Option<VolumeId>,
+    image: &str,
+    options: &ContainerOptions,
+) -> Result<(), String> {
+    let (images, platform) = (&cx.images, options.platform.as_deref());
+    let asked = platform.and_then(architecture_in);
+    let is_here = async || {
+        let found = images.local.architecture_of(image).await?;
+        Ok::<_, String>(found.is_some_and(|found| asked.is_none_or(|asked| asked == found)))
+    };
+    if is_here().await? {
         return Ok(());
     }
     let turn = images.turn(image);
     let _turn = turn.lock().await;
-    if images.local.architecture_of(image).await?.is_some() {
+    if is_here().await? {
         return Ok(());
     }
-    let architecture = images.local.architecture().await?;
+    let architecture = match asked {
+        Some(asked) => asked.to_owned(),
+        None => images.local.architecture().await?,
+    };
     let wanted = Wanted { image: image.to_owned(), architecture };
     let began = cx.now();
     // What a peer gives has its tags, and no digest to find it by.
@@ -77,8 +99,7 @@ pub(crate) async fn have(
     if busy {
         return Err(format!("nodes that have image '{image}' give others to others now"));
     }
-    let pulled = tokio::time::timeout(PULL_DEADLINE, images.local.pull(image)).await;
-    pulled.unwrap_or_else(|_late| Err("its registry takes too long".to_owned())).map_err(|why| {
+    pull(cx, image, options).await.map_err(|why| {
         let text = format!(
             "none of {} other nodes gives image '{image}', and it cannot be pulled ({why}): load or \
              pull it on any node",
@@ -87,6 +108,29 @@ pub(crate) async fn have(
         cx.events.add_news(cx.clock.wall(), "image.missing", image, text.clone());
         text
     })
+}
+
+/// Pulls an image from its registry, if these options allow that.
+pub(crate) async fn pull(
+    cx: &Context,
+    image: &str,
+    options: &ContainerOptions,
+) -> Result<(), String> {
+    if options.pull_policy == PullPolicy::Never {
+        return Err("its pull_policy is 'never'".to_owned());
+    }
+    let pulled = cx.images.local.pull_for(image, options.platform.as_deref());
+    let late = |_late| Err("its registry takes too long".to_owned());
+    tokio::time::timeout(PULL_DEADLINE, pulled).await.unwrap_or_else(late)
+}
+
+/// The architecture in a platform such as `linux/arm64/v8`, as images name it.
+fn architecture_in(platform: &str) -> Option<&str> {
+    match platform.split('/').find(|part| *part != "linux")? {
+        "x86_64" | "x86-64" => Some("amd64"),
+        "aarch64" => Some("arm64"),
+        other => Some(other),
+    }
 }
 
 /// Waits until the image is here that a service is to start with under this epoch: it is fetched by who
@@ -104,7 +148,7 @@ pub(crate) async fn await_for(
     while cx.images.local.architecture_of(image).await?.is_none() {
         let is_wanted = cx.holds(spec.id) == Some(epoch)
             && !cx.locks.is_paused(spec.id)
-            && cx.service_of(spec.id).as_ref() == Some(service);
+            && cx.services_of(spec.id).contains(service);
         if !is_wanted {
             return Ok(false);
         }
@@ -161,8 +205,8 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
             continue;
         }
         let now = cx.now();
-        later.retain(|_, at| now < *at);
         let wanted = wanted_here(&cx);
+        later.retain(|image, at| now < *at && wanted.contains_key(image));
         locked(&cx.images.at_hand).retain(|image| wanted.contains_key(image));
         for (image, volume) in wanted {
             let is_due = !later.contains_key(&image) && !looked_for.contains(&image);
@@ -217,10 +261,12 @@ fn pause_after(took: Duration) -> Duration {
 /// run here without one.
 fn wanted_here(cx: &Context) -> BTreeMap<String, Option<VolumeId>> {
     let view = cx.map_view();
-    let services = view.services().filter_map(|service| {
-        let image = service.spec.engine.container()?.image.clone();
-        let Some(volume) = service.spec.volume_id() else {
-            return cx.stateless.wants(service.spec.id).then_some((image, None));
+    let fallbacks: Vec<_> =
+        view.services().filter_map(|it| lifecycle::fallback(&view, &it.spec)).collect();
+    let services = view.services().map(|it| &it.spec).chain(&fallbacks).filter_map(|service| {
+        let image = service.engine.container()?.image.clone();
+        let Some(volume) = service.volume_id() else {
+            return cx.stateless.wants(service.id).then_some((image, None));
         };
         let volume = view.volume(&volume)?;
         let placement = view.placement(&volume.spec.id);

@@ -20,7 +20,7 @@ use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::migration;
 use crate::agent::rpc::{Reply, Request, SnapshotCommand};
 use crate::agent::state::locks::VolumeLock;
-use crate::agent::volume::executor;
+use crate::agent::volume::services;
 use crate::api::{ApiError, ErrorCode, Progress, StepState, VolumeChanged};
 
 /// Time for a node to take an order or to say how it fares.
@@ -243,7 +243,7 @@ async fn rollback(
     if service.is_some() || cx.instance_of(volume.id).is_some() {
         told.step("stop", "stopping the service; requests wait");
         lock.set_step("stopping the service");
-        let stopped = executor::stop(cx, volume.id).await;
+        let stopped = services::stop_all(cx, volume.id).await;
         stopped.map_err(|e| ApiError::internal(format!("cannot stop its service: {e}")))?;
     }
     cx.refresh_instances().await;

@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use flocker_base::{BootTime, VolumeId};
+use flocker_base::{BootTime, ServiceId};
+use flocker_gossip::model::ServiceSpec;
 
 use crate::agent::context::Context;
 use crate::engine::Exit;
@@ -35,7 +36,7 @@ impl Retry {
 
 /// How often they did so in a row.
 #[derive(Debug, Default)]
-pub(crate) struct Crashes(HashMap<VolumeId, Retry>);
+pub(crate) struct Crashes(HashMap<ServiceId, Retry>);
 
 impl Crashes {
     /// Takes note of an end that nobody asked for.
@@ -46,16 +47,16 @@ impl Crashes {
         }
         let now = cx.now();
         if cx.readiness.served_for(exit.service, now) >= STABLE {
-            self.0.remove(&exit.volume);
+            self.0.remove(&exit.service);
         } else {
-            self.0.entry(exit.volume).or_default().fail(now);
+            self.0.retain(|service, _| cx.map_view().service(service).is_some());
+            self.0.entry(exit.service).or_default().fail(now);
         }
     }
 
-    /// When the volume's service may be started again. One that was changed since may at once.
-    pub(crate) fn wait_until(&self, cx: &Context, volume: VolumeId) -> BootTime {
-        let Some(retry) = self.0.get(&volume) else { return BootTime::ZERO };
-        let same = cx.wanted_with(volume).is_some_and(|service| cx.is_current(&service));
-        if same { retry.at } else { BootTime::ZERO }
+    /// When the service may be started again. One that was changed since may at once.
+    pub(crate) fn wait_until(&self, cx: &Context, service: &ServiceSpec) -> BootTime {
+        let retry = self.0.get(&service.id).filter(|_| cx.is_current(service));
+        retry.map_or(BootTime::ZERO, |retry| retry.at)
     }
 }

@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+mod selection;
 mod sync;
 
 use super::backoff::{Crashes, Retry};
@@ -27,10 +28,11 @@ use super::queue::{Next, WorkQueue};
 use super::reconcile::{Lease, Step, Tries, next_step};
 use super::repair::{self, RepairPlanner};
 use super::triggers::Triggers;
-use super::{election_events, executor};
+use super::{election_events, executor, services};
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::placement::repair::Repair;
+use crate::engine::Instance;
 
 /// The longest time between two passes when nothing wakes the loop.
 const PASS_EVERY: Duration = Duration::from_millis(250);
@@ -46,10 +48,24 @@ const ARCHIVE_RETRY: Duration = Duration::from_secs(3600);
 /// How long this node leaves to others what it could not work on.
 const GIVEN_UP_FOR: Duration = Duration::from_secs(60);
 
+/// What the outcome of a step counts for.
+#[derive(Clone, Copy, Debug)]
+enum Purpose {
+    Other,
+    /// Making the volume usable under this epoch.
+    Leading(Epoch),
+    /// Starting one service of a group.
+    Member(ServiceId, Epoch),
+}
+
 /// The loop's own state.
 struct Controller {
     cx: Arc<Context>,
-    steps: JoinSet<(VolumeId, Option<Epoch>, Result<(), StepError>)>,
+    steps: JoinSet<(VolumeId, Purpose, Result<(), StepError>)>,
+    /// The services of groups whose readiness is being awaited.
+    watched: BTreeSet<ServiceId>,
+    watches: JoinSet<(Instance, Result<(), StepError>)>,
+    member_retries: HashMap<ServiceId, Retry>,
     retries: HashMap<VolumeId, Retry>,
     crashes: Crashes,
     repairs: RepairPlanner,
@@ -64,8 +80,8 @@ struct Controller {
     given_up: HashMap<VolumeId, BootTime>,
     queue: WorkQueue,
     triggers: Triggers,
-    /// What this node owes the replicas, with the service that has to be frozen for it.
-    duties: BTreeMap<VolumeId, (Duty, Option<ServiceId>)>,
+    /// What this node owes the replicas, with the services that have to be frozen for it.
+    duties: BTreeMap<VolumeId, (Duty, Vec<ServiceId>)>,
 }
 
 /// Runs the loop until told to stop. Steps under way are then abandoned: each is safe to repeat.
@@ -79,6 +95,9 @@ pub(crate) async fn run(
     let mut state = Controller {
         cx,
         steps: JoinSet::new(),
+        watched: BTreeSet::new(),
+        watches: JoinSet::new(),
+        member_retries: HashMap::new(),
         retries: HashMap::new(),
         crashes: Crashes::default(),
         repairs: RepairPlanner::new(replace_after),
@@ -107,16 +126,8 @@ pub(crate) async fn run(
             changed = map.changed() => changed?,
             Some(event) = events.recv() => state.hear(&event),
             Some(done) = state.steps.join_next() => state.finished(done?),
-            exit = exits.recv() => {
-                if let Ok(exit) = exit {
-                    state.cx.readiness.forget(exit.service);
-                    if !exit.asked {
-                        state.crashes.note(&state.cx, &exit);
-                        state.failed(exit.volume, &format!("it ended by itself: {}", exit.how));
-                    }
-                    tracing::info!(service = %exit.service, how = %exit.how, asked = exit.asked, "a service ended");
-                }
-            }
+            Some(done) = state.watches.join_next() => state.watch_ended(done?),
+            exit = exits.recv() => exit.iter().for_each(|exit| state.exited(exit)),
         }
         while let Ok(event) = events.try_recv() {
             state.hear(&event);
@@ -138,19 +149,26 @@ impl Controller {
         self.cx.elections().hear(event, |store| self.cx.name_of(store));
     }
 
-    /// `leads` is the epoch under which the step was to make the copy writable, if it was.
-    fn finished(
-        &mut self,
-        (volume, leads, result): (VolumeId, Option<Epoch>, Result<(), StepError>),
-    ) {
+    fn finished(&mut self, (volume, purpose, result): (VolumeId, Purpose, Result<(), StepError>)) {
         locked(&self.cx.busy).remove(&volume);
         self.queue.concern(volume);
+        let leads = match purpose {
+            Purpose::Member(service, epoch) => {
+                let is_idle = self.cx.instances_of(volume).is_empty();
+                match &result {
+                    Err(StepError::Unfit(_)) => {}
+                    Err(_) if is_idle => self.count_failure(volume, epoch),
+                    _ => drop(self.unwritable.remove(&volume)),
+                }
+                return self.member_started(service, result);
+            }
+            Purpose::Leading(epoch) => Some(epoch),
+            Purpose::Other => None,
+        };
         // What does not suit the service does so nowhere.
         let is_unfit = matches!(result, Err(StepError::Unfit(_)));
         if let (Some(epoch), Err(_), false) = (leads, &result, is_unfit) {
-            let (of, failures) = self.unwritable.entry(volume).or_insert((epoch, 0));
-            *failures = if *of == epoch { failures.saturating_add(1) } else { 1 };
-            *of = epoch;
+            self.count_failure(volume, epoch);
         }
         match result {
             Ok(()) => {
@@ -179,18 +197,17 @@ impl Controller {
                 }
                 let wait = self.retries.entry(volume).or_default().fail(self.cx.now());
                 tracing::warn!(%volume, %error, again_in = ?wait, "a step failed");
-                self.failed(volume, &error.to_string());
+                for service in self.cx.active_with(volume) {
+                    self.failed(service.id, &error.to_string());
+                }
             }
         }
     }
 
-    /// Keeps why the volume's service does not run as it should.
-    fn failed(&self, volume: VolumeId, why: &str) {
-        let cx = &self.cx;
-        if let Some(service) = cx.wanted_with(volume) {
-            cx.events.failed(cx.clock.wall(), &cx.name, &service, why);
-            cx.readiness.failed(service.id);
-        }
+    fn count_failure(&mut self, volume: VolumeId, epoch: Epoch) {
+        let (of, failures) = self.unwritable.entry(volume).or_insert((epoch, 0));
+        *failures = if *of == epoch { failures.saturating_add(1) } else { 1 };
+        *of = epoch;
     }
 
     /// Looks at the volumes that are due and starts what is to be done.
@@ -246,22 +263,22 @@ impl Controller {
     fn start_step(&mut self, spec: &VolumeSpec) -> Next {
         let cx = Arc::clone(&self.cx);
         let placement = cx.placement(spec.id);
-        let service = cx.wanted_with(spec.id);
+        let selected = self.select(spec.id);
+        let service = (selected.wanted.as_ref(), selected.instance);
         let tries = self.tries(spec.id);
         let lease = cx.lease(spec.id);
-        let observed =
-            observe(&cx, spec, placement.as_ref(), service.as_ref(), lease.as_ref(), tries);
+        let observed = observe(&cx, spec, placement.as_ref(), service, lease.as_ref(), tries);
         match foreseen(&observed) {
             Some(epoch) if self.foreseen.insert(spec.id, epoch) != Some(epoch) => {
                 // The engine goes on with it by itself.
-                drop(executor::prepare(&self.cx, spec.id, epoch).now_or_never());
+                drop(services::prepare(&self.cx, spec.id, epoch).now_or_never());
             }
             Some(_) => {}
             None => drop(self.foreseen.remove(&spec.id)),
         }
         let step = next_step(&observed);
         let fetch = cx.elections().of(spec.id).behind;
-        let crashed = self.crashes.wait_until(&cx, spec.id);
+        let crashed = selected.wanted.as_ref().map_or(BootTime::ZERO, |it| self.start_at(it));
         match step {
             Step::Wait(until) => return Next::At(until),
             // It was stopped for that.
@@ -297,16 +314,20 @@ impl Controller {
                 if matches!(step, Step::GiveUp { .. }) {
                     self.given_up.insert(spec.id, cx.now() + GIVEN_UP_FOR);
                 }
-                let leads = match (step, observed.lease) {
+                let purpose = match (step, observed.lease, selected.id) {
+                    (Step::Start { epoch }, _, Some(id)) if selected.in_group => {
+                        Purpose::Member(id, epoch)
+                    }
                     (
                         Step::Promote { .. } | Step::KeepTail { .. } | Step::Start { .. },
                         Lease::Held { epoch },
-                    ) => Some(epoch),
-                    _ => None,
+                        _,
+                    ) => Purpose::Leading(epoch),
+                    _ => Purpose::Other,
                 };
-                let spec = spec.clone();
-                self.spawn_for(spec.id, leads, move |cx| async move {
-                    executor::run(&cx, &spec, step).await
+                let (spec, service) = (spec.clone(), selected.id);
+                self.spawn_for(spec.id, purpose, move |cx| async move {
+                    executor::run(&cx, &spec, step, service).await
                 });
             }
         }
@@ -359,10 +380,10 @@ impl Controller {
         F: FnOnce(Arc<Context>) -> Fut,
         Fut: Future<Output = Result<(), StepError>> + Send + 'static,
     {
-        self.spawn_for(volume, None, work);
+        self.spawn_for(volume, Purpose::Other, work);
     }
 
-    fn spawn_for<F, Fut>(&mut self, volume: VolumeId, leads: Option<Epoch>, work: F)
+    fn spawn_for<F, Fut>(&mut self, volume: VolumeId, purpose: Purpose, work: F)
     where
         F: FnOnce(Arc<Context>) -> Fut,
         Fut: Future<Output = Result<(), StepError>> + Send + 'static,
@@ -372,7 +393,7 @@ impl Controller {
             return;
         }
         let work = work(Arc::clone(&self.cx));
-        self.steps.spawn(async move { (volume, leads, work.await) });
+        self.steps.spawn(async move { (volume, purpose, work.await) });
     }
 
     /// This node was removed from the cluster: it asks for nothing, sends nothing, and nothing runs
@@ -402,7 +423,7 @@ impl Controller {
             .map(|i| (i.volume, i.service))
             .collect();
         for (volume, service) in strays {
-            self.spawn(volume, move |cx| async move { executor::kill(&cx, service).await });
+            self.spawn(volume, move |cx| async move { services::kill(&cx, service).await });
         }
     }
 }

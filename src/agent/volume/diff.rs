@@ -25,6 +25,14 @@ pub(crate) fn of_maps(old: &MapView, new: &MapView) -> Option<BTreeSet<VolumeId>
         let of = [old.service(&service), new.service(&service)];
         changed.extend(of.into_iter().flatten().filter_map(|s| s.spec.volume_id()));
     }
+    let progress = |view| MapView::progress_records(view).map(|it| (it.spec.service, it));
+    let progressed = differing(progress(old), progress(new), Arc::ptr_eq);
+    if !progressed.is_empty() {
+        let services = new.services().map(|it| &it.spec);
+        let affected = services
+            .filter(|it| progressed.contains(&it.id) || !it.options().depends_on.is_empty());
+        changed.extend(affected.filter_map(ServiceSpec::volume_id));
+    }
     let secrets = |view| MapView::secrets(view).map(|s| (&s.spec.name, s));
     let secrets = differing(secrets(old), secrets(new), Arc::ptr_eq);
     if !secrets.is_empty() {

@@ -11,7 +11,7 @@ use anyhow::Result;
 use async_trait::async_trait;
 use flocker_base::sync::locked;
 use flocker_base::{Name, VolumeId};
-use flocker_gossip::model::SnapshotHooks;
+use flocker_gossip::model::{ServiceSpec, SnapshotHooks};
 use flocker_replicate::Hooks;
 use tokio_util::sync::CancellationToken;
 
@@ -78,8 +78,15 @@ fn wanted(cx: &Context, volume: VolumeId) -> Option<(Name, SnapshotHooks)> {
     Some((spec.name.clone(), hooks))
 }
 
+/// The instance that the volume's hooks run in.
 async fn instance(cx: &Context, volume: VolumeId) -> Option<Instance> {
-    cx.engine.instances().await.into_iter().find(|instance| instance.volume == volume)
+    let rank = |it: &ServiceSpec| {
+        let is_part = it.volume.as_ref().is_some_and(|mount| mount.path.is_empty());
+        (!it.options().runs_hooks, is_part, it.options().job, it.id)
+    };
+    let chosen = cx.services_of(volume).into_iter().min_by_key(rank).map(|it| it.id);
+    let mut instances = cx.engine.instances().await.into_iter();
+    instances.find(|it| it.volume == volume && chosen.is_none_or(|chosen| chosen == it.service))
 }
 
 fn tell(cx: &Context, kind: &str, volume: &Name, text: String) {

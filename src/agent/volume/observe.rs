@@ -14,7 +14,7 @@ pub(crate) fn observe<'a>(
     cx: &Context,
     spec: &'a VolumeSpec,
     placement: Option<&'a Placement>,
-    service: Option<&'a ServiceSpec>,
+    (service, instance): (Option<&'a ServiceSpec>, Option<RunningInstance>),
     lease: Option<&'a LeaseView>,
     tries: Tries,
 ) -> ObservedState<'a> {
@@ -65,16 +65,7 @@ pub(crate) fn observe<'a>(
             has_snapshot: cx.replicator.head(spec.id).is_some(),
             promoted: cx.promoted.epoch(spec.id),
         },
-        instance: cx.instance_of(spec.id).map(|i| RunningInstance {
-            epoch: i.epoch,
-            ready: cx.readiness.has(i.service, i.epoch),
-            // One that is to have another image runs on as it is until that is here.
-            current: service.is_none_or(|s| {
-                let waits = cx.docker.can_run(s) && !cx.images.suffice_for(s);
-                // Another service may have come in the place of the one that runs.
-                i.service == s.id && (cx.is_current(s) || waits)
-            }),
-        }),
+        instance,
         in_hand: cx.locks.is_paused(spec.id),
         late: lease.is_some_and(|l| l.held.is_some_and(|held| cx.now() >= held.until)),
         tries,

@@ -31,6 +31,8 @@ use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+mod containers;
+
 use super::build_context;
 use crate::agent::api::AgentOperations;
 use crate::agent::api::tokens::TokenContext;
@@ -110,7 +112,11 @@ pub(crate) struct TestNode {
 impl TestCluster {
     /// Starts the nodes with their reconcile loops.
     pub(crate) async fn start(size: u8) -> Self {
-        let mut cluster = Self::without_controllers(size).await;
+        Self::without_controllers(size).await.with_controllers()
+    }
+
+    fn with_controllers(self) -> Self {
+        let mut cluster = self;
         for node in &mut cluster.nodes {
             let hooks = HookState::open(&node.directory.path().join("readied")).expect("opens");
             let (cx, mut events) =
@@ -125,16 +131,26 @@ impl TestCluster {
 
     /// Starts the nodes without their reconcile loops, so that a test can run steps itself.
     pub(crate) async fn without_controllers(size: u8) -> Self {
+        Self::create(size, false).await
+    }
+
+    async fn create(size: u8, docker: bool) -> Self {
         let id = ClusterId::from_bytes([1; 16]);
         let authority = Authority::generate(id, SystemClock.wall()).expect("an authority");
         let disks: Vec<Disk> = (1..=size).map(|n| Disk::create(n, id, &authority)).collect();
-        let nodes = disks.iter().map(|disk| (disk.store(), Arc::new(disk.member()))).collect();
+        let nodes =
+            disks.iter().map(|disk| (disk.store(), Arc::new(disk.member(docker)))).collect();
         let (publisher, members) = watch::channel(Arc::new(View { nodes }));
         let maps = Arc::new(AllMaps(disks.iter().map(|disk| disk.map.clone()).collect()));
         let mut cluster = Self { nodes: Vec::new(), net: MemoryNet::new(), tasks: JoinSet::new() };
         cluster.tasks.spawn(async move { publisher.closed().await });
         let mut addresses = Vec::new();
         for disk in disks {
+            if docker {
+                cluster
+                    .tasks
+                    .spawn(containers::fake_docker(&options(disk.directory.path()).docker));
+            }
             let plane = cluster.control_plane(&disk, &members, &maps).await;
             let (book, control) = (plane.book.clone(), plane.endpoint.local_addr());
             let store = disk.store();
@@ -258,6 +274,7 @@ impl TestCluster {
             authority: ([0; 32], false),
             tokens,
             project_edits: Arc::default(),
+            fetches: Arc::default(),
         };
         let lease_events = Some(plane.lease_events);
         self.nodes.push(TestNode { cx, engine, api, lease_events, directory });
@@ -341,7 +358,7 @@ impl Disk {
         self.state.db.store_id()
     }
 
-    fn member(&self) -> Member {
+    fn member(&self, docker: bool) -> Member {
         Member {
             facts: NodeFacts {
                 name: self.state.name.clone(),
@@ -354,7 +371,7 @@ impl Disk {
                 public: None,
                 capacity: None,
                 storage: Some(name("memory")),
-                docker: false,
+                docker,
             },
             liveness: Liveness::Live,
             since: SystemClock.boot(),
@@ -398,7 +415,7 @@ fn never() -> CancellationToken {
     CancellationToken::new()
 }
 
-/// Options that keep the node on loopback and inside its directory, without Docker.
+/// Options that keep the node on loopback and inside its directory.
 fn options(directory: &Path) -> UpOptions {
     UpOptions {
         join: None,
@@ -427,7 +444,7 @@ fn options(directory: &Path) -> UpOptions {
         public: None,
         lease: LEASE,
         replace_after: REPLACE_AFTER,
-        docker: directory.join("no-docker.sock"),
+        docker: directory.join("docker.sock"),
         plugin: None,
         bandwidth: Vec::new(),
         watchdog: None,

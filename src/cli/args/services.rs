@@ -111,18 +111,25 @@ pub(in crate::cli) struct Logs {
     /// The service.
     #[arg(value_name = "SERVICE")]
     pub(in crate::cli) service: Name,
-    /// Go on with what it says from now on, until Ctrl-C.
+    #[command(flatten)]
+    pub(in crate::cli) lines: LogLines,
+    /// What it said on this node [default: where it is].
+    #[arg(long, value_name = "NODE")]
+    pub(in crate::cli) node: Option<Name>,
+}
+
+/// Which lines of a log.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct LogLines {
+    /// Keep printing new lines, until Ctrl-C.
     #[arg(short, long)]
     pub(in crate::cli) follow: bool,
     /// How many of the newest lines, or `all` that are kept.
     #[arg(short = 'n', long, value_name = "LINES", default_value = "1000", value_parser = tail)]
     pub(in crate::cli) tail: Tail,
-    /// Only what it said in this time, such as `10m`.
+    /// Only the lines of this time, such as `10m`.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub(in crate::cli) since: Option<Duration>,
-    /// What it said on this node [default: where it is].
-    #[arg(long, value_name = "NODE")]
-    pub(in crate::cli) node: Option<Name>,
 }
 
 /// How many lines.

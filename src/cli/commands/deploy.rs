@@ -2,12 +2,14 @@
 
 mod build;
 mod check;
+mod files;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use flocker_base::Name;
+use flocker_model::EngineKind;
 
 use super::services::change;
 use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, relocate, unless_interrupted};
@@ -21,7 +23,7 @@ use crate::cli::args::services::Deploy;
 use crate::cli::error;
 use crate::cli::output::{self, Ended};
 use crate::manifest::loader::{self, Build, Diagnostic, LoadError, Loaded, Options, Severity};
-use crate::manifest::project::Project;
+use crate::manifest::project::{Project, Storage};
 use crate::manifest::{self, Deployment};
 use crate::render::values::clean;
 
@@ -45,7 +47,7 @@ pub(in crate::cli) async fn deploy(context: &Context, args: &Deploy) -> Result<(
     let (loaded, diagnostics) = loader::load(&options).map_err(|error| refusal(context, error))?;
     report(context, &diagnostics);
     match loaded {
-        Loaded::Project(project, builds) => deploy_project(context, args, project, builds).await,
+        Loaded::Project(project, builds) => deploy_project(context, args, *project, builds).await,
         Loaded::Version1(deployment) => {
             deploy_version1(context, args, deployment, BTreeMap::new()).await
         }
@@ -91,22 +93,31 @@ pub(super) fn refusal(context: &Context, error: LoadError) -> Ended {
 async fn deploy_project(
     context: &Context,
     args: &Deploy,
-    project: Project,
+    mut project: Project,
     builds: Vec<Build>,
 ) -> Result<(), Ended> {
     if args.check {
         return check::show(
             context,
             Some(project.name),
-            project.deployment,
+            (project.deployment, project.storage),
             project.endpoints,
             builds,
         );
     }
+    let client = context.client(CHANGING);
+    let sent = files::send(&mut project.storage, (!args.plan).then_some(&client));
+    unless_interrupted(sent, NOTHING_CHANGED).await?;
     for image in &builds {
-        if !args.plan {
-            unless_interrupted(build::run(image), NOTHING_CHANGED).await?;
-        } else if !context.quiet() {
+        let name = unless_interrupted(build::versioned(image, args.plan), NOTHING_CHANGED).await?;
+        for service in &mut project.deployment.services {
+            if let (EngineKind::Container(container), Some(name)) = (&mut service.engine, &name)
+                && container.image == image.tag
+            {
+                container.image.clone_from(name);
+            }
+        }
+        if args.plan && !context.quiet() {
             output::note(&format!("note: the image {} would be built", clean(&image.tag)));
         }
     }
@@ -116,12 +127,27 @@ async fn deploy_project(
     let (limit, interrupted) =
         if args.plan { (READING, NOTHING_CHANGED) } else { (CHANGING, MAY_GO_ON) };
     let client = context.client(limit);
-    let reply = unless_interrupted(client.deploy_project(&request), interrupted).await?;
-    match reply.outcome {
-        ProjectOutcome::Planned(plan) => return show_plan(context, plan),
-        ProjectOutcome::Deployed(changes) => show_changes(context, changes)?,
+    loop {
+        let reply = unless_interrupted(client.deploy_project(&request), interrupted).await?;
+        for note in reply.notes.iter().filter(|_| !context.quiet()) {
+            output::note(&format!("note: {}", clean(note)));
+        }
+        match reply.outcome {
+            ProjectOutcome::Fetching(_) if context.quiet() => {}
+            ProjectOutcome::Fetching(images) => {
+                output::note(&format!("fetching {}", clean(&images.join(", "))));
+            }
+            ProjectOutcome::Planned(plan) => return show_plan(context, plan),
+            ProjectOutcome::Deployed(changes) => {
+                show_changes(context, changes)?;
+                return if args.wait {
+                    wait(context, reply.services.into_values().collect()).await
+                } else {
+                    Ok(())
+                };
+            }
+        }
     }
-    if args.wait { wait(context, reply.services.into_values().collect()).await } else { Ok(()) }
 }
 
 async fn deploy_version1(
@@ -136,7 +162,13 @@ async fn deploy_version1(
         return Err(ApiError::new(ErrorCode::Usage, what).hint(hint).into());
     }
     if args.check {
-        return check::show(context, None, deployment, BTreeMap::new(), Vec::new());
+        return check::show(
+            context,
+            None,
+            (deployment, Storage::default()),
+            BTreeMap::new(),
+            Vec::new(),
+        );
     }
     let places = nodes_of(context, &deployment, places).await?;
     if args.plan {

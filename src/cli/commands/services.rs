@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flocker_base::Name;
 use rustix::termios::{OptionalActions, Termios};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWrite;
@@ -16,7 +17,7 @@ use crate::api::client::Client;
 use crate::api::{
     ApiError, AttachRequest, AttachTo, ErrorCode, Schema, ServiceReply, ServiceRequest,
 };
-use crate::cli::args::services::{Exec, Logs, One, Scale, Stats, Tail};
+use crate::cli::args::services::{Exec, LogLines, Logs, One, Scale, Stats, Tail};
 use crate::cli::output::{self, Ended};
 use crate::engine::beside::{Input, Window};
 use crate::engine::{LogQuery, Order};
@@ -109,6 +110,9 @@ pub(in crate::cli) async fn stats(context: &Context, args: &Stats) -> Result<(),
 struct LogLine {
     /// The line, without its end. What is no UTF-8 is replaced.
     line: String,
+    /// Among the logs of a project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    service: Option<Name>,
 }
 
 impl Schema for LogLine {
@@ -116,18 +120,29 @@ impl Schema for LogLine {
 }
 
 pub(in crate::cli) async fn logs(context: &Context, args: &Logs) -> Result<(), Ended> {
-    let tail = match args.tail {
+    print_log(context, (args.service.clone(), args.node.clone()), &args.lines, None).await
+}
+
+/// Prints a service's log. With `width`, each line follows the service's name in a column that wide.
+pub(super) async fn print_log(
+    context: &Context,
+    (service, node): (Name, Option<Name>),
+    lines: &LogLines,
+    width: Option<usize>,
+) -> Result<(), Ended> {
+    let tail = match lines.tail {
         Tail::All => None,
         Tail::Lines(lines) => Some(lines),
     };
-    let query = LogQuery { tail, since: args.since, follow: args.follow };
-    let (service, node) = (args.service.clone(), args.node.clone());
+    let query = LogQuery { tail, since: lines.since, follow: lines.follow };
+    let prefix = width.map(|width| (service.clone(), width));
     let request = AttachRequest { service, node, to: AttachTo::Log(query) };
     let client = context.client(READING);
     let mut stream = unless_interrupted(client.attach(&request), NOTHING_CHANGED).await?;
     let mut printer = Printer {
         json: context.json(),
         terminal: io::stdout().is_terminal().then(Harmless::default),
+        prefix,
         line: Vec::new(),
     };
     loop {
@@ -156,12 +171,13 @@ fn gone() -> ApiError {
 struct Printer {
     json: bool,
     terminal: Option<Harmless>,
+    prefix: Option<(Name, usize)>,
     line: Vec<u8>,
 }
 
 impl Printer {
     fn print(&mut self, bytes: &[u8]) -> Result<(), Ended> {
-        if !self.json {
+        if !self.json && self.prefix.is_none() {
             let harmless = self.terminal.as_mut().map(|terminal| terminal.pass(bytes));
             return output::bytes(harmless.as_deref().unwrap_or(bytes));
         }
@@ -178,7 +194,15 @@ impl Printer {
 
     fn document(&mut self) -> Result<(), Ended> {
         let line = String::from_utf8_lossy(&std::mem::take(&mut self.line)).into_owned();
-        output::document(LogLine { line })
+        match self.prefix.clone() {
+            Some((service, width)) if !self.json => {
+                let line = format!("{:width$} | {line}\n", service.as_str()).into_bytes();
+                output::bytes(&self.terminal.as_mut().map(|it| it.pass(&line)).unwrap_or(line))
+            }
+            prefix => {
+                output::document(LogLine { line, service: prefix.map(|(service, _)| service) })
+            }
+        }
     }
 
     fn end(&mut self) -> Result<(), Ended> {

@@ -62,13 +62,12 @@ The application.yml of Flocker's first version is read too, with its deployment.
 
 /// The keys that mean what they mean to Docker Compose, and those that are refused.
 const COMPOSE: &str = "\
-As in Docker Compose: build, container_name, env_file, extends, include, networks and their aliases,
-profiles, scale, tmpfs, deploy.resources, and container settings such as cap_add, devices, dns,
-extra_hosts, hostname, init, labels, logging, privileged, read_only, shm_size, sysctls and ulimits.
-A service is always restarted, and depends_on does not order starts.
+As in Docker Compose: build, configs, container_name, depends_on, env_file, extends, include,
+networks, ports, profiles, restart, scale, tmpfs, volumes, volumes_from, deploy.mode,
+deploy.resources, and container settings such as cap_add, devices, dns, init, labels and ulimits.
 
-Refused: several volumes for a service, shared, read-only and external volumes, relative or writable
-bind mounts, configs, jobs, UDP and address-bound ports, external networks and network_mode.
+Services that share a volume move together. Relative paths are copied to the nodes, and a writable
+one becomes a replicated volume. A service that writes to an absolute path stays on its node.
 docs/DEPLOYING.md lists every key.
 ";
 

@@ -1,9 +1,12 @@
 //! The client's calls about Compose projects.
 
-use flocker_manifest::ServiceDraft;
+use flocker_manifest::Deployment;
+use flocker_manifest::project::Storage;
+use flocker_model::RestartPolicy;
 use http::Method;
 
 use super::{Client, Effect};
+use crate::bundles::{BundleReply, BundleRequest};
 use crate::error::{ApiError, ErrorCode};
 use crate::projects::{DownRequest, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest};
 use crate::requests::DeployReply;
@@ -31,6 +34,16 @@ impl Client {
         }
     }
 
+    /// Takes one step of uploading a bundle.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn bundle(&self, request: &BundleRequest) -> Result<BundleReply, ApiError> {
+        self.call(Method::POST, "/v1/bundles", Some(request), Effect::Changes)
+            .await
+            .map_err(explain)
+    }
+
     /// The projects.
     ///
     /// # Errors
@@ -52,7 +65,7 @@ impl Client {
         &self,
         request: &ProjectRequest,
     ) -> Result<ProjectReply, ApiError> {
-        let deployment = request.project.deployment.clone();
+        let deployment = without_unset_policy(request);
         let names = deployment.services.iter().map(|it| (it.name.clone(), it.name.clone()));
         let services = names.collect();
         let outcome = if request.plan {
@@ -64,16 +77,26 @@ impl Client {
             reply.warnings.push(WITHOUT_PROJECT.to_owned());
             ProjectOutcome::Deployed(reply)
         };
-        Ok(ProjectReply { services, outcome })
+        Ok(ProjectReply { services, notes: Vec::new(), outcome })
     }
 }
 
 fn fits_old_agent(request: &ProjectRequest) -> bool {
-    let is_plain =
-        |service: &ServiceDraft| service.engine.container().is_none_or(|it| it.options.is_empty());
     !request.remove_orphans
         && request.adopt != Some(false)
-        && request.project.deployment.services.iter().all(is_plain)
+        && request.project.storage == Storage::default()
+        && without_unset_policy(request).services.iter().all(|it| it.engine.options().is_empty())
+}
+
+/// The deployment as release 0.1 reads a file that names no restart policy.
+fn without_unset_policy(request: &ProjectRequest) -> Deployment {
+    let mut deployment = request.project.deployment.clone();
+    for options in deployment.services.iter_mut().filter_map(|it| it.engine.options_mut()) {
+        if options.restart == RestartPolicy::Unset {
+            options.restart = RestartPolicy::Always;
+        }
+    }
+    deployment
 }
 
 fn is_unknown_route(error: &ApiError) -> bool {

@@ -14,6 +14,14 @@ pub(super) fn routes() -> Router<Arc<Server>> {
     Router::new()
         .route("/v1/projects", get(list).post(deploy))
         .route("/v1/projects/down", post(down))
+        .route("/v1/bundles", post(bundle))
+}
+
+async fn bundle(State(server): Shared, request: Request) -> Response {
+    match server.body(request).await {
+        Ok(body) => answer(server.within_deadline(server.operations.bundle(body)).await),
+        Err(error) => answer::<Envelopeless>(Err(error)),
+    }
 }
 
 async fn list(State(server): Shared) -> Response {

@@ -16,7 +16,7 @@ use flocker_base::ServiceId;
 use flocker_model::{ContainerSpec, HealthCheck, Link};
 
 use super::shim::Order;
-use super::{label, nested, network, no_docker, populate, settings, standby, words};
+use super::{label, mounts, network, no_docker, settings, standby, words};
 use crate::Container;
 use crate::group::Stat;
 use crate::{cgroup, mark};
@@ -57,20 +57,22 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
     let port = port(&container.spec, &config);
     let mut body = settings::merge(body(order, port, &config, slices), &container.spec.options)?;
     network::set_mode(&mut body, &container.spec);
+    network::join(client, order, &mut body).await?;
     let stop_signal = body.stop_signal.clone().or_else(|| config.stop_signal.clone());
     let volumes = config.volumes.clone().unwrap_or_default();
     let mut working = String::new();
     match &order.gate {
         Some(gate) => working = standby::describe(&mut body, order, gate, config.clone())?,
-        None if container.volume_path.is_empty() => {}
         None => {
-            populate::populate(client, order).await?;
-            let within = nested::binds(&order.launch.folder, &container.volume_path, &volumes);
-            let mounts = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
-            mounts.extend(within?.iter().map(|(folder, at)| bind(folder, at, false)));
+            let user = container.spec.user.as_ref().or(config.user.as_ref());
+            let binds =
+                mounts::prepare(client, order, &volumes, user.map_or("", String::as_str)).await?;
+            let all = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
+            all.extend(binds.iter().map(|it| bind(&it.source, &it.target, it.read_only)));
         }
     }
-    let options = CreateContainerOptions { name: Some(order.name()), ..Default::default() };
+    let platform = container.spec.options.platform.clone().unwrap_or_default();
+    let options = CreateContainerOptions { name: Some(order.name()), platform };
     let made = client.create_container(Some(options), body).await;
     let id =
         made.map_err(|error| format!("Docker cannot make its container: {}", words(&error)))?.id;
@@ -219,7 +221,7 @@ fn host_config(order: &Order, slices: bool) -> HostConfig {
             name: Some(RestartPolicyNameEnum::NO),
             maximum_retry_count: None,
         }),
-        mounts: Some(mounts(order)),
+        mounts: Some(files(order)),
         extra_hosts: Some(hosts).filter(|hosts| !hosts.is_empty()),
         memory: spec.memory.and_then(|most| i64::try_from(most).ok()),
         nano_cpus: spec.cpus.map(|thousandths| i64::from(thousandths) * 1_000_000),
@@ -241,12 +243,23 @@ fn bind(source: &Path, target: &str, read_only: bool) -> Mount {
     }
 }
 
-/// Its volume, if it has one, and its secrets.
-fn mounts(order: &Order) -> Vec<Mount> {
-    let path = &order.container.volume_path;
-    let volume = (!path.is_empty()).then(|| bind(&order.launch.folder, path, false));
+/// Its deployed files and its secrets.
+fn files(order: &Order) -> Vec<Mount> {
+    let bundles = mounts::of_bundles(order).map(|it| bind(&it.source, &it.target, it.read_only));
     let secrets = order.secrets.iter().map(|(source, target)| bind(source, target, true));
-    volume.into_iter().chain(secrets).collect()
+    bundles.chain(secrets).collect()
+}
+
+/// Its exit code, if it was started and has exited.
+pub(super) async fn exit_code(client: &Client, created: &Created) -> Option<u8> {
+    let found =
+        client.inspect_container(&created.id, None::<InspectContainerOptions>).await.ok()?;
+    let state = found.state?;
+    let was_started = state.started_at.is_some_and(|at| !at.starts_with("0001"));
+    if !was_started || state.error.is_some_and(|error| !error.is_empty()) {
+        return None;
+    }
+    super::shim::wait(client, &created.id).await
 }
 
 /// Starts it, and answers once its first process runs where it is guarded.

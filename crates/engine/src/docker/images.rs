@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bollard::Docker as Client;
 use bollard::errors::Error;
-use bollard::query_parameters::{CreateImageOptions, ImportImageOptions, ListImagesOptions};
+use bollard::query_parameters::{
+    CreateImageOptions, ImportImageOptions, ListImagesOptions, TagImageOptions,
+};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 
@@ -48,6 +50,27 @@ impl LocalImages {
         let mut paths = found.config.and_then(|it| it.volumes).unwrap_or_default();
         paths.sort();
         Ok(paths)
+    }
+
+    /// The name that an image here has, or would have, for its present id: see [`versioned`]. With `create` it is
+    /// given that name.
+    ///
+    /// # Errors
+    /// The image is not here, or Docker does not answer.
+    pub async fn pin(&self, image: &str, create: bool) -> Result<String, String> {
+        let pinned = async {
+            let client = connect(&self.0).await?;
+            let id = client.inspect_image(image).await.map_err(|error| words(&error))?.id;
+            let name =
+                id.and_then(|id| versioned(image, &id)).ok_or("Docker gives no id for it")?;
+            if let Some((repo, tag)) = name.rsplit_once(':').filter(|_| create) {
+                let options =
+                    TagImageOptions { repo: Some(repo.to_owned()), tag: Some(tag.to_owned()) };
+                client.tag_image(image, Some(options)).await.map_err(|error| words(&error))?;
+            }
+            Ok(name)
+        };
+        self.soon(pinned).await
     }
 
     /// A Docker that hangs must not keep from giving the service to another node.
@@ -117,15 +140,35 @@ impl LocalImages {
 
     /// Has Docker fetch it from its registry.
     pub async fn pull(&self, image: &str) -> Result<(), String> {
+        self.pull_for(image, None).await
+    }
+
+    /// The same for a platform such as `linux/amd64`, or else for this Docker's own.
+    ///
+    /// # Errors
+    /// What Docker or the registry says.
+    pub async fn pull_for(&self, image: &str, platform: Option<&str>) -> Result<(), String> {
         let client = connect(&self.0).await?;
         let from_image = Some(with_tag(image));
-        let options = CreateImageOptions { from_image, ..Default::default() };
+        let options = CreateImageOptions {
+            from_image,
+            platform: platform.unwrap_or_default().to_owned(),
+            ..Default::default()
+        };
         let mut said = Box::pin(client.create_image(Some(options), None, None));
         while let Some(said) = said.next().await {
             said.map_err(|error| words(&error))?;
         }
         Ok(())
     }
+}
+
+/// A name for this version of an image: `REPOSITORY:ID` or `REPOSITORY:TAG-ID`, with twelve digits of its id.
+#[must_use]
+pub fn versioned(image: &str, id: &str) -> Option<String> {
+    let digits = id.strip_prefix("sha256:")?.get(..12)?;
+    let has_tag = image.rsplit('/').next()?.contains(':');
+    Some(format!("{image}{}{digits}", if has_tag { '-' } else { ':' }))
 }
 
 /// Without a tag Docker would fetch, or give, all that there are.

@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use super::populate;
+use crate::layout::make_like;
 
 /// The folders in the volume's folder that belong at these places below its own, each with its place. Those that are
 /// not there are made.
@@ -25,7 +25,7 @@ pub(super) fn binds(
         let Some(below) = below.ok().filter(|below| below.components().next().is_some()) else {
             continue;
         };
-        let within = within(folder, below).map_err(|error| {
+        let within = within(folder, below, false).map_err(|error| {
             format!(
                 "its image keeps a volume of its own at {place}, and {} in its volume can't take its \
                  place: {error}",
@@ -37,8 +37,8 @@ pub(super) fn binds(
     Ok(found)
 }
 
-/// Nothing of the service runs that could put a link there meanwhile.
-fn within(folder: &Path, below: &Path) -> io::Result<PathBuf> {
+/// The directory at this relative path, which is created if need be. With `or_file` it may be a file.
+pub(super) fn within(folder: &Path, below: &Path, or_file: bool) -> io::Result<PathBuf> {
     let (mut at, mut is_new) = (folder.to_owned(), false);
     for part in below.components() {
         let Component::Normal(part) = part else {
@@ -47,6 +47,7 @@ fn within(folder: &Path, below: &Path) -> io::Result<PathBuf> {
         at.push(part);
         match fs::symlink_metadata(&at) {
             Ok(found) if found.is_dir() => {}
+            Ok(found) if or_file && found.is_file() && at == folder.join(below) => return Ok(at),
             Ok(_) => return Err(io::Error::other(format!("{} is no folder", at.display()))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 fs::create_dir(&at)?;
@@ -59,7 +60,7 @@ fn within(folder: &Path, below: &Path) -> io::Result<PathBuf> {
         && (is_new || is_mount_point(&at)?)
     {
         // The image says nothing of its owner.
-        populate::make_like(&at, parent)?;
+        make_like(&at, parent)?;
     }
     Ok(at)
 }

@@ -10,12 +10,14 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use bollard::Docker as Client;
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, EndpointSettings};
 use bollard::query_parameters::{InspectContainerOptions, ListContainersOptions};
 use flocker_base::{ServiceId, StoreId};
 use flocker_model::{ContainerSpec, Link, NetworkMode};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
+use super::shim::Order;
 use super::{connect, label, words};
 use crate::netlink::{self, ACK, CREATE_OR_REPLACE, NESTED, Socket, attribute};
 
@@ -47,12 +49,42 @@ pub(super) fn set_mode(body: &mut ContainerCreateBody, spec: &ContainerSpec) {
     let mode = match spec.options.network_mode {
         Some(NetworkMode::Host) => "host",
         Some(NetworkMode::None) => "none",
-        Some(NetworkMode::Internal) | None => return,
+        Some(NetworkMode::Internal | NetworkMode::Service) | None => return,
     };
     if mode == "host" && !spec.options.config.contains_key("Hostname") {
         body.hostname = None;
     }
     body.host_config.get_or_insert_default().network_mode = Some(mode.to_owned());
+}
+
+/// Has a container use the network stack of another service's running container, if it is to.
+pub(super) async fn join(
+    client: &Client,
+    order: &Order,
+    body: &mut ContainerCreateBody,
+) -> Result<(), String> {
+    let options = &order.container.spec.options;
+    let Some(name) = &options.network_of else { return Ok(()) };
+    let absent = || format!("{name}, whose network it uses, is not running");
+    let labels = [
+        (label::GUARD, order.guard.clone()),
+        (label::SERVICE, options.network_of_id.ok_or_else(absent)?.to_string()),
+    ];
+    let filters = Some(HashMap::from([(
+        "label".to_owned(),
+        labels.map(|(key, value)| format!("{key}={value}")).into(),
+    )]));
+    let running =
+        client.list_containers(Some(ListContainersOptions { filters, ..Default::default() })).await;
+    // The newest comes first.
+    let id = running
+        .map_err(|error| words(&error))?
+        .into_iter()
+        .find_map(|it| it.id)
+        .ok_or_else(absent)?;
+    let host = body.host_config.get_or_insert_default();
+    (host.network_mode, body.hostname) = (Some(format!("container:{id}")), None);
+    Ok(())
 }
 
 /// Completes the network of a container that has just started, and returns its address.
@@ -63,7 +95,9 @@ pub(super) fn complete(
 ) -> Result<IpAddr, String> {
     match spec.options.network_mode {
         Some(NetworkMode::Host) if port != 0 => return Ok(Ipv4Addr::LOCALHOST.into()),
-        Some(NetworkMode::Host | NetworkMode::None) => return Ok(NO_ADDRESS.into()),
+        Some(NetworkMode::Host | NetworkMode::None | NetworkMode::Service) => {
+            return Ok(NO_ADDRESS.into());
+        }
         Some(NetworkMode::Internal) => unless_exited(remove_default_route(found))
             .map_err(|error| format!("cannot confine it to its internal networks: {error}"))?,
         None => {}

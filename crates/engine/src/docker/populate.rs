@@ -16,7 +16,6 @@ use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use bollard::Docker as Client;
@@ -27,7 +26,8 @@ use bollard::models::{
 use bollard::query_parameters::CreateContainerOptions;
 
 use super::shim::Order;
-use super::{create, remove, words};
+use super::{create, remove, user, words};
+use crate::layout::make_like;
 
 /// How the folder's name begins that Docker fills. It ends with the start's own, for a Docker that was
 /// given up may still write into that of another start.
@@ -46,16 +46,22 @@ enum State {
     Used,
 }
 
-/// Fills the order's folder if it is new.
-pub(super) async fn populate(client: &Client, order: &Order) -> Result<(), String> {
-    let folder = &order.launch.folder;
+/// Fills a new folder with what the image has at `copy`, if that is given, and lets `user` write to it.
+pub(super) async fn populate(
+    client: &Client,
+    order: &Order,
+    folder: &Path,
+    copy: Option<&str>,
+    user: &str,
+) -> Result<(), String> {
     let failed = |error: io::Error| format!("cannot fill {}: {error}", folder.display());
     match state(folder).map_err(failed)? {
         State::Used => return Ok(()),
+        State::New if copy.is_none() && user::is_root(user) => return Ok(()),
         State::Filled => {}
         State::New => {
             let filling = begin(folder, &order.start).map_err(failed)?;
-            have_filled(client, order, &filling).await?;
+            have_filled(client, body(order, &filling, copy), &filling, user).await?;
             finish(&filling, folder).map_err(failed)?;
         }
     }
@@ -70,12 +76,19 @@ pub fn is_used(folder: &Path) -> io::Result<bool> {
     Ok(state(folder)? == State::Used)
 }
 
-async fn have_filled(client: &Client, order: &Order, filling: &Path) -> Result<(), String> {
+async fn have_filled(
+    client: &Client,
+    body: ContainerCreateBody,
+    filling: &Path,
+    user: &str,
+) -> Result<(), String> {
     let failed = |error| format!("Docker cannot fill its new volume: {}", words(&error));
-    let made = client.create_container(None::<CreateContainerOptions>, body(order, filling)).await;
-    let made = made.map_err(failed)?;
+    let made =
+        client.create_container(None::<CreateContainerOptions>, body).await.map_err(failed)?;
+    let given = user::give(client, &made.id, user, filling).await;
     // With it goes Docker's own name for the folder, not what is in it.
-    remove(client, &made.id).await.map_err(failed)
+    remove(client, &made.id).await.map_err(failed)?;
+    given.map_err(|error| format!("cannot give its new volume to user {user}: {error}"))
 }
 
 fn state(folder: &Path) -> io::Result<State> {
@@ -122,19 +135,16 @@ fn move_in(folder: &Path) -> io::Result<()> {
     make_like(folder, &filled)?;
     let entries = fs::read_dir(&filled)?.collect::<io::Result<Vec<_>>>()?;
     for entry in entries {
-        fs::rename(entry.path(), folder.join(entry.file_name()))?;
+        // Another container of the group may have written a file of that name meanwhile.
+        let target = folder.join(entry.file_name());
+        if fs::symlink_metadata(&target).is_err() {
+            fs::rename(entry.path(), target)?;
+        }
     }
-    fs::remove_dir(filled)
+    fs::remove_dir_all(filled)
 }
 
-/// Gives a folder the owner and mode of another.
-pub(super) fn make_like(folder: &Path, other: &Path) -> io::Result<()> {
-    let other = fs::metadata(other)?;
-    std::os::unix::fs::chown(folder, Some(other.uid()), Some(other.gid()))?;
-    fs::set_permissions(folder, other.permissions())
-}
-
-fn body(order: &Order, folder: &Path) -> ContainerCreateBody {
+fn body(order: &Order, folder: &Path, copy: Option<&str>) -> ContainerCreateBody {
     let folder = folder.display().to_string();
     let options = [("type", "none"), ("o", "bind"), ("device", &folder)];
     let options = options.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -144,7 +154,7 @@ fn body(order: &Order, folder: &Path) -> ContainerCreateBody {
     };
     let volume = MountVolumeOptions { driver_config: Some(driver), ..Default::default() };
     let mount = Mount {
-        target: Some(order.container.volume_path.clone()),
+        target: copy.map(str::to_owned),
         typ: Some(MountType::VOLUME),
         volume_options: Some(volume),
         ..Mount::default()
@@ -154,7 +164,10 @@ fn body(order: &Order, folder: &Path) -> ContainerCreateBody {
         // Docker makes none without a command, and there may be none in the image.
         cmd: Some(vec!["none".to_owned()]),
         labels: Some(create::labels(order)),
-        host_config: Some(HostConfig { mounts: Some(vec![mount]), ..HostConfig::default() }),
+        host_config: Some(HostConfig {
+            mounts: copy.map(|_| vec![mount]),
+            ..HostConfig::default()
+        }),
         ..ContainerCreateBody::default()
     }
 }

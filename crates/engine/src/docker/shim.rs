@@ -29,7 +29,7 @@ use bollard::Docker as Client;
 use bollard::container::LogOutput;
 use bollard::errors::Error;
 use bollard::query_parameters::{AttachContainerOptions, KillContainerOptions};
-use flocker_model::HealthCheck;
+use flocker_model::{HealthCheck, RestartPolicy};
 use futures_util::{Stream, StreamExt as _};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{create, populate, standby, words};
+use super::{create, mounts, standby, words};
 use crate::watch::{self, Running};
 use crate::{Container, Launch, launch};
 
@@ -71,6 +71,9 @@ pub(crate) struct Order {
     pub(crate) labels: BTreeMap<String, String>,
     /// The files of secrets, and where the container sees them.
     pub(crate) secrets: Vec<(PathBuf, String)>,
+    /// Where bundles are unpacked.
+    #[serde(default)]
+    pub(crate) bundles: PathBuf,
     /// The program that holds its command back, if the container is to stand by.
     pub(crate) gate: Option<PathBuf>,
     pub(crate) launch: Launch,
@@ -128,13 +131,17 @@ pub fn run() -> anyhow::Result<ExitCode> {
             serde_json::from_slice(&order).context("an order that makes no sense")?;
         let mut attended = match start(&order).await {
             Ok(attended) => attended,
-            Err(reason) => return refuse(&mut control, &reason).await,
+            Err(NotRunning::Failed(reason)) => return refuse(&mut control, &reason).await,
+            Err(NotRunning::Exited(code)) => {
+                // No address is left to report, and nothing listens on this one.
+                let address = SocketAddr::new(order.launch.host, 0);
+                report(&mut control, &Started { address, check: None }).await?;
+                return Ok(ExitCode::from(code));
+            }
         };
         let (address, check) = (attended.address, attended.check.clone());
-        let mut word = vec![STARTED];
-        serde_json::to_writer(&mut word, &Started { address, check })?;
         let gone = "the agent went away before its container ran";
-        control.write_all(&framed(&word)).await.context(gone)?;
+        report(&mut control, &Started { address, check }).await.context(gone)?;
         if order.gate.is_some() {
             // If the agent goes away now, the container ends by itself: its input does.
             let folder = tokio::select! {
@@ -152,6 +159,25 @@ pub fn run() -> anyhow::Result<ExitCode> {
         drop(control);
         Ok(attended.until_ended().await)
     })
+}
+
+async fn report(control: &mut UnixStream, started: &Started) -> io::Result<()> {
+    let mut word = vec![STARTED];
+    serde_json::to_writer(&mut word, started)?;
+    control.write_all(&framed(&word)).await
+}
+
+/// Why there is no container to attend.
+enum NotRunning {
+    Failed(String),
+    /// It may exit by design, and did so before it could be looked at.
+    Exited(u8),
+}
+
+impl From<String> for NotRunning {
+    fn from(reason: String) -> Self {
+        Self::Failed(reason)
+    }
 }
 
 async fn refuse(control: &mut UnixStream, reason: &str) -> anyhow::Result<ExitCode> {
@@ -178,7 +204,7 @@ struct Shim {
     asked: tokio::signal::unix::Signal,
 }
 
-async fn start(order: &Order) -> Result<Shim, String> {
+async fn start(order: &Order) -> Result<Shim, NotRunning> {
     let asked = signal(SignalKind::terminate()).map_err(|e| format!("cannot hear signals: {e}"))?;
     let client = super::connect(&order.socket).await?;
     let created = create::create(&client, order).await?;
@@ -186,15 +212,24 @@ async fn start(order: &Order) -> Result<Shim, String> {
     let heard = hear(&client, &created.id, order.gate.is_some()).await;
     let (output, input) = heard.map_err(|error| words(&error))?;
     let mut output = Some(output);
-    let running = match create::start(&client, order, &created).await {
+    let running = create::start(&client, order, &created).await.and_then(|running| {
+        let process = Running::handle(running.pid).and_then(watch::readable_fd);
+        Ok((process.map_err(|e| format!("cannot watch pid {}: {e}", running.pid))?, running))
+    });
+    let (process, running) = match running {
         Ok(running) => running,
         Err(reason) => {
             tokio::time::timeout(LAST_WORDS, write_all(&mut output)).await.ok();
-            return Err(reason);
+            let may_exit = order.container.spec.options.restart != RestartPolicy::Always;
+            if may_exit
+                && order.gate.is_none()
+                && let Some(code) = create::exit_code(&client, &created).await
+            {
+                return Err(NotRunning::Exited(code));
+            }
+            return Err(reason.into());
         }
     };
-    let process = Running::handle(running.pid).and_then(watch::readable_fd);
-    let process = process.map_err(|e| format!("cannot watch pid {}: {e}", running.pid))?;
     Ok(Shim {
         client,
         id: created.id,
@@ -243,14 +278,9 @@ async fn write_all(output: &mut Option<Output>) {
 impl Shim {
     /// Brings the volume into a container that stands by, and lets its service run.
     async fn let_go(&mut self, order: &Order, folder: &Path) -> Result<(), String> {
-        let at = &order.container.volume_path;
-        if !at.is_empty() {
-            let failed = |error| format!("cannot bring {} into it: {error}", folder.display());
-            if !populate::is_used(folder).map_err(failed)? {
-                return Err("its volume is empty, and has yet to be filled".to_owned());
-            }
-            standby::mount(self.process.get_ref(), folder, [at, &self.working]).map_err(failed)?;
-        }
+        let failed = |error| format!("cannot bring {} into it: {error}", folder.display());
+        let binds = mounts::prepared(order, folder).map_err(failed)?;
+        standby::mount(self.process.get_ref(), binds, &self.working).map_err(failed)?;
         let told = async {
             self.input.write_all(standby::WORD).await?;
             self.input.flush().await
@@ -271,8 +301,7 @@ impl Shim {
             }
         }
         tokio::time::timeout(LAST_WORDS, write_all(&mut self.output)).await.ok();
-        let code = tokio::time::timeout(CODE_LIMIT, self.code()).await.ok().flatten();
-        ExitCode::from(code.unwrap_or(UNKNOWN_CODE))
+        ExitCode::from(wait(&self.client, &self.id).await.unwrap_or(UNKNOWN_CODE))
     }
 
     /// By the kernel, for Docker may hang. It is asked only for signals that few images want.
@@ -287,13 +316,15 @@ impl Shim {
             rustix::process::pidfd_send_signal(&self.process, Signal::TERM).ok();
         }
     }
+}
 
-    async fn code(&self) -> Option<u8> {
-        match Box::pin(self.client.wait_container(&self.id, None)).next().await? {
-            Ok(ended) => u8::try_from(ended.status_code).ok(),
-            Err(Error::DockerContainerWaitError { code, .. }) => u8::try_from(code).ok(),
-            Err(_) => None,
-        }
+/// The exit code of a container that has exited, or is about to.
+pub(super) async fn wait(client: &Client, id: &str) -> Option<u8> {
+    let mut ends = Box::pin(client.wait_container(id, None));
+    match tokio::time::timeout(CODE_LIMIT, ends.next()).await.ok()?? {
+        Ok(ended) => u8::try_from(ended.status_code).ok(),
+        Err(Error::DockerContainerWaitError { code, .. }) => u8::try_from(code).ok(),
+        Err(_) => None,
     }
 }
 

@@ -13,13 +13,15 @@ use bollard::models::{ContainerCreateBody, ImageConfig, Mount, MountType};
 use flocker_base::durable;
 use rustix::fs::CWD;
 use rustix::mount::{
-    MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount_change, move_mount, open_tree,
+    MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount_change, mount_remount,
+    move_mount, open_tree,
 };
 use rustix::thread::{
     ThreadNameSpaceType, UnshareFlags, move_into_thread_name_spaces, unshare_unsafe,
 };
 use serde_json::Value;
 
+use super::mounts::{self, Bind};
 use super::shim::Order;
 use crate::Container;
 
@@ -50,17 +52,27 @@ pub(crate) fn is_possible(container: &Container) -> bool {
     let options = &container.spec.options;
     let mut all = options.config.iter().chain(&options.host_config);
     let is_on = |value: &Value| !matches!(value, Value::Null | Value::Bool(false));
-    if all.any(|(name, value)| INCOMPATIBLE.contains(&name.as_str()) && is_on(value)) {
+    if options.network_of.is_some()
+        || all.any(|(name, value)| INCOMPATIBLE.contains(&name.as_str()) && is_on(value))
+    {
         return false;
     }
-    let field = |name: &str| options.host_config.get(name);
+    let files = options.mounts.iter().filter(|it| it.part().is_none()).map(|it| it.target.as_str());
+    // The volume would hide what is mounted below it.
+    let parts = mounts::of_volume(container);
+    !docker_targets(container)
+        .chain(files)
+        .any(|it| parts.iter().any(|(_, at, _)| is_within(it, at)))
+}
+
+/// Where the container's Docker settings mount something.
+pub(super) fn docker_targets(container: &Container) -> impl Iterator<Item = &str> {
+    let field = |name: &str| container.spec.options.host_config.get(name);
     let list = |name: &str| field(name).and_then(Value::as_array).into_iter().flatten();
     let binds = list("Binds").filter_map(|bind| bind.as_str()?.split(':').nth(1));
     let devices = list("Devices").filter_map(|device| device.get("PathInContainer")?.as_str());
     let tmpfs = field("Tmpfs").and_then(Value::as_object).into_iter().flatten();
-    let mut targets = binds.chain(devices).chain(tmpfs.map(|(path, _)| path.as_str()));
-    // The volume would hide what is mounted below it.
-    !targets.any(|target| is_within(target, &container.volume_path))
+    binds.chain(devices).chain(tmpfs.map(|(path, _)| path.as_str()))
 }
 
 /// Puts the program into the folder, for containers to run.
@@ -88,12 +100,15 @@ pub(super) fn describe(
     gate: &Path,
     image: ImageConfig,
 ) -> Result<String, String> {
-    let volume = &order.container.volume_path;
+    let targets: Vec<&str> =
+        mounts::of_volume(&order.container).iter().map(|(_, at, _)| *at).collect();
     let secrets = order.secrets.iter().map(|(_, target)| target.as_str());
     let volumes = image.volumes.iter().flatten().map(String::as_str);
-    let below = secrets.chain(volumes).filter(|path| Path::new(path) != Path::new(volume));
-    if let Some(hidden) = below.chain(OF_DOCKER).find(|path| is_within(path, volume)) {
-        return Err(format!("a volume that comes to {volume} later would hide {hidden}"));
+    let is_target = |path: &&str| targets.iter().any(|it| Path::new(it) == Path::new(path));
+    for hidden in secrets.chain(volumes).filter(|path| !is_target(path)).chain(OF_DOCKER) {
+        if let Some(volume) = targets.iter().find(|it| is_within(hidden, it)) {
+            return Err(format!("a volume that comes to {volume} later would hide {hidden}"));
+        }
     }
     let own_command = body.cmd.take();
     let usual = if body.entrypoint.is_none() { image.cmd } else { None };
@@ -104,13 +119,13 @@ pub(super) fn describe(
         return Err("neither its image nor its service says what to run".to_owned());
     }
     let working = body.working_dir.clone().or(image.working_dir).unwrap_or_default();
-    let working = if is_within(&working, volume) { working } else { String::new() };
+    let working =
+        if targets.iter().any(|it| is_within(&working, it)) { working } else { String::new() };
     body.entrypoint = Some(vec![PLACE.to_owned(), working.clone()]);
     body.cmd = Some(command);
     body.open_stdin = Some(true);
     body.stdin_once = Some(true);
     let mounts = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
-    mounts.retain(|mount| volume.is_empty() || mount.target.as_ref() != Some(volume));
     mounts.push(Mount {
         target: Some(PLACE.to_owned()),
         source: Some(gate.display().to_string()),
@@ -125,22 +140,37 @@ fn is_within(path: &str, volume: &str) -> bool {
     !volume.is_empty() && Path::new(path).starts_with(volume)
 }
 
-/// Has the container of this process see a folder at its place, and its working folder if that is there. What else
-/// is mounted in the folder comes with it.
-pub(super) fn mount(process: &OwnedFd, folder: &Path, [at, working]: [&str; 2]) -> io::Result<()> {
+/// Mounts these paths in the container of this process, with what else is mounted in them, and creates its
+/// working folder if that is given.
+pub(super) fn mount(process: &OwnedFd, binds: Vec<Bind>, working: &str) -> io::Result<()> {
+    if binds.is_empty() {
+        return Ok(());
+    }
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-    let tree = open_tree(CWD, folder, flags | OpenTreeFlags::AT_RECURSIVE)?;
+    let open = |bind: Bind| {
+        let tree = open_tree(CWD, &bind.source, flags | OpenTreeFlags::AT_RECURSIVE)?;
+        Ok((tree, bind.source.is_file(), PathBuf::from(bind.target), bind.read_only))
+    };
+    let trees = binds.into_iter().map(open).collect::<io::Result<Vec<_>>>()?;
     // A number might be another's by now.
-    let process = process.try_clone()?;
-    let (at, working) = (PathBuf::from(at), PathBuf::from(working));
+    let (process, working) = (process.try_clone()?, PathBuf::from(working));
     // What a thread that has gone there can see is the container's: it does nothing else, and ends.
     let entered = std::thread::spawn(move || {
         leave_shared_folders()?;
         move_into_thread_name_spaces(process.as_fd(), ThreadNameSpaceType::MOUNT)?;
-        std::fs::create_dir_all(&at)?;
-        let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_SYMLINKS;
-        move_mount(&tree, "", CWD, &at, flags)?;
-        mount_change(&at, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
+        for (tree, is_file, at, read_only) in trees {
+            std::fs::create_dir_all(at.parent().filter(|_| is_file).unwrap_or(&at))?;
+            if !at.exists() {
+                std::fs::File::create_new(&at)?;
+            }
+            let flags =
+                MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_SYMLINKS;
+            move_mount(&tree, "", CWD, &at, flags)?;
+            mount_change(&at, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
+            if read_only {
+                mount_remount(&at, MountFlags::BIND | MountFlags::RDONLY, "")?;
+            }
+        }
         if !working.as_os_str().is_empty() {
             std::fs::create_dir_all(&working)?;
         }

@@ -65,8 +65,14 @@ async fn answers(inner: &Inner, running: &Running, mut say: impl FnMut(String)) 
         return;
     }
     let (path, mut pauses) = (launch.health_path.as_deref(), readiness::Pauses::begin());
+    let seconds = launch.container.as_ref().and_then(|it| it.spec.options.listen_within);
+    let optional_after = seconds.map(|seconds| Duration::from_secs(seconds.into()));
     while let Err(unready) = readiness::probe(address, path, pauses.last()).await {
         let ran = inner.clock.boot().saturating_since(running.record.started);
+        if optional_after.is_some_and(|limit| ran >= limit) {
+            // A worker whose image exposes a port for another command.
+            return;
+        }
         let pause = pauses.next(&unready, ran);
         say(unready.why);
         tokio::time::sleep(pause).await;

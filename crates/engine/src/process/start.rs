@@ -198,6 +198,7 @@ fn order(
         cgroup: cgroup.container_box().path(),
         labels: docker.labels.clone(),
         secrets: inner.secrets.mounts(launch)?,
+        bundles: crate::bundle::directory(&inner.config.state_dir),
         gate,
         launch: launch.clone(),
         container,

@@ -76,6 +76,7 @@ const fn is_intent(kind: Kind) -> bool {
             | Kind::NODE
             | Kind::SECRET
             | Kind::PROJECT
+            | Kind::PROGRESS
     )
 }
 

@@ -12,8 +12,8 @@ use super::stamp::Stamp;
 use super::typed::{self, BIRTH, NAME, Typed};
 use super::view::MapView;
 use crate::model::{
-    NodeSpec, ProjectSpec, RouteKey, RouteSpec, SecretName, SecretSpec, ServiceSpec, TokenSpec,
-    VolumeSpec,
+    NodeSpec, ProjectSpec, RouteKey, RouteSpec, SecretName, SecretSpec, ServiceProgress,
+    ServiceSpec, TokenSpec, VolumeSpec,
 };
 
 mod members;
@@ -67,6 +67,10 @@ pub enum Edit {
     PutProject(ProjectSpec),
     /// Deletes the project. No change if it is deleted.
     DeleteProject(Name),
+    /// Records how far a service has come. A field that is `None` stays as it is.
+    PutProgress(ServiceProgress),
+    /// Deletes that record. No change if it is deleted.
+    DeleteProgress(ServiceId),
 }
 
 /// Who edits, when, and what that one sees.
@@ -91,6 +95,8 @@ impl Edit {
             Self::DeleteSecret(name) => SecretSpec::key_of(name),
             Self::PutProject(spec) => ProjectSpec::key_of(&spec.name),
             Self::DeleteProject(name) => ProjectSpec::key_of(name),
+            Self::PutProgress(spec) => ServiceProgress::key_of(&spec.service),
+            Self::DeleteProgress(id) => ServiceProgress::key_of(id),
             Self::PutToken(spec) => TokenSpec::key_of(&spec.id),
             Self::ChangeToken(id, _) | Self::DeleteToken(id) => TokenSpec::key_of(id),
             Self::PutNode(spec) | Self::AdmitNode(spec) => NodeSpec::key_of(&spec.store),
@@ -121,6 +127,12 @@ impl Edit {
             Self::PutRoute(spec) => put_or_revive(spec, &mut intent, author)?,
             Self::PutSecret(spec) => put_or_revive(spec, &mut intent, author)?,
             Self::PutProject(spec) => put_or_revive(spec, &mut intent, author)?,
+            Self::PutProgress(spec) => {
+                let shown = intent.as_ref().map(|it| typed::shown(key.kind(), it));
+                let known = shown.and_then(|it| ServiceProgress::read(spec.service, &it).ok());
+                let merged = known.map_or_else(|| spec.clone(), |it| it.with(spec.clone()));
+                put_or_revive(&merged, &mut intent, author)?;
+            }
             Self::PutToken(spec) => put(spec, &mut intent, author)?,
             Self::ChangeToken(_, change) => {
                 members::change_token(&key, change, intent.as_mut(), author)?;
@@ -135,6 +147,7 @@ impl Edit {
             | Self::DeleteRoute(_)
             | Self::DeleteSecret(_)
             | Self::DeleteProject(_)
+            | Self::DeleteProgress(_)
             | Self::DeleteToken(_) => {
                 let intent = intent.as_mut().ok_or(MapError::Unknown { key: key.clone() })?;
                 let (stamp, actor) = (author.stamp, author.actor);

@@ -28,6 +28,8 @@ impl Kind {
     pub const SECRET: Self = Self(7);
     /// [`crate::model::ProjectSpec`].
     pub const PROJECT: Self = Self(8);
+    /// [`crate::model::ServiceProgress`].
+    pub const PROGRESS: Self = Self(9);
 
     const fn word(self) -> Option<&'static str> {
         match self {
@@ -39,6 +41,7 @@ impl Kind {
             Self::PLACEMENT => Some("placement"),
             Self::SECRET => Some("secret"),
             Self::PROJECT => Some("project"),
+            Self::PROGRESS => Some("progress"),
             _ => None,
         }
     }

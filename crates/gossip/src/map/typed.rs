@@ -191,6 +191,7 @@ macro_rules! key_by_uuid {
 
 // After the macro that it uses.
 pub(in crate::map) mod members;
+mod progress;
 mod project;
 
 impl Typed for VolumeSpec {

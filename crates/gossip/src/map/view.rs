@@ -17,8 +17,8 @@ use super::table::Table;
 use super::tree::Hash;
 use super::typed::{self, Typed, Unreadable};
 use crate::model::{
-    NodeSpec, Placement, ProjectSpec, RouteKey, RouteSpec, SecretName, SecretSpec, ServiceSpec,
-    TokenSpec, VolumeSpec,
+    NodeSpec, Placement, ProjectSpec, RouteKey, RouteSpec, SecretName, SecretSpec, ServiceProgress,
+    ServiceSpec, TokenSpec, VolumeSpec,
 };
 
 /// Most alarms kept; the log has them all.
@@ -64,6 +64,7 @@ pub struct MapView {
     routes: Table<RouteSpec>,
     secrets: Table<SecretSpec>,
     projects: Table<ProjectSpec>,
+    progress: Table<ServiceProgress>,
     tokens: Table<TokenSpec>,
     nodes: Table<NodeSpec>,
     placements: RedBlackTreeMapSync<VolumeId, Arc<Placement>>,
@@ -98,6 +99,7 @@ impl MapView {
     listing!(route, routes, routes, RouteSpec, RouteKey);
     listing!(secret, secrets, secrets, SecretSpec, SecretName);
     listing!(project, projects, projects, ProjectSpec, Name);
+    listing!(progress, progress_records, progress, ServiceProgress, ServiceId);
     listing!(token, tokens, tokens, TokenSpec, TokenId);
     listing!(node, nodes, nodes, NodeSpec, StoreId);
 
@@ -257,6 +259,7 @@ impl MapView {
             (Kind::SERVICE, Record::Intent(it)) => self.show_service(key, it),
             (Kind::ROUTE, Record::Intent(it)) => show_in(&mut self.routes, key, it),
             (Kind::PROJECT, Record::Intent(it)) => show_in(&mut self.projects, key, it),
+            (Kind::PROGRESS, Record::Intent(it)) => show_in(&mut self.progress, key, it),
             (Kind::SECRET, Record::Intent(it)) => show_in(&mut self.secrets, key, it),
             (Kind::TOKEN, Record::Intent(it)) => show_in(&mut self.tokens, key, it),
             (Kind::NODE, Record::Intent(it)) => show_in(&mut self.nodes, key, it),
@@ -301,7 +304,8 @@ impl MapView {
             }
             IntentState::Live(fields) => {
                 self.deleted.remove_mut(key);
-                for (field, register) in fields {
+                // Agents write progress, and correct it themselves: there is nothing to decide.
+                for (field, register) in fields.iter().filter(|_| key.kind() != Kind::PROGRESS) {
                     if let Some(conflict) = Conflict::of(key, *field, register) {
                         self.conflicts.insert_mut((key.clone(), *field), Arc::new(conflict));
                     }

@@ -16,7 +16,8 @@ pub(super) fn merge(base: &mut Node, over: Node, path: &mut Vec<String>) {
             | ["services", _, "build", "args", _]
             | ["volumes", _, "x-flocker", _]
     );
-    let by_target = matches!(keys[..], ["services", _, "volumes" | "devices" | "secrets"]);
+    let by_target =
+        matches!(keys[..], ["services", _, "volumes" | "devices" | "secrets" | "configs"]);
     // The options of one logging driver mean nothing to another.
     let drivers =
         (base.get("driver").and_then(Node::as_str), over.get("driver").and_then(Node::as_str));

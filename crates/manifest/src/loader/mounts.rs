@@ -1,40 +1,85 @@
-//! A service's `volumes` and `tmpfs`: one replicated volume, and any number of the node's own mounts.
+//! A service's `volumes`, `volumes_from` and `tmpfs`, as written. [`super::storage`] decides what they become.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 use flocker_model::ContainerOptions;
 use serde_json::json;
 
 use super::diagnostics::Log;
-use super::section::Section;
+use super::normalize::{self, BIND_OPTIONS, BIND_PATH};
+use super::section::{self, Section};
 use super::settings;
+use crate::project::LocalFiles;
 use crate::yaml::Node;
 use crate::{mount, read};
 
-/// The volume that a service mounts.
-pub(super) struct Volume {
-    /// Its name as written; `None` if it is anonymous.
-    pub(super) source: Option<String>,
+/// The options of the short form that are passed to Docker with a path of the node.
+const BIND_FLAGS: [&str; 8] =
+    ["z", "Z", "shared", "rshared", "slave", "rslave", "private", "rprivate"];
+/// Those that change nothing on Linux.
+const IDLE_FLAGS: [&str; 4] = ["rw", "cached", "delegated", "consistent"];
+
+/// One mount of a service.
+#[derive(Clone)]
+pub(super) struct Wanted {
+    pub(super) source: Source,
     pub(super) target: String,
+    pub(super) read_only: bool,
     pub(super) line: usize,
     pub(super) path: String,
 }
 
-/// One item of `volumes`, in either form.
-struct Mount {
-    kind: String,
-    source: String,
-    target: String,
-    /// As in the short form: `ro`, `z`.
-    options: Vec<String>,
+/// What is mounted.
+#[derive(Clone)]
+pub(super) enum Source {
+    /// A volume by its name as written; `None` if it is anonymous.
+    Volume { name: Option<String>, subpath: String, nocopy: bool },
+    /// A path that the file gives relative to itself.
+    Local(PathBuf),
+    /// A path of the node, with Docker's options for it.
+    Host(String, Vec<String>),
+    /// A config.
+    Config(LocalFiles),
 }
 
-/// Returns the service's volume, and adds its other mounts to `options`.
+/// One item of `volumes_from`.
+pub(super) struct Borrowed {
+    pub(super) service: String,
+    pub(super) read_only: bool,
+    pub(super) line: usize,
+    pub(super) path: String,
+}
+
+/// What a service mounts.
+#[derive(Default)]
+pub(super) struct Mounts {
+    pub(super) own: Vec<Wanted>,
+    pub(super) from: Vec<Borrowed>,
+}
+
+/// One item of `volumes`, in either form.
+#[derive(Default)]
+struct Item {
+    kind: String,
+    source: String,
+    /// The absolute path of a source that is not written so.
+    anchored: Option<String>,
+    target: String,
+    subpath: String,
+    /// As in the short form: `ro`, `z`.
+    options: Vec<String>,
+    must_exist: bool,
+}
+
+/// Returns the service's mounts with its `configs`, and adds those in memory to `options`.
 pub(super) fn read(
     service: &mut Section,
+    configs: Vec<Wanted>,
     options: &mut ContainerOptions,
     log: &mut Log,
-) -> Option<Volume> {
-    let (mut volume, mut binds, mut tmpfs) = (None, Vec::new(), serde_json::Map::new());
-    let mut targets = std::collections::BTreeSet::new();
+) -> Mounts {
+    let (mut own, mut tmpfs) = (Vec::new(), serde_json::Map::new());
     for (item, path) in service.items("tmpfs", log) {
         let Some(text) = log.check(read::text(&item, &path)) else { continue };
         let (target, flags) = text.split_once(':').unwrap_or((text, ""));
@@ -44,135 +89,155 @@ pub(super) fn read(
     }
     for (item, path) in service.items("volumes", log) {
         let line = item.line;
-        let Some(mount) = parse(item, &path, log) else { continue };
-        let Some(target) = log.check(mount::target(&mount.target, line, &path)) else { continue };
-        if tmpfs.contains_key(&target) || !targets.insert(target.trim_end_matches('/').to_owned()) {
-            let what = format!("'{}' is mounted twice", read::shown(&target));
-            log.refuse(line, &path, what, "remove one of the mounts");
-        } else if let Some((what, hint)) = objection(&mount, volume.is_some()) {
-            log.refuse(line, &path, what, hint);
-        } else if mount.kind == "tmpfs" {
-            tmpfs.insert(target, json!(mount.options.join(",")));
-        } else if mount.kind == "bind" {
-            let source = read::shown(&mount.source);
-            log.note(
-                line,
-                &path,
-                format!("'{source}' is taken from the node that runs the service"),
-            );
-            let flags =
-                if mount.options.is_empty() { "rw".to_owned() } else { mount.options.join(",") };
-            binds.push(format!("{}:{target}:{flags}", mount.source));
-        } else {
-            if mount.options.iter().any(|option| option != "rw") {
-                log.note(line, &path, "the mount options have no effect on a replicated volume");
+        let Some(item) = parse(item, &path, log) else { continue };
+        let Some(target) = log.check(mount::target(&item.target, line, &path)) else { continue };
+        if item.kind == "tmpfs" {
+            tmpfs.insert(target, json!(item.options.join(",")));
+            continue;
+        }
+        match source(&item) {
+            Ok(source) => {
+                let read_only = item.options.iter().any(|option| option == "ro");
+                own.push(Wanted { source, target, read_only, line, path });
             }
-            let source = Some(mount.source).filter(|source| !source.is_empty());
-            volume = Some(Volume { source, target, line, path });
+            Err((what, hint)) => log.refuse(line, &path, what, hint),
         }
     }
-    if !binds.is_empty() {
-        options.host_config.insert("Binds".to_owned(), json!(binds));
-    }
+    own.extend(configs);
+    let mut targets: BTreeSet<PathBuf> = tmpfs.keys().map(PathBuf::from).collect();
+    own.retain(|Wanted { target, line, path, .. }| {
+        let is_new = targets.insert(target.into());
+        if !is_new {
+            let what = format!("'{}' is mounted twice", read::shown(target));
+            log.refuse(*line, path, what, "remove one of the mounts");
+        }
+        is_new
+    });
     if !tmpfs.is_empty() {
         options.host_config.insert("Tmpfs".to_owned(), tmpfs.into());
     }
-    volume
+    let from = service.items("volumes_from", log).into_iter();
+    Mounts { own, from: from.filter_map(|(item, path)| borrowed(&item, path, log)).collect() }
 }
 
-/// Why a mount cannot be honoured, and what to do.
-fn objection(mount: &Mount, has_volume: bool) -> Option<(String, &'static str)> {
-    const OPTIONS: [&str; 13] = [
-        "rw",
-        "ro",
-        "z",
-        "Z",
-        "cached",
-        "delegated",
-        "consistent",
-        "shared",
-        "rshared",
-        "slave",
-        "rslave",
-        "private",
-        "rprivate",
-    ];
-    let source = read::shown(&mount.source);
-    let is_read_only = mount.options.iter().any(|option| option == "ro");
-    let is_socket = mount.source.ends_with(".sock") || mount.source.ends_with(".socket");
-    let unknown = mount.options.iter().find(|option| !OPTIONS.contains(&option.as_str()));
-    Some(match (mount.kind.as_str(), unknown) {
-        ("tmpfs", _) => return None,
-        (_, Some(option)) => {
-            (format!("the mount option '{}' is not supported", read::shown(option)), "leave it out")
+fn borrowed(item: &Node, path: String, log: &mut Log) -> Option<Borrowed> {
+    let (line, text) = (item.line, log.check(read::text(item, &path))?);
+    let parts: Vec<&str> = text.strip_prefix("service:").unwrap_or(text).split(':').collect();
+    match parts[..] {
+        [service] | [service, "rw"] => {
+            Some(Borrowed { service: service.to_owned(), read_only: false, line, path })
         }
-        ("bind", _) if !mount.source.starts_with('/') => (
-            format!("'{source}' is a relative bind mount, which is not supported"),
-            "use a named volume for data; put files into the image with 'build', or into 'secrets'",
-        ),
-        ("bind", _) if mount.source.contains(':') || mount.target.contains(':') => {
-            ("a path of the bind mount contains ':'".to_owned(), "use a path without one")
+        [service, "ro"] => {
+            Some(Borrowed { service: service.to_owned(), read_only: true, line, path })
         }
-        ("bind", _) if !is_read_only && !is_socket => (
-            format!(
-                "'{source}' is a writable path of one node, so its data would not follow the service"
-            ),
-            "use a named volume, or add ':ro' if the service only reads it",
-        ),
-        ("bind", _) => return None,
-        ("volume", _) if is_read_only => (
-            "a read-only volume is not supported".to_owned(),
-            "mount it without ':ro' or 'read_only'",
-        ),
-        ("volume", _) if has_volume => (
-            "a second volume for one service is not supported".to_owned(),
-            "keep the service's data in one volume, or use 'tmpfs' for what need not be kept",
-        ),
-        ("volume", _) => return None,
-        (kind, _) => (
+        _ => {
+            let what = format!("'{}' is not a service of this project", read::shown(text));
+            log.refuse(line, &path, what, "name a service, with ':ro' after it if need be");
+            None
+        }
+    }
+}
+
+/// What an item mounts, or why it cannot be honoured and what to do.
+fn source(item: &Item) -> Result<Source, (String, &'static str)> {
+    let is_in = |list: &[&str], option: &String| list.contains(&option.as_str());
+    let is_known = |it: &&String| {
+        is_in(&BIND_FLAGS, it) || is_in(&IDLE_FLAGS, it) || is_in(&["ro", "nocopy"], it)
+    };
+    if let Some(option) = item.options.iter().find(|it| !is_known(it)) {
+        return Err((
+            format!("the mount option '{}' is not supported", read::shown(option)),
+            "leave it out",
+        ));
+    }
+    let path = item.anchored.as_ref().unwrap_or(&item.source);
+    match item.kind.as_str() {
+        "volume"
+            if item.subpath.starts_with('/') || item.subpath.split('/').any(|it| it == "..") =>
+        {
+            Err((
+                "the subpath leads out of the volume".to_owned(),
+                "write a relative path without '..'",
+            ))
+        }
+        "volume" => Ok(Source::Volume {
+            name: Some(item.source.clone()).filter(|name| !name.is_empty()),
+            subpath: normalize::clean(Path::new(item.subpath.trim_start_matches("./")))
+                .display()
+                .to_string(),
+            nocopy: item.options.iter().any(|option| option == "nocopy"),
+        }),
+        "bind" if item.source.is_empty() => {
+            Err(("the bind mount has no source".to_owned(), "add 'source'"))
+        }
+        "bind" if item.anchored.is_some() && !item.source.starts_with('~') => {
+            let path = normalize::clean(Path::new(path));
+            if item.must_exist && !path.exists() {
+                let what = format!("'{}' does not exist", read::shown(&item.source));
+                return Err((what, "create it, or set 'create_host_path: true'"));
+            }
+            Ok(Source::Local(path))
+        }
+        "bind" if path.contains(':') || item.target.contains(':') => {
+            Err(("a path of the bind mount contains ':'".to_owned(), "use a path without one"))
+        }
+        "bind" => {
+            let flags = item.options.iter().filter(|it| is_in(&BIND_FLAGS, it)).cloned();
+            Ok(Source::Host(path.clone(), flags.collect()))
+        }
+        kind => Err((
             format!("the mount type '{}' is not supported", read::shown(kind)),
             "use 'volume', 'bind' or 'tmpfs'",
-        ),
-    })
+        )),
+    }
 }
 
-fn parse(item: Node, path: &str, log: &mut Log) -> Option<Mount> {
+fn parse(item: Node, path: &str, log: &mut Log) -> Option<Item> {
     let Some(text) = item.as_str() else { return long_form(Section::open(item, path, log), log) };
     let (source, target, options) = match text.split(':').collect::<Vec<_>>()[..] {
         [target] => ("", target, ""),
+        [target, options @ ("ro" | "rw" | "nocopy")] if target.starts_with('/') => {
+            ("", target, options)
+        }
         [source, target] if !source.is_empty() => (source, target, ""),
         [source, target, options] if !source.is_empty() => (source, target, options),
         _ => {
-            log.error(super::section::invalid(&item, path, "a mount", "data:/var/lib/data"));
+            log.error(section::invalid(&item, path, "a mount", "data:/var/lib/data"));
             return None;
         }
     };
-    let kind = if source.starts_with(['/', '.', '~']) { "bind" } else { "volume" };
-    let options = options.split(',').filter(|it| !it.is_empty()).map(str::to_owned).collect();
-    Some(Mount {
-        kind: kind.to_owned(),
+    Some(Item {
+        kind: if source.starts_with('/') { "bind" } else { "volume" }.to_owned(),
         source: source.to_owned(),
         target: target.to_owned(),
-        options,
+        options: split_options(options),
+        ..Item::default()
     })
 }
 
-fn long_form(mut fields: Section, log: &mut Log) -> Option<Mount> {
+fn split_options(options: &str) -> Vec<String> {
+    options.split(',').filter(|it| !it.is_empty()).map(str::to_owned).collect()
+}
+
+fn long_form(mut fields: Section, log: &mut Log) -> Option<Item> {
     let kind = fields.text("type", log).unwrap_or_else(|| "volume".to_owned());
     let source = fields.text("source", log).unwrap_or_default();
-    let target = fields.required("target", log);
-    let mut options = Vec::new();
+    let (anchored, target) = (fields.text(BIND_PATH, log), fields.required("target", log));
+    let mut options = split_options(&fields.text(BIND_OPTIONS, log).unwrap_or_default());
     if fields.flag("read_only", log) == Some(true) {
         options.push("ro".to_owned());
     }
     fields.ignore(&["consistency"], "it applies to Docker Desktop", log);
     let mut volume = fields.section("volume", log);
-    volume.refuse(&["nocopy", "subpath"], "leave it out", log);
+    if volume.flag("nocopy", log) == Some(true) {
+        options.push("nocopy".to_owned());
+    }
+    let subpath = volume.text("subpath", log).unwrap_or_default();
     volume.ignore(&["labels"], "volumes have no labels", log);
     volume.finish(log);
     let mut bind = fields.section("bind", log);
     options.extend(bind.text("propagation", log).into_iter().chain(bind.text("selinux", log)));
-    bind.ignore(&["create_host_path"], "Docker creates a path that the node lacks", log);
+    let must_exist = bind.flag("create_host_path", log) == Some(false);
     bind.refuse(&["recursive"], "leave it out", log);
     bind.finish(log);
     let mut tmpfs = fields.section("tmpfs", log);
@@ -185,5 +250,5 @@ fn long_form(mut fields: Section, log: &mut Log) -> Option<Mount> {
     options.extend(mode.map(|mode| format!("mode={mode:o}")));
     tmpfs.finish(log);
     fields.finish(log);
-    Some(Mount { kind, source, target: target?, options })
+    Some(Item { kind, source, anchored, target: target?, subpath, options, must_exist })
 }

@@ -20,6 +20,8 @@ const MAX_NETWORK_NAME: usize = 128;
 pub(super) struct Membership {
     line: usize,
     pub(super) mode: Option<NetworkMode>,
+    /// The service whose network stack it uses.
+    pub(super) network_of: Option<Name>,
     /// The keys of its networks in the file.
     pub(super) networks: BTreeSet<String>,
     pub(super) links: Vec<Link>,
@@ -94,6 +96,18 @@ pub(super) fn read(
             let what = "'network_mode' and 'networks' exclude each other";
             log.refuse(line, &service.at("network_mode"), what, "remove one of the two");
         }
+        Some((mode, line)) if mode.starts_with("service:") => {
+            membership.mode = Some(NetworkMode::Service);
+            membership.network_of = super::name_of(&mode["service:".len()..]);
+            if membership.network_of.is_none() {
+                log.refuse(
+                    line,
+                    &service.at("network_mode"),
+                    "it names no service",
+                    "write 'service:NAME'",
+                );
+            }
+        }
         Some((mode, line)) => {
             membership.mode =
                 log.check(self::mode(&mode, line, &service.at("network_mode"))).flatten();
@@ -125,8 +139,8 @@ fn mode(text: &str, line: usize, path: &str) -> Result<Option<NetworkMode>, Prob
         "bridge" | "default" => return Ok(None),
         "host" => return Ok(Some(NetworkMode::Host)),
         "none" => return Ok(Some(NetworkMode::None)),
-        _ if text.starts_with("service:") || text.starts_with("container:") => {
-            "containers cannot share a network stack: remove it, and reach the other by its name"
+        _ if text.starts_with("container:") => {
+            "write 'service:NAME' with a service of this project"
         }
         _ => "write 'bridge', 'host' or 'none', or name the network in 'networks'",
     };

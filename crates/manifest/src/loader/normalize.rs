@@ -19,8 +19,10 @@ pub(super) fn file(tree: &mut Node, directory: &Path, lookup: Lookup<'_>) {
     for entry in tree.get_mut("services").map(Node::entries_mut).unwrap_or_default() {
         service(&mut entry.value, &anchor, lookup);
     }
-    for entry in tree.get_mut("secrets").map(Node::entries_mut).unwrap_or_default() {
-        entry.value.get_mut("file").into_iter().for_each(anchor);
+    for section in ["secrets", "configs"] {
+        for entry in tree.get_mut(section).map(Node::entries_mut).unwrap_or_default() {
+            entry.value.get_mut("file").into_iter().for_each(anchor);
+        }
     }
 }
 
@@ -30,6 +32,10 @@ fn service(service: &mut Node, anchor: &dyn Fn(&mut Node), lookup: Lookup<'_>) {
             "environment" => inherit(node, lookup),
             "labels" | "annotations" | "sysctls" | "depends_on" | "networks" => mapping(node),
             "dns" | "dns_search" | "tmpfs" => list(node),
+            "volumes" => {
+                let Value::List(items) = &mut node.value else { continue };
+                items.iter_mut().for_each(|item| bind(item, anchor));
+            }
             "env_file" => {
                 list(node);
                 let Value::List(items) = &mut node.value else { continue };
@@ -54,6 +60,45 @@ fn service(service: &mut Node, anchor: &dyn Fn(&mut Node), lookup: Lookup<'_>) {
         }
     }
 }
+
+/// Adds to a bind mount whose source is not absolute what that source stands for.
+fn bind(item: &mut Node, anchor: &dyn Fn(&mut Node)) {
+    let (line, short) = (item.line, item.as_str().map(str::to_owned));
+    if let Some(text) = short.filter(|text| text.starts_with(['.', '~'])) {
+        let mut parts = text.split(':');
+        let (Some(source), Some(target), options) = (parts.next(), parts.next(), parts.next())
+        else {
+            return;
+        };
+        if parts.next().is_some() {
+            return;
+        }
+        let fields = [
+            ("type", "bind"),
+            ("source", source),
+            ("target", target),
+            (BIND_OPTIONS, options.unwrap_or("")),
+        ];
+        let entry =
+            |(key, value): (&str, &str)| Entry::new(key, line, Value::Scalar(value.to_owned()));
+        item.value = Value::Map(fields.map(entry).into());
+    }
+    let is_bind =
+        item.get("type").and_then(Node::as_str) == Some("bind") && item.get(BIND_PATH).is_none();
+    let source =
+        item.get("source").and_then(Node::as_str).filter(|it| is_bind && !it.starts_with('/'));
+    let Some(source) = source else { return };
+    let mut path = Node::scalar(line, if source == "~" { "~/" } else { source });
+    anchor(&mut path);
+    if let Value::Map(entries) = &mut item.value {
+        entries.push(Entry::new(BIND_PATH, line, path.value));
+    }
+}
+
+/// The key of a bind mount that holds the absolute path of its source.
+pub(super) const BIND_PATH: &str = "x-flocker-path";
+/// The key of a bind mount that holds the options of its short form.
+pub(super) const BIND_OPTIONS: &str = "x-flocker-options";
 
 /// The key under `build` that holds the directory of the file.
 pub(super) const DEFAULT_CONTEXT: &str = "x-flocker-directory";

@@ -41,7 +41,7 @@ pub(super) fn read(
     };
     let (exposed, ports) = (parsed("expose"), parsed("ports"));
     let has_extension = service.peek("x-flocker").is_some();
-    if mode == Some(NetworkMode::None) {
+    if matches!(mode, Some(NetworkMode::None | NetworkMode::Service)) {
         service.put(Entry::new("expose", service.line, Value::List(Vec::new())));
     } else if let Some(line) = expose.or(ports.first().map(|port| port.line)) {
         let declared = declared(&exposed, &ports, has_extension).into_iter();
@@ -51,7 +51,7 @@ pub(super) fn read(
     let mut published = Vec::new();
     for port in &ports {
         let (line, path) = (port.line, &port.path);
-        if matches!(mode, Some(NetworkMode::Host | NetworkMode::None)) {
+        if matches!(mode, Some(NetworkMode::Host | NetworkMode::None | NetworkMode::Service)) {
             log.note(line, path, "is not published: this network mode publishes no ports");
         } else if has_extension && port.published.is_none() && port.host_ip.is_none() {
             // In the files of release 0.1 this form publishes nothing.

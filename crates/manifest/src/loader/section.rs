@@ -110,6 +110,11 @@ impl Section {
         }
     }
 
+    /// The keys that are left.
+    pub(super) fn unread(self) -> Node {
+        Node { line: self.line, value: Value::Map(self.entries) }
+    }
+
     /// Reports the keys that are left as unknown, except extensions.
     pub(super) fn finish(self, log: &mut Log) {
         self.keep(&[], log);

@@ -1,15 +1,16 @@
 //! One service. The keys that only Compose has are taken out or rewritten; the strict reader gets the rest.
 
 use flocker_base::Name;
-use flocker_model::{ContainerOptions, EngineKind};
+use flocker_model::{ContainerOptions, EngineKind, PullPolicy};
 
 use super::build::{self, Build};
 use super::diagnostics::Log;
 use super::files::Files;
+use super::lifecycle::{self, Lifecycle};
 use super::networks::{self, Membership};
 use super::section::{self, Section};
 use super::translate::{Context, Definitions};
-use super::{environment, mounts, settings};
+use super::{configs, environment, mounts, settings};
 use crate::error::Problem;
 use crate::keys::{DEPLOY, HEALTHCHECK, SECRET_USE, SERVICE};
 use crate::yaml::{Entry, Node, Value};
@@ -17,9 +18,7 @@ use crate::{compose, read};
 
 /// The keys that cannot be honoured, with what to do.
 const REFUSED: &[(&[&str], &str)] = &[
-    (&["configs"], "put the file into the image with 'build', or mount it from 'secrets'"),
     (&["cgroup_parent"], "Flocker chooses the control group: leave it out"),
-    (&["volumes_from"], "give each service a volume of its own"),
     (&["label_file"], "write the labels in 'labels'"),
     (&["mac_address"], "addresses cannot be fixed: leave it out"),
     (&["post_start", "pre_start", "pre_stop"], "run the command from the image's entrypoint"),
@@ -33,7 +32,8 @@ const REFUSED: &[(&[&str], &str)] = &[
 pub(super) struct Translated {
     /// `None` if an error left too little of it.
     pub(super) service: Option<compose::Service>,
-    pub(super) volume: Option<mounts::Volume>,
+    pub(super) mounts: mounts::Mounts,
+    pub(super) lifecycle: Lifecycle,
     /// `None` for a process.
     pub(super) membership: Option<Membership>,
     pub(super) build: Option<Build>,
@@ -50,7 +50,7 @@ pub(super) fn read(
     let mut fields = Section::open(entry.value.clone(), &path, files.log);
     fields.line = entry.line;
     fields.take("profiles");
-    let build = image(&mut fields, &entry.key, context, files.log);
+    let (build, platform, pull_policy) = image(&mut fields, &entry.key, context, files.log);
     let is_container = fields.peek("image").is_some();
     let variables = environment::read(&mut fields, is_container, &context.variables, files);
     let log = &mut *files.log;
@@ -58,12 +58,8 @@ pub(super) fn read(
         fields.refuse(keys, hint, log);
     }
     fields.ignore(&["attach", "develop"], "'flocker deploy' does not stay attached", log);
-    dependencies(&mut fields, defined, log);
     let (mut membership, mut clears_entrypoint) = (None, false);
-    let has_port = ["ports", "expose"]
-        .iter()
-        .any(|key| fields.peek(key).is_some_and(|it| !section::is_empty(it)));
-    deploy(&mut fields, has_port || !is_container, log);
+    let lifecycle = deploy(&mut fields, defined, log);
     if is_container {
         let names = (context.written_name(), entry.key.as_str());
         membership = Some(networks::read(&mut fields, names, &defined.networks, log));
@@ -76,8 +72,12 @@ pub(super) fn read(
         );
     }
     let mut options = settings::read(&mut fields, log);
+    options.network_of = membership.as_ref().and_then(|it| it.network_of.clone());
     options.network_mode = membership.as_ref().and_then(|it| it.mode);
-    let volume = mounts::read(&mut fields, &mut options, log);
+    (options.global, options.platform, options.pull_policy) =
+        (lifecycle.global, platform, pull_policy);
+    let configs = configs::read(&mut fields, &defined.configs, &context.variables, log);
+    let mounts = mounts::read(&mut fields, configs, &mut options, log);
     secrets(&mut fields, &defined.secrets, log);
     let rest = fields.rest(&SERVICE, log);
     // A missing image or command usually follows from an earlier error, such as a misspelt key.
@@ -99,7 +99,7 @@ pub(super) fn read(
             }
         }
     }
-    Translated { service, volume, membership, build }
+    Translated { service, mounts, lifecycle, membership, build }
 }
 
 /// Runs the strict reader, and again without each key that it refuses, to find all errors.
@@ -127,83 +127,63 @@ fn strict(
 }
 
 /// Reads `build` and the keys that say where the image comes from, and names a built image in `image`.
-fn image(service: &mut Section, written: &str, context: &Context, log: &mut Log) -> Option<Build> {
+fn image(
+    service: &mut Section,
+    written: &str,
+    context: &Context,
+    log: &mut Log,
+) -> (Option<Build>, Option<String>, PullPolicy) {
     let is_built = service.peek("build").is_some_and(|build| build.value != Value::Null);
-    if let Some((policy, line)) = service.located("pull_policy", log) {
-        let path = service.at("pull_policy");
-        match policy.as_str() {
-            "missing" | "if_not_present" => {}
-            "build" | "never" if is_built => {}
-            "never" => log.refuse(
-                line,
-                &path,
-                "'never' is not supported",
-                "leave it out: an image is pulled if the mesh lacks it",
-            ),
-            _ => {
-                log.note(
-                    line,
-                    &path,
-                    "has no effect: an image is pulled only if the mesh lacks it",
-                );
+    let pull_policy = match service.located("pull_policy", log) {
+        None => PullPolicy::Missing,
+        Some((policy, line)) => match policy.as_str() {
+            "missing" | "if_not_present" | "build" => PullPolicy::Missing,
+            "never" => PullPolicy::Never,
+            _ if matches!(policy.as_str(), "always" | "refresh" | "daily" | "weekly")
+                || policy.starts_with("every_") =>
+            {
+                PullPolicy::Always
             }
-        }
-    }
-    service.ignore(&["pull_refresh_after"], "an image is pulled only if the mesh lacks it", log);
+            _ => {
+                let path = service.at("pull_policy");
+                log.error(section::invalid(
+                    &Node::scalar(line, policy),
+                    &path,
+                    "a pull policy",
+                    "always",
+                ));
+                PullPolicy::Missing
+            }
+        },
+    };
+    service.ignore(&["pull_refresh_after"], "the image is pulled at every deployment", log);
+    let platform = service.located("platform", log).filter(|(it, _)| !it.is_empty()).map(
+        |(platform, line)| {
+            if !platform.bytes().all(|it| it.is_ascii_alphanumeric() || b"/_.-".contains(&it)) {
+                log.error(section::invalid(
+                    &Node::scalar(line, platform.clone()),
+                    &service.at("platform"),
+                    "a platform",
+                    "linux/amd64",
+                ));
+            }
+            platform
+        },
+    );
     let fields = service.section("build", log);
     if !is_built {
-        service.ignore(&["platform"], "each node runs the image for its own platform", log);
-        return None;
+        return (None, platform, pull_policy);
     }
     let (tag, line) =
         service.located("image", log).filter(|(tag, _)| !tag.is_empty()).unwrap_or_else(|| {
             (format!("{}-{}", context.written_name(), written.to_ascii_lowercase()), fields.line)
         });
     service.put(Entry::new("image", line, Value::Scalar(tag.clone())));
-    let platform = service.text("platform", log);
-    Some(build::read(fields, tag, platform, &context.directory, log))
-}
-
-fn dependencies(service: &mut Section, defined: &Definitions, log: &mut Log) {
-    let path = service.at("depends_on");
-    let mut first = None;
-    for entry in service.named("depends_on", log) {
-        let (line, name) = (entry.line, entry.key);
-        let mut fields = Section::open(entry.value, &read::below(&path, &read::shown(&name)), log);
-        let required = fields.flag("required", log).unwrap_or(true);
-        fields.ignore(&["restart"], "a service is not restarted with its dependencies", log);
-        let conditions = [
-            ("service_started", false),
-            ("service_healthy", false),
-            ("service_completed_successfully", true),
-        ];
-        let condition = fields
-            .take("condition")
-            .map(|it| read::choice(&it.value, &fields.at("condition"), &conditions));
-        if log.check(condition.transpose()).flatten() == Some(true) {
-            let what = "waiting for a job to complete is not supported";
-            log.refuse(
-                line,
-                &fields.path,
-                what,
-                "run the job from this service's entrypoint, or with 'flocker service exec'",
-            );
-        } else if required && defined.services.get(&name).is_none() {
-            log.error(section::undefined("service", &name, &defined.services, (line, &path)));
-        } else if required && defined.disabled.contains(&name) {
-            log.error(disabled(&name, line, &path));
-        } else {
-            first.get_or_insert(line);
-        }
-        fields.finish(log);
-    }
-    if let Some(line) = first {
-        log.note(
-            line,
-            &path,
-            "the start order is not enforced; connections wait until the dependency is ready",
-        );
-    }
+    (
+        Some(build::read(fields, tag, platform.clone(), &context.directory, log)),
+        platform,
+        PullPolicy::Missing,
+    )
 }
 
 /// The error for a reference to a service of an inactive profile.
@@ -212,47 +192,10 @@ pub(super) fn disabled(name: &str, line: usize, path: &str) -> Problem {
         .hint("activate one of its profiles with --profile")
 }
 
-/// Reads `restart`, `scale` and `deploy`. Limits move to the service's own keys for them.
-fn deploy(service: &mut Section, is_server: bool, log: &mut Log) {
+/// Reads `scale`, `deploy` and the service's lifecycle. Limits move to the service's own keys for them.
+fn deploy(service: &mut Section, defined: &Definitions, log: &mut Log) -> Lifecycle {
     let mut deploy = service.section("deploy", log);
-    let mut policy = deploy.section("restart_policy", log);
-    for (fields, key) in [(&mut *service, "restart"), (&mut policy, "condition")] {
-        let Some((value, line)) = fields.located(key, log) else { continue };
-        let path = fields.at(key);
-        match value.split(':').next().unwrap_or_default() {
-            "" | "always" | "unless-stopped" | "any" => {}
-            "no" | "false" | "none" | "on-failure" if is_server => {
-                log.note(line, &path, "has no effect: the service is restarted whenever it exits");
-            }
-            "no" | "false" | "none" | "on-failure" => {
-                let what =
-                    "a service with this policy and no port is a job, which is not supported";
-                log.refuse(
-                    line,
-                    &path,
-                    what,
-                    "remove the policy if the service may be restarted whenever it exits",
-                );
-            }
-            _ => log.error(section::invalid(
-                &Node::scalar(line, value),
-                &path,
-                "a restart policy",
-                "always",
-            )),
-        }
-    }
-    policy.ignore(
-        &["delay", "max_attempts", "window"],
-        "the service is restarted whenever it exits",
-        log,
-    );
-    policy.finish(log);
-    if let Some((mode, line)) = deploy.located("mode", log).filter(|(mode, _)| mode != "replicated")
-    {
-        let what = format!("the mode '{}' is not supported", read::shown(&mode));
-        log.refuse(line, &deploy.at("mode"), what, "set the number of instances in 'replicas'");
-    }
+    let lifecycle = lifecycle::read(service, &mut deploy, defined, log);
     let swarm = ["endpoint_mode", "labels", "placement", "rollback_config", "update_config"];
     deploy.ignore(&swarm, "it applies to Docker Swarm", log);
     let mut resources = deploy.section("resources", log);
@@ -274,6 +217,7 @@ fn deploy(service: &mut Section, is_server: bool, log: &mut Log) {
     }
     let rest = deploy.rest(&DEPLOY, log);
     service.put(Entry::new("deploy", rest.line, rest.value));
+    lifecycle
 }
 
 /// Sets a key from its synonym. If both are there, they must agree.

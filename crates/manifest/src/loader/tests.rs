@@ -1,9 +1,12 @@
 //! Projects on disk, loaded as `flocker deploy` loads them.
 
+use flocker_model::RestartPolicy;
 use serde_json::json;
 
 use super::*;
 use crate::ServiceDraft;
+
+mod storage;
 
 type Outcome = Result<(Project, Vec<Build>, Vec<String>), Vec<String>>;
 
@@ -25,7 +28,7 @@ fn load_with(files: &[(&str, &str)], change: impl FnOnce(&mut Options)) -> Outco
             for argument in builds.iter_mut().flat_map(|build| &mut build.arguments) {
                 *argument = argument.replace(&directory.display().to_string(), "/DIR");
             }
-            Ok((project, builds, lines(found)))
+            Ok((*project, builds, lines(found)))
         }
         Ok((other, _)) => panic!("not a project: {other:?}"),
         Err(LoadError::Invalid(found)) => Err(lines(found)),
@@ -196,7 +199,7 @@ networks: {inner: }
     assert_eq!(json!(project.endpoints)["other"]["links"], json!({"db": "Tide_db", "web": "web"}));
     assert_eq!(json!(service(&project, "other").links), json!({"web": "web"}));
     assert_eq!(ports(&project), ["tcp://:8080 web:80", "tcp://:81 web:80"]);
-    assert_eq!(json!(service(&project, "web").volume), "web-data");
+    assert_eq!(json!(service(&project, "web").volume), "web-cache");
 }
 
 #[test]
@@ -281,7 +284,7 @@ volumes: {v: }
     assert_eq!(ports(&project), ["tcp://:1 a:80", "tcp://:2 a:80", "tcp://:4 b:80"]);
     assert_eq!(service(&project, "b").engine.container().expect("a container").user, None);
     let alone = load_with(&files, |it| it.files.push("compose.yaml".into()));
-    assert!(alone.expect_err("no override")[0].contains("relative bind mount"));
+    assert_eq!(json!(alone.expect("loads").0.deployment.volumes[0].name), "local-src");
 }
 
 #[test]
@@ -352,17 +355,15 @@ services:
     image: ${IMAGE:?name one}
     ports: ['53:53/sctp']
 ";
-    let files =
-        [("compose.yaml", text), ("compose.override.yml", "volumes: {v: {external: true}}")];
+    let files = [("compose.yaml", text), ("compose.override.yml", "volumes: {v: {driver: nfs}}")];
     let found = load_with(&files, |_| {}).expect_err("refused");
     let expected = [
         "error: compose.yaml:4: services.z.restrat: unknown key 'restrat'; did you mean 'restart'?",
         "error: compose.yaml:5: services.z.cpus",
         "error: compose.yaml:6: services.z.stop_grace_period",
-        "note: compose.yaml:7: services.z.depends_on",
         "error: compose.yaml:9: services.a.image: the environment variable IMAGE is not set: name one",
         "error: compose.yaml:10: services.a.ports[0]",
-        "error: compose.override.yml:1: volumes.v.external",
+        "error: compose.override.yml:1: volumes.v.driver",
     ];
     assert_eq!(found.len(), expected.len(), "{found:#?}");
     assert!(found.iter().zip(expected).all(|(line, start)| line.starts_with(start)), "{found:#?}");
@@ -371,26 +372,31 @@ services:
 #[test]
 fn what_cannot_be_honoured_is_refused_with_advice() {
     for (keys, says) in [
-        ("volumes: ['v:/a', /b]", "a second volume"),
-        ("volumes: ['used:/a']", "sharing a volume"),
-        ("volumes: ['v:/a:ro']", "read-only volume"),
-        ("volumes: ['./a:/a:ro']", "relative bind mount"),
-        ("volumes: ['/srv:/a']", "writable path"),
+        ("volumes: ['used:/a'], scale: 2", "shares the volume 'used'"),
+        ("volumes: ['/srv:/a'], scale: 2", "several instances would write"),
+        ("volumes: ['v:/a', './a:/a/']", "mounted twice"),
+        ("volumes: [{source: v, target: /a, volume: {subpath: ../b}}]", "leads out"),
+        (
+            "volumes: [{type: bind, source: a, target: /a, bind: {create_host_path: false}}]",
+            "does not exist",
+        ),
+        ("volumes_from: ['container:x']", "not a service"),
         ("volumes: ['nope:/a']", "no volume 'nope'"),
         ("ports: ['localhost:80:80']", "IP address"),
         ("ports: ['80:65536']", "not a port"),
         ("ports: ['80-82:80-81']", "same length"),
         ("ports: ['1-5000:1-5000']", "at most 4096"),
-        ("restart: 'no'", "is a job"),
-        ("depends_on: {b: {condition: service_completed_successfully}}", "job to complete"),
         ("depends_on: [c]", "no service 'c'"),
-        ("network_mode: 'service:b'", "share a network stack"),
+        ("network_mode: 'service:c'", "cannot use the network of 'c'"),
         ("network_mode: host, networks: [default]", "exclude each other"),
         ("networks: [outside]", "Docker's own networks"),
         ("networks: {default: {mac_address: '2:0:0:0:0:1'}}", "cannot be fixed"),
-        ("deploy: {mode: global}", "'global'"),
+        ("restart: sometimes", "not a restart policy"),
+        ("depends_on: [a]", "cycle: a -> a"),
+        ("deploy: {mode: replicated-job, replicas: 2}", "runs once"),
+        ("deploy: {mode: global}, volumes: ['v:/a']", "a global service"),
         ("mem_limit: 1g, deploy: {resources: {limits: {memory: 2g}}}", "another value"),
-        ("configs: [c]", "'configs' is not supported"),
+        ("configs: [c]", "no config 'c'"),
         ("pid: 'service:b'", "namespace"),
         ("environment: {FLOCKER_VOLUME: a}", "set by Flocker"),
         ("x-floker: {}", "did you mean 'x-flocker'"),
@@ -438,7 +444,13 @@ volumes: {data: {name: data, x-flocker: {replicas: 2}}, unused: }
 secrets: {key: {external: true, name: key}}
 ";
     let strict = crate::parse("a", text.as_bytes(), &|_| None).expect("parses");
-    assert_eq!(project(&[("compose.yaml", text)]).deployment, strict);
+    let mut loaded = project(&[("compose.yaml", text)]).deployment;
+    // The agent drops this policy for a service that release 0.1 deployed.
+    for options in loaded.services.iter_mut().filter_map(|it| it.engine.options_mut()) {
+        assert!(matches!(options.restart, RestartPolicy::Unset | RestartPolicy::Always));
+        options.restart = RestartPolicy::Always;
+    }
+    assert_eq!(loaded, strict);
 }
 
 #[test]

@@ -9,13 +9,14 @@ use super::diagnostics::Log;
 use super::files::Files;
 use super::networks::{self, Membership};
 use super::section::{self, Section};
-use super::{Loaded, Variables, mounts, name_of, service};
+use super::volumes::Volumes;
+use super::{Loaded, Variables, lifecycle, name_of, service, storage};
 use crate::compose::{self, MAX_RECORDS, Service};
 use crate::error::Problem;
-use crate::keys::{SECRET, VOLUME};
+use crate::keys::SECRET;
 use crate::project::Project;
 use crate::yaml::{Entry, Node, Value};
-use crate::{ManifestError, SecretDraft, VolumeDraft, read, secrets};
+use crate::{ManifestError, SecretDraft, SecretSource, read, secrets};
 
 /// What is known of a project apart from its tree.
 pub(super) struct Context {
@@ -36,7 +37,8 @@ impl Context {
 /// The top-level sections, which services refer to.
 pub(super) struct Definitions {
     pub(super) services: Node,
-    volumes: Node,
+    pub(super) volumes: Node,
+    pub(super) configs: Node,
     pub(super) networks: Node,
     pub(super) secrets: Node,
     /// The services of inactive profiles, as written.
@@ -47,7 +49,7 @@ impl Definitions {
     fn read(tree: Node, profiles: &[String], log: &mut Log) -> Self {
         let mut top = Section::open(tree, "", log);
         let _ = (top.take("name"), top.take("version"), top.take("include"));
-        top.ignore(&["configs", "models"], "no service can use them", log);
+        top.ignore(&["models"], "no service can use them", log);
         let mut section = |key, limit: usize| {
             let line = top.peek(key).map_or(0, |node| node.line);
             let mut entries = top.named(key, log);
@@ -61,6 +63,7 @@ impl Definitions {
             (section("services", MAX_RECORDS), section("volumes", MAX_RECORDS));
         let (networks, secrets) =
             (section("networks", MAX_RECORDS), section("secrets", secrets::MAX_SECRETS));
+        let configs = section("configs", MAX_RECORDS);
         top.finish(log);
         let mut disabled = BTreeSet::new();
         for entry in services.entries() {
@@ -79,7 +82,7 @@ impl Definitions {
             };
             log.refuse(services.line, "services", "there is no service to deploy", hint);
         }
-        Self { services, volumes, networks, secrets, disabled }
+        Self { services, volumes, configs, networks, secrets, disabled }
     }
 
     /// The volumes or secrets that only services of inactive profiles use.
@@ -105,7 +108,8 @@ pub(super) fn project(
     files: &mut Files<'_>,
 ) -> Result<Option<Loaded>, ManifestError> {
     let defined = Definitions::read(tree, &context.profiles, files.log);
-    let mut volumes = Volumes::read(&defined, context, files.log);
+    let volumes = read_volumes(&defined, context, files.log);
+    let (mut mounts, mut lifecycles) = (BTreeMap::new(), BTreeMap::new());
     let secrets = read_secrets(&defined, files.log);
     let (mut services, mut memberships) = (BTreeMap::new(), BTreeMap::new());
     let (mut builds, mut disabled_services) = (Vec::new(), Vec::new());
@@ -114,21 +118,17 @@ pub(super) fn project(
             disabled_services.push(name);
             continue;
         }
-        let mut read = service::read(&name, entry, (context, &defined), files);
-        if let Some(mount) = read.volume
-            && let Some(volume) = volumes.claim(&name, &mount, &defined.volumes, files.log)
-            && let Some(Service { draft, .. }) = &mut read.service
-        {
-            if draft.instances > Some(1) {
-                files.log.note(mount.line, &mount.path, "each instance gets a volume of its own");
-            }
-            (draft.volume, draft.volume_path) = (Some(volume), mount.target);
-        }
+        let read = service::read(&name, entry, (context, &defined), files);
+        mounts.insert(name.clone(), read.mounts);
+        lifecycles.insert(name.clone(), read.lifecycle);
         builds.extend(read.build);
         memberships.extend(read.membership.map(|membership| (name.clone(), membership)));
         services.extend(read.service.map(|service| (name, service)));
     }
     let log = &mut *files.log;
+    let (volumes, storage) =
+        storage::assign(&mut services, &mounts, volumes, (&defined, &context.directory), log);
+    lifecycle::assign(&mut services, lifecycles, log);
     for network in defined.networks.entries() {
         if memberships.values().any(|it| it.networks.contains(&network.key)) {
             networks::check(network, log);
@@ -140,14 +140,36 @@ pub(super) fn project(
     for Service { draft, .. } in services.values_mut() {
         draft.secrets.retain(|used| secrets.iter().any(|secret| secret.name == used.secret));
     }
-    let deployment = log.check(compose::combine(volumes.drafts, services, secrets));
+    let deployment = log.check(compose::combine(volumes, services, secrets));
     let Some(mut deployment) = deployment else { return Ok(None) };
+    resolve_secrets(&mut deployment.secrets, &defined, context, log)?;
+    let (name, explicit_name) = (context.name.clone(), context.explicit_name);
+    let project =
+        Project { name, explicit_name, deployment, storage, endpoints, disabled_services };
+    Ok(Some(Loaded::Project(Box::new(project), builds)))
+}
+
+/// Reads the secrets' values from their files and variables.
+fn resolve_secrets(
+    drafts: &mut [SecretDraft],
+    defined: &Definitions,
+    context: &Context,
+    log: &mut Log,
+) -> Result<(), ManifestError> {
     let lookup = |name: &str| context.variables.get(name).cloned();
-    for secret in deployment.secrets.chunks_mut(1) {
+    for secret in drafts.chunks_mut(1) {
         let line = secret
             .first()
             .and_then(|it| defined.secrets.get(it.name.as_str()))
             .map_or(0, |it| it.line);
+        if let [SecretDraft { name, source: SecretSource::Environment(variable) }] = &*secret
+            && lookup(variable).is_none()
+        {
+            let what = format!("the variable {} is not set", read::shown(variable));
+            let hint = "the deployment is refused unless an earlier one has stored the secret";
+            log.warn(Problem::new(line, &format!("secrets.{name}.environment"), what).hint(hint));
+            continue;
+        }
         match secrets::resolve(secret, "", &context.directory, &lookup) {
             Ok(()) => {}
             Err(ManifestError::Wrong(fault)) => {
@@ -157,11 +179,7 @@ pub(super) fn project(
             Err(error) => log.refuse(line, "secrets", error.to_string(), "check the path"),
         }
     }
-    let (name, explicit_name) = (context.name.clone(), context.explicit_name);
-    Ok(Some(Loaded::Project(
-        Project { name, explicit_name, deployment, endpoints, disabled_services },
-        builds,
-    )))
+    Ok(())
 }
 
 /// The entries of a section with their normalized names, which must differ.
@@ -186,103 +204,14 @@ fn names<'a>(section: &'a Node, path: &str, log: &mut Log) -> Vec<(Name, &'a Ent
     found
 }
 
-/// The project's volumes, and which service mounts each.
-#[derive(Default)]
-struct Volumes {
-    drafts: BTreeMap<Name, VolumeDraft>,
-    users: BTreeMap<Name, Name>,
-}
-
-impl Volumes {
-    fn read(defined: &Definitions, context: &Context, log: &mut Log) -> Self {
-        let (mut volumes, inactive) = (Self::default(), defined.inactive("volumes"));
-        for (name, entry) in names(&defined.volumes, "volumes", log) {
-            if inactive.contains(entry.key.as_str()) {
-                continue;
-            }
-            let path = format!("volumes.{}", entry.key);
-            let mut fields = Section::open(entry.value.clone(), &path, log);
-            let hint =
-                "a volume belongs to one project: remove 'external' to start with an empty one";
-            fields.refuse(&["external"], hint, log);
-            fields.refuse(
-                &["driver_opts"],
-                "Flocker stores and replicates the volume: leave it out",
-                log,
-            );
-            fields.ignore(&["labels"], "volumes have no labels", log);
-            if let Some((driver, line)) =
-                fields.located("driver", log).filter(|(it, _)| it != "local")
-            {
-                let what = format!("the volume driver '{}' is not supported", read::shown(&driver));
-                log.refuse(
-                    line,
-                    &fields.at("driver"),
-                    what,
-                    "Flocker stores and replicates the volume: leave it out",
-                );
-            }
-            let default = format!("{}_{}", context.written_name(), entry.key);
-            if let Some((given, line)) = fields.located("name", log)
-                && given != entry.key
-                && given != default
-            {
-                let what = "a name outside the project is not supported";
-                log.refuse(
-                    line,
-                    &fields.at("name"),
-                    what,
-                    "remove 'name': the volume is named after its key",
-                );
-            }
-            let rest = Entry::new(name.as_str(), entry.line, fields.rest(&VOLUME, log).value);
-            let draft = log.check(compose::volume(name.clone(), rest, &path));
-            volumes
-                .drafts
-                .insert(name.clone(), draft.unwrap_or_else(|| VolumeDraft::with_defaults(name)));
+fn read_volumes(defined: &Definitions, context: &Context, log: &mut Log) -> Volumes {
+    let (mut volumes, inactive) = (Volumes::default(), defined.inactive("volumes"));
+    for (key, entry) in names(&defined.volumes, "volumes", log) {
+        if !inactive.contains(entry.key.as_str()) {
+            volumes.define(key, entry, context.written_name(), log);
         }
-        volumes
     }
-
-    /// The volume of a service's mount, which no other service may use.
-    fn claim(
-        &mut self,
-        service: &Name,
-        mount: &mounts::Volume,
-        defined: &Node,
-        log: &mut Log,
-    ) -> Option<Name> {
-        let (line, path) = (mount.line, mount.path.as_str());
-        let name = match &mount.source {
-            Some(source) if defined.get(source).is_none() => {
-                log.error(section::undefined("volume", source, defined, (line, path)));
-                return None;
-            }
-            Some(source) => name_of(source).filter(|name| self.drafts.contains_key(name))?,
-            None => {
-                let is_free = |name: &Name| {
-                    defined.entries().iter().all(|it| name_of(&it.key).as_ref() != Some(name))
-                };
-                let Some(name) = name_of(&format!("{service}-data")).filter(is_free) else {
-                    let what = format!("the anonymous volume cannot be named '{service}-data'");
-                    log.refuse(line, path, what, "use a named volume");
-                    return None;
-                };
-                log.note(line, path, format!("the anonymous volume is kept as '{name}'"));
-                self.drafts.insert(name.clone(), VolumeDraft::with_defaults(name.clone()));
-                name
-            }
-        };
-        if let Some(other) = self.users.get(&name) {
-            let what = format!(
-                "'{other}' mounts the volume '{name}' too, and sharing a volume is not supported"
-            );
-            log.refuse(line, path, what, "give each service a volume of its own");
-            return None;
-        }
-        self.users.insert(name.clone(), service.clone());
-        Some(name)
-    }
+    volumes
 }
 
 fn read_secrets(defined: &Definitions, log: &mut Log) -> Vec<SecretDraft> {

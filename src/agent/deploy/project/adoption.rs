@@ -49,6 +49,11 @@ pub(super) fn volume_in_use(volume: &Name, user: &ServiceSpec, unowned: bool) ->
 }
 
 fn same_definition(draft: &ServiceDraft, old: &ServiceSpec) -> bool {
+    same_command(draft, old) && old.volume.as_ref().is_some_and(|it| it.path == draft.volume_path)
+}
+
+/// Whether a service would run the same image and command, with the same variables.
+pub(super) fn same_command(draft: &ServiceDraft, old: &ServiceSpec) -> bool {
     let mut environment = old.environment.clone();
     if old.member.is_some() {
         environment.remove(MEMBER);
@@ -58,7 +63,6 @@ fn same_definition(draft: &ServiceDraft, old: &ServiceSpec) -> bool {
     };
     environment == draft.environment
         && old.command == draft.command
-        && old.volume.as_ref().is_some_and(|it| it.path == draft.volume_path)
         && settings(&old.engine) == settings(&draft.engine)
 }
 

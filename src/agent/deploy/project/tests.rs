@@ -10,6 +10,7 @@ use crate::agent::routing::networks::Networks;
 use crate::manifest::project::Project;
 use crate::manifest::{RouteDraft, SecretDraft, SecretValue};
 
+mod groups;
 mod network;
 
 #[derive(Default)]
@@ -91,6 +92,7 @@ fn request(project: &str) -> ProjectRequest {
         name: name(project),
         explicit_name: false,
         deployment,
+        storage: Default::default(),
         endpoints: BTreeMap::new(),
         disabled_services: Vec::new(),
     };
@@ -269,8 +271,8 @@ fn an_images_only_volume_is_kept() {
     world.images.insert("redis:7".into(), Err("no Docker".into()));
     assert!(world.deploy(&request).expect("deploys").1.services.is_empty());
     world.mesh.existing.services.clear();
-    let error = world.deploy(&request).expect_err("refused");
-    assert!(error.message.contains("has data in volume db-data"), "{error}");
+    assert!(world.deploy(&request).expect("deploys").1.volumes.is_empty());
+    assert_eq!(world.volume_of("db"), Some("db-data"), "the record knows where to mount it");
 }
 
 #[test]
@@ -278,9 +280,8 @@ fn an_image_volume_that_is_not_kept_is_a_warning() {
     let mut scaled = without_volume("shop");
     db(&mut scaled).instances = Some(2);
     for (mut world, request, paths) in [
-        (World::default(), without_volume("shop"), vec!["/a", "/b"]),
         (World::default(), scaled, vec!["/b"]),
-        (World::default(), request("shop"), vec!["/data/below", "/b"]),
+        (World::with_unowned(&request("shop")), request("shop"), vec!["/data/below", "/b"]),
         (World::with_unowned(&without_volume("shop")), without_volume("shop"), vec!["/b"]),
     ] {
         world.images.insert("redis:7".into(), Ok(paths.into_iter().map(Into::into).collect()));

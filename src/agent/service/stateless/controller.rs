@@ -26,6 +26,7 @@ use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::placement::instances::{self, Site};
 use crate::agent::rpc::StatelessReport;
+use crate::agent::state::lifecycle::{self, Phase};
 use crate::agent::state::stateless::LocalInstance;
 use crate::agent::state::{self, readiness};
 use crate::engine::Exit;
@@ -47,6 +48,8 @@ const UNABLE_FOR: Duration = Duration::from_secs(60);
 const IMAGE_WITHIN: Duration = Duration::from_secs(20);
 /// An instance that does not answer for so long is replaced, unless its health check gives it more.
 const HOPELESS_AFTER: Duration = Duration::from_secs(60);
+/// The same for a container that has yet to answer: it may be migrating a database.
+const FIRST_START: Duration = Duration::from_secs(1800);
 /// One that ended sooner than this after its start counts as a failure.
 const STABLE: Duration = Duration::from_secs(10);
 
@@ -74,6 +77,9 @@ struct Controller {
     targets: HashMap<ServiceId, Target>,
     shown: HashMap<ServiceId, Vec<Place>>,
 }
+
+/// A service's definition, and how many instances each node is to run.
+type Share = (u64, Arc<BTreeMap<StoreId, u16>>);
 
 /// How often each node is to run a service, as long as nodes and service are the same.
 struct Target {
@@ -139,19 +145,26 @@ impl Controller {
         let own = self.own();
         let mut wanted = BTreeSet::new();
         for service in &many {
-            if service.spec.stopped {
+            let fallback = lifecycle::fallback(&view, &service.spec);
+            let spec = fallback.as_ref().unwrap_or(&service.spec);
+            let phase = lifecycle::phase(&view, spec);
+            if service.spec.stopped || matches!(phase, Phase::Exited(_)) {
                 let left = own.get(&service.spec.id).filter(|_| settled);
                 left.into_iter().flatten().for_each(|(id, _)| self.stop(service.spec.id, *id));
                 continue;
             }
-            let target = self.target(service);
+            let (definition, counts) = self.target(service);
+            let definition =
+                fallback.as_ref().map_or(definition, |it| state::stateless::definition(&view, it));
+            let target = self.keep_job(spec, (definition, counts));
             if target.1.contains_key(&cx.me) {
                 wanted.insert(service.spec.id);
             }
             let here = own.get(&service.spec.id).map_or(&[][..], Vec::as_slice);
-            self.act(&service.spec, &target, here, settled);
+            self.act(spec, &target, here, settled && phase == Phase::Active);
         }
-        for (service, left) in own.iter().filter(|(id, _)| settled && view.service(id).is_none()) {
+        let is_gone = |id: &ServiceId| view.service(id).is_none_or(|it| it.spec.volume.is_some());
+        for (service, left) in own.iter().filter(|(id, _)| settled && is_gone(id)) {
             left.iter().for_each(|(id, _)| self.stop(*service, *id));
         }
         {
@@ -223,7 +236,7 @@ impl Controller {
     }
 
     /// The definition of a service, and how many instances each node is to run.
-    fn target(&mut self, service: &Arc<Listed<ServiceSpec>>) -> (u64, Arc<BTreeMap<StoreId, u16>>) {
+    fn target(&mut self, service: &Arc<Listed<ServiceSpec>>) -> Share {
         let spec = &service.spec;
         let view = self.cx.map_view();
         let secrets = readiness::revision(&view, spec);
@@ -233,7 +246,11 @@ impl Controller {
             return (known.definition, Arc::clone(&known.counts));
         }
         let contained = spec.engine.container().is_some();
-        let counts = Arc::new(instances::spread(spec.id, spec.instances, contained, &self.sites));
+        let counts = Arc::new(if spec.options().global {
+            self.sites.iter().filter(|site| site.docker).map(|site| (site.store, 1)).collect()
+        } else {
+            instances::spread(spec.id, spec.instances, contained, &self.sites)
+        });
         let definition = state::stateless::definition(&view, spec);
         if self.targets.get(&spec.id).is_some_and(|known| known.definition != definition) {
             // That the former one failed says nothing of this one.
@@ -244,6 +261,24 @@ impl Controller {
         let target = Target { of, secrets, definition, counts: shared };
         self.targets.insert(spec.id, target);
         (definition, counts)
+    }
+
+    /// A job that has begun stays on its node, whichever nodes come and go.
+    fn keep_job(&self, spec: &ServiceSpec, (definition, counts): Share) -> Share {
+        if !spec.options().job {
+            return (definition, counts);
+        }
+        let (cx, state) = (&self.cx, locked(&self.cx.stateless.state));
+        let is_it = |service, of| service == spec.id && of == definition;
+        let here =
+            state.own.values().any(|own| is_it(own.service, own.definition)).then_some(cx.me);
+        let there = state
+            .peer_reports
+            .iter()
+            .filter(|(_, it)| it.runs.iter().any(|it| is_it(it.service, it.definition)));
+        let runner =
+            there.map(|(node, _)| *node).filter(|node| cx.is_live(*node)).chain(here).min();
+        (definition, runner.map_or(counts, |node| Arc::new([(node, 1)].into())))
     }
 
     /// The instances here that are not ending, by service.
@@ -260,7 +295,7 @@ impl Controller {
     fn act(
         &mut self,
         spec: &ServiceSpec,
-        (definition, counts): &(u64, Arc<BTreeMap<StoreId, u16>>),
+        (definition, counts): &Share,
         here: &[(ServiceId, LocalInstance)],
         settled: bool,
     ) {
@@ -274,6 +309,10 @@ impl Controller {
         if here.iter().any(|(_, own)| lasts(own)) {
             self.failed.remove(&spec.id);
         }
+        let is_container = spec.engine.container().is_some();
+        let patience = |own: &LocalInstance| {
+            if is_container && !own.served { FIRST_START } else { HOPELESS_AFTER }
+        };
         let mut own: Vec<reconcile::Own> = here
             .iter()
             .map(|(id, own)| reconcile::Own {
@@ -282,7 +321,7 @@ impl Controller {
                 ready: own.ready,
                 hopeless: !own.ready
                     && own.place.is_some()
-                    && now.saturating_since(own.since) >= HOPELESS_AFTER.max(own.may_take),
+                    && now.saturating_since(own.since) >= patience(own).max(own.may_take),
             })
             .collect();
         let others = self.others(spec.id, *definition, counts);
@@ -333,6 +372,11 @@ impl Controller {
     fn start(&mut self, spec: &ServiceSpec, definition: u64) -> Option<ServiceId> {
         let (cx, now) = (&self.cx, self.cx.now());
         if self.failed.get(&spec.id).is_some_and(|retry| now < retry.at) {
+            return None;
+        }
+        let here: Vec<ServiceId> = locked(&cx.stateless.state).own.keys().copied().collect();
+        // In this order: an exit is in the map before it counts as decided.
+        if cx.runs.is_undecided(spec.id, |id| here.contains(&id)) || !cx.is_active(spec) {
             return None;
         }
         if !cx.images.suffice_for(spec) {
@@ -433,7 +477,7 @@ impl Controller {
         };
         let Some(own) = gone else { return };
         let lasted = own.ready && self.cx.now().saturating_since(own.since) >= STABLE;
-        if lasted {
+        if lasted || lifecycle::completes(&self.cx.map_view(), own.service, exit.how) {
             self.failed.remove(&own.service);
         } else {
             self.fail(own.service, &format!("it ended by itself: {}", exit.how));

@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 use crate::agent::config::LONGEST_GRACE;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
-use crate::agent::routing::networks::Networks;
-use crate::agent::service::secrets;
+use crate::agent::service::{bundles, secrets};
+use crate::agent::state::lifecycle;
 use crate::agent::state::stateless::{LocalInstance, definition, place_of};
 use crate::engine::{Container, EngineError, Launch, OneOf};
 
@@ -42,10 +42,12 @@ pub(super) async fn start(
     let folder = cx.stateless.folder.join(id.to_string());
     let made = folder.clone();
     tokio::task::spawn_blocking(move || make_empty(&made)).await??;
+    bundles::unpack_for(cx, &service).await?;
     let view = cx.map_view();
     let secrets = secrets::files(cx, &view, &service).map_err(StepError::Secrets)?;
     let one_of = Some(OneOf { service: service.id, definition: definition(&view, &service) });
-    let container = Networks::of(&view).container(&service);
+    let container = lifecycle::container(&view, &service);
+    cx.runs.begin(id, &service);
     let launch = Launch {
         service: id,
         name: service.name.clone(),
@@ -62,7 +64,7 @@ pub(super) async fn start(
         wanted_as: None,
         secrets,
     };
-    let instance = cx.engine.start(&launch).await?;
+    let instance = cx.engine.start(&launch).await.inspect_err(|_| cx.runs.retain(|it| it != id))?;
     if let Some(own) = locked(&cx.stateless.state).own.get_mut(&id) {
         (own.place, own.pid, own.since) = (Some(place_of(&instance)), instance.pid, cx.now());
     }

@@ -9,13 +9,13 @@ use flocker_replicate::Duty;
 use super::Controller;
 use crate::agent::context::replicas::replica_nodes;
 use crate::agent::placement::relays::relays;
-use crate::agent::volume::{executor, hooks};
+use crate::agent::volume::{hooks, services};
 
 impl Controller {
     /// Notes what this node owes the volume's replicas; says whether that is something else than before.
     pub(super) fn owe(&mut self, spec: &VolumeSpec) -> bool {
-        let terms = |(duty, service): &(Duty, Option<ServiceId>)| {
-            (duty.epoch, duty.interval, duty.targets.clone(), duty.relays.clone(), *service)
+        let terms = |(duty, service): &(Duty, Vec<ServiceId>)| {
+            (duty.epoch, duty.interval, duty.targets.clone(), duty.relays.clone(), service.clone())
         };
         let duty = self.duty(spec);
         let before = self.duties.get(&spec.id).map(terms);
@@ -77,7 +77,7 @@ impl Controller {
     }
 
     /// What this node owes the volume's replicas, if it is its working master.
-    fn duty(&self, spec: &VolumeSpec) -> Option<(Duty, Option<ServiceId>)> {
+    fn duty(&self, spec: &VolumeSpec) -> Option<(Duty, Vec<ServiceId>)> {
         let epoch = self.cx.holds(spec.id)?;
         if self.cx.promoted.epoch(spec.id) != Some(epoch) {
             return None;
@@ -88,14 +88,14 @@ impl Controller {
             replica_nodes(spec, placement.as_ref()).iter().copied().filter(|s| *s != cx.me);
         let targets: Vec<_> = others.collect();
         let relays = relays(&cx.region, &targets, |s| cx.region_of(s), |s| cx.is_live(s));
-        let service = self.cx.service_of(spec.id).map(|s| s.id);
+        let service = services::stop_order(cx, spec.id).concat();
         let duty = Duty {
             volume: spec.id,
             epoch,
             interval: spec.policy.snapshot_interval,
             targets,
             relays,
-            quiesce: executor::quiesce(&self.cx, spec.id, service),
+            quiesce: services::quiesce(&self.cx, spec.id, &service),
             hooks: hooks::of(&self.cx, &self.hook_state, spec.id),
         };
         Some((duty, service))

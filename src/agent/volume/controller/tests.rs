@@ -2,6 +2,8 @@
 
 use flocker_gossip::model::ServiceSpec;
 
+mod projects;
+
 use crate::agent::wiring::testing::{DATABASE, TestCluster, TestNode, eventually, name};
 use crate::api::Operations as _;
 use crate::engine::Instance;

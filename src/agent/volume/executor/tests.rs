@@ -28,7 +28,7 @@ async fn leaseholder() -> (TestCluster, VolumeSpec, Epoch) {
 }
 
 async fn step(node: &TestNode, volume: &VolumeSpec, step: Step) -> Result<(), StepError> {
-    Box::pin(run(&node.cx, volume, step)).await
+    Box::pin(run(&node.cx, volume, step, None)).await
 }
 
 #[tokio::test]

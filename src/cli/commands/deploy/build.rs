@@ -7,9 +7,43 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use crate::api::ApiError;
+use crate::engine::docker::images;
 use crate::manifest::loader::Build;
 
-pub(super) async fn run(build: &Build) -> Result<(), ApiError> {
+/// Builds the image, unless this is a plan. Returns a name that changes whenever the image does, so that the
+/// services are updated and no node takes an older image for it. A plan gets that of the last build, if any.
+pub(super) async fn versioned(build: &Build, is_plan: bool) -> Result<Option<String>, ApiError> {
+    if !is_plan {
+        run(build).await?;
+    }
+    let id = output(&["image", "inspect", "--format={{.Id}}", "--", &build.tag]).await;
+    let name = id.and_then(|id| {
+        images::versioned(&build.tag, &id).ok_or_else(|| format!("'{id}' is no image id"))
+    });
+    if is_plan {
+        return Ok(name.ok());
+    }
+    let failed = |why| {
+        ApiError::internal(format!("the built image {} cannot be tagged: {why}", build.tag))
+            .hint("nothing was deployed")
+    };
+    let name = name.map_err(failed)?;
+    output(&["tag", "--", &build.tag, &name]).await.map_err(failed)?;
+    Ok(Some(name))
+}
+
+async fn output(arguments: &[&str]) -> Result<String, String> {
+    let output = Command::new("docker")
+        .args(arguments)
+        .kill_on_drop(true)
+        .output()
+        .await
+        .map_err(|it| it.to_string())?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+async fn run(build: &Build) -> Result<(), ApiError> {
     let (what, hint) = match docker(build).await {
         Ok(status) if status.success() => return Ok(()),
         Ok(status) => (format!("'docker build' failed ({status})"), "see its output above"),
@@ -25,6 +59,8 @@ pub(super) async fn run(build: &Build) -> Result<(), ApiError> {
 async fn docker(build: &Build) -> io::Result<ExitStatus> {
     let mut child = Command::new("docker")
         .args(&build.arguments)
+        // They would give the same image another id in every build.
+        .env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")
         .stdin(if build.dockerfile.is_some() { Stdio::piped() } else { Stdio::null() })
         // The standard output is for the deployment's result.
         .stdout(io::stderr())

@@ -10,6 +10,7 @@ use crate::api::Schema;
 use crate::cli::commands::Context;
 use crate::cli::output::{self, Ended};
 use crate::manifest::loader::Build;
+use crate::manifest::project::Storage;
 use crate::manifest::{Deployment, ServiceDraft};
 use crate::render::values::clean;
 
@@ -20,6 +21,7 @@ struct Resolved {
     project: Option<Name>,
     /// Without its secrets.
     deployment: Deployment,
+    storage: Storage,
     secrets: Vec<SecretName>,
     endpoints: BTreeMap<Name, Endpoints>,
     builds: Vec<Build>,
@@ -32,12 +34,12 @@ impl Schema for Resolved {
 pub(super) fn show(
     context: &Context,
     project: Option<Name>,
-    mut deployment: Deployment,
+    (mut deployment, storage): (Deployment, Storage),
     endpoints: BTreeMap<Name, Endpoints>,
     builds: Vec<Build>,
 ) -> Result<(), Ended> {
     let secrets = deployment.secrets.drain(..).map(|secret| secret.name).collect();
-    let resolved = Resolved { project, deployment, secrets, endpoints, builds };
+    let resolved = Resolved { project, deployment, storage, secrets, endpoints, builds };
     if context.json() {
         return output::document(resolved);
     }
@@ -71,10 +73,22 @@ fn details(service: &ServiceDraft, resolved: &Resolved) -> [(&'static str, Strin
         (if is_built { "builds" } else { "image" }, image),
         ("command", service.command.join(" ")),
         ("environment", joined(service.environment.keys())),
-        ("volume", joined(service.volume.iter().map(|it| format!("{it}:{}", service.volume_path)))),
+        ("mounts", joined(mounts(service, &resolved.storage))),
         ("secrets", joined(service.secrets.iter().map(|it| &it.secret))),
         ("routes", joined(routes)),
         ("ports", joined(ports)),
         ("networks", joined(endpoints.flat_map(|it| it.networks.keys()))),
     ]
+}
+
+fn mounts<'a>(
+    service: &'a ServiceDraft,
+    storage: &'a Storage,
+) -> impl Iterator<Item = String> + 'a {
+    let whole = service.volume.iter().map(|it| format!("{it}:{}", service.volume_path));
+    let parts = service.engine.options().mounts.iter();
+    let parts =
+        parts.filter_map(|it| Some(format!("{}:{}", it.part()?.member.as_ref()?, it.target)));
+    let files = storage.files.iter().filter(|it| it.service == service.name);
+    whole.chain(parts).chain(files.map(|it| format!("files:{}", it.target)))
 }

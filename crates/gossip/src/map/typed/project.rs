@@ -28,6 +28,8 @@ impl Typed for ProjectSpec {
         put_json(&mut fields, 10, &self.endpoints);
         put_json(&mut fields, 3, &self.volumes);
         put_json(&mut fields, 4, &self.secrets);
+        put_json(&mut fields, 12, &self.volume_details);
+        put_json(&mut fields, 11, &self.image_volumes);
         fields
     }
 
@@ -37,7 +39,29 @@ impl Typed for ProjectSpec {
             services: get_json(fields, 2)?,
             endpoints: get_json(fields, 10)?,
             volumes: get_json(fields, 3)?,
+            volume_details: get_json(fields, 12)?,
+            image_volumes: get_json(fields, 11)?,
             secrets: get_json(fields, 4)?,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_table_has_a_field_of_its_own() {
+        let project: ProjectSpec = serde_json::from_value(serde_json::json!({
+            "name": "shop",
+            "services": {"db": "shop-db"},
+            "endpoints": {"db": {"name": "DB"}},
+            "volumes": {"data": "shop-data"},
+            "volume_details": {"data": {"is_member": true}},
+            "image_volumes": {"db": ["/data"]},
+            "secrets": {"key": "shop-key"},
+        }))
+        .expect("a project");
+        assert_eq!(ProjectSpec::read(project.name.clone(), &project.fields()), Ok(project));
     }
 }

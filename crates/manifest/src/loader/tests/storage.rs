@@ -1,0 +1,140 @@
+//! Mounts, configs and lifecycles.
+
+use super::*;
+use crate::project::{Origin, VolumeSource, key};
+
+/// Each mount as `KEY[/SUBPATH]:TARGET[:ro]`.
+fn mounts(project: &Project, name: &str) -> Vec<String> {
+    let show = |mount: &flocker_model::Mount| {
+        let part = mount.part().expect("a volume");
+        let source = format!("{}/{}", part.member.as_ref().expect("a key"), part.subpath);
+        let mode = if mount.read_only { ":ro" } else { "" };
+        format!("{}:{}{mode}", source.trim_end_matches('/'), mount.target)
+    };
+    service(project, name).engine.options().mounts.iter().map(show).collect()
+}
+
+#[test]
+fn volumes_are_listed_by_key_and_borrowed() {
+    let text = "
+services:
+  a: {image: a, volumes: ['v:/v', /scratch, {source: w, target: /w, volume: {subpath: ./x/}}]}
+  b: {image: b, volumes_from: ['a:ro'], volumes: ['w:/v']}
+volumes: {v: {name: Shared_V}, w: {external: true}}
+";
+    let project = project(&[("compose.yaml", text)]);
+    assert_eq!(mounts(&project, "a"), ["v:/v", "a-scratch:/scratch", "w/x:/w"]);
+    assert_eq!(mounts(&project, "b"), ["w:/v", "a-scratch:/scratch:ro", "w/x:/w:ro"]);
+    let expected =
+        json!({"v": {"named": "shared-v"}, "w": {"external": "w"}, "a-scratch": "anonymous"});
+    assert_eq!(json!(project.storage.volumes), expected);
+    assert_eq!(json!(project.storage.volumes_from), json!({"b": [["a", true]]}));
+}
+
+#[test]
+fn a_relative_path_is_a_volume_if_some_service_writes_to_it_or_above_it() {
+    let text = "
+include: [sub/c.yaml]
+services:
+  a: {image: a, volumes: ['./data/:/data', './conf:/conf:ro,z']}
+  b: {image: b, volumes: [{type: bind, source: data/logs, target: /logs, read_only: true}]}
+";
+    let included = "services: {c: {image: c, volumes: ['../data/c:/c', '.:/here:ro']}}";
+    let project = project(&[("compose.yaml", text), ("conf/x", ""), ("sub/c.yaml", included)]);
+    assert_eq!(mounts(&project, "a"), ["local-data:/data"]);
+    assert_eq!(mounts(&project, "b"), ["local-data/logs:/logs:ro"]);
+    assert_eq!(mounts(&project, "c"), ["local-data/c:/c"]);
+    let is_at =
+        |origin: &Origin, end: &str| matches!(origin, Origin::Path(path) if path.ends_with(end));
+    let [conf, here] = &project.storage.files[..] else { panic!("{:?}", project.storage.files) };
+    assert!(is_at(&conf.files.origin, "My_Shop/conf") && is_at(&here.files.origin, "My_Shop/sub"));
+    let sources: Vec<_> = project.storage.volumes.values().collect();
+    assert!(matches!(sources[..], [VolumeSource::Local(it)] if is_at(&it.origin, "My_Shop/data")));
+}
+
+#[test]
+fn only_data_in_a_path_of_the_node_pins_a_service() {
+    for (mount, pinned) in [
+        ("/srv/media:/m", true),
+        ("~/media:/m", true),
+        ("bound:/m", true),
+        ("/tmp/data:/m", true),
+        ("/var/lib/docker/volumes/db/_data:/m", true),
+        ("/srv/media:/m:ro", false),
+        ("/var/run:/m", false),
+        ("/etc/localtime:/m", false),
+        ("/srv/app.sock:/m", false),
+    ] {
+        let text = format!(
+            "services: {{a: {{image: a, volumes: ['{mount}']}}}}\n\
+             volumes: {{bound: {{driver_opts: {{type: none, o: bind, device: /srv}}}}}}"
+        );
+        let (project, ..) =
+            load_with(&[("compose.yaml", &text)], shell("HOME", "/home/ann")).expect(mount);
+        let options = service(&project, "a").engine.options();
+        assert_eq!(options.pinned, pinned, "{mount}");
+        assert!(
+            options.host_config["Binds"][0].as_str().is_some_and(|it| it.starts_with('/')),
+            "{mount}"
+        );
+    }
+}
+
+#[test]
+fn configs_come_from_files_text_and_variables() {
+    let text = "
+services:
+  a: {image: a, configs: [file, {source: text, target: /etc/t, uid: '7', mode: 0440}, variable]}
+configs: {file: {file: f.conf}, text: {content: 'x=${X}'}, variable: {environment: X}, unused: {external: true}}
+";
+    let project = project(&[("compose.yaml", text), ("f.conf", ""), (".env", "X=1")]);
+    let [file, text, variable] = &project.storage.files[..] else {
+        panic!("{:?}", project.storage)
+    };
+    assert_eq!((file.target.as_str(), text.target.as_str()), ("/file", "/etc/t"));
+    assert_eq!(text.files.origin, Origin::Content("x=1".to_owned()));
+    assert_eq!(text.files.ownership, [Some(7), None, Some(0o440)]);
+    assert_eq!(variable.files.origin, Origin::Content("1".to_owned()));
+}
+
+#[test]
+fn different_paths_get_different_keys() {
+    let (prefix, long) = (Name::new("local").expect("a name"), "x".repeat(99));
+    let paths = ["", "a/b", "a-b", "a_b", "A/b", "../a/b", "é", &long, &format!("{long}y")];
+    let keys: std::collections::BTreeSet<Name> =
+        paths.iter().map(|path| key(&prefix, path)).collect();
+    assert_eq!(keys.len(), paths.len(), "{keys:?}");
+    // Stored in project records: these must never change.
+    assert_eq!(key(&prefix, "/a//b/").as_str(), "local-a-b");
+    assert_eq!(key(&prefix, "diary-data").as_str(), "local-diary-data-b9e336");
+}
+
+#[test]
+fn the_restart_policy_follows_the_file_and_the_role() {
+    let text = "
+services:
+  job: {image: a}
+  retried: {image: a, restart: always}
+  worker: {image: a, depends_on: {job: {condition: service_completed_successfully}, gone: {required: false}}}
+  server: {image: a, expose: [80], depends_on: {retried: {condition: service_completed_successfully}}}
+  limited: {image: a, restart: 'on-failure:3', depends_on: [server]}
+  swarm: {image: a, deploy: {restart_policy: {condition: on-failure, max_attempts: 2}}}
+  many: {image: a, restart: 'no', scale: 2}
+";
+    let project = project(&[("compose.yaml", text)]);
+    for (name, policy, job) in [
+        ("job", RestartPolicy::Never, true),
+        ("retried", RestartPolicy::OnFailure(None), true),
+        ("worker", RestartPolicy::Unset, false),
+        ("server", RestartPolicy::Always, false),
+        ("limited", RestartPolicy::OnFailure(Some(3)), false),
+        ("swarm", RestartPolicy::OnFailure(Some(2)), false),
+        ("many", RestartPolicy::Always, false),
+    ] {
+        let options = service(&project, name).engine.options();
+        assert_eq!((options.restart, options.job), (policy, job), "{name}");
+    }
+    let depends_on = |name| json!(service(&project, name).engine.options().depends_on);
+    assert_eq!(depends_on("worker"), json!([{"service": "job", "condition": "completed"}]));
+    assert_eq!(depends_on("limited"), json!([{"service": "server", "condition": "started"}]));
+}

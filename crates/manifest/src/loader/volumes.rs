@@ -1,0 +1,96 @@
+//! The top-level `volumes`.
+
+use std::collections::BTreeMap;
+
+use flocker_base::Name;
+
+use super::diagnostics::Log;
+use super::name_of;
+use super::section::{self, Section};
+use crate::keys::VOLUME;
+use crate::project::VolumeSource;
+use crate::yaml::{Entry, Value};
+use crate::{VolumeDraft, compose, read};
+
+const REPLICATED: &str = "Flocker stores and replicates the volume: leave it out";
+
+/// The volumes that the files define.
+#[derive(Default)]
+pub(super) struct Volumes {
+    pub(super) drafts: BTreeMap<Name, VolumeDraft>,
+    pub(super) sources: BTreeMap<Name, VolumeSource>,
+    /// Those that the `local` driver binds to a path of the node.
+    pub(super) binds: BTreeMap<Name, String>,
+}
+
+impl Volumes {
+    /// Reads one definition. `project` is the project's name as Compose writes it.
+    pub(super) fn define(&mut self, key: Name, entry: &Entry, project: &str, log: &mut Log) {
+        let path = format!("volumes.{}", entry.key);
+        let mut fields = Section::open(entry.value.clone(), &path, log);
+        fields.ignore(&["labels"], "volumes have no labels", log);
+        if let Some((driver, line)) = fields.located("driver", log).filter(|(it, _)| it != "local")
+        {
+            let what = format!("the volume driver '{}' is not supported", read::shown(&driver));
+            log.refuse(line, &fields.at("driver"), what, REPLICATED);
+        }
+        let device = driver_options(fields.section("driver_opts", log), log);
+        let source = source(&mut fields, entry, project, log);
+        let rest = Entry::new(key.as_str(), entry.line, fields.rest(&VOLUME, log).value);
+        let draft = log.check(compose::volume(key.clone(), rest, &path));
+        if let Some(device) = device {
+            self.binds.insert(key, device);
+            return;
+        }
+        self.sources.extend(source.map(|source| (key.clone(), source)));
+        self.drafts.insert(key.clone(), draft.unwrap_or_else(|| VolumeDraft::with_defaults(key)));
+    }
+}
+
+/// The mesh's volume that `name` or `external` refers to.
+fn source(
+    fields: &mut Section,
+    entry: &Entry,
+    project: &str,
+    log: &mut Log,
+) -> Option<VolumeSource> {
+    let mut given = fields.located("name", log);
+    let is_external = if fields.peek("external").is_some_and(|it| matches!(it.value, Value::Map(_)))
+    {
+        let mut external = fields.section("external", log);
+        given = external.located("name", log).or(given);
+        external.finish(log);
+        true
+    } else {
+        fields.flag("external", log) == Some(true)
+    };
+    let is_own = |(name, _): &(String, usize)| {
+        *name == entry.key || *name == format!("{project}_{}", entry.key)
+    };
+    if !is_external && given.as_ref().is_none_or(is_own) {
+        return None;
+    }
+    let (written, line) = given.unwrap_or_else(|| (entry.key.clone(), entry.line));
+    let name = name_of(&written);
+    if name.is_none() {
+        let what = format!("'{}' is not a volume name", read::shown(&written));
+        log.refuse(line, &fields.at("name"), what, "use 1 to 63 letters, digits, '-', '_' and '.'");
+    }
+    name.map(if is_external { VolumeSource::External } else { VolumeSource::Named })
+}
+
+/// The path of the node that these options bind the volume to, if they do.
+fn driver_options(mut options: Section, log: &mut Log) -> Option<String> {
+    options.ignore(&["size"], "set a limit with 'size' in 'x-flocker'", log);
+    let (kind, flags) = (options.text("type", log), options.text("o", log).unwrap_or_default());
+    let (device, line, path) = (options.text("device", log), options.line, options.path.clone());
+    let is_bind = flags.split(',').any(|flag| matches!(flag, "bind" | "rbind"));
+    let bound = device.clone().filter(|it| is_bind && it.starts_with('/') && !it.contains(':'));
+    let has_others = !section::is_empty(&options.unread());
+    if bound.is_none() && (kind.is_some() || device.is_some() || !flags.is_empty() || has_others) {
+        let hint = "leave them out to get a replicated volume; use 'tmpfs' for memory; or mount the file \
+                    system on a node and bind its absolute path";
+        log.refuse(line, &path, "these driver options are not supported", hint);
+    }
+    bound
+}

@@ -1,0 +1,121 @@
+//! Where a project's volumes and files come from.
+//!
+//! A service with one plain volume has it in [`crate::ServiceDraft::volume`]. Any other lists its volumes in
+//! its container's `options.mounts`, each as the member named by the volume's key. The agent forms the groups.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use flocker_base::Name;
+use flocker_model::BundleId;
+use serde::{Deserialize, Serialize};
+
+/// The longest generated key. It leaves room for a project's name and the number of a set's member.
+const MAX_KEY: usize = 48;
+
+/// What a project mounts besides plain named volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Storage {
+    /// Its volumes that are not plain ones, by key.
+    pub volumes: BTreeMap<Name, VolumeSource>,
+    /// The path of each [`VolumeSource::Local`], relative to the project's directory.
+    pub local_paths: BTreeMap<Name, String>,
+    /// Read-only relative bind mounts, and configs.
+    pub files: Vec<FileMount>,
+    /// For each service, those whose images' volumes it mounts too, and whether read-only.
+    pub volumes_from: BTreeMap<Name, Vec<(Name, bool)>>,
+}
+
+impl Storage {
+    /// All that has to be packed and sent to the agent.
+    pub fn local_files(&mut self) -> impl Iterator<Item = &mut LocalFiles> {
+        let seeds = self.volumes.values_mut().filter_map(|source| match source {
+            VolumeSource::Local(files) => Some(files),
+            _ => None,
+        });
+        seeds.chain(self.files.iter_mut().map(|mount| &mut mount.files))
+    }
+}
+
+/// What a volume stands for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum VolumeSource {
+    /// The mesh's volume of this name, which is created if need be.
+    Named(Name),
+    /// The mesh's volume of this name, which must exist.
+    External(Name),
+    /// A path in one container.
+    Anonymous,
+    /// A writable relative path, which it is populated from.
+    Local(LocalFiles),
+}
+
+/// Files that a container may only read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FileMount {
+    /// The service.
+    pub service: Name,
+    /// The absolute path in its container.
+    pub target: String,
+    /// The files.
+    pub files: LocalFiles,
+}
+
+/// A file or directory of the machine where `deploy` runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LocalFiles {
+    /// Where it comes from.
+    pub origin: Origin,
+    /// The owner, group and mode that a config asks for.
+    #[serde(default)]
+    pub ownership: [Option<u32>; 3],
+    /// Its bundle, once it is packed. A volume whose path does not exist has none.
+    #[serde(default)]
+    pub bundle: Option<BundleId>,
+}
+
+/// Where [`LocalFiles`] come from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Origin {
+    /// This absolute path.
+    Path(PathBuf),
+    /// A config's `content` or `environment`. It is sent in its bundle only.
+    Content(#[serde(skip)] String),
+}
+
+impl LocalFiles {
+    pub(crate) const fn new(origin: Origin) -> Self {
+        Self { origin, ownership: [None; 3], bundle: None }
+    }
+}
+
+/// The key of a service's anonymous volume at this path. `is_declared` tells the keys of named volumes.
+#[must_use]
+pub fn anonymous_key(service: &Name, target: &str, is_declared: impl Fn(&Name) -> bool) -> Name {
+    let plain = key(service, target);
+    if is_declared(&plain) { key(service, &format!("anonymous/{target}")) } else { plain }
+}
+
+/// A volume's key for a path. It depends on nothing else, so it is the same in every deployment. A path that
+/// a name cannot spell gets a hash.
+#[must_use]
+pub fn key(prefix: &Name, path: &str) -> Name {
+    let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let mut text = [&[prefix.as_str()], &parts[..]].concat().join("-");
+    if text.len() > MAX_KEY || !parts.iter().all(|part| part.chars().all(is_plain)) {
+        // FNV-1a.
+        let hash = format!("{prefix}/{}", parts.join("/"))
+            .bytes()
+            .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+        let lower = text.to_ascii_lowercase();
+        let words: Vec<&str> = lower.split(|c| !is_plain(c)).filter(|it| !it.is_empty()).collect();
+        text = format!("{:.width$}-{:06x}", words.join("-"), hash >> 8, width = MAX_KEY - 7);
+    }
+    Name::new(text).unwrap_or_else(|_invalid| prefix.clone())
+}

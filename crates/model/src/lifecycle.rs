@@ -1,0 +1,94 @@
+//! When a container starts, what happens when it exits, and how far it has come.
+
+use flocker_base::{Name, ServiceId, StoreId};
+use serde::{Deserialize, Serialize};
+
+use crate::ServiceSpec;
+
+/// What happens when a container exits without being asked to. One that is killed by a signal, or
+/// loses its node, is started again under every policy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RestartPolicy {
+    /// It is started again.
+    #[default]
+    Always,
+    /// The file names no policy. Exit code 0 completes a container that has never listened on its port.
+    Unset,
+    /// Exit code 0 completes it. After any other it is started again, at most this often.
+    OnFailure(Option<u32>),
+    /// It is not started again until the next deployment.
+    Never,
+}
+
+/// Another service that a container waits for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Dependency {
+    /// The service, or the set whose members are all waited for.
+    pub service: Name,
+    /// What it has to reach.
+    pub condition: Condition,
+}
+
+/// The conditions of Compose's `depends_on`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Condition {
+    /// It has been started.
+    Started,
+    /// It has become ready.
+    Healthy,
+    /// It has exited with code 0.
+    Completed,
+}
+
+/// How far a service has come. The node that runs it writes this; each stage names the revision
+/// (a hash of the service's definition) that reached it last.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceProgress {
+    /// The service: the record's key.
+    pub service: ServiceId,
+    /// The revision that was started.
+    pub started: Option<u64>,
+    /// The revision that became ready.
+    pub healthy: Option<u64>,
+    /// The revision that exited for good, and its exit code.
+    pub exited: Option<(u64, i32)>,
+    /// The node on which it did, which has its log.
+    pub node: Option<StoreId>,
+    /// Whether it has ever listened on the port that its image exposes.
+    pub listens: Option<bool>,
+    /// A revision, and the definition that runs for as long as that waits for its dependencies.
+    pub fallback: Option<(u64, Box<ServiceSpec>)>,
+}
+
+impl ServiceProgress {
+    /// A service of which nothing is known.
+    #[must_use]
+    pub const fn new(service: ServiceId) -> Self {
+        Self {
+            service,
+            started: None,
+            healthy: None,
+            exited: None,
+            node: None,
+            listens: None,
+            fallback: None,
+        }
+    }
+
+    /// This record with the fields that `news` has.
+    #[must_use]
+    pub fn with(self, news: Self) -> Self {
+        Self {
+            service: self.service,
+            started: news.started.or(self.started),
+            healthy: news.healthy.or(self.healthy),
+            exited: news.exited.or(self.exited),
+            node: news.node.or(self.node),
+            listens: news.listens.or(self.listens),
+            fallback: news.fallback.or(self.fallback),
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! What the API shows of, and does about, services that wait for a dependency, have exited, or are global.
+
+use flocker_gossip::map::{Amendment, Edit, MapView};
+use flocker_gossip::model::{Condition, Dependency, ServiceSpec};
+
+use crate::agent::context::Context;
+use crate::agent::context::nodes::candidates;
+use crate::agent::state::lifecycle::{Phase, before_update, effective, named};
+use crate::agent::volume::pending_edits;
+use crate::api::{
+    ApiError, Attention, ChangeKind, ChangedRecord, DeployReply, ServiceState, Severity, Status,
+};
+
+/// A service as it is expected to run now: not at all if it waits or has exited, and on each node with Docker if
+/// it is global.
+pub(super) fn as_expected(cx: &Context, service: &ServiceSpec) -> ServiceSpec {
+    let nodes = || candidates(cx).iter().filter(|it| it.docker && !it.witness).count();
+    let instances = if service.options().global {
+        u16::try_from(nodes()).unwrap_or(u16::MAX).max(1)
+    } else {
+        service.instances
+    };
+    ServiceSpec {
+        instances,
+        stopped: !cx.is_active(&effective(&cx.map_view(), service)),
+        ..service.clone()
+    }
+}
+
+/// What a service waits for, as the end of a sentence.
+pub(super) fn waits_for(Dependency { service, condition }: &Dependency) -> String {
+    let what = match condition {
+        Condition::Started => "start",
+        Condition::Healthy => "become healthy",
+        Condition::Completed => "complete",
+    };
+    format!("waits for {service} to {what}")
+}
+
+/// Why a dependency will not be met without a person, if so.
+fn obstacle(cx: &Context, dependency: &Dependency) -> Option<&'static str> {
+    let view = cx.map_view();
+    let services = named(&view, &dependency.service);
+    if services.is_empty() {
+        Some("does not exist")
+    } else if services.iter().any(|it| it.stopped) {
+        Some("is stopped")
+    } else {
+        services.iter().any(|it| matches!(cx.phase(it), Phase::Exited(_))).then_some("has failed")
+    }
+}
+
+pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
+    let view = cx.map_view();
+    for shown in &mut status.services {
+        let Some(spec) = view.service(&shown.id).map(|it| &it.spec).filter(|it| !it.stopped) else {
+            continue;
+        };
+        let (name, is_down) =
+            (&spec.name, matches!(shown.state, ServiceState::Stopped | ServiceState::Unknown));
+        match cx.phase(spec) {
+            Phase::Active => {}
+            Phase::Exited(0) => shown.state = ServiceState::Completed,
+            Phase::Exited(code) => {
+                shown.state = ServiceState::Failed;
+                let text = format!("service {name} exited with code {code}, and is not restarted");
+                let command = Some(format!("flocker service logs {name}"));
+                status
+                    .attention
+                    .insert(0, Attention { severity: Severity::Critical, text, command });
+            }
+            Phase::Waiting(dependency) => {
+                shown.state = if is_down { ServiceState::Waiting } else { shown.state };
+                let which = obstacle(cx, &dependency)
+                    .map(|why| format!(", which {why}"))
+                    .unwrap_or_default();
+                let subject = if is_down { "service" } else { "the update of service" };
+                let text = format!("{subject} {name} {}{which}", waits_for(&dependency));
+                status.attention.push(Attention {
+                    severity: Severity::Warning,
+                    text,
+                    command: None,
+                });
+            }
+        }
+    }
+}
+
+/// Records that a service runs as it is until its update has met its dependencies. `view` is the map
+/// before any of those has been changed.
+pub(super) fn keep_running(cx: &Context, view: &MapView, new: &ServiceSpec) {
+    let record = view.service(&new.id).and_then(|old| before_update(view, &old.spec, new));
+    if let Some(Err(error)) = record.map(|record| cx.map.edit([Edit::PutProgress(record)])) {
+        tracing::warn!(service = %new.name, %error, "it cannot be restarted while its update waits");
+    }
+}
+
+/// Runs a service that has exited once more.
+pub(super) async fn rerun(cx: &Context, service: &ServiceSpec) -> Result<ServiceSpec, ApiError> {
+    let (view, wanted) = (
+        cx.map_view(),
+        ServiceSpec { restarts: service.restarts.wrapping_add(1), ..service.clone() },
+    );
+    let listed = view
+        .service(&service.id)
+        .ok_or_else(|| ApiError::not_found(format!("{} is gone", service.name)))?;
+    pending_edits::amend_service(cx, service, Amendment::to(listed, &wanted)).await?;
+    cx.until_map(|map| {
+        map.service(&service.id).is_none_or(|it| it.spec.restarts == wanted.restarts)
+    })
+    .await;
+    Ok(wanted)
+}
+
+/// After a deployment, runs those of its unchanged services again that have failed, or that have completed while
+/// other services changed.
+pub(super) async fn rerun_exited(cx: &Context, reply: &mut DeployReply) -> Result<(), ApiError> {
+    let is_changed = reply
+        .changes
+        .iter()
+        .any(|it| it.record == ChangedRecord::Service && it.change != ChangeKind::Unchanged);
+    for change in reply
+        .changes
+        .iter_mut()
+        .filter(|it| it.record == ChangedRecord::Service && it.change == ChangeKind::Unchanged)
+    {
+        let spec = change
+            .name
+            .parse()
+            .ok()
+            .and_then(|name| Some(cx.map_view().service_named(&name)?.spec.clone()));
+        if let Some(spec) =
+            spec.filter(|it| matches!(cx.phase(it), Phase::Exited(code) if code != 0 || is_changed))
+        {
+            rerun(cx, &spec).await?;
+            change.change = ChangeKind::Changed;
+        }
+    }
+    Ok(())
+}

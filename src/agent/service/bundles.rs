@@ -1,0 +1,137 @@
+//! Fetches deployed files from peers, ahead of need, and removes those that no service uses.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::sync::locked;
+use flocker_gossip::model::{BundleId, MountSource, ServiceSpec};
+use tokio_util::sync::CancellationToken;
+
+use crate::agent::context::Context;
+use crate::agent::context::error::StepError;
+use crate::agent::context::replicas::replica_nodes;
+use crate::agent::state::lifecycle;
+use crate::agent::state::stateless::definition;
+use crate::supervisor::Supervisor;
+
+/// The least time between two looks at the map.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The wait after a bundle could not be fetched.
+const RETRY: Duration = Duration::from_secs(5);
+const COLLECT_EVERY: Duration = Duration::from_secs(600);
+
+/// Sees that a bundle's archive is on this node.
+pub(crate) async fn have(cx: &Context, id: &BundleId) -> Result<(), StepError> {
+    let turn = cx.bundles.turn(id);
+    let _turn = turn.lock().await;
+    if cx.bundles.has(id) {
+        return Ok(());
+    }
+    let mut peers = cx.live_peers();
+    peers.sort_by_key(|peer| cx.region_of(*peer).as_ref() != Some(&cx.region));
+    let mut why = "no live node has them; deploy again".to_owned();
+    for peer in peers {
+        match Box::pin(cx.bundles.fetch(peer, id)).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
+            Err(error) => why = format!("copying them from {} failed: {error}", cx.name_of(peer)),
+        }
+    }
+    Err(StepError::Files(why))
+}
+
+/// Sees that the read-only files of a service are unpacked on this node. If they are, it does not yield.
+pub(crate) async fn unpack_for(cx: &Context, service: &ServiceSpec) -> Result<(), StepError> {
+    for mount in &service.options().mounts {
+        let MountSource::Files(id) = &mount.source else { continue };
+        if cx.bundles.is_unpacked(id) {
+            continue;
+        }
+        have(cx, id).await?;
+        let turn = cx.bundles.turn(id);
+        let _turn = turn.lock().await;
+        if !cx.bundles.is_unpacked(id) {
+            cx.bundles.unpack(id).await.map_err(|error| StepError::Files(error.to_string()))?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
+    let cx = Arc::clone(cx);
+    supervisor.spawn("bundles", move |stop| run(Arc::clone(&cx), stop));
+}
+
+async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
+    let (mut map, mut collected) = (cx.map.watch(), cx.now());
+    let work = async {
+        loop {
+            let pause = if prefetch(&cx).await { COLLECT_EVERY } else { RETRY };
+            if cx.now() - collected >= COLLECT_EVERY {
+                collected = cx.now();
+                collect(&cx).await?;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+            if let Ok(changed) = tokio::time::timeout(pause, map.changed()).await {
+                changed?;
+            }
+        }
+    };
+    stop.run_until_cancelled(work).await.unwrap_or(Ok(()))
+}
+
+/// Fetches the files of every service that may run here. Says whether all are here.
+async fn prefetch(cx: &Context) -> bool {
+    let view = cx.map_view();
+    if view.node(&cx.me).is_some_and(|it| it.spec.witness) || cx.removed.is_set() {
+        return true;
+    }
+    let mut is_complete = true;
+    let with_files = view.services().filter(|it| !it.spec.options().mounts.is_empty());
+    for service in with_files.map(|it| it.spec.clone()).collect::<Vec<_>>() {
+        let volume = service.volume_id().and_then(|id| view.volume(&id));
+        let has_replica = volume.is_some_and(|it| {
+            replica_nodes(&it.spec, cx.placement(it.spec.id).as_ref()).contains(&cx.me)
+        });
+        let mut fetched = unpack_for(cx, &service).await;
+        // What a volume is populated from can be large, and only its master needs it.
+        for mount in service.options().mounts.iter().filter(|_| has_replica) {
+            if let Some(id) = mount.bundle() {
+                fetched = fetched.and(have(cx, id).await);
+            }
+        }
+        if let Err(error) = fetched {
+            tracing::debug!(service = %service.name, %error, "deployed files are missing");
+            is_complete = false;
+        }
+    }
+    is_complete
+}
+
+async fn collect(cx: &Context) -> anyhow::Result<()> {
+    let view = cx.map_view();
+    let stateful = locked(&cx.instances).clone();
+    let stateless: Vec<_> = locked(&cx.stateless.state).own.values().copied().collect();
+    // What an outdated instance has mounted is not in the map any more.
+    let all_current = stateful
+        .iter()
+        .all(|it| view.service(&it.service).is_some_and(|it| cx.is_current(&it.spec)))
+        && stateless.iter().all(|own| {
+            view.service(&own.service)
+                .is_some_and(|it| definition(&view, &it.spec) == own.definition)
+        });
+    if !all_current {
+        return Ok(());
+    }
+    let fallbacks: Vec<_> =
+        view.services().filter_map(|it| lifecycle::fallback(&view, &it.spec)).collect();
+    let mounts =
+        view.services().map(|it| &it.spec).chain(&fallbacks).flat_map(|it| &it.options().mounts);
+    let used: BTreeSet<BundleId> = mounts.filter_map(|it| it.bundle().cloned()).collect();
+    let (store, now) = (Arc::clone(&cx.bundles), cx.clock.wall());
+    if let Err(error) = tokio::task::spawn_blocking(move || store.collect(&used, now)).await? {
+        tracing::warn!(%error, "cannot remove unused deployed files");
+    }
+    Ok(())
+}

@@ -1,0 +1,179 @@
+//! The controller's view of a volume's services: which one a step concerns, their failures, and the
+//! readiness of those in a group, which is awaited beside the steps.
+
+use std::sync::Arc;
+
+use flocker_base::{BootTime, ServiceId, VolumeId};
+use flocker_gossip::model::ServiceSpec;
+
+use super::Controller;
+use crate::agent::context::Context;
+use crate::agent::context::error::StepError;
+use crate::agent::state::lifecycle::{self, Phase};
+use crate::agent::volume::group::{self, Focus, Member};
+use crate::agent::volume::queue::Next;
+use crate::agent::volume::reconcile::RunningInstance;
+use crate::agent::volume::services;
+use crate::engine::{EngineError, Exit, Instance};
+
+/// The service that a volume's next step concerns.
+#[derive(Debug, Default)]
+pub(super) struct Selected {
+    pub(super) id: Option<ServiceId>,
+    /// Its definition, if it is to run.
+    pub(super) wanted: Option<ServiceSpec>,
+    pub(super) instance: Option<RunningInstance>,
+    /// Whether other services run with the volume too.
+    pub(super) in_group: bool,
+}
+
+/// Since when the network stack that a service uses has been there: always, if it is its own.
+fn network_since(cx: &Context, service: &ServiceSpec) -> Option<BootTime> {
+    let Some(owner) = &service.options().network_of else { return Some(BootTime::ZERO) };
+    let owner = cx.map_view().service_named(owner)?.spec.id;
+    cx.instances_of(service.volume_id()?).iter().find(|it| it.service == owner).map(|it| it.started)
+}
+
+fn observed(cx: &Context, instance: &Instance, wanted: Option<&ServiceSpec>) -> RunningInstance {
+    // An outdated one runs on until the new one's image is here and its dependencies are met.
+    let waits = |it: &ServiceSpec| {
+        (cx.docker.can_run(it) && !cx.images.suffice_for(it)) || !cx.is_active(it)
+    };
+    RunningInstance {
+        epoch: instance.epoch,
+        ready: cx.readiness.has(instance.service, instance.epoch),
+        current: wanted.is_none_or(|it| {
+            (cx.is_current(it) || waits(it))
+                && network_since(cx, it).is_some_and(|since| since <= instance.started)
+        }),
+    }
+}
+
+impl Controller {
+    pub(super) fn select(&mut self, volume: VolumeId) -> Selected {
+        let cx = Arc::clone(&self.cx);
+        let (services, instances) = (cx.services_of(volume), cx.instances_of(volume));
+        let removed = instances
+            .iter()
+            .map(|it| it.service)
+            .filter(|id| services.iter().all(|it| it.id != *id));
+        let mut all: Vec<Selected> =
+            removed.map(|id| Selected { id: Some(id), ..Selected::default() }).collect();
+        for service in services {
+            let runs = instances.iter().any(|it| it.service == service.id);
+            // In this order: an exit is in the map before it counts as decided.
+            let is_wanted = !service.stopped
+                && !cx.runs.is_undecided(service.id, |_| runs)
+                && network_since(&cx, &service).is_some()
+                && match cx.phase(&service) {
+                    Phase::Active => true,
+                    Phase::Waiting(_) => runs,
+                    Phase::Exited(_) => false,
+                };
+            if is_wanted || runs {
+                all.push(Selected {
+                    id: Some(service.id),
+                    wanted: is_wanted.then_some(service),
+                    ..Selected::default()
+                });
+            }
+        }
+        let in_group = all.len() > 1;
+        for it in &mut all {
+            let instance = instances.iter().find(|instance| Some(instance.service) == it.id);
+            (it.instance, it.in_group) =
+                (instance.map(|instance| observed(&cx, instance, it.wanted.as_ref())), in_group);
+        }
+        if in_group {
+            instances
+                .iter()
+                .filter(|it| !cx.readiness.has(it.service, it.epoch))
+                .for_each(|it| self.watch(it));
+        }
+        // A node that has taken over and can start nothing tries all the same: its failures make it give up.
+        let has_taken_over = cx.placement(volume).is_some_and(|it| it.holder != cx.me);
+        let has_image =
+            |it: &Selected| it.wanted.as_ref().is_some_and(|it| cx.images.suffice_for(it));
+        let must_try = has_taken_over && instances.is_empty() && !all.iter().any(has_image);
+        let member = |it: &Selected| {
+            let can_start = |it: &&ServiceSpec| {
+                if cx.docker.can_run(it) {
+                    must_try || cx.images.suffice_for(it)
+                } else {
+                    instances.is_empty()
+                }
+            };
+            let start_at = it.wanted.as_ref().filter(can_start).map(|it| self.start_at(it));
+            Member { is_wanted: it.wanted.is_some(), instance: it.instance, start_at }
+        };
+        match group::focus(&all.iter().map(member).collect::<Vec<_>>(), cx.holds(volume), cx.now())
+        {
+            Focus::On(index) => all.swap_remove(index),
+            Focus::Nobody(until) => {
+                self.queue.looked(volume, until.map_or(Next::Event, Next::At));
+                Selected::default()
+            }
+        }
+    }
+
+    /// When a service that has crashed, or whose step has failed in a group, may be started again.
+    pub(super) fn start_at(&self, service: &ServiceSpec) -> BootTime {
+        let failed = self.member_retries.get(&service.id).map(|retry| retry.at);
+        self.crashes.wait_until(&self.cx, service).max(failed.unwrap_or_default())
+    }
+
+    fn watch(&mut self, instance: &Instance) {
+        let is_led = self.cx.holds(instance.volume) == Some(instance.epoch)
+            && !self.cx.locks.is_paused(instance.volume);
+        if !is_led || !self.watched.insert(instance.service) {
+            return;
+        }
+        let (cx, instance) = (Arc::clone(&self.cx), instance.clone());
+        self.watches.spawn(async move {
+            let outcome = services::await_ready(&cx, &instance).await.map(drop);
+            (instance, outcome)
+        });
+    }
+
+    pub(super) fn watch_ended(&mut self, (instance, outcome): (Instance, Result<(), StepError>)) {
+        self.watched.remove(&instance.service);
+        self.queue.concern(instance.volume);
+        // An exit is reported on its own.
+        if let Err(
+            error @ StepError::Engine(EngineError::NotReady { .. } | EngineError::Stuck { .. }),
+        ) = outcome
+        {
+            self.failed(instance.service, &error.to_string());
+        }
+    }
+
+    /// A failed start in a group delays only that service.
+    pub(super) fn member_started(&mut self, service: ServiceId, outcome: Result<(), StepError>) {
+        let view = self.cx.map_view();
+        self.member_retries
+            .retain(|id, _| view.service(id).is_some() && (outcome.is_err() || *id != service));
+        if let Err(error) = outcome {
+            let wait = self.member_retries.entry(service).or_default().fail(self.cx.now());
+            tracing::warn!(%service, %error, again_in = ?wait, "a service did not start");
+            self.failed(service, &error.to_string());
+        }
+    }
+
+    pub(super) fn exited(&mut self, exit: &Exit) {
+        self.cx.readiness.forget(exit.service);
+        if !exit.asked && !lifecycle::completes(&self.cx.map_view(), exit.service, exit.how) {
+            self.crashes.note(&self.cx, exit);
+            self.failed(exit.service, &format!("it ended by itself: {}", exit.how));
+        }
+        tracing::info!(service = %exit.service, how = %exit.how, asked = exit.asked, "a service ended");
+    }
+
+    /// Keeps why a service does not run as it should.
+    pub(super) fn failed(&self, service: ServiceId, why: &str) {
+        let cx = &self.cx;
+        if let Some(listed) = cx.map_view().service(&service).filter(|it| !it.spec.stopped) {
+            cx.events.failed(cx.clock.wall(), &cx.name, &listed.spec, why);
+            cx.readiness.failed(service);
+        }
+    }
+}

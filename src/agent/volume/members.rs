@@ -1,0 +1,108 @@
+//! Prepares the members of a group's volume before a service mounts them: the layout, and what is populated
+//! from deployed files. [`crate::engine::layout`] does the work on the disk.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use flocker_base::Name;
+use flocker_gossip::model::{InitialContent, ServiceSpec, VolumePart, VolumeSpec};
+use tokio::task::spawn_blocking;
+
+use super::services;
+use crate::agent::context::Context;
+use crate::agent::context::error::StepError;
+use crate::agent::service::bundles;
+use crate::engine::layout::{self, Seed, Seeded};
+
+fn parts(service: &ServiceSpec) -> impl Iterator<Item = &VolumePart> {
+    service.options().mounts.iter().filter_map(|mount| mount.part())
+}
+
+fn mounts_root(service: &ServiceSpec) -> bool {
+    service.volume.as_ref().is_some_and(|it| !it.path.is_empty())
+        || parts(service).any(|it| it.member.is_none())
+}
+
+/// Makes the volume at `root` fit for this service to start.
+pub(super) async fn prepare(
+    cx: &Context,
+    volume: &VolumeSpec,
+    service: &ServiceSpec,
+    root: &Path,
+) -> Result<(), StepError> {
+    let unfit = |why: String| StepError::Unfit(format!("volume {}: {why}", volume.name));
+    let path = root.to_owned();
+    let (is_group, is_complete) =
+        spawn_blocking(move || (layout::is_group(&path), layout::is_complete(&path))).await?;
+    if mounts_root(service) && is_group {
+        return Err(unfit("it holds a group of volumes, and cannot be mounted as one".to_owned()));
+    }
+    if !is_complete && parts(service).any(|it| it.member.is_some()) {
+        if let Some(other) = cx.services_of(volume.id).into_iter().find(mounts_root) {
+            return Err(unfit(format!(
+                "it cannot become a group while {} mounts all of it",
+                other.name
+            )));
+        }
+        services::stop_all(cx, volume.id).await?;
+        let (gate, id, path) = (Arc::clone(&cx.layout_gate), volume.id, root.to_owned());
+        let member = service.options().root_member.clone();
+        let made =
+            spawn_blocking(move || gate.with(id, || layout::make_group(&path, member.as_ref())));
+        made.await?.map_err(|error| unfit(error.to_string()))?;
+    }
+    if let Some(member) = service
+        .options()
+        .root_member
+        .as_ref()
+        .filter(|it| is_complete && !root.join(it.as_str()).exists())
+    {
+        return Err(unfit(format!("it holds another group of volumes, without {member}")));
+    }
+    let seeds = parts(service).filter_map(|part| match (&part.member, &part.initial) {
+        (Some(member), InitialContent::Bundle(id)) => {
+            Some(Seeded { root: root.to_owned(), member: member.clone(), bundle: id.clone() })
+        }
+        _ => None,
+    });
+    for seeded in seeds.collect::<Vec<_>>() {
+        populate(cx, volume, seeded).await?;
+    }
+    Ok(())
+}
+
+/// Populates a new member, and updates one that no service has written to.
+async fn populate(cx: &Context, volume: &VolumeSpec, seeded: Seeded) -> Result<(), StepError> {
+    let member: Name = seeded.member.clone();
+    let failed = |error| {
+        StepError::Unfit(format!("cannot populate {member} in volume {}: {error}", volume.name))
+    };
+    let mut users = cx.services_of(volume.id);
+    users.retain(|service| parts(service).any(|it| it.member.as_ref() == Some(&member)));
+    let (asked, wanted) = (seeded.clone(), InitialContent::Bundle(seeded.bundle.clone()));
+    // A deployment changes its services one by one. The last of them brings the new files.
+    let all_agree = users
+        .iter()
+        .flat_map(parts)
+        .all(|it| it.member.as_ref() != Some(&member) || it.initial == wanted);
+    match spawn_blocking(move || asked.state()).await?.map_err(failed)? {
+        Seed::Missing => bundles::have(cx, &seeded.bundle).await?,
+        Seed::Outdated if all_agree && bundles::have(cx, &seeded.bundle).await.is_ok() => {
+            for user in users.iter().rev() {
+                services::stop(cx, user.id).await?;
+            }
+        }
+        Seed::Modified if all_agree => {
+            let text = format!(
+                "{member} in volume {} keeps what its services wrote: the changed local files are not applied",
+                volume.name
+            );
+            tracing::warn!("{text}");
+            cx.events.add(cx.clock.wall(), "volume.files-kept", volume.name.as_str(), text);
+            return spawn_blocking(move || seeded.decline()).await?.map_err(failed);
+        }
+        Seed::Current | Seed::Outdated | Seed::Modified => return Ok(()),
+    }
+    let archive = cx.bundles.archive(&seeded.bundle);
+    spawn_blocking(move || seeded.populate(&archive)).await?.map_err(failed)
+}

@@ -1,0 +1,270 @@
+//! Starts, awaits, freezes and stops the services of a volume that this node leads.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::sync::locked;
+use flocker_base::{Epoch, ServiceId, VolumeId};
+use flocker_gossip::model::{ServiceSpec, VolumeSpec};
+use flocker_replicate::Quiesce;
+use futures_util::future::join_all;
+
+use super::announce::still_held;
+use super::members;
+use crate::agent::context::Context;
+use crate::agent::context::error::StepError;
+use crate::agent::service::{bundles, images, secrets};
+use crate::agent::state::layout_gate::Writers;
+use crate::agent::state::quiesce::Freezer;
+use crate::agent::state::{lifecycle, readiness};
+use crate::engine::docker::has_empty_part;
+use crate::engine::{Container, EngineError, Instance, Launch};
+
+/// How long one look at a starting service takes at most, so that a lost lease is noticed between
+/// two of them.
+const READY_SLICE: Duration = Duration::from_millis(500);
+/// How long a service may take to become ready before it is started anew, unless its health check gives it more. It gets
+/// twice as long after each time.
+const READY_DEADLINE: Duration = Duration::from_secs(60);
+/// Time to make its next container before a service is stopped.
+const PREPARE_LIMIT: Duration = Duration::from_secs(10);
+/// Time for requests in flight to finish before a service is stopped.
+const DRAIN_DEADLINE: Duration = Duration::from_secs(5);
+/// The grace of a service that was removed and with it its own.
+const STOP_GRACE: Duration = Duration::from_secs(10);
+
+/// Ends a service at once.
+pub(crate) async fn kill(cx: &Context, service: ServiceId) -> Result<(), StepError> {
+    cx.readiness.forget(service);
+    match cx.engine.kill(service).await {
+        Ok(_) | Err(EngineError::NotHere { .. }) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Ends all that runs with a volume at once, and returns the outcome for each.
+pub(super) async fn kill_all(cx: &Context, volume: VolumeId) -> Vec<Result<(), StepError>> {
+    join_all(cx.instances_of(volume).iter().map(|it| kill(cx, it.service))).await
+}
+
+/// The time that a service gets to end by itself.
+pub(crate) fn grace(cx: &Context, service: ServiceId) -> Duration {
+    cx.map_view().service(&service).map_or(STOP_GRACE, |it| it.spec.stop_grace)
+}
+
+/// The ids of a volume's services in the order in which they stop. Those of one layer can stop together. What
+/// still runs of removed services comes first.
+pub(crate) fn stop_order(cx: &Context, volume: VolumeId) -> Vec<Vec<ServiceId>> {
+    let ids = |layer: Vec<ServiceSpec>| layer.into_iter().map(|it| it.id).collect::<Vec<_>>();
+    let mut layers: Vec<_> = cx.layers_of(volume).into_iter().map(ids).collect();
+    let running = cx.instances_of(volume).into_iter().map(|it| it.service);
+    let removed = running.filter(|id| layers.iter().all(|layer| !layer.contains(id))).collect();
+    layers.push(removed);
+    layers.into_iter().rev().filter(|layer| !layer.is_empty()).collect()
+}
+
+/// Stops all services of a volume in good order.
+pub(crate) async fn stop_all(cx: &Context, volume: VolumeId) -> Result<(), StepError> {
+    for layer in stop_order(cx, volume) {
+        join_all(layer.into_iter().map(|id| stop(cx, id)))
+            .await
+            .into_iter()
+            .collect::<Result<(), _>>()?;
+    }
+    Ok(())
+}
+
+/// Stops a service in good order: requests in flight finish, new ones wait. If the service is
+/// wanted otherwise, they go to it once it has started again; if it was removed, they are told.
+pub(super) async fn stop(cx: &Context, service: ServiceId) -> Result<(), StepError> {
+    let instance = locked(&cx.instances).iter().find(|it| it.service == service).cloned();
+    let Some(instance) = instance else { return Ok(()) };
+    // If it is to start again, its clients wait for that.
+    let next = cx.active_with(instance.volume).into_iter().find(|it| it.id == service);
+    if let Some(next) = next {
+        let prepared = tokio::time::timeout(
+            PREPARE_LIMIT,
+            prepare_one(cx, next, (instance.volume, instance.epoch)),
+        );
+        if !matches!(prepared.await, Ok(Ok(()))) {
+            tracing::debug!(%service, "its next start takes its time");
+        }
+    }
+    cx.proxy.hold(instance.service);
+    let drained = cx.proxy.drain(instance.service, DRAIN_DEADLINE).await;
+    if drained.in_flight_left > 0 {
+        tracing::warn!(service = %instance.service, left = drained.in_flight_left, "requests are cut off");
+    }
+    cx.readiness.forget(instance.service);
+    let stopped = cx.engine.stop(instance.service, grace(cx, service)).await;
+    cx.refresh_routes();
+    cx.proxy.release(instance.service);
+    match stopped {
+        Ok(_) | Err(EngineError::NotHere { .. }) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Starts a service on the volume's live directory, if it is still to run.
+pub(super) async fn start(
+    cx: &Context,
+    (spec, epoch): (&VolumeSpec, Epoch),
+    service: ServiceId,
+    folder: PathBuf,
+) -> Result<(), StepError> {
+    let volume = spec.id;
+    let Some(service) = cx.active_with(volume).into_iter().find(|it| it.id == service) else {
+        return Ok(());
+    };
+    if !images::await_for(cx, spec, &service, epoch).await.map_err(StepError::Image)? {
+        return Ok(());
+    }
+    bundles::unpack_for(cx, &service).await?;
+    members::prepare(cx, spec, &service, &folder).await?;
+    let launch = launch(cx, service.clone(), (volume, epoch), folder.clone())?;
+    if let Some(container) = launch.container.clone()
+        && tokio::task::spawn_blocking(move || has_empty_part(&container, &folder)).await?
+    {
+        cx.readiness.begin_initializing(service.id);
+    }
+    still_held(cx, volume, epoch)?;
+    if let Some(wanted) = launch.wanted_as.clone() {
+        cx.readiness.launched(launch.service, wanted, cx.now());
+    }
+    cx.runs.begin(service.id, &service);
+    let started = cx.engine.start(&launch).await;
+    let instance = started.inspect_err(|_| cx.runs.retain(|it| it != service.id))?;
+    tracing::info!(service = %launch.name, pid = instance.pid, address = %instance.address, %epoch, "started");
+    Ok(())
+}
+
+/// How the service is started with its volume.
+fn launch(
+    cx: &Context,
+    service: ServiceSpec,
+    (volume, epoch): (VolumeId, Epoch),
+    folder: PathBuf,
+) -> Result<Launch, StepError> {
+    let view = cx.map_view();
+    let secrets = secrets::files(cx, &view, &service).map_err(StepError::Secrets)?;
+    let wanted_as = Some(readiness::spec_hash(&view, &service));
+    let container = lifecycle::container(&view, &service);
+    let volume_path = service.volume.map(|mount| mount.path).unwrap_or_default();
+    Ok(Launch {
+        service: service.id,
+        name: service.name,
+        volume,
+        epoch,
+        command: service.command,
+        environment: service.environment,
+        folder,
+        host: cx.host,
+        health_path: service.health_path,
+        stop_grace: service.stop_grace,
+        container: container.map(|spec| Container { spec, volume_path }),
+        one_of: None,
+        wanted_as,
+        secrets,
+    })
+}
+
+/// Makes ready what is soon to be started with a volume, under this epoch, if anything is.
+pub(crate) async fn prepare(cx: &Context, volume: VolumeId, epoch: Epoch) -> Result<(), StepError> {
+    let each = cx.active_with(volume).into_iter().map(|it| prepare_one(cx, it, (volume, epoch)));
+    join_all(each).await.into_iter().collect()
+}
+
+async fn prepare_one(
+    cx: &Context,
+    service: ServiceSpec,
+    under: (VolumeId, Epoch),
+) -> Result<(), StepError> {
+    // A container that stands by could be taken for the running one.
+    let lends_network = cx
+        .services_of(under.0)
+        .iter()
+        .any(|it| it.options().network_of.as_ref() == Some(&service.name));
+    if service.engine.container().is_none() || service.options().job || lends_network {
+        return Ok(());
+    }
+    bundles::unpack_for(cx, &service).await?;
+    Ok(cx.engine.prepare(&launch(cx, service, under, PathBuf::new())?).await?)
+}
+
+/// Waits a moment for an instance to become ready, and stops one that has had enough time. Says whether there
+/// is nothing more to wait for.
+pub(super) async fn await_ready(cx: &Context, instance: &Instance) -> Result<bool, StepError> {
+    match cx.engine.ready(instance.service, READY_SLICE).await {
+        Ok(()) => {
+            cx.readiness.note(instance.service, instance.epoch, cx.now());
+            Ok(true)
+        }
+        Err(EngineError::Ended { how, .. })
+            if lifecycle::completes(&cx.map_view(), instance.service, how) =>
+        {
+            Ok(true)
+        }
+        Err(EngineError::NotHere { .. }) if cx.runs.of(instance.service).is_some() => Ok(true),
+        Err(error @ EngineError::NotReady { .. }) => {
+            // One that an earlier agent started may have served for long, and be busy at this moment.
+            let began = instance.started.max(cx.started);
+            let least = READY_DEADLINE.max(instance.may_take);
+            let patience = cx.readiness.patience(instance.service, least);
+            if cx.now() - began < patience {
+                return Ok(false);
+            }
+            if may_be_initializing(cx, instance) {
+                if patience == least {
+                    cx.readiness.was_late(instance.service);
+                    tracing::warn!(%error, "a container that may be initializing its volume is left running");
+                }
+                return Ok(false);
+            }
+            cx.readiness.was_late(instance.service);
+            cx.readiness.forget(instance.service);
+            match cx.engine.stop(instance.service, grace(cx, instance.service)).await {
+                Ok(_) | Err(EngineError::NotHere { .. }) => Err(error.into()),
+                Err(stuck) => Err(stuck.into()),
+            }
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Whether stopping this container could leave a half-initialized database in its volume. That cannot
+/// be ruled out for a job, nor for one that an earlier agent started.
+fn may_be_initializing(cx: &Context, instance: &Instance) -> bool {
+    let view = cx.map_view();
+    let container = view.service(&instance.service).and_then(|it| it.spec.engine.container());
+    container.is_some_and(|container| {
+        container.options.job
+            || instance.started < cx.started
+            || cx.readiness.is_initializing(instance.service)
+    })
+}
+
+/// How to hold these services of a volume still for the end of a snapshot.
+pub(super) fn quiesce(cx: &Context, volume: VolumeId, services: &[ServiceId]) -> Arc<dyn Quiesce> {
+    let freezer = |service: &ServiceId| -> Arc<dyn Quiesce> {
+        let (leases, clock) = (cx.leases.clone(), Arc::clone(&cx.clock));
+        let lease_stands = move || {
+            let held = leases.view(volume).and_then(|view| view.held);
+            // Late, it is frozen by the guard.
+            held.is_some_and(|held| !held.frozen && clock.boot() < held.until)
+        };
+        let (locks, is_mounted) = (cx.locks.clone(), cx.docker_volumes.watch_mounts(volume));
+        Arc::new(Freezer {
+            engine: Arc::clone(&cx.engine),
+            snapshotting: Arc::clone(&cx.snapshotting),
+            service: *service,
+            lease_stands: Box::new(lease_stands),
+            is_alone: Box::new(move || locks.is_paused(volume) && !is_mounted()),
+        })
+    };
+    let all = match services {
+        [] => vec![cx.docker_volumes.users(&cx.backend, volume)],
+        services => services.iter().map(freezer).collect(),
+    };
+    Arc::new(Writers { gate: Arc::clone(&cx.layout_gate), volume, all })
+}

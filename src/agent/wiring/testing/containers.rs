@@ -1,0 +1,99 @@
+//! A test cluster that takes Compose projects. Its Docker has every image, and the fake engine runs the
+//! containers.
+
+use std::path::Path;
+
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufStream};
+use tokio::net::UnixListener;
+
+use super::{TestCluster, TestNode, clock, eventually, name};
+use crate::agent::service;
+use crate::api::{Operations as _, ProjectRequest, ServiceState};
+use crate::manifest::loader::{self, Loaded, Options};
+use crate::supervisor::{BackOff, Supervisor};
+
+/// Gives every request the same answer, which serves for the version and for an image.
+pub(super) fn fake_docker(socket: &Path) -> impl Future<Output = ()> + use<> {
+    const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{\"ApiVersion\":\"1.44\",\"Architecture\":\"any\"}";
+    let listener = UnixListener::bind(socket).expect("listens");
+    async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (mut stream, mut head) = (BufStream::new(stream), String::new());
+            while !head.ends_with("\r\n\r\n")
+                && stream.read_line(&mut head).await.is_ok_and(|read| read > 0)
+            {}
+            drop((stream.write_all(ANSWER).await, stream.shutdown().await));
+        }
+    }
+}
+
+impl TestCluster {
+    /// Starts nodes that run containers.
+    pub(crate) async fn with_containers(size: u8) -> Self {
+        let mut cluster = Self::create(size, true).await.with_controllers();
+        let supervisor = Supervisor::new(clock(), BackOff::default()).expect("a supervisor");
+        cluster.nodes.iter().for_each(|node| service::spawn(&supervisor, &node.cx));
+        cluster.tasks.spawn(async move {
+            let _kept = supervisor;
+            std::future::pending::<()>().await;
+        });
+        cluster
+    }
+
+    /// Deploys a Compose file as a project through the first node.
+    pub(crate) async fn up(&self, file: &str) {
+        let directory = tempfile::tempdir().expect("a directory");
+        flocker_base::durable::write_plain(
+            &directory.path().join("compose.yaml"),
+            file.as_bytes(),
+            0o600,
+        )
+        .expect("writes");
+        let options = Options {
+            directory: directory.path().into(),
+            project_name: Some("test".into()),
+            ..Options::default()
+        };
+        let Ok((Loaded::Project(project, _), _)) = loader::load(&options) else {
+            panic!("{:?}", loader::load(&options))
+        };
+        let request =
+            ProjectRequest { project: *project, plan: false, remove_orphans: false, adopt: None };
+        self.nodes[0].api.deploy_project(request).await.expect("deploys");
+        self.converge().await;
+    }
+
+    /// Waits until the first node's status shows a service in this state.
+    pub(crate) async fn until_state(&self, service: &str, state: ServiceState) {
+        eventually(&format!("{service} is {state:?}"), async || {
+            let status = self.nodes[0].api.status().await.ok()?;
+            status
+                .services
+                .iter()
+                .any(|it| it.name == name(service) && it.state == state)
+                .then_some(())
+        })
+        .await;
+    }
+
+    /// Waits until a service has an instance, and returns it with its node.
+    pub(crate) async fn running(&self, service: &str) -> (&TestNode, crate::engine::Instance) {
+        eventually(&format!("{service} runs"), async || self.instances(service).await.pop()).await
+    }
+
+    /// The instances of a service on all nodes.
+    pub(crate) async fn instances(
+        &self,
+        service: &str,
+    ) -> Vec<(&TestNode, crate::engine::Instance)> {
+        let (id, mut all) = (self.nodes[0].service(service).id, Vec::new());
+        for node in &self.nodes {
+            let own = node.cx.engine.instances().await.into_iter();
+            all.extend(
+                own.filter(|it| it.one_of.map_or(it.service, |it| it.service) == id)
+                    .map(|it| (node, it)),
+            );
+        }
+        all
+    }
+}

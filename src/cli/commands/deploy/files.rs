@@ -1,0 +1,91 @@
+//! Packs the local files that a project mounts, and uploads those that the agent lacks.
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Read as _, Seek as _};
+
+use flocker_model::BundleId;
+
+use crate::api::bundles::MAX_CHUNK;
+use crate::api::client::Client;
+use crate::api::{ApiError, BundleRequest, ErrorCode};
+use crate::engine::bundle::{self, Ownership};
+use crate::manifest::project::{LocalFiles, Origin, Storage, VolumeSource};
+
+/// Gives each of the project's local files its bundle id. With a client, the agent gets the bundles.
+pub(super) async fn send(storage: &mut Storage, client: Option<&Client>) -> Result<(), ApiError> {
+    let volumes =
+        storage.volumes.values().filter(|it| matches!(it, VolumeSource::Local(_))).count();
+    let mut packed: Vec<LocalFiles> = Vec::new();
+    for (index, files) in storage.local_files().enumerate() {
+        if index < volumes && is_missing(&files.origin) {
+            continue;
+        }
+        if let Some(same) =
+            packed.iter().find(|it| (&it.origin, it.ownership) == (&files.origin, files.ownership))
+        {
+            files.bundle.clone_from(&same.bundle);
+            continue;
+        }
+        let wanted = files.clone();
+        let done = tokio::task::spawn_blocking(move || pack(&wanted))
+            .await
+            .map_err(io::Error::other)
+            .flatten();
+        let (id, archive) = done.map_err(|error| refusal(&error))?;
+        if let Some(client) = client {
+            upload(client, &id, archive).await?;
+        }
+        files.bundle = Some(id);
+        packed.push(files.clone());
+    }
+    Ok(())
+}
+
+fn is_missing(origin: &Origin) -> bool {
+    matches!(origin, Origin::Path(path) if matches!(path.try_exists(), Ok(false)))
+}
+
+fn pack(files: &LocalFiles) -> io::Result<(BundleId, File)> {
+    let (mut archive, [uid, gid, mode]) = (tempfile::tempfile()?, files.ownership);
+    let (ownership, to) = (Ownership { uid, gid, mode }, BufWriter::new(&archive));
+    match &files.origin {
+        Origin::Path(_) if is_missing(&files.origin) => bundle::pack_bytes(None, ownership, to),
+        Origin::Path(path) => bundle::pack(path, ownership, to),
+        Origin::Content(text) => bundle::pack_bytes(Some(text.as_bytes()), ownership, to),
+    }?;
+    archive.rewind()?;
+    let id = bundle::identify(BufReader::new(&archive))?;
+    archive.rewind()?;
+    Ok((id, archive))
+}
+
+async fn upload(client: &Client, id: &BundleId, archive: File) -> Result<(), ApiError> {
+    if client.bundle(&BundleRequest::Find(id.clone())).await?.present {
+        return Ok(());
+    }
+    let mut offset = 0;
+    loop {
+        let mut data = Vec::new();
+        let read = (&archive)
+            .take(MAX_CHUNK as u64)
+            .read_to_end(&mut data)
+            .map_err(|error| refusal(&error))?;
+        if read == 0 {
+            return client.bundle(&BundleRequest::Commit(id.clone())).await.map(drop);
+        }
+        client.bundle(&BundleRequest::Append { id: id.clone(), offset, data }).await?;
+        offset += read as u64;
+    }
+}
+
+fn refusal(error: &io::Error) -> ApiError {
+    let hint = match error.kind() {
+        io::ErrorKind::FileTooLarge => {
+            "mount less of it, or use a named volume; if it has been deployed before, move it away"
+        }
+        io::ErrorKind::PermissionDenied => "run this as a user who may read it",
+        _ => "nothing was deployed",
+    };
+    ApiError::new(ErrorCode::BadManifest, format!("cannot deploy the mounted files: {error}"))
+        .hint(hint)
+}
