@@ -26,6 +26,10 @@ use crate::routing::table::Place;
 use crate::upstream::connection::{Upstream, UpstreamIo};
 use crate::upstream::dial::Dial;
 
+/// A new instance is ready once its main port is open. Its other ports get this long to follow.
+const PORT_GRACE: Duration = Duration::from_secs(3);
+const PORT_RETRY: Duration = Duration::from_millis(20);
+
 /// A place with the connections to it.
 #[derive(Debug)]
 pub(crate) struct Route {
@@ -56,6 +60,7 @@ pub(crate) struct PoolContext {
 /// The connections to one target.
 pub(crate) struct Pool {
     target: Target,
+    created: BootTime,
     context: PoolContext,
     idle: Mutex<Vec<Idle>>,
     /// Each thread's own.
@@ -223,6 +228,7 @@ impl Pool {
         let connecting = Semaphore::new(context.config.max_connecting);
         Arc::new(Self {
             target,
+            created: context.clock.boot(),
             context,
             idle: Mutex::default(),
             bare: (0..workers::seats()).map(|_| Mutex::default()).collect(),
@@ -298,6 +304,19 @@ impl Pool {
         &self,
         port: Option<u16>,
     ) -> Result<(UpstreamIo, OpenSlot), ConnectError> {
+        loop {
+            match self.open_once(port).await {
+                Err(ConnectError::Backend(main, error))
+                    if error.kind() == io::ErrorKind::ConnectionRefused
+                        && port.is_some_and(|port| port != main.port())
+                        && self.context.clock.boot() < self.created + PORT_GRACE => {}
+                opened => return opened,
+            }
+            tokio::time::sleep(PORT_RETRY).await;
+        }
+    }
+
+    async fn open_once(&self, port: Option<u16>) -> Result<(UpstreamIo, OpenSlot), ConnectError> {
         let slot = self.slot()?;
         let deadline = self.connect_deadline();
         let connecting = async {

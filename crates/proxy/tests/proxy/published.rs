@@ -51,6 +51,25 @@ async fn a_published_port_leads_to_its_own_target_through_any_node() {
 }
 
 #[tokio::test]
+async fn a_connection_waits_for_a_port_that_a_new_instance_opens_after_its_main_one() {
+    let mesh = Mesh::new();
+    let node = mesh.node(1, config()).await;
+    let main = Backend::start(&mesh, Duration::ZERO).await;
+    let late = tokio::net::TcpSocket::new_v4().expect("a socket");
+    late.bind(([127, 0, 0, 1], 0).into()).expect("binds");
+    let link = node.open_link_to_port(&mesh, late.local_addr().expect("an address").port()).await;
+    place(&node, local(main.address, 1));
+    let mut client = TcpStream::connect(link).await.expect("connects");
+    let mut byte = [0];
+    let early = timeout(Duration::from_millis(100), client.read(&mut byte)).await;
+    assert!(early.is_err(), "the connection ended: {early:?}");
+    let late = late.listen(1).expect("listens");
+    let (mut server, _) = timeout(WITHIN, late.accept()).await.expect("in time").expect("accepts");
+    server.write_all(b"x").await.expect("writes");
+    assert_eq!(client.read_u8().await.expect("reads"), b'x');
+}
+
+#[tokio::test]
 async fn a_default_route_gets_only_the_names_without_a_route() {
     let mesh = Mesh::new();
     let node = mesh.node(1, config()).await;
