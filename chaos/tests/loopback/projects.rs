@@ -34,7 +34,7 @@ async fn all(mesh: &Mesh) -> Result<()> {
     let error = ambiguous.err().context("an ambiguous name is accepted")?.to_string();
     ensure!(error.contains("harbour-db, orchard-db"), "{error}");
 
-    flocker(mesh, "orchard", &["down", "--yes"]).await?;
+    flocker(mesh, "orchard", &["down"]).await?;
     ensure!(flocker(mesh, "orchard", &["service", "ls", "-q"]).await? == "harbour-db\n");
     ensure!(deploy(mesh, "orchard", "pear").await? == "apple pear ");
     ensure!(words(mesh, "harbour").await? == "boat ");

@@ -19,7 +19,7 @@ pub(in crate::cli) struct Down {
     /// Also move the project's volumes to the trash, for a week.
     #[arg(short, long)]
     pub(in crate::cli) volumes: bool,
-    /// Do not ask.
+    /// Do not ask before volumes are removed.
     #[arg(short, long)]
     pub(in crate::cli) yes: bool,
 }

@@ -10,7 +10,7 @@ use super::{
     CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, confirm, list_services,
     unless_interrupted,
 };
-use crate::api::{ApiError, DownRequest, ServiceList};
+use crate::api::{ApiError, DownRequest, ServiceList, ServiceState};
 use crate::cli::args::projects::{Down, ProjectLogs, Ps};
 use crate::cli::output::{self, Ended};
 use crate::manifest::loader;
@@ -34,9 +34,8 @@ pub(in crate::cli) async fn ps(context: &Context, args: &Ps) -> Result<(), Ended
 
 pub(in crate::cli) async fn down(context: &Context, args: &Down) -> Result<(), Ended> {
     let project = find(context, args.project.as_deref()).await?.name;
-    if !args.yes {
-        let volumes = if args.volumes { "go to the trash" } else { "stay" };
-        confirm(&format!("Remove the services of project {project}? Its volumes {volumes}."))?;
+    if args.volumes && !args.yes {
+        confirm(&format!("Remove project {project}, and move its volumes to the trash?"))?;
     }
     let (client, request) =
         (context.client(CHANGING), DownRequest { project, volumes: args.volumes });
@@ -54,8 +53,10 @@ pub(in crate::cli) async fn logs(context: &Context, args: &ProjectLogs) -> Resul
         return Err(ApiError::not_found(text).hint(format!("it has: {}", keys.join(", "))).into());
     }
     project.services.retain(|key, _| asked.is_empty() || asked.iter().any(|it| it == key.as_str()));
+    let services = services_of(context, &project).await?.services.into_iter();
+    // One that waits for its first start has no log.
     let names: Vec<Name> =
-        services_of(context, &project).await?.services.into_iter().map(|it| it.name).collect();
+        services.filter(|it| it.state != ServiceState::Waiting).map(|it| it.name).collect();
     let width = names.iter().map(|it| it.as_str().len()).max();
     let each = names.into_iter().map(|name| print_log(context, (name, None), &args.lines, width));
     let at_once = if args.lines.follow { usize::MAX } else { 1 };
