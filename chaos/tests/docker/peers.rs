@@ -21,7 +21,7 @@ const SILENCE: Duration = Duration::from_millis(500);
 /// The address of this process in the machines' network.
 const OUTSIDE: [u8; 4] = [10, 77, 0, 254];
 
-/// Nothing declares port 8002.
+/// Nothing declares port 8002. The nodes' ports 8002 and 54 must not get what is sent to the server's.
 const MARKET: &str = "
 services:
   server:
@@ -38,7 +38,7 @@ services:
     shm_size: 16mb
     environment: {PORT: '1234'}
     labels: {role: server}
-    ports: ['18080-18081:8001-8002', '127.0.0.1:18082:8002', '18053:53/udp']
+    ports: ['18080-18081:8001-8002', '127.0.0.1:18082:8002', '18053:53/udp', '8002:8001', '54:53/udp']
     networks: {default: , edge: {aliases: [stall]}, inner: }
     stop_grace_period: 200ms
     volumes: ['data:/data']
@@ -117,6 +117,13 @@ async fn all(fleet: &Fleet) -> Result<()> {
     ensure!(container(fleet, to, "stranger")? == before, "joining a network restarted a container");
     let error = deploy(fleet, "third", MARKET).err().context("two projects publish one port")?;
     ensure!(error.to_string().contains("service server of project market"), "{error}");
+    for arguments in
+        [&["route", "add", "tcp://:18081", "visitor"][..], &["route", "rm", "tcp://:18081"]]
+    {
+        let error =
+            flocker(fleet, arguments).err().context("a route command took a published port")?;
+        ensure!(error.to_string().contains("server publishes"), "{error}");
+    }
     fleet.mesh.judge_logs()
 }
 

@@ -1,11 +1,12 @@
 //! `route add` and `route rm`: routes that are edited outside a deployment.
 
-use flocker_gossip::map::Edit;
-use flocker_gossip::model::{RouteKey, RouteSpec};
+use flocker_gossip::map::{Edit, MapView};
+use flocker_gossip::model::{RouteKey, RouteSpec, ServiceSpec, Transport};
 
 use super::secrets;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{find_service, require_member};
+use crate::agent::routing::networks::Networks;
 use crate::api::{ApiError, ChangeKind, ErrorCode, RouteChanged, RouteRequest};
 use crate::manifest::route;
 
@@ -53,6 +54,10 @@ fn add(cx: &Context, new: RouteSpec, replace: bool) -> Result<ChangeKind, ApiErr
         return Err(ApiError::new(ErrorCode::Busy, format!("{key} needs the port of {other}"))
             .hint(format!("give it another, or remove that one: flocker route rm {other}")));
     }
+    if let Some(service) = publisher(&view, key).filter(|_| view.route(key).is_none()) {
+        let text = format!("{key} needs a port that service {} publishes", service.name);
+        return Err(ApiError::new(ErrorCode::Busy, text).hint("give the route another port"));
+    }
     let change = match view.route(key).map(|it| &it.spec) {
         None => ChangeKind::Created,
         Some(there) if *there == new => return Ok(ChangeKind::Unchanged),
@@ -68,11 +73,23 @@ fn add(cx: &Context, new: RouteSpec, replace: bool) -> Result<ChangeKind, ApiErr
     Ok(change)
 }
 
+/// The service that publishes a route's port.
+fn publisher<'a>(view: &'a MapView, key: &RouteKey) -> Option<&'a ServiceSpec> {
+    let ((number, _), networks) = (key.port()?, Networks::of(view));
+    let mut tcp = networks.published().filter(|(.., port)| port.transport == Transport::Tcp);
+    tcp.find(|(.., port)| port.ports().contains(&number)).map(|(_, service, _)| service)
+}
+
 fn remove(cx: &Context, text: &str) -> Result<RouteChanged, ApiError> {
     let (view, key) = (cx.map_view(), parse(text)?);
     let there = view.route(&key).ok_or_else(|| {
-        ApiError::not_found(format!("there is no route {key}"))
-            .hint("see which there are: flocker route ls")
+        let hint = match publisher(&view, &key) {
+            Some(it) => {
+                format!("{} publishes the port: remove it from 'ports' and deploy", it.name)
+            }
+            None => "see which there are: flocker route ls".to_owned(),
+        };
+        ApiError::not_found(format!("there is no route {key}")).hint(hint)
     })?;
     let service = view.service(&there.spec.service).map(|it| it.spec.name.clone());
     let route = key.to_string();

@@ -11,6 +11,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use bollard::Docker as Client;
+use bollard::errors::Error;
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, EndpointSettings};
 use bollard::query_parameters::{InspectContainerOptions, ListContainersOptions};
 use flocker_base::{ServiceId, StoreId};
@@ -128,8 +129,11 @@ pub async fn update(
     let options = ListContainersOptions { filters, ..Default::default() };
     let running = client.list_containers(Some(options)).await.map_err(|error| words(&error))?;
     for id in running.into_iter().filter_map(|container| container.id) {
-        let found = client.inspect_container(&id, None::<InspectContainerOptions>).await;
-        configure(&found.map_err(|error| words(&error))?, spec, service)?;
+        match client.inspect_container(&id, None::<InspectContainerOptions>).await {
+            Ok(found) => configure(&found, spec, service)?,
+            Err(Error::DockerResponseServerError { status_code: 404, .. }) => {}
+            Err(error) => return Err(words(&error)),
+        }
     }
     Ok(())
 }

@@ -49,6 +49,17 @@ impl Resolver<'_> {
                 for port in endpoints.ports.iter_mut() {
                     if port.choose_up_to.is_some() == is_chosen {
                         *port = choose(*port, before, &claims)?;
+                        // In release 0.1, a port without a node port was private.
+                        if is_chosen
+                            && !former.contains_key(key)
+                            && !self.mesh.services(name).is_empty()
+                        {
+                            self.warnings.push(format!(
+                                "port {} of {name} is now published as {port}: move it from \
+                                 'ports' to 'expose' to keep it private",
+                                port.target_text()
+                            ));
+                        }
                         check_free(port, (name, container), &claims)?;
                         self.check_old_node(port, container)?;
                         let owner = Owner::Project(self.record.name.clone());

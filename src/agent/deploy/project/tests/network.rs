@@ -76,6 +76,14 @@ fn a_chosen_port_is_free_and_stays_and_no_change_of_ports_restarts_a_service() {
 }
 
 #[test]
+fn adoption_warns_of_a_port_that_becomes_public() {
+    let request = publishing("shop", &[PublishedPort { choose_up_to: Some(82), ..tcp(80, 1) }]);
+    let mut world = World::with_unowned(&request);
+    assert!(warns(&world.deploy(&request).expect("deploys").0, "port 1 of db is now published"));
+    assert!(world.deploy(&request).expect("deploys").0.warnings.is_empty());
+}
+
+#[test]
 fn invalid_endpoints_are_refused() {
     let mut named = request("shop");
     endpoints_of(&mut named, "db").name = "db\n10.0.0.1 bank".to_owned();
