@@ -13,6 +13,7 @@ mod diagnostics;
 mod dotenv;
 mod environment;
 mod files;
+mod hardware;
 mod lifecycle;
 mod merge;
 mod mounts;

@@ -17,7 +17,9 @@ pub(super) fn read(
     found: &mut Variables,
     log: &mut Log,
 ) {
-    let mut lines = text.lines().zip(offset + 1..);
+    // A file without a line feed may end its lines with carriage returns alone.
+    let converted = (!text.contains('\n')).then(|| text.replace('\r', "\n"));
+    let mut lines = converted.as_deref().unwrap_or(text).lines().zip(offset + 1..);
     let mut total = 0;
     while let Some((line, at)) = lines.next() {
         let line = line.trim_start();

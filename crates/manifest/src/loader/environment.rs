@@ -1,11 +1,11 @@
-//! A service's variables: its `env_file` entries in order, then `environment`.
+//! A service's variables: its `env_file` entries in order, then `environment`. Label files have the same syntax.
 
 use std::path::Path;
 
 use super::files::Files;
-use super::section::Section;
+use super::section::{self, Section};
 use super::{Variables, dotenv};
-use crate::yaml::Value;
+use crate::yaml::{Entry, Value};
 use crate::{ManifestError, compose, read};
 
 pub(super) fn read(
@@ -56,6 +56,31 @@ pub(super) fn read(
         }
     }
     found
+}
+
+/// Adds the labels of the service's `label_file` entries to its `labels`, which win.
+pub(super) fn label_files(service: &mut Section, project: &Variables, files: &mut Files<'_>) {
+    let (line, path) =
+        (service.peek("label_file").map_or(0, |it| it.line), service.at("label_file"));
+    let mut found = Variables::new();
+    for file in service.texts("label_file", files.log) {
+        let text = files.text(Path::new(&file));
+        let text = files.referenced(text, line, &path).flatten();
+        if let Some((text, offset)) = text.filter(|(text, _)| files.spend(line, text.len())) {
+            let lookup = |name: &str| project.get(name).cloned();
+            dotenv::read((&text, offset), false, &lookup, &mut found, files.log);
+            files.spend(line, found.values().map(String::len).sum());
+        }
+    }
+    if found.is_empty() {
+        return;
+    }
+    let own = service.take("labels");
+    let own = own.and_then(|it| files.log.check(section::pairs(&it.value, &service.at("labels"))));
+    found.extend(own.into_iter().flatten());
+    let entry =
+        |(key, value): (String, String)| Entry::new(key.as_str(), line, Value::Scalar(value));
+    service.put(Entry::new("labels", line, Value::Map(found.into_iter().map(entry).collect())));
 }
 
 /// Why a service cannot have a variable, and what to do.

@@ -36,6 +36,11 @@ fn service(service: &mut Node, anchor: &dyn Fn(&mut Node), lookup: Lookup<'_>) {
                 let Value::List(items) = &mut node.value else { continue };
                 items.iter_mut().for_each(|item| bind(item, anchor));
             }
+            "label_file" => {
+                list(node);
+                let Value::List(items) = &mut node.value else { continue };
+                items.iter_mut().for_each(anchor);
+            }
             "env_file" => {
                 list(node);
                 let Value::List(items) = &mut node.value else { continue };

@@ -10,7 +10,7 @@ use super::lifecycle::{self, Lifecycle};
 use super::networks::{self, Membership};
 use super::section::{self, Section};
 use super::translate::{Context, Definitions};
-use super::{configs, environment, mounts, settings};
+use super::{configs, environment, hardware, mounts, settings};
 use crate::error::Problem;
 use crate::keys::{DEPLOY, HEALTHCHECK, SECRET_USE, SERVICE};
 use crate::yaml::{Entry, Node, Value};
@@ -19,12 +19,10 @@ use crate::{compose, read};
 /// The keys that cannot be honoured, with what to do.
 const REFUSED: &[(&[&str], &str)] = &[
     (&["cgroup_parent"], "Flocker chooses the control group: leave it out"),
-    (&["label_file"], "write the labels in 'labels'"),
     (&["mac_address"], "addresses cannot be fixed: leave it out"),
     (&["post_start", "pre_start", "pre_stop"], "run the command from the image's entrypoint"),
-    (&["gpus"], "list the device files in 'devices'"),
     (&["use_api_socket"], "mount /var/run/docker.sock in 'volumes'"),
-    (&["blkio_config", "cpu_count", "cpu_percent", "credential_spec", "isolation"], "leave it out"),
+    (&["credential_spec"], "it applies to Windows: leave it out"),
     (&["models", "provider"], "run it as a service with an 'image'"),
 ];
 
@@ -53,13 +51,15 @@ pub(super) fn read(
     let (build, platform, pull_policy) = image(&mut fields, &entry.key, context, files.log);
     let is_container = fields.peek("image").is_some();
     let variables = environment::read(&mut fields, is_container, &context.variables, files);
+    environment::label_files(&mut fields, &context.variables, files);
     let log = &mut *files.log;
     for (keys, hint) in REFUSED {
         fields.refuse(keys, hint, log);
     }
     fields.ignore(&["attach", "develop"], "'flocker deploy' does not stay attached", log);
+    fields.ignore(&["cpu_count", "cpu_percent", "isolation"], "it applies to Windows", log);
     let (mut membership, mut clears_entrypoint) = (None, false);
-    let lifecycle = deploy(&mut fields, defined, log);
+    let (lifecycle, devices) = deploy(&mut fields, defined, log);
     if is_container {
         let names = (context.written_name(), entry.key.as_str());
         membership = Some(networks::read(&mut fields, names, &defined.networks, log));
@@ -72,6 +72,7 @@ pub(super) fn read(
         );
     }
     let mut options = settings::read(&mut fields, log);
+    options.host_config.extend(hardware::read(&mut fields, devices, log));
     options.network_of = membership.as_ref().and_then(|it| it.network_of.clone());
     options.network_mode = membership.as_ref().and_then(|it| it.mode);
     (options.global, options.platform, options.pull_policy) =
@@ -188,12 +189,21 @@ fn image(
 
 /// The error for a reference to a service of an inactive profile.
 pub(super) fn disabled(name: &str, line: usize, path: &str) -> Problem {
-    Problem::new(line, path, format!("the service '{}' is in no active profile", read::shown(name)))
-        .hint("activate one of its profiles with --profile")
+    Problem::new(
+        line,
+        path,
+        format!("the service '{}' is in no active profile, or has no instances", read::shown(name)),
+    )
+    .hint("activate one of its profiles with --profile, or give it an instance")
 }
 
 /// Reads `scale`, `deploy` and the service's lifecycle. Limits move to the service's own keys for them.
-fn deploy(service: &mut Section, defined: &Definitions, log: &mut Log) -> Lifecycle {
+/// Also returns the devices that it reserves.
+fn deploy(
+    service: &mut Section,
+    defined: &Definitions,
+    log: &mut Log,
+) -> (Lifecycle, Vec<(Node, String)>) {
     let mut deploy = service.section("deploy", log);
     let lifecycle = lifecycle::read(service, &mut deploy, defined, log);
     let swarm = ["endpoint_mode", "labels", "placement", "rollback_config", "update_config"];
@@ -210,14 +220,14 @@ fn deploy(service: &mut Section, defined: &Definitions, log: &mut Log) -> Lifecy
         entry.into_iter().for_each(|entry| set_once(service, key, entry, log));
     }
     reservations.ignore(&["cpus", "generic_resources"], "it applies to Docker Swarm", log);
-    reservations.refuse(&["devices"], "list the device files in the service's 'devices'", log);
+    let devices = reservations.items("devices", log);
     [limits, reservations, resources].into_iter().for_each(|fields| fields.finish(log));
     if let Some(scale) = service.take("scale") {
         set_once(&mut deploy, "replicas", scale, log);
     }
     let rest = deploy.rest(&DEPLOY, log);
     service.put(Entry::new("deploy", rest.line, rest.value));
-    lifecycle
+    (lifecycle, devices)
 }
 
 /// Sets a key from its synonym. If both are there, they must agree.
@@ -258,8 +268,15 @@ fn container_forms(service: &mut Section, log: &mut Log) -> bool {
     }
     let mut check = service.section("healthcheck", log);
     check.ignore(&["start_interval"], "the test is repeated quickly until it first passes", log);
-    if let Some(disable) = check.flag("disable", log) {
-        check.put(Entry::new("disable", check.line, Value::Scalar(disable.to_string())));
+    if check.flag("disable", log) == Some(true) {
+        check.put(Entry::new("disable", check.line, Value::Scalar("true".to_owned())));
+    } else if check.peek("test").is_none() {
+        let timing = ["interval", "timeout", "retries", "start_period"];
+        check.ignore(
+            &timing,
+            "without 'test', the image's check runs as the image defines it",
+            log,
+        );
     }
     let rest = check.rest(&HEALTHCHECK, log);
     if !section::is_empty(&rest) {

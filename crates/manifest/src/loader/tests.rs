@@ -6,6 +6,7 @@ use serde_json::json;
 use super::*;
 use crate::ServiceDraft;
 
+mod settings;
 mod storage;
 
 type Outcome = Result<(Project, Vec<Build>, Vec<String>), Vec<String>>;

@@ -41,7 +41,7 @@ pub(super) struct Definitions {
     pub(super) configs: Node,
     pub(super) networks: Node,
     pub(super) secrets: Node,
-    /// The services of inactive profiles, as written.
+    /// The services of inactive profiles and those without instances, as written.
     pub(super) disabled: BTreeSet<String>,
 }
 
@@ -72,6 +72,14 @@ impl Definitions {
             let own = own.and_then(|node| log.check(section::texts(node, &path)));
             if own.is_some_and(|own| !profiles.iter().any(|it| it == "*" || own.contains(it))) {
                 disabled.insert(entry.key.clone());
+            } else if let Some(zero) = scaled_to_zero(&entry.value) {
+                let path = format!("services.{}", read::shown(&entry.key));
+                let hint = "if it is deployed already, stop it with 'flocker service stop'";
+                log.warn(
+                    Problem::new(zero.line, &path, "it has no instances, so it is left out")
+                        .hint(hint),
+                );
+                disabled.insert(entry.key.clone());
             }
         }
         if services.entries().len() == disabled.len() && log.errors() == 0 {
@@ -100,6 +108,11 @@ impl Definitions {
         }
         &inactive - &active
     }
+}
+
+fn scaled_to_zero(service: &Node) -> Option<&Node> {
+    let count = service.get("scale").or_else(|| service.get("deploy")?.get("replicas"));
+    count.filter(|it| it.as_str() == Some("0"))
 }
 
 pub(super) fn project(
