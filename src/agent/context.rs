@@ -29,6 +29,7 @@ pub(crate) mod lookup;
 pub(crate) mod nodes;
 pub(crate) mod replicas;
 pub(crate) mod rpc_client;
+pub(crate) mod sessions;
 
 use crate::agent::node::bundle_store::BundleStore;
 use crate::agent::node::certificate::Certificate;

@@ -15,6 +15,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::mpsc;
 
+mod connections;
 pub(crate) mod estimate;
 pub(crate) mod evacuate;
 mod prepare;
@@ -71,16 +72,24 @@ pub(crate) async fn run(
     progress: mpsc::Sender<Progress>,
 ) -> Result<MoveReport, ApiError> {
     let began = cx.clock.boot();
-    let steps = Steps { cx, lock: &lock, progress, began, is_leaving: false };
-    tokio::select! {
-        prepared = prepare(cx, plan, &steps, THERE_WITHIN) => prepared?,
+    let mut steps =
+        Steps { cx, lock: &lock, progress, began, is_leaving: false, drain_within: DRAIN_DEADLINE };
+    let prepared = async {
+        prepare(cx, plan, &steps, THERE_WITHIN).await?;
+        connections::await_long_requests(&steps, plan.volume.id).await
+    };
+    let extension = tokio::select! {
+        prepared = prepared => prepared?,
         leaves = until_leaving(cx) => return Err(leaves),
-    }
+    };
+    steps.drain_within += extension;
+    let carried = connections::carried(cx, plan.volume.id);
     let led = leads(cx, &plan.volume)?;
     let held_at = cx.clock.boot();
     let mut clearing = Vec::new();
     let switched = switch(cx, plan, &steps, &mut clearing).await;
     let now = cx.clock.boot();
+    connections::report_carried(&steps, plan.volume.id, carried);
     drop(steps);
     until_cleared(cx, clearing).await;
     drop(lock);
@@ -118,7 +127,14 @@ pub(crate) async fn run_at_shutdown(
     plan: &Move,
     progress: mpsc::Sender<Progress>,
 ) -> Result<Epoch, ApiError> {
-    let steps = Steps { cx, lock, progress, began: cx.clock.boot(), is_leaving: true };
+    let steps = Steps {
+        cx,
+        lock,
+        progress,
+        began: cx.clock.boot(),
+        is_leaving: true,
+        drain_within: DRAIN_DEADLINE,
+    };
     prepare(cx, plan, &steps, THERE_WITHIN_LEAVING).await?;
     let mut clearing = Vec::new();
     let switched = switch(cx, plan, &steps, &mut clearing).await;
@@ -250,7 +266,7 @@ async fn switch(
     for layer in services::stop_order(cx, plan.volume.id) {
         layer.iter().for_each(|id| cx.proxy.hold(*id));
         let draining = async {
-            let each = layer.iter().map(|id| drain(cx, *id, steps.is_leaving));
+            let each = layer.iter().map(|id| drain(cx, *id, steps));
             join_all(each).await.into_iter().collect::<Result<Vec<_>, _>>()
         };
         drained
@@ -286,9 +302,9 @@ fn name_of(cx: &Context, service: ServiceId) -> String {
 }
 
 /// Which connections and answers were ended. An agent that leaves can't wait for the rest, nor spare it.
-async fn drain(cx: &Context, service: ServiceId, is_leaving: bool) -> Result<Drained, ApiError> {
-    let drained = cx.proxy.drain(service, DRAIN_DEADLINE).await;
-    if drained.in_flight_left == 0 || is_leaving {
+async fn drain(cx: &Context, service: ServiceId, steps: &Steps<'_>) -> Result<Drained, ApiError> {
+    let drained = cx.proxy.drain(service, steps.drain_within).await;
+    if drained.in_flight_left == 0 || steps.is_leaving {
         return Ok(drained);
     }
     Err(ApiError::new(
@@ -297,7 +313,7 @@ async fn drain(cx: &Context, service: ServiceId, is_leaving: bool) -> Result<Dra
             "{} requests of {} had no answer within {} s",
             drained.in_flight_left,
             name_of(cx, service),
-            DRAIN_DEADLINE.as_secs()
+            steps.drain_within.as_secs()
         ),
     )
     .hint("try again when they have finished"))
@@ -428,6 +444,8 @@ struct Steps<'a> {
     began: BootTime,
     /// This agent ends.
     is_leaving: bool,
+    /// Time for the requests in flight to finish once new ones are held.
+    drain_within: Duration,
 }
 
 impl Steps<'_> {

@@ -58,6 +58,8 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         on_trial: bool,
     },
+    /// You have every write of this volume: database sessions may resume on it.
+    InheritHistory(VolumeId, flocker_proxy::History),
     /// Would you take over what you are given?
     MayLead,
     /// Have this image, before you are to start a container of it.

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use crate::agent::config::UpOptions;
 use crate::agent::context::Context;
+use crate::agent::context::sessions::Sessions;
 use crate::agent::node::address;
 use crate::agent::node::bundle_store::BundleStore;
 use crate::agent::node::certificate::Certificate;
@@ -116,7 +117,7 @@ pub(crate) async fn build_context<G>(
         reconciled: watch::Sender::new(0),
         random: Mutex::new(random),
     };
-    Ok((Arc::new(cx), guard, (endpoint, data_peers)))
+    Ok((Sessions::install(cx), guard, (endpoint, data_peers)))
 }
 
 #[cfg(test)]

@@ -149,7 +149,7 @@ pub(super) enum Command {
     /// Keep passwords and keys that services read: set, list and remove them.
     #[command(subcommand, arg_required_else_help = true)]
     Secret(secrets::Secret),
-    /// Move a service with its volume to another node, without failing a request.
+    /// Move a service with its volume to another node; its requests wait meanwhile.
     #[command(long_about = help::MOVE, after_long_help = help::relocate())]
     Move(Move),
     /// Show what happened in the mesh, as this node saw it.

@@ -317,15 +317,15 @@ pub(super) fn service(name: Name, entry: Entry, path: &str) -> Result<Service, P
         }
         None => DEFAULT_GRACE_MS,
     };
-    let Extension { health: health_path, routes, credentials, told, instances: own } = match fields
-        .take("x-flocker")
-    {
-        Some(entry) => service_extension(entry, &format!("{path}.x-flocker"), container.is_some())?,
-        None => Extension::default(),
-    };
+    let mounted = container.is_some().then_some(&secrets[..]);
+    let read = |entry| service_extension(entry, &format!("{path}.x-flocker"), mounted);
+    let Extension { health: health_path, routes, credentials, told, instances: own, drain } =
+        fields.take("x-flocker").map(read).transpose()?.unwrap_or_default();
     let instances = instances(deploy, own, path)?;
-    let engine =
-        container.map_or(EngineKind::Process, |spec| EngineKind::Container(Box::new(spec)));
+    let engine = container.map_or(EngineKind::Process, |mut spec| {
+        spec.options.drain = drain;
+        EngineKind::Container(Box::new(spec))
+    });
     let draft = ServiceDraft {
         name,
         command,
@@ -350,14 +350,20 @@ struct Extension {
     credentials: Credentials,
     told: Option<ProxyProtocol>,
     instances: Option<Entry>,
+    drain: flocker_model::DrainOptions,
 }
 
-fn service_extension(entry: Entry, path: &str, contained: bool) -> Result<Extension, Problem> {
+/// `secrets` are those of a container; a process has none here.
+fn service_extension(
+    entry: Entry,
+    path: &str,
+    secrets: Option<&[flocker_model::SecretUse]>,
+) -> Result<Extension, Problem> {
     let mut fields = Fields::open(entry.value, path, &SERVICE_FLOCKER)?;
     if let Some(entry) = fields.take("engine") {
         let path = format!("{path}.engine");
         read::choice(&entry.value, &path, &[("process", ())])?;
-        if contained {
+        if secrets.is_some() {
             let what = "a service with an 'image' is a container";
             return Err(Problem::new(entry.line, &path, what).hint("leave one of the two out"));
         }
@@ -384,7 +390,8 @@ fn service_extension(entry: Entry, path: &str, contained: bool) -> Result<Extens
         }
         None => None,
     };
-    Ok(Extension { health, routes, credentials, told, instances: fields.take("instances") })
+    let drain = super::drain::take(&mut fields, secrets, path)?;
+    Ok(Extension { health, routes, credentials, told, instances: fields.take("instances"), drain })
 }
 
 fn health_path(entry: &Entry, path: &str) -> Result<String, Problem> {

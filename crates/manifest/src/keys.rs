@@ -144,6 +144,11 @@ mappings! {
                 HAProxy's PROXY protocol has it; true is v2; with HTTP headers say it [false]"),
             ("certificate", "the secret with the certificate, its chain and its key in PEM, by which the nodes end the \
                 TLS of its routes; the service gets what is within [https: it has the certificate itself; others: no TLS]"),
+            ("carry-sessions", "false: a move or restart ends its PostgreSQL, MariaDB and Redis sessions instead of \
+                resuming them on the new server [true]"),
+            ("password-files", "for each database user, the path of the secret with its password, such as \
+                {app: /run/secrets/app}: nodes resume that user's sessions with it [the image's usual variables]"),
+            ("drain-timeout", "how long a move waits for long requests before it holds new ones, up to 10m [30s]"),
             ("ssh-key", "the secret with the private key (Ed25519, as ssh-keygen writes it) of its ssh routes: what clients \
                 see as the server's, and what the service's authorized_keys must have too [needed for ssh routes]"),
         ],

@@ -15,6 +15,7 @@
 mod compose;
 mod container;
 mod credentials;
+mod drain;
 mod error;
 mod instances;
 mod interpolate;

@@ -12,6 +12,7 @@ use flocker_base::{
 use serde::{Deserialize, Serialize};
 
 mod container;
+mod drain;
 pub mod exec;
 mod hooks;
 mod lifecycle;
@@ -25,6 +26,7 @@ mod token;
 mod voters;
 
 pub use container::{ContainerSpec, HealthCheck, Link};
+pub use drain::DrainOptions;
 pub use hooks::SnapshotHooks;
 pub use lifecycle::{Condition, Dependency, RestartPolicy, ServiceProgress};
 pub use mount::{BundleId, InitialContent, InvalidBundleId, Mount, MountSource, VolumePart};

@@ -132,6 +132,9 @@ pub struct ContainerOptions {
     /// it starts the container.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub peers: BTreeMap<String, ServiceId>,
+    /// What a move does with its connections.
+    #[serde(skip_serializing_if = "crate::DrainOptions::is_empty")]
+    pub drain: crate::DrainOptions,
 }
 
 /// When an image is pulled from a registry.

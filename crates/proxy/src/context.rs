@@ -22,6 +22,7 @@ use crate::routing::certificate::{self, Certificate};
 use crate::routing::table::{Callers, DefaultRoute, Place, RouteTable, host_key};
 use crate::service::Service;
 use crate::service::balancer::Balancer;
+use crate::service::continuity::Continuity;
 use crate::service::gate::core::Limits;
 use crate::service::gate::{Gate, Probe};
 use crate::service::stats::{Counts, RouteStats};
@@ -108,6 +109,7 @@ pub(crate) struct Shared {
     /// Those that come by links: the public's do not keep them out.
     pub(crate) linked: Arc<ConnectionLimits>,
     pub(crate) workers: Workers,
+    pub(crate) continuity: Continuity,
     /// The port of the HTTP listener, once there is one.
     pub(crate) http_port: OnceLock<u16>,
     pub(crate) default_routes: ArcSwap<Vec<DefaultRoute>>,
@@ -177,6 +179,7 @@ impl Shared {
             clients: Arc::default(),
             linked: Arc::default(),
             workers: Workers::new(closing),
+            continuity: Continuity::default(),
             http_port: OnceLock::new(),
             default_routes: ArcSwap::default(),
             table: ArcSwap::from_pointee(Table::default()),

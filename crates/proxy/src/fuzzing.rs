@@ -47,9 +47,10 @@ pub fn ftp_seeds() -> Vec<Vec<u8>> {
     [&passive[..], active, features].map(<[u8]>::to_vec).to_vec()
 }
 
-/// PostgreSQL's first messages, from both sides.
+/// PostgreSQL's first messages, from both sides. And what is followed of its sessions and of other protocols'.
 pub fn postgres(bytes: &[u8]) {
     postgres::read_any(bytes);
+    protocol::session::read_any(bytes);
 }
 
 /// What [`postgres`] begins with.
@@ -59,7 +60,11 @@ pub fn postgres_seeds() -> Vec<Vec<u8>> {
     let answer = b"R\0\0\0\x08\0\0\0\0K\0\0\0\x0c12345678Z\0\0\0\x05I";
     let cancel = b"\0\0\0\x10\x04\xd2\x16\x2e12345678";
     let tls = b"\0\0\0\x08\x04\xd2\x16\x2f";
-    [&start[..], answer, cancel, tls].map(<[u8]>::to_vec).to_vec()
+    let set = b"Q\0\0\0\x10SET a.b = 1\0P\0\0\0\x10\0SELECT 1\0\0\0S\0\0\0\x04";
+    let scram = b"r=abc,s=c2FsdA==,i=4096";
+    let redis = b"*2\r\n$6\r\nSELECT\r\n$1\r\n1\r\n%1\r\n+a\r\n*2\r\n:1\r\n$3\r\nabc\r\n";
+    let http = b"PUT / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n";
+    [&start[..], answer, cancel, tls, set, scram, redis, http].map(<[u8]>::to_vec).to_vec()
 }
 
 /// What clients of mail say before they are known: IMAP's commands, POP3's, and logins. And what is followed

@@ -4,6 +4,7 @@
 pub(crate) mod access_log;
 pub(crate) mod connection;
 pub(crate) mod error_response;
+pub(crate) mod event_stream;
 pub(crate) mod exchange;
 pub(crate) mod fast_path;
 pub(crate) mod h2;

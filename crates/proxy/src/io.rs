@@ -4,6 +4,7 @@
 pub(crate) mod connection_limits;
 pub(crate) mod deadlines;
 pub(crate) mod fd_budget;
+pub(crate) mod framed;
 pub(crate) mod lazy_poll;
 pub(crate) mod peek;
 pub(crate) mod rewind;

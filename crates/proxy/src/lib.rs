@@ -38,6 +38,7 @@
 //! - A service without a volume has several places. A request goes to one of them, and to the next only if
 //!   nothing of it was sent; a peer's goes to an instance on this node or back to the peer.
 //! - An idle connection is reused only for the very place (address and epoch) it was made for.
+//! - A database session is resumed only at an idle point, and only on data with the same [`History`].
 //! - This crate knows nothing of gossip or leases: it believes the [`RouteTable`] it is given.
 
 mod codec;
@@ -63,6 +64,7 @@ pub use io::stream::Stream;
 pub use proxy::Proxy;
 pub use routing::certificate::{Certificate, CertificateError, MAX_PEM_BYTES};
 pub use routing::table::{Callers, DefaultRoute, Place, RouteTable};
+pub use service::continuity::{History, SessionPolicy};
 pub use service::stats::RouteStats;
 pub use service::{Drained, ServiceStats};
 pub use udp::{MAX_UDP_FLOWS, UdpFlows, UdpRouter};

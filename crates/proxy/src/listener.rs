@@ -21,8 +21,7 @@ use crate::http::h2::{self, Spoken};
 use crate::io::connection_limits::{ConnectionLimits, ConnectionSlot};
 use crate::io::rewind::Rewind;
 use crate::io::stream::Stream;
-use crate::protocol;
-use crate::tcp;
+use crate::protocol::{self, session};
 
 mod published;
 pub(crate) mod tls;
@@ -221,16 +220,12 @@ async fn serve_client(
                 found.note_connection();
                 found.service
             });
-            Box::pin(tcp::serve(shared, service, origin, stream, false, &shutdown)).await;
+            let way = session::Way::Port;
+            Box::pin(session::serve(shared, service, origin, stream, way, &shutdown)).await;
         }
-        PortKind::Link(service, port @ Some(_)) => {
-            let Some(service) = shared.service(service) else { return };
-            let early = Bytes::new();
-            Box::pin(tcp::carry(shared, service, origin, stream, early, port, &shutdown)).await;
-        }
-        PortKind::Link(service, None) => {
-            let service = shared.service(service);
-            Box::pin(tcp::serve(shared, service, origin, stream, true, &shutdown)).await;
+        PortKind::Link(service, port) => {
+            let (service, way) = (shared.service(service), session::Way::Link(port));
+            Box::pin(session::serve(shared, service, origin, stream, way, &shutdown)).await;
         }
     }
 }

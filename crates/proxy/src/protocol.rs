@@ -1,6 +1,6 @@
 //! Protocol-aware routing. The proxy reads a client's login until it knows the user, database or
 //! domain, then connects to the matching service. The service authenticates the client: no password
-//! is stored or checked here.
+//! is checked here. Only [`session`] uses one, to resume a session that the server has accepted.
 //!
 //! Each protocol has a module here for the conversation, and one in `codec` for its messages.
 
@@ -24,7 +24,7 @@ use crate::http::error_response::ErrorResponse;
 use crate::http::side_channel::SideChannelDialer;
 use crate::service::{Service, TunnelSlot};
 use crate::tcp;
-use crate::tunnel::{self, Tunnel};
+use crate::tunnel::{self, Kind, Tunnel};
 use crate::upstream::connection::UpstreamIo;
 use crate::upstream::pool::Route;
 
@@ -35,6 +35,7 @@ pub(crate) mod mysql;
 pub(crate) mod pop3;
 pub(crate) mod postgres;
 pub(crate) mod sasl;
+pub(crate) mod session;
 pub(crate) mod smtp;
 pub(crate) mod ssh;
 
@@ -110,6 +111,7 @@ pub(crate) struct Backend {
     slot: TunnelSlot,
     route: Arc<Route>,
     instance: Option<HeaderValue>,
+    kind: Kind,
 }
 
 /// Serves one connection to a port of callers.
@@ -149,6 +151,30 @@ pub(crate) async fn serve(
 }
 
 impl Backend {
+    fn of(tunnel: Tunnel) -> Self {
+        let Tunnel { io, early, slot, route, instance, kind, .. } = tunnel;
+        Self { side: Side { io, read: BytesMut::from(&early[..]) }, slot, route, instance, kind }
+    }
+
+    /// Relays what both sides say from now on, until one ends or the service is drained.
+    async fn relay(
+        self,
+        client: Side<ClientIo>,
+        protocol: Option<Protocol>,
+        idle: Duration,
+        shutdown: &CancellationToken,
+    ) {
+        let Self { side: Side { io, read }, mut slot, route, instance, kind } = self;
+        slot.wait_for();
+        let early = read.freeze();
+        let tunnel = Tunnel { io, early, slot, route, instance, is_file: false, protocol, kind };
+        let early = client.read.freeze();
+        match client.io {
+            Either::Left(client) => tunnel::run_plain(client, early, tunnel, idle, shutdown).await,
+            Either::Right(client) => tunnel::run(client, early, tunnel, idle, shutdown).await,
+        }
+    }
+
     /// Waits for the server's next message, unless its node is lost meanwhile.
     async fn hear<T>(
         &mut self,
@@ -168,10 +194,7 @@ impl<'a> Client<'a> {
     }
 
     fn socket(&self) -> &TcpStream {
-        match &self.side.io {
-            Either::Left(socket) => socket,
-            Either::Right(stream) => stream.get_ref().0,
-        }
+        socket_of(&self.side.io)
     }
 
     /// Where the client called.
@@ -241,22 +264,20 @@ impl<'a> Client<'a> {
         let (shared, origin) = (Arc::clone(&self.shared), self.origin.clone());
         let ports = ports(self.listing.protocol, self.port());
         let port = service.port_for(&ports);
-        let reached =
-            tcp::reach(shared, service, origin, self.socket(), 0, port, self.shutdown).await;
-        let Some(reached) = reached else {
-            return Err(io::ErrorKind::ConnectionAborted.into());
-        };
-        let Tunnel { io, early, mut slot, route, instance, .. } = match reached {
-            Ok(tunnel) => tunnel,
+        let is_resumable =
+            matches!(self.listing.protocol, Protocol::Mysql | Protocol::Ftp | Protocol::Ftps);
+        let target = tcp::Target { port, early: 0, is_resumable };
+        let reached = tcp::reach(shared, service, origin, self.socket(), target, self.shutdown);
+        let mut reached = match reached.await.ok_or(io::ErrorKind::ConnectionAborted)? {
+            Ok(tunnel) => Backend::of(tunnel),
             Err(answer) => return Ok(Err(answer)),
         };
-        service.begin_login(&mut slot);
-        let mut side = Side { io, read: BytesMut::from(&early[..]) };
+        service.begin_login(&mut reached.slot);
         let introduction = tcp::introduction(service, &self.origin, self.socket());
         if !introduction.is_empty() {
-            side.say(&introduction).await?;
+            reached.side.say(&introduction).await?;
         }
-        Ok(Ok(Backend { side, slot, route, instance }))
+        Ok(Ok(reached))
     }
 
     /// Makes further connections to the very instance that was reached.
@@ -296,18 +317,16 @@ impl<'a> Client<'a> {
 
     /// Carries what both sides say from now on, until one ends.
     async fn carry(self, reached: Backend) {
-        let Backend { side, mut slot, route, instance } = reached;
-        slot.wait_for();
-        let early = side.read.freeze();
-        let protocol = Some(self.listing.protocol);
-        let tunnel = Tunnel { io: side.io, early, slot, route, instance, is_file: false, protocol };
-        let (early, idle) = (self.side.read.freeze(), self.shared.config.tunnel_idle);
-        match self.side.io {
-            Either::Left(client) => {
-                tunnel::run_plain(client, early, tunnel, idle, self.shutdown).await;
-            }
-            Either::Right(client) => tunnel::run(client, early, tunnel, idle, self.shutdown).await,
-        }
+        let (protocol, idle) = (Some(self.listing.protocol), self.shared.config.tunnel_idle);
+        reached.relay(self.side, protocol, idle, self.shutdown).await;
+    }
+
+    /// The same client as one whose database session can be resumed.
+    fn into_connection(self, service: Arc<Service>) -> session::Connection<'a> {
+        let port = service.port_for(&ports(self.listing.protocol, self.port()));
+        let introduction = tcp::introduction(&service, &self.origin, self.socket());
+        let Self { shared, origin, side: client, shutdown, .. } = self;
+        session::Connection { shared, service, origin, port, introduction, client, shutdown }
     }
 }
 
@@ -320,6 +339,13 @@ const fn ports(protocol: Protocol, called: u16) -> [u16; 2] {
         // What comes from users, and then what comes from other servers.
         Protocol::Smtps => [587, Protocol::Smtp.port()],
         _ => [called, protocol.port()],
+    }
+}
+
+fn socket_of(client: &ClientIo) -> &TcpStream {
+    match client {
+        Either::Left(socket) => socket,
+        Either::Right(stream) => stream.get_ref().0,
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_base::{Clock, ServiceId, StoreId};
+use flocker_base::{Clock, ServiceId, StoreId, VolumeId};
 use futures_util::future::BoxFuture;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -16,6 +16,7 @@ use crate::io::stream::Stream;
 use crate::listener::{self, PortKind};
 use crate::protocol;
 use crate::routing::table::{DefaultRoute, Place, RouteTable};
+use crate::service::continuity::{History, SessionPolicy};
 use crate::service::stats::RouteStats;
 use crate::service::{Drained, ServiceStats};
 use crate::udp::{self, UdpFlows};
@@ -152,6 +153,9 @@ impl Proxy {
     pub async fn drain(&self, service: ServiceId, deadline: Duration) -> Drained {
         let service = self.shared.remembered(service);
         let until = tokio::time::Instant::now() + deadline;
+        let (carried_before, streams_before) =
+            (service.sessions.carried(), service.streams_ended());
+        let _ending = service.end_streams();
         let (in_flight, (mut tunnels_ended, mut tunnels_cut)) =
             tokio::join!(service.gate.drain(deadline), service.end_tunnels(deadline));
         // What was in flight may have become a tunnel since.
@@ -160,6 +164,9 @@ impl Proxy {
             tunnels_cut += service.end_tunnels(rest).await.1;
             tunnels_ended = tunnels_ended.max(tunnels_cut);
         }
+        let carried = service.sessions.carried() - carried_before;
+        tunnels_ended = tunnels_ended.saturating_sub(carried).max(tunnels_cut);
+        tunnels_ended += service.streams_ended() - streams_before;
         let answers = service.gate.answered().min(in_flight);
         let answers_ended = if answers == in_flight { answers } else { 0 };
         if answers_ended > 0 {
@@ -168,6 +175,40 @@ impl Proxy {
         let places = service.gate.places();
         places.iter().flat_map(|it| it.routes()).for_each(|route| route.pool().close_unused());
         Drained { in_flight_left: in_flight - answers, answers_ended, tunnels_ended, tunnels_cut }
+    }
+
+    /// Waits, at most for `limit` and without holding anything, until the service's long requests and file transfers
+    /// have ended. If they keep overlapping, returns how long they take: give [`Proxy::drain`] that much more time.
+    pub async fn await_long_requests(
+        &self,
+        service: ServiceId,
+        limit: Duration,
+    ) -> Option<Duration> {
+        self.shared.service_or_other(service)?.gate.cohorts.settle(limit).await
+    }
+
+    /// Lets database sessions outlive a [`Proxy::drain`] where the policy allows it. Without a policy every
+    /// session ends. Only the first call has an effect.
+    pub fn set_session_policy(&self, policy: Arc<dyn SessionPolicy>) {
+        self.shared.continuity.set_policy(policy);
+    }
+
+    /// Call when this node has released a volume whose every write is on the successor. Pass the result to the
+    /// successor's [`Proxy::inherit_history`].
+    #[must_use]
+    pub fn hand_over_history(&self, volume: VolumeId) -> Option<History> {
+        self.shared.continuity.hand_over(volume)
+    }
+
+    /// Lets sessions that the previous master suspended resume here.
+    pub fn inherit_history(&self, volume: VolumeId, history: History) {
+        self.shared.continuity.inherit(volume, history);
+    }
+
+    /// How many database sessions this node's drains of a service have suspended instead of ending them.
+    #[must_use]
+    pub fn sessions_carried(&self, service: ServiceId) -> usize {
+        self.shared.service_or_other(service).map_or(0, |service| service.sessions.carried())
     }
 
     /// Waits until no request is on its way to a place that a shared service has left by the newest routes,

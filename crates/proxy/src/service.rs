@@ -16,14 +16,17 @@ use self::gate::Gate;
 use crate::routing::table::Place;
 
 pub(crate) mod balancer;
+pub(crate) mod cohort;
+pub(crate) mod continuity;
 pub(crate) mod gate;
 pub(crate) mod mysql_greeting;
+pub(crate) mod sessions;
 pub(crate) mod stats;
 
 /// Between two looks whether all tunnels have ended.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 /// For so long after it began a login is waited for: a program's is over by then, and a person's may take any time.
-const LOGIN: Duration = Duration::from_millis(500);
+pub(crate) const LOGIN: Duration = Duration::from_millis(500);
 
 /// What happened to a service's requests at this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,10 +63,12 @@ pub struct Drained {
 /// One service.
 #[derive(Debug)]
 pub(crate) struct Service {
+    pub(crate) id: ServiceId,
     id_text: HeaderValue,
     label: ArcSwap<String>,
     pub(crate) gate: Arc<Gate>,
     pub(crate) mysql: mysql_greeting::GreetingCache,
+    pub(crate) sessions: Arc<sessions::Sessions>,
     /// Whether it runs in several places at a time.
     shared: AtomicBool,
     /// The ports of its instances, if there are several.
@@ -75,6 +80,7 @@ pub(crate) struct Service {
     requests: AtomicU64,
     forwarded: AtomicU64,
     failed: AtomicU64,
+    streams_ended: AtomicUsize,
     tunnels: Arc<AtomicUsize>,
     /// Those of them whose end is waited for.
     awaited: Arc<AtomicUsize>,
@@ -101,6 +107,8 @@ struct Ends {
     cut: CancellationToken,
     /// The same for answers that are under way.
     answers: CancellationToken,
+    /// Event streams end at their next event boundary.
+    streams: CancellationToken,
 }
 
 /// Counts a tunnel while it is open.
@@ -114,6 +122,8 @@ pub(crate) struct TunnelSlot {
     pub(crate) asked: CancellationToken,
     /// It ends now.
     pub(crate) cut: CancellationToken,
+    /// Set for a file transfer, which a move waits for as for a request.
+    pub(crate) transfer: Option<cohort::Member>,
 }
 
 impl Service {
@@ -122,10 +132,12 @@ impl Service {
         let id_text =
             HeaderValue::from_str(&text).unwrap_or_else(|_| HeaderValue::from_static("-"));
         Arc::new(Self {
+            id,
             id_text,
             label: ArcSwap::from_pointee(text),
             gate,
             mysql: mysql_greeting::GreetingCache::default(),
+            sessions: Arc::default(),
             shared: AtomicBool::new(false),
             exposed: ArcSwap::default(),
             apart: AtomicBool::new(false),
@@ -133,6 +145,7 @@ impl Service {
             requests: AtomicU64::new(0),
             forwarded: AtomicU64::new(0),
             failed: AtomicU64::new(0),
+            streams_ended: AtomicUsize::new(0),
             tunnels: Arc::new(AtomicUsize::new(0)),
             awaited: Arc::new(AtomicUsize::new(0)),
             ends: Mutex::default(),
@@ -226,7 +239,7 @@ impl Service {
         let OfPlace { asked, cut, awaited } = of_place;
         let awaited = [Arc::clone(&self.awaited), awaited];
         let count = Arc::clone(&self.tunnels);
-        let mut slot = TunnelSlot { count, awaited, is_awaited: false, asked, cut };
+        let mut slot = TunnelSlot { count, awaited, is_awaited: false, asked, cut, transfer: None };
         slot.wait_for();
         slot
     }
@@ -264,6 +277,25 @@ impl Service {
         self.ends().answers.clone()
     }
 
+    /// Cancelled when the event streams that are open now are to end.
+    pub(crate) fn streams_end(&self) -> CancellationToken {
+        self.ends().streams.clone()
+    }
+
+    /// Ends event streams, each at its next event boundary, until the result is dropped.
+    pub(crate) fn end_streams(&self) -> impl Drop {
+        self.ends().streams.cancel();
+        Renewal(self, |ends| ends.streams = CancellationToken::new())
+    }
+
+    pub(crate) fn count_stream_ended(&self) {
+        self.streams_ended.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn streams_ended(&self) -> usize {
+        self.streams_ended.load(Relaxed)
+    }
+
     /// Breaks off the answers that are under way.
     pub(crate) fn end_answers(&self) {
         std::mem::take(&mut self.ends().answers).cancel();
@@ -273,10 +305,9 @@ impl Service {
     /// how many of them were cut.
     pub(crate) async fn end_tunnels(&self, within: Duration) -> (usize, usize) {
         let open = self.tunnels.load(Relaxed);
-        let (asked, cut) = {
-            let mut ends = self.ends();
-            (std::mem::take(&mut ends.asked), std::mem::take(&mut ends.cut))
-        };
+        // Renewed only afterwards: a tunnel that opens meanwhile is asked to end too.
+        let Ends { asked, cut, .. } = self.ends().clone();
+        let _renewal = Renewal(self, |ends| (ends.asked, ends.cut) = Default::default());
         let left = end(&asked, cut, &self.awaited, within, || self.expects_login()).await;
         // Those that were opened meanwhile are waited for as well.
         (open, left.min(open))
@@ -297,6 +328,15 @@ impl Service {
 
     pub(crate) fn is_forgettable(&self) -> bool {
         self.tunnels.load(Relaxed) == 0 && self.gate.is_forgettable()
+    }
+}
+
+/// Gives what opens after a drain fresh tokens, even if the drain is cancelled.
+struct Renewal<'a>(&'a Service, fn(&mut Ends));
+
+impl Drop for Renewal<'_> {
+    fn drop(&mut self) {
+        (self.1)(&mut self.0.ends());
     }
 }
 

@@ -9,7 +9,7 @@ use hyper::Request;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::codec::http_headers::{self, Origin, PORT, Wants};
+use crate::codec::http_headers::{self, HISTORY, Origin, PORT, Wants};
 use crate::codec::proxy_protocol;
 use crate::context::Shared;
 use crate::http::error_response::ErrorResponse;
@@ -21,26 +21,6 @@ use crate::upstream::request_body::RequestBody;
 
 /// Roughly what a connection occupies while it waits.
 const WEIGHT_BYTES: u64 = 2_048;
-
-/// Carries a client's connection to the service that the door belongs to; by a link, nobody is introduced.
-pub(crate) async fn serve(
-    shared: Arc<Shared>,
-    service: Option<Arc<Service>>,
-    origin: Origin,
-    client: TcpStream,
-    is_link: bool,
-    shutdown: &CancellationToken,
-) {
-    match service {
-        Some(service) => {
-            let port = client.local_addr().ok().and_then(|at| service.port_for(&[at.port()]));
-            let early =
-                if is_link { Bytes::new() } else { introduction(&service, &origin, &client) };
-            carry(shared, service, origin, client, early, port, shutdown).await;
-        }
-        None => tracing::debug!("a connection to what no service has any more"),
-    }
-}
 
 /// What a service is told of a client before that says anything, if it asks for it.
 pub(crate) fn introduction(service: &Service, origin: &Origin, client: &TcpStream) -> Bytes {
@@ -60,25 +40,33 @@ pub(crate) async fn carry(
     port: Option<u16>,
     shutdown: &CancellationToken,
 ) {
-    let length = early.len() as u64;
-    let reached =
-        reach(Arc::clone(&shared), &service, origin, &client, length, port, shutdown).await;
+    let target = Target { port, early: early.len() as u64, is_resumable: false };
+    let reached = reach(Arc::clone(&shared), &service, origin, &client, target, shutdown).await;
     // There is no word for a refusal that every protocol knows: the connection is closed.
     if let Some(Ok(tunnel)) = reached {
         tunnel::run_plain(client, early, tunnel, shared.config.tunnel_idle, shutdown).await;
     }
 }
 
-/// Makes the way to a service's instance for a client's connection, of which `early` bytes are kept meanwhile. Without
-/// a `port` the service's main port is meant. Nothing if the client went away, or the proxy shuts
-/// down; a refusal has been logged.
+/// What a connection asks of a service.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Target {
+    /// Without one, the service's main port.
+    pub(crate) port: Option<u16>,
+    /// How many bytes of the client's are kept while it waits.
+    pub(crate) early: u64,
+    /// Whether the caller handles drains itself if the tunnel is [`tunnel::Kind::Resumable`].
+    pub(crate) is_resumable: bool,
+}
+
+/// Makes the way to a service's instance for a client's connection. Nothing if the client went away, or the proxy
+/// shuts down; a refusal has been logged.
 pub(crate) async fn reach(
     shared: Arc<Shared>,
     service: &Arc<Service>,
     origin: Origin,
     client: &TcpStream,
-    early: u64,
-    port: Option<u16>,
+    Target { port, early, is_resumable }: Target,
     shutdown: &CancellationToken,
 ) -> Option<Result<Tunnel, ErrorResponse>> {
     service.count_request();
@@ -87,6 +75,9 @@ pub(crate) async fn reach(
     http_headers::plain(request.headers_mut());
     if let Some(port) = port {
         request.headers_mut().insert(PORT, port.into());
+    }
+    if is_resumable && shared.continuity.is_enabled(service.id) {
+        request.headers_mut().insert(HISTORY, 0.into());
     }
     let weight = WEIGHT_BYTES + early;
     let exchange = Exchange::new(&session, Arc::clone(service), Wants::Plain, weight, Vec::new());

@@ -14,12 +14,14 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use self::drain::{DrainTracker, Speaker};
+use self::resumable::Resumable;
 use crate::io::lazy_poll::LazyPoll;
 use crate::service::TunnelSlot;
 use crate::upstream::connection::UpstreamIo;
 use crate::upstream::pool::Route;
 
 pub(crate) mod drain;
+pub(crate) mod resumable;
 pub(crate) mod splice;
 
 /// For so long a client may say nothing more to a service that has ended its side.
@@ -40,17 +42,18 @@ pub(crate) async fn run<S>(
 ) where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let Tunnel { mut io, early: from_far, slot, route, instance: _, is_file, protocol } = tunnel;
+    let Tunnel { mut io, early: from_far, slot, route, instance: _, is_file, protocol, kind } =
+        tunnel;
     let (mut client, talk) = (client, DrainTracker::new(&slot, protocol));
+    if matches!(kind, Kind::WebSocket) {
+        talk.follow_websocket();
+    }
     let carry = async {
         io.write_all(&early).await?;
+        io.flush().await?;
         client.write_all(&from_far).await?;
         client.flush().await?;
-        for (speaker, said) in [(Speaker::Service, &from_far), (Speaker::Client, &early)] {
-            if !said.is_empty() {
-                talk.note(speaker, said)?;
-            }
-        }
+        talk.note_early(&from_far, &early)?;
         both_ways(&mut client, &mut io, &talk, idle).await
     };
     if !until_cut(carry, &slot.cut, &route, shutdown).await && is_file {
@@ -87,13 +90,13 @@ pub(crate) async fn run_plain(
             instance: _,
             is_file,
             protocol,
-        } if from_far.is_empty() => {
+            kind: _,
+        } => {
             let (mut client, talk) = (client, DrainTracker::new(&slot, protocol));
             let carry = async {
                 backend.write_all(&early).await?;
-                if !early.is_empty() {
-                    talk.note(Speaker::Client, &early)?;
-                }
+                client.write_all(&from_far).await?;
+                talk.note_early(&from_far, &early)?;
                 let (client_read, client_write) = client.split();
                 let (backend_read, backend_write) = backend.split();
                 let there = splice::one_way(client_read, backend_write, Speaker::Client, &talk);
@@ -229,6 +232,20 @@ pub(crate) struct Tunnel {
     pub(crate) is_file: bool,
     /// What both sides speak, if that is known.
     pub(crate) protocol: Option<Protocol>,
+    pub(crate) kind: Kind,
+}
+
+/// How a tunnel takes part in a drain.
+#[derive(Clone, Debug)]
+pub(crate) enum Kind {
+    /// It is closed at a quiet moment.
+    Plain,
+    /// The same, after a close frame.
+    WebSocket,
+    /// This node has the client, and may suspend its session.
+    Resumable(Resumable),
+    /// The peer that has the client decides: see [`resumable::serve_peer`].
+    ForPeer(Arc<crate::service::sessions::Sessions>),
 }
 
 impl std::fmt::Debug for Tunnel {

@@ -129,6 +129,11 @@ fn add_options(lines: &mut Lines, service: &ServiceSpec, volume: &str) {
     };
     lines.add_some("restart", restart);
     lines.add_some("platform", options.platform.clone());
+    let drain = &options.drain;
+    lines.add_some("carry-sessions", drain.ends_sessions.then(|| "false".to_owned()));
+    lines.add_some("drain-timeout", drain.timeout_ms.map(|millis| format!("{millis}ms")));
+    let files = drain.password_files.iter().map(|(user, path)| format!("{user}: {path}"));
+    lines.add_some("password-files", files.reduce(|all, next| format!("{all}, {next}")));
     lines.add_some("job", options.job.then(|| format!("run {}", u64::from(service.restarts) + 1)));
     for dependency in &options.depends_on {
         lines.add(

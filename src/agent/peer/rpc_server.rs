@@ -105,6 +105,10 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
             watched.map(|(lines, outcome)| Reply::Progress { lines, outcome })
         }
         Request::TakeOver { volume, on_trial } => take_over(cx, from, volume, on_trial).await,
+        Request::InheritHistory(volume, history) => {
+            cx.proxy.inherit_history(volume, history);
+            Ok(Reply::Done)
+        }
         Request::MayLead => may_lead(cx).map(|()| Reply::Done),
         Request::HaveImage { volume, image } => have_image(cx, volume, &image).await,
         Request::Prepare { volume, next } => {

@@ -103,6 +103,7 @@ struct Figures {
     routes: Vec<Labelled<RouteStats>>,
     held: Vec<Labelled<u64>>,
     in_flight: Vec<Labelled<u64>>,
+    carried: Vec<Labelled<u64>>,
     lags: Vec<Labelled<f64>>,
     leases: u64,
     services: u64,
@@ -116,11 +117,12 @@ impl Figures {
         let routes =
             routes.map(|(route, service, it)| (vec![("route", route), ("service", service)], it));
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-        let (mut held, mut in_flight) = (Vec::new(), Vec::new());
+        let (mut held, mut in_flight, mut carried) = (Vec::new(), Vec::new(), Vec::new());
         for service in view.services().map(|it| &it.spec) {
             let (stats, name) =
                 (cx.proxy.stats(service.id), vec![("service", service.name.to_string())]);
             held.push((name.clone(), count(stats.held)));
+            carried.push((name.clone(), count(cx.proxy.sessions_carried(service.id))));
             in_flight.push((name, count(stats.in_flight + stats.tunnels)));
         }
         let (progress, now) = (Arc::clone(&cx.replicator.progress().borrow()), cx.now());
@@ -140,6 +142,7 @@ impl Figures {
             routes: routes.collect(),
             held,
             in_flight,
+            carried,
             lags,
             leases: count(led.len()),
             services: count(locked(&cx.instances).len()),
@@ -165,6 +168,9 @@ impl Collector for Figures {
         )?;
         let open = self.in_flight.iter().map(|(names, count)| (names, ConstGauge::new(*count)));
         family(&mut encoder, "flocker_requests_in_flight", "Requests and tunnels at work", open)?;
+        let carried = self.carried.iter().map(|(names, count)| (names, ConstCounter::new(*count)));
+        let help = "Client connections kept open when the service stopped here";
+        family(&mut encoder, "flocker_sessions_carried", help, carried)?;
         let lags = self.lags.iter().map(|(names, lag)| (names, ConstGauge::new(*lag)));
         let help = "Age of what the copy of a volume led here holds";
         family(&mut encoder, "flocker_copy_lag_seconds", help, lags)?;

@@ -131,7 +131,14 @@ pub(crate) async fn take_over(
     on_trial: bool,
 ) -> Result<Epoch, ApiError> {
     let request = Request::TakeOver { volume: volume.id, on_trial };
-    match call_peer(cx, by, &request, TAKEOVER_DEADLINE).await? {
+    let history = async {
+        let Some(history) = cx.proxy.hand_over_history(volume.id) else { return };
+        let request = Request::InheritHistory(volume.id, history);
+        if let Err(error) = call_peer(cx, by, &request, ANSWERED_WITHIN).await {
+            tracing::info!(%error, volume = %volume.name, "its database sessions will end");
+        }
+    };
+    match tokio::join!(history, call_peer(cx, by, &request, TAKEOVER_DEADLINE)).1? {
         Reply::Serving { epoch } => Ok(epoch),
         other => Err(ApiError::internal(format!("an answer that makes no sense: {other:?}"))),
     }

@@ -17,7 +17,7 @@ services:
     image: mariadb:debian
     expose: [3306]
     volumes: ['stock:/var/lib/mysql']
-    x-flocker: {routes: ['mysql:///stock', 'mysql://root@/sys'], certificate: tls}
+    x-flocker: {routes: ['mysql:///stock', 'mysql://root@/sys'], certificate: tls, carry-sessions: false}
 volumes:
   letters: {x-flocker: {replicas: 1, remote-replicas: 0}}
   stock: {x-flocker: {replicas: 1, remote-replicas: 0}}

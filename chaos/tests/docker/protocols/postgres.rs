@@ -16,7 +16,7 @@ services:
     image: postgres:debian
     expose: [5432]
     volumes: ['shop:/var/lib/postgresql/data']
-    x-flocker: {routes: ['postgres:///shop', 'postgres://postgres@/postgres'], certificate: tls}
+    x-flocker: {routes: ['postgres:///shop', 'postgres://postgres@/postgres'], certificate: tls, carry-sessions: false}
 volumes:
   books: {x-flocker: {replicas: 1, remote-replicas: 0}}
   shop: {x-flocker: {replicas: 1, remote-replicas: 0}}

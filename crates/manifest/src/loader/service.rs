@@ -88,6 +88,7 @@ pub(super) fn read(
         service.draft.environment = variables;
         match &mut service.draft.engine {
             EngineKind::Container(container) => {
+                options.drain = std::mem::take(&mut container.options.drain);
                 container.options = options;
                 if clears_entrypoint {
                     container.entrypoint = Some(Vec::new());

@@ -22,6 +22,9 @@ pub(crate) const HOPS: HeaderName = HeaderName::from_static("flocker-hops");
 pub(crate) const INSTANCE: HeaderName = HeaderName::from_static("flocker-instance");
 /// For a plain connection: at which of its ports the service is wanted. With an instance, see [`crate::http::side_channel`].
 pub(crate) const PORT: HeaderName = HeaderName::from_static("flocker-port");
+/// On a request for a plain connection: the sender can resume sessions. On the response: the id of the volume's
+/// history, and the connection is [`crate::io::framed::Framed`].
+pub(crate) const HISTORY: HeaderName = HeaderName::from_static("flocker-history");
 /// On a response: nothing of the request was acted on.
 pub(crate) const REFUSED: HeaderName = HeaderName::from_static("flocker-refused");
 

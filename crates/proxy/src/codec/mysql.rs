@@ -109,6 +109,13 @@ pub(crate) fn asked_for(payload: &[u8]) -> Option<&[u8]> {
     Some(text(&mut rest))
 }
 
+/// Whether a client's answer to the greeting has a proof that is not empty.
+pub(crate) fn has_proof(login: &[u8]) -> bool {
+    let mut rest = login.get(32..).unwrap_or_default();
+    let _user = text(&mut rest);
+    rest.first() != Some(&0)
+}
+
 /// Whether a client can mean this as a proof. Of others a server thinks as [`wrong_proof`] says.
 pub(crate) fn is_proof(plugin: &[u8], said: &[u8]) -> bool {
     match std::str::from_utf8(plugin) {

@@ -6,7 +6,7 @@ use std::io;
 use bytes::{BufMut as _, BytesMut};
 
 /// The codes that stand in the place of a version.
-const CANCEL: u32 = 80_877_102;
+pub(crate) const CANCEL: u32 = 80_877_102;
 const TLS: u32 = 80_877_103;
 const GSS: u32 = 80_877_104;
 /// The longest first message that servers take.

@@ -85,6 +85,10 @@ where
     let client = parts.io.into_inner().io;
     let tunnel = locked(&session.tunnel).take();
     match (ended, tunnel) {
+        (Ok(Ok(())), Some(tunnel)) if matches!(tunnel.kind, tunnel::Kind::ForPeer(_)) => {
+            let client = Rewind::new(parts.read_buf, client);
+            tunnel::resumable::serve_peer(client, tunnel, shutdown).await;
+        }
         (Ok(Ok(())), Some(tunnel)) => {
             tunnel::run(client, parts.read_buf, tunnel, config.tunnel_idle, shutdown).await;
         }

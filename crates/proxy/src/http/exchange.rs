@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flocker_base::sync::locked;
-use flocker_base::{BootTime, StoreId};
+use flocker_base::{BootTime, Epoch, StoreId};
 use hyper::body::{Body, Incoming};
-use hyper::header::HeaderValue;
+use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, EXPECT, HeaderValue, UPGRADE};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, Uri, Version};
 
-use crate::codec::http_headers::{self, HOPS, INSTANCE, PORT, REFUSED, SERVICE, Wants};
+use crate::codec::http_headers::{self, HISTORY, HOPS, INSTANCE, PORT, REFUSED, SERVICE, Wants};
 use crate::http::error_response::ErrorResponse;
+use crate::http::event_stream::is_event_stream;
 use crate::http::response_body::ResponseBody;
 use crate::http::session::Session;
 use crate::io::deadlines::Phase;
@@ -20,11 +21,12 @@ use crate::routing::table::Place;
 use crate::service::Service;
 use crate::service::gate::Pass;
 use crate::service::gate::core::Refusal;
-use crate::tunnel::Tunnel;
+use crate::tunnel::resumable::{self, Resumable};
+use crate::tunnel::{Kind, Tunnel};
 use crate::upstream::connection::{Sent, Upstream, UpstreamIo};
 use crate::upstream::pool::ConnectError;
 use crate::upstream::replay::ReplaySource;
-use crate::upstream::request_body::RequestBody;
+use crate::upstream::request_body::{Continue, RequestBody};
 
 /// A request on its way, with what it takes to send it again.
 pub(crate) struct Exchange<'a> {
@@ -35,6 +37,8 @@ pub(crate) struct Exchange<'a> {
     hops: Vec<StoreId>,
     /// The head and body of a forwarded request, in case the peer hands it back.
     spare: Option<Spare>,
+    /// Releases a body that waits for the peer's `100 Continue`.
+    proceed: Option<Arc<Continue>>,
     /// When it first waited, if it did before this.
     pub(crate) since: Option<BootTime>,
 }
@@ -62,7 +66,7 @@ impl<'a> Exchange<'a> {
         weight: u64,
         hops: Vec<StoreId>,
     ) -> Self {
-        Self { session, service, wants, weight, hops, spare: None, since: None }
+        Self { session, service, wants, weight, hops, spare: None, proceed: None, since: None }
     }
 
     /// The response, or the proxy's own answer instead of one.
@@ -80,11 +84,16 @@ impl<'a> Exchange<'a> {
         }
         let mut pass =
             gate.enter(self.weight, self.since).await.map_err(|why| self.refused(why))?;
-        let mut tried = Vec::new();
+        let (mut tried, is_get) = (Vec::new(), request.method() == Method::GET);
         loop {
             if pass.turn(from_peer, &tried) {
                 let (back, spent) = match self.attempt(request, pass).await? {
-                    Attempt::Done(response) => return Ok(response),
+                    Attempt::Done(mut response) => {
+                        if is_get && has_events(response.headers()) {
+                            response.body_mut().follow_events();
+                        }
+                        return Ok(response);
+                    }
                     Attempt::Again(request, pass) => (request, pass),
                 };
                 self.session.context.watch.enter(Phase::Held);
@@ -124,6 +133,8 @@ impl<'a> Exchange<'a> {
                 let mut request = request;
                 request.headers_mut().remove(SERVICE);
                 request.headers_mut().remove(HOPS);
+                request.headers_mut().remove(EXPECT);
+                self.release_body();
                 request
             }
         };
@@ -186,12 +197,16 @@ impl<'a> Exchange<'a> {
                 let mut response = Response::new(ResponseBody::Full(None));
                 *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
                 http_headers::plain(response.headers_mut());
-                if let Place::Local { address, .. } = pass.route().place() {
+                let mut kind = Kind::Plain;
+                if let Place::Local { address, epoch } = pass.route().place() {
+                    if request.headers().contains_key(HISTORY) {
+                        kind = self.resumable(epoch, response.headers_mut());
+                    }
                     response
                         .headers_mut()
                         .insert(INSTANCE, http_headers::value(&address.to_string()));
                 }
-                self.carry(io, Bytes::new(), &pass, None);
+                self.carry(io, Bytes::new(), &pass, None, kind);
                 Ok(Attempt::Done(response))
             }
             Err(error) if error.is_limit() => Err(self.busy(&error)),
@@ -205,6 +220,24 @@ impl<'a> Exchange<'a> {
                 tracing::debug!(service = %label, %error, "place unreachable");
                 Ok(Attempt::Again(request, pass))
             }
+        }
+    }
+
+    /// Offers to resume sessions with the local instance, if its service allows that.
+    fn resumable(&self, epoch: Epoch, response: &mut HeaderMap) -> Kind {
+        let Some(history) = self.session.shared.continuity.history(self.service.id, epoch) else {
+            return Kind::Plain;
+        };
+        if !self.session.origin.is_peer() {
+            return Kind::Resumable(Resumable::local(history));
+        }
+        response.insert(HISTORY, history.into());
+        Kind::ForPeer(Arc::clone(&self.service.sessions))
+    }
+
+    fn release_body(&mut self) {
+        if let Some(proceed) = self.proceed.take() {
+            proceed.release();
         }
     }
 
@@ -233,12 +266,21 @@ impl<'a> Exchange<'a> {
         }
         if request.body().is_end_stream() {
             self.keep(&request, None);
-        } else if request.body().size_hint().lower() <= config.replay_bytes as u64
+            return Ok(request);
+        }
+        let size = request.body().size_hint();
+        let waits = self.wants != Wants::Call
+            && size.upper().is_none_or(|length| length > config.replay_bytes as u64);
+        if (waits || size.lower() <= config.replay_bytes as u64)
             && let Some(body) = request.body_mut().take_live()
         {
             let source = ReplaySource::new(body, config.replay_bytes);
             *request.body_mut() = self.replayed(&source)?;
             self.keep(&request, Some(source));
+        }
+        if waits {
+            // The body may not fit the replay buffer, so it stays with the client until the service reads it.
+            self.proceed = Some(Continue::expect(&mut request));
         }
         Ok(request)
     }
@@ -280,6 +322,7 @@ impl<'a> Exchange<'a> {
             drop((response, upstream));
             return self.handed_back(pass);
         }
+        self.release_body();
         if let Some(seconds) = http_headers::keep_alive_seconds(response.headers()) {
             let said = Duration::from_secs(seconds) / 2;
             upstream.idle_limit = upstream.idle_limit.min(said);
@@ -333,19 +376,35 @@ impl<'a> Exchange<'a> {
         }
         http_headers::prepare_response(response.headers_mut(), true);
         let instance = response.headers().get(INSTANCE).cloned();
-        self.carry(io, early, pass, instance);
+        let history = response.headers().get(HISTORY).and_then(|id| id.to_str().ok()?.parse().ok());
+        let upgrade = response.headers().get(UPGRADE).map_or(&[][..], HeaderValue::as_bytes);
+        let kind = match history {
+            Some(history) if self.wants == Wants::Plain && !self.session.origin.is_peer() => {
+                Kind::Resumable(Resumable::remote(history))
+            }
+            _ if upgrade.eq_ignore_ascii_case(b"websocket") => Kind::WebSocket,
+            _ => Kind::Plain,
+        };
+        self.carry(io, early, pass, instance, kind);
         let (mut head, _) = response.into_parts();
         head.extensions.clear();
         Ok(Attempt::Done(Response::from_parts(head, ResponseBody::Full(None))))
     }
 
     /// The client's connection becomes a tunnel to there, once it has its answer.
-    fn carry(&self, io: UpstreamIo, early: Bytes, pass: &Pass, instance: Option<HeaderValue>) {
+    fn carry(
+        &self,
+        io: UpstreamIo,
+        early: Bytes,
+        pass: &Pass,
+        instance: Option<HeaderValue>,
+        kind: Kind,
+    ) {
         let route = Arc::clone(pass.route());
         let slot = self.service.tunnel(route.place());
-        let tunnel = Tunnel { io, early, slot, route, instance, is_file: false, protocol: None };
-        let mut place = locked(&self.session.tunnel);
-        *place = Some(tunnel);
+        let tunnel =
+            Tunnel { io, early, slot, route, instance, is_file: false, protocol: None, kind };
+        *locked(&self.session.tunnel) = Some(resumable::unframe(tunnel));
     }
 
     /// The connection failed after the request had gone out.
@@ -365,4 +424,10 @@ impl<'a> Exchange<'a> {
     fn refused(&self, why: Refusal) -> ErrorResponse {
         ErrorResponse::refused(&self.service.label(), &self.session.shared.config, why)
     }
+}
+
+/// Whether a response is an event stream in which the events can be seen.
+fn has_events(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|kind| is_event_stream(kind.as_bytes()))
+        && !headers.contains_key(CONTENT_ENCODING)
 }

@@ -28,6 +28,7 @@ use crate::codec::http_headers::{self, Origin, SERVICE};
 use crate::context::RouteEntry;
 use crate::http::access_log;
 use crate::http::error_response::{self, ErrorResponse};
+use crate::http::event_stream::EventStream;
 use crate::http::session::Session;
 use crate::io::deadlines::Phase;
 use crate::io::stream::Wire;
@@ -84,6 +85,7 @@ struct Sent {
     losing: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     /// Where the rest of a long body is read to.
     room: Option<BytesMut>,
+    events: Option<Box<EventStream>>,
 }
 
 /// Serves a client until it says something unusual or goes away, or until `ending` is set and it waits for nothing.
@@ -147,7 +149,11 @@ impl<S: Wire> Line<'_, S> {
             Err(trouble) => Err(trouble),
         };
         match answered {
-            Ok((sent, (told, came))) => {
+            Ok((mut sent, (told, came))) => {
+                if asked.lines.starts_with(b"GET ") && told.has_events() {
+                    (sent.pass.cohort, sent.events) =
+                        (None, Some(Box::new(EventStream::new(&service))));
+                }
                 let now = note(told.status);
                 self.pass_on(sent, told, &came, &service, now).await
             }
@@ -224,7 +230,7 @@ impl<S: Wire> Line<'_, S> {
         })?;
         session.context.watch.enter_waiting(node.is_some(), now);
         let losing = pass.route().losing();
-        Ok(Sent { upstream, pass, node, losing, room: None })
+        Ok(Sent { upstream, pass, node, losing, room: None, events: None })
     }
 
     /// Passes the gate, be it after a while, and says what time it is then.

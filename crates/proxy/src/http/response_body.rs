@@ -9,6 +9,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::http::access_log::Logged;
+use crate::http::event_stream::EventStream;
 use crate::io::deadlines::{Phase, Watch};
 use crate::routing::table::Place;
 use crate::service::Service;
@@ -37,6 +38,7 @@ pub(crate) struct Passed {
     losing: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     service: Arc<Service>,
     watch: Arc<Watch>,
+    events: Option<Box<EventStream>>,
 }
 
 /// Why the rest of a response does not come.
@@ -70,7 +72,8 @@ impl ResponseBody {
         watch: Arc<Watch>,
     ) -> Self {
         let (upstream, pass) = (Some(upstream), Some(pass));
-        let mut passed = Passed { incoming, upstream, pass, losing: None, service, watch };
+        let mut passed =
+            Passed { incoming, upstream, pass, losing: None, service, watch, events: None };
         if passed.incoming.is_end_stream() {
             passed.finish();
             passed.watch.enter(Phase::Idle);
@@ -80,6 +83,15 @@ impl ResponseBody {
             pass.note_answer();
         }
         Self::Passed(passed)
+    }
+
+    /// Marks it as a stream of server-sent events.
+    pub(crate) fn follow_events(&mut self) {
+        if let Self::Passed(Passed { incoming, pass: Some(pass), service, events, .. }) = self
+            && incoming.size_hint().exact().is_none()
+        {
+            (pass.cohort, *events) = (None, Some(Box::new(EventStream::new(service))));
+        }
     }
 }
 
@@ -93,6 +105,10 @@ impl Passed {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BrokenResponse>>> {
+        if self.events.as_mut().is_some_and(|events| events.poll_end(cx).is_ready()) {
+            (self.upstream, self.pass, self.events) = (None, None, None);
+            return Poll::Ready(None);
+        }
         let mut polled = Pin::new(&mut self.incoming).poll_frame(cx);
         if let (Poll::Pending, Some(upstream)) = (&polled, &mut self.upstream) {
             upstream.drive(cx);
@@ -107,6 +123,9 @@ impl Passed {
             Poll::Pending => Poll::Pending,
             Poll::Ready(Some(Ok(frame))) => {
                 self.watch.progress();
+                if let (Some(events), Some(data)) = (&mut self.events, frame.data_ref()) {
+                    events.note(data);
+                }
                 if self.incoming.is_end_stream() {
                     if let Some(upstream) = &mut self.upstream {
                         upstream.drive(cx);

@@ -20,7 +20,7 @@ use crate::http::response_body::ResponseBody;
 use crate::http::session::Session;
 use crate::routing::table::Place;
 use crate::service::Service;
-use crate::tunnel::Tunnel;
+use crate::tunnel::{Kind, Tunnel};
 use crate::upstream::connection::{Sent, UpstreamIo};
 use crate::upstream::pool::Route;
 use crate::upstream::request_body::RequestBody;
@@ -98,7 +98,9 @@ async fn open(
         _ => config.connect_timeout,
     };
     let (io, early) = tokio::time::timeout(limit, connecting).await??;
-    let (slot, route) = (service.tunnel(route.place()), Arc::clone(route));
+    let (mut slot, route) = (service.tunnel(route.place()), Arc::clone(route));
+    // A pause in a file is not its end: only the deadline of a drain cuts it.
+    (slot.asked, slot.transfer) = (Default::default(), Some(service.gate.cohorts.join()));
     Ok(Tunnel {
         io,
         early,
@@ -107,6 +109,7 @@ async fn open(
         instance: beside.instance.clone(),
         is_file: true,
         protocol: None,
+        kind: Kind::Plain,
     })
 }
 

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::codec::http_headers::Origin;
 use crate::context::Shared;
 use crate::io::peek;
+use crate::protocol::session;
 use crate::routing::table::{DefaultRoute, host_key};
 use crate::tcp;
 
@@ -28,6 +29,10 @@ pub(super) async fn carry(
     shutdown: &CancellationToken,
 ) {
     let Some(service) = shared.service(service) else { return };
+    if early.is_empty() {
+        let way = session::Way::Published(port);
+        return session::serve(shared, Some(service), origin, client, way, shutdown).await;
+    }
     let early = [tcp::introduction(&service, &origin, &client), early].concat().into();
     tcp::carry(shared, service, origin, client, early, Some(port), shutdown).await;
 }

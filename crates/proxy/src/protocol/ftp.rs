@@ -101,22 +101,23 @@ async fn talk(
     let further = caller.further(service, &reached);
     let transfers = Transfers::new(further, caller.socket(), caller.shutdown)?;
     let dialogue = Dialogue::new(transfers.client, *terms, user);
-    let (cut, route) = (reached.slot.asked.clone(), Arc::clone(&reached.route));
+    let (cut, route) = (reached.slot.cut.clone(), Arc::clone(&reached.route));
     let shutdown = caller.shutdown;
     let mut talk = Talk { caller, terms, service, reached, dialogue, transfers };
     let why = tokio::select! {
-        ended = talk.run() => {
-            if let End::Other(user) = ended? {
-                return Ok(Some(user));
+        ended = talk.run() => match ended? {
+            End::Other(user) => return Ok(Some(user)),
+            End::Drained => "the service moves or stops",
+            End::Left => {
+                let Talk { caller, reached, transfers, .. } = talk;
+                drop(reached);
+                if let Err(error) = caller.side.io.shutdown().await {
+                    tracing::debug!(%error, "an FTP client has hung up first");
+                }
+                transfers.finish().await;
+                return Ok(None);
             }
-            let Talk { caller, reached, transfers, .. } = talk;
-            drop(reached);
-            if let Err(error) = caller.side.io.shutdown().await {
-                tracing::debug!(%error, "an FTP client has hung up first");
-            }
-            transfers.finish().await;
-            return Ok(None);
-        }
+        },
         () = cut.cancelled() => "the service moves or stops",
         () = route.until_lost() => "the service's node answers nobody",
         () = shutdown.cancelled() => "this node stops",
@@ -141,6 +142,8 @@ enum End {
     Left,
     /// The client has named a user of another service.
     Other(Command),
+    /// The service is being drained, and nothing is in progress.
+    Drained,
 }
 
 impl Talk<'_, '_> {
@@ -164,10 +167,16 @@ impl Talk<'_, '_> {
                 }
             }
             let is_busy = self.transfers.is_any();
+            if is_busy {
+                // From its first transfer on, a drain waits for the reply that confirms one.
+                self.reached.slot.wait_for();
+            }
+            let is_at_rest = !is_busy && !self.dialogue.awaits_reply();
             let config = &self.caller.shared.config;
             let is_greeted = self.dialogue.is_greeted();
             let idle = if is_greeted { config.tunnel_idle } else { config.response_timeout };
             tokio::select! {
+                () = self.reached.slot.asked.cancelled(), if is_at_rest => return Ok(End::Drained),
                 heard = more(self.caller), if self.dialogue.is_listening() => {
                     if is_end(&heard) {
                         return Ok(End::Left);

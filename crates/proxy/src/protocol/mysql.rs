@@ -13,11 +13,11 @@ use rustls::crypto::ring;
 use tokio::time::timeout;
 
 use self::sessions::Session;
-use super::{Backend, Client, names_of};
+use super::{Backend, Client, names_of, session};
 use crate::codec::mysql::{self, Answer, Greeting, Login, SHA2, framed, packet};
 use crate::service::Service;
 
-mod inner_tls;
+pub(crate) mod inner_tls;
 pub(crate) mod sessions;
 
 /// How long the first client waits for servers whose greeting is not known.
@@ -62,8 +62,7 @@ impl From<io::Error> for Refusal {
 struct Met {
     service: Arc<Service>,
     reached: Backend,
-    /// Its own number for the session.
-    thread: u32,
+    greeting: Arc<Greeting>,
     is_within_tls: bool,
     /// The number of the next packet between it and this node.
     number: u8,
@@ -71,6 +70,8 @@ struct Met {
     plugin: Vec<u8>,
     /// Whether it waits for an answer.
     waits: bool,
+    /// Whether the client's last proof was not empty.
+    needs_password: bool,
 }
 
 /// Greets a client, hears whom it wants and brings it to its server.
@@ -184,8 +185,17 @@ async fn introduce(caller: &Client<'_>, login: &Login) -> Result<Met, Refusal> {
         number += 1;
     }
     reached.side.say(&packet(number, &login.introduction(is_within_tls))).await?;
-    let (thread, number) = (greeting.thread, number + 1);
-    Ok(Met { service, reached, thread, is_within_tls, number, plugin: Vec::new(), waits: false })
+    let number = number + 1;
+    Ok(Met {
+        service,
+        reached,
+        greeting,
+        is_within_tls,
+        number,
+        plugin: Vec::new(),
+        waits: false,
+        needs_password: false,
+    })
 }
 
 async fn start(mut caller: Client<'_>, login: &Login, number: u8, shown: u32) -> io::Result<()> {
@@ -196,16 +206,19 @@ async fn start(mut caller: Client<'_>, login: &Login, number: u8, shown: u32) ->
     };
     let (limit, shutdown) = (caller.shared.config.login_timeout, caller.shutdown);
     let ahead = number.wrapping_sub(met.number);
+    let drained = session::login_deadline(&met.reached);
     let proving = timeout(limit, prove(&mut caller, &mut met, ahead));
     let proven = tokio::select! {
         proven = proving => proven.map_err(io::Error::from).flatten(),
+        () = drained => Err(io::ErrorKind::ConnectionAborted.into()),
         () = shutdown.cancelled() => Err(io::ErrorKind::ConnectionAborted.into()),
     };
     if !matches!(proven, Ok(true)) {
         part(met).await;
         return proven.map(drop);
     }
-    let Met { service, mut reached, thread, .. } = met;
+    let Met { service, mut reached, greeting, is_within_tls, plugin, needs_password, .. } = met;
+    let thread = greeting.thread;
     let state = caller.state;
     let (user, from) = (login.user.clone(), caller.origin.shown());
     let session = Session { service: Arc::clone(&service), user, from, thread };
@@ -213,6 +226,9 @@ async fn start(mut caller: Client<'_>, login: &Login, number: u8, shown: u32) ->
     let let_in = tokio::time::Instant::now();
     while reached.side.read.is_empty() && sessions::may_become_an_ending(&caller.side.read) {
         if !caller.until_spoken(&mut reached, let_in).await {
+            if reached.slot.asked.is_cancelled() {
+                break;
+            }
             return Ok(());
         }
     }
@@ -220,7 +236,16 @@ async fn start(mut caller: Client<'_>, login: &Login, number: u8, shown: u32) ->
     if let Some(said) = sessions::ending(&caller.side.read, thread) {
         caller.side.read = BytesMut::from(&said[..]);
     }
-    caller.carry(reached).await;
+    let account = session::mysql::Account {
+        login: login.clone(),
+        greeting,
+        plugin,
+        needs_password,
+        is_within_tls,
+    };
+    let renumber = |thread| state.mysql.renumber(shown, thread);
+    let connection = caller.into_connection(service);
+    session::mysql::run(connection, reached, (account, let_in), &renumber).await;
     Ok(())
 }
 
@@ -261,6 +286,7 @@ async fn prove(caller: &mut Client<'_>, met: &mut Met, ahead: u8) -> io::Result<
             }
             answer = caller.side.next(framed), if met.waits => {
                 let (_, answer) = answer?;
+                met.needs_password = answer.len() > 4;
                 let wrong = mysql::wrong_proof(&met.plugin);
                 let is_proof = mysql::is_proof(&met.plugin, &answer[4..]);
                 let proof = packet(met.number, if is_proof { &answer[4..] } else { &wrong });
@@ -304,6 +330,7 @@ pub(crate) fn read_any(bytes: &[u8]) {
         let again = Answer::read(&login.introduction(false), &shown).expect("what was written");
         assert_eq!(again, Answer::Login(login), "a login is read otherwise");
     }
+    session::mysql::read_any(bytes);
     let ending = sessions::ending(bytes, |shown| shown.checked_add(1));
     assert!(ending.is_none() || !sessions::may_become_an_ending(bytes), "it was whole");
 }

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use self::core::{Command, Event, GateCore, Limits, Refusal, Ticket, Version, Waiter};
 use crate::routing::table::{Place, is_lost};
 use crate::service::balancer::Balancer;
+use crate::service::cohort::{Cohorts, Member};
 use crate::upstream::pool::{Route, UnderWay};
 
 /// The right to send one request to one place. It counts as in flight until dropped.
@@ -29,6 +30,8 @@ pub(crate) struct Pass {
     since: Option<BootTime>,
     ended: bool,
     is_answered: bool,
+    /// None for an endless stream, which a move does not wait for.
+    pub(crate) cohort: Option<Member>,
 }
 
 /// Places to try again once in a while, until one answers.
@@ -64,6 +67,7 @@ pub(crate) struct Gate {
     clock: Arc<dyn Clock>,
     /// Requests in flight of whose answer a part was handed over.
     answered: AtomicUsize,
+    pub(crate) cohorts: Cohorts,
     state: Mutex<State>,
 }
 
@@ -113,7 +117,8 @@ impl Gate {
             commands: Vec::new(),
             next: 0,
         };
-        Arc::new(Self { clock, answered: AtomicUsize::new(0), state: Mutex::new(state) })
+        let (answered, cohorts) = Default::default();
+        Arc::new(Self { clock, answered, cohorts, state: Mutex::new(state) })
     }
 
     /// Lets a request of that many bytes in, now or when the gate opens. Cancel safe: a request
@@ -305,8 +310,8 @@ impl Gate {
             Verdict::Refused(why) => Err(why),
             Verdict::Admitted { places, version, since } => {
                 let (gate, to) = (Arc::clone(self), UnderWay::to(&places.routes()[0]));
-                let (ended, is_answered) = (false, false);
-                Ok(Pass { gate, places, to, version, ticket, since, ended, is_answered })
+                let (ended, is_answered, cohort) = (false, false, Some(self.cohorts.join()));
+                Ok(Pass { gate, places, to, version, ticket, since, ended, is_answered, cohort })
             }
         }
     }

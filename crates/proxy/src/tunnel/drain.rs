@@ -15,7 +15,8 @@ mod frames;
 mod imap;
 mod mysql;
 mod postgres;
-mod tracker;
+pub(crate) mod tracker;
+mod websocket;
 
 use self::tracker::Tracker;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -26,17 +27,17 @@ const SILENCE: Duration = Duration::from_millis(20);
 /// Who is never silent may ask nothing more after this.
 const TALKATIVE: Duration = Duration::from_millis(200);
 /// Who has asked may wait for the answer's end for so long, where nobody knows whether it was a question.
-const UNANSWERED: Duration = Duration::from_secs(3);
+pub(crate) const UNANSWERED: Duration = Duration::from_secs(3);
 /// Who has logged in has so long for the first question, which may come from another continent.
 pub(crate) const FIRST_QUESTION: Duration = Duration::from_millis(500);
 /// How often it is looked whether a client that was not listened to is needed after all.
 const LOOK: Duration = Duration::from_millis(2);
 /// Why a conversation ends.
-const WHY: &str = "flocker: the service moves or stops, connect again";
+pub(crate) const WHY: &str = "flocker: the service moves or stops, connect again";
 
 /// Who is to say something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Turn {
+pub(crate) enum Turn {
     /// Nobody knows: nobody here speaks this, or it is encrypted.
     Unknown,
     /// The client, and nothing is left undone.
@@ -113,6 +114,18 @@ impl<'a> DrainTracker<'a> {
     pub(crate) fn note(&self, speaker: Speaker, said: &[u8]) -> io::Result<()> {
         self.state().hear(speaker, said);
         self.wants_client().map(drop)
+    }
+
+    /// Notes what each side said before the tunnel began.
+    pub(crate) fn note_early(&self, service: &[u8], client: &[u8]) -> io::Result<()> {
+        let early = [(Speaker::Service, service), (Speaker::Client, client)];
+        let mut early = early.into_iter().filter(|(_, said)| !said.is_empty());
+        early.try_for_each(|(speaker, said)| self.note(speaker, said))
+    }
+
+    /// The server sends WebSocket frames from now on.
+    pub(crate) fn follow_websocket(&self) {
+        self.state().tongue = Some(Box::<websocket::WebSocket>::default());
     }
 
     /// Whether more of the client's is to be read: one that asks without waiting for the answers would never leave a
@@ -199,7 +212,8 @@ impl<'a> DrainTracker<'a> {
     /// What the client is told at the end, if it ended so and there is a word for it.
     pub(crate) fn farewell(&self) -> Option<Vec<u8>> {
         let state = self.state();
-        state.tongue.as_ref().filter(|_| state.is_over && state.is_between())?.farewell(WHY)
+        let tongue = state.tongue.as_ref().filter(|_| state.is_over && state.passing == 0)?;
+        tongue.can_say_farewell().then(|| tongue.farewell(WHY))?
     }
 }
 

@@ -2,12 +2,15 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU8;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU8};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures_util::task::AtomicWaker;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::header::{EXPECT, HeaderValue};
+use hyper::{Request, StatusCode};
 
 use crate::io::deadlines::Watch;
 use crate::upstream::replay::Replay;
@@ -58,6 +61,35 @@ pub(crate) struct RequestBody {
     /// Bytes that may still come.
     left: u64,
     context: Option<Arc<BodyContext>>,
+    waits_for: Option<Arc<Continue>>,
+}
+
+/// Holds a body back until the upstream answers `100 Continue`.
+#[derive(Debug, Default)]
+pub(crate) struct Continue {
+    is_released: AtomicBool,
+    body: AtomicWaker,
+}
+
+impl Continue {
+    /// Makes the request expect `100 Continue`.
+    pub(crate) fn expect(request: &mut Request<RequestBody>) -> Arc<Self> {
+        let proceed = Arc::<Self>::default();
+        request.headers_mut().insert(EXPECT, HeaderValue::from_static("100-continue"));
+        request.body_mut().waits_for = Some(Arc::clone(&proceed));
+        let on_continue = Arc::clone(&proceed);
+        hyper::ext::on_informational(request, move |response| {
+            if response.status() == StatusCode::CONTINUE {
+                on_continue.release();
+            }
+        });
+        proceed
+    }
+
+    pub(crate) fn release(&self) {
+        self.is_released.store(true, Release);
+        self.body.wake();
+    }
 }
 
 #[derive(Debug)]
@@ -70,17 +102,17 @@ enum Source {
 impl RequestBody {
     /// No body.
     pub(crate) const fn empty() -> Self {
-        Self { source: Source::Empty, left: 0, context: None }
+        Self { source: Source::Empty, left: 0, context: None, waits_for: None }
     }
 
     /// A client's body of at most `limit` bytes.
     pub(crate) const fn live(body: Incoming, limit: u64, context: Arc<BodyContext>) -> Self {
-        Self { source: Source::Live(body), left: limit, context: Some(context) }
+        Self { source: Source::Live(body), left: limit, context: Some(context), waits_for: None }
     }
 
     /// A body that can be given out again. See [`Replay`].
     pub(crate) const fn replay(body: Replay, limit: u64, context: Arc<BodyContext>) -> Self {
-        Self { source: Source::Replay(body), left: limit, context: Some(context) }
+        Self { source: Source::Replay(body), left: limit, context: Some(context), waits_for: None }
     }
 
     /// The client's body itself, if it has not been wrapped.
@@ -110,6 +142,13 @@ impl Body for RequestBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        if let Some(proceed) = &self.waits_for {
+            proceed.body.register(cx.waker());
+            if !proceed.is_released.load(Acquire) {
+                return Poll::Pending;
+            }
+            self.waits_for = None;
+        }
         let polled = match &mut self.source {
             Source::Empty => return Poll::Ready(None),
             Source::Live(body) => Pin::new(body).poll_frame(cx),

@@ -292,18 +292,31 @@ async fn a_peer_that_does_not_know_the_service_yet_hands_the_request_back() {
 }
 
 #[tokio::test]
-async fn a_body_too_long_to_be_sent_twice_gets_an_honest_503() {
+async fn a_long_body_stays_with_its_client_until_the_nodes_agree() {
     let mesh = Mesh::new();
-    let (a, b) = (
-        mesh.node(1, ProxyConfig { replay_bytes: 1_000, ..config() }).await,
-        mesh.node(2, config()).await,
-    );
-    a.remote(b.id);
-    b.remote(a.id);
-    let answer = a.client().await.post("x".repeat(2_000)).await;
-    assert_eq!(answer.status, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(answer.text.contains("too long"), "{}", answer.text);
-    assert!(!answer.headers.contains_key("flocker-refused"));
+    let backend = Backend::start(&mesh, Duration::ZERO).await;
+    let mut nodes = Vec::new();
+    for number in 1..=3 {
+        nodes.push(mesh.node(number, config()).await);
+    }
+    let body = "x".repeat(3_000_000);
+    for last in [1, 2] {
+        // Each forwards to the next, and the last hands it back.
+        nodes[0].remote(nodes[1].id);
+        nodes[1].remote(nodes[2].id);
+        nodes[last].remote(nodes[0].id);
+        let mut client = nodes[0].client().await;
+        let (answer, ()) = tokio::join!(client.post(body.clone()), async {
+            held(&nodes[0], 1).await;
+            match last {
+                1 => nodes[0].local(&backend, 1),
+                _ => nodes[2].local(&backend, 1),
+            }
+        });
+        assert_eq!(answer.status, StatusCode::OK, "{}", answer.text);
+        assert!(backend.last().body == body && !backend.last().headers.contains_key("expect"));
+        assert_eq!(backend.count(), last);
+    }
 }
 
 #[tokio::test]

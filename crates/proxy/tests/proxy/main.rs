@@ -16,6 +16,8 @@ mod plain;
 mod published;
 mod routing;
 mod secure;
+mod sessions;
 mod shared;
 mod shutdown;
+mod streams;
 mod tunnels;

@@ -109,3 +109,30 @@ async fn a_service_moves_to_and_fro_under_load_and_no_request_fails() {
     assert!(longest > Some(Duration::ZERO), "the moves did hold requests");
     assert!(longest < Some(Duration::from_secs(2)), "{longest:?}");
 }
+
+#[tokio::test]
+async fn a_keep_alive_connection_to_a_plain_port_continues_on_the_new_server() {
+    let mesh = Mesh::new();
+    let mut backend = Backend::start(&mesh, Duration::ZERO).await;
+    let (mut nodes, mut clients) = (Vec::new(), Vec::new());
+    for number in 1..=3 {
+        let node = mesh.node(number, config()).await;
+        node.proxy.set_session_policy(Arc::new(crate::sessions::Policy));
+        if number == 1 {
+            node.local(&backend, 1)
+        } else {
+            node.remote(crate::harness::store(1))
+        }
+        clients.push(Client::connect(node.open_port(&mesh).await).await);
+        nodes.push(node);
+    }
+    for round in 0..3 {
+        for client in &mut clients {
+            assert_eq!(client.post(vec![b'x'; 300_000]).await.status, StatusCode::OK);
+        }
+        let (from, to) = (&nodes[round], &nodes[(round + 1) % 3]);
+        backend = carry(&mesh, from, to, &nodes, &backend, round as u64 + 2).await;
+        assert_eq!(from.proxy.sessions_carried(SERVICE), 3);
+    }
+    assert_eq!(backend.count(), 9);
+}

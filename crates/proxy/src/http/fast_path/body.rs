@@ -6,6 +6,7 @@ use bytes::Bytes;
 use httparse::Status;
 
 use super::response::Extent;
+use crate::http::event_stream::EventStream;
 
 /// What is wrong with a body.
 const MALFORMED: &str = "the pieces of its response are malformed";
@@ -16,7 +17,7 @@ const MAX_TRAILER_BYTES: usize = 64 * 1024;
 /// From that length on a body is not copied, if both sides are sockets.
 const FLOOD_BYTES: u64 = 128 * 1024;
 /// The last piece, which is none.
-const LAST: &[u8] = b"0\r\n\r\n";
+pub(super) const LAST: &[u8] = b"0\r\n\r\n";
 
 /// What is still to come of a body.
 #[derive(Debug)]
@@ -82,7 +83,18 @@ impl Rest {
     }
 
     /// Takes what came and adds what the client is to get. How many of the bytes belonged to the body.
+    #[cfg(any(test, feature = "fuzzing"))]
     pub(super) fn take(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<usize, &'static str> {
+        self.take_events(bytes, out, None)
+    }
+
+    /// The same, showing the body to `events`.
+    pub(super) fn take_events(
+        &mut self,
+        bytes: &[u8],
+        out: &mut Vec<u8>,
+        events: Option<&mut EventStream>,
+    ) -> Result<usize, &'static str> {
         match self {
             Self::Nothing => Ok(0),
             Self::Bytes(left) => {
@@ -92,14 +104,14 @@ impl Rest {
                 Ok(taken)
             }
             Self::Chunks(chunks) => {
-                let (taken, is_over) = chunks.take(bytes, out)?;
+                let (taken, is_over) = chunks.take(bytes, out, events)?;
                 if is_over {
                     *self = Self::Nothing;
                 }
                 Ok(taken)
             }
             Self::Connection => {
-                piece(bytes, out);
+                piece(bytes, out, events);
                 Ok(bytes.len())
             }
         }
@@ -125,12 +137,17 @@ impl Rest {
 
 impl Chunks {
     /// How many of the bytes belonged to the body, and whether it is over.
-    fn take(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(usize, bool), &'static str> {
+    fn take(
+        &mut self,
+        bytes: &[u8],
+        out: &mut Vec<u8>,
+        mut events: Option<&mut EventStream>,
+    ) -> Result<(usize, bool), &'static str> {
         let mut rest = bytes;
         while !rest.is_empty() {
             if let At::Data(left) = self.at {
                 let taken = usize::try_from(left).unwrap_or(usize::MAX).min(rest.len());
-                piece(&rest[..taken], out);
+                piece(&rest[..taken], out, events.as_deref_mut());
                 rest = &rest[taken..];
                 let left = left - taken as u64;
                 self.at = if left == 0 { At::Behind } else { At::Data(left) };
@@ -185,7 +202,10 @@ impl Chunks {
     }
 }
 
-fn piece(bytes: &[u8], out: &mut Vec<u8>) {
+fn piece(bytes: &[u8], out: &mut Vec<u8>, events: Option<&mut EventStream>) {
+    if let Some(events) = events {
+        events.note(bytes);
+    }
     if !bytes.is_empty() {
         // Writing to memory never fails.
         let _ = write!(out, "{:x}\r\n", bytes.len());

@@ -12,7 +12,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use flocker_base::BootTime;
 use tokio_util::io::poll_read_buf;
 
-use super::body::Rest;
+use super::body::{LAST, Rest};
 use super::response::{self, Extent, Told};
 use super::{Line, Next, Sent, Trouble, poll_some};
 use crate::codec::http_headers;
@@ -38,6 +38,8 @@ enum Heard {
     /// Nothing is to be expected from there any more.
     Lost,
     Expired(Expired),
+    /// An event stream ends here, for its service is drained.
+    Drained,
 }
 
 /// Why an answer did not get over whole.
@@ -79,7 +81,7 @@ impl<S: Wire> Line<'_, S> {
         loop {
             match self.hear(sent).await {
                 Heard::Bytes(more) => head.extend_from_slice(&more),
-                Heard::End => return Err(broken(&"it closed the connection")),
+                Heard::End | Heard::Drained => return Err(broken(&"it closed the connection")),
                 Heard::Failed(error) => return Err(broken(&error)),
                 Heard::Gone => return Err(Trouble::Gone),
                 Heard::Lost => {
@@ -122,7 +124,7 @@ impl<S: Wire> Line<'_, S> {
     /// Hands the answer over.
     pub(super) async fn pass_on(
         &mut self,
-        sent: Sent,
+        mut sent: Sent,
         told: Told,
         came: &Bytes,
         service: &Service,
@@ -143,13 +145,13 @@ impl<S: Wire> Line<'_, S> {
         }
         bytes.extend_from_slice(b"\r\n");
         let keep = Keep { goes_on: told.goes_on, idle_seconds: told.idle_seconds };
-        let passed = match rest.take(came, &mut bytes) {
+        let passed = match rest.take_events(came, &mut bytes, sent.events.as_deref_mut()) {
             Ok(taken) if rest.is_over() => {
                 keep.finish(sent, taken == came.len(), now);
                 self.write(&bytes).await.map(|()| now).map_err(|_gone| Cut::Gone)
             }
             Ok(_) => {
-                let (mut sent, ending) = (sent, service.answers_end());
+                let ending = service.answers_end();
                 sent.pass.note_answer();
                 let passing = self.pass_rest(sent, keep, rest, bytes);
                 let ended = pin!(ending.cancelled());
@@ -215,11 +217,16 @@ impl<S: Wire> Line<'_, S> {
                 Heard::Bytes(mut more) => match rest.whole(&mut more) {
                     Some(whole) => (whole, more.is_empty()),
                     None => {
-                        let taken = rest.take(&more, &mut bytes).map_err(|why| broken(&why))?;
+                        let taken = rest.take_events(&more, &mut bytes, sent.events.as_deref_mut());
+                        let taken = taken.map_err(|why| broken(&why))?;
                         (Bytes::new(), taken == more.len())
                     }
                 },
                 Heard::End if rest.end(&mut bytes) => (Bytes::new(), false),
+                Heard::Drained => {
+                    drop(sent);
+                    return self.write(LAST).await.map(|()| now).map_err(|_gone| Cut::Gone);
+                }
                 Heard::End => return Err(broken(&"it ended too early")),
                 Heard::Failed(error) => return Err(broken(&error)),
                 Heard::Gone => return Err(Cut::Gone),
@@ -253,6 +260,9 @@ impl<S: Wire> Line<'_, S> {
     /// Waits for something from an upstream, for as long as there is a reason to.
     async fn hear(&mut self, sent: &mut Sent) -> Heard {
         poll_fn(|cx| {
+            if sent.events.as_mut().is_some_and(|events| events.poll_end(cx).is_ready()) {
+                return Poll::Ready(Heard::Drained);
+            }
             match poll_upstream(sent, cx) {
                 Poll::Ready(Ok(bytes)) if bytes.is_empty() => return Poll::Ready(Heard::End),
                 Poll::Ready(Ok(bytes)) => return Poll::Ready(Heard::Bytes(bytes)),

@@ -4,6 +4,7 @@ use httparse::{Header, Status};
 
 use super::request::length_of;
 use crate::codec::http_headers::{has_token, kept_for, line};
+use crate::http::event_stream::is_event_stream;
 
 /// As many as the long way takes.
 const MAX_HEADERS: usize = 100;
@@ -122,6 +123,22 @@ pub(super) fn read(bytes: &[u8], to_head: bool) -> Result<Option<Told>, &'static
         line(&mut told.lines, b"content-length", bytes.to_string().as_bytes());
     }
     Ok(Some(told))
+}
+
+impl Told {
+    /// Whether it is an event stream of unknown length in which the events can be seen.
+    pub(super) fn has_events(&self) -> bool {
+        let value = |name: &[u8]| {
+            let mut lines = self.lines.split(|byte| *byte == b'\n');
+            lines.find_map(|line| {
+                let (start, value) = line.split_at_checked(name.len())?;
+                start.eq_ignore_ascii_case(name).then_some(value)
+            })
+        };
+        matches!(self.body, Extent::Chunks | Extent::Connection)
+            && value(b"content-type:").is_some_and(is_event_stream)
+            && value(b"content-encoding:").is_none()
+    }
 }
 
 fn about(name: &str) -> About {

@@ -163,6 +163,11 @@ impl Dialogue {
         Self { client, due, replies: Replies::default(), is_extended: true, is_over: false }
     }
 
+    /// Whether the server has still to answer a command, or to confirm a transfer.
+    pub(super) fn awaits_reply(&self) -> bool {
+        !self.due.is_empty()
+    }
+
     /// Whether the client's next command may be taken.
     pub(super) fn is_listening(&self) -> bool {
         let must_end = |due: &Due| matches!(due, Due::Greeting(_) | Due::Port(_));

@@ -18,8 +18,8 @@ use crate::protocol::{Backend, Side};
 use crate::upstream::connection::UpstreamIo;
 
 /// Goes on within TLS, which the server has agreed to.
-pub(super) async fn begin(reached: Backend) -> io::Result<Backend> {
-    let Backend { side: Side { io, read }, slot, route, instance } = reached;
+pub(crate) async fn begin(reached: Backend) -> io::Result<Backend> {
+    let Backend { side: Side { io, read }, slot, route, instance, kind } = reached;
     if !read.is_empty() {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "it went on without TLS"));
     }
@@ -33,7 +33,7 @@ pub(super) async fn begin(reached: Backend) -> io::Result<Backend> {
     let name = ServerName::from(std::net::IpAddr::from(Ipv4Addr::LOCALHOST));
     let io = TlsConnector::from(Arc::new(config)).connect(name, io).await?;
     let side = Side { io: UpstreamIo::Peer(Box::new(io)), read };
-    Ok(Backend { side, slot, route, instance })
+    Ok(Backend { side, slot, route, instance, kind })
 }
 
 impl Stream for TlsStream<UpstreamIo> {

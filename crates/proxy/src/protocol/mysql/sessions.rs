@@ -38,6 +38,13 @@ impl Sessions {
         Known(self, shown)
     }
 
+    /// Notes the server's number for a session that was resumed.
+    pub(super) fn renumber(&self, shown: u32, thread: u32) {
+        if let Some(session) = self.all().get_mut(&shown) {
+            session.thread = thread;
+        }
+    }
+
     /// The service that this user of this client is with, if it is one alone: who ends a query names no database.
     pub(super) fn with(&self, user: &[u8], from: &str) -> Option<Arc<Service>> {
         let all = self.all();

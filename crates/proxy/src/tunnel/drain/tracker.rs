@@ -12,10 +12,10 @@ use super::{Speaker, Turn};
 
 /// What is said can't be followed any further: it is encrypted, compressed, or not what it was taken for.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Lost;
+pub(crate) struct Lost;
 
 /// Follows a conversation in one of them. Where the bytes are cut makes no difference.
-pub(super) trait Tracker: Debug + Send {
+pub(crate) trait Tracker: Debug + Send + Sync {
     /// Hears the next bytes of one side.
     fn hear(&mut self, speaker: Speaker, said: &[u8]) -> Result<(), Lost>;
 
@@ -25,18 +25,38 @@ pub(super) trait Tracker: Debug + Send {
     /// Whether the conversation may come to an end of a part without another byte of the client's.
     fn ends_by_itself(&self) -> bool;
 
+    /// Whether the client would understand a last word now.
+    fn can_say_farewell(&self) -> bool {
+        self.turn() == Turn::Between
+    }
+
     /// The last word to a client, if there is one that it understands between two parts.
     fn farewell(&self, why: &str) -> Option<Vec<u8>>;
 }
 
 /// What is spoken after a login that this node has seen.
-pub(super) fn of(protocol: Protocol) -> Option<Box<dyn Tracker>> {
+pub(crate) fn of(protocol: Protocol) -> Option<Box<dyn Tracker>> {
     match protocol {
-        Protocol::Postgres => Some(Box::<Postgres>::default()),
-        Protocol::Mysql => Some(Box::<Mysql>::default()),
+        Protocol::Postgres => Some(postgres()),
+        Protocol::Mysql => Some(mysql()),
         Protocol::Imap | Protocol::Imaps => Some(Box::<Imap>::default()),
         _ => None,
     }
+}
+
+/// A tracker for a PostgreSQL session whose client has just logged in.
+pub(crate) fn postgres() -> Box<dyn Tracker> {
+    Box::<Postgres>::default()
+}
+
+/// The same for MySQL.
+pub(crate) fn mysql() -> Box<dyn Tracker> {
+    Box::<Mysql>::default()
+}
+
+/// Whether a server's first bytes are a MySQL greeting.
+pub(crate) fn is_mysql_greeting(said: &[u8]) -> bool {
+    Mysql::greeted_with(said).is_some()
 }
 
 /// What is spoken from now on by a server that has said this; `is_first` if nobody has said anything before.
@@ -86,6 +106,7 @@ pub(crate) fn read_any(bytes: &[u8]) {
             assert_eq!(heard(usize::MAX), heard(3), "{protocol}");
         }
     }
+    super::websocket::read_any(bytes);
     let longer = [bytes, b"\0"].concat();
     assert!(!(is_pong(bytes) && is_pong(&longer)), "a pong has one length");
     let greets = |said| Mysql::greeted_with(said).is_some();

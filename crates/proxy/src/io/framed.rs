@@ -1,0 +1,157 @@
+//! A byte stream between two nodes that also carries one signal in each direction. Each frame is a
+//! big-endian `u16` length and that many bytes. Length 0 is a half-close, and `0xffff` the signal.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf as _, BufMut as _, BytesMut};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::io::{poll_read_buf, poll_write_buf};
+use tokio_util::sync::CancellationToken;
+
+const END: u16 = 0;
+const SIGNAL: u16 = u16::MAX;
+const MAX_FRAME: u16 = 32 * 1024;
+const READ_BYTES: usize = 16 * 1024;
+
+/// The framed stream. Writes are buffered until a flush.
+#[derive(Debug)]
+pub(crate) struct Framed<S> {
+    io: S,
+    incoming: BytesMut,
+    /// What is left of the frame being read.
+    left: usize,
+    outgoing: BytesMut,
+    has_read_end: bool,
+    has_sent_end: bool,
+    /// Cancelled when a read comes across the other side's signal.
+    received: CancellationToken,
+    /// Once it is cancelled, the next flush sends the signal.
+    send: Option<CancellationToken>,
+}
+
+impl<S> Framed<S> {
+    /// `early` has been read from `io` already.
+    pub(crate) fn new(
+        io: S,
+        early: &[u8],
+        received: CancellationToken,
+        send: CancellationToken,
+    ) -> Self {
+        Self {
+            io,
+            incoming: early.into(),
+            left: 0,
+            outgoing: BytesMut::new(),
+            has_read_end: false,
+            has_sent_end: false,
+            received,
+            send: Some(send),
+        }
+    }
+
+    pub(crate) const fn get_mut(&mut self) -> &mut S {
+        &mut self.io
+    }
+}
+
+impl<S: AsyncWrite + Unpin> Framed<S> {
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.outgoing.is_empty() {
+            if ready!(poll_write_buf(Pin::new(&mut self.io), cx, &mut self.outgoing))? == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncRead + Unpin> Framed<S> {
+    /// After the half-close: ready once the other node has let go of the stream.
+    pub(crate) fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        Pin::new(&mut self.io).poll_read(cx, &mut ReadBuf::new(&mut [0])).map(drop)
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Framed<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        while !this.has_read_end {
+            if this.left > 0 && !this.incoming.is_empty() {
+                let length = this.left.min(this.incoming.len()).min(buffer.remaining());
+                buffer.put_slice(&this.incoming[..length]);
+                this.incoming.advance(length);
+                this.left -= length;
+                break;
+            }
+            if this.left == 0 && this.incoming.len() >= 2 {
+                match this.incoming.get_u16() {
+                    END => this.has_read_end = true,
+                    SIGNAL => this.received.cancel(),
+                    length => this.left = length.into(),
+                }
+                continue;
+            }
+            this.incoming.reserve(READ_BYTES);
+            let read = ready!(poll_read_buf(Pin::new(&mut this.io), cx, &mut this.incoming))?;
+            this.has_read_end = read == 0;
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Framed<S> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        ready!(this.poll_send(cx))?;
+        let length = u16::try_from(bytes.len()).unwrap_or(MAX_FRAME).min(MAX_FRAME);
+        if length > 0 {
+            this.outgoing.put_u16(length);
+            this.outgoing.put_slice(&bytes[..length.into()]);
+        }
+        Poll::Ready(Ok(length.into()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if this.send.take_if(|send| send.is_cancelled()).is_some() {
+            this.outgoing.put_u16(SIGNAL);
+        }
+        ready!(this.poll_send(cx))?;
+        Pin::new(&mut this.io).poll_flush(cx)
+    }
+
+    /// Leaves the stream below open, so that its end means that the other node has let go.
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !std::mem::replace(&mut self.has_sent_end, true) {
+            self.outgoing.put_u16(END);
+        }
+        self.poll_flush(cx)
+    }
+}
+
+/// Reads these bytes as frames.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) fn read_any(bytes: &[u8]) {
+    use futures_util::FutureExt as _;
+    use tokio::io::AsyncReadExt as _;
+
+    let read = |at: usize| {
+        let (signal, mut all) = (CancellationToken::new(), Vec::new());
+        let (early, rest) = bytes.split_at(at);
+        let mut framed = Framed::new(rest, early, signal.clone(), CancellationToken::new());
+        let read = tokio::task::coop::unconstrained(framed.read_to_end(&mut all)).now_or_never();
+        assert!(matches!(read, Some(Ok(length)) if length <= bytes.len()));
+        (all, signal.is_cancelled())
+    };
+    assert_eq!(read(0), read(bytes.len() / 2), "however it is cut");
+}

@@ -1,0 +1,164 @@
+//! Asks the old MariaDB server for the state of an idle session, recreates it on the new one, and
+//! checks that the new server then reports the same.
+
+use std::io;
+
+use data_encoding::HEXLOWER;
+
+use crate::codec::mysql::{self, framed, packet};
+use crate::protocol::Side;
+use crate::protocol::session::{MAX_STATE_BYTES, obstacle};
+use crate::tunnel::drain::{Speaker, Turn, tracker};
+use crate::upstream::connection::UpstreamIo;
+
+/// One row, which is null or says why the session ends. The counters include what stored routines did. The session
+/// is closed in any case, so its named locks can be counted by releasing them.
+const OBSTACLE: &str = "\
+SELECT CAST(CASE WHEN @@in_transaction THEN 'it is in a transaction'
+WHEN ABS(UNIX_TIMESTAMP(SYSDATE(6)) - @@timestamp) > 2 THEN 'it has set its timestamp'
+WHEN EXISTS (SELECT 1 FROM information_schema.USER_VARIABLES WHERE VARIABLE_VALUE IS NOT NULL)
+  THEN 'it has user variables'
+WHEN EXISTS (SELECT 1 FROM information_schema.SESSION_STATUS WHERE VARIABLE_VALUE <> '0' AND VARIABLE_NAME IN (
+  'COM_CREATE_TEMPORARY_TABLE', 'COM_CREATE_SEQUENCE', 'COM_LOCK_TABLES', 'COM_FLUSH', 'COM_BACKUP', 'COM_BACKUP_LOCK',
+  'COM_PREPARE_SQL', 'COM_HA_OPEN', 'COM_XA_START'))
+  THEN 'it has used temporary tables, table locks, PREPARE, HANDLER or XA'
+WHEN RELEASE_ALL_LOCKS() > 0 THEN 'it holds a named lock' END AS BINARY) LIMIT 1";
+
+/// Rows of a name, a value and a type. Binary, so that the session's character set does not change them.
+const VARIABLES: &str = "\
+SELECT CAST(VARIABLE_NAME AS BINARY), CAST(SESSION_VALUE AS BINARY), CAST(VARIABLE_TYPE AS BINARY)
+FROM information_schema.SYSTEM_VARIABLES WHERE VARIABLE_SCOPE <> 'GLOBAL' AND READ_ONLY = 'NO'
+AND VARIABLE_NAME NOT IN ('TIMESTAMP', 'PSEUDO_THREAD_ID', 'RAND_SEED1', 'RAND_SEED2', 'IDENTITY',
+  'CHARACTER_SET_DATABASE', 'COLLATION_DATABASE', 'MAX_ALLOWED_PACKET', 'NET_BUFFER_LENGTH', 'MAX_USER_CONNECTIONS')
+LIMIT 10000";
+
+/// One row: the database, the role and the account.
+const IDENTITY: &str = "\
+SELECT CAST(DATABASE() AS BINARY), CAST(CURRENT_ROLE() AS BINARY), CAST(CURRENT_USER() AS BINARY) LIMIT 1";
+
+type Row = Vec<Option<Vec<u8>>>;
+
+/// What is kept of a suspended session.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct State {
+    /// Sorted by name, which puts a character set before its collation.
+    variables: Vec<Row>,
+    identity: Vec<Row>,
+}
+
+/// The columns of a row in the text protocol.
+pub(super) fn columns(mut row: &[u8]) -> Option<Row> {
+    let mut columns = Vec::new();
+    loop {
+        let (length, rest) = match row {
+            [] => return Some(columns),
+            [0xfb, rest @ ..] => (None, rest),
+            [length @ ..=0xfa, rest @ ..] => (Some(usize::from(*length)), rest),
+            [0xfc, low, high, rest @ ..] => (Some(u16::from_le_bytes([*low, *high]).into()), rest),
+            _ => return None,
+        };
+        let (value, rest) = rest.split_at_checked(length.unwrap_or(0))?;
+        columns.push(length.map(|_| value.to_vec()));
+        row = rest;
+    }
+}
+
+/// Runs a statement and returns its rows, sorted.
+async fn query(server: &mut Side<UpstreamIo>, text: &[u8]) -> io::Result<Vec<Row>> {
+    let malformed = || obstacle("a malformed result");
+    let (request, mut tracker) = (packet(0, &[b"\x03", text].concat()), tracker::mysql());
+    tracker.hear(Speaker::Client, &request).map_err(|_lost| malformed())?;
+    server.say(&request).await?;
+    let (mut rows, mut definitions, mut size) = (Vec::new(), None, 0);
+    while tracker.turn() == Turn::Running {
+        let (_, said) = server.next(framed).await?;
+        tracker.hear(Speaker::Service, &said).map_err(|_lost| malformed())?;
+        size += said.len();
+        match (&said[4..], &mut definitions) {
+            _ if size > MAX_STATE_BYTES => return Err(obstacle("its state is too large")),
+            // A progress report, or the end of a list.
+            ([0xff, 0xff, 0xff, ..] | [0xfe, ..], _) => {}
+            (error @ [0xff, ..], _) => {
+                let code = mysql::refused(error).map_or(0, |(code, _)| code);
+                return Err(obstacle(format!(
+                    "reading or setting its state failed (error {code})"
+                )));
+            }
+            (first, None) => definitions = first.first().copied(),
+            (_, Some(left @ 1..)) => *left -= 1,
+            (row, Some(0)) => rows.push(columns(row).ok_or_else(malformed)?),
+        }
+    }
+    rows.sort();
+    Ok(rows)
+}
+
+fn quoted(name: &[u8]) -> Vec<u8> {
+    let parts: Vec<_> = name.split(|byte| *byte == b'`').collect();
+    [b"`", &parts.join(&b"``"[..])[..], b"`"].concat()
+}
+
+/// The assignment that gives a variable this value.
+fn assignment(row: &Row) -> Option<String> {
+    let [Some(name), value, Some(kind)] = &row[..] else { return None };
+    let name = std::str::from_utf8(name).ok()?;
+    let is_number =
+        |value: &[u8]| value.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'-'));
+    let value = match value.as_deref() {
+        None => "NULL".to_owned(),
+        Some(b"") if name == "CHARACTER_SET_RESULTS" => "NULL".to_owned(),
+        Some(value) if kind == b"DOUBLE" || kind.windows(3).any(|part| part == b"INT") => {
+            String::from_utf8(value.to_vec()).ok().filter(|_| is_number(value))?
+        }
+        Some(value) => format!("_utf8mb4 X'{}'", HEXLOWER.encode(value)),
+    };
+    let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    is_name.then(|| format!("@@SESSION.{name} = {value}"))
+}
+
+impl State {
+    /// An error says why the session cannot be carried.
+    pub(super) async fn read(server: &mut Side<UpstreamIo>) -> io::Result<Self> {
+        let found = query(server, OBSTACLE.as_bytes()).await?;
+        match found.concat().as_slice() {
+            [None] => Self::current(server).await,
+            [Some(reason)] => Err(obstacle(reason.escape_ascii().to_string())),
+            _ => Err(obstacle("a malformed result")),
+        }
+    }
+
+    async fn current(server: &mut Side<UpstreamIo>) -> io::Result<Self> {
+        let variables = query(server, VARIABLES.as_bytes()).await?;
+        Ok(Self { variables, identity: query(server, IDENTITY.as_bytes()).await? })
+    }
+
+    pub(super) async fn restore(self, server: &mut Side<UpstreamIo>) -> io::Result<()> {
+        let fresh = Self::current(server).await?;
+        if fresh == self {
+            return Ok(());
+        }
+        if let ([database, role, _], [fresh_database, fresh_role, _]) =
+            (&self.identity.concat()[..], &fresh.identity.concat()[..])
+        {
+            // The role first: it may be what grants access to the database.
+            if role != fresh_role {
+                let role = role.as_deref().map_or_else(|| b"NONE".to_vec(), quoted);
+                query(server, &[b"SET ROLE ", &role[..]].concat()).await?;
+            }
+            if let Some(database) = database.as_ref().filter(|_| database != fresh_database) {
+                query(server, &[b"USE ", &quoted(database)[..]].concat()).await?;
+            }
+        }
+        let changed =
+            self.variables.iter().filter(|row| fresh.variables.binary_search(row).is_err());
+        let assignments: Option<Vec<_>> = changed.map(assignment).collect();
+        let assignments = assignments.ok_or_else(|| obstacle("a variable cannot be set again"))?;
+        if !assignments.is_empty() {
+            query(server, format!("SET {}", assignments.join(", ")).as_bytes()).await?;
+        }
+        if Self::current(server).await? != self {
+            return Err(obstacle("its variables differ on the new server"));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,272 @@
+//! PostgreSQL sessions. The client logs in by itself; a server that is starting refuses that, and
+//! the proxy tries again for the client meanwhile.
+
+use std::io;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use flocker_base::Protocol;
+use tokio::time::{Instant, sleep};
+
+use self::follower::PostgresFollower;
+use self::state::State;
+use super::relay::Follower;
+use super::{Connection, Resume, login_deadline, obstacle, retry_pause};
+use crate::codec::postgres::{
+    CANCEL, CANNOT_CONNECT_NOW, KeyFinder, Opening, fatal, is_too_early, opening,
+};
+use crate::context::Shared;
+use crate::protocol::{Backend, is_end};
+use crate::service::Service;
+use crate::service::sessions::Alias;
+use crate::tunnel::drain::WHY;
+
+mod follower;
+mod login;
+mod settings;
+mod state;
+mod wire;
+
+/// `AuthenticationOk`.
+const TRUSTED: &[u8] = b"R\0\0\0\x08\0\0\0\0";
+
+/// A session whose client the server has accepted.
+struct Postgres {
+    shared: Arc<Shared>,
+    service: Arc<Service>,
+    user: String,
+    startup: Bytes,
+    needs_password: bool,
+    /// The cancel key that the client knows.
+    key: Option<Vec<u8>>,
+    alias: Option<Alias>,
+    follower: PostgresFollower,
+    saved: State,
+}
+
+/// What the client's own login came to.
+enum Login {
+    Accepted {
+        key: Option<Vec<u8>>,
+        needs_password: bool,
+    },
+    /// One side hung up.
+    Over,
+    /// The server takes nobody yet. The client has heard nothing of it.
+    TooEarly,
+}
+
+/// Whether a client's first bytes are a whole opening message.
+pub(super) fn is_opening(bytes: &[u8]) -> bool {
+    matches!(opening(bytes), Ok(Some((_, length))) if length == bytes.len())
+}
+
+/// The request that cancels a query of the session whose client knows this key.
+pub(in crate::protocol) fn cancel_request(service: &Service, key: &[u8]) -> Vec<u8> {
+    let current = service.sessions.resolve(key);
+    let body = [&CANCEL.to_be_bytes(), current.as_deref().unwrap_or(key)].concat();
+    wire::message(0, &[&body]).split_off(1)
+}
+
+/// Serves a client that was recognized by its opening message.
+pub(super) async fn open(mut connection: Connection<'_>, mut server: Backend) -> io::Result<()> {
+    while let Ok(Some((wish, length))) = opening(&connection.client.read) {
+        let said = connection.client.read.split_to(length).freeze();
+        match wish {
+            Opening::Start { user, .. } => {
+                return start(connection, Some(server), (&user, &said), |_| ()).await;
+            }
+            Opening::Cancel(key) => {
+                server.side.say(&cancel_request(&connection.service, &key)).await?;
+                break;
+            }
+            Opening::Tls | Opening::Gss => server.side.say(&said).await?,
+        }
+        let deadline = login_deadline(&server);
+        let declined = async {
+            server.side.more().await?;
+            if server.side.read != b"N"[..] {
+                return io::Result::Ok(false);
+            }
+            connection.client.say(&server.side.read.split()).await?;
+            while matches!(opening(&connection.client.read), Ok(None)) {
+                connection.client.more().await?;
+            }
+            Ok(true)
+        };
+        let is_declined = tokio::select! {
+            declined = declined => declined?,
+            () = deadline => return Ok(()),
+            () = sleep(connection.shared.config.login_timeout) => return Ok(()),
+            () = connection.shutdown.cancelled() => return Ok(()),
+        };
+        if !is_declined {
+            break;
+        }
+    }
+    connection.tunnel(server).await;
+    Ok(())
+}
+
+/// Serves a client from its startup message on. What `note_key` returns lives as long as the session.
+pub(in crate::protocol) async fn start<T>(
+    mut connection: Connection<'_>,
+    mut connected: Option<Backend>,
+    (user, startup): (&str, &Bytes),
+    note_key: impl FnOnce(&[u8]) -> T,
+) -> io::Result<()> {
+    let mut first_attempt = None;
+    let (server, key, needs_password) = loop {
+        let dialed = match connected.take() {
+            Some(server) => Ok(server),
+            None => connection.dial().await?,
+        };
+        let mut server = match dialed {
+            Ok(server) => server,
+            Err(refusal) => {
+                let text = format!("flocker: {}", refusal.text);
+                return connection.client.say(&fatal(CANNOT_CONNECT_NOW, &text)).await;
+            }
+        };
+        connection.service.begin_login(&mut server.slot);
+        server.side.say(startup).await?;
+        let began = *first_attempt.get_or_insert_with(Instant::now);
+        let may_wait = began.elapsed() < connection.shared.config.max_hold;
+        match relay_login(&mut connection, &mut server, may_wait).await? {
+            Login::Accepted { key, needs_password } => break (server, key, needs_password),
+            Login::Over => {
+                connection.tunnel(server).await;
+                return Ok(());
+            }
+            Login::TooEarly => drop(server),
+        }
+        sleep(retry_pause(began)).await;
+    };
+    let _noted = key.as_deref().map(note_key);
+    let mut session = Postgres {
+        shared: Arc::clone(&connection.shared),
+        service: Arc::clone(&connection.service),
+        user: user.to_owned(),
+        startup: Bytes::copy_from_slice(startup),
+        needs_password,
+        key,
+        alias: None,
+        follower: PostgresFollower::default(),
+        saved: State::default(),
+    };
+    Box::pin(connection.run(server, &mut session, Instant::now())).await;
+    Ok(())
+}
+
+/// Relays the login until the server is ready for queries. What either side sends behind it stays in its buffer.
+async fn relay_login(
+    connection: &mut Connection<'_>,
+    server: &mut Backend,
+    mut may_wait: bool,
+) -> io::Result<Login> {
+    let Connection { client, shared, shutdown, .. } = connection;
+    let (mut finder, mut needs_password) = (KeyFinder::default(), None);
+    let (limit, drained) = (sleep(shared.config.login_timeout), login_deadline(server));
+    tokio::pin!(limit, drained);
+    while !finder.is_ready {
+        // A client may send its first query early. It waits until the follower can see it.
+        while let Some((b'p', length)) = wire::whole(&client.read)? {
+            server.side.say(&client.read.split_to(length)).await?;
+        }
+        let more = tokio::select! {
+            more = client.more() => more,
+            more = server.side.more() => more,
+            () = &mut limit => Err(io::ErrorKind::TimedOut.into()),
+            () = &mut drained => Err(io::ErrorKind::ConnectionAborted.into()),
+            () = server.route.until_lost() => Err(io::ErrorKind::ConnectionAborted.into()),
+            () = shutdown.cancelled() => Err(io::ErrorKind::ConnectionAborted.into()),
+        };
+        if is_end(&more) {
+            return Ok(Login::Over);
+        }
+        more?;
+        if may_wait {
+            match is_too_early(&server.side.read) {
+                None => continue,
+                Some(true) => return Ok(Login::TooEarly),
+                Some(false) => may_wait = false,
+            }
+        }
+        let mut said = Vec::new();
+        while !finder.is_ready {
+            let Ok(whole) = wire::whole(&server.side.read) else {
+                client.say(&said).await?;
+                return Ok(Login::Over);
+            };
+            let Some((kind, length)) = whole else { break };
+            let message = server.side.read.split_to(length);
+            if kind == b'R' {
+                needs_password.get_or_insert(message != TRUSTED);
+            }
+            finder.look(&message);
+            said.extend_from_slice(&message);
+        }
+        if finder.is_ready {
+            // From the moment in which the client knows it is let in.
+            server.slot.wait_for();
+        }
+        client.say(&said).await?;
+    }
+    Ok(Login::Accepted { key: finder.key, needs_password: needs_password != Some(false) })
+}
+
+#[async_trait]
+impl Resume for Postgres {
+    fn follower(&mut self) -> &mut dyn Follower {
+        &mut self.follower
+    }
+
+    async fn save(&mut self, server: &mut Backend) -> io::Result<()> {
+        if self.startup.windows(13).any(|word| word == b"\0replication\0") {
+            return Err(obstacle("it is a replication connection"));
+        }
+        let continuity = &self.shared.continuity;
+        if self.needs_password
+            && continuity.password(self.service.id, Protocol::Postgres, &self.user).is_none()
+        {
+            return Err(obstacle(format!("no password is known for user {:?}", self.user)));
+        }
+        self.saved = State::read(&mut server.side, &self.follower).await?;
+        server.side.say(&wire::message(b'X', &[])).await
+    }
+
+    async fn restore(&mut self, mut server: Backend) -> io::Result<Option<Backend>> {
+        let continuity = &self.shared.continuity;
+        let password = continuity.password(self.service.id, Protocol::Postgres, &self.user);
+        let account = login::Account {
+            user: &self.user,
+            password: password.as_ref().map(|password| &password[..]),
+            sessions: &self.service.sessions,
+        };
+        let Some(key) = account.log_in(&mut server.side, &self.startup).await? else {
+            return Ok(None);
+        };
+        std::mem::take(&mut self.saved).restore(&mut server.side).await?;
+        self.alias = None;
+        self.alias = self.key.clone().map(|shown| self.service.sessions.alias(shown, key));
+        Ok(Some(server))
+    }
+
+    fn farewell(&self) -> Vec<u8> {
+        // "Admin shutdown", as a server says it that stops: clients connect again.
+        fatal("57P01", WHY)
+    }
+}
+
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) fn read_any(bytes: &[u8]) {
+    super::relay::follow_any(bytes, PostgresFollower::default);
+    settings::read_any(bytes);
+    if let Some(columns) = wire::columns(bytes) {
+        assert!(columns.iter().map(Vec::len).sum::<usize>() <= bytes.len());
+    }
+    if let Some(challenge) = login::Challenge::read(bytes, "") {
+        assert!(challenge.iterations.get() <= login::MAX_ITERATIONS);
+    }
+}

@@ -1,0 +1,233 @@
+//! Follows a Redis session: which commands await replies, whether a transaction is open, and which
+//! commands have set its state.
+
+use std::collections::VecDeque;
+use std::io;
+
+use zeroize::Zeroizing;
+
+use super::resp::{self, Values};
+use crate::protocol::session::relay::{Follower, Phase, Step};
+use crate::tunnel::drain::UNANSWERED;
+
+/// The most commands that make up a session's state.
+const MAX_SETUP: usize = 32;
+/// The most unanswered commands that have an effect on it.
+const MAX_PENDING: usize = 1024;
+/// No command that matters here has a longer name.
+const MAX_NAME: usize = 16;
+
+/// A command that sets state. It may hold a password.
+pub(super) struct Setup {
+    /// A later command with the same key replaces it.
+    key: Option<Vec<u8>>,
+    pub(super) command: Zeroizing<Vec<u8>>,
+}
+
+impl std::fmt::Debug for Setup {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Setup").finish_non_exhaustive()
+    }
+}
+
+/// What a command does to the session.
+#[derive(Debug)]
+enum Effect {
+    None,
+    Setup(Setup),
+    Multi,
+    /// `EXEC` or `DISCARD`.
+    Finish,
+    Watch(bool),
+    Reset,
+    /// Its reply may take any time.
+    Block,
+    /// One of the `SCAN` family.
+    Scan {
+        is_first: bool,
+    },
+    /// Replies no longer match commands, or the session has state that cannot be restored.
+    Unfollow,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RedisFollower {
+    commands: Values,
+    replies: Values,
+    sent: u64,
+    answered: u64,
+    /// The effects of unanswered commands, with the commands' numbers.
+    pending: VecDeque<(u64, Effect)>,
+    is_reply_error: bool,
+    in_multi: bool,
+    is_watching: bool,
+    /// A cursor means nothing to another server process.
+    are_cursors_stale: bool,
+    pub(super) is_server_checked: bool,
+    pub(super) setup: Vec<Setup>,
+    pub(super) obstacle: Option<&'static str>,
+}
+
+/// The effect of the command that these bytes begin with, once enough of it is there.
+fn effect_of(bytes: &[u8]) -> io::Result<Option<Effect>> {
+    let Some((words, _)) = resp::arguments(bytes, 1)? else { return Ok(None) };
+    let mut name = [0; MAX_NAME];
+    let Some(name) = name.get_mut(..words[0].len()) else { return Ok(Some(Effect::None)) };
+    name.copy_from_slice(words[0]);
+    name.make_ascii_uppercase();
+    Ok(Some(match &*name {
+        b"MULTI" => Effect::Multi,
+        b"EXEC" | b"DISCARD" => Effect::Finish,
+        b"WATCH" => Effect::Watch(true),
+        b"UNWATCH" => Effect::Watch(false),
+        b"RESET" => Effect::Reset,
+        b"BLPOP" | b"BRPOP" | b"BRPOPLPUSH" | b"BLMOVE" | b"BLMPOP" | b"BZPOPMIN" | b"BZPOPMAX"
+        | b"BZMPOP" | b"XREAD" | b"XREADGROUP" | b"WAIT" | b"WAITAOF" => Effect::Block,
+        b"SUBSCRIBE" | b"PSUBSCRIBE" | b"SSUBSCRIBE" | b"UNSUBSCRIBE" | b"PUNSUBSCRIBE"
+        | b"SUNSUBSCRIBE" | b"MONITOR" | b"SYNC" | b"PSYNC" | b"REPLCONF" | b"ASKING" | b"QUIT" => {
+            Effect::Unfollow
+        }
+        b"SCAN" | b"HSCAN" | b"SSCAN" | b"ZSCAN" => {
+            let count = if name == b"SCAN" { 2 } else { 3 };
+            let Some((words, _)) = resp::arguments(bytes, count)? else { return Ok(None) };
+            Effect::Scan { is_first: words.last().is_some_and(|cursor| *cursor == b"0") }
+        }
+        b"AUTH" | b"HELLO" | b"SELECT" | b"CLIENT" | b"READONLY" | b"READWRITE" => {
+            let Some((words, length)) = resp::arguments(bytes, usize::MAX)? else {
+                return Ok(None);
+            };
+            setup_of(name, &words, &bytes[..length])
+        }
+        _ => Effect::None,
+    }))
+}
+
+fn setup_of(name: &[u8], words: &[&[u8]], command: &[u8]) -> Effect {
+    let word = |at: usize| words.get(at).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
+    let key = match (name, &word(1)[..]) {
+        (b"CLIENT", b"REPLY" | b"TRACKING" | b"CACHING") => return Effect::Unfollow,
+        (
+            b"CLIENT",
+            b"ID" | b"INFO" | b"LIST" | b"GETNAME" | b"GETREDIR" | b"TRACKINGINFO" | b"KILL"
+            | b"PAUSE" | b"UNPAUSE" | b"UNBLOCK" | b"HELP",
+        ) => return Effect::None,
+        (b"CLIENT", b"SETINFO") => Some([word(1), word(2)].concat()),
+        (b"CLIENT", b"SETNAME" | b"NO-EVICT" | b"NO-TOUCH" | b"CAPA") => Some(word(1)),
+        // An unknown subcommand must not be sent twice, and may have set something.
+        (b"CLIENT", _) => Some(Vec::new()),
+        // Later commands may depend on each of these.
+        (b"AUTH" | b"HELLO", _) => None,
+        _ => Some(name.to_vec()),
+    };
+    Effect::Setup(Setup { key, command: command.to_vec().into() })
+}
+
+impl RedisFollower {
+    /// The session goes on with another server process.
+    pub(super) const fn resumed(&mut self) {
+        (self.is_server_checked, self.are_cursors_stale) = (false, true);
+    }
+
+    fn apply(&mut self, effect: Effect) {
+        match effect {
+            // It ends the transaction even if that is aborted.
+            Effect::Finish if self.in_multi => (self.in_multi, self.is_watching) = (false, false),
+            _ if self.is_reply_error => {}
+            Effect::Multi => self.in_multi = true,
+            Effect::Watch(is_watching) if !self.in_multi => self.is_watching = is_watching,
+            Effect::Reset => {
+                (self.in_multi, self.is_watching, self.obstacle) = (false, false, None);
+                self.setup.clear();
+            }
+            Effect::Setup(setup) if self.in_multi || setup.key == Some(Vec::new()) => {
+                self.obstacle = Some("it has state that cannot be set again");
+            }
+            Effect::Setup(setup) => {
+                self.setup.retain(|earlier| earlier.key.is_none() || earlier.key != setup.key);
+                if self.setup.len() < MAX_SETUP {
+                    self.setup.push(setup);
+                } else {
+                    self.obstacle = Some("its state is too large");
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Notes the command that these bytes begin with, or says why it does not go on.
+    fn begin_command(&mut self, bytes: &[u8], pause: bool) -> Result<(), Step> {
+        let effect = match effect_of(bytes) {
+            Ok(Some(Effect::Unfollow)) | Err(_) => return Err(Step::Unfollow),
+            Ok(None) => return Err(Step::Incomplete),
+            Ok(Some(effect)) => effect,
+        };
+        if pause && !self.in_multi && !self.is_watching {
+            return Err(Step::Hold);
+        }
+        if !self.is_server_checked && !matches!(effect, Effect::Setup(_)) {
+            return Err(Step::AwaitServer);
+        }
+        match effect {
+            Effect::None => {}
+            Effect::Scan { is_first: true } => self.are_cursors_stale = false,
+            Effect::Scan { .. } if self.are_cursors_stale => {
+                return Err(Step::End("it continues a SCAN of the old server"));
+            }
+            Effect::Scan { .. } => {}
+            _ if self.pending.len() >= MAX_PENDING => return Err(Step::Unfollow),
+            effect => self.pending.push_back((self.sent, effect)),
+        }
+        self.sent += 1;
+        Ok(())
+    }
+}
+
+fn step(advanced: &io::Result<usize>) -> Step {
+    match advanced {
+        Ok(0) => Step::Incomplete,
+        Ok(length) => Step::Pass(*length),
+        Err(_) => Step::Unfollow,
+    }
+}
+
+impl Follower for RedisFollower {
+    fn client(&mut self, bytes: &[u8], pause: bool) -> Step {
+        if self.commands.is_between()
+            && let Err(step) = self.begin_command(bytes, pause)
+        {
+            return step;
+        }
+        step(&self.commands.advance(bytes))
+    }
+
+    fn server(&mut self, bytes: &[u8]) -> Step {
+        if self.replies.is_between() {
+            if self.answered == self.sent {
+                return Step::Unfollow;
+            }
+            self.is_reply_error = resp::is_error(bytes);
+        }
+        let step = step(&self.replies.advance(bytes));
+        if matches!(step, Step::Pass(_)) && self.replies.is_between() {
+            if self.pending.front().is_some_and(|(number, _)| *number == self.answered)
+                && let Some((_, effect)) = self.pending.pop_front()
+            {
+                self.apply(effect);
+            }
+            self.answered += 1;
+        }
+        step
+    }
+
+    fn phase(&self) -> Phase {
+        let is_answered = self.answered == self.sent && self.commands.is_between();
+        match self.pending.front() {
+            Some((number, Effect::Block)) if *number == self.answered => {
+                Phase::Unless(UNANSWERED, "it waits in a blocking command")
+            }
+            _ if !is_answered || self.in_multi => Phase::Busy,
+            _ if self.is_watching => Phase::Unless(UNANSWERED, "it watches keys"),
+            _ => Phase::Idle,
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Tunnels whose drain is handled by the node that has the client. Between two nodes they are
+//! [`Framed`]: the service's node signals that a drain has begun, and the client's node signals that
+//! it has suspended the session instead of ending it.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Mutex;
+
+use flocker_base::sync::locked;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio_util::sync::CancellationToken;
+
+use super::{BUFFER_BYTES, Kind, Tunnel, until_cut};
+use crate::io::framed::Framed;
+use crate::io::lazy_poll::LazyPoll;
+use crate::io::stream::Stream;
+use crate::upstream::connection::UpstreamIo;
+
+/// What the client's node knows of such a tunnel.
+#[derive(Clone, Debug)]
+pub(crate) struct Resumable {
+    /// The id of the history of the data behind it.
+    pub(crate) history: u64,
+    /// Cancel and flush to tell a peer that the session is suspended. None if the service is local.
+    pub(crate) suspended: Option<CancellationToken>,
+}
+
+impl Resumable {
+    pub(crate) const fn local(history: u64) -> Self {
+        Self { history, suspended: None }
+    }
+
+    pub(crate) fn remote(history: u64) -> Self {
+        Self { history, suspended: Some(CancellationToken::new()) }
+    }
+}
+
+impl Stream for Framed<UpstreamIo> {
+    fn abort(&mut self) {
+        self.get_mut().abort();
+    }
+}
+
+/// Makes a framed tunnel to a peer look like a local one: the peer's drain cancels `slot.asked`.
+pub(crate) fn unframe(mut tunnel: Tunnel) -> Tunnel {
+    let Kind::Resumable(Resumable { suspended: Some(suspended), .. }) = &tunnel.kind else {
+        return tunnel;
+    };
+    tunnel.slot.asked = tunnel.slot.asked.child_token();
+    let early = std::mem::take(&mut tunnel.early);
+    let framed = Framed::new(tunnel.io, &early, tunnel.slot.asked.clone(), suspended.clone());
+    Tunnel { io: UpstreamIo::Peer(Box::new(framed)), ..tunnel }
+}
+
+/// Relays between a peer and the local service. In a drain it signals the peer and waits for it to let go.
+pub(crate) async fn serve_peer<S>(peer: S, tunnel: Tunnel, shutdown: &CancellationToken)
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let Tunnel { io, slot, route, kind: Kind::ForPeer(sessions), .. } = tunnel else { return };
+    let (suspended, draining) = (CancellationToken::new(), CancellationToken::new());
+    let peer = Mutex::new(Framed::new(peer, &[], suspended.clone(), draining.clone()));
+    let (mut from_service, mut to_service) = tokio::io::split(io);
+    let there = async {
+        let mut buffer = vec![0; BUFFER_BYTES];
+        loop {
+            let mut read = ReadBuf::new(&mut buffer);
+            poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_read(cx, &mut read)).await?;
+            if read.filled().is_empty() {
+                return to_service.shutdown().await;
+            }
+            to_service.write_all(read.filled()).await?;
+        }
+    };
+    let back = async {
+        let mut buffer = vec![0; BUFFER_BYTES];
+        let mut asked = LazyPoll::new(Box::pin(slot.asked.cancelled()));
+        loop {
+            let read = tokio::select! {
+                biased;
+                () = &mut asked, if !draining.is_cancelled() => {
+                    draining.cancel();
+                    0
+                }
+                read = from_service.read(&mut buffer) => match read? {
+                    0 => return poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_shutdown(cx)).await,
+                    read => read,
+                }
+            };
+            // The buffer is smaller than a frame, so one write takes all of it.
+            poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_write(cx, &buffer[..read])).await?;
+            poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_flush(cx)).await?;
+        }
+    };
+    let closed = poll_fn(|cx| locked(&peer).poll_closed(cx));
+    until_cut(both(there, back, closed, &slot.asked), &slot.cut, &route, shutdown).await;
+    if suspended.is_cancelled() {
+        sessions.count_carried();
+    }
+}
+
+/// Runs both directions until they have ended, or the peer has `closed` the stream.
+async fn both(
+    there: impl Future<Output = io::Result<()>>,
+    back: impl Future<Output = io::Result<()>>,
+    closed: impl Future<Output = ()>,
+    asked: &CancellationToken,
+) -> io::Result<()> {
+    let (mut there, mut back) = (pin!(there), pin!(back));
+    tokio::select! {
+        biased;
+        ended = &mut there => ended?,
+        ended = &mut back => {
+            ended?;
+            // The peer reads no signal behind the end.
+            return asked.run_until_cancelled(there).await.unwrap_or(Ok(()));
+        }
+    }
+    tokio::select! {
+        biased;
+        ended = back => ended,
+        () = closed => Ok(()),
+    }
+}

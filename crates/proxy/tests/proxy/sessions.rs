@@ -1,0 +1,244 @@
+//! Database sessions through moves, with real servers and their own client programs.
+
+mod mariadb;
+mod postgres;
+mod redis;
+
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::{Protocol, ServiceId, VolumeId};
+use flocker_proxy::{Callers, Drained, Place, SessionPolicy};
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+use tempfile::TempDir;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::process::{Child, ChildStdout, Command};
+use zeroize::Zeroizing;
+
+use crate::harness::{Mesh, Node, PORT, SERVICE, config, epoch, routes};
+
+const VOLUME: VolumeId = VolumeId::from_bytes([9; 16]);
+const NOBODY: u32 = 65_534;
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Every user's password is `secret`. The nodes know none for `unknown`, and a wrong one for `changed`.
+#[derive(Debug)]
+pub(crate) struct Policy;
+
+impl SessionPolicy for Policy {
+    fn volume(&self, _: ServiceId) -> Option<VolumeId> {
+        Some(VOLUME)
+    }
+
+    fn password(&self, _: ServiceId, _: Protocol, user: &str) -> Option<Zeroizing<Vec<u8>>> {
+        match user {
+            "unknown" | "trusted" => None,
+            "changed" => Some(b"outdated".to_vec().into()),
+            _ => Some(b"secret".to_vec().into()),
+        }
+    }
+}
+
+/// How a server is run. The scripts run in its data directory, with its port in `$PORT`.
+struct Recipe {
+    initialize: &'static str,
+    serve: &'static str,
+    /// The protocol of its route, and the name in it.
+    route: Option<(Protocol, &'static str)>,
+}
+
+/// Three nodes and a server that moves between them by being restarted.
+struct Cluster {
+    recipe: &'static Recipe,
+    nodes: Vec<Node>,
+    /// The port of a link on each node, and then that of the route on each.
+    ports: Vec<u16>,
+    address: SocketAddr,
+    server: Option<Child>,
+    master: usize,
+    epoch: u64,
+    directory: TempDir,
+    _mesh: Mesh,
+}
+
+impl Cluster {
+    async fn start(recipe: &'static Recipe) -> Self {
+        let (mesh, directory) = (Mesh::new(), tempfile::tempdir().expect("a directory"));
+        std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o777))
+            .expect("chmod");
+        // Its own loopback address, so that nobody takes the port between two starts.
+        let [.., high, low] = std::process::id().to_be_bytes();
+        let listener = TcpListener::bind(SocketAddr::from(([127, 26, high, low | 1], 0))).await;
+        let address = listener.expect("bind").local_addr().expect("an address");
+        let (mut nodes, mut links, mut ports) = (Vec::new(), Vec::new(), Vec::new());
+        for number in 1..=3 {
+            let node = mesh.node(number, config()).await;
+            node.proxy.set_session_policy(Arc::new(Policy));
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+            links.push(listener.local_addr().expect("an address").port());
+            mesh.spawn(serve_links(node.clone(), listener, mesh.shutdown.clone()));
+            ports.push(node.open_port(&mesh).await.port());
+            nodes.push(node);
+        }
+        let (ports, server, master, epoch) = ([links, ports].concat(), None, 0, 1);
+        let mut cluster =
+            Self { recipe, nodes, ports, address, server, master, epoch, directory, _mesh: mesh };
+        let initialized = cluster.script(recipe.initialize).output().await.expect("sh");
+        assert!(initialized.status.success(), "{initialized:?}");
+        cluster.serve().await;
+        cluster
+    }
+
+    fn script(&self, script: &str) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-ec", script]).current_dir(&self.directory).kill_on_drop(true);
+        command.env("HOST", self.address.ip().to_string());
+        command.env("PORT", self.address.port().to_string());
+        if geteuid().is_root() {
+            command.uid(NOBODY).gid(NOBODY);
+        }
+        command
+    }
+
+    /// Starts the server, and routes to it as soon as it listens.
+    async fn serve(&mut self) {
+        let script = format!("{} >>log 2>&1", self.recipe.serve);
+        self.server = Some(self.script(&script).spawn().expect("sh"));
+        let listening = async {
+            while TcpStream::connect(self.address).await.is_err() {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        let listens = tokio::time::timeout(PATIENCE, listening).await;
+        assert!(
+            listens.is_ok(),
+            "{:?}",
+            std::fs::read_to_string(self.directory.path().join("log"))
+        );
+        let local = Place::Local { address: self.address, epoch: epoch(self.epoch) };
+        let remote = Place::Remote { node: self.nodes[self.master].id };
+        for (index, node) in self.nodes.iter().enumerate() {
+            let mut table = routes(if index == self.master { local } else { remote });
+            if let Some((protocol, name)) = self.recipe.route {
+                let mut callers = Callers::new(protocol);
+                callers.names.insert(name.to_owned(), SERVICE);
+                table.callers.insert(PORT, callers);
+            }
+            node.proxy.set_routes(&table);
+        }
+    }
+
+    /// Moves the server to the next node. With `fails`, the old node dies before it hands the volume over.
+    async fn move_on(&mut self, fails: bool) -> Drained {
+        let old = self.nodes[self.master].clone();
+        old.proxy.hold(SERVICE);
+        let drained = old.proxy.drain(SERVICE, Duration::from_secs(5)).await;
+        self.stop();
+        self.server.take().expect("a server").wait().await.expect("it ends");
+        (self.master, self.epoch) = ((self.master + 1) % 3, self.epoch + 1);
+        if let Some(history) = old.proxy.hand_over_history(VOLUME).filter(|_| !fails) {
+            self.nodes[self.master].proxy.inherit_history(VOLUME, history);
+        }
+        self.serve().await;
+        old.proxy.release(SERVICE);
+        drained
+    }
+
+    fn stop(&self) {
+        let id = self.server.as_ref().and_then(Child::id).and_then(|id| id.try_into().ok());
+        if let Some(pid) = id.and_then(Pid::from_raw) {
+            kill_process(pid, Signal::TERM).expect("a signal");
+        }
+    }
+
+    /// One of the ways in, each in turn.
+    fn port(&self, way: usize) -> u16 {
+        self.ports[way % self.ports.len()]
+    }
+
+    /// Opens a session for each case, moves twice, and checks what each then answers.
+    async fn check(&mut self, cases: &[Case], client: impl Fn(u16, &str) -> String) {
+        let mut sessions = Vec::new();
+        for (way, (user, setup, ..)) in cases.iter().enumerate() {
+            let mut session = Session::open(&client(self.port(way), user));
+            assert_eq!(session.ask(&format!("{setup} select 'set';")).await, "set", "{setup}");
+            sessions.push(session);
+        }
+        let drained = self.move_on(false).await;
+        assert_eq!(drained.tunnels_cut, 0);
+        for round in 0..2 {
+            for (session, (user, setup, question, expected)) in sessions.iter_mut().zip(cases) {
+                let answer = session.ask(question).await;
+                match expected {
+                    Some(expected) => assert_eq!(answer, *expected, "{user}: {setup}"),
+                    None => assert!(is_lost(&answer), "{user}: {setup}: {answer}"),
+                }
+            }
+            if round == 0 {
+                self.move_on(false).await;
+            }
+        }
+        self.move_on(true).await;
+        for session in &mut sessions {
+            let answer = session.ask("select 1;").await;
+            assert!(is_lost(&answer), "after a failover: {answer}");
+        }
+    }
+}
+
+async fn serve_links(
+    node: Node,
+    listener: TcpListener,
+    shutdown: tokio_util::sync::CancellationToken,
+) {
+    let mut open = tokio::task::JoinSet::new();
+    while let Ok((client, from)) = listener.accept().await {
+        let (proxy, shutdown) = (node.proxy.clone(), shutdown.clone());
+        open.spawn(async move { proxy.serve_link(SERVICE, client, from, &shutdown).await });
+    }
+}
+
+/// A user, statements that set state, a query for it, and the answer; none if the session is to end.
+type Case = (&'static str, &'static str, &'static str, Option<&'static str>);
+
+fn is_lost(answer: &str) -> bool {
+    let signs = ["the service moves", "closed the connection", "ERROR 2006", "ERROR 2013"];
+    answer.is_empty() || signs.iter().any(|sign| answer.contains(sign))
+}
+
+/// A client program that reads statements and prints bare results.
+struct Session {
+    program: Child,
+    output: Lines<BufReader<ChildStdout>>,
+    is_lost: bool,
+}
+
+impl Session {
+    fn open(command: &str) -> Self {
+        let mut program = Command::new("sh");
+        program.args(["-c", &format!("exec env {command} 2>&1")]).kill_on_drop(true);
+        let mut program = program.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("sh");
+        let output = BufReader::new(program.stdout.take().expect("a pipe")).lines();
+        Self { program, output, is_lost: false }
+    }
+
+    /// The next line of output; empty once the connection is lost.
+    async fn ask(&mut self, statements: &str) -> String {
+        let input = self.program.stdin.as_mut().expect("a pipe");
+        if self.is_lost || input.write_all(format!("{statements}\n").as_bytes()).await.is_err() {
+            return String::new();
+        }
+        self.line().await
+    }
+
+    async fn line(&mut self) -> String {
+        let line = tokio::time::timeout(PATIENCE, self.output.next_line()).await;
+        let line = line.expect("an answer").expect("text").unwrap_or_default();
+        self.is_lost = is_lost(&line);
+        line
+    }
+}

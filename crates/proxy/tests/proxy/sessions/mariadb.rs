@@ -1,0 +1,85 @@
+//! MariaDB, with its own client.
+
+use flocker_base::Protocol;
+
+use super::{Case, Cluster, Recipe};
+
+const MARIADB: Recipe = Recipe {
+    initialize: r#"
+        mariadb-install-db --no-defaults --datadir="$PWD/data" --skip-test-db --innodb-log-file-size=4M
+        cat >users.sql <<'SQL'
+CREATE DATABASE IF NOT EXISTS shop;
+CREATE DATABASE IF NOT EXISTS other;
+CREATE TABLE IF NOT EXISTS shop.t (id int AUTO_INCREMENT PRIMARY KEY) AUTO_INCREMENT = 41;
+CREATE DEFINER = app@'%' PROCEDURE IF NOT EXISTS shop.hide() CREATE TEMPORARY TABLE shop.hidden (a int);
+GRANT ALL ON *.* TO app IDENTIFIED BY 'secret', unknown IDENTIFIED BY 'secret', changed IDENTIFIED BY 'secret';
+CREATE USER IF NOT EXISTS trusted;
+GRANT ALL ON *.* TO trusted;
+CREATE ROLE IF NOT EXISTS clerk WITH ADMIN app;
+SQL"#,
+    serve: r#"exec /usr/sbin/mariadbd --no-defaults --datadir="$PWD/data" --bind-address="$HOST" --port="$PORT" \
+        --socket="$PWD/socket" --init-file="$PWD/users.sql" --skip-name-resolve --innodb-log-file-size=4M"#,
+    route: Some((Protocol::Mysql, "/shop")),
+};
+
+fn client(port: u16, user: &str) -> String {
+    let password = if user == "trusted" { "" } else { "-psecret" };
+    let options = "--no-defaults --skip-ssl --skip-reconnect -nN";
+    // Some versions print the statement before its error.
+    format!(
+        "sh -c 'mariadb {options} -h 127.0.0.1 -P {port} -u {user} {password} shop 2>&1 | sed -u \"/^--/,/^$/d\"'"
+    )
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn state_is_carried_or_its_session_ends() {
+    let cases: [Case; 21] = [
+        ("app", "", "select current_user();", Some("app@%")),
+        ("trusted", "", "select current_user();", Some("trusted@%")),
+        ("unknown", "", "select 1;", None),
+        ("changed", "", "select 1;", None),
+        ("trusted", "use other;", "select database();", Some("other")),
+        ("app", "set role clerk;", "select current_role();", Some("clerk")),
+        ("app", "insert into t values ();", "select last_insert_id();", Some("41")),
+        (
+            "app",
+            "set sql_mode = 'ANSI_QUOTES', time_zone = '+09:00';",
+            "select concat(@@sql_mode, @@time_zone);",
+            Some("ANSI_QUOTES+09:00"),
+        ),
+        (
+            "app",
+            "set names latin1 collate latin1_bin;",
+            "select @@collation_connection;",
+            Some("latin1_bin"),
+        ),
+        (
+            "app",
+            "set character_set_results = null;",
+            "select @@character_set_results;",
+            Some("NULL"),
+        ),
+        (
+            "app",
+            "set autocommit = 0, max_statement_time = 9.5;",
+            "select @@autocommit + @@max_statement_time;",
+            Some("9.500000"),
+        ),
+        (
+            "app",
+            "set session transaction isolation level serializable;",
+            "select @@tx_isolation;",
+            Some("SERIALIZABLE"),
+        ),
+        ("app", "set @a = 1;", "select 1;", None),
+        ("app", "set timestamp = 1000;", "select 1;", None),
+        ("app", "create temporary table u (a int);", "select 1;", None),
+        ("app", "call hide();", "select 1;", None),
+        ("app", "lock tables t read;", "select 1;", None),
+        ("app", "do get_lock('a', 0);", "select 1;", None),
+        ("app", "prepare p from 'select 1';", "select 1;", None),
+        ("app", "", "select found_rows();", None),
+        ("app", "", "select row_count();", None),
+    ];
+    Cluster::start(&MARIADB).await.check(&cases, client).await;
+}

@@ -1,0 +1,137 @@
+//! PostgreSQL, with psql and pgbench.
+
+use std::time::Duration;
+
+use flocker_base::Protocol;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::AsyncWriteExt;
+
+use super::{Case, Cluster, Recipe, Session};
+
+const POSTGRES: Recipe = Recipe {
+    initialize: r#"
+        bin=$(printf '%s\n' /usr/lib/postgresql/*/bin | tail -n 1)
+        ln -s "$bin" bin
+        bin/initdb --no-sync --username=postgres --locale=C --encoding=UTF8 data
+        printf 'host all %s 127.0.0.0/8 %s\n' trusted trust hashed md5 clear password all scram-sha-256 >data/pg_hba.conf
+        bin/postgres --single -F -D data postgres <<'SQL'
+ALTER ROLE postgres PASSWORD 'secret'
+CREATE ROLE trusted LOGIN; CREATE ROLE clear LOGIN PASSWORD 'secret'; CREATE ROLE guest
+CREATE ROLE unknown LOGIN PASSWORD 'secret'; CREATE ROLE changed LOGIN PASSWORD 'secret'
+SET password_encryption = md5; CREATE ROLE hashed LOGIN PASSWORD 'secret'
+CREATE FUNCTION enter(t text) RETURNS text LANGUAGE sql AS $$SELECT set_config('hidden.tenant', t, false)$$
+SQL"#,
+    serve: r#"exec bin/postgres -F -D data -h "$HOST" -p "$PORT" -k ''"#,
+    route: Some((Protocol::Postgres, "/postgres")),
+};
+
+fn environment(port: u16, user: &str) -> String {
+    format!("PGHOST=127.0.0.1 PGPORT={port} PGUSER={user} PGPASSWORD=secret PGDATABASE=postgres")
+}
+
+fn psql(port: u16, user: &str) -> String {
+    format!("{} psql -XqAt", environment(port, user))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn state_is_carried_or_its_session_ends() {
+    let cases: [Case; 19] = [
+        ("postgres", "", "select current_user;", Some("postgres")),
+        ("trusted", "", "select current_user;", Some("trusted")),
+        ("hashed", "", "select current_user;", Some("hashed")),
+        ("clear", "", "select current_user;", Some("clear")),
+        ("unknown", "", "select 1;", None),
+        ("changed", "", "select 1;", None),
+        ("postgres", "set work_mem = '7MB';", "show work_mem;", Some("7MB")),
+        ("postgres", "set timezone = 'Asia/Tokyo';", "show timezone;", Some("Asia/Tokyo")),
+        (
+            "postgres",
+            "set log_statement = ddl; set role guest;",
+            "select current_user;",
+            Some("guest"),
+        ),
+        ("postgres", "set session authorization guest;", "select session_user;", Some("guest")),
+        ("postgres", "set app.tenant = 'it''s';", "show app.tenant;", Some("it's")),
+        (
+            "postgres",
+            "select enter('7') \\gset\n",
+            "select current_setting('hidden' || '.tenant');",
+            Some("7"),
+        ),
+        ("postgres", "select set_config('a.' || 'b', '1', false) \\gset\n", "select 1;", None),
+        ("postgres", "create temp table t ();", "select 1;", None),
+        ("postgres", "create temp table t (); drop table t;", "select 1;", Some("1")),
+        ("postgres", "select pg_advisory_lock(1) \\gset\n", "select 1;", None),
+        ("postgres", "listen news;", "select 1;", None),
+        ("postgres", "declare c cursor with hold for select 1;", "select 1;", None),
+        ("postgres", "prepare p as select 1;", "select 1;", None),
+    ];
+    Cluster::start(&POSTGRES).await.check(&cases, psql).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_query_of_a_carried_session_can_be_cancelled() {
+    let mut cluster = Cluster::start(&POSTGRES).await;
+    let [mut by_link, mut by_route, mut watcher] =
+        [2, 5, 0].map(|way| Session::open(&psql(cluster.port(way), "postgres")));
+    for session in [&mut by_link, &mut by_route, &mut watcher] {
+        assert_eq!(session.ask("select 1;").await, "1");
+    }
+    assert_eq!(cluster.move_on(false).await.tunnels_ended, 0);
+    assert_eq!(cluster.nodes[0].proxy.sessions_carried(crate::harness::SERVICE), 3);
+    for mut session in [by_link, by_route] {
+        let input = session.program.stdin.as_mut().expect("a pipe");
+        input.write_all(b"select pg_sleep(600);\n").await.expect("write");
+        while watcher
+            .ask("select count(*) from pg_stat_activity where wait_event = 'PgSleep';")
+            .await
+            == "0"
+        {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let id = session.program.id().and_then(|id| id.try_into().ok()).and_then(Pid::from_raw);
+        kill_process(id.expect("it runs"), Signal::INT).expect("a signal");
+        let said = [session.line().await, session.line().await].concat();
+        assert!(said.contains("canceling statement due to user request"), "{said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pgbench_loses_and_doubles_nothing_in_any_mode() {
+    let mut cluster = Cluster::start(&POSTGRES).await;
+    let run = |way: usize, command: &str| {
+        Session::open(&format!("{} {command}", environment(cluster.port(way), "postgres")))
+    };
+    let mut watcher = run(0, "psql -XqAt");
+    let created = run(1, "sh -c 'pgbench -qi >/dev/null 2>&1; echo $?'").ask("").await;
+    assert_eq!(created, "0");
+    let modes = ["simple", "extended", "prepared", "simple -C", "extended", "prepared"];
+    let mut clients = Vec::new();
+    for (way, mode) in modes.into_iter().enumerate() {
+        // One run follows another until the moves are over.
+        let script = format!(
+            "until [ -e {}/over ]; do pgbench -n -c 2 -j 2 -t 40 -M {mode} 2>&1 || echo failed; done",
+            cluster.directory.path().display()
+        );
+        clients.push(run(way, &format!("sh -c '{script}'")));
+    }
+    let count = "select count(*) from pgbench_history;";
+    for _ in 0..3 {
+        let before: u32 = watcher.ask(count).await.parse().expect("a number");
+        while watcher.ask(count).await.parse::<u32>().expect("a number") < before + 100 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        assert_eq!(cluster.move_on(false).await.tunnels_cut, 0);
+    }
+    std::fs::create_dir(cluster.directory.path().join("over")).expect("a directory");
+    let mut runs = 0;
+    for mut client in clients {
+        let mut said = String::new();
+        while let Some(line) = client.output.next_line().await.expect("text") {
+            said += &format!("{line}\n");
+        }
+        assert!(!said.contains("error") && !said.contains("\nfailed"), "{said}");
+        runs += said.matches("processed: 80/80").count();
+    }
+    assert_eq!(watcher.ask(count).await, (80 * runs).to_string());
+}

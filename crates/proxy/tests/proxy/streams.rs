@@ -1,0 +1,84 @@
+//! Endless streams end in their protocol's own way when their service is drained.
+
+use std::time::Duration;
+
+use flocker_proxy::Place;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::harness::{HOST, Mesh, Node, SERVICE, config, epoch, raw_backend, read_head, read_on};
+
+/// The first node has a service that answers so, and sends `later` a moment after the drain has begun.
+async fn pair(
+    mesh: &Mesh,
+    answer: &'static str,
+    later: &'static str,
+) -> ([Node; 2], tokio_util::sync::CancellationToken) {
+    let draining = tokio_util::sync::CancellationToken::new();
+    let signal = draining.clone();
+    let address = raw_backend(mesh, move |_, mut stream| {
+        let draining = signal.clone();
+        async move {
+            read_head(&mut stream).await;
+            stream.write_all(answer.as_bytes()).await.expect("write");
+            draining.cancelled().await;
+            stream.write_all(later.as_bytes()).await.expect("write");
+            std::future::pending::<()>().await;
+        }
+    })
+    .await;
+    let nodes = [mesh.node(1, config()).await, mesh.node(2, config()).await];
+    nodes[0].route(Place::Local { address, epoch: epoch(1) });
+    nodes[1].remote(nodes[0].id);
+    (nodes, draining)
+}
+
+async fn open(node: &Node, headers: &str, until: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(node.address).await.expect("connect");
+    let request = format!("GET / HTTP/1.1\r\nhost: {HOST}\r\n{headers}\r\n");
+    stream.write_all(request.as_bytes()).await.expect("write");
+    read_on(&mut stream, &mut String::new(), until).await;
+    stream
+}
+
+#[tokio::test]
+async fn server_sent_events_end_behind_a_whole_event() {
+    let mesh = Mesh::new();
+    let answer = "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream; charset=utf-8\r\n\r\ndata: a\n\ndata: b\n";
+    let (nodes, draining) = pair(&mesh, answer, "\n").await;
+    let mut streams = Vec::new();
+    for node in &nodes {
+        // The second takes the general path.
+        for headers in ["", "te: trailers\r\n"] {
+            streams.push(open(node, headers, "data: b\n\r\n").await);
+        }
+    }
+    let proxy = &nodes[0].proxy;
+    proxy.hold(SERVICE);
+    let (drained, ()) = tokio::join!(proxy.drain(SERVICE, Duration::from_secs(30)), async {
+        tokio::task::yield_now().await;
+        draining.cancel();
+    });
+    assert_eq!((drained.tunnels_ended, drained.answers_ended, drained.in_flight_left), (4, 0, 0));
+    for mut stream in streams {
+        read_on(&mut stream, &mut String::new(), "1\r\n\n\r\n0\r\n\r\n").await;
+    }
+}
+
+#[tokio::test]
+async fn a_websocket_gets_a_close_frame() {
+    let mesh = Mesh::new();
+    let answer = "HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n\x01\x02hi";
+    let (nodes, _draining) = pair(&mesh, answer, "").await;
+    let upgrade = "connection: upgrade\r\nupgrade: websocket\r\n";
+    let sockets =
+        [open(&nodes[0], upgrade, "\x02hi").await, open(&nodes[1], upgrade, "\x02hi").await];
+    nodes[0].proxy.hold(SERVICE);
+    assert_eq!(nodes[0].proxy.drain(SERVICE, Duration::from_secs(30)).await.tunnels_cut, 0);
+    for mut socket in sockets {
+        let mut frame = Vec::new();
+        socket.read_to_end(&mut frame).await.expect("read");
+        assert_eq!((frame[0], usize::from(frame[1])), (0x88, frame.len() - 2));
+        assert_eq!(frame[2..4], 1012_u16.to_be_bytes());
+    }
+}

@@ -1,0 +1,131 @@
+//! Tells the proxy whose database sessions it may carry through a move, and finds the passwords to
+//! resume them with. A password must never appear in an error or the log.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use flocker_base::{Protocol, ServiceId, VolumeId};
+use flocker_proxy::SessionPolicy;
+use zeroize::Zeroizing;
+
+use super::Context;
+
+/// The policy of the current map.
+#[derive(Debug)]
+pub(crate) struct Sessions(Weak<Context>);
+
+impl Sessions {
+    /// Shares a new context, and makes it the policy of its own proxy.
+    pub(crate) fn install(cx: Context) -> Arc<Context> {
+        let cx = Arc::new(cx);
+        cx.proxy.set_session_policy(Arc::new(Self(Arc::downgrade(&cx))));
+        cx
+    }
+}
+
+/// Where a service's definition has a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source<'a> {
+    Text(&'a str),
+    /// The path of a secret in the container.
+    File(&'a str),
+}
+
+/// The variables of the official images: those that name a user, its default name, and those with its password.
+type Account = (&'static [&'static str], Option<&'static str>, &'static [&'static str]);
+
+const POSTGRES: &[Account] = &[(&["POSTGRES_USER"], Some("postgres"), &["POSTGRES_PASSWORD"])];
+const MYSQL: &[Account] = &[
+    (&[], Some("root"), &["MARIADB_ROOT_PASSWORD", "MYSQL_ROOT_PASSWORD"]),
+    (&["MARIADB_USER", "MYSQL_USER"], None, &["MARIADB_PASSWORD", "MYSQL_PASSWORD"]),
+];
+
+/// The password that the well-known variables, or their `_FILE` forms, give this user.
+fn from_variables(
+    environment: &BTreeMap<String, String>,
+    protocol: Protocol,
+    user: &str,
+    read: impl Fn(Source<'_>) -> Option<Zeroizing<Vec<u8>>>,
+) -> Option<Zeroizing<Vec<u8>>> {
+    let source = |name: &&str| {
+        let set = |name: &str| environment.get(name).filter(|value| !value.is_empty());
+        let file = || set(&format!("{name}_FILE")).map(|path| Source::File(path));
+        set(name).map(|text| Source::Text(text)).or_else(file)
+    };
+    let accounts = match protocol {
+        Protocol::Postgres => POSTGRES,
+        Protocol::Mysql => MYSQL,
+        _ => &[],
+    };
+    let is_user = |(names, default, _): &&Account| match names.iter().find_map(source) {
+        Some(name) => read(name).is_some_and(|name| **name == *user.as_bytes()),
+        None => *default == Some(user),
+    };
+    let (_, _, passwords) = accounts.iter().find(is_user)?;
+    read(passwords.iter().find_map(source)?)
+}
+
+impl SessionPolicy for Sessions {
+    fn volume(&self, service: ServiceId) -> Option<VolumeId> {
+        let view = self.0.upgrade()?.map_view();
+        let spec = &view.service(&service)?.spec;
+        spec.engine.container().filter(|container| !container.options.drain.ends_sessions)?;
+        spec.volume_id()
+    }
+
+    fn password(
+        &self,
+        service: ServiceId,
+        protocol: Protocol,
+        user: &str,
+    ) -> Option<Zeroizing<Vec<u8>>> {
+        let cx = self.0.upgrade()?;
+        let view = cx.map_view();
+        let spec = &view.service(&service)?.spec;
+        let read = |source: Source<'_>| match source {
+            Source::Text(text) => Some(Zeroizing::new(text.as_bytes().to_vec())),
+            Source::File(path) => {
+                let name = &spec.secrets.iter().find(|secret| secret.target == path)?.secret;
+                let key = cx.certificate.sealing_key().ok()?;
+                let mut value = key.open(name, &view.secret(name)?.spec.sealed).ok()?;
+                // The images read the file with a shell, which drops them too.
+                while value.pop_if(|last| *last == b'\n').is_some() {}
+                Some(value)
+            }
+        };
+        match spec.engine.container()?.options.drain.password_files.get(user) {
+            Some(path) => read(Source::File(path)),
+            None => from_variables(&spec.environment, protocol, user, read),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_belongs_only_to_the_user_that_its_variables_name() {
+        let (postgres, mysql) = (Protocol::Postgres, Protocol::Mysql);
+        let cases = [
+            ("POSTGRES_PASSWORD=a", postgres, "postgres", Some("a")),
+            ("POSTGRES_PASSWORD=a", postgres, "app", None),
+            ("POSTGRES_PASSWORD=a", mysql, "postgres", None),
+            ("POSTGRES_USER=app POSTGRES_PASSWORD=a", postgres, "postgres", None),
+            ("POSTGRES_USER_FILE=u POSTGRES_PASSWORD_FILE=p", postgres, "in u", Some("in p")),
+            ("MYSQL_ROOT_PASSWORD=r MARIADB_USER=app MYSQL_PASSWORD=a", mysql, "root", Some("r")),
+            ("MYSQL_ROOT_PASSWORD=r MARIADB_USER=app MYSQL_PASSWORD=a", mysql, "app", Some("a")),
+            ("MYSQL_PASSWORD=a", mysql, "app", None),
+        ];
+        for (variables, protocol, user, expected) in cases {
+            let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
+            let environment = pairs.map(|(name, value)| (name.into(), value.into())).collect();
+            let found = from_variables(&environment, protocol, user, |source| match source {
+                Source::Text(text) => Some(text.as_bytes().to_vec().into()),
+                Source::File(path) => Some(format!("in {path}").into_bytes().into()),
+            });
+            let found = found.as_ref().map(|password| &password[..]);
+            assert_eq!(found, expected.map(str::as_bytes), "{user} with {variables}");
+        }
+    }
+}
