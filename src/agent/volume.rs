@@ -17,6 +17,7 @@ pub(crate) mod fence;
 mod group;
 pub(crate) mod handover;
 pub(crate) mod hooks;
+mod lag;
 mod members;
 mod observe;
 pub(crate) mod pending_edits;

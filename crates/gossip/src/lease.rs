@@ -10,6 +10,7 @@
 //! - At most one node at a time believes its lease valid, as long as clocks run within the
 //!   configured drift.
 //! - A voter's epoch and configuration never fall, and nothing is announced before it is durable.
+//! - No replica is elected whose missing writes span more than the lag limit.
 //! - A closed epoch never has a lease again.
 //! - A store that lacks changes that it once told of votes and leads no more.
 
@@ -27,6 +28,7 @@ pub(crate) mod fuzzing;
 mod handle;
 mod heartbeat;
 mod holder;
+mod lag;
 mod outbox;
 mod promotion;
 mod reconfiguration;
@@ -43,6 +45,7 @@ pub use core::LeaseCore;
 pub use driver::{LeaseDriver, StartError, start};
 pub use event::{CampaignFailure, Election, Held, LeaseError, LeaseEvent, LeaseView, VolumeFacts};
 pub use handle::Leases;
+pub use lag::{Writes, exceeds_lag_limit};
 pub use record::{Stamp, Start};
 
 /// The former name of [`MAX_VOTERS`].

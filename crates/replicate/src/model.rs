@@ -221,6 +221,11 @@ pub struct VolumeProgress {
     /// Since when it is being found out whether there is more than the newest snapshot, once that
     /// takes longer than the interval.
     pub late_since: Option<BootTime>,
+    /// The last time the newest snapshot was known to contain every write. It is not published
+    /// again when only this changes.
+    pub complete_at: Option<BootTime>,
+    /// The snapshot before the newest, and the last time it was known to contain every write.
+    pub previous: Option<(Head, BootTime)>,
     /// Each replica.
     pub replicas: BTreeMap<StoreId, ReplicaProgress>,
     /// The snapshots that replicas still need, as [`crate::Retention::pinned`] takes them.

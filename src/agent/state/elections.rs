@@ -45,13 +45,15 @@ impl ElectionHints {
                         let behind = newest.taken_at.saturating_since(stamp.taken_at);
                         let behind = Duration::from_secs(behind.as_secs());
                         let behind = humantime::format_duration(behind);
-                        format!("{} has {}, {behind} older", name(*store), stamp.head)
+                        format!(
+                            "{} has snapshot {}, {behind} before the last write",
+                            name(*store),
+                            stamp.head
+                        )
                     })
                     .collect();
                 self.entry(*volume).needs_decision = Some(format!(
-                    "every copy that can be reached is further behind the newest replicated snapshot ({}) than \
-                     the lag limit allows: {}",
-                    newest.head,
+                    "every reachable replica is further behind than the lag limit allows: {}",
                     listed.join("; ")
                 ));
             }
@@ -121,7 +123,10 @@ mod tests {
         let event = LeaseEvent::NeedsDecision { volume, candidates, newest };
         elections.hear(&event, |_| Name::new("db-2").expect("a name"));
         let asked = elections.of(volume).needs_decision.expect("asked");
-        assert!(asked.contains(&format!("db-2 has {}, 3m 10s older", stamp(4, 0).head)), "{asked}");
+        assert!(
+            asked.contains(&format!("db-2 has snapshot {}, 3m 10s before", stamp(4, 0).head)),
+            "{asked}"
+        );
         elections.settled(volume);
         assert_eq!(elections.of(volume), Hints::default());
     }

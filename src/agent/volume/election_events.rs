@@ -75,12 +75,9 @@ fn line(cx: &Context, event: &LeaseEvent) -> Option<(&'static str, String)> {
             "election.behind",
             format!("{me} fetches {volume} up to {best} from {} before it leads", of(at)),
         ),
-        LeaseEvent::NeedsDecision { newest, .. } => (
+        LeaseEvent::NeedsDecision { .. } => (
             "election.undecided",
-            format!(
-                "{volume} needs a decision: {} was replicated, and no copy is near it",
-                newest.head
-            ),
+            format!("{volume} needs a decision: every reachable replica is beyond its lag limit"),
         ),
         LeaseEvent::CampaignFailed { why: CampaignFailure::NoQuorum { missing }, .. } => {
             let missing: Vec<_> = missing.iter().map(|s| of(s).to_string()).collect();

@@ -139,12 +139,20 @@ impl LeaseCore {
             }
             _ => return,
         };
-        let Some(campaign) = &mut entry.campaign else { return };
-        let forced = campaign.is_forced();
-        let Phase::Asking { until, config, replies, .. } = &mut campaign.phase else { return };
         if !asked.contains(&from) {
             return;
         }
+        // A former master has the writes that its stalled snapshots lack.
+        if let Verdict::Behind { best, here: false } = reply.verdict
+            && best.head > entry.claimed_copy().head
+            && entry.has_written(best.head)
+        {
+            entry.required = Some(best);
+            return self.ask(now, volume);
+        }
+        let Some(campaign) = &mut entry.campaign else { return };
+        let forced = campaign.is_forced();
+        let Phase::Asking { until, config, replies, .. } = &mut campaign.phase else { return };
         // It will have to be asked again, and soon: a dead voter's silence must not delay that.
         let again_in = match reply.verdict {
             Verdict::Busy { remaining, .. } => Some(SETTLING.min(remaining + FIRST_PAUSE / 10)),
@@ -380,7 +388,7 @@ pub(crate) fn copy_and_limit(entry: &Volume) -> (Stamp, Duration) {
     let won = entry.holding.as_ref().and_then(|holding| holding.campaign.as_ref());
     let campaign = entry.campaign.as_ref().or(won);
     let promoted = campaign.is_some_and(|campaign| campaign.promotion.is_some());
-    (entry.copy.unwrap_or_default(), if promoted { ANY_LAG } else { limit })
+    (entry.claimed_copy(), if promoted { ANY_LAG } else { limit })
 }
 
 /// The stores whose answer passes.
@@ -392,7 +400,7 @@ fn stores<T>(replies: &BTreeMap<StoreId, T>, passes: impl Fn(&T) -> bool) -> BTr
 pub(super) struct Answers {
     /// The freshest copy that a voter can serve.
     pub(super) servable: Option<(StoreId, Stamp)>,
-    /// The newest replicated snapshot that a voter remembers.
+    /// The strictest lag hint by which a voter refused.
     hinted: Option<Stamp>,
     /// Whether there would be a quorum if the data were fresh enough.
     data_blocks: bool,

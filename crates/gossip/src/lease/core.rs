@@ -151,6 +151,8 @@ impl LeaseCore {
             }
             Event::LocalCopy(volume, copy) => self.on_local_copy(now, volume, copy),
             Event::Replicated(volume, stamp) => self.on_replicated(volume, stamp),
+            Event::Written(volume, writes) => self.on_written(now, volume, writes),
+            Event::Writable(volume, epoch) => self.volume_mut(volume).writable = epoch,
             Event::Seen(volume, epoch) => self.on_seen(volume, epoch),
             Event::Followed(volume, epoch) => self.on_followed(volume, epoch),
             Event::Campaign { volume, rank, reason } => {
@@ -197,6 +199,7 @@ impl LeaseCore {
             peer.last_beat = 0;
             let record = peer.record;
             self.out.write(Write::Support(from, record));
+            self.resend_hints(from);
         }
         for message in messages {
             self.receive(now, from, message);

@@ -105,7 +105,7 @@ pub fn start(
     let core = core.in_boot(clock.boot(), machine_boot());
     let shared = Arc::new(Shared::default());
     for volume in known {
-        shared.publish(volume, core.view(volume), core.floor(volume));
+        shared.publish(volume, &core);
     }
     let (packet_tx, packets) = mpsc::channel(PACKET_QUEUE);
     let (events, event_rx) = mpsc::channel(EVENT_QUEUE);
@@ -195,7 +195,7 @@ impl LeaseDriver {
         // Published before anything is sent, so that what is given up is not relied on here by
         // the time anyone hears of it.
         for volume in self.core.take_touched() {
-            self.shared.publish(volume, self.core.view(volume), self.core.floor(volume));
+            self.shared.publish(volume, &self.core);
         }
         for command in commands {
             match command {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use flocker_base::{BootTime, Epoch, Head, StoreId, VolumeId};
 
+use super::lag::Writes;
 use super::message::{Message, Packet};
 use super::record::{Stamp, Start, Write};
 use crate::model::{VoterConfig, Voters};
@@ -22,7 +23,7 @@ pub struct VolumeFacts {
     pub volume: VolumeId,
     /// The configuration that it was born with, or a newer one that the map knows.
     pub config: VoterConfig,
-    /// How far behind the newest replicated snapshot a candidate may be.
+    /// How long a span of writes a candidate may lack.
     pub lag_limit: Duration,
 }
 
@@ -46,8 +47,13 @@ pub enum Event {
     Forget(VolumeId),
     /// What this node holds durably; `None` if it can serve nothing.
     LocalCopy(VolumeId, Option<Stamp>),
-    /// This node holds the volume, and a replica has this snapshot.
+    /// This node holds the volume, and a replica has this snapshot. This does not bound the loss
+    /// while replication is stalled: use [`Event::Written`] instead.
     Replicated(VolumeId, Stamp),
+    /// This node holds the volume, and its storage reports these writes.
+    Written(VolumeId, Writes),
+    /// The epoch under which this node's replica was made writable; `None` if it is read-only.
+    Writable(VolumeId, Option<Epoch>),
     /// The map showed that this epoch was won.
     Seen(VolumeId, Epoch),
     /// So did its master, whose snapshots are taken here from now on.
@@ -184,13 +190,13 @@ pub enum LeaseEvent {
         /// Where it is.
         at: StoreId,
     },
-    /// Only copies older than the volume's lag limit are left: a person must decide.
+    /// Every reachable replica is beyond the volume's lag limit: an operator must decide.
     NeedsDecision {
         /// The volume.
         volume: VolumeId,
         /// The copies known, freshest first.
         candidates: Vec<(StoreId, Stamp)>,
-        /// The newest replicated snapshot that a voter remembers.
+        /// The oldest snapshot within the limit, and the time of the master's newest write.
         newest: Stamp,
     },
     /// The voters changed.
@@ -411,7 +417,7 @@ pub struct LeaseView {
     pub successor: Option<StoreId>,
     /// Whether this node, as a voter, promises nothing to the grantee any more.
     pub silent: bool,
-    /// The newest replicated snapshot that this node, as a voter, remembers.
+    /// The oldest snapshot that this node, as a voter, knows to be within the lag limit.
     pub hint: Option<Head>,
     /// Whether this node is trying to win it, or to have its epoch confirmed again.
     pub campaigning: bool,

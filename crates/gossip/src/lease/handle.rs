@@ -9,7 +9,9 @@ use flocker_base::sync::locked;
 use flocker_base::{BootTime, Epoch, Head, StoreId, VolumeId, WallTime};
 use tokio::sync::{Notify, mpsc, oneshot};
 
+use super::core::LeaseCore;
 use super::event::{Event, LeaseError, LeaseEvent, LeaseView, Outcome, Request, VolumeFacts};
+use super::lag::Writes;
 use super::record::Stamp;
 use crate::model::{VoterConfig, Voters};
 
@@ -21,7 +23,9 @@ const MAX_REQUESTS: usize = 1_024;
 struct Said {
     facts: Option<Option<VolumeFacts>>,
     copy: Option<Option<Stamp>>,
+    writable: Option<Option<Epoch>>,
     replicated: Option<Stamp>,
+    written: Option<Writes>,
     seen: Option<Epoch>,
     followed: Option<Epoch>,
     campaign: Option<Option<(u32, String)>>,
@@ -61,7 +65,8 @@ pub(crate) struct Shared {
     inbox: Mutex<Inbox>,
     pub(crate) wake: Notify,
     views: RwLock<BTreeMap<VolumeId, LeaseView>>,
-    floors: RwLock<BTreeMap<VolumeId, Epoch>>,
+    /// Each volume's fencing floor and lag hint.
+    floors: RwLock<BTreeMap<VolumeId, (Epoch, Option<Stamp>)>>,
     /// Whether this store is known to be a restored or copied one.
     condemned: AtomicBool,
     /// The volumes of which something else is known than when this was last taken.
@@ -87,9 +92,11 @@ impl Shared {
                 None => Event::Forget(volume),
             }));
             events.extend(said.copy.map(|copy| Event::LocalCopy(volume, copy)));
+            events.extend(said.writable.map(|epoch| Event::Writable(volume, epoch)));
             events.extend(said.seen.map(|epoch| Event::Seen(volume, epoch)));
             events.extend(said.followed.map(|epoch| Event::Followed(volume, epoch)));
             events.extend(said.replicated.map(|stamp| Event::Replicated(volume, stamp)));
+            events.extend(said.written.map(|writes| Event::Written(volume, writes)));
             events.extend(said.campaign.map(|campaign| match campaign {
                 Some((rank, reason)) => Event::Campaign { volume, rank, reason },
                 None => Event::StandDown(volume),
@@ -99,7 +106,8 @@ impl Shared {
     }
 
     /// Publishes what is known of a volume.
-    pub(crate) fn publish(&self, volume: VolumeId, view: Option<LeaseView>, floor: Epoch) {
+    pub(crate) fn publish(&self, volume: VolumeId, core: &LeaseCore) {
+        let (view, floor) = (core.view(volume), (core.floor(volume), core.lag_hint(volume)));
         self.floors.write().unwrap_or_else(PoisonError::into_inner).insert(volume, floor);
         let mut views = self.views.write().unwrap_or_else(PoisonError::into_inner);
         let is_news = !is_renewal(views.get(&volume), view.as_ref());
@@ -191,7 +199,18 @@ impl Leases {
         self.say(volume, |said| said.copy = Some(None));
     }
 
-    /// Tells, as the holder, the newest snapshot that a replica has durably.
+    /// Reports the epoch under which this node's replica was made writable, if it was.
+    pub fn set_writable(&self, volume: VolumeId, epoch: Option<Epoch>) {
+        self.say(volume, |said| said.writable = Some(epoch));
+    }
+
+    /// Reports, as the holder, what was written. The voters enforce the lag limit from this.
+    pub fn set_written(&self, volume: VolumeId, writes: Writes) {
+        self.say(volume, |said| said.written = Some(writes));
+    }
+
+    /// Reports, as the holder, the newest snapshot that a replica has durably. This does not bound
+    /// the loss while replication is stalled: use [`Leases::set_written`] instead.
     pub fn set_replicated(&self, volume: VolumeId, head: Head, taken_at: WallTime) {
         self.say(volume, |said| said.replicated = Some(Stamp { head, taken_at }));
     }
@@ -322,7 +341,13 @@ impl Leases {
     #[must_use]
     pub fn floor(&self, volume: VolumeId) -> Epoch {
         let floors = self.shared.floors.read().unwrap_or_else(PoisonError::into_inner);
-        floors.get(&volume).copied().unwrap_or(Epoch::ZERO)
+        floors.get(&volume).map_or(Epoch::ZERO, |(floor, _)| *floor)
+    }
+
+    /// The hint by which voters judge a replica's lag: see [`super::exceeds_lag_limit`].
+    #[must_use]
+    pub fn lag_hint(&self, volume: VolumeId) -> Option<Stamp> {
+        self.shared.floors.read().unwrap_or_else(PoisonError::into_inner).get(&volume)?.1
     }
 
     /// The epoch that this node holds now.

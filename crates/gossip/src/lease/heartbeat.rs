@@ -99,8 +99,8 @@ impl LeaseCore {
         for (volume, entry) in self.volumes.held() {
             if let Some(holding) = &entry.holding
                 && let Some(hint) = holding.hint
-                && holding.untold.contains(&voter)
-                && holding.confirmed.contains(&voter)
+                && !holding.told.contains(&voter)
+                && holding.config.members().contains(&voter)
                 && hints.len() < limit
             {
                 hints.push((*volume, holding.epoch, hint));
@@ -202,6 +202,7 @@ impl LeaseCore {
             self.out.write(Write::Node(self.node));
         }
         self.offer_grants();
+        self.update_stalled_hints(now);
         for voter in voters {
             self.send_beat(now, voter);
         }

@@ -9,8 +9,9 @@ use flocker_base::{BootTime, Epoch, StoreId, VolumeId};
 
 use super::core::LeaseCore;
 use super::event::{Alarm, CampaignFailure, LeaseError, LeaseEvent, Outcome};
+use super::lag::WriteLog;
 use super::message::{HeartbeatAck, Verdict};
-use super::record::{HolderRecord, Stamp, Write};
+use super::record::{HolderRecord, Write};
 use super::state::{Holding, Phase, Standing};
 use crate::model::VoterConfig;
 
@@ -23,7 +24,9 @@ impl LeaseCore {
         if epoch > closed {
             self.note_lease(self.config.lease);
             let ticket = self.node_ticket;
-            let holding = Holding { again: true, ticket, ..self.new_holding(now, epoch, config) };
+            let hint = self.volume_mut(volume).inherited_hint();
+            let holding =
+                Holding { again: true, ticket, hint, ..self.new_holding(now, epoch, config) };
             self.urgent.extend(holding.config.members());
             self.volume_mut(volume).holding = Some(holding);
         } else if !settled {
@@ -65,8 +68,9 @@ impl LeaseCore {
             change: None,
             uninformed: BTreeSet::new(),
             inform_at: BootTime::NEVER,
+            writes: WriteLog::default(),
             hint: None,
-            untold: BTreeSet::new(),
+            told: BTreeSet::new(),
         }
     }
 
@@ -91,6 +95,10 @@ impl LeaseCore {
         };
         entry.holder = Some(record.clone());
         entry.offered = None;
+        // A former master may have writes of unknown age that no snapshot contains.
+        let replica = entry.copy.filter(|_| entry.writable.is_none());
+        let writes = replica.map(|it| WriteLog::starting_from(it, now)).unwrap_or_default();
+        let hint = entry.inherited_hint();
         // The release of an older epoch is overtaken by this one.
         if let Some((request, _)) = entry.releasing.take().and_then(|release| release.request) {
             self.out.reply(request, Err(LeaseError::Lost(volume)));
@@ -103,6 +111,8 @@ impl LeaseCore {
             standing: granted.map(|(voter, _)| (voter, Standing::Granted)).collect(),
             confirm_by: Some(now + self.config.reservation * 2),
             campaign: Some(campaign),
+            writes,
+            hint,
             ..self.new_holding(now, epoch, config)
         };
         self.volume_mut(volume).holding = Some(holding);
@@ -183,14 +193,17 @@ impl LeaseCore {
         for (volume, epoch, max_epoch) in refused {
             self.on_refused(now, from, volume, epoch, max_epoch);
         }
+        let has_more_hints = extended && sent.hints.len() >= self.config.batch;
+        let mut acknowledged = false;
         for (volume, told) in sent.hints {
             if let Some(holding) = self.volume_mut(volume).holding.as_mut()
                 && holding.hint == Some(told)
+                && holding.confirmed.contains(&from)
             {
-                holding.untold.remove(&from);
+                acknowledged |= holding.told.insert(from);
             }
         }
-        if !sent.wanted && !self.is_stalled(now) {
+        if has_more_hints && acknowledged || !sent.wanted && !self.is_stalled(now) {
             self.peers.entry(from).or_default().unasked = true;
             self.urgent.insert(from);
         }
@@ -327,14 +340,6 @@ impl LeaseCore {
         for volume in changing {
             self.finish_inherited_change(now, volume);
             self.advance_change(now, volume);
-        }
-    }
-
-    pub(crate) fn on_replicated(&mut self, volume: VolumeId, stamp: Stamp) {
-        let Some(holding) = self.volume_mut(volume).holding.as_mut() else { return };
-        if holding.hint.is_none_or(|known| known.head < stamp.head) {
-            holding.hint = Some(stamp);
-            holding.untold = holding.config.members();
         }
     }
 

@@ -96,8 +96,7 @@ pub(super) fn check_write(before: &Durable, write: &Write) -> Result<(), String>
     Ok(())
 }
 
-/// Who is elected has what its voters know to be replicated, but for what the lag limit lets go: its copy is
-/// behind that of no snapshot that one of those who granted it the epoch remembers by more.
+/// The winner of an election is within the lag limit by the hint of every voter that granted it.
 pub(super) fn check_fresh<'a>(
     (volume, epoch, winner): (VolumeId, Epoch, StoreId),
     copy: Stamp,
@@ -111,7 +110,7 @@ pub(super) fn check_fresh<'a>(
         let lag = known.taken_at.saturating_since(copy.taken_at);
         if known.head > copy.head && lag > lag_limit {
             return Err(format!(
-                "{volume:?}: {winner:?} leads under epoch {epoch} with {copy:?}, and {known:?} was replicated"
+                "{volume:?}: {winner:?} leads under epoch {epoch} with {copy:?}, and a voter has the hint {known:?}"
             ));
         }
     }

@@ -102,7 +102,7 @@ pub struct Heartbeat {
     pub lease: Duration,
     /// Grants to be confirmed.
     pub confirm: Vec<(VolumeId, Epoch)>,
-    /// The newest snapshots that a replica holds.
+    /// For each volume, the oldest snapshot within the lag limit and the time of the newest write.
     pub hints: Vec<(VolumeId, Epoch, Stamp)>,
 }
 
@@ -143,7 +143,7 @@ pub struct PreVote {
     pub config: VoterConfig,
     /// How fresh the candidate's copy is.
     pub copy: Stamp,
-    /// How far behind the newest replicated snapshot it may be.
+    /// How long a span of writes it may lack.
     pub lag_limit: Duration,
 }
 
@@ -204,7 +204,7 @@ pub struct Grant {
     pub config: VoterConfig,
     /// How fresh the candidate's copy is.
     pub copy: Stamp,
-    /// How far behind the newest replicated snapshot it may be.
+    /// How long a span of writes it may lack.
     pub lag_limit: Duration,
 }
 

@@ -18,7 +18,10 @@ use super::message::{self, Message};
 use super::record::{Durable, Stamp, Start};
 use crate::model::{VoterConfig, Voters};
 
+mod lag;
 mod runs;
+
+use lag::Unreplicated;
 
 /// The whole system: store 1 holds the volume at first, confirmed by the least majority with it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -99,6 +102,10 @@ struct Bounds {
     drift: u32,
     /// Nodes that lack the last snapshot, which the first master knows to be replicated.
     stale: &'static [usize],
+    /// What the first master wrote after that snapshot, beyond the lag limit.
+    unreplicated: Option<Unreplicated>,
+    /// The first master reports what was replicated instead of what it wrote.
+    hint_follows_replication: bool,
     /// A restarted voter does not wait.
     no_wait: bool,
     /// Whether each state is followed to an election without faults, with the first master and
@@ -113,6 +120,8 @@ const REPLICATED: u64 = 2;
 const ROUNDS: u8 = 30;
 /// How many of them one node campaigns before the next does.
 const TURN: u8 = 10;
+
+const WITHIN_LAG_LIMIT: &str = "a failover loses at most the lag limit";
 
 /// What some states must show.
 const TAKEN: &str = "another takes over";
@@ -181,6 +190,7 @@ impl Bounds {
         };
         self.step(state, node, Event::Observe(facts));
         self.step(state, node, Event::LocalCopy(volume(), Some(stamp(state.copies[node]))));
+        self.restore_writable(state, node);
     }
 
     fn deliver(&self, state: &mut System, from: usize, to: usize, bytes: &[u8]) {
@@ -336,7 +346,7 @@ impl Model for Bounds {
         self.campaign(&mut state, 0);
         let majority: Vec<usize> = (0..=self.voters / 2).collect();
         self.deliver_among(&mut state, &majority);
-        self.step(&mut state, 0, Event::Replicated(volume(), stamp(REPLICATED)));
+        self.write(&mut state, &majority);
         state.net = BTreeSet::new();
         assert!(self.valid(&state, 0).is_some(), "store 1 holds it");
         vec![state]
@@ -449,6 +459,7 @@ impl Model for Bounds {
                     })
                 },
             ),
+            Property::always(WITHIN_LAG_LIMIT, Self::keeps_lag_limit),
             Property::always("a master can be elected", |bounds: &Self, state: &System| {
                 let all: Vec<usize> = (0..bounds.nodes).collect();
                 !bounds.electable

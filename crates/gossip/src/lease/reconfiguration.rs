@@ -250,7 +250,7 @@ impl LeaseCore {
             .append(&mut BTreeSet::difference(&everybody, &change.acked).copied().collect());
         holding.inform_at = now + heartbeat;
         holding.config = config.clone();
-        holding.untold.retain(|voter| config.voters.contains(voter));
+        holding.told.retain(|voter| config.voters.contains(voter));
         holder.config = config.clone();
         let holder = holder.clone();
         self.out.write(Write::Holder(volume, holder));

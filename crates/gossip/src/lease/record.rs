@@ -47,7 +47,7 @@ pub struct VoterRecord {
     pub released: Option<Released>,
     /// The newest configuration heard from a master.
     pub config: VoterConfig,
-    /// The newest snapshot that the master said a replica holds.
+    /// The oldest snapshot within the lag limit, and the time of the master's newest write.
     pub hint: Option<Stamp>,
 }
 

@@ -12,6 +12,7 @@ mod faults;
 mod mutants;
 mod network;
 mod node;
+mod storage;
 mod world;
 
 use std::collections::BTreeMap;
@@ -56,7 +57,7 @@ fn seeds_each() -> u64 {
 }
 
 /// Every fault and every kind of progress must have occurred, or the run proves little.
-const HAPPENS: [&str; 31] = [
+const HAPPENS: [&str; 37] = [
     "crash",
     "machine rebooted",
     "restart",
@@ -88,6 +89,12 @@ const HAPPENS: [&str; 31] = [
     "promotion done",
     "thawed",
     "election refused for its copy",
+    "replication stalled",
+    "snapshots stalled",
+    "service idle",
+    "snapshots of an idle service stalled",
+    "needs a decision",
+    "writes lost in a failover",
 ];
 
 /// What a few minutes of a large mesh always have.
@@ -200,14 +207,15 @@ macro_rules! mutants {
 mutants! {
     mutant_announcing_before_it_is_durable: EarlyAnnouncement by 0,
     mutant_counting_from_the_receipt: ReceiptTime by 45,
-    mutant_not_waiting_after_a_restart: NoStartWait by 5,
-    mutant_forgetting_confirmations: VolatileConfirmation by 1,
-    mutant_never_withdrawing_support: NoWithdrawal by 0,
-    mutant_counting_voters_that_did_not_grant: AnyVoter by 1,
-    mutant_wiped_voter_keeping_its_id: WipedVoter by 1,
-    mutant_clocks_beyond_the_drift: WildClocks by 9,
+    mutant_not_waiting_after_a_restart: NoStartWait by 9,
+    mutant_forgetting_confirmations: VolatileConfirmation by 5,
+    mutant_never_withdrawing_support: NoWithdrawal by 6,
+    mutant_counting_voters_that_did_not_grant: AnyVoter by 0,
+    mutant_wiped_voter_keeping_its_id: WipedVoter by 0,
+    mutant_clocks_beyond_the_drift: WildClocks by 12,
     mutant_releasing_before_stopping: EarlyRelease by 0,
-    mutant_voter_hiding_its_newer_configuration: HiddenConfig by 165,
-    mutant_changing_voters_in_one_step: NoJoint by 616,
-    mutant_giving_back_what_a_service_runs_on: EarlyReturn by 0,
+    mutant_voter_hiding_its_newer_configuration: HiddenConfig by 40,
+    mutant_changing_voters_in_one_step: NoJoint by 0,
+    mutant_giving_back_what_a_service_runs_on: EarlyReturn by 1,
+    mutant_hint_that_advances_only_with_replication: HintFollowsReplication by 0,
 }

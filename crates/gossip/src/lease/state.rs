@@ -7,6 +7,7 @@ use std::time::Duration;
 use flocker_base::{BootTime, Epoch, StoreId, VolumeId};
 
 use super::event::{CampaignFailure, Election, Request, Ticket, VolumeFacts};
+use super::lag::WriteLog;
 use super::message::{PreVoteReply, Verdict};
 use super::record::{HolderRecord, Stamp, SupportRecord, ToldRecord, VoterRecord};
 use crate::model::VoterConfig;
@@ -32,6 +33,10 @@ pub(crate) struct Volume {
     pub(crate) facts: Option<VolumeFacts>,
     /// What this node holds.
     pub(crate) copy: Option<Stamp>,
+    /// The epoch under which this node's replica was made writable.
+    pub(crate) writable: Option<Epoch>,
+    /// A voter's hint about writes that exist only in the writable directory here.
+    pub(crate) required: Option<Stamp>,
     /// The highest epoch heard of, won or not.
     pub(crate) seen: Epoch,
     /// The highest that was won, as far as was heard.
@@ -172,9 +177,10 @@ pub(crate) struct Holding {
     /// told again. A former voter that does not know is bound for as long as this node lives.
     pub(crate) uninformed: BTreeSet<StoreId>,
     pub(crate) inform_at: BootTime,
-    /// The newest replicated snapshot, and the voters yet to be told.
+    pub(crate) writes: WriteLog,
+    /// The lag hint, and the voters that have acknowledged it.
     pub(crate) hint: Option<Stamp>,
-    pub(crate) untold: BTreeSet<StoreId>,
+    pub(crate) told: BTreeSet<StoreId>,
 }
 
 impl Holding {

@@ -2,6 +2,7 @@
 //! of the first design that the rule repairs.
 
 mod holder;
+mod lag;
 mod promotion;
 mod replay;
 mod rollback_detection;

@@ -9,6 +9,7 @@ use flocker_base::{BootTime, Epoch, StoreId, VolumeId};
 use super::config::LONGEST_LEASE;
 use super::core::LeaseCore;
 use super::event::{Alarm, LeaseEvent, Ticket};
+use super::lag::{exceeds_lag_limit, supersedes};
 use super::message::{
     ANY_LAG, Grant, GrantReply, Heartbeat, HeartbeatAck, Message, PreVote, PreVoteReply, Release,
     SetConfig, SetConfigReply, Verdict,
@@ -141,7 +142,7 @@ impl LeaseCore {
         let Some(entry) = self.volumes.get_mut(&volume) else { return };
         let Some(record) = &mut entry.record else { return };
         let current = record.grantee == Some(from) && record.confirmed && record.max_epoch == epoch;
-        if current && record.hint.is_none_or(|known| known.head < hint.head) {
+        if current && record.hint.is_none_or(|known| supersedes(hint, known)) {
             record.hint = Some(hint);
             self.out.write(Write::Voter(volume, record.clone()));
             self.out.touch(volume);
@@ -182,8 +183,7 @@ impl LeaseCore {
         (now < until).then_some(busy)
     }
 
-    /// Whether the copy is too old to lead: older than this voter's own, or too far behind the
-    /// newest replicated snapshot.
+    /// Whether the copy is too old to lead: older than this voter's own, or beyond the lag limit.
     fn behind(entry: &Volume, copy: Stamp, lag_limit: Duration) -> Option<Verdict> {
         if let Some(own) = entry.copy.filter(|own| own.head > copy.head) {
             return Some(Verdict::Behind { best: own, here: true });
@@ -191,9 +191,7 @@ impl LeaseCore {
         let facts = entry.facts.as_ref().filter(|_| lag_limit != ANY_LAG);
         let limit = facts.map_or(lag_limit, |facts| facts.lag_limit);
         let hint = entry.record.as_ref()?.hint?;
-        let lag = hint.taken_at.saturating_since(copy.taken_at);
-        (hint.head > copy.head && lag > limit)
-            .then_some(Verdict::Behind { best: hint, here: false })
+        exceeds_lag_limit(hint, copy, limit).then_some(Verdict::Behind { best: hint, here: false })
     }
 
     /// Why this voter would not follow the configuration offered.

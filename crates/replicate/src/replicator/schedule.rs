@@ -251,6 +251,8 @@ impl Schedule {
             newest: master.newest.clone(),
             snapshot_error: master.error.clone(),
             late_since: master.late_since,
+            complete_at: master.complete_at(),
+            previous: master.previous,
             pinned: master.pinned(),
             replicas: replicas.map(|(store, target)| (*store, target.progress.clone())).collect(),
         })
@@ -396,6 +398,7 @@ impl Schedule {
         if guid_of(&newest) == guid_of(&master.newest) {
             master.changes = 0;
         } else {
+            master.previous = master.newest.as_ref().map(|it| it.head).zip(master.complete_at());
             master.since_pruned += 1;
             master.changes += 1;
         }

@@ -9,6 +9,7 @@ use flocker_replicate::Duty;
 use super::Controller;
 use crate::agent::context::replicas::replica_nodes;
 use crate::agent::placement::relays::relays;
+use crate::agent::volume::lag::writes;
 use crate::agent::volume::{hooks, services};
 
 impl Controller {
@@ -52,11 +53,9 @@ impl Controller {
             ),
             None => {}
         }
-        let newest = cx.replicator.progress().borrow().get(&spec.id).and_then(|p| {
-            p.replicas.values().filter_map(|r| Some((r.acked?, r.acked_taken_at?))).max()
-        });
-        if let (Some((head, taken_at)), Some(_)) = (newest, cx.holds(spec.id)) {
-            cx.leases.set_replicated(spec.id, head, taken_at);
+        cx.leases.set_writable(spec.id, cx.promoted.epoch(spec.id));
+        if let Some(writes) = writes(cx, spec.id) {
+            cx.leases.set_written(spec.id, writes);
         }
     }
 

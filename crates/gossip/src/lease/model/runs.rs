@@ -5,11 +5,12 @@ use stateright::{Checker, Model, UniformChooser};
 use super::*;
 
 /// What must hold in every state.
-const ALWAYS: [&str; 5] = [
+const ALWAYS: [&str; 6] = [
     "one valid lease",
     "records hold",
     "a closed epoch is not held",
     "a master has what was replicated",
+    WITHIN_LAG_LIMIT,
     "a master can be elected",
 ];
 
@@ -67,6 +68,8 @@ const BASE: Bounds = Bounds {
     doubles: false,
     drift: 0,
     stale: &[],
+    unreplicated: None,
+    hint_follows_replication: false,
     no_wait: false,
     electable: false,
 };
@@ -137,6 +140,32 @@ fn two_candidates_have_one_winner_and_it_has_what_was_replicated() {
     let bounds = Bounds { candidates: &[1, 2], stale: &[2], ..BASE };
     check(&bounds, 40_000, &[TAKEN]);
     wander(&Bounds { loses_questions: true, ticks: 6, ..bounds }, 50_000, 4, &[TAKEN]);
+}
+
+#[test]
+fn no_replica_beyond_the_lag_limit_is_elected() {
+    for kind in [Unreplicated::InASnapshot, Unreplicated::InNoSnapshot] {
+        let bounds = Bounds { unreplicated: Some(kind), ..BASE };
+        check(&bounds, 60_000, &[]);
+        let all = Bounds {
+            nodes: 4,
+            candidates: &[0, 1, 2, 3],
+            ticks: 6,
+            restarts: Some(1),
+            releases: true,
+            change: Some(&[0, 2, 3]),
+            ..bounds
+        };
+        wander(&all, 30_000, 7, &[CHANGED]);
+    }
+}
+
+#[test]
+fn mutant_a_hint_that_advances_only_with_replication_is_found() {
+    for kind in [Unreplicated::InASnapshot, Unreplicated::InNoSnapshot] {
+        let bounds = Bounds { unreplicated: Some(kind), hint_follows_replication: true, ..BASE };
+        assert!(explore(&bounds, 60_000).discovery(WITHIN_LAG_LIMIT).is_some());
+    }
 }
 
 #[test]

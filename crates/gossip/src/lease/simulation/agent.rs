@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flocker_base::{Epoch, Head, StoreId, VolumeId};
+use flocker_base::{Epoch, StoreId, VolumeId};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::super::event::{Event, LeaseError, LeaseEvent, Outcome, Request, VolumeFacts};
 use super::super::invariants::check_fresh;
+use super::super::lag::next_head;
 use super::super::message::Packet;
-use super::super::record::Stamp;
 use super::mutants::Mutant;
 use super::network::chance;
 use super::world::{Item, Micros, SECOND, World};
@@ -20,7 +20,7 @@ use crate::model::VoterConfig;
 pub(super) type Placed = (Epoch, VoterConfig);
 
 const MILLISECOND: Micros = 1_000;
-const LAG_LIMIT: Duration = Duration::from_secs(5);
+pub(super) const LAG_LIMIT: Duration = Duration::from_secs(3);
 
 impl World {
     /// Tells a core that has just started what its agent knows.
@@ -32,6 +32,9 @@ impl World {
             self.tell(node, Event::Observe(facts));
             if let Some(copy) = self.nodes[node].copies.get(&volume).copied() {
                 self.tell(node, Event::LocalCopy(volume, Some(copy)));
+            }
+            if let Some(epoch) = self.nodes[node].writable.get(&volume).copied() {
+                self.tell(node, Event::Writable(volume, Some(epoch)));
             }
         }
     }
@@ -80,11 +83,17 @@ impl World {
                 });
                 self.winners.check(volume, epoch, me)?;
                 // Under an epoch that goes on, voters remember what it replicated itself since.
-                if !self.promoted.remove(&(node, volume)) && election.is_some() {
-                    let copy = self.nodes[node].copies.get(&volume).copied().unwrap_or_default();
+                let is_automatic = !self.promoted.remove(&(node, volume)) && election.is_some();
+                if is_automatic {
+                    let this = &self.nodes[node];
+                    let mut copy = this.copies.get(&volume).copied().unwrap_or_default();
+                    if let Some(written) = this.writable.get(&volume) {
+                        copy.head = next_head(copy.head, *written);
+                    }
                     let voters = self.nodes.iter().map(|node| &node.durable);
                     check_fresh((volume, epoch, me), copy, LAG_LIMIT, voters)?;
                 }
+                self.take_over(node, (volume, epoch), is_automatic)?;
             }
             LeaseEvent::Renewed { volume, .. } => {
                 let held = self.nodes[node].core.as_ref().and_then(|core| core.held(volume));
@@ -138,20 +147,18 @@ impl World {
         });
     }
 
-    fn connected(&self, one: usize, other: usize) -> bool {
+    pub(super) fn connected(&self, one: usize, other: usize) -> bool {
         !self.network.cut.contains(&(one, other)) && !self.network.cut.contains(&(other, one))
     }
 
     /// A node pulls another's copy.
     pub(super) fn fetch(&mut self, node: usize, from: usize, volume: VolumeId) {
-        if self.nodes[from].core.is_none() || !self.connected(node, from) {
+        if self.nodes[from].core.is_none() || !self.can_replicate(node, from) {
             return;
         }
         let theirs = self.nodes[from].copies.get(&volume).copied().unwrap_or_default();
-        let own = self.nodes[node].copies.entry(volume).or_default();
-        *own = theirs.max(*own);
-        let copy = *own;
-        self.tell(node, Event::LocalCopy(volume, Some(copy)));
+        let own = self.nodes[node].copies.get(&volume).copied().unwrap_or_default();
+        self.receive(node, volume, theirs.max(own));
     }
 
     /// The agents look at a volume, now and then: those that have it.
@@ -210,7 +217,7 @@ impl World {
     }
 
     /// Those that have a copy.
-    fn keepers(&self, volume: VolumeId) -> Vec<StoreId> {
+    pub(super) fn keepers(&self, volume: VolumeId) -> Vec<StoreId> {
         let keepers = self.nodes.iter().filter(|node| node.copies.contains_key(&volume));
         keepers.map(|node| node.store).collect()
     }
@@ -229,6 +236,9 @@ impl World {
             } else {
                 self.misses_master(node, volume)
             };
+            // A former master may be the only node with its last writes, and have no vote.
+            let wrote = !votes && self.nodes[node].writable.contains_key(&volume);
+            let free = free || wrote && self.misses_master(node, volume);
             let reserved = view.successor.is_some_and(|successor| successor != me);
             if !self.is_healing() && chance(&mut self.random, 12) {
                 self.promote(node, volume);
@@ -238,7 +248,7 @@ impl World {
             }
             return;
         };
-        self.snapshot(node, volume, held.epoch);
+        self.work(node, volume, held.epoch);
         if self.is_healing() {
             return;
         }
@@ -262,29 +272,6 @@ impl World {
         })
     }
 
-    /// The master takes a snapshot and sends it to some.
-    fn snapshot(&mut self, node: usize, volume: VolumeId, epoch: Epoch) {
-        let seq = self.nodes[node].copies.get(&volume).map_or(0, |copy| copy.head.seq.0) + 1;
-        let stamp = Stamp { head: Head::new(epoch, seq), taken_at: self.wall() };
-        self.nodes[node].copies.insert(volume, stamp);
-        self.tell(node, Event::LocalCopy(volume, Some(stamp)));
-        for peer in self.keepers(volume) {
-            let peer = self.index(peer);
-            let can = peer != node && self.nodes[peer].core.is_some() && self.connected(node, peer);
-            if !can || !chance(&mut self.random, 600) {
-                continue;
-            }
-            if self.keeps_out(peer, volume, epoch) {
-                self.note("snapshot refused");
-            } else {
-                self.tell(peer, Event::Followed(volume, epoch));
-                self.nodes[peer].copies.insert(volume, stamp);
-                self.tell(peer, Event::LocalCopy(volume, Some(stamp)));
-                self.tell(node, Event::Replicated(volume, stamp));
-            }
-        }
-    }
-
     /// Whether a node takes no snapshots of this epoch.
     pub(super) fn keeps_out(&self, node: usize, volume: VolumeId, epoch: Epoch) -> bool {
         self.nodes[node].core.as_ref().is_some_and(|core| core.floor(volume) > epoch)
@@ -303,6 +290,7 @@ impl World {
         });
         if let Some(spare) = spare.filter(|_| keepers.len() > self.scale.copies) {
             self.nodes[spare].copies.remove(&volume);
+            self.set_writable(spare, volume, None);
             self.tell(spare, Event::LocalCopy(volume, None));
         }
     }

@@ -278,6 +278,7 @@ impl World {
             return Ok(());
         }
         this.life += 1;
+        this.reported.clear();
         this.inbox = super::node::Inbox::default();
         (this.turn_at, this.busy_until) = (None, 0);
         let lost = this.waiting.take().is_some() || (this.committing.is_some() && !reached);

@@ -24,6 +24,7 @@ impl World {
         if self.is_healing() {
             return Ok(());
         }
+        self.maybe_stall();
         if self.scale.is_large() {
             return self.trouble();
         }

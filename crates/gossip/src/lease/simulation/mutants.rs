@@ -31,6 +31,8 @@ pub(super) enum Mutant {
     /// Whoever asks for no promise is taken to have given back those that it has: one that has
     /// restarted has heard nothing yet, and its service runs.
     EarlyReturn,
+    /// Masters report what was replicated instead of what was written (F12).
+    HintFollowsReplication,
 }
 
 impl Mutant {

@@ -4,13 +4,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use flocker_base::{BootTime, StoreId, VolumeId};
+use flocker_base::{BootTime, Epoch, StoreId, VolumeId};
 
 use super::super::core::LeaseCore;
 use super::super::event::{Event, Ticket};
 use super::super::invariants::Guarded;
+use super::super::lag::Writes;
 use super::super::record::{Durable, Stamp, Write};
 use super::agent::Placed;
+use super::storage::Stall;
 use super::world::Micros;
 
 /// Packets that wait for a core; more are dropped.
@@ -42,6 +44,14 @@ pub(super) struct Node {
     /// What its map says: the newest master's epoch and voters.
     pub(super) placed: BTreeMap<VolumeId, Placed>,
     pub(super) copies: BTreeMap<VolumeId, Stamp>,
+    /// The replicas that are writable, and the epoch of each.
+    pub(super) writable: BTreeMap<VolumeId, Epoch>,
+    /// What its storage last reported. It does not outlive the agent.
+    pub(super) reported: BTreeMap<VolumeId, Writes>,
+    /// What has stopped here, and until when.
+    pub(super) stall: Option<(Stall, Micros)>,
+    /// Whether it sends the hints of release 0.1.0.
+    pub(super) is_old_release: bool,
     pub(super) incarnation: u64,
     /// How often its machine was booted.
     pub(super) boots: u64,
@@ -67,6 +77,10 @@ impl Node {
             guarded: Guarded::new(),
             placed: BTreeMap::new(),
             copies: BTreeMap::new(),
+            writable: BTreeMap::new(),
+            reported: BTreeMap::new(),
+            stall: None,
+            is_old_release: false,
             incarnation: 0,
             boots: 1,
             newest_beats: BTreeMap::new(),
@@ -119,6 +133,8 @@ impl Inbox {
             Event::LocalCopy(volume, _) => Some((*volume, 1)),
             Event::Seen(volume, _) => Some((*volume, 2)),
             Event::Replicated(volume, _) => Some((*volume, 3)),
+            Event::Written(volume, _) => Some((*volume, 7)),
+            Event::Writable(volume, _) => Some((*volume, 6)),
             Event::Followed(volume, _) => Some((*volume, 5)),
             Event::Campaign { volume, .. } | Event::StandDown(volume) => Some((*volume, 4)),
             _ => None,

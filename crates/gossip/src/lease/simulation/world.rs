@@ -18,6 +18,7 @@ use super::faults::Trouble;
 use super::mutants::Mutant;
 use super::network::{Network, chance};
 use super::node::Node;
+use super::storage::Tenure;
 
 /// True time, in microseconds.
 pub(super) type Micros = u64;
@@ -152,6 +153,8 @@ pub(super) struct World {
     pub(super) volumes: BTreeMap<VolumeId, BTreeSet<StoreId>>,
     pub(super) network: Network,
     pub(super) winners: Winners,
+    /// The current master's writes, by volume and generation.
+    pub(super) tenures: BTreeMap<(VolumeId, u32), Tenure>,
     pub(super) frozen: BTreeSet<(usize, VolumeId)>,
     /// Nodes that a person told to lead, however old their copy is.
     pub(super) promoted: BTreeSet<(usize, VolumeId)>,
@@ -188,7 +191,8 @@ impl World {
         let mut nodes: Vec<_> = (0..scale.nodes)
             .map(|number| {
                 let rate = random.random_range(1_000_000 - drift..=1_000_000 + drift);
-                Node::new(number, rate, random.random_range(0..1_000 * SECOND))
+                let node = Node::new(number, rate, random.random_range(0..1_000 * SECOND));
+                Node { is_old_release: mutant.is_none() && chance(&mut random, 150), ..node }
             })
             .collect();
         let mut volumes = BTreeMap::new();
@@ -216,6 +220,7 @@ impl World {
             volumes,
             network: Network::good(),
             winners: Winners::default(),
+            tenures: BTreeMap::new(),
             frozen: BTreeSet::new(),
             promoted: BTreeSet::new(),
             mutant,

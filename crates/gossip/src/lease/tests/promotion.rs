@@ -6,17 +6,17 @@ use super::*;
 use crate::model::Voters;
 
 /// Cores that talk at once, but for those that are cut off.
-struct Mesh {
-    nodes: BTreeMap<u8, Bench>,
-    millis: u64,
+pub(super) struct Mesh {
+    pub(super) nodes: BTreeMap<u8, Bench>,
+    pub(super) millis: u64,
     /// Who hears nobody and is heard by nobody.
-    cut: BTreeSet<u8>,
+    pub(super) cut: BTreeSet<u8>,
     replies: Vec<Result<Outcome, LeaseError>>,
-    events: Vec<(u8, LeaseEvent)>,
+    pub(super) events: Vec<(u8, LeaseEvent)>,
 }
 
 impl Mesh {
-    fn new(count: u8, voters: &[u8]) -> Self {
+    pub(super) fn new(count: u8, voters: &[u8]) -> Self {
         let config = VoterConfig::birth(voters.iter().map(|n| store(*n)).collect::<BTreeSet<_>>());
         let facts = VolumeFacts { volume: volume(), config, lag_limit: LAG };
         let nodes = (1..=count).map(|number| (number, Bench::new(number))).collect();
@@ -33,7 +33,7 @@ impl Mesh {
         mesh
     }
 
-    fn say(&mut self, number: u8, event: Event) {
+    pub(super) fn say(&mut self, number: u8, event: Event) {
         let mut queue = std::collections::VecDeque::from([(number, event)]);
         while let Some((number, event)) = queue.pop_front() {
             let millis = self.millis;
@@ -59,7 +59,7 @@ impl Mesh {
         }
     }
 
-    fn pass(&mut self, millis: u64) {
+    pub(super) fn pass(&mut self, millis: u64) {
         let until = self.millis + millis;
         while self.millis < until {
             self.millis += 25;
@@ -68,7 +68,7 @@ impl Mesh {
         }
     }
 
-    fn campaign(&mut self, number: u8) {
+    pub(super) fn campaign(&mut self, number: u8) {
         let reason = String::new();
         self.say(number, Event::Campaign { volume: volume(), rank: 0, reason });
         self.pass(200);
@@ -93,12 +93,12 @@ impl Mesh {
         self.nodes[&number].core.view(volume()).expect("known")
     }
 
-    fn holds(&self, number: u8) -> Option<Epoch> {
+    pub(super) fn holds(&self, number: u8) -> Option<Epoch> {
         let held = self.view(number).held?;
         (at(self.millis) < held.until).then_some(held.epoch)
     }
 
-    fn holders(&self) -> Vec<u8> {
+    pub(super) fn holders(&self) -> Vec<u8> {
         self.nodes.keys().copied().filter(|number| self.holds(*number).is_some()).collect()
     }
 

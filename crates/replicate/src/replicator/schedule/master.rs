@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use flocker_base::{BootTime, Epoch, StoreId};
+use flocker_base::{BootTime, Epoch, Head, StoreId};
 
 use super::relay::Way;
 use super::{Delivered, ScheduleConfig};
@@ -35,6 +35,8 @@ pub(super) struct Master {
     pub(super) newest: Option<SnapshotInfo>,
     /// When each of the latest snapshots was last known to be all that there was, oldest first.
     recent: VecDeque<(Guid, BootTime)>,
+    /// The snapshot before the newest, and the last time it was all that there was.
+    pub(super) previous: Option<(Head, BootTime)>,
     pub(super) stage: Stage,
     pub(super) failures: u32,
     pub(super) error: Option<String>,
@@ -85,6 +87,7 @@ impl Master {
             interval,
             newest: None,
             recent: VecDeque::new(),
+            previous: None,
             stage,
             failures: 0,
             error: None,
@@ -109,6 +112,12 @@ impl Master {
                 }
             }
         }
+    }
+
+    /// The last time the newest snapshot was all that there was.
+    pub(super) fn complete_at(&self) -> Option<BootTime> {
+        let (guid, at) = self.recent.back()?;
+        (Some(*guid) == guid_of(&self.newest)).then_some(*at)
     }
 
     /// Notes until when each replica had all that there was.

@@ -636,3 +636,30 @@ fn replicas_wait_while_a_volume_is_handed_over_and_no_longer_than_was_said() {
         assert_eq!(core.step(at(ends_at), EVEN, end), [Command::Send(V, B)]);
     }
 }
+
+#[test]
+fn progress_says_until_when_the_previous_snapshot_was_complete() {
+    let mut core = schedule();
+    core.step(at(0), EVEN, duty(1, &[]));
+    core.step(at(1), EVEN, taken(1));
+    core.step(at(5000), EVEN, Event::Tick);
+    core.step(at(5001), EVEN, looked(&[]));
+    core.step(at(10_000), EVEN, Event::Tick);
+    core.step(at(10_001), EVEN, looked(&[V]));
+    core.step(at(10_002), EVEN, taken(2));
+    let progress = core.progress(V).expect("known");
+    assert_eq!(progress.previous, Some((snapshot(1).head, at(5000))));
+    assert_eq!(progress.complete_at, Some(at(10_001)));
+}
+
+#[test]
+fn a_query_that_hangs_makes_the_volumes_behind_it_late() {
+    let mut core = schedule();
+    core.step(at(0), EVEN, duty(1, &[]));
+    core.step(at(1), EVEN, taken(1));
+    core.looking = Some((at(2), vec![VolumeId::from_bytes([9; 16])]));
+    core.step(at(9_000), EVEN, Event::Tick);
+    assert_eq!(core.progress(V).expect("known").late_since, None);
+    core.step(at(10_000), EVEN, Event::Tick);
+    assert!(core.progress(V).expect("known").late_since.is_some());
+}
