@@ -28,6 +28,7 @@
 //! deploy
 //! routing
 //! placement rpc config
+//! takeover
 //! ```
 
 use std::net::{SocketAddr, TcpListener as StdListener};
@@ -62,6 +63,7 @@ pub mod rpc;
 mod service;
 mod snapshot;
 mod state;
+pub mod takeover;
 mod telemetry;
 mod volume;
 mod wiring;
@@ -202,7 +204,7 @@ impl Agent {
         }
         let authority = state_dir.identity.authority();
         agent.spawn_api(socket, (authority.fingerprint(), authority.is_outside()), tokens);
-        telemetry::spawn(&agent.supervisor, &agent.cx, options.metrics);
+        telemetry::spawn(&agent.supervisor, &agent.cx, options.metrics, api::mesh_status);
         plugin::spawn(&agent.supervisor, &agent.cx);
         hooks::spawn(&agent.supervisor, &agent.cx, hook_state);
         for spawn in [maintenance::spawn, scrub::spawn, service::spawn] {

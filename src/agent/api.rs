@@ -12,6 +12,7 @@ use bytes::Bytes;
 use flocker_base::{Name, StoreId};
 use flocker_gossip::map::{Amendment, Edit, MapView};
 use flocker_gossip::model::{ProjectSpec, RouteKey, ServiceSpec};
+use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
 mod bundles;
@@ -63,6 +64,17 @@ const WATCH_EVERY: Duration = Duration::from_millis(50);
 /// How long a peer that runs a move may be silent before the watcher gives up on it.
 const WATCH_PATIENCE: u32 = 100;
 
+/// The status of the mesh, as this node sees it.
+pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, Status> {
+    Box::pin(async move {
+        let mut status = status::build(&gather(&cx).await);
+        projects::add_published_ports(&cx, &mut status);
+        node_removal::annotate_status(&cx, &mut status);
+        lifecycle::annotate_status(&cx, &mut status);
+        status
+    })
+}
+
 /// The agent's operations.
 #[derive(Clone)]
 pub(crate) struct AgentOperations {
@@ -78,11 +90,7 @@ pub(crate) struct AgentOperations {
 #[async_trait]
 impl Operations for AgentOperations {
     async fn status(&self) -> Result<Status, ApiError> {
-        let mut status = status::build(&gather(&self.cx).await);
-        projects::add_published_ports(&self.cx, &mut status);
-        node_removal::annotate_status(&self.cx, &mut status);
-        lifecycle::annotate_status(&self.cx, &mut status);
-        Ok(status)
+        Ok(mesh_status(Arc::clone(&self.cx)).await)
     }
 
     async fn deploy(&self, deployment: Deployment) -> Result<DeployReply, ApiError> {

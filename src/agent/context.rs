@@ -30,6 +30,7 @@ pub(crate) mod nodes;
 pub(crate) mod replicas;
 pub(crate) mod rpc_client;
 pub(crate) mod sessions;
+pub(crate) mod takeover;
 
 use crate::agent::node::bundle_store::BundleStore;
 use crate::agent::node::certificate::Certificate;

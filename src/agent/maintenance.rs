@@ -1,5 +1,5 @@
 //! Periodic background work: snapshot retention, size limits, purging the trash, and health checks
-//! of the disks and the clock.
+//! of the disks, the clock, services and peers.
 //!
 //! A volume is purged in three steps, so that neither one clock nor the map alone can destroy it.
 //! Its master asks the replicas whether the retention period has expired by their clocks too; it
@@ -21,6 +21,9 @@ use tokio_util::sync::CancellationToken;
 mod clock_drift;
 mod disk_health;
 pub(crate) mod node_removal;
+mod reachability;
+mod route_conflicts;
+mod service_health;
 mod wall_clock;
 
 use crate::agent::context::Context;
@@ -42,10 +45,14 @@ type Limits = HashMap<VolumeId, (Option<u64>, Option<Epoch>)>;
 
 /// Has the node see to it for as long as the agent runs.
 pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
-    let [one, disk, clock] = [0; 3].map(|_| Arc::clone(cx));
+    let [one, disk, clock, peers, services, routes] = [0; 6].map(|_| Arc::clone(cx));
     supervisor.spawn("upkeep", move |stop| run(Arc::clone(&one), stop));
     supervisor.spawn("disk", move |stop| disk_health::watch_disk(Arc::clone(&disk), stop));
     supervisor.spawn("clock", move |stop| clock_drift::watch(Arc::clone(&clock), stop));
+    supervisor.spawn("peers", move |stop| reachability::watch(Arc::clone(&peers), stop));
+    supervisor
+        .spawn("health paths", move |stop| service_health::watch(Arc::clone(&services), stop));
+    supervisor.spawn("routes", move |stop| route_conflicts::watch(Arc::clone(&routes), stop));
 }
 
 async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {

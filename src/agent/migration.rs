@@ -28,7 +28,8 @@ use crate::agent::context::Context;
 use crate::agent::context::replicas::replica_nodes;
 use crate::agent::state::lifecycle::Phase;
 use crate::agent::state::locks::VolumeLock;
-use crate::agent::volume::handover::{self, bring_up_to_date, check_can_lead, release, take_over};
+use crate::agent::volume::eligibility::check_can_lead;
+use crate::agent::volume::handover::{self, bring_up_to_date, release, take_over};
 use crate::agent::volume::{announce, services};
 use crate::api::{ApiError, ErrorCode, MoveReport, Progress, StepState};
 use crate::engine::EngineError;
@@ -177,7 +178,7 @@ async fn prepare(
     steps: &Steps<'_>,
     [image_within, container_within]: [Duration; 2],
 ) -> Result<(), ApiError> {
-    check_can_lead(cx, plan.target).await?;
+    check_can_lead(cx, plan.volume.id, plan.target).await?;
     cx.dialer.expect_requests(plan.target);
     let mut all = cx.services_of(plan.volume.id);
     all.retain(|it| !matches!(cx.phase(it), Phase::Exited(_)));
@@ -201,7 +202,7 @@ async fn prepare(
         steps.run("prepare", "making the container there", made).await?;
     }
     // What was copied may have filled its disk.
-    check_can_lead(cx, plan.target).await
+    check_can_lead(cx, plan.volume.id, plan.target).await
 }
 
 /// Has the map name a node as one with a copy, if it does not: who is none may not lead the volume, and
@@ -392,7 +393,7 @@ pub(crate) async fn move_idle_volume(
 ) -> Result<(), ApiError> {
     lock.set_step("copying the volume");
     pre_copy(cx, volume, to).await?;
-    check_can_lead(cx, to).await?;
+    check_can_lead(cx, volume.id, to).await?;
     lock.pause_reconcile();
     cx.settled(volume.id).await;
     unused()?;

@@ -4,8 +4,6 @@
 //! The content is JSON: these messages are few, carry the API's own documents, and agents of two
 //! versions must understand each other's.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use flocker_base::{BootTime, Epoch, Head, Name, ServiceId, StoreId, VolumeId, WallTime};
 use flocker_gossip::map::Amendment;
@@ -13,13 +11,16 @@ use flocker_gossip::model::{ServiceSpec, VolumePolicy, VolumeSpec};
 use flocker_replicate::{Guid, SnapshotInfo, Usage};
 use serde::{Deserialize, Serialize};
 
+mod report;
 mod service_report;
 
+use crate::agent::takeover::NodeCondition;
 use crate::api::{
     ApiError, CopyCheck, Forecast, InstanceStats, MoveReport, MoveRequest, Progress,
     PromoteRequest, Promoted, VolumeChanged,
 };
 
+pub use report::{CopyReport, InstanceReport, ReplicaReport, Report, TakeoverReport};
 pub use service_report::{RunningReport, ServiceReport};
 
 // The names under which these types were first released.
@@ -62,6 +63,13 @@ pub enum Request {
     InheritHistory(VolumeId, flocker_proxy::History),
     /// Would you take over what you are given?
     MayLead,
+    /// Can you take this volume over now? Unknown to release 0.1.
+    CanTakeOver {
+        /// The volume, of which the asker is the master.
+        volume: VolumeId,
+    },
+    /// What condition are you in? Unknown to release 0.1.
+    Condition,
     /// Have this image, before you are to start a container of it.
     HaveImage {
         /// The volume that it will run with.
@@ -189,6 +197,8 @@ pub enum Reply {
     Instances(Box<StatelessReport>),
     /// To [`Request::Clock`].
     Clock(BootTime),
+    /// To [`Request::Condition`].
+    Condition(NodeCondition),
     /// To [`Request::WatchOrder`].
     OrderProgress {
         /// New lines.
@@ -359,102 +369,6 @@ pub struct BranchInventory {
     pub snapshots: u64,
     /// The newest of them.
     pub tip: SnapshotInfo,
-}
-
-/// What one node holds and runs, as only it can know.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
-    /// Its copies, by volume.
-    pub copies: Vec<CopyReport>,
-    /// Its services.
-    pub instances: Vec<InstanceReport>,
-    /// Whether its disk is full: it leads nothing new then.
-    #[serde(default)]
-    pub disk_full: bool,
-    /// Ports that routes give to services and it can't listen on, and why.
-    #[serde(default)]
-    pub closed_ports: BTreeMap<u16, String>,
-    /// Why its containers don't reach the services that they link to, if they don't.
-    #[serde(default)]
-    pub closed_links: Option<String>,
-    /// Routes whose TLS it can't end, and why.
-    #[serde(default)]
-    pub closed_names: Vec<String>,
-    /// Why services that are to run there do not, the newest reason of each.
-    #[serde(default)]
-    pub failing: BTreeMap<ServiceId, String>,
-    /// Whether its Docker was there and does not answer any more.
-    #[serde(default)]
-    pub docker_lost: bool,
-    /// What is wrong with the disks below its volumes, for a person to mend.
-    #[serde(default)]
-    pub storage_trouble: Option<String>,
-    /// Whether its store is a restored or copied one, which votes and leads no more.
-    #[serde(default)]
-    pub condemned: bool,
-    /// There is more, after this volume.
-    #[serde(default)]
-    pub more_after: Option<VolumeId>,
-}
-
-/// A copy of a volume on the reporting node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyReport {
-    /// The volume.
-    pub volume: VolumeId,
-    /// Its newest snapshot there.
-    pub head: Option<Head>,
-    /// Milliseconds left of the lease, and its epoch, if the node holds it.
-    pub lease: Option<(Epoch, u64)>,
-    /// Whether the lease is late and what writes is frozen.
-    pub frozen: bool,
-    /// What the master knows of its replicas.
-    pub replicas: Vec<ReplicaReport>,
-    /// Branches kept on the reporting node: name and head.
-    pub branches: Vec<(String, Head)>,
-    /// Why nobody can be elected without a person, if so.
-    pub needs_decision: Option<String>,
-    /// Why the master takes no snapshots, if so.
-    #[serde(default)]
-    pub snapshot_error: Option<String>,
-    /// What is wrong with the copy, if anything is known to be.
-    #[serde(default)]
-    pub damage: Option<String>,
-}
-
-/// A replica as the master knows it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicaReport {
-    /// The replica's node.
-    pub store: StoreId,
-    /// The newest snapshot that it acknowledged as durable.
-    pub acked: Option<Head>,
-    /// How far behind the master it is.
-    pub lag_ms: Option<u64>,
-    /// Why replication to it fails, if it does.
-    pub error: Option<String>,
-}
-
-/// A service on the reporting node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct InstanceReport {
-    /// The service.
-    pub service: ServiceId,
-    /// Its process.
-    pub pid: u32,
-    /// Where it listens.
-    pub address: std::net::SocketAddr,
-    /// Its epoch.
-    pub epoch: Epoch,
-    /// Whether it answers.
-    pub ready: bool,
-    /// Whether it is frozen.
-    pub frozen: bool,
-    /// Whether its requests are held.
-    pub held: bool,
-    /// Whether it has served and fails its health check now.
-    #[serde(default)]
-    pub unhealthy: bool,
 }
 
 /// Why a message of another agent was not understood.

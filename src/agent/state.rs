@@ -1,6 +1,7 @@
 //! The state that the agent's tasks share, separate from the tasks that change it. Nothing here
 //! runs a loop or depends on the context.
 
+pub(crate) mod abstentions;
 pub(crate) mod docker_volumes;
 pub(crate) mod elections;
 pub(crate) mod events;
@@ -11,7 +12,9 @@ pub(crate) mod lifecycle;
 pub(crate) mod locks;
 pub(crate) mod masters;
 pub(crate) mod mounts;
+pub(crate) mod oom;
 pub(crate) mod operations;
+pub(crate) mod peers;
 pub(crate) mod promoted;
 pub mod quiesce;
 pub(crate) mod readiness;

@@ -13,18 +13,26 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 mod metrics;
+mod status_metrics;
 
 use crate::agent::context::Context;
 use crate::supervisor::Supervisor;
+use status_metrics::StatusSource;
 
 /// The log target of these lines. Measurements filter by it.
 const TARGET: &str = "flocker::agent::observed";
 
 /// Starts to tell, if anyone wants to know; figures at `address`, if there is to be one.
-pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>, address: Option<SocketAddr>) {
+pub(crate) fn spawn(
+    supervisor: &Supervisor,
+    cx: &Arc<Context>,
+    address: Option<SocketAddr>,
+    status: StatusSource,
+) {
     if let Some(address) = address {
         let p = Arc::clone(cx);
-        supervisor.spawn("metrics", move |stop| metrics::run(Arc::clone(&p), address, stop));
+        supervisor
+            .spawn("metrics", move |stop| metrics::run(Arc::clone(&p), address, status, stop));
     }
     if !tracing::enabled!(target: TARGET, tracing::Level::DEBUG) {
         return;

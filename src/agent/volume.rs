@@ -11,6 +11,7 @@ mod backoff;
 pub(crate) mod controller;
 mod diff;
 mod election_events;
+pub(crate) mod eligibility;
 pub(crate) mod executor;
 mod failover;
 pub(crate) mod fence;

@@ -164,9 +164,11 @@ pub(crate) fn attention(cx: &Context, view: &MapView) -> Vec<Attention> {
 }
 
 fn conflicts(cx: &Context, view: &MapView) -> ConflictList {
+    // A route refers to its service by id.
+    let service = |text: &str| Some(view.service(&text.parse().ok()?)?.name.to_string());
     let value = |(number, it): (u32, &flocker_gossip::map::conflict::Contender)| FieldValue {
         number,
-        text: it.text.clone(),
+        text: service(&it.text).unwrap_or_else(|| it.text.clone()),
         node: cx.name_of(it.by),
         store: it.by,
         at: it.at.wall(),

@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_service};
+use crate::agent::context::nodes::has_docker;
 use crate::agent::service::stateless;
 use crate::agent::state;
 use crate::agent::volume::pending_edits::master_of;
@@ -123,6 +124,19 @@ fn place_of(cx: &Context, spec: &ServiceSpec) -> Option<StoreId> {
     }
 }
 
+/// The node where a service that runs nowhere failed last. It has what the crashed instance printed.
+async fn last_place(cx: &Context, spec: &ServiceSpec) -> Result<StoreId, ApiError> {
+    let failure = super::rollout::last_failure(cx, spec.id).await;
+    let could_run = |node| spec.engine.container().is_none() || has_docker(cx, node);
+    let cause = match failure {
+        Some((node, _)) if could_run(node) => return Ok(node),
+        Some((_, failure)) => format!(": {}", failure.text),
+        None => String::new(),
+    };
+    Err(ApiError::new(ErrorCode::Fenced, format!("the service has not run anywhere yet{cause}"))
+        .hint(format!("see what it waits for: flocker service show {}", spec.name)))
+}
+
 /// Opens a stream to a node and asks for this.
 async fn ask(
     cx: &Context,
@@ -186,10 +200,10 @@ async fn logs(
     said: mpsc::Sender<Said>,
 ) -> Result<(), ApiError> {
     let place = || only.or_else(|| place_of(cx, &spec));
-    let mut node = place().ok_or_else(|| {
-        ApiError::new(ErrorCode::Fenced, "the service has not run anywhere yet")
-            .hint(format!("see what it waits for: flocker service show {}", spec.name))
-    })?;
+    let mut node = match place() {
+        Some(node) => node,
+        None => last_place(cx, &spec).await?,
+    };
     let note = async |text: String| drop(said.send(Said::Note(text)).await);
     let mut is_lost = false;
     loop {

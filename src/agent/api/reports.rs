@@ -1,7 +1,7 @@
 //! Builds this node's status report and collects those of its peers. A peer that does not answer in
 //! time is left out, and the status says so.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +15,15 @@ use tokio::task::JoinSet;
 use super::conflicts;
 use super::status::Sources;
 use crate::agent::context::rpc_client::call_peer;
+use crate::agent::context::takeover::{own_condition, volume_condition};
 use crate::agent::context::{Context, lookup};
-use crate::agent::rpc::{CopyReport, InstanceReport, ReplicaReport, Reply, Report, Request};
+use crate::agent::rpc::{
+    CopyReport, InstanceReport, ReplicaReport, Reply, Report, Request, TakeoverReport,
+};
+use crate::agent::service::stateless;
+use crate::agent::state::stateless::definition;
 use crate::api::{Liveness, NodeStatus, OperationStatus};
+use crate::engine::Instance;
 
 /// Time for a peer to report, beside two round trips. A status is to be there within 200 ms where all are near.
 const REPORT_DEADLINE: Duration = Duration::from_millis(150);
@@ -31,6 +37,8 @@ const PAGE_BYTES: usize = 768 * 1024;
 /// Most services of which a report says why they don't run, and the characters of each reason.
 const MAX_FAILING: usize = 100;
 const MAX_REASON: usize = 400;
+/// A failure explains a stalled update for this long. A missing image is retried every ten minutes.
+const RECENT_FAILURE: Duration = Duration::from_secs(11 * 60);
 /// Most branches of one volume that a report names.
 const MAX_BRANCHES: usize = 256;
 
@@ -75,44 +83,78 @@ pub(crate) async fn own_page(cx: &Arc<Context>, after: Option<VolumeId>) -> Repo
             ready: cx.readiness.has(i.service, i.epoch),
             frozen: i.frozen && cx.holds(i.volume).is_none(),
             held: cx.locks.is_paused(i.volume),
-            unhealthy: i.unhealthy,
+            unhealthy: i.unhealthy || is_hung(cx, i),
         })
         .chain(spread)
         .collect();
+    let (failing, failing_updates) = if after.is_none() { failing(cx) } else { Default::default() };
+    let (no_control_link, no_data_link) = cx.health.peers.unreachable();
+    let condition = own_condition(cx);
     Report {
         copies,
         instances,
-        disk_full: !cx.map.has_room(),
+        disk_full: condition.disk_full,
         closed_ports: cx.ingress.closed.list(),
         closed_links: cx.ingress.closed.links(),
         closed_names: locked(&cx.ingress.certificates).trouble(&cx.map_view()),
-        failing: if after.is_none() { failing(cx) } else { BTreeMap::new() },
+        failing,
+        failing_updates,
         docker_lost: cx.docker.lost(),
         storage_trouble: cx.health.complaint(),
-        condemned: cx.leases.is_condemned(),
+        condemned: condition.restored,
+        condition: Some(condition),
+        no_control_link,
+        no_data_link,
         more_after,
     }
 }
 
-/// Why services that are to run here do not.
-fn failing(cx: &Context) -> BTreeMap<ServiceId, String> {
-    let view = cx.map_view();
-    let serving = cx.stateless.serving();
-    let fails = |service: &ServiceId| {
-        let Some(spec) = view.service(service).map(|listed| &listed.spec) else { return false };
-        let is_due = match spec.volume_id() {
-            Some(volume) => {
-                let runs = cx.instances_of(volume).into_iter().find(|it| it.service == *service);
-                cx.holds(volume).is_some()
-                    && !runs.is_some_and(|it| cx.readiness.has(it.service, it.epoch))
-            }
-            None => cx.stateless.wants(*service) && !serving.contains(service),
+/// What is wrong with a service on this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Trouble {
+    Down,
+    /// A previous version runs, and the current one does not.
+    Update,
+}
+
+/// Why services that are to run here do not, and which of them still run in a previous version.
+fn failing(cx: &Context) -> (BTreeMap<ServiceId, String>, BTreeSet<ServiceId>) {
+    let (view, serving) = (cx.map_view(), cx.stateless.serving());
+    let instances: HashMap<_, _> =
+        locked(&cx.instances).iter().map(|it| (it.service, it.clone())).collect();
+    let trouble = |service: ServiceId| {
+        let spec = view.service(&service).map(|it| &it.spec).filter(|it| cx.is_active(it))?;
+        let newest = cx.events.failures_of(service).into_iter().next()?;
+        let is_recent = cx.clock.wall().saturating_since(newest.at) < RECENT_FAILURE;
+        let (is_down, is_outdated) = if let Some(volume) = spec.volume_id() {
+            cx.holds(volume)?;
+            let is_healthy =
+                |it: &Instance| cx.readiness.has(service, it.epoch) && !is_hung(cx, it);
+            let is_down = !instances.get(&service).is_some_and(is_healthy);
+            (is_down, !is_down && !cx.is_current(spec))
+        } else {
+            let count = stateless::count(cx, service, definition(&view, spec));
+            let is_down = !serving.contains(&service) && (is_recent || cx.stateless.wants(service));
+            (is_down, count.serving < spec.instances && count.others > 0)
         };
-        is_due && cx.is_active(spec)
+        if is_outdated && is_recent {
+            Some(Trouble::Update)
+        } else {
+            is_down.then_some(Trouble::Down)
+        }
     };
-    let failures = cx.events.newest_failures().into_iter().filter(|(service, _)| fails(service));
-    let shorten = |text: String| text.chars().take(MAX_REASON).collect();
-    failures.take(MAX_FAILING).map(|(service, why)| (service, shorten(why))).collect()
+    let failures = cx.events.newest_failures().into_iter();
+    let troubled = failures.filter_map(|(service, why)| Some((service, why, trouble(service)?)));
+    let (mut reasons, mut updates) = (BTreeMap::new(), BTreeSet::new());
+    for (service, why, trouble) in troubled.take(MAX_FAILING) {
+        reasons.insert(service, why.chars().take(MAX_REASON).collect());
+        updates.extend((trouble == Trouble::Update).then_some(service));
+    }
+    (reasons, updates)
+}
+
+fn is_hung(cx: &Context, instance: &Instance) -> bool {
+    locked(&cx.health.hung).contains(&(instance.service, instance.pid))
 }
 
 /// Puts the next page behind what is there.
@@ -157,6 +199,11 @@ fn copy_report(
         needs_decision: signals.needs_decision,
         damage: cx.verification.damage(volume),
         snapshot_error: progress.get(&volume).and_then(|p| p.snapshot_error.clone()),
+        takeover: Some(TakeoverReport {
+            taken_at: head.map(|(_, taken_at)| taken_at).unwrap_or_default(),
+            hint: cx.leases.lag_hint(volume),
+            condition: volume_condition(cx, volume),
+        }),
     })
 }
 

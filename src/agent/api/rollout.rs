@@ -9,6 +9,7 @@ use flocker_base::clock::millis;
 use flocker_base::sync::locked;
 use flocker_base::{Name, ServiceId, StoreId};
 use flocker_gossip::model::ServiceSpec;
+use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 
 use super::lifecycle;
@@ -19,7 +20,7 @@ use crate::agent::rpc::{Reply, Request, RunningReport, ServiceReport};
 use crate::agent::service::stateless::{self, Count};
 use crate::agent::state;
 use crate::agent::state::lifecycle::Phase;
-use crate::api::{ApiError, ErrorCode, Progress, StepState};
+use crate::api::{ApiError, ErrorCode, Progress, ServiceFailure, StepState};
 
 /// Time between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -27,6 +28,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const ASK_WITHIN: Duration = Duration::from_secs(2);
 /// Services asked for at a time.
 const ASKED_AT_ONCE: usize = 200;
+/// Nodes asked at a time.
+const MAX_NODES_ASKED: usize = 64;
 /// Services that are named with what is the matter when the time is over.
 const NAMED: usize = 5;
 
@@ -181,10 +184,12 @@ async fn reasons<'a>(
             let count =
                 stateless::count(cx, spec.id, state::stateless::definition(&cx.map_view(), spec));
             let unable = stateless::unable(cx, spec.id);
-            let unable: Vec<Name> = unable.into_iter().map(|node| cx.name_of(node)).collect();
+            let names: Vec<Name> = unable.iter().map(|node| cx.name_of(*node)).collect();
             let expected =
                 ServiceSpec { stopped: spec.stopped, ..lifecycle::as_expected(cx, spec) };
-            reasons.extend(reason_of_many(&expected, count, &unable).map(|why| (spec.id, why)));
+            if let Some(why) = reason_of_many(&expected, count, &names) {
+                reasons.insert(spec.id, why + &cause(cx, spec, unable.first().copied()).await);
+            }
             continue;
         };
         let here = cx.holds(volume).map(|_| cx.me);
@@ -205,6 +210,28 @@ async fn reasons<'a>(
         }
     }
     reasons
+}
+
+/// The newest failure of a stateless service on a node that gave it up, or else on this one.
+async fn cause(cx: &Context, spec: &ServiceSpec, failed_on: Option<StoreId>) -> String {
+    let reports = with(cx, failed_on.unwrap_or(cx.me), &[spec.id]).await.unwrap_or_default();
+    let newest = reports.into_iter().flat_map(|report| report.failures).next();
+    let newest = newest.filter(|_| !spec.stopped);
+    newest.map_or_else(String::new, |it| format!(" (last failure, on {}: {})", it.node, it.text))
+}
+
+/// The newest failure of a service on any live node, and that node.
+pub(super) async fn last_failure(
+    cx: &Context,
+    service: ServiceId,
+) -> Option<(StoreId, ServiceFailure)> {
+    let ask = |node| async move {
+        let report = with(cx, node, &[service]).await.ok()?.pop()?;
+        Some((node, report.failures.into_iter().next()?))
+    };
+    let answers = stream::iter(cx.live_peers().into_iter().chain([cx.me])).map(ask);
+    let answers: Vec<_> = answers.buffer_unordered(MAX_NODES_ASKED).collect().await;
+    answers.into_iter().flatten().max_by_key(|(_, failure)| failure.at)
 }
 
 /// The same of a service without a volume. `unable` are the nodes that failed to run it.
@@ -257,7 +284,6 @@ mod tests {
     use flocker_gossip::model::{EngineKind, VolumeMount};
 
     use super::*;
-    use crate::api::ServiceFailure;
 
     fn spec(stopped: bool) -> ServiceSpec {
         ServiceSpec {

@@ -3,17 +3,13 @@
 
 use std::time::Duration;
 
+use flocker_gossip::map::redact::{HIDDEN, is_secret_option, is_secret_variable};
 use flocker_gossip::model::{Failover, RestartPolicy, SecretUse, ServiceSpec, VolumePolicy};
 
 use crate::api::{FieldChange, Setting};
 
-/// What stands for a secret.
-const HIDDEN: &str = "(hidden)";
-/// The same where it is another than before.
+/// What is shown for a secret that has changed.
 const ANOTHER: &str = "(another, hidden)";
-/// Variables with one of these in their names hold secrets.
-const SECRET: [&str; 8] =
-    ["PASS", "SECRET", "TOKEN", "KEY", "CREDENTIAL", "AUTH", "PWD", "PRIVATE"];
 
 /// One setting with its true value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,8 +53,7 @@ pub(super) fn of_service(service: &ServiceSpec, volume: &str) -> Vec<Line> {
         lines.add_some("network_mode", mode);
         for (field, value) in container.options.config.iter().chain(&container.options.host_config)
         {
-            // Labels and logging options often hold credentials.
-            let is_secret = matches!(field.as_str(), "Labels" | "LogConfig");
+            let is_secret = is_secret_option(field);
             lines.0.push(Line {
                 name: format!("docker.{field}"),
                 value: value.to_string(),
@@ -77,7 +72,7 @@ pub(super) fn of_service(service: &ServiceSpec, volume: &str) -> Vec<Line> {
         lines.add("command", &line(&service.command));
     }
     for (name, value) in &service.environment {
-        let is_secret = is_secret(name, value);
+        let is_secret = is_secret_variable(name, value);
         let name = format!("environment.{name}");
         lines.0.push(Line { name, value: value.clone(), is_secret });
     }
@@ -223,13 +218,6 @@ fn line(words: &[String]) -> String {
         format!("'{}'", word.replace('\'', "'\\''"))
     });
     quoted.collect::<Vec<_>>().join(" ")
-}
-
-/// By its name, or because it is an address with a password in it.
-fn is_secret(name: &str, value: &str) -> bool {
-    let name = name.to_ascii_uppercase();
-    let address = value.split_once("://").map(|(_, rest)| rest);
-    SECRET.iter().any(|word| name.contains(word)) || address.is_some_and(|it| it.contains('@'))
 }
 
 #[cfg(test)]

@@ -7,8 +7,10 @@ use flocker_base::clock::millis;
 use flocker_base::{ClusterId, Epoch, Name, StoreId, WallTime};
 use flocker_gossip::model::{Placement, PlacementState, RouteSpec, ServiceSpec, VolumeSpec};
 
+mod candidates;
 mod failover;
 mod instances;
+mod problems;
 
 use crate::agent::rpc::{CopyReport, InstanceReport, Report};
 use crate::api::{
@@ -50,8 +52,8 @@ pub struct Sources {
 /// Makes the document.
 #[must_use]
 pub fn build(sources: &Sources) -> Status {
-    let volumes: Vec<VolumeStatus> =
-        sources.volumes.iter().map(|(v, p)| volume_status(sources, v, p.as_ref())).collect();
+    let (volumes, at_risk): (Vec<VolumeStatus>, Vec<Option<Attention>>) =
+        sources.volumes.iter().map(|(v, p)| volume_status(sources, v, p.as_ref())).unzip();
     let services: Vec<ServiceStatus> =
         sources.services.iter().map(|s| service_status(sources, s)).collect();
     let routes = sources
@@ -74,7 +76,7 @@ pub fn build(sources: &Sources) -> Status {
         at: sources.at,
         oldest_fact_ms: if silent { None } else { Some(0) },
         cluster: ClusterStatus { id: sources.cluster },
-        attention: attention(sources, &volumes, &services),
+        attention: attention(sources, &volumes, &services, at_risk),
         nodes: sources.nodes.clone(),
         volumes,
         services,
@@ -130,11 +132,12 @@ impl Sources {
     }
 }
 
+/// A volume, and the warning if it should be able to fail over and is not.
 fn volume_status(
     sources: &Sources,
     volume: &VolumeSpec,
     placement: Option<&Placement>,
-) -> VolumeStatus {
+) -> (VolumeStatus, Option<Attention>) {
     let holder = sources
         .copies(volume.id)
         .filter_map(|(store, copy)| copy.lease.map(|(epoch, left)| (epoch, left, store, copy)))
@@ -149,7 +152,7 @@ fn volume_status(
     let state = volume_state(sources, placement, holder.map(|h| h.3), needs.is_some());
     let voters = placement.map_or(&volume.birth.voters, |p| &p.voters.voters);
     let replicas = replicas(sources, volume, placement, master);
-    let fails_over = can_fail_over(sources, volume, placement, master, &replicas);
+    let fails_over = can_fail_over(sources, volume, placement, master);
     let mut branches: Vec<BranchStatus> = sources
         .copies(volume.id)
         .flat_map(|(store, copy)| {
@@ -162,7 +165,14 @@ fn volume_status(
         })
         .collect();
     branches.sort_by(|a, b| (&a.node, &a.name).cmp(&(&b.node, &b.name)));
-    VolumeStatus {
+    let at_risk =
+        fails_over.as_ref().err().filter(|it| it.is_fault && state == VolumeState::Active);
+    let at_risk = at_risk.map(|blocked| Attention {
+        severity: Severity::Warning,
+        text: format!("volume {} cannot fail over: {}", volume.name, blocked.why),
+        command: None,
+    });
+    let status = VolumeStatus {
         id: volume.id,
         name: volume.name.clone(),
         master: master.map(|s| sources.name(s)),
@@ -175,9 +185,10 @@ fn volume_status(
         replicas,
         branches,
         can_fail_over: fails_over.is_ok(),
-        why_not: needs.or(fails_over.err()),
+        why_not: needs.or(fails_over.err().map(|blocked| blocked.why)),
         snapshot_error: holder.and_then(|(.., copy)| copy.snapshot_error.clone()),
-    }
+    };
+    (status, at_risk)
 }
 
 fn volume_state(
@@ -270,6 +281,7 @@ fn attention(
     sources: &Sources,
     volumes: &[VolumeStatus],
     services: &[ServiceStatus],
+    at_risk: Vec<Option<Attention>>,
 ) -> Vec<Attention> {
     let mut found = Vec::new();
     let mut say = |severity, text: String, command: Option<String>| {
@@ -290,7 +302,8 @@ fn attention(
         say(Severity::Critical, text, None);
     }
     for service in services.iter().filter(|s| s.state == ServiceState::Unhealthy) {
-        let text = format!("service {} fails its health check", service.name);
+        let text =
+            format!("service {} fails its health check{}", service.name, why(sources, service));
         say(Severity::Warning, text, Some(format!("flocker service logs {}", service.name)));
     }
     for service in services {
@@ -298,6 +311,20 @@ fn attention(
             say(Severity::Warning, text + &why(sources, service), None);
         }
     }
+    about_nodes(sources, &mut say);
+    found.extend(problems::missing_nodes(sources));
+    found.extend(problems::broken_links(sources, services));
+    found.extend(problems::failing_services(sources, services));
+    found.extend(at_risk.into_iter().flatten());
+    found.splice(..0, problems::caution_before_force(&found));
+    found.extend(sources.conflicts.iter().cloned());
+    found.extend(sources.certificate.iter().cloned());
+    found.sort_by_key(|a| a.severity == Severity::Warning);
+    found
+}
+
+/// What needs an operator on the nodes themselves.
+fn about_nodes(sources: &Sources, say: &mut impl FnMut(Severity, String, Option<String>)) {
     for (store, _) in sources.reports.iter().filter(|(_, report)| report.disk_full) {
         let text = format!(
             "the disk of node {} is full: it takes nothing over, and no changes of the map",
@@ -321,10 +348,6 @@ fn attention(
     for node in sources.nodes.iter().filter(|n| n.liveness == Liveness::Suspected) {
         say(Severity::Warning, format!("node {} does not answer", node.name), None);
     }
-    found.extend(sources.conflicts.iter().cloned());
-    found.extend(sources.certificate.iter().cloned());
-    found.sort_by_key(|a| a.severity == Severity::Warning);
-    found
 }
 
 /// Why a service does not run where it is to, if a node says so.
@@ -374,14 +397,10 @@ fn about_volume(
         say(Severity::Warning, text, Some(format!("flocker volume scrub {}", volume.name)));
     }
     for Late { node, lag, limit, has_newest, error } in late(sources, volume) {
-        let what = if has_newest {
-            "the next snapshot is not finished, and what was written since it began is not there"
-        } else {
-            "it would not take over by itself"
-        };
+        let what = if has_newest { ": the next snapshot is not finished" } else { "" };
         let why = error.map_or_else(String::new, |error| format!(" ({error})"));
         let text = format!(
-            "volume {}: the copy on {node} is {lag} behind, more than its lag limit of {limit}: {what}{why}",
+            "volume {}: the replica on {node} is {lag} behind, more than its lag limit of {limit}{what}{why}",
             volume.name
         );
         say(Severity::Warning, text, None);

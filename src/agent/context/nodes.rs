@@ -16,6 +16,11 @@ pub(crate) fn has_docker(cx: &Context, store: StoreId) -> bool {
     if store == cx.me { cx.docker.answers() } else { told() }
 }
 
+/// Whether a peer last reported release 0.1.
+pub(crate) fn is_old_release(cx: &Context, store: StoreId) -> bool {
+    cx.members.borrow().nodes.get(&store).is_some_and(|it| it.facts.version.starts_with("0.1."))
+}
+
 /// A node that may run services and last reported release 0.1, which cannot read container options.
 pub(crate) fn old_node(cx: &Context) -> Option<Name> {
     let (members, view) = (Arc::clone(&cx.members.borrow()), cx.map_view());
@@ -38,7 +43,11 @@ pub(crate) fn nodes(cx: &Context) -> Vec<Node> {
     let now = cx.now();
     let member_presence = |store: &StoreId| match members.nodes.get(store) {
         _ if *store == cx.me => Presence::Live,
-        Some(m) if m.liveness == Liveness::Live => Presence::Live,
+        // A restored node neither votes nor takes over, so it is replaced like one that is away.
+        Some(m) if m.liveness == Liveness::Live => match cx.health.peers.restored_since(*store) {
+            Some(since) => Presence::Away(now.saturating_since(since)),
+            None => Presence::Live,
+        },
         Some(m) => Presence::Away(now.saturating_since(m.since)),
         None => Presence::Away(now.saturating_since(cx.started)),
     };

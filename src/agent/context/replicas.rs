@@ -1,10 +1,11 @@
 //! Which nodes hold a volume's replicas, and which of them are failover candidates.
 
 use flocker_base::StoreId;
-use flocker_gossip::model::{Failover, Placement, ServiceSpec, VolumeSpec};
+use flocker_gossip::model::{Placement, VolumeSpec};
 
 use super::Context;
-use super::nodes::has_docker;
+use super::takeover::peer_can_take_over;
+use crate::agent::takeover::{Freshness, Occasion};
 
 /// The stores that hold copies of the volume, or are to.
 pub(crate) fn replica_nodes<'a>(
@@ -19,9 +20,8 @@ pub(crate) fn has_failover_candidate(
     cx: &Context,
     spec: &VolumeSpec,
     placement: Option<&Placement>,
-    service: Option<&ServiceSpec>,
 ) -> bool {
-    failover_candidates(cx, spec, placement, service).next().is_some()
+    failover_candidates(cx, spec, placement).next().is_some()
 }
 
 /// Those nodes, in no order. What Docker's own containers use here is nobody's to take.
@@ -29,18 +29,13 @@ pub(crate) fn failover_candidates<'a>(
     cx: &Context,
     spec: &'a VolumeSpec,
     placement: Option<&'a Placement>,
-    service: Option<&ServiceSpec>,
 ) -> impl Iterator<Item = StoreId> {
-    let contained = service.is_some_and(|s| s.engine.container().is_some());
     let is_mounted = cx.docker_volumes.has_mounted(spec.id);
-    replica_nodes(spec, placement).iter().copied().filter(move |s| {
-        let near = || cx.region_of(*s).as_ref() == Some(&cx.region);
-        let would = match spec.policy.failover {
-            Failover::Auto => true,
-            Failover::InRegion => near(),
-            Failover::Manual => false,
-        };
-        let able = || !contained || has_docker(cx, *s);
-        would && !is_mounted && *s != cx.me && cx.is_live(*s) && able()
+    let occasion = Occasion::Failover(spec.policy.failover);
+    // A handover brings the replica up to date, and in an election the voters judge it.
+    replica_nodes(spec, placement).iter().copied().filter(move |store| {
+        !is_mounted
+            && *store != cx.me
+            && peer_can_take_over(cx, (spec.id, *store), Freshness::Fresh, occasion)
     })
 }

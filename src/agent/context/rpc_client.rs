@@ -6,7 +6,9 @@ use flocker_base::StoreId;
 use flocker_gossip::control::Kind;
 
 use super::Context;
+use super::nodes::is_old_release;
 use crate::agent::rpc::{self, Reply, Request};
+use crate::agent::takeover::NodeCondition;
 use crate::api::ApiError;
 
 /// Asks another agent, and makes its refusal ours.
@@ -25,6 +27,21 @@ pub(crate) async fn call_peer(
         Ok(Reply::Refused(error)) => Err(error),
         Ok(reply) => Ok(reply),
         Err(e) => Err(ApiError::internal(format!("node {} answers: {e}", cx.name_of(to)))),
+    }
+}
+
+/// A peer's condition; `None` if it does not answer. An older agent that answers counts as healthy.
+pub(crate) async fn condition_of(
+    cx: &Context,
+    peer: StoreId,
+    deadline: Duration,
+) -> Option<NodeCondition> {
+    // Release 0.1 would log a warning for each request that it does not know.
+    let request = if is_old_release(cx, peer) { Request::Clock } else { Request::Condition };
+    match call_peer(cx, peer, &request, deadline).await {
+        Ok(Reply::Condition(condition)) => Some(condition),
+        Err(error) if !is_unknown(&error, "Condition") => None,
+        Ok(_) | Err(_) => Some(NodeCondition::default()),
     }
 }
 

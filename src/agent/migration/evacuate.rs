@@ -20,8 +20,8 @@ use tokio::task::JoinSet;
 use super::Move;
 use crate::agent::config::LONGEST_GRACE;
 use crate::agent::context::Context;
-use crate::agent::context::nodes::has_docker;
 use crate::agent::context::replicas::replica_nodes;
+use crate::agent::context::takeover::peer_can_receive;
 use crate::agent::migration;
 use crate::agent::service::stateless::executor;
 use crate::agent::state::locks::{VolumeLock, VolumeLocks};
@@ -278,10 +278,9 @@ fn destinations(cx: &Context, instance: &Instance) -> Vec<Move> {
     if !placement.voters.is_quorum(&others.collect()) {
         return Vec::new();
     }
-    let can_run = |s| service.engine.container().is_none() || has_docker(cx, s);
     let targets = placement.replicas.iter().copied();
     let mut targets: Vec<StoreId> =
-        targets.filter(|s| *s != cx.me && cx.is_live(*s) && can_run(*s)).collect();
+        targets.filter(|s| *s != cx.me && peer_can_receive(cx, volume.id, *s)).collect();
     handover::freshest_first(cx, volume.id, &mut targets);
     let plan = |target| Move { service: service.clone(), volume: volume.clone(), target };
     targets.into_iter().map(plan).collect()

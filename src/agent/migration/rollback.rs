@@ -10,7 +10,8 @@ use flocker_gossip::model::ServiceSpec;
 use tokio::sync::oneshot;
 
 use crate::agent::context::Context;
-use crate::agent::volume::handover::{self, TAKEOVER_DEADLINE, check_can_lead};
+use crate::agent::volume::eligibility::check_can_lead;
+use crate::agent::volume::handover::{self, TAKEOVER_DEADLINE};
 use crate::agent::volume::services;
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::EngineError;
@@ -39,7 +40,7 @@ pub(crate) fn begin(
     cx.moves.tasks.spawn(async move {
         let cx = &watching;
         let Some((service, why)) = until_failed(cx, volume, &before).await else { return };
-        if let Err(error) = check_can_lead(cx, from).await {
+        if let Err(error) = check_can_lead(cx, volume, from).await {
             return tracing::warn!(%error, service = %service.name, "what does not start here stays here");
         }
         let text = format!("{} does not start on {}: {why}", service.name, cx.name);

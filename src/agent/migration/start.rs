@@ -9,6 +9,7 @@ use super::Move;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::find_service;
 use crate::agent::context::nodes::{candidates, has_docker};
+use crate::agent::context::takeover::peer_can_receive;
 use crate::agent::migration;
 use crate::agent::placement::allocate::Candidate;
 use crate::api::{ApiError, Destination, ErrorCode, MoveRequest};
@@ -60,7 +61,8 @@ pub(crate) fn resolve_move(cx: &Context, request: &MoveRequest) -> Result<Move, 
     check_movable(cx, id)?;
     let replicas = cx.placement(id).map_or_else(|| volume.birth.replicas.clone(), |p| p.replicas);
     let can_run = |store: StoreId| service.engine.container().is_none() || has_docker(cx, store);
-    let target = choose_target(cx, &request.to, &replicas, can_run)?;
+    let target =
+        choose_target(cx, &request.to, &replicas, |store| peer_can_receive(cx, id, store))?;
     if !can_run(target) {
         let what = format!("node {} has no Docker that answers", cx.name_of(target));
         return Err(ApiError::new(ErrorCode::CannotPlace, what)

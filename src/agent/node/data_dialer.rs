@@ -94,6 +94,11 @@ impl DataDialer {
         self.peers.expect_requests(to);
     }
 
+    /// Whether there is a connection to this node's data port, or one can be made.
+    pub(crate) async fn reaches(&self, to: StoreId) -> bool {
+        self.peers.connection(to, CONNECT_DEADLINE).await.is_ok()
+    }
+
     async fn open(&self, to: StoreId, for_what: StreamKind) -> io::Result<DataStream> {
         if self.admission.is_removed(to) {
             return Err(io::Error::other("that node was removed from the cluster"));

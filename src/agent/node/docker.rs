@@ -29,14 +29,15 @@ pub(crate) struct DockerStatus {
     answers: watch::Sender<bool>,
     /// Whether it has ever answered this agent.
     was_there: AtomicBool,
+    answered_last: AtomicBool,
 }
 
 impl DockerStatus {
     /// Looks whether there is one.
     pub(crate) async fn look(socket: PathBuf) -> Arc<Self> {
         let answers = docker::answers(&socket).await;
-        let (was_there, answers) = (AtomicBool::new(answers), watch::Sender::new(answers));
-        Arc::new(Self { socket, answers, was_there })
+        let [was_there, answered_last] = [answers; 2].map(AtomicBool::new);
+        Arc::new(Self { socket, answers: watch::Sender::new(answers), was_there, answered_last })
     }
 
     /// How the engine reaches it, and what it writes on what is this node's.
@@ -53,6 +54,11 @@ impl DockerStatus {
 
     pub(crate) fn answers(&self) -> bool {
         *self.answers.borrow()
+    }
+
+    /// Whether it answered the last ping. Unlike [`Self::answers`], this does not allow for a restart.
+    pub(crate) fn answered_last(&self) -> bool {
+        self.answered_last.load(Relaxed)
     }
 
     /// Whether it was there and does not answer any more.
@@ -74,6 +80,7 @@ impl DockerStatus {
                 () = tokio::time::sleep(ASK_EVERY) => {}
             }
             let answers = docker::answers(&self.socket).await;
+            self.answered_last.store(answers, Relaxed);
             if answers {
                 heard = clock.boot();
                 self.was_there.store(true, Relaxed);

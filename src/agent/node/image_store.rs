@@ -27,6 +27,7 @@ use tokio::sync::Semaphore;
 
 mod layers;
 
+use crate::agent::takeover::MissingImage;
 use crate::engine::docker::images::LocalImages;
 
 /// A peer says in this time whether it has an image.
@@ -78,6 +79,8 @@ pub(crate) struct ImageStore {
     given: Semaphore,
     /// What was here when it was last looked for.
     pub(crate) at_hand: Mutex<BTreeSet<String>>,
+    /// What could not be fetched when it was last looked for.
+    pub(crate) unavailable: Mutex<BTreeSet<String>>,
     /// One fetches an image; who wants the same one waits.
     turns: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
@@ -85,8 +88,8 @@ pub(crate) struct ImageStore {
 impl ImageStore {
     pub(crate) fn new(docker: &Path, peers: Arc<dyn Transport>) -> Arc<Self> {
         let (local, given) = (LocalImages(docker.to_owned()), Semaphore::new(MAX_GIVEN));
-        let (at_hand, turns) = (Mutex::default(), Mutex::default());
-        Arc::new(Self { local, peers, given, at_hand, turns })
+        let (at_hand, unavailable, turns) = (Mutex::default(), Mutex::default(), Mutex::default());
+        Arc::new(Self { local, peers, given, at_hand, unavailable, turns })
     }
 
     /// Whether the service could start here without waiting for an image, as far as is known.
@@ -95,12 +98,21 @@ impl ImageStore {
         container.is_none_or(|container| locked(&self.at_hand).contains(&container.image))
     }
 
+    /// The image, if it was not here when it was last looked for.
+    pub(crate) fn missing(&self, image: &str) -> Option<MissingImage> {
+        let fetch_failed = locked(&self.unavailable).contains(image);
+        let is_here = locked(&self.at_hand).contains(image);
+        (!is_here).then(|| MissingImage { name: image.to_owned(), fetch_failed })
+    }
+
     /// Notes whether an image is here; says whether it has come.
     pub(crate) fn note(&self, image: &str, is_here: bool) -> bool {
         let mut at_hand = locked(&self.at_hand);
         if is_here {
+            locked(&self.unavailable).remove(image);
             return at_hand.insert(image.to_owned());
         }
+        locked(&self.unavailable).insert(image.to_owned());
         at_hand.remove(image);
         false
     }

@@ -1,7 +1,6 @@
 //! Handles RPC requests from other agents. Every request is validated, because the peer may run
 //! another version or have an older map.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -20,12 +19,13 @@ use crate::agent::api::{rollout, stats};
 use crate::agent::catalog::inventory;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::require_master;
+use crate::agent::context::takeover::own_condition;
 use crate::agent::migration::start::{resolve_move, start_move};
 use crate::agent::migration::{estimate, promote, rollback};
 use crate::agent::rpc::{self, Reply, Request};
 use crate::agent::service::{images, progress, stateless};
 use crate::agent::snapshot::{operations, scrub, verify};
-use crate::agent::volume::{pending_edits, replica_gc, services};
+use crate::agent::volume::{eligibility, pending_edits, replica_gc, services};
 use crate::api::{ApiError, ErrorCode, MoveRequest};
 
 /// How long this node may take to serve what it was asked to take over; less than what the asker
@@ -109,7 +109,11 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
             cx.proxy.inherit_history(volume, history);
             Ok(Reply::Done)
         }
-        Request::MayLead => may_lead(cx).map(|()| Reply::Done),
+        Request::MayLead => eligibility::accept(cx, None).map(|()| Reply::Done),
+        Request::CanTakeOver { volume } => {
+            eligibility::answer(cx, from, volume).await.map(|()| Reply::Done)
+        }
+        Request::Condition => Ok(Reply::Condition(own_condition(cx))),
         Request::HaveImage { volume, image } => have_image(cx, volume, &image).await,
         Request::Prepare { volume, next } => {
             let prepared = services::prepare(cx, volume, next).await;
@@ -147,22 +151,11 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
         }
         Request::IsPast { time } => Ok(is_past(cx, time)),
         Request::Clock => Ok(Reply::Clock(cx.now())),
-        Request::PutService(spec) => {
-            if let Some(volume) = spec.volume_id() {
-                require_master(cx, volume)?;
-            }
-            edit(cx, Edit::PutService(spec))
-        }
-        Request::PutVolume(spec) => {
-            require_master(cx, spec.id)?;
-            edit(cx, Edit::PutVolume(spec))
-        }
+        Request::PutService(spec) => edit(cx, spec.volume_id(), Edit::PutService(spec)),
+        Request::PutVolume(spec) => edit(cx, Some(spec.id), Edit::PutVolume(spec)),
         Request::DeleteService(id) => {
             let volume = cx.map_view().service(&id).and_then(|s| s.spec.volume_id());
-            if let Some(volume) = volume {
-                require_master(cx, volume)?;
-            }
-            edit(cx, Edit::DeleteService(id))
+            edit(cx, volume, Edit::DeleteService(id))
         }
     }
 }
@@ -174,24 +167,6 @@ fn is_past(cx: &Context, time: WallTime) -> Reply {
     Reply::Outdated { why: "not yet, by this clock".to_owned() }
 }
 
-/// Whether this node would take over what it is given.
-fn may_lead(cx: &Context) -> Result<(), ApiError> {
-    if cx.shutting_down.load(Ordering::Relaxed) {
-        let error = ApiError::new(ErrorCode::CannotPlace, format!("{} is stopping", cx.name));
-        return Err(error.hint("name another node"));
-    }
-    if !cx.map.has_room() {
-        let text = format!("the disk of {} is full", cx.name);
-        return Err(ApiError::new(ErrorCode::CannotPlace, text).hint("free some of it"));
-    }
-    if !cx.health.may_lead() {
-        let why = cx.health.complaint().unwrap_or_default();
-        let text = format!("{} can't lead it: {why}", cx.name);
-        return Err(ApiError::new(ErrorCode::CannotPlace, text).hint("name another node"));
-    }
-    Ok(())
-}
-
 /// Claims a volume that its master releases to this node, and waits until what runs with it serves, or, on trial,
 /// is to go back.
 async fn take_over(
@@ -200,7 +175,7 @@ async fn take_over(
     volume: VolumeId,
     on_trial: bool,
 ) -> Result<Reply, ApiError> {
-    may_lead(cx)?;
+    eligibility::accept(cx, Some(volume))?;
     let trial = OptionFuture::from(on_trial.then(|| rollback::begin(cx, volume, from)));
     cx.elections().invited(volume);
     cx.wake.for_volume(volume);
@@ -249,7 +224,9 @@ async fn give_up_copy(
     Ok(Reply::Done)
 }
 
-fn edit(cx: &Context, edit: Edit) -> Result<Reply, ApiError> {
+/// Makes an edit. One that concerns a volume is made only by its master.
+fn edit(cx: &Context, volume: Option<VolumeId>, edit: Edit) -> Result<Reply, ApiError> {
+    volume.map_or(Ok(()), |volume| require_master(cx, volume))?;
     cx.map.edit(vec![edit]).map_err(|e| ApiError::internal(e.to_string()))?;
     Ok(Reply::Done)
 }

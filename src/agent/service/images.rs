@@ -21,7 +21,7 @@ use crate::supervisor::Supervisor;
 /// Time between two looks at what is wanted here.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// An image that is here is looked for again after this: somebody may have removed it.
-const KNOWN_FOR: Duration = Duration::from_secs(60);
+const KNOWN_FOR: Duration = Duration::from_secs(4);
 /// The wait after nobody gave one, the shortest and the longest.
 const RETRY: [Duration; 2] = [Duration::from_secs(15), Duration::from_secs(600)];
 /// In between it is so many times what the try took: that is work for others, too.
@@ -154,7 +154,7 @@ pub(crate) async fn await_for(
         }
         let placement = cx.placement(spec.id);
         let has_taken_over = placement.as_ref().is_some_and(|placed| placed.holder != cx.me);
-        if has_taken_over && has_failover_candidate(cx, spec, placement.as_ref(), Some(service)) {
+        if has_taken_over && has_failover_candidate(cx, spec, placement.as_ref()) {
             return Err(format!("image '{image}' is not here, and another node may have it"));
         }
         if cx.now() > late {
@@ -208,6 +208,7 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
         let wanted = wanted_here(&cx);
         later.retain(|image, at| now < *at && wanted.contains_key(image));
         locked(&cx.images.at_hand).retain(|image| wanted.contains_key(image));
+        locked(&cx.images.unavailable).retain(|image| wanted.contains_key(image));
         for (image, volume) in wanted {
             let is_due = !later.contains_key(&image) && !looked_for.contains(&image);
             if is_due && looks.len() < MAX_LOOKS {

@@ -1,11 +1,16 @@
-//! Whether this node is healthy enough to be a master: its disk accepts writes and its clock does
-//! not drift.
+//! What this node's health checks found: about its disk and its clock, its services and its peers.
 
+use std::collections::HashSet;
 use std::sync::Mutex;
 
+use flocker_base::ServiceId;
 use flocker_base::sync::locked;
 
-/// What is wrong with this node, as far as it keeps it from leading.
+use super::abstentions::Abstentions;
+use super::oom::OomKills;
+use super::peers::PeerHealth;
+
+/// The latest results of the health checks.
 #[derive(Debug, Default)]
 pub(crate) struct NodeHealth {
     disk: Mutex<Option<String>>,
@@ -13,6 +18,11 @@ pub(crate) struct NodeHealth {
     /// What was last found wrong with the disks below the volumes, for a person to mend. It keeps the node
     /// from nothing.
     pub(crate) trouble: Mutex<Option<String>>,
+    pub(crate) abstentions: Abstentions,
+    pub(crate) peers: PeerHealth,
+    /// The services, with their process ids, that have stopped answering on their health path.
+    pub(crate) hung: Mutex<HashSet<(ServiceId, u32)>>,
+    pub(crate) oom_kills: OomKills,
 }
 
 impl NodeHealth {
@@ -21,9 +31,9 @@ impl NodeHealth {
         locked(&self.disk).is_some()
     }
 
-    /// Whether this node may take volumes over.
-    pub(crate) fn may_lead(&self) -> bool {
-        !self.is_disk_dead() && locked(&self.clock).is_none()
+    /// Why this node must not take volumes over.
+    pub(crate) fn fault(&self) -> Option<String> {
+        [&self.disk, &self.clock].into_iter().find_map(|fault| locked(fault).clone())
     }
 
     /// What a person has to know of it, the worst first.
@@ -51,11 +61,11 @@ mod tests {
     #[test]
     fn what_keeps_a_node_from_leading_is_told_before_what_does_not() {
         let health = NodeHealth::default();
-        assert!(health.may_lead() && health.complaint().is_none());
+        assert!(health.fault().is_none() && health.complaint().is_none());
         *locked(&health.trouble) = Some("the pool is degraded".to_owned());
-        assert!(health.may_lead());
+        assert_eq!(health.fault(), None);
         health.set_clock(Some("its clock is slow".to_owned()));
-        assert!(!health.may_lead() && !health.is_disk_dead());
+        assert!(health.fault().is_some() && !health.is_disk_dead());
         assert!(health.set_disk(Some("no writes".to_owned())));
         assert!(!health.set_disk(Some("still none".to_owned())), "no news");
         let said = health.complaint().expect("much");

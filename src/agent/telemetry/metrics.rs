@@ -1,5 +1,5 @@
-//! The Prometheus endpoint: requests by route, held requests and replication lag. It has no
-//! authentication and exposes the names of services and volumes.
+//! The Prometheus endpoint: requests by route, held requests, replication lag and the status. It has
+//! no authentication and exposes the names of services, volumes and nodes.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -30,6 +30,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::status_metrics::{StatusCache, StatusSource};
 use crate::agent::context::Context;
 
 /// The form of the text: OpenMetrics.
@@ -44,11 +45,13 @@ const READ_WITHIN: Duration = Duration::from_secs(30);
 pub(super) async fn run(
     cx: Arc<Context>,
     address: SocketAddr,
+    status: StatusSource,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let listener = TcpListener::bind(address).await;
     let listener = listener.with_context(|| format!("cannot offer metrics at {address}"))?;
-    let router = Router::new().route("/metrics", get(answer)).with_state(cx);
+    let state = (cx, Arc::new(StatusCache::new(status)));
+    let router = Router::new().route("/metrics", get(answer)).with_state(state);
     let (readers, mut reading) = (Arc::new(Semaphore::new(MAX_READERS)), JoinSet::new());
     loop {
         let slot = Arc::clone(&readers).acquire_owned().await.context("no more readers")?;
@@ -78,10 +81,12 @@ async fn read(stream: TcpStream, router: Router) {
     }
 }
 
-async fn answer(State(cx): State<Arc<Context>>) -> Response {
+async fn answer(State((cx, status)): State<(Arc<Context>, Arc<StatusCache>)>) -> Response {
+    let status = status.metrics(&cx).await;
     let mut text = String::new();
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Figures::of(&cx)));
+    registry.register_collector(Box::new(status));
     match text::encode(&mut text, &registry) {
         Ok(()) => ([(CONTENT_TYPE, FORM)], text).into_response(),
         Err(error) => {
@@ -95,7 +100,7 @@ async fn answer(State(cx): State<Arc<Context>>) -> Response {
 const NO_EXEMPLARS: Option<&HashMap<usize, Exemplar<NoLabelSet, f64>>> = None;
 
 /// Names of what a figure is of, and the figure.
-type Labelled<T> = (Vec<(&'static str, String)>, T);
+pub(super) type Labelled<T> = (Vec<(&'static str, String)>, T);
 
 /// All figures at one moment.
 #[derive(Debug, Default)]
@@ -187,7 +192,7 @@ impl Collector for Figures {
 }
 
 /// Figures of one name, each of something else.
-fn family<'a, M: EncodeMetric>(
+pub(super) fn family<'a, M: EncodeMetric>(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,

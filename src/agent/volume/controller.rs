@@ -31,6 +31,7 @@ use super::triggers::Triggers;
 use super::{election_events, executor, services};
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
+use crate::agent::context::takeover::abstains;
 use crate::agent::placement::repair::Repair;
 use crate::engine::Instance;
 
@@ -44,9 +45,6 @@ const KEPT_RETRY: Duration = Duration::from_secs(60);
 const UNPROVEN_RETRY: Duration = Duration::from_secs(2);
 /// The same if it stays for its older snapshots: they go by the hour.
 const ARCHIVE_RETRY: Duration = Duration::from_secs(3600);
-
-/// How long this node leaves to others what it could not work on.
-const GIVEN_UP_FOR: Duration = Duration::from_secs(60);
 
 /// What the outcome of a step counts for.
 #[derive(Clone, Copy, Debug)]
@@ -76,8 +74,6 @@ struct Controller {
     kept: HashMap<VolumeId, BootTime>,
     /// Under which epoch a service was made ready that may have to be taken over.
     foreseen: HashMap<VolumeId, Epoch>,
-    /// Until when this node asks for nothing that it gave up.
-    given_up: HashMap<VolumeId, BootTime>,
     queue: WorkQueue,
     triggers: Triggers,
     /// What this node owes the replicas, with the services that have to be frozen for it.
@@ -105,7 +101,6 @@ pub(crate) async fn run(
         unwritable: HashMap::new(),
         kept: HashMap::new(),
         foreseen: HashMap::new(),
-        given_up: HashMap::new(),
         queue: WorkQueue::default(),
         triggers: Triggers::default(),
         duties: BTreeMap::new(),
@@ -192,7 +187,7 @@ impl Controller {
             Err(error) => {
                 if matches!(error, StepError::NotGivenUp(_)) {
                     // It is this node's again, and may do better now.
-                    self.given_up.remove(&volume);
+                    self.cx.health.abstentions.end(volume);
                     self.unwritable.remove(&volume);
                 }
                 let wait = self.retries.entry(volume).or_default().fail(self.cx.now());
@@ -312,7 +307,7 @@ impl Controller {
             }
             step => {
                 if matches!(step, Step::GiveUp { .. }) {
-                    self.given_up.insert(spec.id, cx.now() + GIVEN_UP_FOR);
+                    cx.health.abstentions.begin(spec.id, cx.now());
                 }
                 let purpose = match (step, observed.lease, selected.id) {
                     (Step::Start { epoch }, _, Some(id)) if selected.in_group => {
@@ -334,18 +329,15 @@ impl Controller {
         Next::Event
     }
 
-    fn tries(&mut self, volume: VolumeId) -> Tries {
+    fn tries(&self, volume: VolumeId) -> Tries {
         let retry = self.retries.get(&volume).copied().unwrap_or_default();
-        let now = self.cx.now();
-        self.given_up.retain(|_, until| now < *until);
-        let given_up = self.given_up.contains_key(&volume);
         let held = self.cx.holds(volume);
         let failed = self.unwritable.get(&volume).filter(|(epoch, _)| Some(*epoch) == held);
         Tries {
             retry_at: retry.at,
             discard_at: self.kept.get(&volume).copied().unwrap_or_default(),
             failures: failed.map_or(0, |(_, failures)| *failures),
-            unable: given_up || !self.triggers.has_room() || !self.cx.health.may_lead(),
+            unable: abstains(&self.cx, volume, !self.triggers.has_room()),
             disk_dead: self.cx.health.is_disk_dead(),
         }
     }
@@ -358,8 +350,8 @@ impl Controller {
             return Next::At(tries.retry_at);
         }
         let Some((epoch, change)) = self.repairs.due(&self.cx, spec, placement) else {
-            let until = [self.kept.get(&spec.id), self.given_up.get(&spec.id)];
-            let until = until.into_iter().flatten().copied();
+            let until = self.kept.get(&spec.id).copied().into_iter();
+            let until = until.chain(self.cx.health.abstentions.until(spec.id, now));
             let until = until.chain(self.repairs.due_at(spec.id));
             return until.filter(|at| now < *at).min().map_or(Next::Event, Next::At);
         };

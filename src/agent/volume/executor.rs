@@ -141,8 +141,7 @@ async fn step_down(cx: &Context, volume: &VolumeSpec, epoch: Epoch) -> Result<()
         return Ok(());
     }
     let placement = cx.placement(volume.id);
-    let successors =
-        failover_candidates(cx, volume, placement.as_ref(), service.as_ref()).collect();
+    let successors = failover_candidates(cx, volume, placement.as_ref()).collect();
     let given = handover::transfer_to_any(cx, volume, epoch, successors).await;
     given.map(drop).map_err(|error| StepError::NotGivenUp(error.to_string()))
 }

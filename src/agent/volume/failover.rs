@@ -2,9 +2,9 @@
 //! only decides when to ask: the voters grant the lease.
 
 use flocker_base::{Epoch, StoreId};
-use flocker_gossip::model::Failover;
 
 use super::reconcile::{CampaignReason, Lease, ObservedState, Released, Step, next_step};
+use crate::agent::takeover::policy_allows;
 
 /// The epoch under which this node is to take the volume over once its voters give up a master that seems dead.
 /// What takes long can be done before.
@@ -32,11 +32,7 @@ pub(crate) fn reason_to_campaign(observed: &ObservedState<'_>) -> Option<Campaig
     if !holds_copy || unable || (observed.placement.is_some() && knows_nothing) {
         return None;
     }
-    let by_itself = match observed.spec.policy.failover {
-        Failover::Auto => true,
-        Failover::InRegion => observed.in_masters_region,
-        Failover::Manual => false,
-    };
+    let by_itself = policy_allows(observed.spec.policy.failover, observed.in_masters_region);
     match observed.released {
         Released::ToMe => return Some(CampaignReason::Released),
         Released::ToAnyone if by_itself => return Some(CampaignReason::Released),

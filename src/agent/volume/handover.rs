@@ -7,8 +7,9 @@ use std::time::Duration;
 use flocker_base::{Epoch, Head, StoreId, VolumeId};
 use flocker_gossip::model::VolumeSpec;
 
+use super::eligibility::check_can_lead;
 use crate::agent::context::Context;
-use crate::agent::context::rpc_client::{call_peer, is_unknown};
+use crate::agent::context::rpc_client::call_peer;
 use crate::agent::rpc::{Reply, Request};
 use crate::agent::state::masters::Masters;
 use crate::api::{ApiError, ErrorCode};
@@ -38,7 +39,7 @@ pub(crate) async fn transfer_to_any(
     let mut failed = ApiError::new(ErrorCode::Busy, nobody);
     for successor in successors {
         let ready = async {
-            check_can_lead(cx, successor).await?;
+            check_can_lead(cx, volume.id, successor).await?;
             bring_up_to_date(cx, volume, successor, COPIED_WITHIN).await
         };
         if let Err(error) = ready.await {
@@ -141,17 +142,6 @@ pub(crate) async fn take_over(
     match tokio::join!(history, call_peer(cx, by, &request, TAKEOVER_DEADLINE)).1? {
         Reply::Serving { epoch } => Ok(epoch),
         other => Err(ApiError::internal(format!("an answer that makes no sense: {other:?}"))),
-    }
-}
-
-/// Time for a node to say whether it would lead.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
-
-/// Asks a node whether it would take over what it is given. One that refuses later keeps everybody else out meanwhile.
-pub(crate) async fn check_can_lead(cx: &Context, store: StoreId) -> Result<(), ApiError> {
-    match call_peer(cx, store, &Request::MayLead, ANSWERED_WITHIN).await {
-        Err(error) if !is_unknown(&error, "MayLead") => Err(error),
-        Ok(_) | Err(_) => Ok(()),
     }
 }
 

@@ -8,6 +8,7 @@ use super::failover::{Distance, takeover_rank};
 use super::reconcile::{Lease, LocalCopy, ObservedState, Released, RunningInstance, Tries};
 use crate::agent::context::Context;
 use crate::agent::context::replicas::{has_failover_candidate, replica_nodes};
+use crate::agent::context::takeover::campaigns_last;
 
 /// Gathers what the decision rests on.
 pub(crate) fn observe<'a>(
@@ -19,13 +20,14 @@ pub(crate) fn observe<'a>(
     tries: Tries,
 ) -> ObservedState<'a> {
     let hints = cx.elections().of(spec.id);
-    // A copy that is known to be damaged comes after all others.
-    let last = if cx.verification.damage(spec.id).is_some() {
+    let last_master = placement.map_or(spec.birth.master, |p| p.holder);
+    // A replica that is damaged, or whose node could not start the service, comes after all others.
+    let is_unready = last_master != cx.me && campaigns_last(cx, spec.id);
+    let last = if is_unready || cx.verification.damage(spec.id).is_some() {
         replica_nodes(spec, placement).len()
     } else {
         0
     };
-    let last_master = placement.map_or(spec.birth.master, |p| p.holder);
     let replicas = replica_nodes(spec, placement);
     let home = cx.region_of(last_master);
     let vote = as_voter(cx.me, lease);
@@ -69,7 +71,7 @@ pub(crate) fn observe<'a>(
         in_hand: cx.locks.is_paused(spec.id),
         late: lease.is_some_and(|l| l.held.is_some_and(|held| cx.now() >= held.until)),
         tries,
-        others_can: has_failover_candidate(cx, spec, placement, service),
+        others_can: has_failover_candidate(cx, spec, placement),
         can_run: service.is_none_or(|s| cx.docker.can_run(s)),
         rank: takeover_rank(
             cx.me,

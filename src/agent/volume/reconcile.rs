@@ -341,4 +341,4 @@ pub(crate) const fn state_of(volume: &VolumeSpec) -> PlacementState {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -5,15 +5,18 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_base::{BootTime, Epoch, StoreId, VolumeId, WallTime};
-use flocker_gossip::model::{Placement, PlacementState, VolumeSpec};
-use flocker_replicate::{ReplicaProgress, VolumeProgress};
+use flocker_base::{BootTime, Epoch, StoreId, VolumeId};
+use flocker_gossip::lease::{Stamp, exceeds_lag_limit};
+use flocker_gossip::model::{Failover, Placement, PlacementState, VolumeSpec};
+use flocker_replicate::ReplicaProgress;
 
 use super::announce;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::nodes::nodes;
+use crate::agent::context::takeover::peer_can_take_over;
 use crate::agent::placement::repair::{Due, Kept, Mesh, Repair};
+use crate::agent::takeover::{Freshness, Occasion};
 
 /// Time between two looks at the mesh. Its nodes are gone through for each volume.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -87,8 +90,8 @@ impl RepairPlanner {
         }
         let whole: Vec<StoreId> =
             cx.replicator.progress().borrow().get(&spec.id).map_or_else(Vec::new, |progress| {
-                let near = |r: &ReplicaProgress| is_near(progress, r, spec, cx.clock.wall());
-                progress.replicas.iter().filter(|(_, r)| near(r)).map(|(s, _)| *s).collect()
+                let replicas = progress.replicas.iter();
+                replicas.filter(|(s, r)| can_take_over(cx, spec, **s, r)).map(|(s, _)| *s).collect()
             });
         let seen = Seen {
             mesh: mesh.stamp(),
@@ -138,18 +141,23 @@ impl RepairPlanner {
     }
 }
 
-/// Whether a replica has what a master must have: all there is, or what the lag limit asks for.
-fn is_near(
-    progress: &VolumeProgress,
-    replica: &ReplicaProgress,
+/// Whether a replica could take over, whatever the failover policy: an operator may promote it.
+fn can_take_over(
+    cx: &Context,
     spec: &VolumeSpec,
-    now: WallTime,
+    store: StoreId,
+    replica: &ReplicaProgress,
 ) -> bool {
-    let Some(acked) = replica.acked else { return false };
-    progress.newest.as_ref().is_some_and(|newest| newest.head == acked)
-        || replica
-            .acked_taken_at
-            .is_some_and(|at| now.saturating_since(at) <= spec.policy.lag_limit)
+    let snapshot = replica.acked.zip(replica.acked_taken_at);
+    let snapshot = snapshot.map(|(head, taken_at)| Stamp { head, taken_at });
+    let freshness = match (snapshot, cx.leases.lag_hint(spec.id)) {
+        (None, _) => Freshness::Empty,
+        (Some(own), Some(hint)) if exceeds_lag_limit(hint, own, spec.policy.lag_limit) => {
+            Freshness::Lagging
+        }
+        (Some(_), _) => Freshness::Fresh,
+    };
+    peer_can_take_over(cx, (spec.id, store), freshness, Occasion::Failover(Failover::Auto))
 }
 
 /// Makes the change.

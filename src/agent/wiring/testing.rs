@@ -94,7 +94,7 @@ pub(crate) async fn eventually<T>(what: &str, mut probe: impl AsyncFnMut() -> Op
 /// Nodes `node-1`, `node-2` and so on, in one region. Dropping it ends their tasks.
 pub(crate) struct TestCluster {
     pub(crate) nodes: Vec<TestNode>,
-    net: MemoryNet,
+    pub(crate) net: MemoryNet,
     tasks: JoinSet<()>,
 }
 

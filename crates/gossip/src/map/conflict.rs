@@ -1,6 +1,7 @@
 //! What people must look at: fields that two sides wrote, and store ids in use twice. It must
 //! never show a secret.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use flocker_base::StoreId;
@@ -8,9 +9,13 @@ use serde::de::DeserializeOwned;
 
 use super::key::{Kind, RecordKey};
 use super::record::FieldId;
+use super::redact;
 use super::register::Register;
 use super::stamp::Stamp;
-use crate::model::{Birth, Failover, SecretName, SecretUse, SetMember, Trash, VolumeMount};
+use super::typed::members::{FIRST_LABEL, LAST_LABEL};
+use crate::model::{
+    Birth, Failover, HealthCheck, Link, SecretName, SecretUse, SetMember, Trash, VolumeMount,
+};
 
 /// A field with more than one value, none of which replaces the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +50,15 @@ impl Conflict {
             at: sibling.stamp,
             text: describe(key.kind(), field, &sibling.bytes),
         };
-        let contenders = siblings.iter().map(contender).collect();
+        let mut contenders: Vec<_> = siblings.iter().map(contender).collect();
+        let environments = siblings.iter().map(|sibling| postcard::from_bytes(&sibling.bytes));
+        if (key.kind(), field) == (Kind::SERVICE, 3)
+            && let Ok(all) = environments.collect::<Result<Vec<_>, _>>()
+        {
+            for (contender, text) in contenders.iter_mut().zip(redact::differences(&all)) {
+                contender.text = text;
+            }
+        }
         Some(Self { key: key.clone(), field, contenders })
     }
 
@@ -114,6 +127,7 @@ pub(super) const fn field_name(kind: Kind, field: FieldId) -> &'static str {
         (Kind::SERVICE, 17) => "member of a set",
         (Kind::SERVICE, 18) => "links",
         (Kind::SERVICE, 19) => "secrets",
+        (Kind::SERVICE, 20) => "ports",
         (Kind::SERVICE, 21) => "options",
         (Kind::PROJECT, 2) => "services",
         (Kind::PROJECT, 3) => "volumes",
@@ -125,6 +139,8 @@ pub(super) const fn field_name(kind: Kind, field: FieldId) -> &'static str {
         (Kind::SERVICE, 31) => "restarts",
         (Kind::ROUTE, 2) => "service",
         (Kind::ROUTE, 3) => "certificate",
+        (Kind::ROUTE, 4) => "PROXY protocol",
+        (Kind::ROUTE, 5) => "PROXY protocol v1",
         (Kind::SECRET, 2) => "value",
         (Kind::TOKEN, 1) => "secret",
         (Kind::TOKEN, 2) => "expires",
@@ -138,9 +154,7 @@ pub(super) const fn field_name(kind: Kind, field: FieldId) -> &'static str {
         (Kind::NODE, 4) => "removal",
         (Kind::NODE, 5) => "origin",
         (Kind::NODE, 6) => "witness",
-        (Kind::NODE, super::typed::members::FIRST_LABEL..=super::typed::members::LAST_LABEL) => {
-            "label"
-        }
+        (Kind::NODE, FIRST_LABEL..=LAST_LABEL) => "label",
         _ => "unknown field",
     }
 }
@@ -200,8 +214,46 @@ pub(super) fn describe(kind: Kind, field: FieldId, bytes: &[u8]) -> String {
         }
         // Its length alone may tell something.
         (Kind::SECRET, _) => "hidden".to_owned(),
-        // Secrets, environments that may hold some, and what this version does not know.
-        _ => format!("{} bytes", bytes.len()),
+        _ => describe_settings(kind, field, bytes),
+    }
+}
+
+/// The fields that hold several settings, some of which may be secrets.
+fn describe_settings(kind: Kind, field: FieldId, bytes: &[u8]) -> String {
+    let unknown = || format!("{} bytes", bytes.len());
+    match (kind, field) {
+        (Kind::SERVICE, 3) => {
+            text::<BTreeMap<String, String>>(bytes, |all| redact::environment(all.iter()))
+        }
+        (Kind::SERVICE, 15) => text::<Option<HealthCheck>>(bytes, |check| match check {
+            Some(HealthCheck { test, interval, timeout, retries, start_period }) => format!(
+                "{} (interval {interval:?}, timeout {timeout:?}, retries {retries}, start period \
+                 {start_period:?})",
+                test.join(" ")
+            ),
+            None => "none".to_owned(),
+        }),
+        (Kind::SERVICE, 18) => text::<BTreeMap<String, Link>>(bytes, |links| {
+            redact::list(links.iter().map(|(host, link)| format!("{host}:{}", link.port)))
+        }),
+        (Kind::SERVICE, 20) => {
+            text::<Vec<u16>>(bytes, |ports| redact::list(ports.iter().map(u16::to_string)))
+        }
+        (Kind::SERVICE, 21) => {
+            serde_json::from_slice(bytes).map_or_else(|_| unknown(), |it| redact::options(&it))
+        }
+        (Kind::SERVICE, 31) => text::<u32>(bytes, ToString::to_string),
+        (Kind::ROUTE, 4 | 5) | (Kind::NODE, 6) => text::<bool>(bytes, ToString::to_string),
+        (Kind::NODE, FIRST_LABEL..=LAST_LABEL) => text::<Vec<(String, String)>>(bytes, |labels| {
+            redact::list(labels.iter().map(|(key, value)| format!("{key}={value}")))
+        }),
+        (Kind::PROJECT, 2..=4) => serde_json::from_slice::<BTreeMap<String, String>>(bytes)
+            .map_or_else(
+                |_| unknown(),
+                |names| redact::list(names.iter().map(|(own, mesh)| format!("{own}={mesh}"))),
+            ),
+        // A token's secret, and what this version does not know.
+        _ => unknown(),
     }
 }
 

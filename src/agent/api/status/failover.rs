@@ -3,10 +3,24 @@
 use std::time::Duration;
 
 use flocker_base::{Name, StoreId};
-use flocker_gossip::model::{Failover, Placement, VolumeSpec};
+use flocker_gossip::model::{Failover, Placement, VolumeSpec, VoterConfig};
 
 use super::Sources;
+use super::candidates::Election;
+use crate::agent::takeover::{Obstacle, policy_allows};
 use crate::api::{ReplicaStatus, VolumeStatus};
+
+/// Why a volume does not fail over by itself.
+pub(super) struct Blocked {
+    pub(super) why: String,
+    /// Whether something is broken. It is not if the volume is configured that way, or if a first
+    /// snapshot or an image is still on its way.
+    pub(super) is_fault: bool,
+}
+
+const fn by_design(why: String) -> Result<(), Blocked> {
+    Err(Blocked { why, is_fault: false })
+}
 
 /// Whether the volume fails over by itself; if not, why, and what would change it.
 pub(super) fn can_fail_over(
@@ -14,79 +28,87 @@ pub(super) fn can_fail_over(
     volume: &VolumeSpec,
     placement: Option<&Placement>,
     master: Option<StoreId>,
-    replicas: &[ReplicaStatus],
-) -> Result<(), String> {
+) -> Result<(), Blocked> {
     let name = &volume.name;
-    let voters = placement.map_or(&volume.birth.voters, |p| &p.voters.voters);
+    let birth = VoterConfig::birth(volume.birth.voters.clone());
+    let voters = placement.map_or(&birth, |p| &p.voters);
+    let master = master.or(placement.map(|p| p.holder)).unwrap_or(volume.birth.master);
     if volume.policy.failover == Failover::Manual {
-        return Err(format!(
+        return by_design(format!(
             "its policy is manual failover (unless Docker's own containers use it: flocker volume set {name} \
              --failover auto)"
         ));
     }
-    if voters.len() < 3 {
-        return Err("it has one voter: with a third node, however small, it fails over by itself (one that \
-                    only votes: flocker up --witness --join ...)"
-            .to_owned());
+    if voters.voters.len() < 3 {
+        return by_design(
+            "it has one voter: with a third node, however small, it fails over by itself (one that \
+             only votes: flocker up --witness --join ...)"
+                .to_owned(),
+        );
     }
-    let others = |s: &&StoreId| Some(**s) != master && sources.lives(**s);
-    if voters.iter().filter(others).count() * 2 <= voters.len() {
-        let away = voters.iter().filter(|s| !sources.lives(**s)).map(|s| sources.name(*s));
-        return Err(format!(
-            "too few of its voters live to elect another master: start {} again, or remove it for good \
-             (flocker node rm)",
-            listed(away)
+    let mut replicas = placement.map_or(&volume.birth.replicas, |p| &p.replicas).clone();
+    replicas.retain(|store| *store != master);
+    if replicas.is_empty() {
+        return by_design(format!(
+            "no other node holds a replica (flocker volume set {name} --replicas 1)"
         ));
     }
-    another_copy(sources, volume, master, replicas)
+    let election = Election { sources, volume, voters, master };
+    let voting = election.voting();
+    if !voters.is_quorum(&voting) {
+        let absent =
+            voters.members().into_iter().filter(|it| *it != master && !voting.contains(it));
+        let why = format!(
+            "too few of its voters are available to elect another master: bring {} back, or remove it \
+             for good (flocker node rm)",
+            listed(absent.map(|store| sources.name(store)))
+        );
+        return Err(Blocked { why, is_fault: true });
+    }
+    let mut obstacles = Vec::new();
+    for store in replicas {
+        match election.judge(store) {
+            Ok(()) => return Ok(()),
+            Err(obstacle) => obstacles.push((store, obstacle)),
+        }
+    }
+    Err(explain(&election, &obstacles))
 }
 
-/// Whether another live node has a copy that may lead.
-fn another_copy(
-    sources: &Sources,
-    volume: &VolumeSpec,
-    master: Option<StoreId>,
-    replicas: &[ReplicaStatus],
-) -> Result<(), String> {
-    let name = &volume.name;
-    let master = master.map(|store| sources.name(store));
-    let elsewhere = || replicas.iter().filter(|copy| Some(&copy.node) != master.as_ref());
-    let live: Vec<_> = elsewhere().filter(|copy| sources.is_live(&copy.node)).collect();
-    if live.is_empty() {
-        let away: Vec<_> = elsewhere().map(|copy| copy.node.clone()).collect();
-        return Err(if away.is_empty() {
-            format!("no other node is to hold a copy (flocker volume set {name} --replicas 1)")
-        } else {
-            format!("no other live node holds a copy: start {} again", listed(away))
-        });
-    }
-    let limit = volume.policy.lag_limit;
-    // One that has the newest snapshot may lead, however long the next one takes.
-    let is_near = |lag| Duration::from_millis(lag) <= limit;
-    let is_fresh = |copy: &&ReplicaStatus| {
-        copy.head.is_some() && (copy.acked || copy.lag_ms.is_none_or(is_near))
+/// Says what keeps each replica from taking over.
+fn explain(election: &Election<'_>, obstacles: &[(StoreId, Obstacle)]) -> Blocked {
+    let Election { sources, volume, master, .. } = *election;
+    let is_eligible = |store: StoreId| {
+        policy_allows(volume.policy.failover, sources.region(store) == sources.region(master))
     };
-    let able: Vec<_> = live.iter().copied().filter(is_fresh).collect();
-    if able.is_empty() {
-        return Err(if live.iter().all(|copy| copy.head.is_none()) {
-            "no other node has a whole copy yet: the first one is on its way".to_owned()
-        } else {
-            format!(
-                "each other copy is further behind than its lag limit of {}",
-                humantime::format_duration(limit)
-            )
-        });
+    let eligible: Vec<_> = obstacles.iter().filter(|(store, _)| is_eligible(*store)).collect();
+    if eligible.is_empty() {
+        let why = format!(
+            "no other node in its master's region holds a replica, and its policy keeps it there \
+             (failover: in-region; to change it: flocker volume set {} --failover auto)",
+            volume.name
+        );
+        return Blocked { why, is_fault: false };
     }
-    let region = |name: &Name| sources.nodes.iter().find(|n| n.name == *name).map(|n| &n.region);
-    let home = master.as_ref().and_then(region);
-    let near = able.iter().any(|copy| region(&copy.node) == home);
-    if volume.policy.failover == Failover::InRegion && !near {
-        return Err(format!(
-            "no other live node of its master's region holds a copy, and its policy keeps it there \
-             (failover: in-region; to change it: flocker volume set {name} --failover auto)"
-        ));
-    }
-    Ok(())
+    // A live node that was too slow to report is no reason for an alarm.
+    let will_pass = |(store, obstacle): &&(StoreId, Obstacle)| match obstacle {
+        Obstacle::Unresponsive => sources.lives(*store),
+        Obstacle::NoSnapshot => !election.replication_fails(*store),
+        Obstacle::NoImage(image) => !image.fetch_failed,
+        _ => false,
+    };
+    let describe = |(store, obstacle): &&(StoreId, Obstacle)| {
+        let node = sources.name(*store);
+        match obstacle {
+            Obstacle::Lagging => {
+                let limit = humantime::format_duration(volume.policy.lag_limit);
+                format!("{node} {obstacle} of {limit}")
+            }
+            _ => format!("{node} {obstacle}"),
+        }
+    };
+    let why = eligible.iter().map(describe).collect::<Vec<_>>().join("; ");
+    Blocked { why, is_fault: !eligible.iter().any(will_pass) }
 }
 
 /// Names for a sentence.

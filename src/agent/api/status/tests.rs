@@ -10,7 +10,7 @@ use flocker_gossip::model::{
 use super::*;
 use crate::agent::rpc::ReplicaReport;
 
-const fn store(n: u8) -> StoreId {
+pub(super) const fn store(n: u8) -> StoreId {
     StoreId::from_bytes([n; 16])
 }
 
@@ -18,7 +18,7 @@ fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
 }
 
-fn node(n: u8, region: &str, liveness: Liveness) -> NodeStatus {
+pub(super) fn node(n: u8, region: &str, liveness: Liveness) -> NodeStatus {
     NodeStatus {
         store: store(n),
         name: name(&format!("{region}-{n}")),
@@ -57,7 +57,7 @@ fn report(copy: CopyReport, instances: Vec<InstanceReport>) -> Report {
     Report { copies: vec![copy], instances, ..Report::default() }
 }
 
-fn copy_of(volume: VolumeId, head: Head) -> CopyReport {
+pub(super) fn copy_of(volume: VolumeId, head: Head) -> CopyReport {
     CopyReport {
         volume,
         head: Some(head),
@@ -68,10 +68,11 @@ fn copy_of(volume: VolumeId, head: Head) -> CopyReport {
         needs_decision: None,
         snapshot_error: None,
         damage: None,
+        takeover: None,
     }
 }
 
-fn sources() -> Sources {
+pub(super) fn sources() -> Sources {
     let volume = VolumeId::new(WallTime::from_millis(1), [1; 10]);
     let service = ServiceId::new(WallTime::from_millis(1), [2; 10]);
     let replicas = vec![store(2), store(1), store(3)];
@@ -222,7 +223,7 @@ fn a_copy_beyond_the_lag_limit_needs_a_person() {
 }
 
 #[test]
-fn a_snapshot_that_takes_long_is_told_and_keeps_no_copy_from_taking_over() {
+fn a_slow_snapshot_of_an_old_master_is_reported_and_keeps_no_replica_from_taking_over() {
     let mut sources = sources();
     sources.volumes[0].0.policy.failover = Failover::InRegion;
     let master = sources.reports.get_mut(&store(2)).expect("it reports");
@@ -358,7 +359,7 @@ fn a_copy_that_could_not_lead_is_no_reason_to_trust_in_a_failover() {
     }
     let master = new.reports.get_mut(&store(2)).expect("it reports");
     master.copies[0].replicas.iter_mut().for_each(|copy| (copy.acked, copy.lag_ms) = (None, None));
-    assert!(why(&new).contains("the first one is on its way"), "{}", why(&new));
+    assert!(why(&new).contains("has not received its first snapshot yet"), "{}", why(&new));
 }
 
 #[test]
@@ -416,4 +417,77 @@ fn a_service_without_a_volume_shows_its_instances_and_how_many_are_missing() {
     on(&mut sources, 3, &[instance(web)]);
     let status = build(&sources);
     assert_eq!((status.services[1].state, status.attention.len()), (runs, 0));
+}
+
+fn problems(sources: &Sources) -> Vec<String> {
+    build(sources).attention.into_iter().map(|it| it.text).collect()
+}
+
+#[test]
+fn a_volume_that_should_fail_over_and_cannot_is_a_problem() {
+    let mut sources = sources();
+    for replica in [1, 3] {
+        sources.reports.get_mut(&store(replica)).expect("it reports").disk_full = true;
+    }
+    let warning = "volume data cannot fail over: eu-1 has a full disk; us-3 has a full disk";
+    assert!(!build(&sources).volumes[0].can_fail_over);
+    assert!(problems(&sources).iter().any(|it| it == warning), "{:?}", problems(&sources));
+    sources.volumes[0].0.policy.failover = Failover::Manual;
+    assert!(!problems(&sources).iter().any(|it| it.contains("cannot fail over")), "by design");
+}
+
+#[test]
+fn a_member_that_was_never_heard_from_is_missing() {
+    let mut sources = sources();
+    sources.nodes.push(node(4, "eu", Liveness::Unknown));
+    let [text] = &problems(&sources)[..] else { panic!("{:?}", problems(&sources)) };
+    assert!(text.starts_with("node eu-4 is missing"), "{text}");
+}
+
+#[test]
+fn a_service_behind_a_broken_link_is_named() {
+    let mut sources = sources();
+    sources.reports.get_mut(&store(1)).expect("it reports").no_data_link.insert(store(2));
+    let [entry] = &build(&sources).attention[..] else { panic!("{:?}", problems(&sources)) };
+    assert_eq!(entry.severity, Severity::Critical);
+    assert_eq!(
+        entry.text,
+        "node eu-1 cannot reach the data port of node eu-2, so it cannot forward requests to tally there"
+    );
+}
+
+#[test]
+fn a_failing_update_and_a_crash_loop_are_reported_with_their_reason() {
+    let mut sources = sources();
+    let service = sources.services[0].id;
+    let report = sources.reports.get_mut(&store(2)).expect("it reports");
+    report.failing.insert(service, "no image".to_owned());
+    report.failing_updates.insert(service);
+    assert_eq!(
+        problems(&sources),
+        [
+            "the update of service tally is failing; the previous version still runs (on eu-2: no image)"
+        ]
+    );
+    sources.reports.get_mut(&store(2)).expect("it reports").instances[0].ready = false;
+    assert_eq!(
+        problems(&sources),
+        ["service tally is not ready after a failure (on eu-2: no image)"]
+    );
+}
+
+#[test]
+fn a_node_that_may_be_cut_off_is_never_told_to_force_first() {
+    for viewer in [1, 2] {
+        let mut sources = sources();
+        sources.me = store(viewer);
+        sources.reports.retain(|node, _| *node == store(viewer));
+        sources.reports.values_mut().for_each(|report| report.copies[0].lease = None);
+        for node in sources.nodes.iter_mut().filter(|node| node.store != store(viewer)) {
+            node.liveness = Liveness::Suspected;
+        }
+        let first = build(&sources).attention.remove(0);
+        assert!(first.text.contains("may be cut off"), "{}", first.text);
+        assert_eq!(first.command.as_deref(), Some("flocker node ls"));
+    }
 }

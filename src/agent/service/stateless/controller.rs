@@ -480,7 +480,7 @@ impl Controller {
         if lasted || lifecycle::completes(&self.cx.map_view(), own.service, exit.how) {
             self.failed.remove(&own.service);
         } else {
-            self.fail(own.service, &format!("it ended by itself: {}", exit.how));
+            self.fail(own.service, &self.cx.health.oom_kills.explain(exit.how, self.cx.now()));
         }
     }
 }

@@ -163,7 +163,8 @@ impl Controller {
         self.cx.readiness.forget(exit.service);
         if !exit.asked && !lifecycle::completes(&self.cx.map_view(), exit.service, exit.how) {
             self.crashes.note(&self.cx, exit);
-            self.failed(exit.service, &format!("it ended by itself: {}", exit.how));
+            let why = self.cx.health.oom_kills.explain(exit.how, self.cx.now());
+            self.failed(exit.service, &why);
         }
         tracing::info!(service = %exit.service, how = %exit.how, asked = exit.asked, "a service ended");
     }

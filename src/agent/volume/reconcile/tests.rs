@@ -53,7 +53,7 @@ fn placement(volume: &VolumeSpec, holder: StoreId, counter: u64) -> Placement {
     }
 }
 
-fn observed<'a>(spec: &'a VolumeSpec, me: StoreId) -> ObservedState<'a> {
+pub(crate) fn observed<'a>(spec: &'a VolumeSpec, me: StoreId) -> ObservedState<'a> {
     ObservedState {
         me,
         now: BootTime::from_millis(1_000),

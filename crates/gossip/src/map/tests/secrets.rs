@@ -87,3 +87,25 @@ fn a_service_is_no_longer_told_whose_connections_it_gets() {
         assert_eq!(map.view().route(&key).expect("there").spec, wanted);
     }
 }
+
+#[test]
+fn a_conflict_shows_the_variables_that_differ_and_hides_secrets() {
+    let ((one, _), (two, _)) = (map(1), map(2));
+    one.edit([Edit::PutService(service(1, "web"))]).expect("edits");
+    carry(&one, &two);
+    for (map, side) in [(&one, "left"), (&two, "right")] {
+        let url = format!("postgres://app:{side}@db");
+        let variables = [("MODE", side), ("DB_PASSWORD", side), ("DB", &url), ("SAME", "1")];
+        let environment = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        map.edit([Edit::PutService(ServiceSpec { environment, ..service(1, "web") })])
+            .expect("edits");
+    }
+    carry(&two, &one);
+    let view = one.view();
+    let conflict = view.conflicts().next().expect("a conflict");
+    let mut texts: Vec<_> = conflict.contenders.iter().map(|it| it.text.as_str()).collect();
+    texts.sort_unstable();
+    let expected =
+        ["left", "right"].map(|it| format!("DB=(hidden) DB_PASSWORD=(hidden) MODE={it}"));
+    assert_eq!(texts, expected);
+}

@@ -1,0 +1,65 @@
+//! Tells a kill by the kernel's out-of-memory killer from any other SIGKILL. A container's control
+//! group is gone by the time it has exited, so this goes by the machine's counter of such kills.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use flocker_base::BootTime;
+use flocker_base::sync::locked;
+
+use crate::engine::Ended;
+
+/// An exit is attributed to a rise of the counter for this long.
+const RECENT: Duration = Duration::from_secs(2);
+const SIGKILL: i32 = 9;
+
+/// The counter's last value, and when it was last seen to rise.
+#[derive(Debug, Default)]
+pub(crate) struct OomKills(Mutex<(Option<u64>, Option<BootTime>)>);
+
+impl OomKills {
+    /// Reads the counter. Call this periodically, so that an old kill is not taken for a new one.
+    pub(crate) fn sample(&self, now: BootTime) {
+        // The kernel's own small file, which never blocks.
+        self.record(&std::fs::read_to_string("/proc/vmstat").unwrap_or_default(), now);
+    }
+
+    fn record(&self, vmstat: &str, now: BootTime) {
+        let count = vmstat.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok());
+        let (last, rose_at) = &mut *locked(&self.0);
+        if last.is_some() && count > *last {
+            *rose_at = Some(now);
+        }
+        *last = count.or(*last);
+    }
+
+    /// Why a service ended that nobody stopped.
+    pub(crate) fn explain(&self, how: Ended, now: BootTime) -> String {
+        self.sample(now);
+        self.describe(how, now)
+    }
+
+    fn describe(&self, how: Ended, now: BootTime) -> String {
+        // A shell exits with 128 plus the signal that killed its command.
+        let was_killed = how == Ended::Signal(SIGKILL) || how == Ended::Code(128 + SIGKILL);
+        let is_recent = locked(&self.0).1.is_some_and(|at| now.saturating_since(at) <= RECENT);
+        let cause = if was_killed && is_recent { " (out of memory)" } else { "" };
+        format!("it ended by itself: {how}{cause}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_sigkill_just_after_the_counter_rose_is_out_of_memory() {
+        let (kills, at) = (OomKills::default(), BootTime::from_millis);
+        let is_oom = |how, now| kills.describe(how, at(now)).contains("out of memory");
+        kills.record("pgfault 7\noom_kill 4\n", at(0));
+        assert!(!is_oom(Ended::Signal(9), 0), "kills before the agent started");
+        kills.record("oom_kill 5\n", at(5_000));
+        assert!(is_oom(Ended::Signal(9), 5_000) && is_oom(Ended::Code(137), 5_000));
+        assert!(!is_oom(Ended::Code(1), 5_000) && !is_oom(Ended::Signal(9), 60_000));
+    }
+}

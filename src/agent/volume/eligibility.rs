@@ -1,0 +1,114 @@
+//! Both sides of the question that precedes every handover: can the target take the volume over?
+//! It is asked while the service still runs, because a target that refuses after the release keeps
+//! every other node out for a while.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use flocker_base::{StoreId, VolumeId};
+use flocker_gossip::model::VoterConfig;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+
+use crate::agent::context::Context;
+use crate::agent::context::nodes::is_old_release;
+use crate::agent::context::rpc_client::{call_peer, condition_of, is_unknown};
+use crate::agent::context::takeover::{own_condition, refusal, volume_condition};
+use crate::agent::rpc::Request;
+use crate::agent::takeover::{Contender, Occasion, VolumeCondition, can_take_over};
+use crate::api::ApiError;
+
+/// Time for the target to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for a voter to answer the target.
+const VOTER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Asks a node whether it can take a volume over from this one.
+pub(crate) async fn check_can_lead(
+    cx: &Context,
+    volume: VolumeId,
+    target: StoreId,
+) -> Result<(), ApiError> {
+    let questions =
+        [(Request::CanTakeOver { volume }, "CanTakeOver"), (Request::MayLead, "MayLead")];
+    for (request, name) in &questions[usize::from(is_old_release(cx, target))..] {
+        match call_peer(cx, target, request, ANSWER_TIMEOUT).await {
+            Err(error) if is_unknown(&error, name) => {}
+            answer => return answer.map(drop),
+        }
+    }
+    Ok(())
+}
+
+/// Answers the master of a volume.
+pub(crate) async fn answer(
+    cx: &Context,
+    master: StoreId,
+    volume: VolumeId,
+) -> Result<(), ApiError> {
+    let voters = cx.placement(volume).map(|placement| placement.voters);
+    let votes = match &voters {
+        Some(voters) => reachable_voters(cx, voters, master).await,
+        None => BTreeSet::new(),
+    };
+    let (node, condition) = (own_condition(cx), volume_condition(cx, volume));
+    let votes = voters.as_ref().map(|voters| (voters, &votes));
+    let contender = Contender { votes, ..Contender::new(Some(&node), &condition) };
+    can_take_over(&contender, Occasion::Handover).map_err(|obstacle| refusal(cx, &obstacle))
+}
+
+/// The same without the votes, and without Docker, which an accepted volume can wait for. With no
+/// volume, this is the question of release 0.1.0.
+pub(crate) fn accept(cx: &Context, volume: Option<VolumeId>) -> Result<(), ApiError> {
+    let abstains_for = volume.and_then(|volume| volume_condition(cx, volume).abstains_for);
+    let condition = VolumeCondition { abstains_for, ..VolumeCondition::default() };
+    can_take_over(&Contender::new(Some(&own_condition(cx)), &condition), Occasion::Handover)
+        .map_err(|obstacle| refusal(cx, &obstacle))
+}
+
+/// Asks voters until a quorum has answered. The master has just shown that it is reachable.
+async fn reachable_voters(
+    cx: &Context,
+    voters: &VoterConfig,
+    master: StoreId,
+) -> BTreeSet<StoreId> {
+    let mut votes = BTreeSet::from([cx.me, master]);
+    let ask = |voter| async move {
+        condition_of(cx, voter, VOTER_TIMEOUT).await.filter(|it| it.votes()).map(|_| voter)
+    };
+    let others = voters.members().into_iter().filter(|voter| !votes.contains(voter));
+    let mut answers: FuturesUnordered<_> = others.map(ask).collect();
+    while !voters.is_quorum(&votes)
+        && let Some(answer) = answers.next().await
+    {
+        votes.extend(answer);
+    }
+    votes
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::agent::wiring::testing::{DATABASE, TestCluster, name};
+    use crate::api::{Destination, ErrorCode, MoveRequest, Operations as _};
+
+    #[tokio::test]
+    async fn a_move_to_a_node_that_abstains_is_refused_while_the_service_runs() {
+        let cluster = TestCluster::start(3).await;
+        cluster.deploy(DATABASE).await;
+        let (volume, service) = (cluster.nodes[0].volume("data"), cluster.nodes[0].service("db"));
+        let master = cluster.master_of(volume.id).await;
+        let before = master.instance(&service).await.expect("it runs");
+        let target = cluster.nodes.iter().find(|node| node.cx.me != master.cx.me).expect("a peer");
+        target.cx.health.abstentions.begin(volume.id, target.cx.now());
+
+        let to = Destination::Node(target.cx.name.clone());
+        let (progress, _lines) = tokio::sync::mpsc::channel(64);
+        let moved =
+            master.api.move_service(MoveRequest { service: name("db"), to }, progress).await;
+        let error = moved.expect_err("it is refused");
+        assert_eq!(error.code, ErrorCode::CannotPlace);
+        assert!(error.message.contains("abstains"), "{error}");
+        assert_eq!(master.instance(&service).await.map(|it| it.pid), Some(before.pid));
+        assert_eq!(master.cx.serves(volume.id), Some(before.epoch));
+    }
+}
