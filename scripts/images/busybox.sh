@@ -1,0 +1,3 @@
+# A shell and its tools.
+unpack busybox-static
+config='"Env":["PATH=/bin"],"Cmd":["/bin/sh"]'
