@@ -6,9 +6,7 @@ unpack "${packages[@]}" libc-bin busybox-static
 rm -rf "$root"/usr/share/{doc,man,locale}
 ln -s "$python" "$root/usr/bin/python3"
 # What starts Postfix is a script of many words.
-for tool in $("$root/usr/bin/busybox" --list); do
-  [ -e "$root/usr/bin/$tool" ] || [ -e "$root/usr/sbin/$tool" ] || ln -s busybox "$root/usr/bin/$tool"
-done
+link_busybox
 for user in postfix:101 postdrop:102 dovecot:103 dovenull:104 mail:1000 nobody:65534; do
   echo "${user%:*}:x:${user#*:}:${user#*:}::/:/bin/false" >>"$root/etc/passwd"
   echo "${user%:*}:x:${user#*:}:" >>"$root/etc/group"

@@ -3,9 +3,7 @@ mapfile -t packages < <(with_libraries mariadb-server-core mariadb-client-core)
 unpack "${packages[@]}" mariadb-server libc-bin busybox-static
 rm -rf "$root"/usr/share/{doc,man,locale} "$root"/etc/{init.d,systemd,apparmor.d,logcheck,logrotate.d}
 # What its own script for a new database calls.
-for tool in $("$root/usr/bin/busybox" --list); do
-  [ -e "$root/usr/bin/$tool" ] || ln -s busybox "$root/usr/bin/$tool"
-done
+link_busybox
 install -d -o 999 -g 999 "$root/run/mysqld" "$root/var/lib/mysql"
 cat >"$root/etc/everywhere.sql" <<'EOF'
 create user if not exists root@'%';

@@ -1,5 +1,5 @@
 # PostgreSQL that trusts every client.
-newest=$(apt-cache depends postgresql | sed -n 's/^ *Depends: postgresql-\([0-9]*\)$/\1/p')
+newest=$(version_of postgresql postgresql-)
 mapfile -t packages < <(with_libraries "postgresql-$newest" "postgresql-client-$newest")
 unpack "${packages[@]}" libc-bin busybox-static tzdata
 rm -rf "$root"/usr/share/{doc,man,locale,perl5} "$root"/usr/lib/postgresql/*/lib/{llvmjit*,bitcode}

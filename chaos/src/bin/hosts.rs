@@ -33,7 +33,7 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let outcome = if arguments.apart { inside(arguments) } else { outside() };
+    let outcome = if arguments.apart { inside(arguments) } else { outside(&arguments.images) };
     outcome.unwrap_or_else(|error| {
         say(&format!("error: {error:#}"));
         ExitCode::FAILURE
@@ -42,7 +42,9 @@ fn main() -> ExitCode {
 
 /// Starts this program again in namespaces of its own, which end with this process.
 #[tokio::main(flavor = "current_thread")]
-async fn outside() -> Result<ExitCode> {
+async fn outside(images: &[String]) -> Result<ExitCode> {
+    // In the new namespaces apt cannot reach its mirror.
+    images.iter().try_for_each(|name| fleet::image(name).map(drop))?;
     // Ctrl-C is for what runs inside: that ends in order, and then this does.
     let _heard = signal(SignalKind::interrupt()).context("cannot hear signals")?;
     let own = std::env::current_exe().context("cannot tell where this program is")?;
