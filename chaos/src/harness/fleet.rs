@@ -12,6 +12,7 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail, ensure};
 use flocker_base::BootTime;
@@ -28,6 +29,8 @@ use crate::say;
 const DISK: &str = "12g";
 /// The room for its volumes.
 const POOL: &str = "8G";
+/// The agents' `--storage`, unless a test chooses another.
+const STORAGE: &str = "btrfs";
 /// Where logs are saved, in the mesh's folder.
 const KEPT: &str = "kept";
 /// Leaves a program nothing but the second version of control groups.
@@ -79,7 +82,7 @@ pub fn apart(program: &Path) -> Result<Command> {
     Ok(command)
 }
 
-/// The archive of an image that `scripts/image` makes; it is made if it is not there, or older than that.
+/// The archive of an image that `scripts/image` makes; it is made if it is missing or older than the recipes.
 ///
 /// # Errors
 /// If it cannot be made.
@@ -89,13 +92,19 @@ pub fn image(name: &str) -> Result<PathBuf> {
         std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), Into::into);
     let archive = target.join("images").join(format!("{name}.tar"));
     let script = root.join("scripts/image");
-    let made_at = |path: &Path| path.metadata().and_then(|found| found.modified()).ok();
-    if made_at(&archive) < made_at(&script) {
+    if last_change(&archive) < last_change(&script).max(last_change(&root.join("scripts/images"))) {
         say(&format!("making the image {name}:debian of Debian's packages"));
         let made = Command::new(script).arg(name).arg(&archive).status();
         ensure!(made.context("cannot run scripts/image")?.success(), "there is no image {name}");
     }
     Ok(archive)
+}
+
+/// When a file, or anything in a directory, was last modified.
+fn last_change(path: &Path) -> Option<SystemTime> {
+    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+    let own = path.metadata().and_then(|found| found.modified()).ok();
+    entries.filter_map(|entry| last_change(&entry.path())).chain(own).max()
 }
 
 impl Fleet {
@@ -104,13 +113,17 @@ impl Fleet {
     /// # Errors
     /// If one does not come up.
     pub async fn start(of: &[(String, &str)]) -> Result<Self> {
+        Self::start_on(of, STORAGE).await
+    }
+
+    async fn start_on(of: &[(String, &str)], storage: &str) -> Result<Self> {
         let folder = tempfile::Builder::new().prefix("flocker-fleet-").tempdir();
         let folder = folder.context("cannot make a folder")?;
         let binary = crate::harness::binary::flocker()?;
         let disks = of.iter().map(|(name, _)| folder.path().join(name)).collect();
         let hosts = Hosts::make(disks, DISK)?;
         let path = folder.path().to_owned();
-        let started = match start_machines(&hosts, of, &path, &binary).await {
+        let started = match start_machines(&hosts, of, &path, &binary, storage).await {
             Ok((machines, nodes)) => {
                 let mesh = Mesh::of_nodes(nodes, folder, binary).await;
                 mesh.map(|mesh| (machines, mesh))
@@ -164,9 +177,12 @@ impl Fleet {
     pub fn load(&self, images: &[&str]) -> Result<()> {
         for name in images {
             let archive = image(name)?.display().to_string();
-            for machine in &self.machines {
-                machine.docker(&["load", "--input", &archive])?;
-            }
+            let arguments = ["load", "--input", &archive];
+            std::thread::scope(|scope| {
+                let load = |machine| scope.spawn(move || Machine::docker(machine, &arguments));
+                let loads: Vec<_> = self.machines.iter().map(load).collect();
+                loads.into_iter().try_for_each(|it| it.join().expect("no panic").map(drop))
+            })?;
         }
         Ok(())
     }
@@ -266,23 +282,24 @@ async fn start_machines(
     of: &[(String, &str)],
     folder: &Path,
     binary: &Path,
+    storage: &str,
 ) -> Result<(Vec<Machine>, Vec<Node>)> {
     let (mut machines, mut nodes) = (Vec::new(), Vec::new());
     for (host, (name, region)) in of.iter().enumerate() {
         let machine = Machine::start(hosts, host, &folder.join(name)).await?;
         let mut node = Node::new(name, region, address(host), folder, binary);
         node.set_launcher(machine.launcher());
-        node.set_options(options(&machine));
+        node.set_options(options(&machine, storage));
         machines.push(machine);
         nodes.push(node);
     }
     Ok((machines, nodes))
 }
 
-fn options(machine: &Machine) -> Vec<std::ffi::OsString> {
+fn options(machine: &Machine, storage: &str) -> Vec<std::ffi::OsString> {
     let socket = machine.socket();
     let plugin = [PLUGIN, "/run/docker/plugins/flocker.sock"];
-    let words = [&plugin[..], &["--storage", "btrfs", "--pool-size", POOL, "--docker"]].concat();
+    let words = [&plugin[..], &["--storage", storage, "--pool-size", POOL, "--docker"]].concat();
     let words = words.into_iter().map(OsStr::new);
     words.chain([socket.as_os_str()]).map(OsStr::to_owned).collect()
 }
@@ -297,8 +314,21 @@ pub fn run(
     images: &[&str],
     holds: impl AsyncFnOnce(&mut Fleet) -> Result<()>,
 ) -> Result<()> {
+    run_on_storage(hosts, images, STORAGE, holds)
+}
+
+/// Like [`run`], with this `--storage` for the agents.
+///
+/// # Errors
+/// As for [`run`].
+pub fn run_on_storage(
+    hosts: &[&str],
+    images: &[&str],
+    storage: &str,
+    holds: impl AsyncFnOnce(&mut Fleet) -> Result<()>,
+) -> Result<()> {
     if std::env::var_os(ISOLATED).is_some() {
-        return check(hosts, holds);
+        return check_on(hosts, storage, holds);
     }
     relaunch(&current_test()?, images, Setup::Usual)
 }
@@ -399,10 +429,18 @@ fn relaunch(test: &str, images: &[&str], setup: Setup) -> Result<()> {
 /// # Errors
 /// If there are no machines, or it does not hold: with the place of the logs.
 pub fn check(hosts: &[&str], holds: impl AsyncFnOnce(&mut Fleet) -> Result<()>) -> Result<()> {
+    check_on(hosts, STORAGE, holds)
+}
+
+fn check_on(
+    hosts: &[&str],
+    storage: &str,
+    holds: impl AsyncFnOnce(&mut Fleet) -> Result<()>,
+) -> Result<()> {
     let runtime = tokio::runtime::Runtime::new().context("no runtime")?;
     runtime.block_on(Box::pin(async {
         let names: Vec<_> = hosts.iter().map(|name| ((*name).to_owned(), "here")).collect();
-        let mut fleet = Box::pin(Fleet::start(&names)).await?;
+        let mut fleet = Box::pin(Fleet::start_on(&names, storage)).await?;
         let Err(error) = Box::pin(holds(&mut fleet)).await else { return Ok(()) };
         fleet.mesh.nodes().iter().for_each(|node| say(&node.log().end()));
         Err(match fleet.save_logs() {

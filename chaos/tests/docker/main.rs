@@ -1,12 +1,16 @@
 //! Agents on machines in network namespaces, each with its own Docker daemon and btrfs file system.
 //! Needs root and the packages that `scripts/test packages` installs.
 
+mod applications;
+mod cases;
 mod containers;
 mod dockerd;
+mod groups;
 mod guarded;
 mod moves;
 mod peers;
 mod plugin;
+mod project;
 mod protocols;
 mod redis;
 mod shop;
