@@ -13,10 +13,12 @@ use flocker_chaos::harness::mesh::since;
 use flocker_chaos::say;
 
 use self::browser::Browser;
+use self::redmine::Redmine;
 use self::wordpress::WordPress;
-use crate::project::{HOSTS, Project};
+use crate::project::{HOSTS, Project, fixture};
 
 mod browser;
+mod redmine;
 mod wordpress;
 
 /// The database's service in both files.
@@ -53,6 +55,12 @@ fn wordpress_moves_and_fails_over() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(files).join("hub/wordpress");
     assert!(source.is_dir(), "no directory {}: set FLOCKER_COMPOSE_FILES", source.display());
     run::<WordPress>(&source);
+}
+
+#[test]
+#[ignore = "run by scripts/test redmine"]
+fn redmine_moves_and_fails_over() {
+    run::<Redmine>(&fixture("redmine"));
 }
 
 fn run<A: Application>(source: &Path) {
