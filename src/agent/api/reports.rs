@@ -105,6 +105,7 @@ pub(crate) async fn own_page(cx: &Arc<Context>, after: Option<VolumeId>) -> Repo
         condition: Some(condition),
         no_control_link,
         no_data_link,
+        detours: cx.dialer.detours(),
         more_after,
     }
 }

@@ -314,6 +314,7 @@ fn attention(
     about_nodes(sources, &mut say);
     found.extend(problems::missing_nodes(sources));
     found.extend(problems::broken_links(sources, services));
+    found.extend(problems::detours(sources));
     found.extend(problems::failing_services(sources, services));
     found.extend(at_risk.into_iter().flatten());
     found.splice(..0, problems::caution_before_force(&found));

@@ -1,5 +1,6 @@
-//! Probes the peers that this node depends on. Membership cannot do this: it counts a peer as live
-//! while any node hears from it, and it never uses the data port.
+//! Probes the peers that this node depends on, and finds detours around broken data links.
+//! Membership cannot do this: it counts a peer as live while any node hears from it, and it never
+//! uses the data port.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,10 +9,14 @@ use std::time::Duration;
 use anyhow::Result;
 use flocker_base::StoreId;
 use flocker_base::sync::locked;
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use rand::seq::SliceRandom as _;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::context::Context;
+use crate::agent::context::nodes::is_old_release;
 use crate::agent::context::rpc_client::condition_of;
 use crate::agent::state::peers::Probe;
 
@@ -19,6 +24,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most peers that a node probes. Each probe keeps a connection open.
 const MAX_PEERS: usize = 64;
+/// The most nodes that are tried as a detour to one peer in one round.
+const MAX_DETOURS_TRIED: usize = 3;
 
 /// Why a peer is probed, the most important reason first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,17 +53,53 @@ pub(super) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<(
 }
 
 async fn probe_all(cx: &Context) {
+    let before = &cx.dialer.detours();
     let probe = |(store, dependency)| async move {
         let incarnation = cx.incarnation_of(store)?;
-        let data = async { dependency != Dependency::Voter && !cx.dialer.reaches(store).await };
-        let (condition, data_port_failed) =
+        let data = async {
+            if dependency == Dependency::Voter || cx.dialer.reaches(store).await {
+                return (false, None);
+            }
+            let third = find_detour(cx, store, before.get(&store).copied()).await;
+            (third.is_none(), third)
+        };
+        let (condition, (data_port_failed, third)) =
             tokio::join!(condition_of(cx, store, PROBE_TIMEOUT), data);
-        Some((store, Probe { incarnation, condition, data_port_failed }))
+        Some((store, Probe { incarnation, condition, data_port_failed }, third))
     };
     let round = join_all(dependencies(cx).into_iter().map(probe)).await;
-    if cx.health.peers.record(cx.now(), round.into_iter().flatten().collect()) {
+    let detours = round.iter().flatten().filter_map(|(store, _, third)| Some((*store, (*third)?)));
+    cx.dialer.set_detours(detours.collect());
+    let probes = round.into_iter().flatten().map(|(store, probe, _)| (store, probe));
+    if cx.health.peers.record(cx.now(), probes.collect()) {
         cx.wake.for_all();
     }
+}
+
+/// A node that passes streams on to `target`: the current one if it still does, else the first to answer.
+async fn find_detour(cx: &Context, target: StoreId, current: Option<StoreId>) -> Option<StoreId> {
+    if is_old_release(cx, target) {
+        return None;
+    }
+    if let Some(third) = current
+        && cx.dialer.reaches_through(third, target).await
+    {
+        return current;
+    }
+    let mut others = cx.live_peers();
+    others.retain(|it| *it != target && Some(*it) != current && !is_old_release(cx, *it));
+    // A different few in each round, so that all get their turn.
+    others.shuffle(&mut *locked(&cx.random));
+    let attempt =
+        |third| async move { cx.dialer.reaches_through(third, target).await.then_some(third) };
+    let mut attempts: FuturesUnordered<_> =
+        others.into_iter().take(MAX_DETOURS_TRIED).map(attempt).collect();
+    while let Some(outcome) = attempts.next().await {
+        if outcome.is_some() {
+            return outcome;
+        }
+    }
+    None
 }
 
 fn dependencies(cx: &Context) -> Vec<(StoreId, Dependency)> {

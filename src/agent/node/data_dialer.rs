@@ -1,14 +1,16 @@
 //! Opens streams to peers' data ports. The first byte of a stream says what it carries; bulk
 //! streams have a lower priority than requests.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use flocker_base::sync::locked;
 use flocker_base::{Name, StoreId};
 use flocker_gossip::control::Admission;
 use flocker_gossip::map::Map;
@@ -18,6 +20,7 @@ use tokio::runtime::Handle;
 use tokio_util::context::TokioContext;
 
 use super::control_plane::ControlPlane;
+use super::detour::{self, Header};
 use crate::api::Duplex;
 
 /// Time for a connection to a peer to stand.
@@ -37,6 +40,10 @@ pub(crate) enum StreamKind {
     Bundle = 8,
     Attach = 5,
     Udp = 6,
+    /// To be passed on to another node. Unknown to release 0.1, as is the next.
+    Detour = 9,
+    /// Passed on from another node.
+    Detoured = 10,
 }
 
 impl StreamKind {
@@ -62,6 +69,8 @@ impl StreamKind {
             8 => Some(Self::Bundle),
             5 => Some(Self::Attach),
             6 => Some(Self::Udp),
+            9 => Some(Self::Detour),
+            10 => Some(Self::Detoured),
             _ => None,
         }
     }
@@ -75,6 +84,8 @@ pub(crate) struct DataDialer {
     map: Map,
     /// Where connections live, whoever asks for a stream first.
     home: Handle,
+    /// For each peer without a direct link, the node that passes streams on to it.
+    detours: Arc<Mutex<BTreeMap<StoreId, StoreId>>>,
 }
 
 impl std::fmt::Debug for DataDialer {
@@ -86,7 +97,7 @@ impl std::fmt::Debug for DataDialer {
 impl DataDialer {
     pub(crate) fn new(peers: Peers, plane: &ControlPlane) -> Self {
         let (admission, map) = (Arc::clone(&plane.standing.admission), plane.map.clone());
-        Self { peers, admission, map, home: Handle::current() }
+        Self { peers, admission, map, home: Handle::current(), detours: Arc::default() }
     }
 
     /// Has the connection made over which requests will soon go to this node, so that none waits for it.
@@ -99,23 +110,66 @@ impl DataDialer {
         self.peers.connection(to, CONNECT_DEADLINE).await.is_ok()
     }
 
-    async fn open(&self, to: StoreId, for_what: StreamKind) -> io::Result<DataStream> {
+    /// Whether a third node passes streams on to this one.
+    pub(crate) async fn reaches_through(&self, third: StoreId, to: StoreId) -> bool {
+        self.open_through(third, Header { node: to, kind: None }).await.is_ok()
+    }
+
+    pub(crate) fn detours(&self) -> BTreeMap<StoreId, StoreId> {
+        locked(&self.detours).clone()
+    }
+
+    /// Sets the peers that are reached through a third node, each with that node.
+    pub(crate) fn set_detours(&self, detours: BTreeMap<StoreId, StoreId>) {
+        *locked(&self.detours) = detours;
+    }
+
+    /// Passes a peer's stream on to the node that its header names.
+    pub(crate) async fn pass_on(&self, origin: StoreId, header: Header) -> io::Result<DataStream> {
+        let mut stream = self.open_direct(header.node, StreamKind::Detoured, header.kind).await?;
+        Header { node: origin, ..header }.write(&mut stream).await?;
+        Ok(stream)
+    }
+
+    async fn open(&self, to: StoreId, kind: StreamKind) -> io::Result<DataStream> {
+        let third = locked(&self.detours).get(&to).copied();
+        match third {
+            // Boxed: it is rare, and every request's future would carry it.
+            Some(third) => {
+                Box::pin(self.open_through(third, Header { node: to, kind: Some(kind) })).await
+            }
+            None => self.open_direct(to, kind, Some(kind)).await,
+        }
+    }
+
+    async fn open_through(&self, third: StoreId, header: Header) -> io::Result<DataStream> {
+        let mut stream = self.open_direct(third, StreamKind::Detour, header.kind).await?;
+        header.write(&mut stream).await?;
+        detour::until_accepted(&mut stream).await?;
+        Ok(stream)
+    }
+
+    /// Opens a stream with this first byte. What it will carry chooses the connection.
+    async fn open_direct(
+        &self,
+        to: StoreId,
+        first: StreamKind,
+        carries: Option<StreamKind>,
+    ) -> io::Result<DataStream> {
         if self.admission.is_removed(to) {
             return Err(io::Error::other("that node was removed from the cluster"));
         }
-        let connection = match for_what {
-            StreamKind::Replicate | StreamKind::Image | StreamKind::Look | StreamKind::Bundle => {
-                self.peers.connection(to, CONNECT_DEADLINE).await
-            }
+        let for_what = carries.unwrap_or(first);
+        let connection = if for_what.is_bulk() {
+            self.peers.connection(to, CONNECT_DEADLINE).await
+        } else {
             // Who reads these may be slow, and nobody else is to wait for that.
-            StreamKind::Forward | StreamKind::Attach | StreamKind::Udp => {
-                self.peers.connection_for_requests(to, CONNECT_DEADLINE).await
-            }
+            self.peers.connection_for_requests(to, CONNECT_DEADLINE).await
         };
         let connection = connection.map_err(io::Error::other)?;
         let (mut send, recv) = connection.open_bi().await.map_err(io::Error::other)?;
         for_what.prepare(&connection, &send);
-        send.write_all(&[for_what as u8]).await?;
+        send.write_all(&[first as u8]).await?;
         Ok(DataStream { send, recv })
     }
 }

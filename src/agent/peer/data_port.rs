@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_base::StoreId;
 use flocker_gossip::control::Admission;
 use flocker_proxy::Proxy;
 use flocker_quic::{Accepted, CloseCode, Connection, Endpoint, Peers, REMOVED};
@@ -16,7 +17,8 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::api::exec;
 use crate::agent::context::Context;
 use crate::agent::node::bundle_store::BundleStore;
-use crate::agent::node::data_dialer::{DataStream, StreamKind};
+use crate::agent::node::data_dialer::{DataDialer, DataStream, StreamKind};
+use crate::agent::node::detour::{self, Header};
 use crate::agent::node::image_store::ImageStore;
 use crate::engine::Engine;
 
@@ -32,6 +34,7 @@ pub(crate) struct DataPort {
     bundles: Arc<BundleStore>,
     engine: Arc<dyn Engine>,
     admission: Arc<dyn Admission>,
+    dialer: DataDialer,
 }
 
 impl DataPort {
@@ -44,6 +47,7 @@ impl DataPort {
             bundles: Arc::clone(&cx.bundles),
             engine: Arc::clone(&cx.engine),
             admission: Arc::clone(admission),
+            dialer: cx.dialer.clone(),
         }
     }
 
@@ -136,18 +140,55 @@ async fn serve_stream(connection: &Connection, mut stream: DataStream, services:
     let from = connection.peer();
     let first = tokio::time::timeout(FIRST_BYTE_DEADLINE, stream.recv.read_u8()).await;
     let first = first.map(|first| first.map(|byte| StreamKind::of(byte).ok_or(byte)));
-    if let Ok(Ok(Ok(known))) = &first {
-        known.prepare(connection, &stream.send);
-    }
     match first {
-        Ok(Ok(Ok(StreamKind::Replicate))) => {
-            services.replicator.serve(from, Box::new(stream)).await;
+        Ok(Ok(Ok(kind @ (StreamKind::Detour | StreamKind::Detoured)))) => {
+            if let Err(error) = Box::pin(serve_detour(connection, kind, stream, services)).await {
+                tracing::debug!(from = %from.short(), %error, "a detour failed");
+            }
         }
-        Ok(Ok(Ok(StreamKind::Forward))) => {
-            services.proxy.serve_forwarded(from, Box::new(stream)).await;
+        Ok(Ok(Ok(kind))) => {
+            kind.prepare(connection, &stream.send);
+            dispatch(from, kind, stream, services).await;
         }
-        Ok(Ok(Ok(StreamKind::Udp))) => services.proxy.serve_forwarded_udp(Box::new(stream)).await,
-        Ok(Ok(Ok(StreamKind::Look))) => {
+        Ok(Ok(Err(other))) => {
+            tracing::warn!(from = %from.short(), other, "a data stream of no known use: refused");
+            stream.send.reset(CloseCode::Protocol);
+        }
+        Ok(Err(error)) => tracing::debug!(from = %from.short(), %error, "an empty data stream"),
+        Err(_late) => tracing::warn!(from = %from.short(), "a data stream said nothing: closed"),
+    }
+}
+
+/// Serves a stream as the third node of a detour, or as its target.
+async fn serve_detour(
+    connection: &Connection,
+    first: StreamKind,
+    mut stream: DataStream,
+    services: &DataPort,
+) -> std::io::Result<()> {
+    let header = Header::read(&mut stream).await?;
+    if services.admission.is_removed(header.node) || services.admission.is_stranger(header.node) {
+        return Err(std::io::Error::other("its far end is not a member of the cluster"));
+    }
+    header.kind.unwrap_or(first).prepare(connection, &stream.send);
+    if first == StreamKind::Detour {
+        let onward = services.dialer.pass_on(connection.peer(), header).await?;
+        detour::splice(stream, onward).await;
+        return Ok(());
+    }
+    detour::accept(&mut stream).await?;
+    if let Some(kind) = header.kind {
+        dispatch(header.node, kind, stream, services).await;
+    }
+    Ok(())
+}
+
+async fn dispatch(from: StoreId, kind: StreamKind, mut stream: DataStream, services: &DataPort) {
+    match kind {
+        StreamKind::Replicate => services.replicator.serve(from, Box::new(stream)).await,
+        StreamKind::Forward => services.proxy.serve_forwarded(from, Box::new(stream)).await,
+        StreamKind::Udp => services.proxy.serve_forwarded_udp(Box::new(stream)).await,
+        StreamKind::Look => {
             let (backend, replicator) = (Arc::clone(&services.backend), &services.replicator);
             let keep = |volume, snapshot| replicator.keep(volume, snapshot);
             let served = flocker_replicate::tree::serve(backend, keep, Box::new(stream));
@@ -155,22 +196,17 @@ async fn serve_stream(connection: &Connection, mut stream: DataStream, services:
                 tracing::debug!(from = %from.short(), %error, "a look into a snapshot broke off");
             }
         }
-        Ok(Ok(Ok(StreamKind::Bundle))) => {
+        StreamKind::Bundle => {
             if let Err(error) = services.bundles.serve(&mut stream).await {
                 tracing::debug!(from = %from.short(), %error, "a bundle was not sent");
             }
         }
-        Ok(Ok(Ok(StreamKind::Image))) => {
+        StreamKind::Image => {
             if let Err(error) = services.images.serve(&mut stream).await {
                 tracing::debug!(from = %from.short(), %error, "an image was not given");
             }
         }
-        Ok(Ok(Ok(StreamKind::Attach))) => exec::serve(&*services.engine, stream).await,
-        Ok(Ok(Err(other))) => {
-            tracing::warn!(from = %from.short(), other, "a data stream of no known use: refused");
-            stream.send.reset(CloseCode::Protocol);
-        }
-        Ok(Err(error)) => tracing::debug!(from = %from.short(), %error, "an empty data stream"),
-        Err(_late) => tracing::warn!(from = %from.short(), "a data stream said nothing: closed"),
+        StreamKind::Attach => exec::serve(&*services.engine, stream).await,
+        StreamKind::Detour | StreamKind::Detoured => stream.send.reset(CloseCode::Protocol),
     }
 }

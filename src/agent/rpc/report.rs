@@ -45,7 +45,10 @@ pub struct Report {
     /// The live peers whose control port it cannot reach.
     #[serde(default)]
     pub no_control_link: BTreeSet<StoreId>,
-    /// The live peers whose data port it cannot reach.
+    /// The peers whose data port it reaches only through a third node, each with that node.
+    #[serde(default)]
+    pub detours: BTreeMap<StoreId, StoreId>,
+    /// The live peers whose data port it cannot reach at all.
     #[serde(default)]
     pub no_data_link: BTreeSet<StoreId>,
     /// The services among `failing` of which a previous version still runs.

@@ -40,7 +40,9 @@ impl Election<'_> {
         let is_told = self.copy(store).is_some() || self.sources.has_told_all(store);
         let node = report.filter(|_| is_told).map(condition);
         let mut votes = self.voting();
-        votes.retain(|voter| self.is_linked(store, *voter, |report| &report.no_control_link));
+        votes.retain(|voter| {
+            self.is_linked(store, *voter, |it, to| it.no_control_link.contains(to))
+        });
         // A voter with a fresher replica votes only once the candidate has fetched that.
         let freshest = votes.iter().copied().rev().max_by_key(|voter| self.snapshot(*voter));
         let source = freshest.filter(|from| {
@@ -78,20 +80,24 @@ impl Election<'_> {
         Some(Stamp { head: copy.head?, taken_at })
     }
 
+    /// Whether neither node reports its link to the other as broken.
     fn is_linked(
         &self,
         one: StoreId,
         other: StoreId,
-        broken: impl Fn(&Report) -> &BTreeSet<StoreId>,
+        is_broken: impl Fn(&Report, &StoreId) -> bool,
     ) -> bool {
-        let fails =
-            |from, to| self.sources.reports.get(&from).is_some_and(|it| broken(it).contains(&to));
+        let fails = |from, to| self.sources.reports.get(&from).is_some_and(|it| is_broken(it, &to));
         !fails(one, other) && !fails(other, one)
     }
 
-    /// A replica that fails to receive from a master that it reaches would fail to fetch too.
+    /// A replica that fails to receive from a master that it reaches would fail to fetch too. A
+    /// detour through the master is lost with it.
     fn can_fetch(&self, store: StoreId, from: StoreId) -> bool {
-        let has_link = |peer| self.is_linked(store, peer, |report| &report.no_data_link);
+        let is_broken = |report: &Report, to: &StoreId| {
+            report.no_data_link.contains(to) || report.detours.get(to) == Some(&self.master)
+        };
+        let has_link = |peer| self.is_linked(store, peer, is_broken);
         has_link(from) && !(self.replication_fails(store) && has_link(self.master))
     }
 

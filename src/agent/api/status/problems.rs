@@ -93,6 +93,20 @@ pub(super) fn broken_links(sources: &Sources, services: &[ServiceStatus]) -> Vec
     found
 }
 
+/// Data links that work only through a third node.
+pub(super) fn detours(sources: &Sources) -> impl Iterator<Item = Attention> {
+    let all =
+        sources.reports.iter().flat_map(|(from, it)| it.detours.iter().map(move |it| (from, it)));
+    all.take(MAX_LINKS).map(|(from, (to, third))| {
+        let [from, to, third] = [from, to, third].map(|store| sources.name(*store));
+        let text = format!(
+            "node {from} cannot reach the data port of node {to} directly: requests and replication \
+             go through {third}"
+        );
+        warning(text, None)
+    })
+}
+
 /// A node cannot tell dead peers from a partition, in which the other side may be serving. So a
 /// forced promotion is never the first step: this entry goes before any that names one.
 pub(super) fn caution_before_force(found: &[Attention]) -> Option<Attention> {
