@@ -16,6 +16,8 @@ use crate::api::{ApiError, ErrorCode};
 
 /// Time for a copy to get what it lacks.
 const COPIED_WITHIN: Duration = Duration::from_secs(30);
+/// Time for a successor to learn which sessions it may resume.
+const HISTORY_DEADLINE: Duration = Duration::from_secs(2);
 
 /// The newest snapshot that a copy is known to have, as far as this node knows as its master.
 pub(crate) fn acked(cx: &Context, volume: VolumeId, store: StoreId) -> Option<Head> {
@@ -135,7 +137,7 @@ pub(crate) async fn take_over(
     let history = async {
         let Some(history) = cx.proxy.hand_over_history(volume.id) else { return };
         let request = Request::InheritHistory(volume.id, history);
-        if let Err(error) = call_peer(cx, by, &request, ANSWERED_WITHIN).await {
+        if let Err(error) = call_peer(cx, by, &request, HISTORY_DEADLINE).await {
             tracing::info!(%error, volume = %volume.name, "its database sessions will end");
         }
     };
