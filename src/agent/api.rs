@@ -37,7 +37,7 @@ mod volumes;
 use crate::agent::catalog::browse;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_service, remote_master};
-use crate::agent::context::nodes::{candidates, old_node};
+use crate::agent::context::nodes::{candidates, is_old_release, old_node};
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::deploy::{self, Existing};
 use crate::agent::maintenance::node_removal;
@@ -177,19 +177,15 @@ impl Operations for AgentOperations {
         request: MoveRequest,
         progress: mpsc::Sender<Progress>,
     ) -> Result<MoveReport, ApiError> {
-        let cx = &self.cx;
-        lookup::require_member(cx)?;
-        let spec = find_service(cx, &request.service)?;
-        let master = remote_master(cx, mounted(&spec)?).unwrap_or(cx.me);
-        let operation = if master == cx.me {
-            start_move(cx, &request)?
-        } else {
-            match call_peer(cx, master, &Request::StartMove(request), EDIT_DEADLINE).await? {
-                Reply::Started { operation } => operation,
-                other => return Err(unexpected_reply(&other)),
-            }
-        };
-        watch(cx, master, operation, &progress).await
+        move_service(&self.cx, request, false, &progress).await
+    }
+
+    async fn force_move(
+        &self,
+        request: MoveRequest,
+        progress: mpsc::Sender<Progress>,
+    ) -> Result<MoveReport, ApiError> {
+        move_service(&self.cx, request, true, &progress).await
     }
 
     async fn map(&self, request: MapRequest) -> Result<MapReply, ApiError> {
@@ -230,6 +226,30 @@ impl Operations for AgentOperations {
     async fn version(&self) -> Version {
         Version { version: env!("CARGO_PKG_VERSION").to_owned(), node: self.cx.name.clone() }
     }
+}
+
+async fn move_service(
+    cx: &Arc<Context>,
+    request: MoveRequest,
+    is_forced: bool,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<MoveReport, ApiError> {
+    lookup::require_member(cx)?;
+    let spec = find_service(cx, &request.service)?;
+    let master = remote_master(cx, mounted(&spec)?).unwrap_or(cx.me);
+    let operation = if master == cx.me {
+        start_move(cx, &request, is_forced)?
+    } else {
+        // Release 0.1 knows one kind of move, which cuts most work.
+        let is_forced = is_forced && !is_old_release(cx, master);
+        let request =
+            if is_forced { Request::ForceMove(request) } else { Request::StartMove(request) };
+        match call_peer(cx, master, &request, EDIT_DEADLINE).await? {
+            Reply::Started { operation } => operation,
+            other => return Err(unexpected_reply(&other)),
+        }
+    };
+    watch(cx, master, operation, progress).await
 }
 
 /// Plans a deployment and writes it. The project's record comes first, so that what is created has an owner.

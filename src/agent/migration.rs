@@ -70,11 +70,19 @@ pub(crate) async fn run(
     cx: &Arc<Context>,
     lock: VolumeLock,
     plan: &Move,
+    is_forced: bool,
     progress: mpsc::Sender<Progress>,
 ) -> Result<MoveReport, ApiError> {
     let began = cx.clock.boot();
-    let mut steps =
-        Steps { cx, lock: &lock, progress, began, is_leaving: false, drain_within: DRAIN_DEADLINE };
+    let mut steps = Steps {
+        cx,
+        lock: &lock,
+        progress,
+        began,
+        is_leaving: false,
+        is_forced,
+        drain_within: DRAIN_DEADLINE,
+    };
     let prepared = async {
         prepare(cx, plan, &steps, THERE_WITHIN).await?;
         connections::await_long_requests(&steps, plan.volume.id).await
@@ -134,6 +142,7 @@ pub(crate) async fn run_at_shutdown(
         progress,
         began: cx.clock.boot(),
         is_leaving: true,
+        is_forced: true,
         drain_within: DRAIN_DEADLINE,
     };
     prepare(cx, plan, &steps, THERE_WITHIN_LEAVING).await?;
@@ -267,7 +276,7 @@ async fn switch(
     for layer in services::stop_order(cx, plan.volume.id) {
         layer.iter().for_each(|id| cx.proxy.hold(*id));
         let draining = async {
-            let each = layer.iter().map(|id| drain(cx, *id, steps));
+            let each = layer.iter().map(|id| connections::drain(steps, *id));
             join_all(each).await.into_iter().collect::<Result<Vec<_>, _>>()
         };
         drained
@@ -300,24 +309,6 @@ fn release_requests(cx: &Context, volume: VolumeId) {
 
 fn name_of(cx: &Context, service: ServiceId) -> String {
     cx.map_view().service(&service).map_or_else(|| service.short(), |it| it.spec.name.to_string())
-}
-
-/// Which connections and answers were ended. An agent that leaves can't wait for the rest, nor spare it.
-async fn drain(cx: &Context, service: ServiceId, steps: &Steps<'_>) -> Result<Drained, ApiError> {
-    let drained = cx.proxy.drain(service, steps.drain_within).await;
-    if drained.in_flight_left == 0 || steps.is_leaving {
-        return Ok(drained);
-    }
-    Err(ApiError::new(
-        ErrorCode::Busy,
-        format!(
-            "{} requests of {} had no answer within {} s",
-            drained.in_flight_left,
-            name_of(cx, service),
-            steps.drain_within.as_secs()
-        ),
-    )
-    .hint("try again when they have finished"))
 }
 
 /// Returns once nothing of it can run: Docker then has much to do that no request need wait for.
@@ -445,6 +436,8 @@ struct Steps<'a> {
     began: BootTime,
     /// This agent ends.
     is_leaving: bool,
+    /// Work that outlasts the drain is cut.
+    is_forced: bool,
     /// Time for the requests in flight to finish once new ones are held.
     drain_within: Duration,
 }

@@ -42,6 +42,8 @@ pub enum Request {
     ReportAfter(VolumeId),
     /// Move a service of which you are the master.
     StartMove(MoveRequest),
+    /// The same, and cut the work that does not finish in time. Unknown to release 0.1.
+    ForceMove(MoveRequest),
     /// What would it take to move a service of which you are the master?
     Forecast(MoveRequest),
     /// How does that move fare? Answers with the progress from this index on.

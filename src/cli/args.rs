@@ -474,6 +474,9 @@ pub(super) struct Move {
     /// Only say how long its requests would wait.
     #[arg(long)]
     pub(super) dry_run: bool,
+    /// Cut requests and transactions that do not finish in time.
+    #[arg(long)]
+    pub(super) force: bool,
 }
 
 #[derive(Debug, Args)]

@@ -25,8 +25,8 @@ use super::defaults;
 use super::output::{self, Ended};
 use crate::api::client::Client;
 use crate::api::{
-    ApiError, Destination, ErrorCode, ExportRequest, MoveEvent, MoveRequest, PromoteRequest,
-    Schema, ServiceList, TrashList, Version,
+    ApiError, Destination, ErrorCode, ExportRequest, MoveEvent, MoveRequest, Progress,
+    PromoteRequest, Schema, ServiceList, TrashList, Version,
 };
 use crate::style::Style;
 
@@ -262,13 +262,20 @@ pub(super) async fn relocate(context: &Context, args: args::Move) -> Result<(), 
     }
     let client = context.client(MOVING);
     let mut reader = Ok(());
-    let moving = client.move_service(&request, |step| {
+    let on_step = |step: &Progress| {
         if context.json() && reader.is_ok() {
             reader = output::document(MoveEvent::Step(step.clone()));
         } else if !context.json() && !context.quiet() {
             output::note(&crate::render::step(step, &context.style));
         }
-    });
+    };
+    let moving = async {
+        if args.force {
+            client.force_move(&request, on_step).await
+        } else {
+            client.move_service(&request, on_step).await
+        }
+    };
     let moved =
         unless_interrupted(moving, "the move goes on: watch it with 'flocker status'").await;
     if context.json()

@@ -64,8 +64,8 @@ pub(super) const MOVE: &str = "\
 Moves a service with its volume: copies what is missing while the service runs, holds its \
 requests, stops it, sends the last snapshot, hands the lease over, starts it there, and lets the \
 requests go. Long requests get 30 s to finish first. PostgreSQL, MariaDB and Redis sessions continue \
-where their state can be carried; other long-lived connections end, and what is still at work 5 s \
-after requests are held is cut (see docs/MOVES.md). If a step fails, the service stays where it was, or goes \
+where their state can be carried; other long-lived connections end. If work does not finish in time, \
+the move is refused, unless --force cuts it (see docs/MOVES.md). If a step fails, the service stays where it was, or goes \
 back there if it fails as it starts. One that is merely slow to start stays at its new place.
 
 Use it before maintenance of a node, or to bring a service close to its users. Ctrl-C ends the \

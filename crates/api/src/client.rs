@@ -172,9 +172,30 @@ impl Client {
     pub async fn move_service(
         &self,
         request: &MoveRequest,
+        on_step: impl FnMut(&Progress),
+    ) -> Result<MoveReport, ApiError> {
+        self.follow_move("/v1/moves", request, on_step).await
+    }
+
+    /// The same, but work that does not finish in time is cut.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn force_move(
+        &self,
+        request: &MoveRequest,
+        on_step: impl FnMut(&Progress),
+    ) -> Result<MoveReport, ApiError> {
+        self.follow_move("/v1/moves/forced", request, on_step).await
+    }
+
+    async fn follow_move(
+        &self,
+        path: &str,
+        request: &MoveRequest,
         mut on_step: impl FnMut(&Progress),
     ) -> Result<MoveReport, ApiError> {
-        self.follow("/v1/moves", request, MAX_LINE, |event| match event {
+        self.follow(path, request, MAX_LINE, |event| match event {
             MoveEvent::Step(step) => {
                 on_step(&step);
                 None

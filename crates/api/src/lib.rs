@@ -157,6 +157,15 @@ pub trait Operations: TokenOperations + NodeOperations {
         progress: mpsc::Sender<Progress>,
     ) -> Result<MoveReport, ApiError>;
 
+    /// The same, but work that does not finish in time is cut, where a plain move is refused.
+    async fn force_move(
+        &self,
+        request: MoveRequest,
+        progress: mpsc::Sender<Progress>,
+    ) -> Result<MoveReport, ApiError> {
+        self.move_service(request, progress).await
+    }
+
     /// What a move would take. It moves nothing.
     async fn forecast(&self, _request: MoveRequest) -> Result<Forecast, ApiError> {
         Err(ApiError::internal("this agent moves nothing"))

@@ -161,7 +161,8 @@ fn router(server: Arc<Server>) -> Router {
         .route("/v1/services", get(services))
         .route("/v1/services/{name}", delete(remove_service))
         .route("/v1/volumes", get(volumes))
-        .route("/v1/moves", post(moves))
+        .route("/v1/moves", post(moves::<false>))
+        .route("/v1/moves/forced", post(moves::<true>))
         .route("/v1/exports", post(exports))
         .route("/v1/promotions", post(promotions))
         .route("/v1/events", get(events))
@@ -257,13 +258,19 @@ async fn map(State(server): Shared, request: Request) -> Response {
     answer(server.to_the_end(async move { operations.map(body).await }).await)
 }
 
-async fn moves(State(server): Shared, request: Request) -> Response {
+async fn moves<const FORCED: bool>(State(server): Shared, request: Request) -> Response {
     let body: MoveRequest = match server.body(request).await {
         Ok(body) => body,
         Err(error) => return answer::<Envelopeless>(Err(error)),
     };
     let operations = Arc::clone(&server.operations);
-    let work = move |progress| async move { operations.move_service(body, progress).await };
+    let work = move |progress| async move {
+        if FORCED {
+            operations.force_move(body, progress).await
+        } else {
+            operations.move_service(body, progress).await
+        }
+    };
     server.told(work, |told| match told {
         Told::Step(step) => line(MoveEvent::Step(step)),
         Told::Ended(ended) => line(ended.map_or_else(MoveEvent::Failed, MoveEvent::Done)),

@@ -66,7 +66,7 @@ pub use routing::certificate::{Certificate, CertificateError, MAX_PEM_BYTES};
 pub use routing::table::{Callers, DefaultRoute, Place, RouteTable};
 pub use service::continuity::{History, SessionPolicy};
 pub use service::stats::RouteStats;
-pub use service::{Drained, ServiceStats};
+pub use service::{Drained, ServiceStats, Unfinished};
 pub use udp::{MAX_UDP_FLOWS, UdpFlows, UdpRouter};
 pub use upstream::dial::Dial;
 

@@ -18,7 +18,7 @@ use crate::protocol;
 use crate::routing::table::{DefaultRoute, Place, RouteTable};
 use crate::service::continuity::{History, SessionPolicy};
 use crate::service::stats::RouteStats;
-use crate::service::{Drained, ServiceStats};
+use crate::service::{Drained, ServiceStats, Unfinished};
 use crate::udp::{self, UdpFlows};
 use crate::upstream::dial::Dial;
 
@@ -151,40 +151,71 @@ impl Proxy {
     /// are still under way then are broken off, unless some request has none yet. Call
     /// [`Proxy::hold`] before, or new requests keep coming. Cancel safe.
     pub async fn drain(&self, service: ServiceId, deadline: Duration) -> Drained {
+        self.drain_with(service, deadline, false).await.0
+    }
+
+    /// The same, but cuts nothing. Cancel safe.
+    ///
+    /// # Errors
+    /// If work is still in progress at the deadline. It goes on; each of its connections still ends, or is
+    /// carried, when it is next idle.
+    pub async fn try_drain(
+        &self,
+        service: ServiceId,
+        deadline: Duration,
+    ) -> Result<Drained, Unfinished> {
+        let (drained, left) = self.drain_with(service, deadline, true).await;
+        if left == Unfinished::default() { Ok(drained) } else { Err(left) }
+    }
+
+    async fn drain_with(
+        &self,
+        service: ServiceId,
+        deadline: Duration,
+        spared: bool,
+    ) -> (Drained, Unfinished) {
         let service = self.shared.remembered(service);
         let until = tokio::time::Instant::now() + deadline;
         let (carried_before, streams_before) =
             (service.sessions.carried(), service.streams_ended());
         let _ending = service.end_streams();
         let (in_flight, (mut tunnels_ended, mut tunnels_cut)) =
-            tokio::join!(service.gate.drain(deadline), service.end_tunnels(deadline));
+            tokio::join!(service.gate.drain(deadline), service.end_tunnels(deadline, spared));
         // What was in flight may have become a tunnel since.
         let rest = until.saturating_duration_since(tokio::time::Instant::now());
         if !rest.is_zero() {
-            tunnels_cut += service.end_tunnels(rest).await.1;
+            tunnels_cut += service.end_tunnels(rest, spared).await.1;
             tunnels_ended = tunnels_ended.max(tunnels_cut);
         }
         let carried = service.sessions.carried() - carried_before;
         tunnels_ended = tunnels_ended.saturating_sub(carried).max(tunnels_cut);
         tunnels_ended += service.streams_ended() - streams_before;
         let answers = service.gate.answered().min(in_flight);
-        let answers_ended = if answers == in_flight { answers } else { 0 };
+        let answers_ended = if answers == in_flight && !spared { answers } else { 0 };
         if answers_ended > 0 {
             service.end_answers();
         }
         let places = service.gate.places();
         places.iter().flat_map(|it| it.routes()).for_each(|route| route.pool().close_unused());
-        Drained { in_flight_left: in_flight - answers, answers_ended, tunnels_ended, tunnels_cut }
+        let requests = in_flight - answers;
+        (
+            Drained { in_flight_left: requests, answers_ended, tunnels_ended, tunnels_cut },
+            Unfinished { requests, responses: answers, connections: tunnels_cut },
+        )
     }
 
     /// Waits, at most for `limit` and without holding anything, until the service's long requests and file transfers
     /// have ended. If they keep overlapping, returns how long they take: give [`Proxy::drain`] that much more time.
+    ///
+    /// # Errors
+    /// How many have been in progress for the whole of `limit`.
     pub async fn await_long_requests(
         &self,
         service: ServiceId,
         limit: Duration,
-    ) -> Option<Duration> {
-        self.shared.service_or_other(service)?.gate.cohorts.settle(limit).await
+    ) -> Result<Option<Duration>, usize> {
+        let Some(service) = self.shared.service_or_other(service) else { return Ok(None) };
+        service.gate.cohorts.settle(limit).await
     }
 
     /// Lets database sessions outlive a [`Proxy::drain`] where the policy allows it. Without a policy every

@@ -60,6 +60,17 @@ pub struct Drained {
     pub tunnels_cut: usize,
 }
 
+/// What a drain that cuts nothing has left in progress.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Unfinished {
+    /// Requests without a response.
+    pub requests: usize,
+    /// Responses that are being sent.
+    pub responses: usize,
+    /// Connections in a transaction, a statement or a transfer.
+    pub connections: usize,
+}
+
 /// One service.
 #[derive(Debug)]
 pub(crate) struct Service {
@@ -301,14 +312,24 @@ impl Service {
         std::mem::take(&mut self.ends().answers).cancel();
     }
 
-    /// Has the tunnels that are open end, and cuts those that have not within this time. How many there were, and
-    /// how many of them were cut.
-    pub(crate) async fn end_tunnels(&self, within: Duration) -> (usize, usize) {
+    /// Asks the open tunnels to end, and cuts those that have not within this time, unless they are to be `spared`.
+    /// Returns how many there were, and how many of them did not end.
+    pub(crate) async fn end_tunnels(&self, within: Duration, spared: bool) -> (usize, usize) {
         let open = self.tunnels.load(Relaxed);
         // Renewed only afterwards: a tunnel that opens meanwhile is asked to end too.
         let Ends { asked, cut, .. } = self.ends().clone();
-        let _renewal = Renewal(self, |ends| (ends.asked, ends.cut) = Default::default());
-        let left = end(&asked, cut, &self.awaited, within, || self.expects_login()).await;
+        let _renewal = Renewal(self, |ends| {
+            ends.asked = CancellationToken::new();
+            // A later drain must be able to cut what this one has spared.
+            if ends.cut.is_cancelled() {
+                ends.cut = CancellationToken::new();
+            }
+        });
+        let at_deadline = if spared { CancellationToken::new() } else { cut.clone() };
+        let left = end(&asked, at_deadline, &self.awaited, within, || self.expects_login()).await;
+        if left == 0 {
+            cut.cancel();
+        }
         // Those that were opened meanwhile are waited for as well.
         (open, left.min(open))
     }

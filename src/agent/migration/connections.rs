@@ -1,16 +1,17 @@
-//! What a move does about open connections besides draining them: it waits for long requests before it
-//! holds new ones, and reports the database sessions that it carried.
+//! What a move does about open connections: it waits for long requests before it holds new ones, drains
+//! the rest, and reports the database sessions that it carried. Only a forced move cuts work in progress.
 
 use std::pin::pin;
 use std::time::Duration;
 
 use flocker_base::{ServiceId, VolumeId};
 use flocker_model::DrainOptions;
-use futures_util::future::join_all;
+use flocker_proxy::{Drained, Unfinished};
+use futures_util::future::try_join_all;
 
-use super::Steps;
+use super::{Steps, name_of};
 use crate::agent::context::Context;
-use crate::api::{ApiError, StepState};
+use crate::api::{ApiError, ErrorCode, StepState};
 
 /// A shorter wait is not shown as a step.
 const SHOWN_AFTER: Duration = Duration::from_millis(500);
@@ -28,21 +29,66 @@ fn timeouts(cx: &Context, volume: VolumeId) -> Vec<(ServiceId, Duration)> {
 }
 
 /// Waits for the long requests in flight while new ones are still served. Returns how much longer the drain may
-/// take because such requests keep overlapping.
+/// take because such requests keep overlapping. Unless the move is forced, it fails if one outlasts the wait.
 pub(super) async fn await_long_requests(
     steps: &Steps<'_>,
     volume: VolumeId,
 ) -> Result<Duration, ApiError> {
     let proxy = &steps.cx.proxy;
-    let each = timeouts(steps.cx, volume).into_iter();
-    let mut waiting = pin!(join_all(each.map(|(id, limit)| proxy.await_long_requests(id, limit))));
-    let overlaps = match tokio::time::timeout(SHOWN_AFTER, &mut waiting).await {
-        Ok(overlaps) => overlaps,
-        Err(_late) => {
-            steps.run("wait", "waiting for long requests", async { Ok(waiting.await) }).await?
+    let wait = |(id, limit): (ServiceId, Duration)| async move {
+        match proxy.await_long_requests(id, limit).await {
+            Err(count) if !steps.is_forced => {
+                let what = counted(count, "request or file transfer", "requests or file transfers");
+                Err(refusal(steps.cx, id, &what, limit))
+            }
+            waited => Ok(waited.ok().flatten()),
         }
     };
+    let mut waiting = pin!(try_join_all(timeouts(steps.cx, volume).into_iter().map(wait)));
+    let overlaps = match tokio::time::timeout(SHOWN_AFTER, &mut waiting).await {
+        Ok(overlaps) => overlaps?,
+        Err(_late) => steps.run("wait", "waiting for long requests", waiting).await?,
+    };
     Ok(overlaps.into_iter().flatten().max().unwrap_or_default().min(MAX_EXTENSION))
+}
+
+/// Waits for a service's work in progress while new work is held.
+pub(super) async fn drain(steps: &Steps<'_>, service: ServiceId) -> Result<Drained, ApiError> {
+    let (cx, limit) = (steps.cx, steps.drain_within);
+    if steps.is_forced {
+        let drained = cx.proxy.drain(service, limit).await;
+        // Requests without a response end with the service, and so do the responses beside them.
+        return Ok(Drained {
+            answers_ended: drained.answers_ended + drained.in_flight_left,
+            ..drained
+        });
+    }
+    let drained = cx.proxy.try_drain(service, limit).await;
+    drained.map_err(|left| refusal(cx, service, &listed(left), limit))
+}
+
+fn refusal(cx: &Context, service: ServiceId, what: &str, waited: Duration) -> ApiError {
+    let (name, seconds) = (name_of(cx, service), waited.as_secs());
+    ApiError::new(ErrorCode::Busy, format!("{name} is still busy after {seconds} s: {what}"))
+        .hint("try again when they have finished, or cut them with 'flocker move --force'")
+}
+
+fn listed(Unfinished { requests, responses, connections }: Unfinished) -> String {
+    let kinds = [
+        (requests, "request has no response", "requests have no response"),
+        (responses, "response is being sent", "responses are being sent"),
+        (
+            connections,
+            "connection is in a transaction or transfer",
+            "connections are in a transaction or transfer",
+        ),
+    ];
+    let found = kinds.into_iter().filter(|(count, ..)| *count > 0);
+    found.map(|(count, one, many)| counted(count, one, many)).collect::<Vec<_>>().join(", ")
+}
+
+fn counted(count: usize, one: &str, many: &str) -> String {
+    format!("{count} {}", if count == 1 { one } else { many })
 }
 
 /// How many sessions of a volume's services this node's drains have carried so far.

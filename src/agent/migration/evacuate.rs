@@ -128,7 +128,7 @@ pub(crate) async fn move_all_away(cx: &Arc<Context>) {
         let text = format!("hand {} over", plan.service.name);
         let Ok(lock) = cx.locks.acquire(instance.volume, text, cx.now()) else { continue };
         let (progress, _nobody_reads) = mpsc::channel(1);
-        if let Err(error) = migration::run(cx, lock, &plan, progress).await {
+        if let Err(error) = migration::run(cx, lock, &plan, true, progress).await {
             tracing::warn!(service = %plan.service.name, %error, "not handed over");
         }
     }

@@ -15,7 +15,11 @@ use crate::agent::placement::allocate::Candidate;
 use crate::api::{ApiError, Destination, ErrorCode, MoveRequest};
 
 /// Starts a move on this node, the volume's master, and returns at once.
-pub(crate) fn start_move(cx: &Arc<Context>, request: &MoveRequest) -> Result<u64, ApiError> {
+pub(crate) fn start_move(
+    cx: &Arc<Context>,
+    request: &MoveRequest,
+    is_forced: bool,
+) -> Result<u64, ApiError> {
     let plan = resolve_move(cx, request)?;
     let text = format!("move {} to {}", request.service, cx.name_of(plan.target));
     let lock = cx.locks.acquire(plan.volume.id, text, cx.now()).map_err(|other| {
@@ -25,7 +29,7 @@ pub(crate) fn start_move(cx: &Arc<Context>, request: &MoveRequest) -> Result<u64
     let cx = Arc::clone(cx);
     let moves = Arc::clone(&cx.moves);
     Ok(moves.start(move |lines| async move {
-        let outcome = migration::run(&cx, lock, &plan, lines).await;
+        let outcome = migration::run(&cx, lock, &plan, is_forced, lines).await;
         if let Err(error) = &outcome {
             tracing::warn!(%error, service = %plan.service.name, "the move failed");
         }

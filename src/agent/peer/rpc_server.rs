@@ -96,7 +96,12 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
     match request {
         Request::Report => Ok(Reply::Report(own_page(cx, None).await)),
         Request::ReportAfter(volume) => Ok(Reply::Report(own_page(cx, Some(volume)).await)),
-        Request::StartMove(request) => Ok(Reply::Started { operation: start_move(cx, &request)? }),
+        Request::StartMove(request) => {
+            Ok(Reply::Started { operation: start_move(cx, &request, false)? })
+        }
+        Request::ForceMove(request) => {
+            Ok(Reply::Started { operation: start_move(cx, &request, true)? })
+        }
         Request::Forecast(request) => forecast(cx, &request).await,
         Request::WatchMove { operation, from } => {
             let watched = cx.moves.watch(operation, from).ok_or_else(|| {

@@ -233,8 +233,11 @@ async fn bring(context: &Context, places: Vec<(Name, Name)>) -> Result<(), Ended
     for (service, node) in places {
         let is_there = |it: &ServiceStatus| it.name == service && it.node.as_ref() == Some(&node);
         if !status.services.iter().any(is_there) {
-            relocate(context, Move { service, to: Some(node), region: None, dry_run: false })
-                .await?;
+            relocate(
+                context,
+                Move { service, to: Some(node), region: None, dry_run: false, force: false },
+            )
+            .await?;
         }
     }
     Ok(())

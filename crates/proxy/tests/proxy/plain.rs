@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::{ProxyProtocol, ServiceId};
-use flocker_proxy::{Drained, Place, ProxyConfig, RouteTable};
+use flocker_proxy::{Drained, Place, ProxyConfig, RouteTable, Unfinished};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -228,7 +228,7 @@ async fn a_transaction_is_finished_before_its_service_stops() {
 }
 
 #[tokio::test]
-async fn a_transaction_that_stays_open_is_cut_at_the_deadline() {
+async fn a_transaction_that_stays_open_is_cut_only_by_a_drain_that_may_cut() {
     let mesh = Mesh::new();
     let [there, here] = postgres_pair(&mesh).await;
     for node in [&there, &here] {
@@ -238,6 +238,10 @@ async fn a_transaction_that_stays_open_is_cut_at_the_deadline() {
         client.read_exact(&mut ready).await.expect("read");
         assert_eq!(&ready, b"Z\0\0\0\x05T", "it is open");
         there.proxy.hold(SERVICE);
+        let spared = there.proxy.try_drain(SERVICE, Duration::from_millis(50)).await;
+        assert_eq!(spared, Err(Unfinished { connections: 1, ..Unfinished::default() }));
+        client.write_all(b"update").await.expect("write");
+        client.read_exact(&mut ready).await.expect("the transaction goes on");
         let drained = there.proxy.drain(SERVICE, Duration::from_millis(300)).await;
         assert_eq!(drained, Drained { tunnels_ended: 1, tunnels_cut: 1, ..Drained::default() });
         let mut rest = Vec::new();

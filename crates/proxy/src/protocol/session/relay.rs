@@ -252,7 +252,7 @@ pub(super) fn feed(
                 start += length;
             }
             Step::Incomplete if end < bytes.len() => {
-                end = end.saturating_add(piece).min(bytes.len())
+                end = end.saturating_add(piece).min(bytes.len());
             }
             step => return Some(step),
         }

@@ -116,7 +116,7 @@ impl MysqlFollower {
             [COM_STMT_CLOSE, ..] => self.statements = self.statements.saturating_sub(1),
             [COM_RESET_CONNECTION] => self.statements = 0,
             [COM_PROCESS_KILL, id @ ..] => {
-                self.check_kill(id.try_into().ok().map(u32::from_le_bytes))?
+                self.check_kill(id.try_into().ok().map(u32::from_le_bytes))?;
             }
             [COM_CHANGE_USER | COM_SET_OPTION, ..] => {
                 self.obstacle = Some("it changed its user or its options");
