@@ -96,12 +96,8 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
     match request {
         Request::Report => Ok(Reply::Report(own_page(cx, None).await)),
         Request::ReportAfter(volume) => Ok(Reply::Report(own_page(cx, Some(volume)).await)),
-        Request::StartMove(request) => {
-            Ok(Reply::Started { operation: start_move(cx, &request, false)? })
-        }
-        Request::ForceMove(request) => {
-            Ok(Reply::Started { operation: start_move(cx, &request, true)? })
-        }
+        Request::StartMove(request) => start_move(cx, &request, false).map(started),
+        Request::ForceMove(request) => start_move(cx, &request, true).map(started),
         Request::Forecast(request) => forecast(cx, &request).await,
         Request::WatchMove { operation, from } => {
             let watched = cx.moves.watch(operation, from).ok_or_else(|| {
@@ -132,7 +128,7 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
         Request::Holding { volume, before } => {
             inventory::own(cx, volume, before).await.map(Reply::Holding)
         }
-        Request::Order(order) => Ok(Reply::Started { operation: operations::start(cx, order) }),
+        Request::Order(order) => Ok(started(operations::start(cx, order))),
         Request::WatchOrder { operation, from } => {
             let watched = cx.snapshot_operations.watch(operation, from).ok_or_else(|| {
                 ApiError::not_found("this node knows no such operation; it may have restarted")
@@ -163,6 +159,10 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
             edit(cx, volume, Edit::DeleteService(id))
         }
     }
+}
+
+const fn started(operation: u64) -> Reply {
+    Reply::Started { operation }
 }
 
 fn is_past(cx: &Context, time: WallTime) -> Reply {

@@ -119,9 +119,9 @@ async fn a_keep_alive_connection_to_a_plain_port_continues_on_the_new_server() {
         let node = mesh.node(number, config()).await;
         node.proxy.set_session_policy(Arc::new(crate::sessions::Policy));
         if number == 1 {
-            node.local(&backend, 1)
+            node.local(&backend, 1);
         } else {
-            node.remote(crate::harness::store(1))
+            node.remote(crate::harness::store(1));
         }
         clients.push(Client::connect(node.open_port(&mesh).await).await);
         nodes.push(node);
