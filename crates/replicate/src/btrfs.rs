@@ -165,9 +165,9 @@ impl Backend for BtrfsBackend {
         epoch: Epoch,
         now: WallTime,
         guid: Guid,
-        _quiesce: &dyn Quiesce,
+        quiesce: &dyn Quiesce,
     ) -> Result<Option<SnapshotInfo>> {
-        self.volume(volume)?.snapshot(epoch, now, guid)
+        self.volume(volume)?.snapshot(epoch, now, guid, quiesce)
     }
 
     fn changed(&self, volumes: &[VolumeId]) -> Result<BTreeSet<VolumeId>> {

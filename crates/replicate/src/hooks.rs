@@ -51,6 +51,33 @@ pub trait Quiesce: Send + Sync + Debug {
     fn is_idle(&self) -> bool {
         false
     }
+    /// Whether a snapshot must show all files at one instant. Otherwise it may show what a power cut leaves: writes
+    /// that were not synced can be missing from one file while later ones are in another.
+    fn needs_one_instant(&self) -> bool {
+        false
+    }
+}
+
+/// The service, frozen for as long as this lives.
+pub(crate) struct Frozen<'a>(Option<&'a dyn Quiesce>);
+
+impl<'a> Frozen<'a> {
+    pub(crate) fn new(quiesce: &'a dyn Quiesce) -> Self {
+        Self(quiesce.freeze().then_some(quiesce))
+    }
+
+    /// Whether the writers could be stopped.
+    pub(crate) const fn holds(&self) -> bool {
+        self.0.is_some()
+    }
+}
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        if let Some(quiesce) = self.0 {
+            quiesce.thaw();
+        }
+    }
 }
 
 /// Nothing writes, so nothing has to be stopped.

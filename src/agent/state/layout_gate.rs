@@ -6,6 +6,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use flocker_base::VolumeId;
 use flocker_base::sync::locked;
+use flocker_gossip::map::Map;
 use flocker_replicate::Quiesce;
 
 /// Admits either a snapshot or a change of layout for each volume.
@@ -39,6 +40,7 @@ impl LayoutGate {
 #[derive(Debug)]
 pub(crate) struct Writers {
     pub(crate) gate: Arc<LayoutGate>,
+    pub(crate) map: Map,
     pub(crate) volume: VolumeId,
     pub(crate) all: Vec<Arc<dyn Quiesce>>,
 }
@@ -59,5 +61,13 @@ impl Quiesce for Writers {
 
     fn is_idle(&self) -> bool {
         self.all.iter().all(|writer| writer.is_idle())
+    }
+
+    /// The volumes of a group must agree with one another.
+    fn needs_one_instant(&self) -> bool {
+        let view = self.map.view();
+        let mounts = view.services_with(self.volume).flat_map(|it| &it.spec.options().mounts);
+        let mut members = mounts.filter_map(|it| it.part()?.member.as_ref());
+        members.next().is_some_and(|first| members.any(|other| other != first))
     }
 }

@@ -266,5 +266,5 @@ pub(super) fn quiesce(cx: &Context, volume: VolumeId, services: &[ServiceId]) ->
         [] => vec![cx.docker_volumes.users(&cx.backend, volume)],
         services => services.iter().map(freezer).collect(),
     };
-    Arc::new(Writers { gate: Arc::clone(&cx.layout_gate), volume, all })
+    Arc::new(Writers { gate: Arc::clone(&cx.layout_gate), map: cx.map.clone(), volume, all })
 }

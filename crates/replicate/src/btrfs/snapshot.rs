@@ -1,8 +1,11 @@
 //! Snapshots of a writable live folder, and what is made of one: a branch, a roll-back.
 //!
-//! A snapshot is atomic, so no service is ever frozen for one. Whether anything changed is known only
+//! The kernel writes files out one after another and then commits, so a snapshot is what a power cut could
+//! leave. Writers are frozen only if they need more than that. Whether anything changed is known only
 //! once all is written out, which taking the snapshot does: so it is taken, looked at, and dropped if
 //! it says nothing new.
+
+use std::path::PathBuf;
 
 use flocker_base::{Epoch, Head, WallTime};
 
@@ -10,6 +13,7 @@ use super::record::{Entry, Live, Record};
 use super::volume::{Volume, Work};
 use super::{ioctl, subvolume};
 use crate::error::{BackendError, Result};
+use crate::hooks::{Frozen, Quiesce};
 use crate::model::{BranchInfo, Guid, Keep, SnapshotInfo};
 
 /// Files that may be counted anew for each second since the last snapshot: so that counting never
@@ -22,6 +26,7 @@ impl Volume {
         epoch: Epoch,
         now: WallTime,
         guid: Guid,
+        quiesce: &dyn Quiesce,
     ) -> Result<Option<SnapshotInfo>> {
         let mut work = self.work();
         let record = self.writable()?;
@@ -41,7 +46,7 @@ impl Volume {
         };
         let entry = Entry { snapshot: info.clone(), local: true, skipped: Vec::new() };
         record.announce(self.folder(), &entry)?;
-        let path = match self.keep_as(&self.path("live"), &guid) {
+        let path = match self.keep_live(&guid, quiesce) {
             Ok(path) => path,
             Err(error) => {
                 record.withdraw(self.folder())?;
@@ -69,6 +74,17 @@ impl Volume {
         // Had it failed before, the next attempt would find nothing new.
         work.calm = taken_in;
         Ok(Some(info))
+    }
+
+    fn keep_live(&self, guid: &Guid, quiesce: &dyn Quiesce) -> Result<PathBuf> {
+        let live = self.path("live");
+        if !quiesce.needs_one_instant() {
+            return self.keep_as(&live, guid);
+        }
+        // Most is written out while the writers still run.
+        subvolume::info_by_now(&live)?;
+        let _frozen = Frozen::new(quiesce);
+        self.keep_as(&live, guid)
     }
 
     /// Whether the writable live folder may hold anything new. Costs a question or two to the file system, and

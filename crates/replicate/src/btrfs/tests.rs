@@ -613,3 +613,29 @@ fn snapshot(node: &Node, number: u8) -> PathBuf {
 fn read(folder: &Path, name: &str) -> Vec<u8> {
     fs::read(folder.join(name)).expect("read")
 }
+
+#[test]
+fn a_snapshot_of_one_instant_has_what_was_written_until_the_freeze_and_nothing_later() {
+    #[derive(Debug)]
+    struct Writer(PathBuf);
+    impl crate::hooks::Quiesce for Writer {
+        fn freeze(&self) -> bool {
+            fs::create_dir(self.0.join("before")).is_ok()
+        }
+        fn thaw(&self) {
+            fs::create_dir(self.0.join("after")).expect("writes");
+        }
+        fn needs_one_instant(&self) -> bool {
+            true
+        }
+    }
+    let disk = Disk::new(256);
+    let backend = disk.backend("master");
+    backend.create(V).expect("creates");
+    let writer = Writer(backend.promote(V).expect("promotes"));
+    let (guid, now) = ([1; 16], WallTime::from_millis(5));
+    backend.snapshot(V, Epoch::ZERO, now, guid, &writer).expect("takes it");
+    let snapshot = backend.volume(V).expect("the volume").snapshot_path(&guid);
+    assert!(snapshot.join("before").exists() && writer.0.join("after").exists());
+    assert!(!snapshot.join("after").exists());
+}

@@ -24,7 +24,7 @@ use super::volume::{Volume, Work};
 use crate::error::{BackendError, Result};
 use crate::fs::beneath::Root;
 use crate::fs::{reflink, reserve};
-use crate::hooks::{Quiesce, Still};
+use crate::hooks::{Frozen, Quiesce, Still};
 use crate::model::{BranchInfo, Guid, Keep, SnapshotInfo};
 
 /// A folder with more files than this is walked by its own snapshot alone, so that a large one does
@@ -47,23 +47,6 @@ impl Captured {
     const fn same_as(kept: &Kept) -> Self {
         let SnapshotInfo { bytes, files, .. } = kept.info;
         Self { root: kept.root, bytes, files, taken: None }
-    }
-}
-
-/// The service, frozen for as long as this lives.
-struct Frozen<'a>(Option<&'a dyn Quiesce>);
-
-impl<'a> Frozen<'a> {
-    fn new(quiesce: &'a dyn Quiesce) -> Self {
-        Self(quiesce.freeze().then_some(quiesce))
-    }
-}
-
-impl Drop for Frozen<'_> {
-    fn drop(&mut self) {
-        if let Some(quiesce) = self.0 {
-            quiesce.thaw();
-        }
     }
 }
 
@@ -242,7 +225,7 @@ impl Volume {
                 let reading = reading.again(&self.path("mark"))?.beside(quiesce);
                 let seen = scan::walk(reading.root)?;
                 let large = if shares { Large::Share(&folder, &mut shared) } else { Large::Read };
-                let later = (may_wait && frozen.0.is_some()).then_some(&mut later);
+                let later = (may_wait && frozen.holds()).then_some(&mut later);
                 Capture { reading, large, later }.pass(seen, &known)?
             };
             reading.complete(&mut taken, shared)?;
