@@ -15,6 +15,7 @@ use flocker_base::{Epoch, VolumeId, WallTime};
 use crate::file_tree::{self, Pace, Sound, Tree};
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
+use crate::space::{PoolSpace, VolumeSpace};
 
 #[cfg(any(test, feature = "testing"))]
 pub mod conformance;
@@ -304,6 +305,40 @@ pub trait Backend: Send + Sync + Debug {
     /// # Errors
     /// [`BackendError::NoVolume`].
     fn usage(&self, volume: VolumeId) -> Result<Usage>;
+
+    /// Measures the space that the volume's current data and its snapshots take. This may read the
+    /// metadata of every file, but it blocks no other work on the volume.
+    ///
+    /// # Errors
+    /// [`BackendError::NoVolume`], or what the disk said.
+    fn volume_space(&self, volume: VolumeId) -> Result<VolumeSpace> {
+        let usage = self.usage(volume)?;
+        Ok(VolumeSpace { live_bytes: usage.referenced_bytes, snapshot_bytes: usage.stored_bytes })
+    }
+
+    /// The space of the pool, or `None` if the backend has no pool. Cheap.
+    ///
+    /// # Errors
+    /// What the storage said.
+    fn pool_space(&self) -> Result<Option<PoolSpace>> {
+        Ok(None)
+    }
+
+    /// Waits, for a few seconds at most, until the space of pruned snapshots is free.
+    ///
+    /// # Errors
+    /// What the storage said.
+    fn reclaim(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// What files can have that snapshots and replicas of this backend lack, for users to read.
+    fn not_replicated(&self) -> &'static [&'static str] {
+        &[]
+    }
+
+    /// Allows snapshots that release 0.1 cannot receive. Call it when no such node is left.
+    fn enable_current_format(&self) {}
 
     /// Records the volume's size limit. A backend that cannot enforce it says so in its
     /// documentation; [`Backend::usage`] then still tells who is over.

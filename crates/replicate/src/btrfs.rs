@@ -10,7 +10,7 @@
 //! command and beneath the volume's own subvolume (`apply`); the program `btrfs` is not used.
 //!
 //! Limits, plainly: a subvolume that a service makes within its volume is not part of a snapshot, and stays
-//! behind when the service goes (`inner`); file attributes such as "no copy on write" are not sent; where the
+//! behind when the service goes (`inner`); preallocated space is not sent; where the
 //! file system keeps reading times (no `noatime`), reading a file counts as a change.
 //!
 //! One process at a time owns the folder, by a lock on it.
@@ -30,10 +30,12 @@ use crate::file_tree::{self, FolderTree, Pace, Sound, Tree};
 use crate::hooks::Quiesce;
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
+use crate::space::{PoolSpace, VolumeSpace};
 
 mod apply;
 mod census;
 mod checkpoint;
+mod flags;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod incoming;
@@ -45,6 +47,7 @@ mod pool;
 mod record;
 mod retention;
 mod snapshot;
+mod space;
 mod stream;
 mod subvolume;
 mod volume;
@@ -325,6 +328,23 @@ impl Backend for BtrfsBackend {
 
     fn usage(&self, volume: VolumeId) -> Result<Usage> {
         Ok(self.volume(volume)?.usage())
+    }
+
+    fn volume_space(&self, volume: VolumeId) -> Result<VolumeSpace> {
+        self.volume(volume)?.space()
+    }
+
+    fn pool_space(&self) -> Result<Option<PoolSpace>> {
+        self.is_mounted()?;
+        crate::fs::reserve::pool_space(&self.folder).map(Some)
+    }
+
+    fn reclaim(&self) -> Result<()> {
+        space::reclaim(&self.held).map_err(|e| BackendError::io("free space in", &self.folder, e))
+    }
+
+    fn not_replicated(&self) -> &'static [&'static str] {
+        &["preallocated space", "nested subvolumes"]
     }
 
     fn limit(&self, volume: VolumeId, bytes: Option<u64>) -> Result<()> {

@@ -19,6 +19,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{self, AtomicBool};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -31,6 +32,7 @@ use crate::fs::lock::{Lock, is_there, lock, probe};
 use crate::hooks::Quiesce;
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
+use crate::space::{PoolSpace, VolumeSpace};
 
 mod apply;
 mod browse;
@@ -52,6 +54,7 @@ mod retention;
 pub(crate) mod scan;
 mod slots;
 mod snapshot;
+mod special;
 mod state;
 mod store;
 pub(crate) mod tree;
@@ -81,6 +84,8 @@ pub struct DirBackend {
     /// Snapshots being taken.
     snapshots: Slots,
     clock: Arc<dyn Clock>,
+    /// Whether the links and attributes of special files are recorded.
+    current_format: Arc<AtomicBool>,
     _lock: Lock,
 }
 
@@ -88,6 +93,7 @@ pub struct DirBackend {
 fn remove_tree(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            scan::unlock_all(&crate::fs::beneath::Root::open(path)?);
             open_up(path)?;
             fs::remove_dir_all(path)
         }
@@ -135,6 +141,7 @@ impl DirBackend {
             volumes: Mutex::new(HashMap::new()),
             snapshots: Slots::new(SNAPSHOTS),
             clock: Arc::new(SystemClock),
+            current_format: Arc::default(),
             _lock: lock,
         })
     }
@@ -157,7 +164,8 @@ impl DirBackend {
             // Someone moved it away: it may come anew.
             opened.remove(&id);
         }
-        let volume = Arc::new(Volume::open(self.path(id), id, self.clock.clone())?);
+        let format = Arc::clone(&self.current_format);
+        let volume = Arc::new(Volume::open(self.path(id), id, self.clock.clone(), format)?);
         opened.insert(id, volume.clone());
         Ok(volume)
     }
@@ -393,6 +401,37 @@ impl Backend for DirBackend {
 
     fn usage(&self, volume: VolumeId) -> Result<Usage> {
         Ok(self.volume(volume)?.usage())
+    }
+
+    fn volume_space(&self, volume: VolumeId) -> Result<VolumeSpace> {
+        self.volume(volume)?.space()
+    }
+
+    fn pool_space(&self) -> Result<Option<PoolSpace>> {
+        is_there(&self.folder, &self.held)?;
+        crate::fs::reserve::pool_space(&self.folder).map(Some)
+    }
+
+    fn not_replicated(&self) -> &'static [&'static str] {
+        const ALL: &[&str] = &[
+            "file flags (chattr)",
+            "preallocated space",
+            "sockets",
+            "hard links and attributes of special files (until all nodes are upgraded)",
+        ];
+        if self.current_format.load(atomic::Ordering::Relaxed) { &ALL[..3] } else { ALL }
+    }
+
+    fn enable_current_format(&self) {
+        if self.current_format.swap(true, atomic::Ordering::Relaxed) {
+            return;
+        }
+        let opened: Vec<_> = locked(&self.volumes).values().cloned().collect();
+        for volume in opened {
+            for cached in volume.work().cache.iter_mut().flatten() {
+                cached.settled &= !special::is_special(&cached.entry.kind);
+            }
+        }
     }
 
     fn limit(&self, volume: VolumeId, bytes: Option<u64>) -> Result<()> {

@@ -2,6 +2,7 @@
 
 pub(crate) mod beneath;
 pub(crate) mod failpoint;
+pub(crate) mod flags;
 pub(crate) mod lock;
 pub(crate) mod page_cache;
 pub(crate) mod path;

@@ -16,7 +16,7 @@
 //! backend
 //! file_tree
 //! fs
-//! error retention
+//! error retention space
 //! model
 //! hooks fence bandwidth transport
 //! ```
@@ -42,6 +42,7 @@ mod remote_tree;
 pub mod replicator;
 pub mod retention;
 pub mod session;
+pub mod space;
 pub mod transport;
 pub mod tree;
 pub mod zfs;
@@ -63,9 +64,10 @@ pub use model::{
 pub use remote_tree::RemoteTree;
 pub use replicator::{
     BeingRead, Deferred, Heads, Limits, Reading, ReplicateError, Replicator, ReplicatorConfig,
-    ScheduleConfig,
+    ScheduleConfig, Thinned,
 };
 pub use retention::{Retention, Rule, Scale};
 pub use session::{SessionConfig, SessionError};
+pub use space::{PoolSpace, VolumeSpace};
 pub use transport::{Stream, Transport};
 pub use zfs::ZfsBackend;

@@ -35,11 +35,13 @@ mod deferring;
 mod driver;
 mod error;
 mod incoming;
+mod limits;
 mod pruning;
 mod rejected_bases;
 mod relay;
 mod schedule;
 mod snapshots;
+mod thinning;
 mod verify;
 
 #[cfg(test)]
@@ -51,8 +53,10 @@ pub use deferring::Deferred;
 pub use error::ReplicateError;
 use flocker_base::sync::locked;
 use incoming::Incoming;
+pub use limits::Limits;
 use schedule::Event;
 pub use schedule::ScheduleConfig;
+pub use thinning::Thinned;
 
 /// The right to change a copy that streams come in for.
 pub struct Shut {
@@ -78,41 +82,6 @@ pub struct ReplicatorConfig {
     pub bandwidth: Vec<BandwidthLimit>,
     /// Whether no snapshot goes for its age before [`Replicator::agree_on_time`] says what time it is.
     pub clock_unproven: bool,
-}
-
-/// Bounds on what runs at once.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Limits {
-    /// Snapshots that the schedule has taken. Storage that makes many durable together profits
-    /// from many.
-    pub snapshots: usize,
-    /// Streams that the schedule has sent.
-    pub sends: usize,
-    /// Volumes that are brought up to date at someone's request.
-    pub asked: usize,
-    /// Streams being served, either way.
-    pub served: usize,
-    /// Longest time to open a stream to a peer.
-    pub open: Duration,
-    /// Longest time for a replica to get what is new from another one before it is sent from here.
-    pub relay: Duration,
-    /// Longest time that one session may take, a full copy included.
-    pub session: Duration,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            snapshots: 64,
-            sends: 32,
-            asked: 32,
-            served: 64,
-            open: Duration::from_secs(5),
-            relay: Duration::from_secs(60),
-            // One that stands still ends by its own deadlines long before.
-            session: Duration::from_secs(30 * 24 * 3600),
-        }
-    }
 }
 
 /// What each volume's newest snapshot here is, and when it was taken.
@@ -151,6 +120,8 @@ struct Inner {
     refusals: Mutex<rejected_bases::Refusals>,
     /// Snapshots that are being read whole.
     read: Mutex<Vec<(VolumeId, Guid)>>,
+    /// For each volume: the target of its last move, the snapshot sent there, and when its protection ends.
+    move_bases: Mutex<BTreeMap<VolumeId, (StoreId, Guid, BootTime)>>,
     /// What people and the agent ask for does not wait for the schedule's places.
     asked: Semaphore,
     /// Those of these places that may be taken for long. The rest is for what is wanted soon, as a move's last snapshot
@@ -225,6 +196,7 @@ impl Replicator {
             incoming: Incoming::default(),
             refusals: Mutex::default(),
             read: Mutex::default(),
+            move_bases: Mutex::default(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -319,6 +291,7 @@ impl Replicator {
         };
         let delivered = timeout(deadline, sending).await.map_err(late)??;
         let head = delivered.info.head;
+        self.inner.note_move_base(volume, target, delivered.info.guid);
         self.inner.tell(Event::Reached(volume, target, delivered));
         Ok(head)
     }

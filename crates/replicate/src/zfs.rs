@@ -31,6 +31,7 @@ use crate::file_tree::Tree;
 use crate::hooks::Quiesce;
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
+use crate::space::{PoolSpace, VolumeSpace};
 
 mod batch;
 mod browse;
@@ -460,6 +461,14 @@ impl Backend for ZfsBackend {
 
     fn usage(&self, volume: VolumeId) -> Result<Usage> {
         self.volume(volume)?.usage()
+    }
+
+    fn volume_space(&self, volume: VolumeId) -> Result<VolumeSpace> {
+        self.volume(volume)?.space()
+    }
+
+    fn pool_space(&self) -> Result<Option<PoolSpace>> {
+        self.pool.space().map(Some)
     }
 
     fn limit(&self, volume: VolumeId, bytes: Option<u64>) -> Result<()> {

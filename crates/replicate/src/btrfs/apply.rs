@@ -9,16 +9,16 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
 use rustix::fs::{
-    AtFlags, CWD, FallocateFlags, FileType, Gid, IFlags, Mode, OFlags, Timespec, Timestamps, Uid,
+    AtFlags, CWD, FallocateFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid,
     XattrFlags, chmodat, chownat, copy_file_range, fallocate, fremovexattr, fstat, ftruncate,
-    ioctl_getflags, ioctl_setflags, linkat, lremovexattr, lsetxattr, mkdirat, mknodat, openat,
-    renameat, statat, symlinkat, unlinkat, utimensat,
+    linkat, lremovexattr, lsetxattr, mkdirat, mknodat, openat, renameat, statat, symlinkat,
+    unlinkat, utimensat,
 };
 use rustix::io::{Errno, pwrite};
 use serde::{Deserialize, Serialize};
 
-use super::ioctl;
 use super::stream::{Command, Time};
+use super::{flags, ioctl};
 use crate::fs::beneath::Root;
 use crate::fs::failpoint;
 use crate::fs::path::split;
@@ -87,8 +87,7 @@ impl Apply {
         }
     }
 
-    /// Does one thing. Streams do not tell of files that may not be changed, but what is changed here may have been
-    /// such a file on this node.
+    /// Runs one command. A locked file is unlocked for it; the stream restores the flag at its end.
     pub(super) fn run(&mut self, origin: &Origin, command: &Command<'_>) -> io::Result<()> {
         match self.run_once(origin, command) {
             Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => {
@@ -104,15 +103,7 @@ impl Apply {
         let folder = split(path).map_or(&b""[..], |(folder, _)| folder);
         let opened = [self.root.folder(folder).ok(), self.root.folder(path).ok()];
         let file = regular(&self.root, path, OFlags::RDONLY).ok();
-        for file in opened.into_iter().chain([file]).flatten() {
-            let locks = IFlags::IMMUTABLE | IFlags::APPEND;
-            if let Ok(flags) = ioctl_getflags(&file)
-                && flags.intersects(locks)
-                && let Err(error) = ioctl_setflags(&file, flags - locks)
-            {
-                tracing::debug!(%error, "a file stays as it may not be changed");
-            }
-        }
+        opened.into_iter().chain([file]).flatten().for_each(crate::fs::flags::unlock);
     }
 
     fn run_once(&mut self, origin: &Origin, command: &Command<'_>) -> io::Result<()> {
@@ -193,6 +184,7 @@ impl Apply {
                 let file = openat(folder, name, flags, Mode::empty())?;
                 chmodat(CWD, by_number(&file, b""), Mode::from_raw_mode(mode), AtFlags::empty())?;
             }
+            Command::SetFlags { path, flags } => self.set_flags(path, flags)?,
             Command::SetOwner { path, uid, gid } => {
                 let (folder, name) = self.place(path)?;
                 let owner = (Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
@@ -224,6 +216,26 @@ impl Apply {
             _ => {}
         }
         Ok(())
+    }
+
+    fn set_flags(&self, path: &[u8], stored: u64) -> io::Result<()> {
+        let file = self.root.folder(path).or_else(|_| regular(&self.root, path, OFlags::RDONLY))?;
+        let mut mask = flags::decode(u64::MAX);
+        if path.is_empty() {
+            // A locked subvolume could be neither renamed nor deleted.
+            mask.remove(crate::fs::flags::LOCKS);
+        }
+        match crate::fs::flags::set(file, mask, flags::decode(stored)) {
+            // This file system may forbid the flag, for example together with compression.
+            Err(error)
+                if matches!(Errno::from_io_error(&error), Some(Errno::INVAL | Errno::PERM)) =>
+            {
+                let path = self.root.display(path);
+                tracing::warn!(path = %path.display(), %error, "cannot set the file's flags");
+                Ok(())
+            }
+            other => other,
+        }
     }
 
     /// The folder that holds this path, opened, and the path's last part.

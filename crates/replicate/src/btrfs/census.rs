@@ -7,11 +7,11 @@ use std::os::fd::AsFd;
 use super::ioctl;
 
 /// The first object that a user's file can be: the subvolume's own folder.
-const FIRST: u64 = 256;
+pub(super) const FIRST: u64 = 256;
 /// Objects from here on are the file system's own.
-const BEYOND: u64 = u64::MAX - 255;
+pub(super) const BEYOND: u64 = u64::MAX - 255;
 /// The kind of an item that describes a file.
-const INODE: u64 = 1;
+pub(super) const INODE: u32 = 1;
 
 /// Whether a file or folder was made, changed, renamed or removed after this transaction, in what
 /// has been written out. Reading a file may count where the file system keeps reading times.
@@ -47,15 +47,18 @@ pub(super) fn count(subvolume: impl AsFd) -> io::Result<(u64, u64)> {
 }
 
 /// What the tree says of one file.
-struct Described {
-    changed_in: u64,
+pub(super) struct Described {
+    pub(super) created_in: u64,
+    pub(super) changed_in: u64,
     size: u64,
     links: u64,
-    regular: bool,
+    pub(super) regular: bool,
+    pub(super) directory: bool,
+    pub(super) flags: u64,
 }
 
 impl Described {
-    fn read(item: &ioctl::Item<'_>) -> Option<Self> {
+    pub(super) fn read(item: &ioctl::Item<'_>) -> Option<Self> {
         if item.kind != INODE || !(FIRST..BEYOND).contains(&item.object) {
             return None;
         }
@@ -64,10 +67,13 @@ impl Described {
             Some(bytes.iter().rev().fold(0, |sum: u64, byte| sum << 8 | u64::from(*byte)))
         };
         Some(Self {
+            created_in: number(0, 8)?,
             changed_in: number(8, 8)?,
             size: number(16, 8)?,
             links: number(40, 4)?,
             regular: number(52, 4)? & 0o170_000 == 0o100_000,
+            directory: number(52, 4)? & 0o170_000 == 0o040_000,
+            flags: number(64, 8)?,
         })
     }
 }

@@ -48,7 +48,8 @@ fn check(command: &Command<'_>, len: usize) {
         | Command::RemoveAttribute { path, .. }
         | Command::Punch { path, .. }
         | Command::Truncate { path, .. }
-        | Command::SetMode { path, .. } => stays(path),
+        | Command::SetMode { path, .. }
+        | Command::SetFlags { path, .. } => stays(path),
         Command::SetOwner { path, uid, gid } => {
             stays(path);
             assert!(uid != u32::MAX && gid != u32::MAX);

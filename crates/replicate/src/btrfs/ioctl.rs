@@ -6,12 +6,13 @@
 //! path or decides anything.
 
 use std::io;
+use std::ops::RangeInclusive;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 use linux_raw_sys::btrfs as raw;
 use linux_raw_sys::ioctl as code;
 use rustix::io::Errno;
-use rustix::ioctl::{Opcode, Updater};
+use rustix::ioctl::{NoArg, Opcode, Updater};
 
 /// Longest name of a subvolume, in bytes.
 const NAME_MAX: usize = 255;
@@ -277,11 +278,15 @@ struct Search {
     found: [u8; FOUND_MAX],
 }
 
+/// The position of an item in a tree: its object, its kind and its offset.
+pub(super) type Key = (u64, u32, u64);
+
 /// An item of a subvolume's tree.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Item<'a> {
     pub(super) object: u64,
-    pub(super) kind: u64,
+    pub(super) kind: u32,
+    pub(super) offset: u64,
     pub(super) content: &'a [u8],
 }
 
@@ -295,16 +300,35 @@ pub(super) fn items(
     since: u64,
     each: &mut dyn FnMut(Item<'_>),
 ) -> io::Result<Option<u64>> {
+    let mut last = None;
+    search(file, 0, (first, 0, 0)..=(u64::MAX, u8::MAX.into(), u64::MAX), since, &mut |item| {
+        last = Some(item.object);
+        each(item);
+    })?;
+    Ok(last.and_then(|last| last.checked_add(1)))
+}
+
+/// Calls `each` for the first items with these keys, in the pages that the transaction `since` or
+/// a later one wrote. Tree 0 is the file's subvolume. Returns the key to continue from, or `None` if
+/// there were no items.
+pub(super) fn search(
+    file: impl AsFd,
+    tree: u64,
+    keys: RangeInclusive<Key>,
+    since: u64,
+    each: &mut dyn FnMut(Item<'_>),
+) -> io::Result<Option<Key>> {
+    let (min, max) = keys.into_inner();
     let key = raw::btrfs_ioctl_search_key {
-        tree_id: 0,
-        min_objectid: first,
-        max_objectid: u64::MAX,
-        min_offset: 0,
-        max_offset: u64::MAX,
+        tree_id: tree,
+        min_objectid: min.0,
+        max_objectid: max.0,
+        min_offset: min.2,
+        max_offset: max.2,
         min_transid: since,
         max_transid: u64::MAX,
-        min_type: 0,
-        max_type: u32::from(u8::MAX),
+        min_type: min.1,
+        max_type: max.1,
         nr_items: u32::MAX,
         unused: 0,
         unused1: 0,
@@ -320,13 +344,27 @@ pub(super) fn items(
         let short = || io::Error::from(Errno::IO);
         let (head, after) = rest.split_at_checked(32).ok_or_else(short)?;
         // The transaction, the object, the offset, the kind and the length of what follows.
-        let [object, kind, len] = [8..16, 24..28, 28..32].map(|place| native(&head[place]));
+        let [object, offset, kind, len] =
+            [8..16, 16..24, 24..28, 28..32].map(|place| native(&head[place]));
+        let kind = u32::try_from(kind).map_err(|_huge| short())?;
         let len = usize::try_from(len).map_err(|_huge| short())?;
         let (content, after) = after.split_at_checked(len).ok_or_else(short)?;
-        each(Item { object, kind, content });
-        (rest, last) = (after, Some(object));
+        each(Item { object, kind, offset, content });
+        (rest, last) = (after, Some((object, kind, offset)));
     }
-    Ok(last.and_then(|last| last.checked_add(1)))
+    Ok(last.and_then(|(object, kind, offset)| match offset.checked_add(1) {
+        Some(offset) => Some((object, kind, offset)),
+        None if kind < u8::MAX.into() => Some((object, kind + 1, 0)),
+        None => Some((object.checked_add(1)?, 0, 0)),
+    }))
+}
+
+/// Commits, and wakes the kernel thread that frees deleted subvolumes.
+pub(super) fn sync(file: impl AsFd) -> io::Result<()> {
+    #[expect(unsafe_code, reason = "there is no safe way to call a file system's own functions")]
+    // SAFETY: the header declares this number without an argument.
+    unsafe { rustix::ioctl::ioctl(file, NoArg::<{ code::BTRFS_IOC_SYNC }>::new()) }?;
+    Ok(())
 }
 
 /// A number as this machine has it in memory.

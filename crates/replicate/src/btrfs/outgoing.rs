@@ -2,12 +2,13 @@
 //! end of the chain that ties its commands together.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::thread;
 
 use rustix::io::Errno;
 use rustix::pipe::{PipeFlags, fcntl_setpipe_size, pipe_with};
 
+use super::flags::Flags;
 use super::incoming::Chain;
 use super::stream::{HEAD, Head, NEWEST, OPENING};
 use super::volume::Volume;
@@ -44,19 +45,20 @@ impl Volume {
         let path = self.snapshot_path(&header.snapshot.guid);
         let open = |e| BackendError::io("open", &path, e);
         let snapshot = File::open(&path).map_err(open)?;
-        let base = match &header.base {
-            Some(guid) => Some(subvolume::info(&self.snapshot_path(guid))?.id),
-            None => None,
-        };
+        let base = header.base.map(|guid| self.snapshot_path(&guid));
+        let base_id = base.as_deref().map(subvolume::info).transpose()?.map(|info| info.id);
+        let base = base.map(File::open).transpose().map_err(open)?;
+        let flags = Flags::new(&snapshot, base.as_ref()).map_err(open)?;
+        let snapshot = &snapshot;
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC).map_err(|e| open(e.into()))?;
         if let Err(error) = fcntl_setpipe_size(&writer, PIPE) {
             tracing::debug!(%error, "a pipe stays as small as it is");
         }
         thread::scope(|scope| {
             let sending = scope.spawn(move || {
-                in_known_version(|version| ioctl::send(&snapshot, base, version, &writer))
+                in_known_version(|version| ioctl::send(snapshot, base_id, version, &writer))
             });
-            let passed = pass_on(File::from(reader), offset, out);
+            let passed = pass_on(File::from(reader), &flags, offset, out);
             let sent = sending.join().unwrap_or_else(|_| Err(io::Error::other("its thread died")));
             match (passed, sent) {
                 (Err(Passing::Output(source)), _) => {
@@ -85,57 +87,76 @@ enum Passing {
     Output(io::Error),
 }
 
-/// Passes the stream on from this byte, and its chain's end after it.
-fn pass_on(mut stream: File, offset: u64, out: &mut dyn Write) -> std::result::Result<(), Passing> {
-    let mut buffer = vec![0; PIPE / 4];
-    let mut heads = Heads { skip: OPENING, head: Vec::new(), chain: Chain::default() };
-    let mut skip = offset;
-    let mut put = |bytes: &[u8]| {
-        let from = usize::try_from(skip).unwrap_or(usize::MAX).min(bytes.len());
-        skip -= from as u64;
-        out.write_all(&bytes[from..]).map_err(Passing::Output)
-    };
+/// Passes the stream on from this byte, with file flags added and its chain's end after it.
+fn pass_on(
+    stream: File,
+    flags: &Flags<'_>,
+    offset: u64,
+    out: &mut dyn Write,
+) -> std::result::Result<(), Passing> {
+    let mut stream = BufReader::with_capacity(PIPE / 4, stream);
+    let out = BufWriter::with_capacity(PIPE / 4, out);
+    let mut sink = Sink { out, skip: offset, chain: Chain::default() };
+    let mut opening = [0; OPENING];
+    stream.read_exact(&mut opening).map_err(Passing::Input)?;
+    sink.bytes(&opening)?;
+    let mut command = Vec::new();
     loop {
-        match stream.read(&mut buffer) {
-            Ok(0) => break,
-            Ok(read) => {
-                heads.follow(&buffer[..read]).map_err(Passing::Input)?;
-                put(&buffer[..read])?;
-            }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(Passing::Input(error)),
+        let head = read_command(&mut stream, &mut command).map_err(Passing::Input)?;
+        if head.is_end() {
+            break;
+        }
+        sink.command(&command)?;
+        if let Some((inode, path)) = head.created(&command[HEAD..])
+            && let Some(added) = flags.after_creation(inode, path).map_err(Passing::Input)?
+        {
+            sink.command(&added)?;
         }
     }
-    put(heads.chain.bytes())?;
-    out.flush().map_err(Passing::Output)
+    let mut written = Ok(());
+    let scanned = flags.before_end(&mut |added| {
+        if written.is_ok() {
+            written = sink.command(added);
+        }
+    });
+    written.and(scanned.map_err(Passing::Input))?;
+    sink.command(&command)?;
+    let end = *sink.chain.bytes();
+    sink.bytes(&end)?;
+    sink.out.flush().map_err(Passing::Output)
 }
 
-/// Finds the head of each command in a stream that comes in pieces.
-struct Heads {
-    /// Bytes until the next one.
-    skip: usize,
-    /// What has come of it.
-    head: Vec<u8>,
+/// Reads the next command, with its head, into the buffer.
+fn read_command(stream: &mut impl Read, command: &mut Vec<u8>) -> io::Result<Head> {
+    let mut bytes = [0; HEAD];
+    stream.read_exact(&mut bytes)?;
+    let head =
+        Head::decode(&bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?;
+    command.resize(HEAD + head.len, 0);
+    command[..HEAD].copy_from_slice(&bytes);
+    stream.read_exact(&mut command[HEAD..])?;
+    Ok(head)
+}
+
+/// Writes a stream, except for the bytes that the receiver already has.
+struct Sink<'a> {
+    out: BufWriter<&'a mut dyn Write>,
+    skip: u64,
     chain: Chain,
 }
 
-impl Heads {
-    fn follow(&mut self, mut bytes: &[u8]) -> io::Result<()> {
-        while !bytes.is_empty() {
-            let skipped = self.skip.min(bytes.len());
-            self.skip -= skipped;
-            bytes = &bytes[skipped..];
-            let wanted = (HEAD - self.head.len()).min(bytes.len());
-            self.head.extend_from_slice(&bytes[..wanted]);
-            bytes = &bytes[wanted..];
-            if let Ok(head) = <&[u8; HEAD]>::try_from(self.head.as_slice()) {
-                self.chain.add(head);
-                let bad = |why| io::Error::new(io::ErrorKind::InvalidData, why);
-                self.skip = Head::decode(head).map_err(bad)?.len;
-                self.head.clear();
-            }
+impl Sink<'_> {
+    fn command(&mut self, command: &[u8]) -> std::result::Result<(), Passing> {
+        if let Some(head) = command.first_chunk() {
+            self.chain.add(head);
         }
-        Ok(())
+        self.bytes(command)
+    }
+
+    fn bytes(&mut self, bytes: &[u8]) -> std::result::Result<(), Passing> {
+        let from = usize::try_from(self.skip).unwrap_or(usize::MAX).min(bytes.len());
+        self.skip -= from as u64;
+        self.out.write_all(&bytes[from..]).map_err(Passing::Output)
     }
 }
 

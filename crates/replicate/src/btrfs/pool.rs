@@ -11,6 +11,8 @@ use std::process::{Command, Stdio};
 
 use flocker_base::durable;
 
+mod device;
+
 /// The smallest that is useful, in bytes.
 pub const POOL_MIN_BYTES: u64 = 256 * 1024 * 1024;
 

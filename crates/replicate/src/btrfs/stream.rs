@@ -23,6 +23,10 @@ pub(super) const COMMAND_MAX: usize = 256 * 1024;
 /// The one mode of `fallocate(2)` that kernels send. With any other a few bytes could fill the disk.
 const PUNCH: &[u8] = &3_u32.to_le_bytes();
 
+/// Kinds of commands that the sender needs to know.
+const END: u16 = 21;
+const FILE_FLAGS: u16 = 24;
+
 /// Seconds and nanoseconds since the Unix epoch.
 pub(super) type Time = (i64, u32);
 
@@ -122,7 +126,12 @@ pub(super) enum Command<'a> {
         accessed: Time,
         modified: Time,
     },
-    /// What changes no file: hints about extents, and flags that version 1 does not carry either.
+    /// File flags, as btrfs stores them.
+    SetFlags {
+        path: &'a [u8],
+        flags: u64,
+    },
+    /// What changes no file: hints about extents.
     Nothing,
     End,
 }
@@ -145,6 +154,7 @@ impl<'a> Command<'a> {
             | Self::Clone { path, .. }
             | Self::Punch { path, .. }
             | Self::Truncate { path, .. }
+            | Self::SetFlags { path, .. }
             | Self::SetMode { path, .. }
             | Self::SetOwner { path, .. }
             | Self::SetTimes { path, .. } => [Some(path), None],
@@ -177,6 +187,16 @@ impl Head {
         Ok(Self { len, kind, checksum })
     }
 
+    pub(super) const fn is_end(&self) -> bool {
+        self.kind == END
+    }
+
+    /// The inode and the path of the file or directory that a command with this body creates.
+    pub(super) fn created<'a>(&self, body: &'a [u8]) -> Option<(u64, &'a [u8])> {
+        let all = matches!(self.kind, 3 | 4).then(|| Attributes::read(1, body))?.ok()?;
+        all.number(kind::INODE).ok().zip(all.path(kind::PATH).ok())
+    }
+
     /// Reads a whole command, its head included.
     pub(super) fn command<'a>(
         &self,
@@ -189,6 +209,16 @@ impl Head {
         }
         command(self.kind, &Attributes::read(version, body)?)
     }
+}
+
+/// Encodes the command that sets the flags of a file. The path must be within the usual limit.
+pub(super) fn file_flags(path: &[u8], flags: u64) -> Vec<u8> {
+    let mut body = Vec::new();
+    for (of, content) in [(kind::PATH, path), (kind::FLAGS, &flags.to_le_bytes())] {
+        body.extend([&of.to_le_bytes()[..2], &content.len().to_le_bytes()[..2], content].concat());
+    }
+    let head = [&body.len().to_le_bytes()[..4], &FILE_FLAGS.to_le_bytes()].concat();
+    [&head[..], &checksum_of(&head, &body).to_le_bytes(), &body].concat()
 }
 
 /// The checksum is over the command with zeros in its place, and starts at zero.
@@ -206,6 +236,7 @@ pub(super) fn checksum(command: &[u8]) -> u32 {
 /// Kinds of attributes.
 mod kind {
     pub(super) const UUID: usize = 1;
+    pub(super) const INODE: usize = 3;
     pub(super) const SIZE: usize = 4;
     pub(super) const MODE: usize = 5;
     pub(super) const UID: usize = 6;
@@ -225,6 +256,7 @@ mod kind {
     pub(super) const CLONE_OFFSET: usize = 23;
     pub(super) const CLONE_LEN: usize = 24;
     pub(super) const ALLOCATE_MODE: usize = 25;
+    pub(super) const FLAGS: usize = 26;
     /// One more than the highest that any version has.
     pub(super) const END: usize = 36;
 }
@@ -279,8 +311,9 @@ fn command<'a>(of: u16, all: &Attributes<'a>) -> Result<Command<'a>, &'static st
             accessed: all.time(kind::ACCESSED)?,
             modified: all.time(kind::MODIFIED)?,
         },
-        21 => Command::End,
-        22 | 24 => Command::Nothing,
+        END => Command::End,
+        22 => Command::Nothing,
+        FILE_FLAGS => Command::SetFlags { path: path()?, flags: all.number(kind::FLAGS)? },
         23 if all.bytes(kind::ALLOCATE_MODE)? == PUNCH => Command::Punch {
             path: path()?,
             offset: all.number(kind::OFFSET)?,
@@ -362,6 +395,6 @@ impl<'a> Attributes<'a> {
 }
 
 /// A little-endian number of up to eight bytes.
-fn number(bytes: &[u8]) -> u64 {
+pub(super) fn number(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }

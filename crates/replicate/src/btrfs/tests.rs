@@ -17,6 +17,7 @@ use crate::hooks::Still;
 use crate::model::{Guid, Keep, SnapshotInfo, StreamHeader};
 
 mod crashes;
+mod flags;
 mod hostile;
 mod lost;
 mod trees;

@@ -12,9 +12,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use rustix::fs::{
-    AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, chmodat, chownat, fchmod,
-    fchown, fstat, fsync, ftruncate, futimens, linkat, makedev, mkdirat, mkfifoat, mknodat,
-    symlinkat, syncfs, unlinkat, utimensat,
+    AtFlags, Gid, Mode, OFlags, Timespec, Timestamps, Uid, chmodat, fchmod, fchown, fstat, fsync,
+    ftruncate, futimens, linkat, mkdirat, syncfs, unlinkat,
 };
 
 use super::manifest::{self, Change, Manifest, ManifestError};
@@ -26,6 +25,8 @@ use crate::fs::beneath::Root;
 use crate::fs::path::{self, vanished};
 use crate::fs::sparse::punch;
 use crate::fs::{failpoint, xattr};
+
+mod special;
 
 /// With more changes than this, one sync of the file system is cheaper than one a file.
 const SYNC_EACH: usize = 64;
@@ -220,47 +221,11 @@ impl Way<'_, '_> {
                 }
                 self.write_file(&folder, name, new, *size, content, old)
             }
-            Kind::Symlink(target) => {
-                self.retry(&folder, name, &new.path, |folder, name| {
-                    symlinkat(target.as_slice(), folder, name)
-                })?;
-                self.finish_special(&folder, name, new)
-            }
-            Kind::Fifo => {
-                self.retry(&folder, name, &new.path, |folder, name| {
-                    mkfifoat(folder, name, Mode::from_raw_mode(new.mode & 0o777))
-                })?;
-                chmodat(&folder, name, Mode::from_raw_mode(new.mode), AtFlags::empty())
-                    .map_err(|e| self.failed("set the mode of", &new.path, e))?;
-                self.finish_special(&folder, name, new)
-            }
-            Kind::Device { block, major, minor } => {
-                self.make_device(&folder, name, new, *block, makedev(*major, *minor))
+            Kind::Symlink(_) | Kind::Fifo | Kind::Device { .. } => {
+                self.make_special(&folder, name, new)
             }
             Kind::Link(to) => self.link(&folder, name, &new.path, to),
         }
-    }
-
-    fn make_device(
-        &self,
-        folder: &OwnedFd,
-        name: &[u8],
-        new: &Entry,
-        block: bool,
-        number: u64,
-    ) -> Result<()> {
-        let shown = self.apply.root.display(&new.path);
-        if !self.superuser {
-            tracing::warn!(path = %shown.display(), "only an agent run by root can make a device");
-            return Ok(());
-        }
-        let kind = if block { FileType::BlockDevice } else { FileType::CharacterDevice };
-        self.retry(folder, name, &new.path, |folder, name| {
-            mknodat(folder, name, kind, Mode::empty(), number)
-        })?;
-        self.finish_special(folder, name, new)?;
-        chmodat(folder, name, Mode::from_raw_mode(new.mode), AtFlags::empty())
-            .map_err(|e| self.failed("set the mode of", &new.path, e))
     }
 
     /// Sets the attributes of a file or folder, as far as this agent and its disk may.
@@ -405,17 +370,6 @@ impl Way<'_, '_> {
             fsync(&file).map_err(|e| failed(e.into()))?;
         }
         Ok(())
-    }
-
-    /// Sets what a symbolic link or a fifo has besides its kind.
-    fn finish_special(&self, folder: &OwnedFd, name: &[u8], new: &Entry) -> Result<()> {
-        if self.superuser {
-            let (uid, gid) = (Uid::from_raw(new.uid), Gid::from_raw(new.gid));
-            chownat(folder, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)
-                .map_err(|e| self.failed("set the owner of", &new.path, e))?;
-        }
-        utimensat(folder, name, &times(new.mtime), AtFlags::SYMLINK_NOFOLLOW)
-            .map_err(|e| self.failed("set the time of", &new.path, e))
     }
 
     /// Makes all names anew of those files with several that were made anew.

@@ -177,7 +177,8 @@ impl Tree for SnapshotTree {
     fn attributes(&self, path: &[u8]) -> Result<Vec<Attribute>> {
         self.with(|reader| {
             let entry = self.entry(reader, path)?.ok_or_else(|| not_there("file", path))?;
-            Ok(self.whole(reader, entry)?.attributes)
+            let entry = self.whole(reader, entry)?;
+            Ok(if super::special::is_special(&entry.kind) { Vec::new() } else { entry.attributes })
         })
     }
 }

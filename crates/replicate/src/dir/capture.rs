@@ -14,6 +14,7 @@ use rustix::fs::{fstat, major, minor, readlinkat};
 
 use super::reading::{Reading, Taken, Wanted};
 use super::scan::{Seen, SeenKind, Signature, kind, signature};
+use super::special;
 use super::tree::{Content, Entry, FileTime, Kind, compare};
 use crate::error::{BackendError, Result};
 use crate::fs::beneath::Root;
@@ -135,6 +136,8 @@ pub(crate) struct Capture<'a> {
     /// Where a pass for which the service stands still names files, by their places in what it answers, that can
     /// as well be read after it. `None`: it reads all.
     pub(crate) later: Option<&'a mut Vec<usize>>,
+    /// Whether the links and attributes of special files are recorded.
+    pub(crate) specials: bool,
 }
 
 impl Capture<'_> {
@@ -187,6 +190,9 @@ impl Capture<'_> {
                 places.push(all.len());
             }
             all.push(taken);
+        }
+        if self.specials {
+            special::mark_links(&mut all);
         }
         Ok(all)
     }
@@ -258,6 +264,12 @@ impl Capture<'_> {
             },
             SeenKind::File => return self.file(&seen.path, known),
         };
+        if self.specials && special::is_special(&kind) {
+            match special::read_attributes(root, &seen.path) {
+                Err(error) if vanished(&error) => return Ok(None),
+                read => attributes = read.map_err(failed)?,
+            }
+        }
         let entry = seen.signature.entry(&seen.path, attributes, kind);
         let settled = settled(seen.signature.ctime, mark);
         Ok(Some(Cached { entry, signature: seen.signature, settled }))

@@ -14,13 +14,16 @@ use flocker_base::sync::locked;
 use super::chunk::ChunkHash;
 use super::manifest::own;
 use super::reachable::{Needed, Twice};
+use super::scan;
 use super::state::{Kept, Live, State};
 use super::volume::{Volume, Work};
 use crate::error::{BackendError, Result};
+use crate::fs::beneath::Root;
 use crate::fs::reserve;
 use crate::hooks::{Quiesce, Still};
 use crate::model::{Destroy, Guid, SnapshotInfo, Usage};
 use crate::retention::Retention;
+use crate::space::VolumeSpace;
 
 impl Volume {
     pub(crate) fn prune(&self, retention: &Retention) -> Result<usize> {
@@ -171,6 +174,19 @@ impl Volume {
             snapshots: state.everything().count() as u64,
             limit_bytes: state.limit_bytes,
         }
+    }
+
+    /// Snapshots share nothing with the live directory, so even the newest one takes space.
+    pub(crate) fn space(&self) -> Result<VolumeSpace> {
+        let allocated = |name: &str| -> Result<u64> {
+            let path = self.path(name);
+            let root = Root::open(&path).map_err(|e| BackendError::io("open", &path, e))?;
+            let mut counted = HashSet::new();
+            let files = scan::walk(&root)?.into_iter().map(|seen| seen.signature);
+            let once = files.filter(|it| it.links == 1 || counted.insert((it.dev, it.ino)));
+            Ok(once.map(|file| file.blocks * 512).sum())
+        };
+        Ok(VolumeSpace { live_bytes: allocated("live")?, snapshot_bytes: allocated("packs")? })
     }
 
     pub(crate) fn limit(&self, bytes: Option<u64>) -> Result<()> {

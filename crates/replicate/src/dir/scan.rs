@@ -6,11 +6,12 @@
 use std::io;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, Dir, FileType, Stat, fstat, statat};
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, fstat, statat};
 
 use super::tree::FileTime;
 use crate::error::{BackendError, Result};
 use crate::fs::beneath::Root;
+use crate::fs::flags;
 use crate::fs::path::{PATH_MAX, vanished};
 
 /// What tells whether a file is still the one that was read.
@@ -110,6 +111,22 @@ pub(crate) fn walk(root: &Root) -> Result<Vec<Seen>> {
         all.push(seen);
     }
     Ok(all)
+}
+
+/// Clears the immutable and append-only flags of everything below the root, as far as possible.
+pub(crate) fn unlock_all(root: &Root) {
+    let all = walk(root).unwrap_or_default();
+    let device = all.first().map(|top| top.signature.dev);
+    for seen in all.iter().filter(|seen| Some(seen.signature.dev) == device) {
+        let opened = match seen.kind {
+            SeenKind::Folder => root.folder(&seen.path),
+            SeenKind::File => {
+                root.file(&seen.path, OFlags::RDONLY | OFlags::NONBLOCK, Mode::empty())
+            }
+            _ => continue,
+        };
+        opened.into_iter().for_each(flags::unlock);
+    }
 }
 
 fn list(root: &Root, path: &[u8]) -> io::Result<Vec<Seen>> {

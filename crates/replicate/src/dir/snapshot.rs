@@ -94,6 +94,10 @@ impl Volume {
         Ok(Some(info))
     }
 
+    fn records_specials(&self) -> bool {
+        self.current_format.load(Ordering::Relaxed)
+    }
+
     /// How long the last walk took that found nothing new.
     pub(crate) fn walk_took(&self) -> Duration {
         Duration::from_micros(self.walk_micros.load(Ordering::Relaxed))
@@ -120,7 +124,9 @@ impl Volume {
         }
         let writer = store.writer();
         let reading = Reading::new(&root, &writer, &self.path("mark"), &*self.clock)?;
-        let again = Capture { reading, large: Large::Read, later: None }.pass(seen, known)?;
+        let again =
+            Capture { reading, large: Large::Read, later: None, specials: self.records_specials() }
+                .pass(seen, known)?;
         let is_same = same(known, &again);
         if is_same {
             *cache = Some(again);
@@ -189,7 +195,8 @@ impl Volume {
             File::open(&mark_path).is_ok_and(|mark| reflink::aside(mark, &folder).is_some());
         let large = if shares { Large::Leave(&folder, MAX_LEFT) } else { Large::Read };
         let found = seen.len();
-        let first = Capture { reading, large, later: None }.pass(seen, known.unwrap_or(&[]))?;
+        let first = Capture { reading, large, later: None, specials: self.records_specials() }
+            .pass(seen, known.unwrap_or(&[]))?;
         // What was left to the second pass is new, also if nothing was known of it.
         let is_all = first.len() == found;
         if let Some((_, base)) = before.filter(|(known, _)| is_all && same(known, &first)) {
@@ -226,7 +233,8 @@ impl Volume {
                 let seen = scan::walk(reading.root)?;
                 let large = if shares { Large::Share(&folder, &mut shared) } else { Large::Read };
                 let later = (may_wait && frozen.holds()).then_some(&mut later);
-                Capture { reading, large, later }.pass(seen, &known)?
+                Capture { reading, large, later, specials: self.records_specials() }
+                    .pass(seen, &known)?
             };
             reading.complete(&mut taken, shared)?;
             if reading.catch_up(&mut taken, &later)? {

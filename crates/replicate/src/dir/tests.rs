@@ -239,7 +239,7 @@ fn what_is_written_between_the_passes_is_in_the_snapshot() {
 #[test]
 fn a_service_is_thawed_even_if_the_snapshot_fails() {
     #[derive(Debug, Default)]
-    struct Thawed(std::sync::atomic::AtomicBool, PathBuf);
+    struct Thawed(AtomicBool, PathBuf);
     impl Quiesce for Thawed {
         fn freeze(&self) -> bool {
             // The second pass fails on this.
@@ -260,7 +260,7 @@ fn a_service_is_thawed_even_if_the_snapshot_fails() {
             true
         }
         fn thaw(&self) {
-            self.0.store(true, std::sync::atomic::Ordering::SeqCst);
+            self.0.store(true, atomic::Ordering::SeqCst);
         }
     }
     let (master, live) = Fresh::master();
@@ -279,11 +279,11 @@ fn a_file_that_changes_while_it_is_read_does_no_harm() {
     let (master, live) = Fresh::master();
     let path = live.join("busy");
     fs::write(&path, noise(1, 3 << 20)).expect("write");
-    let stop = std::sync::atomic::AtomicBool::new(false);
+    let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut round = 0;
-            while !stop.load(std::sync::atomic::Ordering::SeqCst) {
+            while !stop.load(atomic::Ordering::SeqCst) {
                 round += 1;
                 let file = File::options().write(true).open(&path).expect("open");
                 let len = 1 << (10 + round % 12);
@@ -294,7 +294,7 @@ fn a_file_that_changes_while_it_is_read_does_no_harm() {
         for number in 1..6 {
             master.take(number);
         }
-        stop.store(true, std::sync::atomic::Ordering::SeqCst);
+        stop.store(true, atomic::Ordering::SeqCst);
     });
     let last = master.take(9);
     assert!(last.is_some() || master.newest().is_some());
@@ -505,6 +505,7 @@ fn master_again(master: &Fresh) -> DirBackend {
         volumes: Mutex::default(),
         snapshots: Slots::new(SNAPSHOTS),
         clock: Arc::new(SystemClock),
+        current_format: Arc::default(),
         _lock: Lock(File::open(master.folder.path().join("lock")).expect("open")),
     }
 }

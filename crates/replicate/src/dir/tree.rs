@@ -28,7 +28,7 @@ pub(crate) struct Entry {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
     pub(crate) mtime: FileTime,
-    /// Extended attributes of a file or folder, in the order of their names.
+    /// Extended attributes, in the order of their names.
     pub(crate) attributes: Vec<Attribute>,
     pub(crate) kind: Kind,
 }
@@ -89,8 +89,8 @@ impl Entry {
             return Err("a time has too many nanoseconds");
         }
         xattr::check(&self.attributes)?;
-        if !self.attributes.is_empty() && !matches!(self.kind, Kind::Folder | Kind::File { .. }) {
-            return Err("what is no file and no folder has attributes");
+        if !self.attributes.is_empty() && matches!(self.kind, Kind::Link(_)) {
+            return Err("a hard link has attributes of its own");
         }
         match &self.kind {
             Kind::Folder => Ok(()),

@@ -12,7 +12,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use flocker_base::sync::locked;
@@ -50,6 +50,8 @@ pub(crate) struct Volume {
     pub(super) stored_bytes: AtomicU64,
     /// Snapshots that were found damaged when room was given back last.
     pub(super) damaged: Mutex<Vec<Head>>,
+    /// Whether the links and attributes of special files are recorded.
+    pub(super) current_format: Arc<AtomicBool>,
 }
 
 /// What one operation at a time may touch.
@@ -91,7 +93,12 @@ impl Volume {
     }
 
     /// Opens the volume in this folder.
-    pub(crate) fn open(folder: PathBuf, id: VolumeId, clock: Arc<dyn Clock>) -> Result<Self> {
+    pub(crate) fn open(
+        folder: PathBuf,
+        id: VolumeId,
+        clock: Arc<dyn Clock>,
+        current_format: Arc<AtomicBool>,
+    ) -> Result<Self> {
         let state = match State::load(&folder.join("state"))? {
             Some(state) if state.volume == id => state,
             Some(state) => {
@@ -121,6 +128,7 @@ impl Volume {
             walk_micros: AtomicU64::new(0),
             stored_bytes: AtomicU64::new(stored_bytes),
             damaged: Mutex::default(),
+            current_format,
         })
     }
 
@@ -231,7 +239,17 @@ impl Volume {
         }
         let strays = self.path("strays").join(to.as_ref().map_or("none".into(), short_guid));
         let mut apply = Apply { root: &root, source: &mut reader, trusted, strays: &strays };
-        own(apply.run(&changes, new.as_ref()), &packs)?;
+        match own(apply.run(&changes, new.as_ref()), &packs) {
+            // A service that ran here may have left immutable or append-only files.
+            Err(BackendError::Io { source, .. })
+                if source.kind() == std::io::ErrorKind::PermissionDenied =>
+            {
+                scan::unlock_all(&root);
+                apply.trusted = false;
+                own(apply.run(&changes, new.as_ref()), &packs)?;
+            }
+            other => other?,
+        }
         drop(reader);
         let mut state = State::clone(&self.state());
         state.live = if writable { Live::Writable { base: to } } else { Live::Standing { at: to } };

@@ -4,11 +4,12 @@
 use std::path::Path;
 
 use crate::error::{BackendError, Result};
+use crate::space::PoolSpace;
 
 /// Bytes after which it is looked anew whether there is room for more.
-pub(crate) const STEP: u64 = 32 * 1024 * 1024;
+pub(crate) const STEP: u64 = 4 * 1024 * 1024;
 /// This part of a disk is left, but never more than is enough for the agent's own files and a moment of any service's.
-const LEFT_PART: u64 = 100;
+const LEFT_PART: u64 = 20;
 const MAX_LEFT: u64 = 256 * 1024 * 1024;
 
 /// How many bytes may be written at a path.
@@ -23,6 +24,14 @@ pub(crate) fn room(path: &Path) -> Result<u64> {
 /// All that there is, for what a service waits for.
 pub(crate) fn all_room(path: &Path) -> Result<u64> {
     Ok(of_disk(path)?.0)
+}
+
+/// The space of the file system, as `df` shows it.
+pub(crate) fn pool_space(path: &Path) -> Result<PoolSpace> {
+    let disk = rustix::fs::statvfs(path).map_err(|e| BackendError::io("look at", path, e))?;
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+    let used_bytes = bytes(disk.f_blocks.saturating_sub(disk.f_bfree));
+    Ok(PoolSpace { used_bytes, free_bytes: bytes(disk.f_bavail) })
 }
 
 fn of_disk(path: &Path) -> Result<(u64, u64)> {

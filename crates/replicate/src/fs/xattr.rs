@@ -4,9 +4,12 @@
 //! or set.
 
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
-use rustix::fs::{XattrFlags, fgetxattr, flistxattr, flistxattr_query, fremovexattr, fsetxattr};
+use rustix::fs::{
+    XattrFlags, fgetxattr, flistxattr, flistxattr_query, fremovexattr, fsetxattr, lgetxattr,
+    llistxattr, lremovexattr, lsetxattr,
+};
 use rustix::io::Errno;
 
 /// Largest value, and largest list of names: what the kernel takes.
@@ -43,10 +46,47 @@ pub(crate) fn read(file: impl AsFd) -> io::Result<Vec<Attribute>> {
     }
     let mut names = vec![0; VALUE_MAX];
     let len = flistxattr(&file, names.as_mut_slice())?;
+    values(&names[..len], |name, value| fgetxattr(&file, name, value))
+}
+
+/// The path of a name in an open directory. A special file cannot be opened for its attributes.
+fn path_at(folder: &OwnedFd, name: &[u8]) -> Vec<u8> {
+    [format!("/proc/self/fd/{}/", folder.as_raw_fd()).as_bytes(), name].concat()
+}
+
+/// The attributes of a name in a directory. A symbolic link is not followed.
+pub(crate) fn read_at(folder: &OwnedFd, name: &[u8]) -> io::Result<Vec<Attribute>> {
+    let (path, mut names) = (path_at(folder, name), vec![0; VALUE_MAX]);
+    match llistxattr(path.as_slice(), names.as_mut_slice()) {
+        Err(Errno::NOTSUP) => Ok(Vec::new()),
+        len => values(&names[..len?], |name, value| lgetxattr(path.as_slice(), name, value)),
+    }
+}
+
+/// Sets the attributes of a new special file. Returns whether all could be set.
+pub(crate) fn init_at(folder: &OwnedFd, name: &[u8], wanted: &[Attribute]) -> io::Result<bool> {
+    let path = path_at(folder, name);
+    // It may have inherited a list from its directory.
+    removed(lremovexattr(path.as_slice(), LISTS[0]))?;
+    let mut whole = true;
+    for (name, value) in wanted {
+        match lsetxattr(path.as_slice(), name.as_slice(), value, XattrFlags::empty()) {
+            Err(Errno::NOTSUP | Errno::PERM | Errno::ACCESS) => whole = false,
+            other => other?,
+        }
+    }
+    Ok(whole)
+}
+
+/// Reads the attributes with these names, each of which ends in a zero byte.
+fn values(
+    names: &[u8],
+    get: impl Fn(&[u8], &mut [u8]) -> rustix::io::Result<usize>,
+) -> io::Result<Vec<Attribute>> {
     let mut all = Vec::new();
-    for name in names[..len].split(|byte| *byte == 0).filter(|name| is_kept(name)) {
+    for name in names.split(|byte| *byte == 0).filter(|name| is_kept(name)) {
         let mut value = vec![0; VALUE_MAX];
-        match fgetxattr(&file, name, value.as_mut_slice()) {
+        match get(name, value.as_mut_slice()) {
             Ok(len) => value.truncate(len),
             // It was removed meanwhile.
             Err(Errno::NODATA) => continue,

@@ -28,6 +28,7 @@ mod hooks;
 mod limits;
 mod on_btrfs;
 mod relays;
+mod thinning;
 mod together;
 
 const V: VolumeId = VolumeId::from_bytes([9; 16]);

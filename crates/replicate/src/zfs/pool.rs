@@ -8,6 +8,7 @@ use flocker_base::VolumeId;
 use super::batch::Gather;
 use super::program::Programs;
 use crate::error::Result;
+use crate::space::PoolSpace;
 
 /// What all volumes of a backend share.
 #[derive(Debug)]
@@ -80,6 +81,12 @@ impl Pool {
     /// The dataset of a volume.
     pub(crate) fn root(&self, volume: VolumeId) -> String {
         format!("{}/{volume}", self.dataset)
+    }
+
+    /// What our dataset uses, and what its pool and its quota leave to it.
+    pub(crate) fn space(&self) -> Result<PoolSpace> {
+        let used_bytes = self.number(&self.dataset, "used")?;
+        Ok(PoolSpace { used_bytes, free_bytes: self.number(&self.dataset, "available")? })
     }
 
     /// Sets properties of a dataset.

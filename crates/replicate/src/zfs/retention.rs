@@ -12,6 +12,7 @@ use super::volume::{START, Volume, Work, record_path};
 use crate::error::{BackendError, Result};
 use crate::model::{Destroy, Guid, SnapshotInfo, Usage};
 use crate::retention::Retention;
+use crate::space::VolumeSpace;
 
 impl Volume {
     pub(crate) fn prune(&self, retention: &Retention) -> Result<usize> {
@@ -191,6 +192,22 @@ impl Volume {
             snapshots: Held::all(&now.held).count() as u64,
             limit_bytes: now.record.limit_bytes,
         })
+    }
+
+    pub(crate) fn space(&self) -> Result<VolumeSpace> {
+        let now = self.now()?;
+        let current = match (&now.record.live, now.newest()) {
+            (Live::Writable { dataset }, _) => Some(*dataset),
+            (Live::Standing, Some(newest)) => Some(now.on_line(&newest.guid)?.0),
+            (Live::Standing, None) => None,
+        };
+        let referenced = current.map(|number| self.number(&self.dataset(number), "referenced"));
+        let live_bytes = referenced.transpose()?.unwrap_or(0);
+        // A clone refers to data that is charged to its origin, so the difference can be too small.
+        let beyond_live = self.number(&self.root, "used")?.saturating_sub(live_bytes);
+        let by_snapshots = current.map(|it| self.number(&self.dataset(it), "usedbysnapshots"));
+        let snapshot_bytes = beyond_live.max(by_snapshots.transpose()?.unwrap_or(0));
+        Ok(VolumeSpace { live_bytes, snapshot_bytes })
     }
 
     pub(crate) fn limit(&self, bytes: Option<u64>) -> Result<()> {

@@ -2,14 +2,16 @@
 //! itself once the disk is well again. And volumes that outgrew their limits, which are replicated all the same.
 
 use std::fs::OpenOptions;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::{Backend, Check, V, get, guid, put, send, take};
 
-pub(super) const CHECKS: [(&str, Check); 2] = [
+pub(super) const CHECKS: [(&str, Check); 3] = [
     ("a disk that is well is known to be", probe),
     ("a volume over its limit is still replicated", over_limit),
+    ("live data and snapshots are measured apart", space),
 ];
 
 fn probe(master: &dyn Backend, _: &dyn Backend) {
@@ -17,6 +19,27 @@ fn probe(master: &dyn Backend, _: &dyn Backend) {
         master.probe().expect("it is well");
     }
     assert!(master.volumes().expect("volumes").is_empty(), "what was written is no volume");
+}
+
+fn space(master: &dyn Backend, replica: &dyn Backend) {
+    const SIZE: u64 = 1 << 20;
+    let Some(pool) = master.pool_space().expect("pool") else { return };
+    assert!(pool.used_bytes > 0 && pool.free_bytes > 0, "{pool:?}");
+    master.create(V).expect("create");
+    let live = master.promote(V).expect("promote");
+    for number in 1..=4 {
+        let mut noise = blake3::Hasher::new().update(&[number]).finalize_xof().take(SIZE);
+        let file = OpenOptions::new().write(true).create(true).truncate(true).open(live.join("a"));
+        std::io::copy(&mut noise, &mut file.expect("open")).expect("write");
+        take(master, 1, number).expect("snapshot");
+        send(master, replica, (number > 1).then(|| guid(number - 1)));
+    }
+    replica.settle(V).expect("settle");
+    for backend in [master, replica] {
+        let space = backend.volume_space(V).expect("space");
+        assert!((SIZE..SIZE * 3 / 2).contains(&space.live_bytes), "{space:?}");
+        assert!((3 * SIZE..5 * SIZE).contains(&space.snapshot_bytes), "{space:?}");
+    }
 }
 
 fn over_limit(master: &dyn Backend, replica: &dyn Backend) {

@@ -175,3 +175,73 @@ fn a_stream_goes_on_from_every_single_byte() {
     let copy = replica.backend.promote(V).expect("promote");
     trees::assert_same(&live, &copy);
 }
+
+#[test]
+fn special_files_keep_their_links_and_attributes_once_the_format_allows() {
+    let (master, live) = Fresh::master();
+    let replica = fresh();
+    let copy = replica.folder.path().join("volumes").join(V.to_string()).join("live");
+    let describe = |top: &Path, name: &str| {
+        let folder = File::open(top).expect("open").into();
+        let links = fs::symlink_metadata(top.join(name)).expect("stat").nlink();
+        (links, xattr::read_at(&folder, name.as_bytes()).expect("attributes"))
+    };
+    let assert_replicated = |number, names: &[&str]| {
+        master.take(number).expect("a change");
+        master.replicate(&replica);
+        for name in names {
+            assert_eq!(describe(&copy, name), describe(&live, name), "{name} in {number}");
+        }
+    };
+    mknodat(CWD, live.join("fifo"), FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("fifo");
+    set(&live.join("fifo"), "system.posix_acl_access", &list_for_a_user());
+    symlink("nowhere", live.join("link")).expect("symlink");
+    for (first, further) in [("fifo", "fifo2"), ("fifo", "fifo3"), ("link", "link2")] {
+        fs::hard_link(live.join(first), live.join(further)).expect("link");
+    }
+    assert_replicated(1, &[]);
+    assert_eq!(describe(&copy, "fifo"), (1, Vec::new()), "release 0.1 accepts nothing else");
+    master.calm();
+    master.backend.enable_current_format();
+    assert_replicated(2, &["fifo", "fifo2", "fifo3", "link", "link2"]);
+    fs::remove_file(live.join("fifo")).expect("remove");
+    fs::hard_link(live.join("link"), live.join("a-link")).expect("link");
+    assert_replicated(3, &["fifo2", "fifo3", "a-link", "link", "link2"]);
+    replica.backend.enable_current_format();
+    replica.backend.promote(V).expect("promote");
+    assert!(replica.take(4).is_none(), "a promoted replica has no changes");
+}
+
+#[test]
+fn locked_files_keep_a_volume_neither_from_coming_back_nor_from_being_destroyed() {
+    use rustix::fs::IFlags;
+    let disk = Disk::new(256);
+    let backend = DirBackend::open(disk.path().join("x")).expect("opens");
+    backend.create(V).expect("create");
+    let live = backend.promote(V).expect("promote");
+    let lock = || {
+        for (path, flag) in [("logs/log", IFlags::APPEND), ("logs", IFlags::IMMUTABLE)] {
+            let file = File::open(live.join(path)).expect("open");
+            crate::fs::flags::set(file, flag, flag).expect("chattr");
+        }
+    };
+    let copy = |from: &dyn Backend, to: &dyn Backend, base, number| {
+        let (header, mut bytes) = (from.plan(V, base, [number; 16]).expect("plan"), Vec::new());
+        from.send(&header, 0, &mut bytes).expect("send");
+        to.receive(&header, 0, &mut bytes.as_slice()).expect("receive");
+        to.promote(V).expect("promote")
+    };
+    fs::create_dir(live.join("logs")).expect("folder");
+    fs::write(live.join("logs/log"), "a").expect("write");
+    lock();
+    backend.snapshot(V, Epoch::new(0, 1), WallTime::default(), [1; 16], &Still).expect("snapshot");
+    backend.demote(V, &keep(9)).expect("demote");
+    let other = fresh();
+    let there = copy(&backend, &other.backend, None, 1);
+    fs::write(there.join("logs/log"), "ab").expect("write");
+    fs::write(there.join("logs/new"), "c").expect("write");
+    other.take(2).expect("a change");
+    trees::assert_same(&there, &copy(&other.backend, &backend, Some([1; 16]), 2));
+    lock();
+    backend.destroy(V, &Destroy::Everything).expect("destroy");
+}

@@ -29,7 +29,9 @@ fn a_write_that_was_under_way_when_its_file_was_read_is_not_lost() {
         let (mark, marked) = ((seconds + after, nanos), clock.boot());
         let reading =
             Reading { root: &root, writer: &writer, mark, marked, clock: &clock, was_idle: false };
-        Capture { reading, large: Large::Read, later: None }.pass(seen, cache).expect("reads")
+        Capture { reading, large: Large::Read, later: None, specials: true }
+            .pass(seen, cache)
+            .expect("reads")
     };
     fs::write(live.path().join("file"), "old").expect("write");
     let mut first = pass(&[], 1);
@@ -128,7 +130,8 @@ fn what_was_just_written_is_sure_at_once_only_where_no_writer_runs() {
         let (seconds, nanos) = seen[1].signature.ctime;
         let reading = Reading::new(&root, &writer, &volume.path("mark"), &clock).expect("marks");
         let reading = Reading { mark: (seconds + 1, nanos), ..reading }.beside(writers);
-        let taken = Capture { reading, large: Large::Read, later: None }.pass(seen, &[]);
+        let taken =
+            Capture { reading, large: Large::Read, later: None, specials: true }.pass(seen, &[]);
         assert_eq!(taken.expect("reads")[1].settled, is_idle);
     }
 }

@@ -1,0 +1,52 @@
+//! File flags follow a volume to its replicas.
+
+use std::io::Write;
+
+use rustix::fs::{IFlags, ioctl_getflags};
+
+use super::*;
+
+#[test]
+fn flags_are_set_kept_and_cleared_on_a_replica() {
+    let disk = Disk::new(256);
+    let (master, live) = Node::master(&disk, "master");
+    let replica = Node::new(&disk, "replica");
+    let chattr = |path: &str, flags: IFlags| {
+        let file = File::open(live.join(path)).expect("open");
+        crate::fs::flags::set(file, crate::btrfs::flags::decode(u64::MAX), flags).expect("chattr");
+    };
+    let lsattr = |top: &Path| {
+        ["", "db", "db/table", "logs", "logs/log", "plain"]
+            .map(|path| File::open(top.join(path)).ok().map(|it| ioctl_getflags(it).expect("get")))
+    };
+    let assert_replicated = |number: u8| {
+        let guid = master.take(number).expect("a change").guid;
+        let (header, bytes) = master.stream(replica.newest());
+        replica.backend.receive(&header, 0, &mut bytes.as_slice()).expect("receive");
+        let copy = replica.backend.volume(V).expect("volume").snapshot_path(&guid);
+        assert_eq!(lsattr(&copy), lsattr(&live), "snapshot {number}");
+        assert_same(&live, &copy);
+    };
+    fs::create_dir(live.join("db")).expect("folder");
+    fs::create_dir(live.join("logs")).expect("folder");
+    chattr("db", IFlags::NOCOW);
+    fs::write(live.join("db/table"), noise(1, 100_000)).expect("write");
+    fs::write(live.join("logs/log"), "a").expect("write");
+    chattr("logs/log", IFlags::APPEND);
+    chattr("logs", IFlags::IMMUTABLE | IFlags::NODUMP);
+    chattr("", IFlags::NOCOW);
+    assert_replicated(1);
+    let mut log = File::options().append(true).open(live.join("logs/log")).expect("open");
+    log.write_all(b"b").expect("append");
+    fs::write(live.join("plain"), "").expect("write");
+    chattr("plain", IFlags::empty());
+    fs::write(live.join("plain"), noise(2, 100_000)).expect("write");
+    assert_replicated(2);
+    for path in ["db", "logs", "logs/log"] {
+        chattr(path, IFlags::empty());
+    }
+    assert_replicated(3);
+    let copy = replica.backend.promote(V).expect("promote");
+    assert_eq!(lsattr(&copy), lsattr(&live));
+    assert!(lsattr(&copy)[2].is_some_and(|flags| flags.contains(IFlags::NOCOW)));
+}
