@@ -33,7 +33,7 @@ const KEPT: Duration = Duration::from_secs(7 * 86_400);
 pub(super) async fn answer(cx: &Arc<Context>, call: Call, request: Request) -> Reply {
     let done = async {
         match call {
-            Call::Activate => return Ok(Reply::activated()),
+            Call::Activate => return Ok(activate(cx).await),
             Call::Capabilities => return Ok(Reply::capable()),
             _ => lookup::require_member(cx).map_err(|error| words(&error))?,
         }
@@ -67,6 +67,16 @@ pub(super) async fn answer(cx: &Arc<Context>, call: Call, request: Request) -> R
         }
     };
     done.await.unwrap_or_else(Reply::refused)
+}
+
+/// Docker activates a plugin once after each start of its daemon.
+async fn activate(cx: &Arc<Context>) -> Reply {
+    let cx = Arc::clone(cx);
+    let work = move || cx.docker_volumes.mounts.forget_repeats();
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(work).await {
+        tracing::warn!(%error, "cannot update the list of Docker's mounts");
+    }
+    Reply::activated()
 }
 
 /// An error with what to do about it, on one line.

@@ -1,10 +1,12 @@
 //! Docker's mounts of each volume, by mount id. A mount is stored durably before Docker is
 //! answered; the list survives an agent restart but not a reboot.
 //!
+//! Docker mounts a volume again under the same id for `docker cp`, so an id can occur several times.
+//!
 //! The guard does not fence Docker's own containers, so a mounted volume must never fail over
 //! automatically.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -24,7 +26,7 @@ const MAX_MOUNTS: usize = 4096;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Counted {
     boot: String,
-    volumes: BTreeMap<VolumeId, BTreeSet<String>>,
+    volumes: BTreeMap<VolumeId, Vec<String>>,
 }
 
 /// What Docker has mounted.
@@ -55,17 +57,17 @@ impl Mounts {
 
     /// How many mounts there are of a volume.
     pub(crate) fn count(&self, volume: VolumeId) -> usize {
-        locked(&self.counted).volumes.get(&volume).map_or(0, BTreeSet::len)
+        locked(&self.counted).volumes.get(&volume).map_or(0, Vec::len)
     }
 
-    /// Counts a mount; the same one once. Waits for the disk.
+    /// Counts a mount. Waits for the disk.
     pub(crate) fn add(&self, volume: VolumeId, id: &str) -> Result<()> {
         self.change(|volumes| {
             let mounts = volumes.entry(volume).or_default();
-            if mounts.len() >= MAX_MOUNTS && !mounts.contains(id) {
+            if mounts.len() >= MAX_MOUNTS {
                 bail!("the volume is mounted {MAX_MOUNTS} times already");
             }
-            mounts.insert(id.to_owned());
+            mounts.push(id.to_owned());
             Ok(())
         })
     }
@@ -73,17 +75,31 @@ impl Mounts {
     /// Forgets a mount, if it is known. Waits for the disk.
     pub(crate) fn remove(&self, volume: VolumeId, id: &str) -> Result<()> {
         self.change(|volumes| {
-            if let Some(mounts) = volumes.get_mut(&volume) {
-                mounts.remove(id);
+            if let Some(mounts) = volumes.get_mut(&volume)
+                && let Some(at) = mounts.iter().position(|known| known == id)
+            {
+                mounts.remove(at);
             }
             volumes.retain(|_, mounts| !mounts.is_empty());
             Ok(())
         })
     }
 
+    /// Counts each id once. A restarted Docker daemon has no copy in progress, and will not unmount
+    /// for one that it had. Waits for the disk.
+    pub(crate) fn forget_repeats(&self) -> Result<()> {
+        self.change(|volumes| {
+            for mounts in volumes.values_mut() {
+                mounts.sort_unstable();
+                mounts.dedup();
+            }
+            Ok(())
+        })
+    }
+
     fn change(
         &self,
-        make: impl FnOnce(&mut BTreeMap<VolumeId, BTreeSet<String>>) -> Result<()>,
+        make: impl FnOnce(&mut BTreeMap<VolumeId, Vec<String>>) -> Result<()>,
     ) -> Result<()> {
         let mut counted = locked(&self.counted);
         let mut changed = counted.clone();
@@ -101,6 +117,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn docker_cp_leaves_a_running_container_s_mount() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let mounts = Mounts::of_boot(folder.path(), "a".to_owned()).expect("opens");
+        let volume = VolumeId::from_bytes([1; 16]);
+        mounts.add(volume, "x").expect("the container starts");
+        mounts.add(volume, "x").expect("a copy begins");
+        mounts.remove(volume, "x").expect("the copy ends");
+        assert_eq!(mounts.count(volume), 1);
+        mounts.add(volume, "x").expect("another copy begins");
+        mounts.forget_repeats().expect("Docker restarts");
+        assert_eq!(mounts.count(volume), 1);
+    }
+
+    #[test]
     fn mounts_are_counted_over_a_restart_and_not_over_a_boot() {
         let folder = tempfile::tempdir().expect("a folder");
         let open = |boot: &str| Mounts::of_boot(folder.path(), boot.to_owned()).expect("opens");
@@ -109,10 +139,10 @@ mod tests {
         for id in ["x", "y", "x"] {
             mounts.add(volume, id).expect("counted");
         }
-        assert_eq!((mounts.count(volume), mounts.count(other)), (2, 0));
+        assert_eq!((mounts.count(volume), mounts.count(other)), (3, 0));
         drop(mounts);
         let mounts = open("a");
-        assert_eq!(mounts.count(volume), 2);
+        assert_eq!(mounts.count(volume), 3);
         for id in ["x", "x", "z"] {
             mounts.remove(volume, id).expect("forgotten");
         }
@@ -120,9 +150,9 @@ mod tests {
         assert_eq!(open("a").count(volume), 1);
         assert_eq!(open("b").count(volume), 0);
         for id in 1..MAX_MOUNTS {
-            locked(&mounts.counted).volumes.entry(volume).or_default().insert(id.to_string());
+            locked(&mounts.counted).volumes.entry(volume).or_default().push(id.to_string());
         }
-        assert!(mounts.add(volume, "more").is_err() && mounts.add(volume, "y").is_ok());
+        assert!(mounts.add(volume, "more").is_err());
         durable::write(&folder.path().join("mounts"), VERSION, b"else").expect("written");
         assert!(Mounts::of_boot(folder.path(), "a".to_owned()).is_err());
     }
