@@ -24,6 +24,7 @@ pub(crate) mod node_removal;
 mod reachability;
 mod route_conflicts;
 mod service_health;
+mod space;
 mod wall_clock;
 
 use crate::agent::context::Context;
@@ -48,6 +49,9 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
     let [one, disk, clock, peers, services, routes] = [0; 6].map(|_| Arc::clone(cx));
     supervisor.spawn("upkeep", move |stop| run(Arc::clone(&one), stop));
     supervisor.spawn("disk", move |stop| disk_health::watch_disk(Arc::clone(&disk), stop));
+    let [pool, sizes] = [0; 2].map(|_| Arc::clone(cx));
+    supervisor.spawn("pool", move |stop| space::watch_pool(Arc::clone(&pool), stop));
+    supervisor.spawn("sizes", move |stop| space::measure_volumes(Arc::clone(&sizes), stop));
     supervisor.spawn("clock", move |stop| clock_drift::watch(Arc::clone(&clock), stop));
     supervisor.spawn("peers", move |stop| reachability::watch(Arc::clone(&peers), stop));
     supervisor
@@ -105,6 +109,7 @@ async fn look(cx: &Arc<Context>, limits: &mut Limits, wall: &mut WallClockCheck)
     }
     let view = cx.map_view();
     cx.replicator.set_scales(scales(&view));
+    enable_current_format(cx, &view).await;
     wall.look(cx).await;
     for volume in view.volumes() {
         limit(cx, &volume.spec, limits).await;
@@ -112,6 +117,18 @@ async fn look(cx: &Arc<Context>, limits: &mut Limits, wall: &mut WallClockCheck)
     }
     limits.retain(|volume, _| view.volume(volume).is_some());
     sweep(cx, &view).await;
+}
+
+/// Lets the backend use its current snapshot format once no node of release 0.1 is left.
+async fn enable_current_format(cx: &Context, view: &MapView) {
+    let members = cx.members.borrow().clone();
+    let is_upgraded =
+        |store| members.nodes.get(&store).is_some_and(|it| !it.facts.version.starts_with("0.1."));
+    let mut nodes = view.nodes().filter(|it| it.spec.removal.is_none() && !it.spec.witness);
+    if nodes.all(|node| is_upgraded(node.spec.store)) {
+        let backend = Arc::clone(&cx.backend);
+        drop(tokio::task::spawn_blocking(move || backend.enable_current_format()).await);
+    }
 }
 
 fn scales(view: &MapView) -> BTreeMap<VolumeId, Scale> {

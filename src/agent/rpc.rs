@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flocker_base::{BootTime, Epoch, Head, Name, ServiceId, StoreId, VolumeId, WallTime};
 use flocker_gossip::map::Amendment;
 use flocker_gossip::model::{ServiceSpec, VolumePolicy, VolumeSpec};
-use flocker_replicate::{Guid, SnapshotInfo, Usage};
+use flocker_replicate::{Guid, SnapshotInfo, Usage, VolumeSpace};
 use serde::{Deserialize, Serialize};
 
 mod report;
@@ -352,6 +352,12 @@ pub struct Inventory {
     pub branches: Vec<BranchInventory>,
     /// The room that it takes there.
     pub usage: Usage,
+    /// The space that it took when it was last measured.
+    #[serde(default)]
+    pub space: Option<VolumeSpace>,
+    /// What the node's storage does not replicate.
+    #[serde(default)]
+    pub not_replicated: Vec<String>,
     /// Why no snapshots are taken, if the node leads the volume.
     #[serde(default)]
     pub snapshot_error: Option<String>,

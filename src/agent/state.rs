@@ -18,6 +18,7 @@ pub(crate) mod peers;
 pub(crate) mod promoted;
 pub mod quiesce;
 pub(crate) mod readiness;
+pub(crate) mod space;
 pub(crate) mod stateless;
 pub(crate) mod verification;
 pub(crate) mod wakeups;

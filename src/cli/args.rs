@@ -258,8 +258,8 @@ pub(super) struct Up {
     #[arg(long, env = "FLOCKER_STATE_DIR", hide_env_values = true, value_name = "FOLDER")]
     pub(super) state_dir: Option<PathBuf>,
     /// Where volumes are: `dir` (plain folders), `btrfs:FOLDER` (on a btrfs), `btrfs` (one that is made
-    /// in a file), `zfs:POOL/DATASET`, or `auto`: btrfs for root, else folders. A node keeps what it
-    /// began with.
+    /// in a file), `device:PATH` (one that is made on a blank block device), `zfs:POOL/DATASET`, or
+    /// `auto`: btrfs for root, else folders. A node keeps what it began with.
     #[arg(
         long,
         env = "FLOCKER_STORAGE",

@@ -90,13 +90,20 @@ fn node_row(node: &NodeStatus, style: &Style) -> Vec<String> {
         format!("rtt {}", span_or_unknown(node.rtt_ms))
     };
     let version = node.version.as_deref().map_or_else(|| UNKNOWN.to_owned(), values::clean);
+    let pool = node.pool.filter(|_| !node.witness).map(|pool| {
+        format!(
+            ", {} used, {} free",
+            values::bytes(pool.used_bytes),
+            values::bytes(pool.free_bytes)
+        )
+    });
     let mut row = vec![
         format!("{} {}", style.mark(of_liveness(node.liveness)), node.name),
         health,
         distance,
         format!("version {version}"),
         format!("http {}", or_unknown(node.http.as_ref())),
-        format!("volumes on {}", or_unknown(node.storage.as_ref())),
+        format!("volumes on {}{}", or_unknown(node.storage.as_ref()), pool.unwrap_or_default()),
     ];
     if style.wide {
         row.push(format!("control {}", or_unknown(node.control.as_ref())));
@@ -146,6 +153,11 @@ fn volume_block(text: &mut String, volume: &VolumeStatus, style: &Style) {
     }
     if !volume.replicas.is_empty() {
         text.push_str(&lines(&table, "      "));
+    }
+    let master = volume.replicas.iter().find(|it| Some(&it.node) == volume.master.as_ref());
+    if let Some(space) = master.and_then(|it| it.space) {
+        let [live, snapshots] = [space.live_bytes, space.snapshot_bytes].map(values::bytes);
+        let _ = writeln!(text, "      {live} of data, {snapshots} in snapshots");
     }
     for branch in &volume.branches {
         let _ = writeln!(

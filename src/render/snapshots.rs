@@ -50,15 +50,30 @@ pub fn volume(it: &VolumeDetails, style: &Style) -> String {
         span(it.keep_daily_ms),
     );
     text.push_str(&hooks(it));
+    if !it.not_replicated.is_empty() {
+        let _ = writeln!(text, "  not replicated: {}", clean(&it.not_replicated.join(", ")));
+    }
+    let size = |size: Option<u64>| right(or_unknown(size.map(bytes).as_ref()));
     let mut table = plain();
-    table.set_header(["NODE", "FILES", "ON DISK", "SNAPSHOTS", "BRANCHES", "CHECKED"]);
+    table.set_header([
+        "NODE",
+        "FILES",
+        "ON DISK",
+        "SNAPSHOTS",
+        "LIVE",
+        "IN SNAPSHOTS",
+        "BRANCHES",
+        "CHECKED",
+    ]);
     for copy in &it.copies {
         let branches: Vec<String> = copy.branches.iter().map(|name| clean(name)).collect();
         table.add_row([
             Cell::new(&copy.node),
             right(bytes(copy.bytes)),
-            right(bytes(copy.stored_bytes)),
+            size(copy.space.map(|it| it.live_bytes.saturating_add(it.snapshot_bytes))),
             right(copy.snapshots),
+            size(copy.space.map(|it| it.live_bytes)),
+            size(copy.space.map(|it| it.snapshot_bytes)),
             Cell::new(if branches.is_empty() { "none".to_owned() } else { branches.join("\n") }),
             Cell::new(copy.check.as_ref().map_or_else(|| "never".to_owned(), checked)),
         ]);

@@ -26,6 +26,7 @@ fn node(id: u8, text: &str, region: &str) -> NodeStatus {
         http: Some(([127, 0, 0, id], 8080).into()),
         version: Some("0.1.0".to_owned()),
         storage: Some(name("btrfs")),
+        pool: None,
         is_self: false,
         rtt_ms: Some(1),
     }
@@ -37,6 +38,7 @@ fn volume() -> VolumeStatus {
         head: Some(Head::new(Epoch::new(0, 3), seq)),
         lag_ms,
         acked,
+        space: None,
     };
     VolumeStatus {
         id: VolumeId::from_bytes([5; 16]),

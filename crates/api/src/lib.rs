@@ -57,8 +57,8 @@ pub use services::{
 };
 pub use status::{
     Attention, BranchStatus, ClusterStatus, InstanceStatus, Liveness, NodeStatus, OperationStatus,
-    ReplicaStatus, RouteStatus, ServiceState, ServiceStatus, Severity, Status, VolumeState,
-    VolumeStatus,
+    PoolStatus, ReplicaStatus, RouteStatus, ServiceState, ServiceStatus, Severity, SpaceUsed,
+    Status, VolumeState, VolumeStatus,
 };
 pub use tokens::{
     TokenCreate, TokenCreated, TokenList, TokenOperations, TokenRevoke, TokenState, TokenStatus,

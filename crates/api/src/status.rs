@@ -84,10 +84,33 @@ pub struct NodeStatus {
     /// The kind of storage that its volumes are on.
     #[serde(default)]
     pub storage: Option<Name>,
+    /// The space of the pool that holds its volumes.
+    #[serde(default)]
+    pub pool: Option<PoolStatus>,
     /// Whether it is the viewing node.
     pub is_self: bool,
     /// Round trip from the viewing node.
     pub rtt_ms: Option<u64>,
+}
+
+/// The space of a node's pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolStatus {
+    /// Bytes in use, by volumes and by anything else in the pool.
+    pub used_bytes: u64,
+    /// Bytes that can still be written.
+    pub free_bytes: u64,
+    /// Free bytes that snapshots must leave to services.
+    pub reserve_bytes: u64,
+}
+
+/// The space that a volume takes on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpaceUsed {
+    /// Bytes of the current data.
+    pub live_bytes: u64,
+    /// Bytes that snapshots and branches take in addition.
+    pub snapshot_bytes: u64,
 }
 
 /// Whether a node is thought to live.
@@ -173,6 +196,9 @@ pub struct ReplicaStatus {
     pub lag_ms: Option<u64>,
     /// Whether it has acknowledged the newest snapshot that there is.
     pub acked: bool,
+    /// The space that it took when it was last measured.
+    #[serde(default)]
+    pub space: Option<SpaceUsed>,
 }
 
 /// An unreplicated tail of a deposed master, kept as a read-only branch.

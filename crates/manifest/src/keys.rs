@@ -256,7 +256,7 @@ mappings! {
             ("lag-limit", "a copy that is further behind does not take over by itself, 100ms to 1y [1m]"),
             ("failover", "what happens when the master is lost: auto (the best copy takes over), in-region (the \
                 best of its region) or manual (nothing until 'flocker volume promote') [auto]"),
-            ("keep-all", "snapshots: all of so long are kept [1h],"),
+            ("keep-all", "snapshots: all of so long are kept [10m],"),
             ("keep-hourly", "one an hour of so long [1day],"),
             ("keep-daily", "one a day of so long [30days]"),
             ("size", "the most that it may hold, such as 20GiB, where the storage can limit it; or none [none]"),
@@ -357,8 +357,8 @@ mod tests {
     /// What stands in brackets is what the model does.
     #[test]
     fn what_holds_without_a_key_is_told_as_it_is() {
-        let VolumePolicy { keep, hooks, .. } = VolumePolicy::default();
-        let usual = VolumePolicy::default();
+        let VolumePolicy { keep, hooks, .. } = VolumePolicy::for_new_volume();
+        let usual = VolumePolicy::for_new_volume();
         assert_eq!((usual.failover, usual.size_limit), (Failover::Auto, None));
         let span = |span| humantime::format_duration(span).to_string();
         for (key, default) in [

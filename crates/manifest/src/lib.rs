@@ -194,7 +194,7 @@ impl VolumeDraft {
     /// Its policy, if it is new.
     #[must_use]
     pub fn policy(&self) -> VolumePolicy {
-        self.policy.onto(&VolumePolicy::default())
+        self.policy.onto(&VolumePolicy::for_new_volume())
     }
 }
 

@@ -123,7 +123,9 @@ fn a_service_without_a_volume_runs_as_often_as_either_key_says() {
 fn defaults_are_those_of_the_model() {
     let text = "services: {a: {command: x, volumes: [v:/v]}}\nvolumes: {v: }\n";
     let deployment = read(text).expect("reads");
-    assert_eq!(deployment.volumes[0].policy(), VolumePolicy::default());
+    assert_eq!(deployment.volumes[0].policy(), VolumePolicy::for_new_volume());
+    let existing = deployment.volumes[0].policy.onto(&VolumePolicy::default());
+    assert_eq!(existing.keep.all.as_secs(), 3600, "an existing volume keeps its retention");
     assert_eq!(deployment.services[0].stop_grace(), Duration::from_secs(10));
 }
 

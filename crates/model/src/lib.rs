@@ -106,6 +106,16 @@ pub struct Trash {
     pub until: WallTime,
 }
 
+impl VolumePolicy {
+    /// The policy of a volume that is created without settings. It keeps all snapshots for ten
+    /// minutes: an hour of a busy database's snapshots takes a hundred times the size of its data.
+    #[must_use]
+    pub fn for_new_volume() -> Self {
+        let keep = Keeping { all: Duration::from_secs(600), ..Keeping::default() };
+        Self { keep, ..Self::default() }
+    }
+}
+
 impl Default for VolumePolicy {
     fn default() -> Self {
         Self {

@@ -106,6 +106,7 @@ pub(crate) async fn own_page(cx: &Arc<Context>, after: Option<VolumeId>) -> Repo
         no_control_link,
         no_data_link,
         detours: cx.dialer.detours(),
+        pool: cx.health.space.pool(),
         more_after,
     }
 }
@@ -199,6 +200,7 @@ fn copy_report(
         branches: Vec::new(),
         needs_decision: signals.needs_decision,
         damage: cx.verification.damage(volume),
+        space: cx.health.space.volume(volume),
         snapshot_error: progress.get(&volume).and_then(|p| p.snapshot_error.clone()),
         takeover: Some(TakeoverReport {
             taken_at: head.map(|(_, taken_at)| taken_at).unwrap_or_default(),
@@ -363,6 +365,7 @@ fn blank(
         http: None,
         version: None,
         storage: None,
+        pool: None,
         is_self: store == cx.me,
         rtt_ms: cx.control_rtt(store).map(millis),
     }

@@ -11,6 +11,7 @@ mod candidates;
 mod failover;
 mod instances;
 mod problems;
+mod space;
 
 use crate::agent::rpc::{CopyReport, InstanceReport, Report};
 use crate::api::{
@@ -19,6 +20,7 @@ use crate::api::{
     VolumeStatus,
 };
 use failover::{Late, can_fail_over, late, promotion};
+pub(super) use space::space_used;
 
 /// What the status is made of.
 #[derive(Clone, Debug)]
@@ -77,7 +79,7 @@ pub fn build(sources: &Sources) -> Status {
         oldest_fact_ms: if silent { None } else { Some(0) },
         cluster: ClusterStatus { id: sources.cluster },
         attention: attention(sources, &volumes, &services, at_risk),
-        nodes: sources.nodes.clone(),
+        nodes: space::nodes_with_pools(sources),
         volumes,
         services,
         routes,
@@ -238,6 +240,7 @@ fn replicas(
                 head,
                 lag_ms: if is_master { Some(0) } else { acked.and_then(|a| a.lag_ms) },
                 acked: newest.is_some() && (is_master || acked.is_some_and(|a| a.acked == newest)),
+                space: own.and_then(|c| c.space).map(space_used),
             }
         })
         .collect()
@@ -312,6 +315,7 @@ fn attention(
         }
     }
     about_nodes(sources, &mut say);
+    found.extend(space::low_pools(sources));
     found.extend(problems::missing_nodes(sources));
     found.extend(problems::broken_links(sources, services));
     found.extend(problems::detours(sources));

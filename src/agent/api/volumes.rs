@@ -117,7 +117,7 @@ async fn create(
         return Err(ApiError::new(ErrorCode::Usage, text)
             .hint(format!("choose another name, or change it: flocker volume set {name}")));
     }
-    fits(&policy.onto(&VolumePolicy::default()))?;
+    fits(&policy.onto(&VolumePolicy::for_new_volume()))?;
     let volumes = vec![VolumeDraft { name: name.clone(), policy }];
     let reply = ops.deploy(Deployment { volumes, ..Deployment::default() }).await?;
     let text = format!("volume {name} is made");
@@ -266,10 +266,13 @@ async fn details(cx: &Arc<Context>, name: &Name) -> Result<VolumeDetails, ApiErr
         here.map(|(_, branch)| branch.name.clone()).collect()
     };
     let snapshot_error = holders.iter().find_map(|(_, held)| held.snapshot_error.clone());
-    let copy = |(node, Inventory { usage, check, .. }): (StoreId, Inventory)| VolumeCopy {
+    let not_replicated: std::collections::BTreeSet<String> =
+        holders.iter().flat_map(|(_, held)| held.not_replicated.clone()).collect();
+    let copy = |(node, Inventory { usage, check, space, .. }): (StoreId, Inventory)| VolumeCopy {
         node: cx.name_of(node),
         bytes: usage.referenced_bytes,
         stored_bytes: usage.stored_bytes,
+        space: space.map(super::status::space_used),
         snapshots: usage.snapshots,
         branches: branches_on(node),
         check,
@@ -293,6 +296,7 @@ async fn details(cx: &Arc<Context>, name: &Name) -> Result<VolumeDetails, ApiErr
         hook_timeout_ms: millis(policy.hooks.timeout),
         snapshot_anyway: policy.hooks.snapshot_anyway,
         snapshot_error,
+        not_replicated: not_replicated.into_iter().collect(),
         copies: holders.into_iter().map(copy).collect(),
     })
 }

@@ -58,7 +58,9 @@ pub(crate) async fn own(
     let held = read.map_err(|e| ApiError::internal(e.to_string()))?;
     let progress = cx.replicator.progress().borrow().get(&volume).cloned();
     let snapshot_error = progress.and_then(|it| it.snapshot_error);
-    Ok(Inventory { snapshot_error, check: cx.verification.of(volume), ..held })
+    let (check, space) = (cx.verification.of(volume), cx.health.space.volume(volume));
+    let not_replicated = cx.backend.not_replicated().iter().map(ToString::to_string).collect();
+    Ok(Inventory { space, not_replicated, snapshot_error, check, ..held })
 }
 
 /// Leaves the newest page of those before this one, the newest first. Answers whether more follow.

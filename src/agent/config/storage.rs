@@ -18,6 +18,8 @@ pub enum StorageChoice {
     Btrfs(PathBuf),
     /// This dataset of a ZFS pool.
     Zfs(String),
+    /// A btrfs on this block device, made and mounted by the node.
+    Device(PathBuf),
 }
 
 /// Why a text names no storage.
@@ -30,7 +32,8 @@ impl fmt::Display for NoStorage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
             "write auto, dir, btrfs (a file system that is made in a file), btrfs:FOLDER with an \
-             absolute path on a btrfs, or zfs:POOL/DATASET",
+             absolute path on a btrfs, device:PATH with the absolute path of a blank block device, \
+             or zfs:POOL/DATASET",
         )
     }
 }
@@ -44,6 +47,7 @@ impl FromStr for StorageChoice {
             None if text == "dir" => Ok(Self::Dir),
             None if text == "btrfs" => Ok(Self::Pool),
             Some(("btrfs", folder)) if folder.starts_with('/') => Ok(Self::Btrfs(folder.into())),
+            Some(("device", path)) if path.starts_with('/') => Ok(Self::Device(path.into())),
             Some(("zfs", dataset)) if dataset.contains('/') => Ok(Self::Zfs(dataset.to_owned())),
             _ => Err(NoStorage),
         }
@@ -57,6 +61,7 @@ impl fmt::Display for StorageChoice {
             Self::Dir => f.write_str("dir"),
             Self::Pool => f.write_str("btrfs"),
             Self::Btrfs(folder) => write!(f, "btrfs:{}", folder.display()),
+            Self::Device(path) => write!(f, "device:{}", path.display()),
             Self::Zfs(dataset) => write!(f, "zfs:{dataset}"),
         }
     }
@@ -68,11 +73,23 @@ mod tests {
 
     #[test]
     fn what_is_read_is_written_the_same_and_the_rest_is_refused() {
-        for text in ["auto", "dir", "btrfs", "btrfs:/srv/volumes", "zfs:tank/flocker"] {
+        for text in
+            ["auto", "dir", "btrfs", "btrfs:/srv/volumes", "zfs:tank/flocker", "device:/dev/x"]
+        {
             let choice: StorageChoice = text.parse().expect("a choice");
             assert_eq!(choice.to_string(), text);
         }
-        for text in ["", "Dir", "btrfs:", "btrfs:relative", "dir:/x", "zfs", "zfs:tank", "auto "] {
+        for text in [
+            "",
+            "Dir",
+            "btrfs:",
+            "btrfs:relative",
+            "dir:/x",
+            "zfs",
+            "zfs:tank",
+            "auto ",
+            "device:x",
+        ] {
             assert!(text.parse::<StorageChoice>().is_err(), "{text}");
         }
     }

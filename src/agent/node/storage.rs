@@ -63,7 +63,11 @@ impl Storage {
                 return Ok(storage);
             }
             Some(kept) => {
-                let held = opening(true).open(&kept)?.backend.volumes()?.len();
+                let Storage { backend, pool, .. } = opening(true).open(&kept)?;
+                let held = backend.volumes()?.len();
+                drop(backend);
+                // The new storage may need the mount point.
+                pool.filter(|_| held == 0).into_iter().for_each(Self::close);
                 refuse_change(&kept, given, held)?;
                 (given.clone(), opening(false).open(given)?)
             }
@@ -140,6 +144,21 @@ impl Opening<'_> {
                 let folder = self.home.join("zfs");
                 let backend = ZfsBackend::open(dataset, &folder, Arc::clone(self.clock))?;
                 storage(Arc::new(backend), folder, format!("ZFS in {dataset}"), None)
+            }
+            StorageChoice::Device(device) => {
+                let (label, at) = (format!("flocker-{}", self.store), self.home.join("pool"));
+                let pool = Pool::open_device(device, &label, !self.kept, &at)?;
+                let folder = pool.folder().join("flocker");
+                match self.btrfs(&folder) {
+                    Ok(backend) => {
+                        let shown = format!("btrfs on {}", device.display());
+                        storage(backend, folder, shown, Some(pool))
+                    }
+                    Err(error) => {
+                        Storage::close(pool);
+                        Err(error)
+                    }
+                }
             }
             StorageChoice::Pool => {
                 let is_new = !self.file().exists();

@@ -70,7 +70,7 @@ pub(super) fn read(options: &BTreeMap<String, String>) -> Result<Wanted, String>
     }
     let region = options.get("region").map(|text| Name::new(text.as_str()));
     let region = region.transpose().map_err(|error| format!("option region: {error}"))?;
-    let mut policy = draft.onto(&VolumePolicy::default());
+    let mut policy = draft.onto(&VolumePolicy::for_new_volume());
     // Docker starts no container elsewhere, and flocker ends none of Docker's: see `mounts`.
     policy.failover = Failover::Manual;
     policy.lag_limit = policy.lag_limit.max(policy.snapshot_interval * 2);
@@ -95,7 +95,10 @@ mod tests {
     #[test]
     fn options_say_how_a_volume_is_kept() {
         let usual = of(&[]).expect("reads").policy;
-        assert_eq!(usual, VolumePolicy { failover: Failover::Manual, ..VolumePolicy::default() });
+        assert_eq!(
+            usual,
+            VolumePolicy { failover: Failover::Manual, ..VolumePolicy::for_new_volume() }
+        );
         let all = [
             ("size", "10GiB"),
             ("replicas", "3"),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::{Epoch, Head, ServiceId, StoreId, VolumeId, WallTime};
 use flocker_gossip::lease::Stamp;
+use flocker_replicate::{PoolSpace, VolumeSpace};
 use serde::{Deserialize, Serialize};
 
 use crate::agent::takeover::{NodeCondition, VolumeCondition};
@@ -54,6 +55,9 @@ pub struct Report {
     /// The services among `failing` of which a previous version still runs.
     #[serde(default)]
     pub failing_updates: BTreeSet<ServiceId>,
+    /// The space of its pool. Release 0.1 does not report it.
+    #[serde(default)]
+    pub pool: Option<PoolSpace>,
     /// There is more, after this volume.
     #[serde(default)]
     pub more_after: Option<VolumeId>,
@@ -82,6 +86,9 @@ pub struct CopyReport {
     /// What is wrong with the copy, if anything is known to be.
     #[serde(default)]
     pub damage: Option<String>,
+    /// The space that it takes. Release 0.1 does not report it.
+    #[serde(default)]
+    pub space: Option<VolumeSpace>,
     /// What decides whether it can take over. Release 0.1 does not report it.
     #[serde(default)]
     pub takeover: Option<TakeoverReport>,

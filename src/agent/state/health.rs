@@ -9,6 +9,7 @@ use flocker_base::sync::locked;
 use super::abstentions::Abstentions;
 use super::oom::OomKills;
 use super::peers::PeerHealth;
+use super::space::Measurements;
 
 /// The latest results of the health checks.
 #[derive(Debug, Default)]
@@ -20,6 +21,7 @@ pub(crate) struct NodeHealth {
     pub(crate) trouble: Mutex<Option<String>>,
     pub(crate) abstentions: Abstentions,
     pub(crate) peers: PeerHealth,
+    pub(crate) space: Measurements,
     /// The services, with their process ids, that have stopped answering on their health path.
     pub(crate) hung: Mutex<HashSet<(ServiceId, u32)>>,
     pub(crate) oom_kills: OomKills,

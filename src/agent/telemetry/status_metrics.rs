@@ -12,7 +12,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::metrics::{Labelled, family};
 use crate::agent::context::Context;
-use crate::api::{Liveness, ServiceState, Severity, Status};
+use crate::api::{Liveness, PoolStatus, ServiceState, Severity, SpaceUsed, Status};
 
 /// A status asks every peer, so scrapes within this time share one.
 const MAX_AGE: Duration = Duration::from_secs(2);
@@ -82,7 +82,7 @@ impl Collector for StatusMetrics {
             ),
             ("flocker_node_live", "Whether this node considers the node live", nodes.collect()),
         ];
-        for (name, help, values) in &families {
+        for (name, help, values) in families.iter().chain(&space(&self.0)) {
             let gauges = values.iter().map(|(labels, value)| (labels, ConstGauge::new(*value)));
             family(&mut encoder, name, help, gauges)?;
         }
@@ -90,8 +90,42 @@ impl Collector for StatusMetrics {
     }
 }
 
+/// The space of pools and volumes. What has not been measured is left out.
+fn space(status: &Status) -> [(&'static str, &'static str, Vec<Labelled<u64>>); 5] {
+    let pools = |value: fn(PoolStatus) -> u64| {
+        let nodes = status.nodes.iter();
+        nodes
+            .filter_map(|it| Some((vec![("node", it.name.to_string())], value(it.pool?))))
+            .collect()
+    };
+    let volumes = |value: fn(SpaceUsed) -> u64| {
+        let all = status.volumes.iter().flat_map(|it| it.replicas.iter().map(move |on| (it, on)));
+        all.filter_map(|(volume, on)| {
+            let labels = vec![("volume", volume.name.to_string()), ("node", on.node.to_string())];
+            Some((labels, value(on.space?)))
+        })
+        .collect()
+    };
+    [
+        ("flocker_pool_used_bytes", "Space in use in the node's pool", pools(|it| it.used_bytes)),
+        ("flocker_pool_free_bytes", "Free space in the node's pool", pools(|it| it.free_bytes)),
+        (
+            "flocker_pool_reserve_bytes",
+            "Space kept free of snapshots",
+            pools(|it| it.reserve_bytes),
+        ),
+        ("flocker_volume_live_bytes", "Space of the current data", volumes(|it| it.live_bytes)),
+        (
+            "flocker_volume_snapshot_bytes",
+            "Space of the snapshots",
+            volumes(|it| it.snapshot_bytes),
+        ),
+    ]
+}
+
 #[cfg(test)]
 mod tests {
+    use flocker_base::sync::locked;
     use prometheus_client::encoding::text;
     use prometheus_client::registry::Registry;
 
@@ -105,6 +139,10 @@ mod tests {
         cluster.deploy(DATABASE).await;
         let node = cluster.master_of(cluster.nodes[0].volume("data").id).await;
         node.cx.health.set_clock(Some("its clock drifts".to_owned()));
+        let pool = flocker_replicate::PoolSpace { used_bytes: 850 << 20, free_bytes: 150 << 20 };
+        let space = flocker_replicate::VolumeSpace { live_bytes: 3, snapshot_bytes: 40 };
+        *locked(&node.cx.health.space.pool) = Some(pool);
+        locked(&node.cx.health.space.volumes).insert(node.volume("data").id, space);
         let mut registry = Registry::default();
         let status = node.api.status().await.expect("a status");
         registry.register_collector(Box::new(StatusMetrics(Arc::new(status))));
@@ -112,7 +150,11 @@ mod tests {
         text::encode(&mut shown, &registry).expect("encodes");
         for line in [
             "flocker_status_problems{severity=\"critical\"} 0",
-            "flocker_status_problems{severity=\"warning\"} 1",
+            "flocker_status_problems{severity=\"warning\"} 2",
+            "flocker_pool_free_bytes{node=\"node-1\"} 157286400",
+            "flocker_pool_reserve_bytes{node=\"node-1\"} 134217728",
+            "flocker_volume_live_bytes{volume=\"data\",node=\"node-1\"} 3",
+            "flocker_volume_snapshot_bytes{volume=\"data\",node=\"node-1\"} 40",
             "flocker_volume_can_fail_over{volume=\"data\"} 0",
             "flocker_service_running{service=\"db\"} 1",
             "flocker_node_live{node=\"node-1\"} 1",

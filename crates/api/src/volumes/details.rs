@@ -4,7 +4,7 @@ use flocker_base::{Head, Name, VolumeId, WallTime};
 use flocker_model::Failover;
 use serde::{Deserialize, Serialize};
 
-use crate::Schema;
+use crate::{Schema, SpaceUsed};
 
 /// All that is known of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +50,9 @@ pub struct VolumeDetails {
     /// Why no snapshots are taken, if so.
     #[serde(default)]
     pub snapshot_error: Option<String>,
+    /// What files can have that its storage does not replicate.
+    #[serde(default)]
+    pub not_replicated: Vec<String>,
     /// Each node that has something of it.
     pub copies: Vec<VolumeCopy>,
 }
@@ -65,8 +68,11 @@ pub struct VolumeCopy {
     pub node: Name,
     /// Size of the files in its newest snapshot.
     pub bytes: u64,
-    /// What its snapshots take there.
+    /// A rough size of its snapshots, whose meaning depends on the backend. Prefer `space`.
     pub stored_bytes: u64,
+    /// The space that it took when it was last measured.
+    #[serde(default)]
+    pub space: Option<SpaceUsed>,
     /// How many it holds, those of branches included.
     pub snapshots: u64,
     /// Its branches.

@@ -31,6 +31,7 @@ pub(super) fn node(n: u8, region: &str, liveness: Liveness) -> NodeStatus {
         http: None,
         version: None,
         storage: None,
+        pool: None,
         is_self: n == 1,
         rtt_ms: None,
     }
@@ -68,6 +69,7 @@ pub(super) fn copy_of(volume: VolumeId, head: Head) -> CopyReport {
         needs_decision: None,
         snapshot_error: None,
         damage: None,
+        space: None,
         takeover: None,
     }
 }

@@ -1,0 +1,45 @@
+//! The space of pools and volumes in the status, and the warning for a pool that is filling up.
+
+use flocker_replicate::{PoolSpace, VolumeSpace};
+
+use super::Sources;
+use crate::api::{Attention, NodeStatus, PoolStatus, Severity, SpaceUsed};
+
+/// A measurement as the API shows it.
+pub(in crate::agent::api) const fn space_used(space: VolumeSpace) -> SpaceUsed {
+    SpaceUsed { live_bytes: space.live_bytes, snapshot_bytes: space.snapshot_bytes }
+}
+
+/// The nodes, each with the pool that it reported.
+pub(super) fn nodes_with_pools(sources: &Sources) -> Vec<NodeStatus> {
+    let shown = |pool: PoolSpace| PoolStatus {
+        used_bytes: pool.used_bytes,
+        free_bytes: pool.free_bytes,
+        reserve_bytes: pool.reserve(),
+    };
+    let with_pool = |node: &NodeStatus| {
+        let pool = sources.reports.get(&node.store).and_then(|report| report.pool);
+        NodeStatus { pool: pool.map(shown), ..node.clone() }
+    };
+    sources.nodes.iter().map(with_pool).collect()
+}
+
+/// An entry for each pool that is low on space. A witness stores no volumes.
+pub(super) fn low_pools(sources: &Sources) -> impl Iterator<Item = Attention> {
+    sources.nodes.iter().filter(|node| !node.witness).filter_map(|node| {
+        let pool = sources.reports.get(&node.store)?.pool.filter(|pool| pool.is_low())?;
+        let (severity, effect) = if pool.is_in_reserve() {
+            (Severity::Critical, "that is less than its reserve, and writes may fail soon")
+        } else {
+            (Severity::Warning, "snapshots are removed early if it fills further")
+        };
+        let text = format!(
+            "the pool of node {} has {} MiB free of {} MiB: {effect}. Grow the pool, delete data \
+             or branches, or move services away",
+            node.name,
+            pool.free_bytes >> 20,
+            pool.used_bytes.saturating_add(pool.free_bytes) >> 20,
+        );
+        Some(Attention { severity, text, command: None })
+    })
+}
