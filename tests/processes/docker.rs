@@ -296,6 +296,29 @@ async fn a_container_serves_once_its_own_test_passes_and_for_as_long() {
     nothing_is_left(&dockerd, &folder).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_health_check_that_times_out_leaves_no_process_behind() {
+    let (dockerd, folder) = (Dockerd::start().await, Sandbox::new());
+    let mut wanted = scripted(folder.path(), 1, SERVE);
+    wanted.container.as_mut().expect("a container").spec.check = Some(HealthCheck {
+        test: vec!["CMD-SHELL".to_owned(), "echo >>/data/runs; sleep 600 | cat".to_owned()],
+        interval: Duration::from_millis(100),
+        timeout: Duration::from_secs(1),
+        retries: 2,
+        start_period: Duration::ZERO,
+    });
+    let engine = dockerd.engine(folder.path());
+    engine.start(&wanted).await.expect("starts");
+    let runs = || std::fs::read(wanted.folder.join("runs")).map_or(0, |it| it.len());
+    until("three checks have timed out", || runs() > 3).await;
+    let container = dockerd.docker(&["ps", "--quiet"]);
+    let listed = dockerd.docker(&["top", container.trim()]);
+    let left = listed.lines().filter(|it| it.ends_with("sleep 600")).count();
+    assert!(left <= 1, "{listed}");
+    engine.kill(wanted.service).await.expect("kills");
+    nothing_is_left(&dockerd, &folder).await;
+}
+
 async fn until_unhealthy(engine: &ProcessEngine, service: ServiceId, is_so: bool) {
     let began = now();
     loop {

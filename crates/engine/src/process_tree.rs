@@ -51,7 +51,8 @@ impl Look {
         Ok(if group.proof()? { self.descent(group.leader) } else { Vec::new() })
     }
 
-    fn descent(&self, group: u32) -> Vec<Stat> {
+    /// The processes of a group and their descendants. The caller has to prove that they are ours.
+    pub(crate) fn descent(&self, group: u32) -> Vec<Stat> {
         let own = std::process::id();
         let mut family: Vec<Stat> =
             self.0.iter().filter(|one| one.group == group).copied().collect();

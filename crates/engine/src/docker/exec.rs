@@ -14,10 +14,17 @@ use rustix::process::Signal;
 
 use super::{Place, connect, no_docker, ours, words};
 use crate::cgroup;
+use crate::group::Stat;
+use crate::process_tree::Look;
 use crate::watch::Running;
 
 /// Time for Docker to say which process is to be killed.
 const KILL_LIMIT: Duration = Duration::from_secs(2);
+
+/// How often the innermost processes of a health check are killed before all are, and the time that their
+/// parents get to reap them.
+const REAPING_ROUNDS: usize = 4;
+const REAPING_PAUSE: Duration = Duration::from_millis(50);
 
 /// Why a command did not do as it should.
 #[derive(Debug)]
@@ -50,6 +57,28 @@ pub(crate) async fn run(
     deadline: Duration,
     said: &mut (dyn std::io::Write + Send),
 ) -> Result<(), Failure> {
+    run_then(socket, place, command, (deadline, 0), said).await
+}
+
+/// The same for a health check. It may time out again and again, so it must not leave zombies either.
+pub(crate) async fn check(
+    socket: &Path,
+    place: &Place,
+    command: &[String],
+    deadline: Duration,
+    said: &mut (dyn std::io::Write + Send),
+) -> Result<(), Failure> {
+    run_then(socket, place, command, (deadline, REAPING_ROUNDS), said).await
+}
+
+/// `rounds` is passed to [`kill_tree`].
+async fn run_then(
+    socket: &Path,
+    place: &Place,
+    command: &[String],
+    (deadline, rounds): (Duration, usize),
+    said: &mut (dyn std::io::Write + Send),
+) -> Result<(), Failure> {
     let mut begun = None;
     let running = async {
         let client = connect(socket).await.map_err(Failure::Docker)?;
@@ -72,7 +101,7 @@ pub(crate) async fn run(
                     "Docker did not begin it within {deadline:?}"
                 )));
             };
-            kill(client, id, place).await;
+            kill_tree(client, id, place, rounds).await;
             Err(Failure::Command(format!("it did not end within {deadline:?}")))
         }
     }
@@ -112,12 +141,36 @@ async fn to_its_end(
     }
 }
 
+async fn pid_of(client: &Client, id: &str) -> Option<u32> {
+    let inspected = tokio::time::timeout(KILL_LIMIT, client.inspect_exec(id)).await.ok()?.ok()?;
+    u32::try_from(inspected.pid?).ok().filter(|pid| *pid > 1)
+}
+
+/// Kills a command with all that it has started. In each of the first `rounds` only processes without children
+/// are killed: a container's first process often does not reap orphans.
+async fn kill_tree(client: &Client, id: &str, place: &Place, rounds: usize) {
+    let (Some(pid), Some(cgroup)) = (pid_of(client, id).await, &place.cgroup) else { return };
+    for round in 0..=rounds {
+        let (path, is_last) = (cgroup.path(), round == rounds);
+        let signalled = tokio::task::spawn_blocking(move || {
+            // The runtime makes each command the leader of a process group.
+            let mut tree = Look::take().unwrap_or_default().descent(pid);
+            tree.extend(Stat::read(pid).filter(|it| it.group != pid));
+            tree.retain(|it| cgroup::is_below(it.pid, &path));
+            let is_due = |one: &&Stat| is_last || tree.iter().all(|it| it.parent != one.pid);
+            tree.iter().filter(is_due).for_each(|it| drop(it.signal(Signal::KILL)));
+            tree.len()
+        });
+        if signalled.await.is_ok_and(|found| found == 0) || is_last {
+            return;
+        }
+        tokio::time::sleep(REAPING_PAUSE).await;
+    }
+}
+
 /// Docker has no way to end a command, so the kernel does.
 pub(super) async fn kill(client: &Client, id: &str, place: &Place) {
-    let inspected = tokio::time::timeout(KILL_LIMIT, client.inspect_exec(id)).await;
-    let inspected = inspected.ok().and_then(Result::ok);
-    let pid = inspected.and_then(|it| u32::try_from(it.pid?).ok()).filter(|pid| *pid > 1);
-    let (Some(pid), Some(cgroup)) = (pid, &place.cgroup) else { return };
+    let (Some(pid), Some(cgroup)) = (pid_of(client, id).await, &place.cgroup) else { return };
     // The handle comes first, so that what is proven to be in there is what is killed.
     let Ok(handle) = Running::handle(pid) else { return };
     if cgroup::is_below(pid, &cgroup.path()) {

@@ -125,7 +125,7 @@ async fn run(inner: &Inner, running: &Running, check: &HealthCheck) -> Option<Re
     inner.in_place_of(running.record.launch.service).ok()?;
     let place = inner.container_place(running);
     let mut said = Tail::default();
-    match exec::run(&docker.socket, &place, &command, check.timeout, &mut said).await {
+    match exec::check(&docker.socket, &place, &command, check.timeout, &mut said).await {
         Ok(()) => Some(Ok(())),
         Err(Failure::Command(how)) => {
             Some(Err(format!("its health check fails ({how}){}", said.last_line())))
