@@ -1,13 +1,14 @@
 //! Finds the failures of services that no reconcile loop notices: a service with a volume that
-//! stops answering on its health path, and a stateless container that no node can run.
+//! stops answering on its health path, and a stateless container that no node can run. A service
+//! with a volume that stays unhealthy is restarted.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use flocker_base::ServiceId;
 use flocker_base::sync::locked;
+use flocker_base::{BootTime, ServiceId};
 use futures_util::{StreamExt as _, stream};
 use tokio_util::sync::CancellationToken;
 
@@ -19,21 +20,27 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A service is unhealthy after this many failed probes in a row.
 const MAX_FAILURES: u32 = 3;
+/// A service that has been unhealthy for this long is restarted.
+const RESTART_AFTER: Duration = Duration::from_secs(30);
 const MAX_CONCURRENT_PROBES: usize = 32;
 
 /// Failed probes in a row, by service and process.
 type Failures = HashMap<(ServiceId, u32), u32>;
 
+/// Since when each process has been unhealthy.
+type Unhealthy = HashMap<(ServiceId, u32), BootTime>;
+
 /// Checks until told to stop.
 pub(super) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let checking = async {
-        let mut failures = Failures::new();
+        let (mut failures, mut unhealthy) = (Failures::new(), Unhealthy::new());
         loop {
             cx.health.oom_kills.sample(cx.now());
             // This comes first, so that membership has had time to find the other nodes.
             tokio::time::sleep(PROBE_INTERVAL).await;
             report_missing_docker(&cx);
             failures = probe_all(&cx, &failures).await;
+            unhealthy = restart_unhealthy(&cx, &unhealthy, cx.now());
         }
     };
     stop.run_until_cancelled(checking).await;
@@ -95,10 +102,35 @@ async fn probe_all(cx: &Context, before: &Failures) -> Failures {
     failures
 }
 
+/// Only a service that has been ready counts, so a first start or a migration is left alone.
+fn restart_unhealthy(cx: &Context, before: &Unhealthy, now: BootTime) -> Unhealthy {
+    let (view, hung) = (cx.map_view(), locked(&cx.health.hung).clone());
+    let (instances, mut unhealthy) = (locked(&cx.instances).clone(), Unhealthy::new());
+    for it in instances {
+        let key = (it.service, it.pid);
+        let counts = cx.holds(it.volume) == Some(it.epoch)
+            && cx.readiness.has(it.service, it.epoch)
+            && !cx.locks.is_paused(it.volume);
+        if !counts || !(it.unhealthy || hung.contains(&key)) {
+            continue;
+        }
+        let since = before.get(&key).copied().unwrap_or(now);
+        if now.saturating_since(since) < RESTART_AFTER {
+            unhealthy.insert(key, since);
+        } else if let Some(service) = view.service(&it.service) {
+            let why = format!("it has been unhealthy for {RESTART_AFTER:?}, and is restarted");
+            cx.events.failed(cx.clock.wall(), &cx.name, &service.spec, &why);
+            cx.readiness.restart(it.service);
+            cx.wake.for_volume(it.volume);
+        }
+    }
+    unhealthy
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::wiring::testing::{DATABASE, TestCluster};
+    use crate::agent::wiring::testing::{DATABASE, TestCluster, eventually};
     use crate::api::{Operations as _, ServiceState};
     use crate::engine::fake::Operation;
 
@@ -118,6 +150,22 @@ mod tests {
             let is_told = status.attention.iter().any(|it| it.text.contains("stopped answering"));
             assert_eq!(is_told, expected == hangs, "{:?}", status.attention);
         }
+    }
+
+    #[tokio::test]
+    async fn a_service_that_stays_unhealthy_is_restarted() {
+        let cluster = TestCluster::start(1).await;
+        cluster.deploy(DATABASE).await;
+        let node = cluster.master_of(cluster.nodes[0].volume("data").id).await;
+        let (cx, service, now) = (&node.cx, node.service("db"), node.cx.now());
+        let hung = node.instance(&service).await.expect("it runs");
+        locked(&cx.health.hung).insert((hung.service, hung.pid));
+        let unhealthy = restart_unhealthy(cx, &Unhealthy::new(), now);
+        let unhealthy = restart_unhealthy(cx, &unhealthy, now + RESTART_AFTER / 2);
+        assert!(cx.is_current(&service));
+        restart_unhealthy(cx, &unhealthy, now + RESTART_AFTER);
+        let other = async || node.instance(&service).await.filter(|it| it.pid != hung.pid);
+        eventually("it is restarted", other).await;
     }
 
     #[tokio::test]
