@@ -139,6 +139,7 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
     match command {
         Command::Status(args) => commands::status(context, &args).await,
         Command::Deploy(args) => deploy::deploy(context, &args).await,
+        Command::Rollback(args) => commands::rollback::run(context, &args).await,
         Command::Ps(args) => projects::ps(context, &args).await,
         Command::Logs(args) => projects::logs(context, &args).await,
         Command::Down(args) => projects::down(context, &args).await,

@@ -27,7 +27,7 @@ pub use snapshots::{branch, branches, diff, files, snapshots, trash, volume};
 pub use mesh::{routes, status};
 pub use nodes::{node, nodes, removal, tokens};
 pub use secrets::secrets;
-pub use services::{plan, service};
+pub use services::{plan, revisions, service};
 pub use tables::{services, stats, volumes};
 
 /// What a deployment did, a record a line.

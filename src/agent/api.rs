@@ -4,6 +4,7 @@
 //! An edit to a volume, or to a service with a volume, is sent to the volume's master. Other edits
 //! are written to the local map and spread by gossip.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use flocker_base::{Name, StoreId};
 use flocker_gossip::map::{Amendment, Edit, MapView};
-use flocker_gossip::model::{ProjectSpec, RouteKey, ServiceSpec};
+use flocker_gossip::model::{ProjectSpec, RouteKey, ServiceSpec, UpdatePolicy};
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
@@ -19,11 +20,13 @@ mod bundles;
 mod conflicts;
 pub(crate) mod exec;
 mod id_prefix;
+pub(crate) mod image_pins;
 mod lifecycle;
 mod nodes;
 mod project_images;
 mod projects;
 pub(crate) mod reports;
+mod revisions;
 pub(crate) mod rollout;
 mod routes;
 mod secrets;
@@ -50,9 +53,9 @@ use crate::api::{
     ApiError, AttachRequest, BundleReply, BundleRequest, DeployReply, DownRequest, Duplex,
     ErrorCode, EventList, EventQuery, ExportRequest, Exported, FileRequest, Forecast, MapReply,
     MapRequest, MoveReport, MoveRequest, Operations, PlanReply, Progress, ProjectList,
-    ProjectReply, ProjectRequest, PromoteRequest, Promoted, Removed, RouteChanged, RouteRequest,
-    SecretReply, SecretRequest, ServiceList, ServiceReply, ServiceRequest, Status, Version,
-    VolumeList, VolumeReply, VolumeRequest,
+    ProjectReply, ProjectRequest, PromoteRequest, Promoted, Removed, RevisionList, RollbackRequest,
+    RouteChanged, RouteRequest, SecretReply, SecretRequest, ServiceChanged, ServiceList,
+    ServiceReply, ServiceRequest, Status, Version, VolumeList, VolumeReply, VolumeRequest,
 };
 use crate::manifest::Deployment;
 use reports::gather;
@@ -71,6 +74,7 @@ pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, Status> {
         projects::add_published_ports(&cx, &mut status);
         node_removal::annotate_status(&cx, &mut status);
         lifecycle::annotate_status(&cx, &mut status);
+        revisions::annotate_status(&cx, &mut status);
         status
     })
 }
@@ -93,8 +97,11 @@ impl Operations for AgentOperations {
         Ok(mesh_status(Arc::clone(&self.cx)).await)
     }
 
-    async fn deploy(&self, deployment: Deployment) -> Result<DeployReply, ApiError> {
-        apply(&self.cx, &deployment, None).await
+    async fn deploy(&self, mut deployment: Deployment) -> Result<DeployReply, ApiError> {
+        let warnings = image_pins::pin(&self.cx, &mut deployment, false).await;
+        let mut reply = apply(&self.cx, &deployment, None, &BTreeMap::new()).await?;
+        reply.warnings.extend(warnings);
+        Ok(reply)
     }
 
     async fn deploy_project(&self, request: ProjectRequest) -> Result<ProjectReply, ApiError> {
@@ -113,7 +120,8 @@ impl Operations for AgentOperations {
         Box::pin(projects::down(self, request)).await
     }
 
-    async fn plan(&self, deployment: Deployment) -> Result<PlanReply, ApiError> {
+    async fn plan(&self, mut deployment: Deployment) -> Result<PlanReply, ApiError> {
+        image_pins::pin(&self.cx, &mut deployment, true).await;
         services::plan(&self.cx, &deployment)
     }
 
@@ -123,6 +131,18 @@ impl Operations for AgentOperations {
         progress: mpsc::Sender<Progress>,
     ) -> Result<ServiceReply, ApiError> {
         Box::pin(services::run(self, request, progress)).await
+    }
+
+    async fn revisions(&self, service: Name) -> Result<RevisionList, ApiError> {
+        revisions::list(&self.cx, &service)
+    }
+
+    async fn rollback(
+        &self,
+        request: RollbackRequest,
+        progress: mpsc::Sender<Progress>,
+    ) -> Result<ServiceChanged, ApiError> {
+        Box::pin(revisions::rollback(&self.cx, &request, &progress)).await
     }
 
     async fn attach(&self, request: AttachRequest, stream: Box<dyn Duplex>) {
@@ -257,6 +277,7 @@ async fn apply(
     cx: &Context,
     deployment: &Deployment,
     project: Option<&ProjectSpec>,
+    policies: &BTreeMap<Name, UpdatePolicy>,
 ) -> Result<DeployReply, ApiError> {
     lookup::require_member(cx)?;
     deploy::project::check_version(deployment, old_node(cx).as_ref())?;
@@ -269,6 +290,7 @@ async fn apply(
     }
     // Secrets come before those who read them.
     secrets::write(cx, secrets)?;
+    revisions::prepare(cx, deployment, policies)?;
     changes.extend(plan.changes);
     for shortfall in &plan.shortfalls {
         tracing::warn!("{shortfall}");

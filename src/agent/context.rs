@@ -54,6 +54,7 @@ use crate::agent::state::promoted::Promoted;
 use crate::agent::state::quiesce::Snapshotting;
 use crate::agent::state::readiness::{self, Admitted, Readiness};
 use crate::agent::state::stateless::StatelessState;
+use crate::agent::state::updates::UpdateFailures;
 use crate::agent::state::verification::VerificationState;
 use crate::agent::state::wakeups::Wake;
 use crate::api::VolumeChanged;
@@ -109,6 +110,7 @@ pub(crate) struct Context {
     pub(crate) snapshot_operations: Arc<OperationLog<VolumeChanged>>,
     pub(crate) readiness: Readiness,
     pub(crate) runs: Runs,
+    pub(crate) update_failures: UpdateFailures,
     pub(crate) layout_gate: Arc<LayoutGate>,
     /// What runs here with volumes.
     pub(crate) instances: Mutex<Vec<Instance>>,

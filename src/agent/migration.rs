@@ -192,7 +192,7 @@ async fn prepare(
     let mut all = cx.services_of(plan.volume.id);
     all.retain(|it| !matches!(cx.phase(it), Phase::Exited(_)));
     let images: BTreeSet<String> =
-        all.iter().filter_map(|it| Some(it.engine.container()?.image.clone())).collect();
+        all.iter().filter_map(|it| Some(it.engine.container()?.pinned_image())).collect();
     for image in images.clone() {
         let had = have_image(cx, plan, image, image_within);
         steps.run("image", "seeing that the container's image is there", had).await?;

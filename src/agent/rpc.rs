@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use flocker_base::{BootTime, Epoch, Head, Name, ServiceId, StoreId, VolumeId, WallTime};
 use flocker_gossip::map::Amendment;
-use flocker_gossip::model::{ServiceSpec, VolumePolicy, VolumeSpec};
+use flocker_gossip::model::{ImagePin, ServiceSpec, VolumePolicy, VolumeSpec};
 use flocker_replicate::{Guid, SnapshotInfo, Usage, VolumeSpace};
 use serde::{Deserialize, Serialize};
 
@@ -141,6 +141,13 @@ pub enum Request {
     Restart(ServiceId),
     /// Send what was written to this volume, which is yours, to its replicas.
     Replicate(VolumeId),
+    /// Which images do you have under these names?
+    Images {
+        /// The names.
+        images: Vec<String>,
+        /// Whether to give each its pinned name too.
+        tag: bool,
+    },
     /// Is this time past by your clock?
     IsPast {
         /// The time.
@@ -191,6 +198,8 @@ pub enum Reply {
     Holding(Inventory),
     /// To [`Request::Standings`].
     Standings(Vec<ServiceReport>),
+    /// To [`Request::Images`].
+    Images(Vec<(String, ImagePin)>),
     /// To [`Request::Stats`].
     Stats(Vec<InstanceStats>),
     /// To [`Request::Look`]: nothing while it goes on.

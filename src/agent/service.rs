@@ -1,5 +1,5 @@
 //! What runs services apart from the volume controller: stateless services, images, deployed
-//! files, secret files, the record of each service's progress, and the guard's deadlines.
+//! files, secret files, the record of each service's progress, updates, and the guard's deadlines.
 
 pub(crate) mod bundles;
 pub(crate) mod deadlines;
@@ -7,6 +7,7 @@ pub(crate) mod images;
 pub(crate) mod progress;
 pub(crate) mod secrets;
 pub(crate) mod stateless;
+pub(crate) mod updates;
 
 use std::sync::Arc;
 
@@ -15,7 +16,13 @@ use crate::supervisor::Supervisor;
 
 /// Starts the tasks of this layer, apart from the guard's.
 pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
-    for spawn in [images::spawn, bundles::spawn, progress::spawn, stateless::controller::spawn] {
+    for spawn in [
+        images::spawn,
+        bundles::spawn,
+        progress::spawn,
+        stateless::controller::spawn,
+        updates::spawn,
+    ] {
         spawn(supervisor, cx);
     }
 }

@@ -20,5 +20,6 @@ pub mod quiesce;
 pub(crate) mod readiness;
 pub(crate) mod space;
 pub(crate) mod stateless;
+pub(crate) mod updates;
 pub(crate) mod verification;
 pub(crate) mod wakeups;

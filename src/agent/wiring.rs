@@ -104,6 +104,7 @@ pub(crate) async fn build_context<G>(
         snapshot_operations: Arc::default(),
         readiness: readiness::Readiness::default(),
         runs: state::lifecycle::Runs::default(),
+        update_failures: state::updates::UpdateFailures::default(),
         layout_gate: Arc::default(),
         instances: Mutex::default(),
         stateless: state::stateless::StatelessState::new(state_dir, data_peers.clone()),

@@ -125,6 +125,9 @@ pub(super) enum Command {
     /// Make services, volumes and routes what a file says.
     #[command(long_about = help::DEPLOY, after_long_help = help::deploy())]
     Deploy(Deploy),
+    /// Return a service to an earlier definition.
+    #[command(long_about = help::ROLLBACK, after_long_help = help::rollback())]
+    Rollback(services::Rollback),
     /// List the services of a Compose project.
     #[command(long_about = help::PS, after_long_help = help::ps())]
     Ps(projects::Ps),

@@ -14,6 +14,7 @@ pub(crate) mod identity;
 mod join;
 pub(crate) mod nodes;
 pub(crate) mod projects;
+pub(crate) mod rollback;
 pub(crate) mod routes;
 pub(crate) mod secrets;
 pub(crate) mod services;

@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 
 use super::values::{clean, of_replica, of_service, or_unknown, span, time};
 use crate::api::{
-    ChangeKind, ChangedRecord, PlanReply, ServiceDetails, ServiceFailure, VolumeStatus,
+    ChangeKind, ChangedRecord, PlanReply, RevisionList, ServiceDetails, ServiceFailure,
+    VolumeStatus,
 };
 use crate::style::Style;
 
@@ -69,6 +70,27 @@ fn volume(it: &VolumeStatus) -> String {
 fn failed(it: &ServiceFailure) -> String {
     let times = if it.times > 1 { format!(" ({} times)", it.times) } else { String::new() };
     format!("    {}  {}{times}: {}\n", time(it.at), it.node, clean(&it.text))
+}
+
+/// The earlier definitions of a service, each with what a rollback to it would change.
+#[must_use]
+pub fn revisions(list: &RevisionList) -> String {
+    if list.revisions.is_empty() {
+        return format!("service {} has no earlier revision\n", list.service);
+    }
+    let mut text = String::new();
+    for it in &list.revisions {
+        let snapshot = it.snapshot.as_ref().map(|name| format!(", snapshot {}", clean(name)));
+        let (number, replaced, snapshot) =
+            (it.number, time(it.replaced), snapshot.unwrap_or_default());
+        let _ = writeln!(text, "revision {number}, replaced {replaced}{snapshot}");
+        for change in &it.changes {
+            let [now, then] =
+                [&change.before, &change.after].map(|it| clean(it.as_deref().unwrap_or("(none)")));
+            let _ = writeln!(text, "  {}: {then} (now {now})", clean(&change.field));
+        }
+    }
+    text
 }
 
 /// What a deployment would change, setting by setting.

@@ -122,8 +122,10 @@ pub fn snapshots(list: &SnapshotList, style: &Style) -> String {
     }
     table.set_header(header);
     for it in &list.snapshots {
+        let labels = it.labels.iter().map(|label| format!(" ({label})"));
+        let name: String = [it.name.clone()].into_iter().chain(labels).collect();
         let mut row = vec![
-            Cell::new(clean(&it.name)),
+            Cell::new(clean(&name)),
             Cell::new(time(it.taken)),
             right(bytes(it.bytes)),
             right(it.files),

@@ -8,6 +8,7 @@ async fn every_command_has_help_that_teaches() {
         &["up"][..],
         &["status"],
         &["deploy"],
+        &["rollback"],
         &["ps"],
         &["logs"],
         &["down"],

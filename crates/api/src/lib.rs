@@ -20,6 +20,7 @@ pub mod nodes;
 pub mod projects;
 pub mod promote;
 pub mod requests;
+pub mod revisions;
 pub mod routes;
 pub mod secrets;
 pub mod server;
@@ -49,6 +50,7 @@ pub use requests::{
     MoveEvent, MoveReport, MoveRequest, Progress, Removed, ServiceList, StepState, Version,
     VolumeList,
 };
+pub use revisions::{RevisionEntry, RevisionList, RollbackRequest};
 pub use routes::{RouteChanged, RouteList, RouteRequest};
 pub use secrets::{SecretChanged, SecretList, SecretReply, SecretRequest, SecretStatus};
 pub use services::{
@@ -137,6 +139,20 @@ pub trait Operations: TokenOperations + NodeOperations {
         _progress: mpsc::Sender<Progress>,
     ) -> Result<ServiceReply, ApiError> {
         Err(ApiError::internal("this agent has no services"))
+    }
+
+    /// The earlier definitions of a service.
+    async fn revisions(&self, _service: Name) -> Result<RevisionList, ApiError> {
+        Err(ApiError::internal("this agent keeps no revisions"))
+    }
+
+    /// Returns a service to one of them, and waits until it is healthy.
+    async fn rollback(
+        &self,
+        _request: RollbackRequest,
+        _progress: mpsc::Sender<Progress>,
+    ) -> Result<ServiceChanged, ApiError> {
+        Err(ApiError::internal("this agent keeps no revisions"))
     }
 
     /// Gives a service's log, or runs a command beside it, on a stream of words ([`attach`]). It returns when

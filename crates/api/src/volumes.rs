@@ -278,6 +278,9 @@ pub struct SnapshotEntry {
     pub files: u64,
     /// The nodes that hold it.
     pub nodes: Vec<Name>,
+    /// Its names as the snapshot before an update. The commands take these too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub labels: Vec<String>,
 }
 
 /// Branches.

@@ -25,6 +25,7 @@ mod service;
 mod settings;
 mod storage;
 mod translate;
+mod update;
 mod volumes;
 
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use flocker_base::Name;
-use flocker_model::Endpoints;
+use flocker_model::{Endpoints, UpdatePolicy};
 use serde::{Deserialize, Serialize};
 
 use crate::Deployment;
@@ -32,4 +32,7 @@ pub struct Project {
     /// The services of other profiles. They are neither deployed nor orphans.
     #[serde(default)]
     pub disabled_services: Vec<Name>,
+    /// How each service is updated.
+    #[serde(default)]
+    pub updates: BTreeMap<Name, UpdatePolicy>,
 }

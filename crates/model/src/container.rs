@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use flocker_base::ServiceId;
+use flocker_base::{ServiceId, StoreId};
 use serde::{Deserialize, Serialize};
 
 use crate::ContainerOptions;
@@ -38,6 +38,51 @@ pub struct ContainerSpec {
     /// Its Docker settings and peers.
     #[serde(skip_serializing_if = "ContainerOptions::is_empty")]
     pub options: ContainerOptions,
+    /// Which image its name stood for when it was deployed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pin: Option<ImagePin>,
+}
+
+impl ContainerSpec {
+    /// The name under which nodes keep its image.
+    #[must_use]
+    pub fn pinned_image(&self) -> String {
+        self.pin.as_ref().map_or_else(|| self.image.clone(), |pin| pin.name(&self.image))
+    }
+}
+
+/// One version of an image.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImagePin {
+    /// Docker's id of it.
+    pub id: String,
+    /// Its architecture. A node with another runs what the tag stands for there.
+    pub architecture: String,
+    /// The reference by which its registry has it, if it came from one.
+    pub digest: Option<String>,
+    /// When the newest image under its tag on any node was created, in Unix milliseconds.
+    pub created: u64,
+    /// The node that had it under its tag.
+    pub source: Option<StoreId>,
+}
+
+impl ImagePin {
+    /// The first twelve digits of its id.
+    #[must_use]
+    pub fn short_id(&self) -> String {
+        let digits = self.id.trim_start_matches("sha256:").chars();
+        digits.filter(char::is_ascii_hexdigit).take(12).collect()
+    }
+
+    /// `REPOSITORY:ID` or `REPOSITORY:TAG-ID`. A long tag is shortened to fit Docker's 128 characters.
+    #[must_use]
+    pub fn name(&self, image: &str) -> String {
+        match image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')) {
+            Some((repository, tag)) => format!("{repository}:{tag:.115}-{}", self.short_id()),
+            None => format!("{image}:{}", self.short_id()),
+        }
+    }
 }
 
 /// Another service as a container reaches it, wherever either runs.

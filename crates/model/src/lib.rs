@@ -23,9 +23,10 @@ mod options;
 mod project;
 mod secret;
 mod token;
+mod update;
 mod voters;
 
-pub use container::{ContainerSpec, HealthCheck, Link};
+pub use container::{ContainerSpec, HealthCheck, ImagePin, Link};
 pub use drain::DrainOptions;
 pub use hooks::SnapshotHooks;
 pub use lifecycle::{Condition, Dependency, RestartPolicy, ServiceProgress};
@@ -38,6 +39,7 @@ pub use options::{ContainerOptions, PullPolicy, UnsupportedSetting};
 pub use project::{ProjectSpec, ProjectVolume};
 pub use secret::{MAX_SECRET, NoSecretName, SECRETS_VARIABLE, SecretName, SecretSpec, SecretUse};
 pub use token::{KEPT_AFTER_END, MAX_NOTE_BYTES, MAX_USES, TokenSpec};
+pub use update::{FailureAction, Revision, RevisionSnapshot, Update, UpdateOutcome, UpdatePolicy};
 pub use voters::Voters;
 
 /// A volume as its owner wants it, and how it was born.

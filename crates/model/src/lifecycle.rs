@@ -3,7 +3,7 @@
 use flocker_base::{Name, ServiceId, StoreId};
 use serde::{Deserialize, Serialize};
 
-use crate::ServiceSpec;
+use crate::{Revision, ServiceSpec, Update, UpdateOutcome, UpdatePolicy};
 
 /// What happens when a container exits without being asked to. One that is killed by a signal, or
 /// loses its node, is started again under every policy.
@@ -61,6 +61,14 @@ pub struct ServiceProgress {
     pub listens: Option<bool>,
     /// A revision, and the definition that runs for as long as that waits for its dependencies.
     pub fallback: Option<(u64, Box<ServiceSpec>)>,
+    /// How it is updated.
+    pub policy: Option<UpdatePolicy>,
+    /// Its newest update.
+    pub update: Option<Update>,
+    /// How that, or an earlier one, ended.
+    pub outcome: Option<UpdateOutcome>,
+    /// Its earlier definitions, the oldest first.
+    pub history: Option<Vec<Revision>>,
 }
 
 impl ServiceProgress {
@@ -75,6 +83,10 @@ impl ServiceProgress {
             node: None,
             listens: None,
             fallback: None,
+            policy: None,
+            update: None,
+            outcome: None,
+            history: None,
         }
     }
 
@@ -89,6 +101,10 @@ impl ServiceProgress {
             node: news.node.or(self.node),
             listens: news.listens.or(self.listens),
             fallback: news.fallback.or(self.fallback),
+            policy: news.policy.or(self.policy),
+            update: news.update.or(self.update),
+            outcome: news.outcome.or(self.outcome),
+            history: news.history.or(self.history),
         }
     }
 }

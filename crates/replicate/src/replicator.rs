@@ -109,6 +109,8 @@ struct Inner {
     duties: watch::Sender<Duties>,
     /// How each volume's snapshots are thinned out, if not as usual.
     scales: watch::Sender<BTreeMap<VolumeId, Scale>>,
+    /// The snapshots that have a name, and are never thinned out.
+    named: Mutex<BTreeMap<VolumeId, Vec<Guid>>>,
     heads: watch::Sender<Arc<Heads>>,
     progress: watch::Sender<Arc<BTreeMap<VolumeId, VolumeProgress>>>,
     events: mpsc::Sender<Event>,
@@ -187,6 +189,7 @@ impl Replicator {
             random: Mutex::new(StdRng::from_seed(seed)),
             duties: watch::Sender::default(),
             scales: watch::Sender::default(),
+            named: Mutex::default(),
             heads: watch::Sender::new(Arc::new(heads)),
             progress: watch::Sender::default(),
             events,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flocker_base::BootTime;
 use flocker_base::sync::locked;
-use flocker_gossip::model::{ContainerOptions, EngineKind, PullPolicy};
+use flocker_gossip::model::{ContainerOptions, PullPolicy};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, join_all};
 use tokio::sync::Semaphore;
@@ -112,22 +112,4 @@ pub(super) async fn inspect(cx: &Context, deployment: &Deployment) -> ImageVolum
     };
     drop(timeout(INSPECT_DEADLINE, all).await);
     found
-}
-
-/// Gives each image that is pulled at every deployment a name for its present version. A new version then
-/// updates its services, and no node takes an older one for it.
-pub(super) async fn pin(cx: &Context, deployment: &mut Deployment, is_plan: bool) {
-    for (image, options) in wanted(deployment) {
-        if options.pull_policy != PullPolicy::Always || image.contains('@') {
-            continue;
-        }
-        let Ok(name) = cx.images.local.pin(&image, !is_plan).await else { continue };
-        for service in &mut deployment.services {
-            if let EngineKind::Container(container) = &mut service.engine
-                && container.image == image
-            {
-                container.image.clone_from(&name);
-            }
-        }
-    }
 }

@@ -8,8 +8,8 @@ use flocker_base::Name;
 use flocker_gossip::map::{Edit, MapView};
 use flocker_gossip::model::{ProjectSpec, PullPolicy, ServiceSpec};
 
-use super::project_images::{inspect, pin};
-use super::{AgentOperations, apply, bundles, existing, forget, lifecycle, services};
+use super::project_images::inspect;
+use super::{AgentOperations, apply, bundles, existing, forget, image_pins, lifecycle, services};
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{remote_master, require_member};
 use crate::agent::context::nodes::old_node;
@@ -57,13 +57,12 @@ pub(super) async fn deploy(
             }
         };
     }
-    pin(cx, &mut request.project.deployment, request.plan).await;
     let mut images = inspect(cx, &request.project.deployment).await;
     let mut stale = Vec::new();
     for (image, why) in failed {
         if request.project.deployment.services.iter().any(|it| {
             it.engine.options().pull_policy == PullPolicy::Always
-                && it.engine.container().is_some_and(|it| it.image.starts_with(&image))
+                && it.engine.container().is_some_and(|it| it.image == image)
         }) {
             stale.push(format!(
                 "image {image} could not be pulled, so an older one may be used: {why}"
@@ -86,9 +85,10 @@ async fn deploy_with(
     let cx = &ops.cx;
     let _turn = if request.plan { None } else { Some(ops.project_edits.lock().await) };
     let mesh = mesh(cx);
-    let Resolved { record, deployment, orphans, warnings, notes } =
+    let Resolved { record, mut deployment, orphans, mut warnings, notes } =
         project::resolve(request, &mesh, images)?;
     check_pins(cx, &deployment)?;
+    warnings.extend(image_pins::pin(cx, &mut deployment, request.plan).await);
     let removed: Vec<&Name> = orphans.iter().map(unit).collect();
     let ports = endpoints::port_changes(&mesh, &record, &removed);
     let mut networks = endpoints::network_changes(&mesh, &record);
@@ -112,7 +112,10 @@ async fn deploy_with(
         }));
         return Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Planned(reply) });
     }
-    let mut reply = apply(cx, &deployment, Some(&record)).await?;
+    let policies = request.project.updates.iter();
+    let policies =
+        policies.filter_map(|(key, it)| Some((services.get(key)?.clone(), *it))).collect();
+    let mut reply = apply(cx, &deployment, Some(&record), &policies).await?;
     lifecycle::rerun_exited(cx, &mut reply).await?;
     for change in reply.changes.iter_mut().filter(|it| it.record == ChangedRecord::Service) {
         if networks.contains_key(&change.name) {

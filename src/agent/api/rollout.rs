@@ -12,7 +12,7 @@ use flocker_gossip::model::ServiceSpec;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 
-use super::lifecycle;
+use super::{lifecycle, revisions};
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{remote_master, require_master};
 use crate::agent::context::rpc_client::{self, call_peer};
@@ -26,6 +26,8 @@ use crate::api::{ApiError, ErrorCode, Progress, ServiceFailure, StepState};
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Time for a node to say how its services stand.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
+/// Time for the previous definition to be ready after a rollback.
+const RESTORED_WITHIN: Duration = Duration::from_secs(60);
 /// Services asked for at a time.
 const ASKED_AT_ONCE: usize = 200;
 /// Nodes asked at a time.
@@ -95,6 +97,59 @@ pub(super) async fn wait(
     within: Duration,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<(), ApiError> {
+    wait_until(cx, wanted, (within, false), progress).await
+}
+
+/// The same, and until their updates have succeeded. After a rollback it waits for the previous definition
+/// before it returns the error.
+pub(super) async fn wait_for_updates(
+    cx: &Arc<Context>,
+    wanted: &[ServiceSpec],
+    within: Duration,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<(), ApiError> {
+    let began = cx.now();
+    let Err(error) = wait_until(cx, wanted, (within, true), progress).await else { return Ok(()) };
+    let view = cx.map_view();
+    let current = wanted.iter().filter_map(|it| view.service(&it.id)).map(|it| it.spec.clone());
+    let restored: Vec<_> =
+        current.filter(|it| state::updates::rolled_back(&view, it).is_some()).collect();
+    let left = within.saturating_sub(cx.now().saturating_since(began)).min(RESTORED_WITHIN);
+    match wait(cx, &restored, left, progress).await {
+        Ok(()) => Err(error),
+        Err(also) => {
+            let message = format!("{}; the previous definition is {}", error.message, also.message);
+            Err(ApiError::new(error.code, message).hint(error.hint))
+        }
+    }
+}
+
+/// Adds the updates that are being monitored to `reasons`. Fails if one has failed.
+fn check_updates<'a>(
+    cx: &Context,
+    wanted: impl Iterator<Item = &'a ServiceSpec>,
+    reasons: &mut BTreeMap<ServiceId, String>,
+) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    for spec in wanted.filter(|it| !it.stopped) {
+        if let Some(error) = revisions::failed(&view, spec) {
+            return Err(error);
+        }
+        let pending = state::updates::pending(&view, spec).filter(|it| it.update.reversible);
+        if let Some(pending) = pending {
+            let time = humantime::format_duration(pending.policy.monitor);
+            reasons.entry(spec.id).or_insert_with(|| format!("it has to stay healthy for {time}"));
+        }
+    }
+    Ok(())
+}
+
+async fn wait_until(
+    cx: &Arc<Context>,
+    wanted: &[ServiceSpec],
+    (within, with_updates): (Duration, bool),
+    progress: &mpsc::Sender<Progress>,
+) -> Result<(), ApiError> {
     let began = cx.now();
     let mut left: BTreeMap<ServiceId, (&ServiceSpec, String)> =
         wanted.iter().map(|spec| (spec.id, (spec, String::new()))).collect();
@@ -114,7 +169,10 @@ pub(super) async fn wait(
                     .hint(format!("see why: flocker service logs {}", spec.name)));
             }
         }
-        let reasons = reasons(cx, left.values().map(|(spec, _)| *spec)).await;
+        let mut reasons = reasons(cx, left.values().map(|(spec, _)| *spec)).await;
+        if with_updates {
+            check_updates(cx, left.values().map(|(spec, _)| *spec), &mut reasons)?;
+        }
         left.retain(|id, (spec, said)| match reasons.get(id) {
             Some(why) => {
                 if said != why {

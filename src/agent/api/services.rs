@@ -63,7 +63,7 @@ pub(super) async fn run(
             });
             let specs = named.collect::<Result<Vec<_>, _>>()?.concat();
             let within = Duration::from_millis(within_ms).min(LONGEST_WAIT);
-            rollout::wait(cx, &specs, within, &progress).await?;
+            rollout::wait_for_updates(cx, &specs, within, &progress).await?;
             let stopped = specs.iter().filter(|spec| spec.stopped).count();
             let text = match (specs.len() - stopped, stopped) {
                 (running, 0) => format!("{running} of {running} services answer"),
@@ -134,7 +134,7 @@ async fn replace_all(
 }
 
 /// Has the service's definition changed, and waits until this node knows it.
-async fn amend(cx: &Arc<Context>, wanted: &ServiceSpec) -> Result<(), ApiError> {
+pub(super) async fn amend(cx: &Arc<Context>, wanted: &ServiceSpec) -> Result<(), ApiError> {
     let (view, name) = (cx.map_view(), &wanted.name);
     let listed = view.service(&wanted.id).ok_or_else(|| ApiError::not_found("it is gone"))?;
     let outcome = pending_edits::amend_service(cx, wanted, Amendment::to(listed, wanted)).await?;

@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use flocker_gossip::map::redact::{HIDDEN, is_secret_option, is_secret_variable};
-use flocker_gossip::model::{Failover, RestartPolicy, SecretUse, ServiceSpec, VolumePolicy};
+use flocker_gossip::model::{
+    Failover, ImagePin, RestartPolicy, SecretUse, ServiceSpec, VolumePolicy,
+};
 
 use crate::api::{FieldChange, Setting};
 
@@ -34,6 +36,7 @@ pub(super) fn of_service(service: &ServiceSpec, volume: &str) -> Vec<Line> {
     lines.add("engine", if container.is_some() { "container" } else { "process" });
     if let Some(container) = container {
         lines.add("image", &container.image);
+        lines.add_some("image_id", container.pin.as_ref().map(ImagePin::short_id));
         lines.add_some("entrypoint", container.entrypoint.as_deref().map(line));
         lines.add_some("user", container.user.clone());
         lines.add_some("working_dir", container.working_dir.clone());

@@ -9,7 +9,7 @@ use flocker_base::clock::millis;
 use flocker_base::{Name, StoreId};
 use flocker_gossip::map::Listed;
 use flocker_gossip::model::{VolumePolicy, VolumeSpec};
-use flocker_replicate::tree;
+use flocker_replicate::{Guid, tree};
 use tokio::sync::mpsc;
 
 use super::AgentOperations;
@@ -21,6 +21,7 @@ use crate::agent::context::lookup::{self, find_volume, master};
 use crate::agent::rpc::{Inventory, SnapshotCommand};
 use crate::agent::snapshot::export::write_out;
 use crate::agent::snapshot::{changed, delete, mount, operations, trash};
+use crate::agent::state::updates;
 use crate::api::{
     ApiError, BranchEntry, BranchList, ErrorCode, FilePath, Operations, Progress, SnapshotEntry,
     SnapshotList, VolumeChanged, VolumeCopy, VolumeDetails, VolumeReply, VolumeRequest,
@@ -226,7 +227,7 @@ async fn restore(
     Ok(VolumeChanged { snapshot: Some(found.snapshot.name()), ..done })
 }
 
-async fn rollback(
+pub(super) async fn rollback(
     cx: &Arc<Context>,
     volume: &Name,
     snapshot: &str,
@@ -301,7 +302,7 @@ async fn details(cx: &Arc<Context>, name: &Name) -> Result<VolumeDetails, ApiErr
     })
 }
 
-fn snapshot_entry(cx: &Context, known: &Known) -> SnapshotEntry {
+fn snapshot_entry(cx: &Context, known: &Known, named: &[(String, Guid)]) -> SnapshotEntry {
     let mut nodes: Vec<Name> = known.nodes.iter().map(|node| cx.name_of(*node)).collect();
     nodes.sort();
     SnapshotEntry {
@@ -311,6 +312,11 @@ fn snapshot_entry(cx: &Context, known: &Known) -> SnapshotEntry {
         taken: known.info.taken_at,
         bytes: known.info.bytes,
         files: known.info.files,
+        labels: named
+            .iter()
+            .filter(|(_, id)| *id == known.info.guid)
+            .map(|(name, _)| name.clone())
+            .collect(),
         nodes,
     }
 }
@@ -321,7 +327,8 @@ async fn snapshots(cx: &Arc<Context>, volume: Name, most: u32) -> Result<Snapsho
     let all = catalog.line.len();
     let most = usize::try_from(most).unwrap_or(usize::MAX).min(all);
     let newest = catalog.line.iter().rev().take(most);
-    let snapshots = newest.map(|known| snapshot_entry(cx, known)).collect();
+    let named = updates::snapshots(&cx.map_view(), spec.spec.id);
+    let snapshots = newest.map(|known| snapshot_entry(cx, known, &named)).collect();
     Ok(SnapshotList { volume, snapshots, more: (all - most) as u64 })
 }
 
@@ -345,7 +352,7 @@ fn entries(cx: &Context, volume: &Name, catalog: &Catalog) -> Vec<BranchEntry> {
     let mut all: Vec<BranchEntry> = Vec::new();
     for (node, branch) in &catalog.branches {
         let known = Known { info: branch.tip.clone(), nodes: vec![*node], branch: None };
-        let tip = snapshot_entry(cx, &known);
+        let tip = snapshot_entry(cx, &known, &[]);
         match all.iter_mut().find(|it| it.name == branch.name && it.tip.id == tip.id) {
             Some(same) => same.tip.nodes.extend(tip.nodes),
             None => all.push(BranchEntry {

@@ -17,6 +17,7 @@ use super::selector::{Known, choose};
 use crate::agent::context::Context;
 use crate::agent::context::error::of_backend;
 use crate::agent::context::lookup::find_volume;
+use crate::agent::state::updates;
 use crate::api::{
     ApiError, DiffReport, EntryKind, FileChange, FileEntry, FilePath, FileRequest, Listing, Totals,
 };
@@ -41,7 +42,11 @@ pub(crate) async fn find(
 ) -> Result<Found, ApiError> {
     let volume = find_volume(cx, volume)?;
     let (catalog, _) = inventory::gather(cx, volume.spec.id).await;
-    let snapshot = choose(snapshot, &volume.spec.name, &catalog, cx.clock.wall())?;
+    let named = updates::snapshots(&cx.map_view(), volume.spec.id);
+    let named =
+        named.iter().find(|(name, _)| name == snapshot).map(|(_, it)| super::selector::id(it));
+    let snapshot =
+        choose(named.as_deref().unwrap_or(snapshot), &volume.spec.name, &catalog, cx.clock.wall())?;
     Ok(Found { volume, snapshot })
 }
 

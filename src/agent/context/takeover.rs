@@ -9,7 +9,8 @@ use flocker_gossip::model::{ContainerSpec, Failover};
 use super::Context;
 use super::nodes::has_docker;
 use crate::agent::takeover::{
-    Contender, Freshness, NodeCondition, Obstacle, Occasion, VolumeCondition, can_take_over,
+    Contender, Freshness, MissingImage, NodeCondition, Obstacle, Occasion, VolumeCondition,
+    can_take_over,
 };
 use crate::api::{ApiError, ErrorCode};
 
@@ -42,7 +43,10 @@ pub(crate) fn volume_condition(cx: &Context, volume: VolumeId) -> VolumeConditio
     VolumeCondition {
         abstains_for: abstains_until.map(|until| until.saturating_since(now).as_secs() + 1),
         needs_docker: containers(&view, volume).next().is_some(),
-        missing_image: containers(&view, volume).find_map(|it| cx.images.missing(&it.image)),
+        missing_image: containers(&view, volume).find_map(|it| {
+            let missing = cx.images.missing(&it.pinned_image())?;
+            Some(MissingImage { name: it.image.clone(), ..missing })
+        }),
     }
 }
 

@@ -124,6 +124,12 @@ pub fn check_version(deployment: &Deployment, old_node: Option<&Name>) -> Result
     }
 }
 
+/// Whether a draft runs the same image name and command as a service, with the same variables.
+#[must_use]
+pub fn is_same_command(draft: &ServiceDraft, old: &ServiceSpec) -> bool {
+    adoption::same_command(draft, old)
+}
+
 /// The name by which a project refers to a service: its set's, or its own.
 #[must_use]
 pub fn unit(service: &ServiceSpec) -> &Name {

@@ -95,7 +95,7 @@ impl ImageStore {
     /// Whether the service could start here without waiting for an image, as far as is known.
     pub(crate) fn suffice_for(&self, service: &ServiceSpec) -> bool {
         let container = service.engine.container();
-        container.is_none_or(|container| locked(&self.at_hand).contains(&container.image))
+        container.is_none_or(|container| locked(&self.at_hand).contains(&container.pinned_image()))
     }
 
     /// The image, if it was not here when it was last looked for.

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
 use crate::agent::api::reports::own_page;
-use crate::agent::api::{rollout, stats};
+use crate::agent::api::{image_pins, rollout, stats};
 use crate::agent::catalog::inventory;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::require_master;
@@ -145,6 +145,9 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
             Ok(Reply::Instances(Box::new(report.ok_or_else(early)?)))
         }
         Request::Standings(services) => Ok(Reply::Standings(rollout::own(cx, &services))),
+        Request::Images { images, tag } => {
+            Ok(Reply::Images(image_pins::own(cx, &images, tag).await))
+        }
         Request::Stats => Ok(Reply::Stats(stats::own(cx).await)),
         Request::Restart(service) => rollout::restart(cx, service).map(|()| Reply::Done),
         Request::Replicate(volume) => {

@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::replicas::replica_nodes;
-use crate::agent::state::lifecycle;
 use crate::agent::state::stateless::definition;
+use crate::agent::state::{lifecycle, updates};
 use crate::supervisor::Supervisor;
 
 /// The least time between two looks at the map.
@@ -126,8 +126,10 @@ async fn collect(cx: &Context) -> anyhow::Result<()> {
     }
     let fallbacks: Vec<_> =
         view.services().filter_map(|it| lifecycle::fallback(&view, &it.spec)).collect();
-    let mounts =
-        view.services().map(|it| &it.spec).chain(&fallbacks).flat_map(|it| &it.options().mounts);
+    let earlier = view.services().flat_map(|it| updates::history(&view, it.spec.id));
+    let all =
+        view.services().map(|it| &it.spec).chain(&fallbacks).chain(earlier.map(|it| &it.spec));
+    let mounts = all.flat_map(|it| &it.options().mounts);
     let used: BTreeSet<BundleId> = mounts.filter_map(|it| it.bundle().cloned()).collect();
     let (store, now) = (Arc::clone(&cx.bundles), cx.clock.wall());
     if let Err(error) = tokio::task::spawn_blocking(move || store.collect(&used, now)).await? {

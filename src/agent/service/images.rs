@@ -2,20 +2,24 @@
 //! its service. A missing image comes from a peer if one has it, so that all nodes run the same
 //! image, and otherwise from the registry.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Epoch, StoreId, VolumeId};
-use flocker_gossip::model::{ContainerOptions, PullPolicy, ServiceSpec, VolumeSpec};
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::{
+    ContainerOptions, ContainerSpec, ImagePin, PullPolicy, ServiceSpec, VolumeSpec,
+};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::context::Context;
 use crate::agent::context::replicas::{has_failover_candidate, replica_nodes};
 use crate::agent::node::image_store::{Answer, Wanted};
-use crate::agent::state::lifecycle;
+use crate::agent::state::{lifecycle, updates};
 use crate::supervisor::Supervisor;
 
 /// Time between two looks at what is wanted here.
@@ -36,6 +40,8 @@ const COMES_EVERY: Duration = Duration::from_millis(500);
 const MAX_LOOKS: usize = 4;
 /// Most peers that are asked for one.
 const MAX_ASKED: usize = 16;
+/// How the error begins that says nothing against the image.
+const BUSY: &str = "the nodes that have image";
 
 /// Sees that an image is here that a container needs, with this volume if it has one; `Err` says who was asked
 /// in vain.
@@ -45,9 +51,55 @@ pub(crate) async fn have(
     image: &str,
 ) -> Result<(), String> {
     let view = cx.map_view();
-    let mut containers = view.services().filter_map(|it| it.spec.engine.container());
-    let options = containers.find(|it| it.image == image).map(|it| it.options.clone());
-    have_as(cx, volume, image, &options.unwrap_or_default()).await
+    let container = definitions(&view).into_iter().find_map(|service| {
+        service.engine.container().filter(|it| it.pinned_image() == image).cloned()
+    });
+    match container.unwrap_or_default() {
+        ContainerSpec { image: tag, pin: Some(pin), options, .. } => {
+            Box::pin(have_pinned(cx, volume, (&tag, &pin), &options)).await
+        }
+        ContainerSpec { options, .. } => have_as(cx, volume, image, &options).await,
+    }
+}
+
+/// Sees that one version of an image is here under its pinned name. A node that has no image under the tag
+/// gives it that too.
+async fn have_pinned(
+    cx: &Context,
+    volume: Option<VolumeId>,
+    (tag, pin): (&str, &ImagePin),
+    options: &ContainerOptions,
+) -> Result<(), String> {
+    let (local, name) = (&cx.images.local, pin.name(tag));
+    let tagged = local.identify(tag).await?;
+    if local.architecture_of(&name).await?.is_none() {
+        let asked = options.platform.as_deref().and_then(architecture_in).map(str::to_owned);
+        let is_foreign = asked.is_none() && local.architecture().await? != pin.architecture;
+        if tagged.as_ref().is_some_and(|it| it.id == pin.id) {
+            return local.tag(&pin.id, &name).await;
+        }
+        if let Err(asked) = from_peers(cx, volume, &name, options).await? {
+            let source = pin.digest.as_deref().unwrap_or(tag);
+            if is_foreign && pin.digest.is_none() {
+                have_as(cx, volume, tag, options).await?;
+            } else {
+                pull_instead(cx, source, options, asked).await?;
+            }
+            let found = local.identify(source).await?;
+            if pin.digest.is_none() && !is_foreign && found.is_none_or(|it| it.id != pin.id) {
+                return Err(format!(
+                    "no node has image '{tag}' as it was deployed ({}), and its registry has another: \
+                     deploy again to use that",
+                    pin.short_id()
+                ));
+            }
+            local.tag(source, &name).await?;
+        }
+    }
+    if tagged.is_none() && local.architecture_of(tag).await?.is_none() {
+        local.tag(&name, tag).await?;
+    }
+    Ok(())
 }
 
 /// The same by the platform and pull policy in these options.
@@ -57,6 +109,19 @@ pub(crate) async fn have_as(
     image: &str,
     options: &ContainerOptions,
 ) -> Result<(), String> {
+    match from_peers(cx, volume, image, options).await? {
+        Ok(()) => Ok(()),
+        Err(asked) => pull_instead(cx, image, options, asked).await,
+    }
+}
+
+/// Copies an image from a peer unless it is here. The inner error is the number of peers that do not have it.
+async fn from_peers(
+    cx: &Context,
+    volume: Option<VolumeId>,
+    image: &str,
+    options: &ContainerOptions,
+) -> Result<Result<(), usize>, String> {
     let (images, platform) = (&cx.images, options.platform.as_deref());
     let asked = platform.and_then(architecture_in);
     let is_here = async || {
@@ -64,12 +129,12 @@ pub(crate) async fn have_as(
         Ok::<_, String>(found.is_some_and(|found| asked.is_none_or(|asked| asked == found)))
     };
     if is_here().await? {
-        return Ok(());
+        return Ok(Ok(()));
     }
     let turn = images.turn(image);
     let _turn = turn.lock().await;
     if is_here().await? {
-        return Ok(());
+        return Ok(Ok(()));
     }
     let architecture = match asked {
         Some(asked) => asked.to_owned(),
@@ -87,7 +152,7 @@ pub(crate) async fn have_as(
                 let text = format!("{} got {image} from {}", cx.name, cx.name_of(*peer));
                 tracing::info!(took_ms = took, "{text}");
                 cx.events.add(cx.clock.wall(), "image.fetched", image, text);
-                return Ok(());
+                return Ok(Ok(()));
             }
             Ok(Answer::NotHere) => {}
             Ok(Answer::Busy) => busy = true,
@@ -97,13 +162,22 @@ pub(crate) async fn have_as(
         }
     }
     if busy {
-        return Err(format!("nodes that have image '{image}' give others to others now"));
+        return Err(format!("{BUSY} '{image}' are busy sending images"));
     }
+    Ok(Err(peers.len()))
+}
+
+/// Pulls an image that none of so many peers has.
+async fn pull_instead(
+    cx: &Context,
+    image: &str,
+    options: &ContainerOptions,
+    asked: usize,
+) -> Result<(), String> {
     pull(cx, image, options).await.map_err(|why| {
         let text = format!(
-            "none of {} other nodes gives image '{image}', and it cannot be pulled ({why}): load or \
-             pull it on any node",
-            peers.len()
+            "none of {asked} other nodes gives image '{image}', and it cannot be pulled ({why}): load or \
+             pull it on any node"
         );
         cx.events.add_news(cx.clock.wall(), "image.missing", image, text.clone());
         text
@@ -144,7 +218,7 @@ pub(crate) async fn await_for(
     epoch: Epoch,
 ) -> Result<bool, String> {
     let Some(container) = service.engine.container() else { return Ok(true) };
-    let (image, late) = (&container.image, cx.now() + COMES_WITHIN);
+    let (image, late) = (&container.pinned_image(), cx.now() + COMES_WITHIN);
     while cx.images.local.architecture_of(image).await?.is_none() {
         let is_wanted = cx.holds(spec.id) == Some(epoch)
             && !cx.locks.is_paused(spec.id)
@@ -233,6 +307,9 @@ async fn look(cx: Arc<Context>, volume: Option<VolumeId>, image: String) -> (Str
             tracing::warn!("a service could not be started here: {why}");
             for service in waiting_for(&cx, &image) {
                 cx.events.failed(cx.clock.wall(), &cx.name, &service, &why);
+                if !why.starts_with(BUSY) {
+                    cx.update_failures.did_not_start(&cx.map_view(), &service, &why);
+                }
             }
             pause_after(cx.now() - began)
         }
@@ -244,7 +321,8 @@ async fn look(cx: Arc<Context>, volume: Option<VolumeId>, image: String) -> (Str
 fn waiting_for(cx: &Context, image: &str) -> Vec<ServiceSpec> {
     let view = cx.map_view();
     let services = view.services().map(|listed| &listed.spec);
-    let with = services.filter(|it| it.engine.container().is_some_and(|it| it.image == image));
+    let with =
+        services.filter(|it| it.engine.container().is_some_and(|it| it.pinned_image() == image));
     let here = with.filter(|it| match it.volume_id() {
         Some(volume) => cx.holds(volume).is_some(),
         None => cx.stateless.wants(it.id),
@@ -258,14 +336,25 @@ fn pause_after(took: Duration) -> Duration {
     took.saturating_mul(RETRY_RATIO).clamp(shortest, longest)
 }
 
+/// The definitions that run or may have to: those in the map, and those that an update is replacing.
+fn definitions(view: &MapView) -> Vec<Cow<'_, ServiceSpec>> {
+    let mut all = Vec::new();
+    for service in view.services().map(|it| &it.spec) {
+        all.push(Cow::Borrowed(service));
+        all.extend(lifecycle::fallback(view, service).map(Cow::Owned));
+        if updates::pending(view, service).is_some_and(|it| it.update.reversible) {
+            all.extend(updates::history(view, service.id).last().map(|it| Cow::Borrowed(&it.spec)));
+        }
+    }
+    all
+}
+
 /// The images of services whose volumes have a copy here, each with one such volume, and of those that are to
 /// run here without one.
 fn wanted_here(cx: &Context) -> BTreeMap<String, Option<VolumeId>> {
     let view = cx.map_view();
-    let fallbacks: Vec<_> =
-        view.services().filter_map(|it| lifecycle::fallback(&view, &it.spec)).collect();
-    let services = view.services().map(|it| &it.spec).chain(&fallbacks).filter_map(|service| {
-        let image = service.engine.container()?.image.clone();
+    let services = definitions(&view).into_iter().filter_map(|service| {
+        let image = service.engine.container()?.pinned_image();
         let Some(volume) = service.volume_id() else {
             return cx.stateless.wants(service.id).then_some((image, None));
         };

@@ -271,7 +271,7 @@ pub(crate) async fn replicate(cx: &Context, volume: VolumeId) {
 /// Changes a service's record. Says whether the map has the change, or has no use for it.
 async fn update(cx: &Context, news: ServiceProgress) -> bool {
     let (view, service) = (cx.map_view(), news.service);
-    let before = lifecycle::progress(&view, service);
+    let before = lifecycle::progress(&view, service).into_owned();
     if before.clone().with(news.clone()) == before || view.service(&service).is_none() {
         return true;
     }
@@ -281,6 +281,6 @@ async fn update(cx: &Context, news: ServiceProgress) -> bool {
         tracing::debug!(%service, ?written, "cannot record a service's progress");
         return false;
     }
-    cx.until_map(|view| lifecycle::progress(view, service) != before).await;
+    cx.until_map(|view| *lifecycle::progress(view, service) != before).await;
     true
 }

@@ -19,6 +19,7 @@ use crate::agent::context::error::of_backend;
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::migration;
 use crate::agent::rpc::{Reply, Request, SnapshotCommand};
+use crate::agent::service::updates;
 use crate::agent::state::locks::VolumeLock;
 use crate::agent::volume::services;
 use crate::api::{ApiError, ErrorCode, Progress, StepState, VolumeChanged};
@@ -247,6 +248,11 @@ async fn rollback(
         stopped.map_err(|e| ApiError::internal(format!("cannot stop its service: {e}")))?;
     }
     cx.refresh_instances().await;
+    for service in cx.services_of(volume.id) {
+        // Afterwards it would hold the wrong data.
+        let taken = updates::snapshot_if_due(cx, &service).await;
+        taken.map_err(|error| ApiError::internal(error.to_string()))?;
+    }
     told.step("roll-back", "taking the files back");
     lock.set_step("taking the files back");
     let done = back(cx, &volume, to).await;

@@ -1,6 +1,7 @@
 //! Whether a service is to run now, or waits for its dependencies, or has exited for good. The decisions
 //! are pure functions of the map; [`Runs`] covers the time between an exit and its record there.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Mutex;
 
@@ -49,13 +50,15 @@ pub(crate) fn policy(service: &ServiceSpec) -> RestartPolicy {
 }
 
 /// The record of a service, or an empty one.
-pub(crate) fn progress(view: &MapView, service: ServiceId) -> ServiceProgress {
-    view.progress(&service).map_or(ServiceProgress::new(service), |it| it.spec.clone())
+pub(crate) fn progress(view: &MapView, service: ServiceId) -> Cow<'_, ServiceProgress> {
+    let known = view.progress(&service).map(|it| Cow::Borrowed(&it.spec));
+    known.unwrap_or_else(|| Cow::Owned(ServiceProgress::new(service)))
 }
 
 pub(crate) fn phase(view: &MapView, service: &ServiceSpec) -> Phase {
     let depends_on = &service.options().depends_on;
-    if depends_on.is_empty() && progress(view, service.id).exited.is_none() {
+    if depends_on.is_empty() && view.progress(&service.id).is_none_or(|it| it.spec.exited.is_none())
+    {
         return Phase::Active;
     }
     let (own, revision) = (progress(view, service.id), revision(service));
@@ -65,7 +68,11 @@ pub(crate) fn phase(view: &MapView, service: &ServiceSpec) -> Phase {
         }
         // Only the first start waits, so no failover does.
         _ if own.started == Some(revision) => Phase::Active,
-        _ if own.fallback.is_some_and(|(_, before)| self::revision(&before) == revision) => {
+        _ if own
+            .fallback
+            .as_ref()
+            .is_some_and(|(_, before)| self::revision(before) == revision) =>
+        {
             Phase::Active
         }
         _ => depends_on
@@ -96,9 +103,7 @@ pub(crate) fn before_update(
     new: &ServiceSpec,
 ) -> Option<ServiceProgress> {
     let old = effective(view, old);
-    let same_data = old.volume_id() == new.volume_id()
-        && old.options().root_member == new.options().root_member;
-    let applies = same_data
+    let applies = same_data(&old, new)
         && !new.options().depends_on.is_empty()
         && !old.options().job
         && phase(view, &old) == Phase::Active;
@@ -106,6 +111,18 @@ pub(crate) fn before_update(
         fallback: Some((revision(new), Box::new(old))),
         ..ServiceProgress::new(new.id)
     })
+}
+
+/// Whether one definition can run on what the other has stored.
+pub(crate) fn same_data(a: &ServiceSpec, b: &ServiceSpec) -> bool {
+    a.volume_id() == b.volume_id() && a.options().root_member == b.options().root_member
+}
+
+/// The record that lets an earlier definition run again without waiting for its dependencies.
+pub(crate) fn without_waiting(service: &ServiceSpec) -> ServiceProgress {
+    let waits = !service.options().depends_on.is_empty();
+    let fallback = waits.then(|| (revision(service), Box::new(service.clone())));
+    ServiceProgress { fallback, ..ServiceProgress::new(service.id) }
 }
 
 /// The service of this name, or the members of the set of this name.
@@ -166,6 +183,7 @@ pub(crate) fn may_be_worker(service: &ServiceSpec) -> bool {
 /// A service's container as it is started now.
 pub(crate) fn container(view: &MapView, service: &ServiceSpec) -> Option<ContainerSpec> {
     let mut container = Networks::of(view).container(service)?;
+    (container.image, container.pin) = (container.pinned_image(), None);
     let owner = container.options.network_of.as_ref().and_then(|it| view.service_named(it));
     container.options.network_of_id = owner.map(|it| it.spec.id);
     if may_be_worker(service) && !view.routes().any(|route| route.spec.service == service.id) {

@@ -18,6 +18,7 @@ use crate::agent::context::Context;
 use crate::agent::context::error::of_map;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::rpc::{Reply, Request};
+use crate::agent::service::updates;
 use crate::api::{ApiError, ErrorCode};
 
 /// Time for a master to take in an edit.
@@ -235,7 +236,8 @@ fn make(cx: &Context, mut amendment: Amendment) -> Result<(), NotMade> {
             return Err(NotMade::Refused(format!("{}; {}", used.message, used.hint)));
         }
     }
-    match cx.map.edit([Edit::Amend(amendment)]) {
+    let update = updates::record_for(cx, &amendment);
+    match cx.map.edit([Edit::Amend(amendment)].into_iter().chain(update).collect::<Vec<_>>()) {
         Ok(()) => {
             cx.wake.for_all();
             Ok(())

@@ -14,10 +14,10 @@ use super::announce::still_held;
 use super::members;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
-use crate::agent::service::{bundles, images, secrets};
+use crate::agent::service::{bundles, images, secrets, updates};
 use crate::agent::state::layout_gate::Writers;
 use crate::agent::state::quiesce::Freezer;
-use crate::agent::state::{lifecycle, readiness};
+use crate::agent::state::{self, lifecycle, readiness};
 use crate::engine::docker::has_empty_part;
 use crate::engine::{Container, EngineError, Instance, Launch};
 
@@ -117,11 +117,27 @@ pub(super) async fn start(
     let Some(service) = cx.active_with(volume).into_iter().find(|it| it.id == service) else {
         return Ok(());
     };
-    if !images::await_for(cx, spec, &service, epoch).await.map_err(StepError::Image)? {
+    let started = start_as(cx, (spec, epoch), &service, folder).await;
+    let has_lease = cx.lease(volume).and_then(|it| it.held).is_some_and(|it| !it.frozen);
+    if let (Err(error), true) = (&started, has_lease && cx.docker.can_run(&service)) {
+        cx.update_failures.did_not_start(&cx.map_view(), &service, &error.to_string());
+    }
+    started
+}
+
+async fn start_as(
+    cx: &Context,
+    (spec, epoch): (&VolumeSpec, Epoch),
+    service: &ServiceSpec,
+    folder: PathBuf,
+) -> Result<(), StepError> {
+    let volume = spec.id;
+    if !images::await_for(cx, spec, service, epoch).await.map_err(StepError::Image)? {
         return Ok(());
     }
-    bundles::unpack_for(cx, &service).await?;
-    members::prepare(cx, spec, &service, &folder).await?;
+    bundles::unpack_for(cx, service).await?;
+    updates::snapshot_if_due(cx, service).await?;
+    members::prepare(cx, spec, service, &folder).await?;
     let launch = launch(cx, service.clone(), (volume, epoch), folder.clone())?;
     if let Some(container) = launch.container.clone()
         && tokio::task::spawn_blocking(move || has_empty_part(&container, &folder)).await?
@@ -132,7 +148,7 @@ pub(super) async fn start(
     if let Some(wanted) = launch.wanted_as.clone() {
         cx.readiness.launched(launch.service, wanted, cx.now());
     }
-    cx.runs.begin(service.id, &service);
+    cx.runs.begin(service.id, service);
     let started = cx.engine.start(&launch).await;
     let instance = started.inspect_err(|_| cx.runs.retain(|it| it != service.id))?;
     tracing::info!(service = %launch.name, pid = instance.pid, address = %instance.address, %epoch, "started");
@@ -232,12 +248,15 @@ pub(super) async fn await_ready(cx: &Context, instance: &Instance) -> Result<boo
     }
 }
 
-/// Whether stopping this container could leave a half-initialized database in its volume. That cannot
-/// be ruled out for a job, nor for one that an earlier agent started.
+/// Whether stopping this instance could leave a half-initialized or half-migrated database in its volume. That
+/// cannot be ruled out for a job, for an update, nor for a container that an earlier agent started.
 fn may_be_initializing(cx: &Context, instance: &Instance) -> bool {
     let view = cx.map_view();
-    let container = view.service(&instance.service).and_then(|it| it.spec.engine.container());
-    container.is_some_and(|container| {
+    let Some(service) = view.service(&instance.service).map(|it| &it.spec) else { return false };
+    if state::updates::pending(&view, service).is_some() {
+        return true;
+    }
+    service.engine.container().is_some_and(|container| {
         container.options.job
             || instance.started < cx.started
             || cx.readiness.is_initializing(instance.service)

@@ -44,8 +44,28 @@ pub(in crate::cli) struct Deploy {
     #[arg(long, conflicts_with = "wait")]
     pub(in crate::cli) plan: bool,
     /// Wait until each service answers as the file wants it: for 5 minutes, or as `--timeout` says.
+    /// Fails if an update is rolled back.
     #[arg(long)]
     pub(in crate::cli) wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Rollback {
+    /// The service.
+    #[arg(value_name = "SERVICE")]
+    pub(in crate::cli) service: Name,
+    /// The revision's number [default: the previous revision].
+    #[arg(long, value_name = "REVISION")]
+    pub(in crate::cli) to: Option<u32>,
+    /// Also return its volume to the snapshot of that revision.
+    #[arg(long)]
+    pub(in crate::cli) data: bool,
+    /// Do not ask.
+    #[arg(short, long)]
+    pub(in crate::cli) yes: bool,
+    /// Only list the revisions.
+    #[arg(long, conflicts_with_all = ["to", "data"])]
+    pub(in crate::cli) list: bool,
 }
 
 #[derive(Debug, Subcommand)]

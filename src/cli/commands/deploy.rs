@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use flocker_base::Name;
-use flocker_model::EngineKind;
+use flocker_model::{EngineKind, ImagePin};
 
 use super::services::change;
 use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, relocate, unless_interrupted};
@@ -109,12 +109,12 @@ async fn deploy_project(
     let sent = files::send(&mut project.storage, (!args.plan).then_some(&client));
     unless_interrupted(sent, NOTHING_CHANGED).await?;
     for image in &builds {
-        let name = unless_interrupted(build::versioned(image, args.plan), NOTHING_CHANGED).await?;
+        let id = unless_interrupted(build::image_id(image, args.plan), NOTHING_CHANGED).await?;
         for service in &mut project.deployment.services {
-            if let (EngineKind::Container(container), Some(name)) = (&mut service.engine, &name)
+            if let (EngineKind::Container(container), Some(id)) = (&mut service.engine, &id)
                 && container.image == image.tag
             {
-                container.image.clone_from(name);
+                container.pin = Some(ImagePin { id: id.clone(), ..ImagePin::default() });
             }
         }
         if args.plan && !context.quiet() {

@@ -32,6 +32,26 @@ pub(in crate::cli) fn service_show() -> String {
     )
 }
 
+pub(in crate::cli) const ROLLBACK: &str = "\
+Returns a service to an earlier definition, with the image that it ran then, and waits until it is \
+healthy. The last five definitions are kept. The one that a rollback replaces becomes the newest of \
+them, so a second rollback undoes the first. The next deployment applies its file again.
+
+The service's data stays as it is. With --data its volume returns to the snapshot that was taken \
+when that revision was replaced; what was written since is kept as a branch. The last three \
+revisions have a snapshot.";
+
+pub(in crate::cli) fn rollback() -> String {
+    page(
+        &[
+            ("Undo the last update:", "flocker rollback web"),
+            ("List the revisions:", "flocker rollback db --list"),
+            ("Undo a migration too:", "flocker rollback db --to 3 --data"),
+        ],
+        &[NoAgent, NotFound, TimedOut, Busy],
+    )
+}
+
 pub(in crate::cli) const SERVICE_LOGS: &str = "\
 Prints what a service writes to its standard output and standard error, in a container or not, from \
 any node. Each node keeps at least the newest 8 MiB of what the service said there, over all its \

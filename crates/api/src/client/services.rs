@@ -8,6 +8,7 @@ use super::{Client, Effect, MAX_DOCUMENT, Reply};
 use crate::attach::{AttachRequest, Duplex, PROTOCOL};
 use crate::error::ApiError;
 use crate::requests::{DeployRequest, Forecast, MoveRequest, Progress};
+use crate::revisions::{RevisionList, RollbackRequest};
 use crate::routes::{RouteChanged, RouteRequest};
 use crate::secrets::{SecretReply, SecretRequest};
 use crate::services::{PlanReply, ServiceEvent, ServiceReply, ServiceRequest};
@@ -55,9 +56,38 @@ impl Client {
     pub async fn service(
         &self,
         request: &ServiceRequest,
+        on_step: impl FnMut(&Progress),
+    ) -> Result<ServiceReply, ApiError> {
+        self.follow_service("/v1/services", request, on_step).await
+    }
+
+    /// The earlier definitions of a service.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn revisions(&self, service: &flocker_base::Name) -> Result<RevisionList, ApiError> {
+        self.call(Method::POST, "/v1/revisions", Some(service), Effect::Reads).await
+    }
+
+    /// Returns a service to one of them, and reports progress as [`Self::service`] does.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn rollback(
+        &self,
+        request: &RollbackRequest,
+        on_step: impl FnMut(&Progress),
+    ) -> Result<ServiceReply, ApiError> {
+        self.follow_service("/v1/rollbacks", request, on_step).await
+    }
+
+    async fn follow_service(
+        &self,
+        path: &'static str,
+        request: &(impl serde::Serialize + Sync),
         mut on_step: impl FnMut(&Progress),
     ) -> Result<ServiceReply, ApiError> {
-        self.follow("/v1/services", request, MAX_DOCUMENT, |event| match event {
+        self.follow(path, request, MAX_DOCUMENT, |event| match event {
             ServiceEvent::Step(step) => {
                 on_step(&step);
                 None

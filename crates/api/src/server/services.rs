@@ -14,14 +14,17 @@ use super::{Envelopeless, Server, Shared, Told, answer, line};
 use crate::attach::{AttachRequest, PROTOCOL};
 use crate::error::{ApiError, ErrorCode};
 use crate::requests::{DeployRequest, MoveRequest};
+use crate::revisions::RollbackRequest;
 use crate::routes::RouteRequest;
 use crate::secrets::SecretRequest;
-use crate::services::{ServiceEvent, ServiceRequest};
+use crate::services::{ServiceEvent, ServiceReply, ServiceRequest};
 
 pub(super) fn routes() -> Router<Arc<Server>> {
     Router::new()
         .route("/v1/plan", post(plan))
         .route("/v1/services", post(service))
+        .route("/v1/revisions", post(revisions))
+        .route("/v1/rollbacks", post(rollback))
         .route("/v1/attach", post(attach))
         .route("/v1/secrets", post(secret))
         .route("/v1/routes", post(route))
@@ -69,6 +72,28 @@ async fn service(State(server): Shared, request: Request) -> Response {
     };
     let operations = Arc::clone(&server.operations);
     let work = move |progress| async move { operations.service(body, progress).await };
+    server.told(work, |told| match told {
+        Told::Step(step) => line(ServiceEvent::Step(step)),
+        Told::Ended(ended) => line(ended.map_or_else(ServiceEvent::Failed, ServiceEvent::Done)),
+    })
+}
+
+async fn revisions(State(server): Shared, request: Request) -> Response {
+    match server.body(request).await {
+        Ok(body) => answer(server.within_deadline(server.operations.revisions(body)).await),
+        Err(error) => answer::<Envelopeless>(Err(error)),
+    }
+}
+
+async fn rollback(State(server): Shared, request: Request) -> Response {
+    let body: RollbackRequest = match server.body(request).await {
+        Ok(body) => body,
+        Err(error) => return answer::<Envelopeless>(Err(error)),
+    };
+    let operations = Arc::clone(&server.operations);
+    let work = move |progress| async move {
+        operations.rollback(body, progress).await.map(ServiceReply::Changed)
+    };
     server.told(work, |told| match told {
         Told::Step(step) => line(ServiceEvent::Step(step)),
         Told::Ended(ended) => line(ended.map_or_else(ServiceEvent::Failed, ServiceEvent::Done)),

@@ -29,6 +29,19 @@ const MAX_COMPARED: usize = 500;
 #[derive(Clone, Debug)]
 pub struct LocalImages(pub PathBuf);
 
+/// What tells an image from others of its name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ImageIdentity {
+    /// Docker's id of it.
+    pub id: String,
+    /// Its architecture.
+    pub architecture: String,
+    /// `REPOSITORY@DIGEST`, if it came from a registry.
+    pub digest: Option<String>,
+    /// When it was created, in RFC 3339.
+    pub created: String,
+}
+
 impl LocalImages {
     /// The architecture that an image here is for, as Docker calls it; `None` if it is not here.
     pub async fn architecture_of(&self, image: &str) -> Result<Option<String>, String> {
@@ -52,25 +65,37 @@ impl LocalImages {
         Ok(paths)
     }
 
-    /// The name that an image here has, or would have, for its present id: see [`versioned`]. With `create` it is
-    /// given that name.
+    /// What tells an image here from others of its name; `None` if it is not here.
+    ///
+    /// # Errors
+    /// Docker does not answer.
+    pub async fn identify(&self, image: &str) -> Result<Option<ImageIdentity>, String> {
+        let asked = async { Ok(connect(&self.0).await?.inspect_image(image).await) };
+        let found = match self.soon(asked).await? {
+            Ok(found) => found,
+            Err(Error::DockerResponseServerError { status_code: 404, .. }) => return Ok(None),
+            Err(error) => return Err(format!("cannot look at image '{image}': {}", words(&error))),
+        };
+        let named = with_tag(image);
+        let prefix = format!("{}@", named.rsplit_once(':').map_or(image, |(repo, _)| repo));
+        Ok(found.id.map(|id| ImageIdentity {
+            id,
+            architecture: found.architecture.unwrap_or_default(),
+            digest: found.repo_digests.into_iter().flatten().find(|it| it.starts_with(&prefix)),
+            created: found.created.unwrap_or_default(),
+        }))
+    }
+
+    /// Gives an image here another name.
     ///
     /// # Errors
     /// The image is not here, or Docker does not answer.
-    pub async fn pin(&self, image: &str, create: bool) -> Result<String, String> {
-        let pinned = async {
-            let client = connect(&self.0).await?;
-            let id = client.inspect_image(image).await.map_err(|error| words(&error))?.id;
-            let name =
-                id.and_then(|id| versioned(image, &id)).ok_or("Docker gives no id for it")?;
-            if let Some((repo, tag)) = name.rsplit_once(':').filter(|_| create) {
-                let options =
-                    TagImageOptions { repo: Some(repo.to_owned()), tag: Some(tag.to_owned()) };
-                client.tag_image(image, Some(options)).await.map_err(|error| words(&error))?;
-            }
-            Ok(name)
-        };
-        self.soon(pinned).await
+    pub async fn tag(&self, image: &str, name: &str) -> Result<(), String> {
+        let name = with_tag(name);
+        let (repo, tag) = name.rsplit_once(':').unwrap_or_default();
+        let options = TagImageOptions { repo: Some(repo.to_owned()), tag: Some(tag.to_owned()) };
+        let asked = async { Ok(connect(&self.0).await?.tag_image(image, Some(options)).await) };
+        self.soon(asked).await?.map_err(|error| words(&error))
     }
 
     /// A Docker that hangs must not keep from giving the service to another node.
@@ -161,14 +186,6 @@ impl LocalImages {
         }
         Ok(())
     }
-}
-
-/// A name for this version of an image: `REPOSITORY:ID` or `REPOSITORY:TAG-ID`, with twelve digits of its id.
-#[must_use]
-pub fn versioned(image: &str, id: &str) -> Option<String> {
-    let digits = id.strip_prefix("sha256:")?.get(..12)?;
-    let has_tag = image.rsplit('/').next()?.contains(':');
-    Some(format!("{image}{}{digits}", if has_tag { '-' } else { ':' }))
 }
 
 /// Without a tag Docker would fetch, or give, all that there are.

@@ -129,6 +129,7 @@ pub(super) const fn field_name(kind: Kind, field: FieldId) -> &'static str {
         (Kind::SERVICE, 19) => "secrets",
         (Kind::SERVICE, 20) => "ports",
         (Kind::SERVICE, 21) => "options",
+        (Kind::SERVICE, 22) => "image id",
         (Kind::PROJECT, 2) => "services",
         (Kind::PROJECT, 3) => "volumes",
         (Kind::PROJECT, 4) => "secrets",
@@ -242,6 +243,8 @@ fn describe_settings(kind: Kind, field: FieldId, bytes: &[u8]) -> String {
         (Kind::SERVICE, 21) => {
             serde_json::from_slice(bytes).map_or_else(|_| unknown(), |it| redact::options(&it))
         }
+        (Kind::SERVICE, 22) => serde_json::from_slice::<(String, crate::model::ImagePin)>(bytes)
+            .map_or_else(|_| "none".to_owned(), |(_, pin)| pin.short_id()),
         (Kind::SERVICE, 31) => text::<u32>(bytes, ToString::to_string),
         (Kind::ROUTE, 4 | 5) | (Kind::NODE, 6) => text::<bool>(bytes, ToString::to_string),
         (Kind::NODE, FIRST_LABEL..=LAST_LABEL) => text::<Vec<(String, String)>>(bytes, |labels| {

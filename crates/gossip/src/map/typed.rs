@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flocker_base::{Name, ProxyProtocol, ServiceId, VolumeId};
+use flocker_base::{Name, ServiceId, VolumeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -16,8 +16,8 @@ use super::record::{FieldId, Intent, Placed};
 use super::register::Sibling;
 use super::stamp::Stamp;
 use crate::model::{
-    ContainerSpec, EngineKind, Failover, Keeping, Placement, RouteKey, RouteSpec, SecretName,
-    SecretSpec, ServiceSpec, SnapshotHooks, VolumePolicy, VolumeSpec,
+    ContainerSpec, EngineKind, Failover, ImagePin, Keeping, Placement, SecretName, SecretSpec,
+    ServiceSpec, SnapshotHooks, VolumePolicy, VolumeSpec,
 };
 
 /// The field that holds a record's name, in every kind that has one.
@@ -28,6 +28,9 @@ pub const INSTANCES: FieldId = 16;
 
 /// The field that holds a container's options, as JSON.
 const OPTIONS: FieldId = 21;
+
+/// The field that holds an image's name with its pin, as JSON.
+const PIN: FieldId = 22;
 
 /// The field that holds a volume's birth.
 pub(super) const BIRTH: FieldId = 2;
@@ -102,6 +105,7 @@ pub(super) const fn emptied(kind: Kind, field: FieldId) -> Option<&'static [u8]>
         // Links, secrets and ports: no items. Whether a service is told whose connections it gets: no.
         (Kind::SERVICE, 18..=20) | (Kind::ROUTE, 4 | 5) => Some(&[0]),
         (Kind::SERVICE, OPTIONS) => Some(b"{}"),
+        (Kind::SERVICE, PIN) => Some(b"null"),
         _ => None,
     }
 }
@@ -193,6 +197,7 @@ macro_rules! key_by_uuid {
 pub(in crate::map) mod members;
 mod progress;
 mod project;
+mod route;
 
 impl Typed for VolumeSpec {
     const KIND: Kind = Kind::VOLUME;
@@ -304,6 +309,9 @@ impl Typed for ServiceSpec {
             if !container.options.is_empty() {
                 put_json(&mut fields, OPTIONS, &container.options);
             }
+            if let Some(pin) = &container.pin {
+                put_json(&mut fields, PIN, &(&container.image, pin));
+            }
         }
         put(&mut fields, INSTANCES, &self.instances);
         if let Some(member) = &self.member {
@@ -345,8 +353,12 @@ impl Typed for ServiceSpec {
 }
 
 fn container(fields: &Fields) -> Result<ContainerSpec, Unreadable> {
+    let image: String = get(fields, 8)?;
+    // Release 0.1 changes the image and leaves the pin.
+    let pin: Option<(String, ImagePin)> = get_json(fields, PIN)?;
     Ok(ContainerSpec {
-        image: get(fields, 8)?,
+        pin: pin.filter(|(of, _)| *of == image).map(|(_, pin)| pin),
+        image,
         entrypoint: get_or(fields, 9, None)?,
         user: get_or(fields, 10, None)?,
         working_dir: get_or(fields, 11, None)?,
@@ -358,78 +370,6 @@ fn container(fields: &Fields) -> Result<ContainerSpec, Unreadable> {
         ports: get_or(fields, 20, Vec::new())?,
         options: get_json(fields, OPTIONS)?,
     })
-}
-
-impl Typed for RouteSpec {
-    const KIND: Kind = Kind::ROUTE;
-    type Id = RouteKey;
-
-    fn id(&self) -> RouteKey {
-        self.key.clone()
-    }
-
-    fn key_of(id: &RouteKey) -> RecordKey {
-        match id {
-            RouteKey::HttpHost(host) => {
-                RecordKey::new(Self::KIND, &[b"h".as_slice(), host.as_bytes()].concat())
-            }
-            RouteKey::TcpPort(port) => {
-                RecordKey::new(Self::KIND, &[b"t".as_slice(), &port.to_be_bytes()].concat())
-            }
-            RouteKey::TlsName(name) => {
-                RecordKey::new(Self::KIND, &[b"s".as_slice(), name.as_bytes()].concat())
-            }
-            RouteKey::Said { protocol, port, name } => {
-                let port = port.to_be_bytes();
-                let parts = [b"p", &port[..], protocol.scheme().as_bytes(), b":", name.as_bytes()];
-                RecordKey::new(Self::KIND, &parts.concat())
-            }
-        }
-    }
-
-    fn id_of(key: &RecordKey) -> Option<RouteKey> {
-        let (kind, name) = key.id().split_first()?;
-        match kind {
-            b'h' => Some(RouteKey::HttpHost(std::str::from_utf8(name).ok()?.to_owned())),
-            b's' => Some(RouteKey::TlsName(std::str::from_utf8(name).ok()?.to_owned())),
-            b't' => Some(RouteKey::TcpPort(u16::from_be_bytes(name.try_into().ok()?))),
-            b'p' => {
-                let (port, rest) = name.split_first_chunk()?;
-                let (protocol, name) = std::str::from_utf8(rest).ok()?.split_once(':')?;
-                let (protocol, port) = (protocol.parse().ok()?, u16::from_be_bytes(*port));
-                Some(RouteKey::Said { protocol, port, name: name.to_owned() })
-            }
-            _ => None,
-        }
-    }
-
-    fn fields(&self) -> Fields {
-        let mut fields = Fields::new();
-        put(&mut fields, 2, &self.service);
-        if matches!(self.key, RouteKey::TlsName(_) | RouteKey::Said { .. }) {
-            put(&mut fields, 3, &self.certificate);
-        }
-        if let Some(told) = self.told {
-            put(&mut fields, 4, &true);
-            if told == ProxyProtocol::V1 {
-                put(&mut fields, 5, &true);
-            }
-        }
-        fields
-    }
-
-    fn read(key: RouteKey, fields: &Fields) -> Result<Self, Unreadable> {
-        Ok(Self {
-            key,
-            service: get(fields, 2)?,
-            certificate: get_or(fields, 3, None)?,
-            told: match (get_or(fields, 4, false)?, get_or(fields, 5, false)?) {
-                (false, _) => None,
-                (true, true) => Some(ProxyProtocol::V1),
-                (true, false) => Some(ProxyProtocol::V2),
-            },
-        })
-    }
 }
 
 impl Typed for SecretSpec {

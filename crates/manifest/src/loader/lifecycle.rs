@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::Name;
-use flocker_model::{Condition, Dependency, EngineKind, RestartPolicy};
+use flocker_model::{Condition, Dependency, EngineKind, RestartPolicy, UpdatePolicy};
 
 use super::diagnostics::Log;
 use super::section::{self, Section};
 use super::translate::Definitions;
-use super::{name_of, service};
+use super::{name_of, service, update};
 use crate::compose::Service;
 use crate::read;
 use crate::yaml::Node;
@@ -19,6 +19,7 @@ pub(super) struct Lifecycle {
     /// The policy that the file names, with its position and path.
     restart: Option<(RestartPolicy, usize, String)>,
     pub(super) global: bool,
+    pub(super) update: UpdatePolicy,
     job: bool,
     depends_on: BTreeMap<Name, Condition>,
     /// The position and path of the service.
@@ -76,6 +77,7 @@ pub(super) fn read(
         }
         _ => {}
     }
+    read.update = update::read(deploy, log);
     read.depends_on = dependencies(service, defined, log);
     read
 }

@@ -207,7 +207,7 @@ fn deploy(
 ) -> (Lifecycle, Vec<(Node, String)>) {
     let mut deploy = service.section("deploy", log);
     let lifecycle = lifecycle::read(service, &mut deploy, defined, log);
-    let swarm = ["endpoint_mode", "labels", "placement", "rollback_config", "update_config"];
+    let swarm = ["endpoint_mode", "labels", "placement"];
     deploy.ignore(&swarm, "it applies to Docker Swarm", log);
     let mut resources = deploy.section("resources", log);
     let (mut limits, mut reservations) =

@@ -141,6 +141,7 @@ pub(super) fn project(
     let log = &mut *files.log;
     let (volumes, storage) =
         storage::assign(&mut services, &mounts, volumes, (&defined, &context.directory), log);
+    let updates = lifecycles.iter().map(|(name, it)| (name.clone(), it.update)).collect();
     lifecycle::assign(&mut services, lifecycles, log);
     for network in defined.networks.entries() {
         if memberships.values().any(|it| it.networks.contains(&network.key)) {
@@ -158,7 +159,7 @@ pub(super) fn project(
     resolve_secrets(&mut deployment.secrets, &defined, context, log)?;
     let (name, explicit_name) = (context.name.clone(), context.explicit_name);
     let project =
-        Project { name, explicit_name, deployment, storage, endpoints, disabled_services };
+        Project { name, explicit_name, deployment, storage, endpoints, disabled_services, updates };
     Ok(Some(Loaded::Project(Box::new(project), builds)))
 }
 

@@ -15,7 +15,15 @@ use crate::session::{SessionError, blocking};
 /// Volumes whose snapshots are thinned out at once: much may have to be read for it.
 pub(super) const AT_ONCE: usize = 4;
 
+/// The owner of the pins of named snapshots. No replica has this id.
+const NAMED: StoreId = StoreId::from_bytes([0xfe; 16]);
+
 impl Replicator {
+    /// Sets which snapshots are never thinned out, for all volumes at once. [`Self::remove`] still removes them.
+    pub fn set_named(&self, named: BTreeMap<VolumeId, Vec<Guid>>) {
+        *locked(&self.inner.named) = named;
+    }
+
     /// Removes a snapshot that is held here, for a person said so. Answers whether it went: the newest one stays,
     /// and what a replica is to get its next stream from, or is getting its first copy of.
     ///
@@ -62,6 +70,7 @@ impl Inner {
         mut pinned: BTreeMap<StoreId, Vec<Guid>>,
     ) -> Option<Retention> {
         pinned.extend(self.being_read(volume));
+        pinned.extend(locked(&self.named).get(&volume).map(|named| (NAMED, named.clone())));
         let scale = self.scales.borrow().get(&volume).copied().unwrap_or_default();
         self.proven_time().map(|now| Retention { rule: Rule::Scale(scale, now), pinned })
     }

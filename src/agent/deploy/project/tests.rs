@@ -95,6 +95,7 @@ fn request(project: &str) -> ProjectRequest {
         storage: Default::default(),
         endpoints: BTreeMap::new(),
         disabled_services: Vec::new(),
+        updates: BTreeMap::new(),
     };
     ProjectRequest { project, plan: false, remove_orphans: false, adopt: None }
 }

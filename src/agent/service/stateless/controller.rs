@@ -12,24 +12,24 @@ use flocker_base::{BootTime, Incarnation, ServiceId, StoreId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::map::view::Listed;
 use flocker_gossip::membership::Liveness;
-use flocker_gossip::model::ServiceSpec;
+use flocker_gossip::model::{FailureAction, ServiceSpec};
 use flocker_proxy::Place;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+mod failures;
 mod reports;
 
 use super::backoff::Retry;
 use super::executor;
-use super::reconcile::{self, Act};
+use super::reconcile::{self, Act, Pace};
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::placement::instances::{self, Site};
 use crate::agent::rpc::StatelessReport;
 use crate::agent::state::lifecycle::{self, Phase};
 use crate::agent::state::stateless::LocalInstance;
-use crate::agent::state::{self, readiness};
-use crate::engine::Exit;
+use crate::agent::state::{self, readiness, updates};
 use crate::supervisor::Supervisor;
 
 /// The longest time between two looks while there is something to look after.
@@ -40,10 +40,6 @@ const REST: Duration = Duration::from_secs(30);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Instances that are started and stopped at the same time.
 const MAX_STEPS: usize = 16;
-/// After so many failures in a row others are to run the service.
-const MAX_FAILURES: u32 = 3;
-/// They are for so long.
-const UNABLE_FOR: Duration = Duration::from_secs(60);
 /// An image that does not come in this time is such a failure.
 const IMAGE_WITHIN: Duration = Duration::from_secs(20);
 /// An instance that does not answer for so long is replaced, unless its health check gives it more.
@@ -309,9 +305,10 @@ impl Controller {
         if here.iter().any(|(_, own)| lasts(own)) {
             self.failed.remove(&spec.id);
         }
-        let is_container = spec.engine.container().is_some();
+        let may_migrate =
+            spec.engine.container().is_some() || updates::pending(&cx.map_view(), spec).is_some();
         let patience = |own: &LocalInstance| {
-            if is_container && !own.served { FIRST_START } else { HOPELESS_AFTER }
+            if may_migrate && !own.served { FIRST_START } else { HOPELESS_AFTER }
         };
         let mut own: Vec<reconcile::Own> = here
             .iter()
@@ -327,11 +324,16 @@ impl Controller {
         let others = self.others(spec.id, *definition, counts);
         let runs = |store| others.get(&store).copied().unwrap_or_default();
         while self.steps.len() < MAX_STEPS {
-            match reconcile::next(cx.me, counts, runs, &own) {
+            let next = reconcile::next(cx.me, counts, runs, &own);
+            match next.and_then(|act| reconcile::paced(act, self.pace(spec), (cx.me, counts), &own))
+            {
                 None => return,
                 Some(Act::Stop(id)) => {
                     if own.iter().any(|it| it.id == id && it.hopeless) {
                         self.fail(spec.id, "it does not answer");
+                        if own.iter().any(|it| it.id == id && it.current) {
+                            cx.update_failures.exited(&cx.map_view(), spec, "it does not answer");
+                        }
                     }
                     own.retain(|it| it.id != id);
                     self.stop(spec.id, id);
@@ -341,6 +343,17 @@ impl Controller {
                     own.push(reconcile::Own { id, current: true, ready: false, hopeless: false });
                 }
             }
+        }
+    }
+
+    fn pace(&self, spec: &ServiceSpec) -> Pace {
+        let view = self.cx.map_view();
+        let action = updates::pending(&view, spec).map(|it| it.policy.failure_action);
+        let state = locked(&self.cx.stateless.state);
+        Pace {
+            on_trial: action.is_some_and(|it| it != FailureAction::Continue),
+            stop_first: updates::policy(&view, spec.id).stop_first,
+            is_ending: state.own.values().any(|it| it.service == spec.id && it.ends),
         }
     }
 
@@ -411,8 +424,9 @@ impl Controller {
         let (cx, spec) = (Arc::clone(cx), spec.clone());
         self.steps.spawn(async move {
             let service = spec.id;
-            let started = executor::start(&cx, id, spec).await;
-            if started.is_err() {
+            let started = executor::start(&cx, id, spec.clone()).await;
+            if let Err(error) = &started {
+                cx.update_failures.did_not_start(&cx.map_view(), &spec, &error.to_string());
                 locked(&cx.stateless.state).own.remove(&id);
             }
             (service, id, started)
@@ -436,51 +450,5 @@ impl Controller {
             }
             (service, id, stopped)
         });
-    }
-
-    fn finished(&mut self, (service, id, result): (ServiceId, ServiceId, Result<(), StepError>)) {
-        if let Err(error) = result {
-            tracing::warn!(%service, instance = %id, %error, "a step of an instance failed");
-            self.fail(service, &error.to_string());
-        }
-    }
-
-    fn fail(&mut self, service: ServiceId, why: &str) {
-        let cx = &self.cx;
-        if let Some(listed) = cx.map_view().service(&service) {
-            cx.events.failed(cx.clock.wall(), &cx.name, &listed.spec, why);
-        }
-        self.count_failure(service);
-    }
-
-    /// After some in a row others are to run it.
-    fn count_failure(&mut self, service: ServiceId) {
-        let (cx, now) = (Arc::clone(&self.cx), self.cx.now());
-        let retry = self.failed.entry(service).or_default();
-        retry.fail(now);
-        // What serves here by a former definition stays, however bad the new one is.
-        let state = locked(&cx.stateless.state);
-        let serves = state.own.values().any(|own| own.service == service && own.ready);
-        if retry.failures >= MAX_FAILURES && !serves {
-            self.unable.insert(service, now + UNABLE_FOR);
-        }
-    }
-
-    fn ended(&mut self, exit: &Exit) {
-        let gone = {
-            let mut state = locked(&self.cx.stateless.state);
-            let gone = state.own.get(&exit.service).filter(|own| !own.ends).copied();
-            if gone.is_some() {
-                state.own.remove(&exit.service);
-            }
-            gone
-        };
-        let Some(own) = gone else { return };
-        let lasted = own.ready && self.cx.now().saturating_since(own.since) >= STABLE;
-        if lasted || lifecycle::completes(&self.cx.map_view(), own.service, exit.how) {
-            self.failed.remove(&own.service);
-        } else {
-            self.fail(own.service, &self.cx.health.oom_kills.explain(exit.how, self.cx.now()));
-        }
     }
 }

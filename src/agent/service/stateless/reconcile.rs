@@ -76,5 +76,40 @@ pub(super) fn next(
     (!only_comes && (!spare.ready || all_serve)).then_some(Act::Stop(spare.id))
 }
 
+/// How an update constrains this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Pace {
+    /// No new instance has stayed healthy for long enough yet.
+    pub(super) on_trial: bool,
+    /// An old instance ends before its replacement starts.
+    pub(super) stop_first: bool,
+    /// An instance of the service on this node is still ending.
+    pub(super) is_ending: bool,
+}
+
+/// Applies an update's pace to what [`next`] decided.
+pub(super) fn paced(
+    act: Act,
+    pace: Pace,
+    (me, target): (StoreId, &BTreeMap<StoreId, u16>),
+    own: &[Own],
+) -> Option<Act> {
+    let wanted = usize::from(target.get(&me).copied().unwrap_or(0));
+    let serving = || own.iter().filter(|it| !it.current && it.ready);
+    match act {
+        // Those beyond this node's share may go, or there would be no room for a new one.
+        Act::Stop(id) if pace.on_trial && serving().any(|it| it.id == id) => {
+            (wanted > 0 && serving().count() > wanted).then_some(act)
+        }
+        Act::Start if pace.stop_first && pace.is_ending => None,
+        Act::Start if pace.stop_first && own.len() >= wanted => {
+            let is_first = target.keys().next() == Some(&me) && own.iter().all(|it| !it.current);
+            let old = own.iter().filter(|it| !it.current).min_by_key(|it| it.ready)?;
+            (!pace.on_trial || is_first).then_some(Act::Stop(old.id))
+        }
+        _ => Some(act),
+    }
+}
+
 #[cfg(test)]
 mod tests;

@@ -165,6 +165,13 @@ impl Controller {
             self.crashes.note(&self.cx, exit);
             let why = self.cx.health.oom_kills.explain(exit.how, self.cx.now());
             self.failed(exit.service, &why);
+            let (cx, view) = (&self.cx, self.cx.map_view());
+            // The guard ends what has lost its lease.
+            let service =
+                view.service(&exit.service).filter(|_| cx.holds(exit.volume) == Some(exit.epoch));
+            if let Some(service) = service.filter(|it| cx.is_current(&it.spec)) {
+                cx.update_failures.exited(&view, &service.spec, &why);
+            }
         }
         tracing::info!(service = %exit.service, how = %exit.how, asked = exit.asked, "a service ended");
     }

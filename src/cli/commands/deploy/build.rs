@@ -7,29 +7,20 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use crate::api::ApiError;
-use crate::engine::docker::images;
 use crate::manifest::loader::Build;
 
-/// Builds the image, unless this is a plan. Returns a name that changes whenever the image does, so that the
-/// services are updated and no node takes an older image for it. A plan gets that of the last build, if any.
-pub(super) async fn versioned(build: &Build, is_plan: bool) -> Result<Option<String>, ApiError> {
+/// Builds the image, unless this is a plan, and returns its id. A plan gets that of the last build, if any.
+pub(super) async fn image_id(build: &Build, is_plan: bool) -> Result<Option<String>, ApiError> {
     if !is_plan {
         run(build).await?;
     }
-    let id = output(&["image", "inspect", "--format={{.Id}}", "--", &build.tag]).await;
-    let name = id.and_then(|id| {
-        images::versioned(&build.tag, &id).ok_or_else(|| format!("'{id}' is no image id"))
-    });
-    if is_plan {
-        return Ok(name.ok());
+    match output(&["image", "inspect", "--format={{.Id}}", "--", &build.tag]).await {
+        Err(why) if !is_plan => {
+            let text = format!("the built image {} cannot be inspected: {why}", build.tag);
+            Err(ApiError::internal(text).hint("nothing was deployed"))
+        }
+        id => Ok(id.ok()),
     }
-    let failed = |why| {
-        ApiError::internal(format!("the built image {} cannot be tagged: {why}", build.tag))
-            .hint("nothing was deployed")
-    };
-    let name = name.map_err(failed)?;
-    output(&["tag", "--", &build.tag, &name]).await.map_err(failed)?;
-    Ok(Some(name))
 }
 
 async fn output(arguments: &[&str]) -> Result<String, String> {

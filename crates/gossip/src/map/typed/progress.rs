@@ -22,6 +22,10 @@ impl Typed for ServiceProgress {
         put(&mut fields, 5, &self.listens);
         put(&mut fields, 6, &self.node);
         put_json(&mut fields, 7, &self.fallback);
+        put_json(&mut fields, 8, &self.policy);
+        put_json(&mut fields, 9, &self.update);
+        put_json(&mut fields, 10, &self.outcome);
+        put_json(&mut fields, 11, &self.history);
         fields
     }
 
@@ -33,6 +37,10 @@ impl Typed for ServiceProgress {
             exited: get_or(fields, 4, None)?,
             node: get_or(fields, 6, None)?,
             fallback: get_json(fields, 7)?,
+            policy: get_json(fields, 8)?,
+            update: get_json(fields, 9)?,
+            outcome: get_json(fields, 10)?,
+            history: get_json(fields, 11)?,
             listens: get_or(fields, 5, None)?,
         })
     }

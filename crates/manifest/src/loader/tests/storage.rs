@@ -138,3 +138,23 @@ services:
     assert_eq!(depends_on("worker"), json!([{"service": "job", "condition": "completed"}]));
     assert_eq!(depends_on("limited"), json!([{"service": "server", "condition": "started"}]));
 }
+
+#[test]
+fn an_update_config_is_read_and_checked() {
+    use flocker_model::{FailureAction, UpdatePolicy};
+    let file =
+        |config| format!("services: {{a: {{image: a, deploy: {{update_config: {{{config}}}}}}}}}");
+    let policy =
+        |config| one(&file(config)).map(|(it, ..)| it.updates.into_values().collect::<Vec<_>>());
+    assert_eq!(policy("parallelism: 2, delay: 1s"), Ok(vec![UpdatePolicy::default()]));
+    let monitor = std::time::Duration::from_secs(90);
+    assert_eq!(
+        policy("monitor: 1m30s, failure_action: pause, order: stop-first"),
+        Ok(vec![UpdatePolicy { monitor, failure_action: FailureAction::Pause, stop_first: true }])
+    );
+    for config in ["monitor: 2h", "monitor: soon", "failure_action: undo", "order: any", "other: 1"]
+    {
+        let errors = policy(config).expect_err(config);
+        assert!(errors[0].contains("deploy.update_config"), "{errors:?}");
+    }
+}

@@ -138,6 +138,29 @@ fn a_node_waits_for_those_before_it() {
     assert_eq!((decide(0, 1), decide(1, 1), decide(1, 0)), (None, None, Some(Act::Start)));
 }
 
+#[test]
+fn old_instances_stay_while_an_update_is_on_trial() {
+    let id = |n: u8| ServiceId::from_bytes([n; 16]);
+    let ready = |n, current| Own { id: id(n), current, ready: true, hopeless: false };
+    let decide = |pace, me, own: &[Own]| {
+        let (me, target) = (store(me), target(&[1, 1]));
+        let act = next(me, &target, |_| Runs { ready: 1, current: 1, old: 0 }, own)?;
+        paced(act, pace, (me, &target), own)
+    };
+    let (trial, both) =
+        (Pace { on_trial: true, ..Pace::default() }, [ready(1, false), ready(2, true)]);
+    assert_eq!(decide(trial, 1, &both), None);
+    assert_eq!(decide(Pace::default(), 1, &both), Some(Act::Stop(id(1))));
+    assert_eq!(decide(trial, 3, &both[..1]), None, "it is wanted elsewhere");
+    assert_eq!(decide(trial, 1, &[ready(1, false), ready(2, false)]), Some(Act::Stop(id(1))));
+
+    let stop_first = Pace { stop_first: true, ..trial };
+    assert_eq!(decide(stop_first, 1, &both[..1]), Some(Act::Stop(id(1))));
+    assert_eq!(decide(stop_first, 2, &both[..1]), None, "one instance is tried");
+    assert_eq!(decide(Pace { is_ending: true, ..stop_first }, 1, &[]), None);
+    assert_eq!(decide(stop_first, 1, &[]), Some(Act::Start));
+}
+
 proptest! {
     #[test]
     fn no_change_leaves_fewer_than_there_were_or_are_to_be(

@@ -1,0 +1,39 @@
+//! `deploy.update_config`.
+
+use std::time::Duration;
+
+use flocker_model::{FailureAction, UpdatePolicy};
+
+use super::diagnostics::Log;
+use super::section::Section;
+use crate::read;
+
+const MAX_MONITOR_MS: u64 = 3_600_000;
+const ACTIONS: [(&str, FailureAction); 3] = [
+    ("rollback", FailureAction::Rollback),
+    ("pause", FailureAction::Pause),
+    ("continue", FailureAction::Continue),
+];
+const ORDERS: [(&str, bool); 2] = [("start-first", false), ("stop-first", true)];
+
+pub(super) fn read(deploy: &mut Section, log: &mut Log) -> UpdatePolicy {
+    let (mut fields, mut policy) = (deploy.section("update_config", log), UpdatePolicy::default());
+    if let Some(entry) = fields.take("monitor") {
+        let millis = log.check(read::span(&entry.value, &fields.at("monitor"), 0, MAX_MONITOR_MS));
+        policy.monitor = millis.map_or(policy.monitor, Duration::from_millis);
+    }
+    if let Some(entry) = fields.take("failure_action") {
+        let action = read::choice(&entry.value, &fields.at("failure_action"), &ACTIONS);
+        policy.failure_action = log.check(action).unwrap_or(policy.failure_action);
+    }
+    if let Some(entry) = fields.take("order") {
+        let order = read::choice(&entry.value, &fields.at("order"), &ORDERS);
+        policy.stop_first = log.check(order).unwrap_or_default();
+    }
+    let why = "instances are replaced one at a time, each as soon as the last is ready";
+    fields.ignore(&["parallelism", "delay"], why, log);
+    fields.ignore(&["max_failure_ratio"], "the first new instance decides", log);
+    fields.finish(log);
+    deploy.ignore(&["rollback_config"], "a rollback follows 'update_config'", log);
+    policy
+}

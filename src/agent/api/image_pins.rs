@@ -1,0 +1,205 @@
+//! Pins the images of a deployment by their ids, so that every node runs the same one.
+//!
+//! Nodes may hold different images under one tag. [`choose`] decides which of them is meant; it never
+//! returns to an older image only because the deployment was made on a node that still has it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use flocker_base::StoreId;
+use flocker_gossip::model::{ContainerSpec, EngineKind, ImagePin, PullPolicy, ServiceSpec};
+use futures_util::{StreamExt as _, stream};
+
+use crate::agent::context::Context;
+use crate::agent::context::nodes::old_node;
+use crate::agent::context::rpc_client::call_peer;
+use crate::agent::deploy::project::{is_same_command, unit};
+use crate::agent::node::image_store::is_name;
+use crate::agent::rpc::{Reply, Request};
+use crate::manifest::{Deployment, ServiceDraft};
+
+const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+const MAX_NODES_ASKED: usize = 64;
+/// The most images in one request.
+const MAX_IMAGES: usize = 50;
+
+/// Those of these images that this node has. With `tag` each is given the name of its pin.
+pub(crate) async fn own(cx: &Context, images: &[String], tag: bool) -> Vec<(String, ImagePin)> {
+    let mut found = Vec::new();
+    for image in images.iter().filter(|it| is_name(it) && cx.docker.answers()).take(MAX_IMAGES) {
+        let Ok(Some(facts)) = cx.images.local.identify(image).await else { continue };
+        let created = created(&facts.created).unwrap_or_default();
+        let (id, architecture, digest) = (facts.id, facts.architecture, facts.digest);
+        let pin = ImagePin { id, architecture, digest, created, source: Some(cx.me) };
+        if !tag || cx.images.local.tag(&pin.id, &pin.name(image)).await.is_ok() {
+            found.push((image.clone(), pin));
+        }
+    }
+    found
+}
+
+/// An RFC 3339 time in Unix milliseconds.
+fn created(text: &str) -> Option<u64> {
+    let (local, offset) = text.split_at(text.rfind(['Z', '+', '-'])?);
+    let local = humantime::parse_rfc3339_weak(local).ok()?.duration_since(std::time::UNIX_EPOCH);
+    let minutes = offset.get(1..)?.split_once(':').map_or(Some(0), |(hours, minutes)| {
+        Some(i64::from(hours.parse::<u8>().ok()?) * 60 + i64::from(minutes.parse::<u8>().ok()?))
+    })?;
+    let sign = if offset.starts_with('-') { 1 } else { -1 };
+    u64::try_from(local.ok()?.as_millis()).ok()?.checked_add_signed(sign * minutes * 60_000)
+}
+
+async fn ask(cx: &Context, node: StoreId, images: &[String], tag: bool) -> Vec<(String, ImagePin)> {
+    let mut found = Vec::new();
+    for some in images.chunks(MAX_IMAGES) {
+        let request = Request::Images { images: some.to_vec(), tag };
+        if node == cx.me {
+            found.extend(own(cx, some, tag).await);
+        } else if let Ok(Reply::Images(pins)) = call_peer(cx, node, &request, ASK_TIMEOUT).await {
+            found.extend(pins);
+        }
+    }
+    found
+}
+
+/// Chooses among the images that nodes have under one tag. In this order:
+///
+/// 1. at the first deployment, or with `pull_policy: always`, the image of the node `me`;
+/// 2. an image that was created since `before` was pinned;
+/// 3. the image that has replaced `before` on the node from which that came;
+/// 4. `before`.
+fn choose(
+    me: StoreId,
+    found: &[&ImagePin],
+    before: Option<&ImagePin>,
+    container: &ContainerSpec,
+) -> Option<ImagePin> {
+    let on = |node| found.iter().copied().find(|it| it.source == node);
+    let newest = found.iter().copied().max_by_key(|it| (it.created, it.source == Some(me)));
+    let built = container.pin.as_ref().and_then(|built| found.iter().find(|it| it.id == built.id));
+    let pulled = on(Some(me)).filter(|_| container.options.pull_policy == PullPolicy::Always);
+    let chosen = built.copied().or(pulled).or_else(|| match before {
+        None => on(Some(me)).or(newest),
+        Some(before) => {
+            let fits = |it: &&ImagePin| it.architecture == before.architecture;
+            let newer = found.iter().copied().filter(fits).filter(|it| it.created > before.created);
+            newer.max_by_key(|it| it.created).or_else(|| on(before.source)).or(Some(before))
+        }
+    })?;
+    Some(before.filter(|it| it.id == chosen.id).cloned().unwrap_or_else(|| {
+        let seen = newest.into_iter().chain(before).map(|it| it.created).max();
+        ImagePin { created: seen.unwrap_or_default(), ..chosen.clone() }
+    }))
+}
+
+/// Whether a service runs as this draft says, but was deployed before its image could be pinned.
+fn is_unchanged_without_pin(draft: &ServiceDraft, old: &ServiceSpec) -> bool {
+    let is_plain =
+        |it: &ContainerSpec| it.pin.is_none() && it.options.pull_policy != PullPolicy::Always;
+    [&draft.engine, &old.engine].iter().all(|it| it.container().is_some_and(is_plain))
+        && is_same_command(draft, old)
+}
+
+/// Keeps only the newest of the images. Returns whether it has replaced another of its architecture.
+fn keep_newest(found: &mut Vec<&ImagePin>) -> bool {
+    let Some(newest) = found.iter().copied().max_by_key(|it| it.created) else { return false };
+    let replaces =
+        |it: &&ImagePin| it.architecture == newest.architecture && it.created < newest.created;
+    let is_new = found.iter().any(replaces);
+    found.retain(|it| it.id == newest.id);
+    is_new
+}
+
+/// Sets the pin of each container whose image some node has. Returns warnings.
+pub(super) async fn pin(cx: &Context, deployment: &mut Deployment, is_plan: bool) -> Vec<String> {
+    let containers = deployment.services.iter().filter_map(|it| it.engine.container());
+    let images: BTreeSet<_> = containers.map(|it| it.image.clone()).collect();
+    let images: Vec<_> = images.into_iter().filter(|it| !it.contains('@')).collect();
+    // Release 0.1 would run the tag all the same, and disagree about what is up to date.
+    let nodes = cx.live_peers().into_iter().chain([cx.me]).filter(|_| old_node(cx).is_none());
+    let answers = stream::iter(nodes.collect::<Vec<_>>()).map(|node| ask(cx, node, &images, false));
+    let found: Vec<_> = answers.buffer_unordered(MAX_NODES_ASKED).concat().await;
+    let (view, mut warnings) = (cx.map_view(), BTreeSet::new());
+    let names: Vec<_> = deployment.services.iter().map(|it| it.name.clone()).collect();
+    let mut to_tag: BTreeMap<StoreId, BTreeSet<String>> = BTreeMap::new();
+    for draft in &mut deployment.services {
+        let all = || view.services().map(|it| &it.spec);
+        let old = all().find(|it| *unit(it) == draft.name);
+        let is_unpinned = old.is_some_and(|it| is_unchanged_without_pin(draft, it));
+        let EngineKind::Container(container) = &mut draft.engine else { continue };
+        let image = container.image.clone();
+        // A new service follows the others with its image, first those of its own deployment.
+        let before =
+            old.into_iter().chain(all().filter(|it| names.contains(unit(it)))).chain(all());
+        let before = before.filter_map(|it| it.engine.container()).filter(|it| it.image == image);
+        let before = before.filter_map(|it| it.pin.as_ref()).next();
+        let mut found: Vec<_> =
+            found.iter().filter(|(of, _)| *of == image).map(|(_, it)| it).collect();
+        // A pin restarts it, which only a new image justifies.
+        let is_exempt = old_node(cx).is_some() || (is_unpinned && !keep_newest(&mut found));
+        container.pin = choose(cx.me, &found, before, container).filter(|_| !is_exempt);
+        let Some(pin) = &container.pin else { continue };
+        for node in found.iter().filter(|it| it.id == pin.id).filter_map(|it| it.source) {
+            to_tag.entry(node).or_default().insert(image.clone());
+        }
+        if found.iter().any(|it| it.source == Some(cx.me) && it.id != pin.id) {
+            warnings.insert(format!(
+                "image {image} on {} is not the one that is deployed ({}), and not newer: to deploy it, give it another tag",
+                cx.name,
+                pin.short_id()
+            ));
+        }
+    }
+    let to_tag: Vec<_> = to_tag.into_iter().filter(|_| !is_plan).collect();
+    let tag = |(node, images): (StoreId, BTreeSet<String>)| async move {
+        ask(cx, node, &Vec::from_iter(images), true).await
+    };
+    stream::iter(to_tag).map(tag).buffer_unordered(MAX_NODES_ASKED).count().await;
+    warnings.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn image(node: u8, id: &str, created: u64) -> ImagePin {
+        let source = Some(StoreId::from_bytes([node; 16]));
+        ImagePin { id: id.to_owned(), created, source, ..ImagePin::default() }
+    }
+
+    fn deploy(on: u8, found: &[ImagePin], before: Option<&ImagePin>) -> ImagePin {
+        let (me, found) = (StoreId::from_bytes([on; 16]), Vec::from_iter(found));
+        choose(me, &found, before, &ContainerSpec::default()).expect("a pin")
+    }
+
+    #[test]
+    fn a_new_image_under_the_same_tag_is_deployed_from_any_node_and_stays() {
+        let first = deploy(1, &[image(1, "old", 10)], None);
+        let found = [image(1, "old", 10), image(2, "new", 20), image(3, "old", 10)];
+        let second = deploy(1, &found, Some(&first));
+        assert_eq!(second.id, "new");
+        for node in 1..=3 {
+            assert_eq!(deploy(node, &found, Some(&second)), second);
+        }
+        assert_eq!(deploy(1, &found[..1], Some(&second)), second, "its node is down");
+    }
+
+    #[test]
+    fn a_tag_that_is_moved_back_is_followed_and_stays() {
+        let first = deploy(1, &[image(1, "new", 20)], None);
+        let found = [image(1, "old", 10), image(2, "new", 20)];
+        let second = deploy(1, &found, Some(&first));
+        assert_eq!(second.id, "old");
+        assert_eq!(deploy(2, &found, Some(&second)), second);
+    }
+
+    #[test]
+    fn creation_times_are_compared_across_time_zones() {
+        for text in
+            ["1970-01-02T00:00:00.5Z", "1970-01-02T01:30:00.5+01:30", "1970-01-01T19:00:00.5-05:00"]
+        {
+            assert_eq!(created(text), Some(86_400_500), "{text}");
+        }
+        assert_eq!(created(""), None);
+    }
+}

@@ -1,0 +1,76 @@
+//! Counts the failures of instances on this node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::ServiceId;
+use flocker_base::sync::locked;
+
+use super::{Controller, STABLE};
+use crate::agent::context::error::StepError;
+use crate::agent::state::lifecycle;
+use crate::agent::state::stateless::definition;
+use crate::engine::Exit;
+
+/// After so many failures in a row others are to run the service.
+const MAX_FAILURES: u32 = 3;
+/// They are for so long.
+const UNABLE_FOR: Duration = Duration::from_secs(60);
+
+impl Controller {
+    pub(super) fn finished(
+        &mut self,
+        (service, id, result): (ServiceId, ServiceId, Result<(), StepError>),
+    ) {
+        if let Err(error) = result {
+            tracing::warn!(%service, instance = %id, %error, "a step of an instance failed");
+            self.fail(service, &error.to_string());
+        }
+    }
+
+    pub(super) fn fail(&mut self, service: ServiceId, why: &str) {
+        let cx = &self.cx;
+        if let Some(listed) = cx.map_view().service(&service) {
+            cx.events.failed(cx.clock.wall(), &cx.name, &listed.spec, why);
+        }
+        self.count_failure(service);
+    }
+
+    /// After some in a row others are to run it.
+    pub(super) fn count_failure(&mut self, service: ServiceId) {
+        let (cx, now) = (Arc::clone(&self.cx), self.cx.now());
+        let retry = self.failed.entry(service).or_default();
+        retry.fail(now);
+        // What serves here by a former definition stays, however bad the new one is.
+        let state = locked(&cx.stateless.state);
+        let serves = state.own.values().any(|own| own.service == service && own.ready);
+        if retry.failures >= MAX_FAILURES && !serves {
+            self.unable.insert(service, now + UNABLE_FOR);
+        }
+    }
+
+    pub(super) fn ended(&mut self, exit: &Exit) {
+        let gone = {
+            let mut state = locked(&self.cx.stateless.state);
+            let gone = state.own.get(&exit.service).filter(|own| !own.ends).copied();
+            if gone.is_some() {
+                state.own.remove(&exit.service);
+            }
+            gone
+        };
+        let Some(own) = gone else { return };
+        let (cx, view) = (Arc::clone(&self.cx), self.cx.map_view());
+        let completes = lifecycle::completes(&view, own.service, exit.how);
+        let why = cx.health.oom_kills.explain(exit.how, cx.now());
+        let current =
+            view.service(&own.service).filter(|it| definition(&view, &it.spec) == own.definition);
+        if let Some(service) = current.filter(|_| !completes && !exit.asked) {
+            cx.update_failures.exited(&view, &service.spec, &why);
+        }
+        if completes || (own.ready && cx.now().saturating_since(own.since) >= STABLE) {
+            self.failed.remove(&own.service);
+        } else {
+            self.fail(own.service, &why);
+        }
+    }
+}

@@ -1,0 +1,300 @@
+//! Watches the updates of services. The node that runs the first new instance decides whether an update
+//! has succeeded, and rolls it back if it has failed. [`trial`] holds the rules.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, ServiceId, VolumeId};
+use flocker_gossip::map::{Amendment, Edit, MapError, MapView};
+use flocker_gossip::model::{
+    FailureAction, RevisionSnapshot, ServiceProgress, ServiceSpec, Update, UpdateOutcome,
+};
+use flocker_proxy::Place;
+use tokio::net::TcpStream;
+use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
+use tokio_util::sync::CancellationToken;
+
+#[cfg(test)]
+mod tests;
+mod trial;
+
+use crate::agent::context::Context;
+use crate::agent::context::error::StepError;
+use crate::agent::state::lifecycle::{self, Phase};
+use crate::agent::state::stateless::definition;
+use crate::agent::state::updates::{self, Pending};
+use crate::engine::EngineError;
+use crate::supervisor::Supervisor;
+use trial::{Observation, Trial, Verdict};
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The shortest time between two looks at the map.
+const MAP_INTERVAL: Duration = Duration::from_millis(50);
+/// The longest reason that is stored, in characters.
+const MAX_REASON: usize = 500;
+
+pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
+    let cx = Arc::clone(cx);
+    supervisor.spawn("updates", move |stop| run(Arc::clone(&cx), stop));
+}
+
+async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
+    let (mut map, mut tasks) = (cx.map.watch(), JoinSet::new());
+    let mut monitors: HashMap<(ServiceId, u64), AbortHandle> = HashMap::new();
+    let mut announced: HashSet<_> = failures(&cx.map_view()).map(|(key, ..)| key).collect();
+    let work = async {
+        loop {
+            let view = map.borrow_and_update().clone();
+            keep_snapshots(&cx, &view);
+            announced = announce(&cx, &view, &announced);
+            let key = |it: &ServiceSpec| Some((it.id, updates::pending(&view, it)?.update.id));
+            let pending: HashSet<_> = view.services().filter_map(|it| key(&it.spec)).collect();
+            for ((service, _), monitor) in monitors.extract_if(|key, _| !pending.contains(key)) {
+                monitor.abort();
+                cx.update_failures.forget(service);
+            }
+            for key in pending {
+                monitors.entry(key).or_insert_with(|| tasks.spawn(monitor(Arc::clone(&cx), key)));
+            }
+            while tasks.try_join_next().is_some() {}
+            tokio::time::sleep(MAP_INTERVAL).await;
+            map.changed().await?;
+        }
+    };
+    stop.run_until_cancelled(work).await.unwrap_or(Ok(()))
+}
+
+/// Keeps the snapshots of revisions from being thinned out.
+fn keep_snapshots(cx: &Context, view: &MapView) {
+    let mut kept: BTreeMap<VolumeId, Vec<_>> = BTreeMap::new();
+    for revision in view.services().flat_map(|it| updates::history(view, it.spec.id)) {
+        if let Some((volume, id)) = revision.spec.volume_id().zip(revision.snapshot.id()) {
+            kept.entry(volume).or_default().push(id);
+        }
+    }
+    cx.replicator.set_named(kept);
+}
+
+/// Each failed update, with an event's kind and text.
+fn failures(
+    view: &MapView,
+) -> impl Iterator<Item = ((ServiceId, u64), &ServiceSpec, (&'static str, String))> {
+    view.services().map(|it| &it.spec).filter_map(|service| {
+        let (update, kind, what, why) = match updates::rolled_back(view, service) {
+            Some((update, why)) => (update, "service.rolled-back", "was rolled back", why),
+            None => {
+                let Pending { update, policy, failure } = updates::pending(view, service)?;
+                // The outcome of a rollback may arrive before the restored definition.
+                let failure = failure.filter(|_| policy.failure_action != FailureAction::Rollback);
+                (update, "service.update-paused", "is paused", failure?)
+            }
+        };
+        let text = format!("the update of service {} failed and {what}: {why}", service.name);
+        Some(((service.id, update.id), service, (kind, text)))
+    })
+}
+
+/// The failure of a service's update as a sentence, if it has one.
+pub(crate) fn failure(view: &MapView, service: ServiceId) -> Option<String> {
+    failures(view).find(|((id, _), ..)| *id == service).map(|(_, _, (_, text))| text)
+}
+
+/// All such sentences.
+pub(crate) fn all_failures(view: &MapView) -> impl Iterator<Item = (&ServiceSpec, String)> {
+    failures(view).map(|(_, service, (_, text))| (service, text))
+}
+
+/// Every node records the event, whichever decided.
+fn announce(
+    cx: &Context,
+    view: &MapView,
+    before: &HashSet<(ServiceId, u64)>,
+) -> HashSet<(ServiceId, u64)> {
+    let record = |(key, service, (kind, text)): (_, &ServiceSpec, (&str, String))| {
+        if !before.contains(&key) {
+            tracing::warn!("{text}");
+            cx.events.add(cx.clock.wall(), kind, service.name.as_str(), text);
+        }
+        key
+    };
+    failures(view).map(record).collect()
+}
+
+/// An instance of a new definition on this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Candidate {
+    id: ServiceId,
+    pid: u32,
+    address: SocketAddr,
+    may_take: Duration,
+}
+
+fn candidate(cx: &Context, view: &MapView, service: &ServiceSpec) -> Option<Candidate> {
+    if let Some(volume) = service.volume_id() {
+        let epoch = cx.holds(volume).filter(|_| !cx.locks.is_paused(volume))?;
+        let instance = cx.instances_of(volume).into_iter().find(|it| it.service == service.id)?;
+        let (pid, address, may_take) = (instance.pid, instance.address, instance.may_take);
+        return (instance.epoch == epoch && cx.is_current(service)).then_some(Candidate {
+            id: service.id,
+            pid,
+            address,
+            may_take,
+        });
+    }
+    let (definition, state) = (definition(view, service), locked(&cx.stateless.state));
+    state.own.iter().find_map(|(id, own)| match own.place {
+        Some(Place::Local { address, .. })
+            if own.service == service.id && own.definition == definition && !own.ends =>
+        {
+            Some(Candidate { id: *id, pid: own.pid, address, may_take: own.may_take })
+        }
+        _ => None,
+    })
+}
+
+async fn observe(cx: &Context, instance: Candidate) -> Option<Observation> {
+    let why = match cx.engine.ready(instance.id, PROBE_TIMEOUT).await {
+        Ok(()) => return Some(Observation::Healthy),
+        Err(EngineError::NotReady { reason, .. }) => reason,
+        // An exit is reported by the controllers.
+        Err(_) => return None,
+    };
+    let connected = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(instance.address));
+    let listens = instance.address.port() == 0 || matches!(connected.await, Ok(Ok(_)));
+    let cpu = cx.engine.stats(instance.id).await.ok().map(|it| it.cpu);
+    Some(Observation::Unready { why, listens, cpu })
+}
+
+/// Runs until the update is no longer pending.
+async fn monitor(cx: Arc<Context>, (id, update): (ServiceId, u64)) {
+    let mut trial: Option<(u32, Trial)> = None;
+    loop {
+        let noted = cx.update_failures.noted.notified();
+        let view = cx.map_view();
+        let service = view.service(&id).map(|it| &it.spec).filter(|it| !it.stopped);
+        let pending = service.and_then(|it| Some((it, updates::pending(&view, it)?)));
+        if let Some((service, pending)) = pending.filter(|(_, it)| it.update.id == update) {
+            let mut verdict =
+                cx.update_failures.take(id, pending.update.revision).map(Verdict::Failed);
+            if verdict.is_none() {
+                verdict = probe(&cx, &view, service, pending.policy.monitor, &mut trial).await;
+            }
+            if let Some(Err(error)) = verdict.map(|it| conclude(&cx, id, pending.update, it)) {
+                tracing::warn!(service = %service.name, %error, "cannot record how its update ended");
+            }
+        }
+        drop(tokio::time::timeout(PROBE_INTERVAL, noted).await);
+    }
+}
+
+/// `trial` is that of the process with the given id.
+async fn probe(
+    cx: &Context,
+    view: &MapView,
+    service: &ServiceSpec,
+    monitor: Duration,
+    trial: &mut Option<(u32, Trial)>,
+) -> Option<Verdict> {
+    let instance = candidate(cx, view, service);
+    trial.take_if(|(pid, _)| instance.is_none_or(|it| it.pid != *pid));
+    let (instance, began): (Candidate, BootTime) = (instance?, cx.now());
+    let observation = observe(cx, instance).await?;
+    let (_, trial) = trial.get_or_insert_with(|| (instance.pid, Trial::new(began)));
+    trial.note(cx.now(), observation, monitor, instance.may_take)
+}
+
+/// Records a verdict. A rollback is part of the same write.
+fn conclude(cx: &Context, id: ServiceId, update: Update, verdict: Verdict) -> Result<(), MapError> {
+    let view = cx.map_view();
+    let Some(listed) = view.service(&id) else { return Ok(()) };
+    let service = &listed.spec;
+    let pending = updates::pending(&view, service).filter(|it| it.update == update);
+    // Only a volume's master changes its services.
+    let Some(pending) =
+        pending.filter(|_| service.volume_id().is_none_or(|it| cx.holds(it).is_some()))
+    else {
+        return Ok(());
+    };
+    let failure = match (verdict, pending.policy.failure_action) {
+        (Verdict::Passed, _) => None,
+        (Verdict::Failed(_), FailureAction::Continue) => return Ok(()),
+        (Verdict::Failed(_), FailureAction::Pause) if pending.failure.is_some() => return Ok(()),
+        (Verdict::Failed(why), _) => {
+            Some(format!("on {}: {why}", cx.name).chars().take(MAX_REASON).collect::<String>())
+        }
+    };
+    let rolls_back = failure.is_some() && pending.policy.failure_action == FailureAction::Rollback;
+    let (mut record, mut edits) = (ServiceProgress::new(id), Vec::new());
+    record.outcome = Some(UpdateOutcome { update: update.id, failure });
+    if let Some(previous) = updates::history(&view, id).last().filter(|_| rolls_back) {
+        let (name, stopped) = (service.name.clone(), service.stopped);
+        let previous = ServiceSpec { name, stopped, ..previous.spec.clone() };
+        record.fallback = lifecycle::without_waiting(&previous).fallback;
+        edits.push(Edit::Amend(Amendment::to(listed, &previous)));
+    }
+    edits.push(Edit::PutProgress(record));
+    cx.map.edit(edits)?;
+    cx.update_failures.forget(id);
+    cx.wake.for_all();
+    Ok(())
+}
+
+/// The record to write together with this amendment, if it updates a service. The node that makes an
+/// amendment is the one that knows whether the service works.
+pub(crate) fn record_for(cx: &Context, amendment: &Amendment) -> Option<Edit> {
+    let (view, new) = (cx.map_view(), amendment.wanted::<ServiceSpec>()?);
+    let old = &view.service(&new.id)?.spec;
+    let is_down = if old.volume.is_some() {
+        // One that is only starting, as after a failover, is presumed to work.
+        let is_ready = |it: &crate::engine::Instance| cx.readiness.has(it.service, it.epoch);
+        let instances = locked(&cx.instances).clone();
+        !instances.iter().any(|it| it.service == old.id && is_ready(it))
+            && (cx.readiness.failures(old.id) > 0 || !cx.events.failures_of(old.id).is_empty())
+    } else {
+        cx.stateless.places(|store| cx.incarnation_of(store)).get(&old.id).is_none_or(Vec::is_empty)
+    };
+    let works = !is_down && !matches!(cx.phase(old), Phase::Exited(_));
+    updates::begin(&view, (old, &new), works, cx.clock.wall()).map(Edit::PutProgress)
+}
+
+/// Takes the snapshot that precedes a service's update, unless it has been taken. The service must not be
+/// running.
+pub(crate) async fn snapshot_if_due(cx: &Context, service: &ServiceSpec) -> Result<(), StepError> {
+    let is_due = updates::is_snapshot_due(&cx.map_view(), service);
+    let Some(volume) = service.volume_id().filter(|_| is_due) else { return Ok(()) };
+    let taken = async {
+        cx.replicator.snapshot_as_is(volume).await?;
+        let backend = Arc::clone(&cx.backend);
+        Ok::<_, StepError>(spawn_blocking(move || backend.list(volume)).await??.pop())
+    };
+    let (taken, view) = (Box::pin(taken).await, cx.map_view());
+    let snapshot = match taken {
+        Ok(newest) => newest.map_or(RevisionSnapshot::None, |it| RevisionSnapshot::Taken(it.guid)),
+        Err(error) => {
+            let cause = match error {
+                StepError::Replicate(error) => error.to_string(),
+                other => other.to_string(),
+            };
+            let why = format!("the snapshot before its update failed: {cause}");
+            let action = updates::pending(&view, service).map(|it| it.policy.failure_action);
+            // Without a rollback the service would stay down.
+            if action == Some(FailureAction::Rollback) {
+                return Err(StepError::Unfit(why));
+            }
+            cx.events.failed(cx.clock.wall(), &cx.name, service, &why);
+            RevisionSnapshot::None
+        }
+    };
+    let mut history = updates::history(&view, service.id).to_vec();
+    if let Some(last) = history.last_mut().filter(|it| it.snapshot == RevisionSnapshot::Due) {
+        last.snapshot = snapshot;
+        let record = ServiceProgress { history: Some(history), ..ServiceProgress::new(service.id) };
+        cx.map.edit([Edit::PutProgress(record)])?;
+        keep_snapshots(cx, &cx.map_view());
+    }
+    Ok(())
+}

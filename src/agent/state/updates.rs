@@ -1,0 +1,195 @@
+//! How far the update of a service has come, and which revisions it can return to. The decisions are
+//! pure functions of the map; [`UpdateFailures`] holds what this node has seen and not yet recorded.
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+
+use flocker_base::sync::locked;
+use flocker_base::{ServiceId, VolumeId, WallTime};
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::{
+    FailureAction, Revision, RevisionSnapshot, ServiceProgress, ServiceSpec, Update, UpdatePolicy,
+};
+use flocker_replicate::Guid;
+use tokio::sync::Notify;
+
+use super::lifecycle::{self, Phase, revision};
+
+/// The revisions that are kept of one service, and how many of those keep their snapshot.
+const MAX_REVISIONS: usize = 5;
+const MAX_SNAPSHOTS: usize = 3;
+/// Their size as JSON. A record of the map has to hold the values of concurrent writers too.
+const MAX_HISTORY_BYTES: usize = 48 << 10;
+/// A start that fails this often fails the update. One failure may be the node's fault.
+const MAX_START_FAILURES: u32 = 2;
+
+/// An update whose new definition has not yet stayed healthy for long enough.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Pending<'a> {
+    pub(crate) update: Update,
+    /// Its action is `Continue` if there is nothing to return to.
+    pub(crate) policy: UpdatePolicy,
+    /// Why it is paused.
+    pub(crate) failure: Option<&'a str>,
+}
+
+/// The newest update and, if it has ended, its failure.
+fn latest(record: &ServiceProgress) -> Option<(Update, Option<Option<&str>>)> {
+    let update = record.update?;
+    let outcome = record.outcome.as_ref().filter(|it| it.update == update.id);
+    Some((update, outcome.map(|it| it.failure.as_deref())))
+}
+
+pub(crate) fn policy(view: &MapView, service: ServiceId) -> UpdatePolicy {
+    view.progress(&service).and_then(|it| it.spec.policy).unwrap_or_default()
+}
+
+pub(crate) fn pending<'a>(view: &'a MapView, service: &ServiceSpec) -> Option<Pending<'a>> {
+    let (update, outcome) = latest(&view.progress(&service.id)?.spec)?;
+    if outcome == Some(None)
+        || update.revision != revision(service)
+        || lifecycle::phase(view, service) == Phase::Exited(0)
+    {
+        return None;
+    }
+    let mut policy = policy(view, service.id);
+    if !update.reversible {
+        policy.failure_action = FailureAction::Continue;
+    }
+    Some(Pending { update, policy, failure: outcome.flatten() })
+}
+
+/// The newest update with its failure, if it was rolled back and nothing has been deployed since.
+pub(crate) fn rolled_back<'a>(
+    view: &'a MapView,
+    service: &ServiceSpec,
+) -> Option<(Update, &'a str)> {
+    let (update, outcome) = latest(&view.progress(&service.id)?.spec)?;
+    let (failure, previous) = (outcome??, history(view, service.id).last()?);
+    is_same(&previous.spec, service).then_some((update, failure))
+}
+
+/// The oldest first.
+pub(crate) fn history(view: &MapView, service: ServiceId) -> &[Revision] {
+    view.progress(&service).and_then(|it| it.spec.history.as_deref()).unwrap_or_default()
+}
+
+/// Whether two definitions are the same, apart from scaling, stopping and restarting.
+pub(crate) fn is_same(a: &ServiceSpec, b: &ServiceSpec) -> bool {
+    revision(a) == revision(&ServiceSpec { restarts: a.restarts, ..b.clone() })
+}
+
+/// The record to write together with a change of a service, if that is an update. `works` says whether
+/// the old definition is in working order.
+pub(crate) fn begin(
+    view: &MapView,
+    (old, new): (&ServiceSpec, &ServiceSpec),
+    works: bool,
+    now: WallTime,
+) -> Option<ServiceProgress> {
+    if is_same(old, new) || old.options().job || new.options().job {
+        return None;
+    }
+    let mut history = history(view, old.id).to_vec();
+    // A definition that has not proven itself is not one to return to.
+    let unproven = pending(view, old).filter(|it| it.update.reversible);
+    if unproven.is_none() {
+        let number = history.last().map_or(0, |it| it.number).saturating_add(1);
+        let keeps_volume = old.volume.is_some() && old.volume_id() == new.volume_id();
+        let snapshot = if keeps_volume { RevisionSnapshot::Due } else { RevisionSnapshot::None };
+        history.push(Revision { number, replaced: now, spec: old.clone(), snapshot });
+        // A rollback with data stops the service, and has yet to use one of the snapshots.
+        trim(&mut history, if new.stopped { MAX_REVISIONS } else { MAX_SNAPSHOTS });
+    }
+    let can_return = |it: &Revision| lifecycle::same_data(&it.spec, new) && !is_same(&it.spec, new);
+    let last = view.progress(&old.id).and_then(|it| it.spec.update).map_or(0, |it| it.id);
+    let update = Update {
+        // The time tells it apart from a concurrent update on another node.
+        id: now.as_millis().max(last.saturating_add(1)),
+        revision: revision(new),
+        reversible: (works || unproven.is_some()) && history.last().is_some_and(can_return),
+    };
+    let empty = ServiceProgress::new(old.id);
+    Some(ServiceProgress { update: Some(update), history: Some(history), ..empty })
+}
+
+fn trim(history: &mut Vec<Revision>, max_snapshots: usize) {
+    let size = |all: &[Revision]| serde_json::to_vec(all).map_or(usize::MAX, |it| it.len());
+    while history.len() > MAX_REVISIONS || size(history) > MAX_HISTORY_BYTES {
+        history.remove(0);
+    }
+    let with_snapshot = history.iter_mut().rev().filter(|it| it.snapshot != RevisionSnapshot::None);
+    with_snapshot.skip(max_snapshots).for_each(|it| it.snapshot = RevisionSnapshot::None);
+}
+
+/// Whether the volume has yet to be snapshotted before this definition starts.
+pub(crate) fn is_snapshot_due(view: &MapView, service: &ServiceSpec) -> bool {
+    history(view, service.id).last().is_some_and(|it| it.snapshot == RevisionSnapshot::Due)
+        && pending(view, service).is_some()
+}
+
+/// What the snapshot of a revision is called.
+pub(crate) fn snapshot_name(service: &ServiceSpec, revision: &Revision) -> String {
+    format!("{}-revision-{}", service.name, revision.number)
+}
+
+/// The snapshots that the revisions of a volume's services keep, with their names.
+pub(crate) fn snapshots(view: &MapView, volume: VolumeId) -> Vec<(String, Guid)> {
+    let of = |service: &ServiceSpec| -> Vec<_> {
+        let all = history(view, service.id).iter().filter(|it| it.spec.volume_id() == Some(volume));
+        all.filter_map(|it| Some((snapshot_name(service, it), it.snapshot.id()?))).collect()
+    };
+    view.services_with(volume).flat_map(|it| of(&it.spec)).collect()
+}
+
+/// The failures of each service's current revision on this node.
+#[derive(Debug, Default)]
+pub(crate) struct UpdateFailures {
+    all: Mutex<HashMap<ServiceId, Failure>>,
+    pub(crate) noted: Notify,
+}
+
+#[derive(Debug)]
+struct Failure {
+    revision: u64,
+    count: u32,
+    why: String,
+}
+
+impl UpdateFailures {
+    /// An instance of this definition has ended by itself.
+    pub(crate) fn exited(&self, view: &MapView, service: &ServiceSpec, why: &str) {
+        self.note(view, service, MAX_START_FAILURES, why);
+    }
+
+    /// An instance of this definition could not be started.
+    pub(crate) fn did_not_start(&self, view: &MapView, service: &ServiceSpec, why: &str) {
+        self.note(view, service, 1, why);
+    }
+
+    fn note(&self, view: &MapView, service: &ServiceSpec, weight: u32, why: &str) {
+        // While a service that it depends on is being updated, that may be the cause.
+        let mut needed =
+            service.options().depends_on.iter().flat_map(|it| lifecycle::named(view, &it.service));
+        let Some(Pending { update, .. }) = pending(view, service) else { return };
+        if needed.any(|it| pending(view, it).is_some()) {
+            return;
+        }
+        let (mut all, revision) = (locked(&self.all), update.revision);
+        let before = all.get(&service.id).filter(|it| it.revision == revision);
+        let count = before.map_or(0, |it| it.count).saturating_add(weight);
+        all.insert(service.id, Failure { revision, count, why: why.to_owned() });
+        self.noted.notify_waiters();
+    }
+
+    /// Why this revision has failed, if it has. Each failure is returned once.
+    pub(crate) fn take(&self, service: ServiceId, revision: u64) -> Option<String> {
+        let mut all = locked(&self.all);
+        all.get(&service).filter(|it| it.revision == revision && it.count >= MAX_START_FAILURES)?;
+        all.remove(&service).map(|it| it.why)
+    }
+
+    pub(crate) fn forget(&self, service: ServiceId) {
+        locked(&self.all).remove(&service);
+    }
+}

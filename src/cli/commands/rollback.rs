@@ -1,0 +1,35 @@
+//! `flocker rollback`.
+
+use std::time::Duration;
+
+use super::services::{show_changed, show_step};
+use super::{Context, MAY_GO_ON, NOTHING_CHANGED, READING, confirm, unless_interrupted};
+use crate::api::RollbackRequest;
+use crate::cli::args::services::Rollback;
+use crate::cli::output::{self, Ended};
+
+/// The agent gives up sooner.
+const TIMEOUT: Duration = Duration::from_secs(3600);
+
+pub(in crate::cli) async fn run(context: &Context, args: &Rollback) -> Result<(), Ended> {
+    let service = args.service.clone();
+    if args.list {
+        let client = context.client(READING);
+        let list = unless_interrupted(client.revisions(&service), NOTHING_CHANGED).await?;
+        return if context.json() {
+            output::document(list)
+        } else {
+            output::result(&crate::render::revisions(&list))
+        };
+    }
+    if args.data && !args.yes {
+        confirm(&format!(
+            "Return the volume of {service} to its state before the update, also for services that \
+             share it? What was written since is kept as a branch."
+        ))?;
+    }
+    let (client, request) =
+        (context.client(TIMEOUT), RollbackRequest { service, to: args.to, data: args.data });
+    let asking = client.rollback(&request, |step| show_step(context, step));
+    show_changed(context, unless_interrupted(asking, MAY_GO_ON).await?)
+}
