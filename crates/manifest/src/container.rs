@@ -233,6 +233,7 @@ mod tests {
         assert_eq!(service.command, ["-c", "fsync=on"]);
         let expected = ContainerSpec {
             image: "postgres:17".to_owned(),
+            pin: None,
             entrypoint: Some(vec!["run".to_owned()]),
             user: Some("999:999".to_owned()),
             working_dir: Some("/tmp".to_owned()),

@@ -44,8 +44,11 @@ pub(super) fn prepare(
         let outcome = updates::rolled_back(&view, service)
             .map(|(update, _)| UpdateOutcome { update: update.id, failure: None });
         let empty = ServiceProgress::new(service.id);
-        (policy.is_some() || outcome.is_some())
-            .then(|| Edit::PutProgress(ServiceProgress { policy, outcome, ..empty }))
+        (policy.is_some() || outcome.is_some()).then_some(Edit::PutProgress(ServiceProgress {
+            policy,
+            outcome,
+            ..empty
+        }))
     };
     let edits: Vec<_> =
         view.services().map(|it| &it.spec).filter(is_deployed).filter_map(record).collect();

@@ -99,12 +99,7 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
         Request::StartMove(request) => start_move(cx, &request, false).map(started),
         Request::ForceMove(request) => start_move(cx, &request, true).map(started),
         Request::Forecast(request) => forecast(cx, &request).await,
-        Request::WatchMove { operation, from } => {
-            let watched = cx.moves.watch(operation, from).ok_or_else(|| {
-                ApiError::not_found("this node knows no such move; it may have restarted")
-            });
-            watched.map(|(lines, outcome)| Reply::Progress { lines, outcome })
-        }
+        Request::WatchMove { operation, from } => watch_move(cx, operation, from),
         Request::TakeOver { volume, on_trial } => take_over(cx, from, volume, on_trial).await,
         Request::InheritHistory(volume, history) => {
             cx.proxy.inherit_history(volume, history);
@@ -162,6 +157,12 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
             edit(cx, volume, Edit::DeleteService(id))
         }
     }
+}
+
+fn watch_move(cx: &Context, operation: u64, from: u32) -> Result<Reply, ApiError> {
+    let watched = cx.moves.watch(operation, from);
+    let unknown = || ApiError::not_found("this node knows no such move; it may have restarted");
+    watched.map(|(lines, outcome)| Reply::Progress { lines, outcome }).ok_or_else(unknown)
 }
 
 const fn started(operation: u64) -> Reply {

@@ -55,6 +55,10 @@ fn goes_on(agreed: (WallTime, BootTime), wall: WallTime, boot: BootTime) -> bool
 }
 
 impl Inner {
+    pub(super) fn named_pins(&self, volume: VolumeId) -> Option<(StoreId, Vec<Guid>)> {
+        locked(&self.named).get(&volume).map(|named| (NAMED, named.clone()))
+    }
+
     pub(super) fn proven_time(&self) -> Option<WallTime> {
         let (wall, boot) = (self.clock.wall(), self.clock.boot());
         match *locked(&self.agreed) {
@@ -70,7 +74,7 @@ impl Inner {
         mut pinned: BTreeMap<StoreId, Vec<Guid>>,
     ) -> Option<Retention> {
         pinned.extend(self.being_read(volume));
-        pinned.extend(locked(&self.named).get(&volume).map(|named| (NAMED, named.clone())));
+        pinned.extend(self.named_pins(volume));
         let scale = self.scales.borrow().get(&volume).copied().unwrap_or_default();
         self.proven_time().map(|now| Retention { rule: Rule::Scale(scale, now), pinned })
     }

@@ -91,7 +91,7 @@ impl Inner {
         bases.insert(volume, (target, base, now + MOVE_BASE_TIMEOUT));
     }
 
-    /// The snapshots that replication needs, or `None` if that is not known at the moment.
+    /// The snapshots that have a name or that replication needs, or `None` if that is not known at the moment.
     async fn pins(&self, volume: VolumeId) -> Option<Pins> {
         let live = blocking(&self.backend, move |backend| backend.live(volume)).await.ok()?;
         let mut pins = if live.is_some() || self.duties.borrow().contains_key(&volume) {
@@ -105,6 +105,7 @@ impl Inner {
             pins.entry(*target).or_insert_with(|| vec![*base]);
         }
         pins.extend(self.being_read(volume));
+        pins.extend(self.named_pins(volume));
         Some(pins)
     }
 

@@ -84,6 +84,9 @@ async fn a_base_stays_until_its_replica_fails_and_a_branch_stays_for_good() {
         master.replicator.inner.progress.send_replace(Arc::new([(V, progress)].into()));
     };
     publish(None);
+    master.replicator.set_named([(V, vec![line[1]])].into());
+    assert!(thin(&master).await.is_empty(), "it has a name");
+    master.replicator.set_named([].into());
     assert_eq!(thin(&master).await.len(), 1);
     assert!(thin(&master).await.is_empty());
     assert_eq!(master.guids(), [line[0], line[2]]);
