@@ -139,6 +139,14 @@ fn leases_hold_under_faults_fresh_seeds() {
     assert_happened(&happened, &HAPPENS);
 }
 
+/// The master is frozen with a replica just behind, writes once after the thaw, and releases.
+#[test]
+fn a_last_write_after_a_pause_is_within_what_a_failover_may_lose() {
+    let outcome = run(1_798_316_547, None);
+    assert_eq!(outcome.violation, None);
+    assert!(outcome.happened.contains_key("writes lost in a failover"));
+}
+
 /// Runs the seed in `FLOCKER_LEASE_SEED`, with what happened printed.
 #[test]
 fn one_seed() {

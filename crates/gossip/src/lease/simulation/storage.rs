@@ -100,13 +100,18 @@ impl World {
         let checked = |it: &Tenure| is_automatic && !self.nodes[it.node].is_old_release;
         let Some(former) = former.filter(checked) else { return Ok(()) };
         let copy = self.nodes[node].copies.get(&volume).copied().unwrap_or_default();
-        let mut lost = former.writes.iter().filter(|(head, _)| *head > copy.head).map(|it| it.1);
-        let Some(first) = lost.next() else { return Ok(()) };
-        let span = Duration::from_micros(lost.next_back().unwrap_or(first) - first);
+        let lost = former.writes.iter().filter(|(head, _)| *head > copy.head).map(|it| it.1);
+        let Some((first, last)) = lost.clone().next().zip(lost.clone().next_back()) else {
+            return Ok(());
+        };
         self.note("writes lost in a failover");
-        // A master writes for up to a lease after the last heartbeat that a quorum received, and a
-        // voter that crashes may lose the hints of two slow commits.
-        if span > LAG_LIMIT + self.config.lease + Duration::from_millis(2_500) {
+        // No voter can know of the master's last writes, even if they end a long pause: it writes
+        // for up to a lease after the last heartbeat that a quorum received, and a voter that
+        // crashes may lose the hints of two slow commits.
+        let unreported = self.config.lease + Duration::from_millis(2_500);
+        let reported = lost.filter(|at| Duration::from_micros(last - at) >= unreported).max();
+        let span = Duration::from_micros(reported.unwrap_or(first) - first);
+        if span > LAG_LIMIT {
             return Err(format!(
                 "{volume:?}: epoch {epoch} loses {span:?} of writes with {copy:?}"
             ));
