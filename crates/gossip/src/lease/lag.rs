@@ -40,7 +40,12 @@ pub struct Writes {
 /// Whether a replica with this snapshot is too far behind to take over, by the master's hint.
 #[must_use]
 pub fn exceeds_lag_limit(hint: Stamp, replica: Stamp, limit: Duration) -> bool {
-    hint.head > replica.head && hint.taken_at.saturating_since(replica.taken_at) > limit
+    // A master that a forced promotion replaced may have run on, so its snapshots' times say nothing of the writes
+    // of a successor that has taken none yet.
+    let is_superseded =
+        hint.head.seq.0 == 0 && hint.head.epoch.generation > replica.head.epoch.generation;
+    hint.head > replica.head
+        && (is_superseded || hint.taken_at.saturating_since(replica.taken_at) > limit)
 }
 
 /// A lower bound for the snapshot that a master of this epoch takes after `head`.
@@ -166,11 +171,15 @@ impl Volume {
         Stamp { head: copy.head.max(unsnapshotted.unwrap_or_default().head), ..copy }
     }
 
-    /// The hint of a new master until its storage reports. Voters that it adds meanwhile need one.
+    /// The hint of a new master until its storage reports. Voters that it adds meanwhile need one. It asks for no
+    /// writes that the master lacks itself: its election has given those up.
     pub(crate) fn inherited_hint(&self) -> Option<Stamp> {
         let voted = self.record.as_ref().and_then(|record| record.hint);
+        let is_here = |hint: &Stamp| {
+            self.copy.is_none_or(|copy| hint.head <= copy.head) || self.has_written(hint.head)
+        };
         let own = self.copy.filter(|copy| copy.head != Head::NONE);
-        voted.max(self.required).max(own)
+        voted.filter(is_here).max(self.required.filter(is_here)).max(own)
     }
 }
 

@@ -139,12 +139,19 @@ fn leases_hold_under_faults_fresh_seeds() {
     assert_happened(&happened, &HAPPENS);
 }
 
-/// The master is frozen with a replica just behind, writes once after the thaw, and releases.
+/// Cases that the first seeds do not reach.
 #[test]
-fn a_last_write_after_a_pause_is_within_what_a_failover_may_lose() {
-    let outcome = run(1_798_316_547, None);
-    assert_eq!(outcome.violation, None);
-    assert!(outcome.happened.contains_key("writes lost in a failover"));
+fn rare_cases_of_the_lag_limit_hold() {
+    let cases = [
+        (1_798_316_547, "a last write after a pause"),
+        (2_003_214, "a winner whose own hint asks for more than it has"),
+        (4_004_848, "a forced promotion that replicated nothing"),
+        (2_005_344, "writes that only a branch has"),
+        (2_006_905, "an interrupted forced promotion"),
+    ];
+    for (seed, case) in cases {
+        assert_eq!(run(seed, None).violation, None, "{case}");
+    }
 }
 
 /// Runs the seed in `FLOCKER_LEASE_SEED`, with what happened printed.

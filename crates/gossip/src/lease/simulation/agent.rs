@@ -9,8 +9,9 @@ use rand::seq::IndexedRandom;
 
 use super::super::event::{Event, LeaseError, LeaseEvent, Outcome, Request, VolumeFacts};
 use super::super::invariants::check_fresh;
-use super::super::lag::next_head;
+use super::super::lag::{exceeds_lag_limit, next_head};
 use super::super::message::Packet;
+use super::super::record::Stamp;
 use super::mutants::Mutant;
 use super::network::chance;
 use super::world::{Item, Micros, SECOND, World};
@@ -85,11 +86,7 @@ impl World {
                 // Under an epoch that goes on, voters remember what it replicated itself since.
                 let is_automatic = !self.promoted.remove(&(node, volume)) && election.is_some();
                 if is_automatic {
-                    let this = &self.nodes[node];
-                    let mut copy = this.copies.get(&volume).copied().unwrap_or_default();
-                    if let Some(written) = this.writable.get(&volume) {
-                        copy.head = next_head(copy.head, *written);
-                    }
+                    let copy = self.data_of(node, volume);
                     let voters = self.nodes.iter().map(|node| &node.durable);
                     check_fresh((volume, epoch, me), copy, LAG_LIMIT, voters)?;
                 }
@@ -216,6 +213,28 @@ impl World {
         self.tell(node, Event::Promote { volume, force, request: Request(3) });
     }
 
+    /// A node's snapshot, or the next one if it has written since.
+    fn data_of(&self, node: usize, volume: VolumeId) -> Stamp {
+        let this = &self.nodes[node];
+        let copy = this.copies.get(&volume).copied().unwrap_or_default();
+        let written = this.writable.get(&volume).map(|epoch| next_head(copy.head, *epoch));
+        Stamp { head: written.unwrap_or(copy.head), ..copy }
+    }
+
+    /// Whether a voter's hint asks for writes that no node has any more, except as a branch, or for those that a
+    /// forced promotion was to give up before it was interrupted, or that its master never replicated.
+    fn needs_operator(&self, voter: usize, volume: VolumeId) -> bool {
+        let record = self.nodes[voter].core.as_ref().and_then(|core| core.record(volume));
+        let Some((hint, config)) = record.and_then(|it| Some((it.hint?, it.config.version.epoch)))
+        else {
+            return false;
+        };
+        let is_behind = |node| exceeds_lag_limit(hint, self.data_of(node, volume), LAG_LIMIT);
+        let has_old_copy = self.data_of(voter, volume).head.epoch.generation < config.generation;
+        (hint.head.epoch.generation < config.generation || has_old_copy) && is_behind(voter)
+            || (0..self.nodes.len()).all(is_behind)
+    }
+
     /// Those that have a copy.
     pub(super) fn keepers(&self, volume: VolumeId) -> Vec<StoreId> {
         let keepers = self.nodes.iter().filter(|node| node.copies.contains_key(&volume));
@@ -242,6 +261,10 @@ impl World {
             let reserved = view.successor.is_some_and(|successor| successor != me);
             if !self.is_healing() && chance(&mut self.random, 12) {
                 self.promote(node, volume);
+            } else if self.is_healing() && free && self.needs_operator(node, volume) {
+                self.note("promoted without the lost writes");
+                self.promoted.insert((node, volume));
+                self.tell(node, Event::Promote { volume, force: None, request: Request(3) });
             } else if view.held.is_none() && !view.campaigning && free && !reserved {
                 let rank = self.random.random_range(0..3);
                 self.campaign(node, volume, rank);

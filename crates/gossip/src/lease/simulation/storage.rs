@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use flocker_base::{Epoch, Head, VolumeId};
+use flocker_base::{BootTime, Epoch, Head, VolumeId};
 use rand::RngExt;
 
 use super::super::event::Event;
@@ -100,6 +100,11 @@ impl World {
         let checked = |it: &Tenure| is_automatic && !self.nodes[it.node].is_old_release;
         let Some(former) = former.filter(checked) else { return Ok(()) };
         let copy = self.nodes[node].copies.get(&volume).copied().unwrap_or_default();
+        // A known limit: the master that a forced promotion replaced may have run on, so neither the number nor
+        // the time of its snapshots says what they lack.
+        if copy.head.epoch.generation < epoch.generation {
+            return Ok(());
+        }
         let lost = former.writes.iter().filter(|(head, _)| *head > copy.head).map(|it| it.1);
         let Some((first, last)) = lost.clone().next().zip(lost.clone().next_back()) else {
             return Ok(());
@@ -143,10 +148,19 @@ impl World {
     pub(super) fn work(&mut self, node: usize, volume: VolumeId, epoch: Epoch) {
         let stall = self.stall(node);
         let mut newest = self.nodes[node].copies.get(&volume).copied().unwrap_or_default();
+        // As the backends do: a later master's stream has made this a replica.
+        if newest.head.epoch > epoch {
+            return;
+        }
+        // A lone voter's lease has no end, so nothing bounds what it writes while its agent stands still.
+        let this = &self.nodes[node];
+        let held = this.core.as_ref().and_then(|core| core.held(volume));
+        let is_unbounded =
+            this.busy_until > self.now && held.is_some_and(|it| it.until == BootTime::NEVER);
         let tenure = self.tenures.get_mut(&(volume, epoch.generation));
         let mut changed = newest.head.epoch != epoch;
         if let Some(tenure) = tenure.filter(|tenure| tenure.node == node) {
-            if !matches!(stall, Some(Stall::Writes | Stall::SnapshotsAndWrites)) {
+            if !is_unbounded && !matches!(stall, Some(Stall::Writes | Stall::SnapshotsAndWrites)) {
                 tenure.writes.push((next_head(newest.head, epoch), self.now));
             }
             changed |= tenure.writes.last().is_some_and(|(head, _)| *head > newest.head);

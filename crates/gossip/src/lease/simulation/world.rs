@@ -199,6 +199,8 @@ impl World {
         for number in 0..scale.volumes {
             let mut bytes = [101; 16];
             bytes[..2].copy_from_slice(&number.to_be_bytes());
+            // A trace shows the end of an id.
+            bytes[14..].copy_from_slice(&number.to_be_bytes());
             let volume = VolumeId::from_bytes(bytes);
             let size = if chance(&mut random, 150) { 1 } else { 3 };
             let all: Vec<_> = (0..nodes.len()).collect();
