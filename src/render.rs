@@ -135,6 +135,26 @@ pub fn forecast(found: &Forecast) -> String {
     text
 }
 
+/// What a move would take, and what would become of the open connections.
+#[must_use]
+pub fn move_preview(preview: &crate::api::MovePreview) -> String {
+    use crate::api::ConnectionOutcome::{Awaited, Carried};
+    let mut text = forecast(&preview.forecast);
+    let Some(groups) = &preview.connections else { return text };
+    text += if groups.is_empty() { "  no connections are open\n" } else { "  open connections\n" };
+    for group in groups {
+        let outcome = match group.outcome {
+            Carried => "carried",
+            Awaited => "waited for",
+            _ => "ended",
+        };
+        let (count, protocol, service, reason) =
+            (group.count, &group.protocol, &group.service, &group.reason);
+        let _ = writeln!(text, "    {count} {outcome}: {protocol} to {service} ({reason})");
+    }
+    text
+}
+
 /// What a removal did.
 #[must_use]
 pub fn removed(removed: &Removed) -> String {

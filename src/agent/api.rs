@@ -45,14 +45,14 @@ use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::deploy::{self, Existing};
 use crate::agent::maintenance::node_removal;
 use crate::agent::migration::start::{mounted, resolve_move, start_move};
-use crate::agent::migration::{estimate, promote};
+use crate::agent::migration::{connections, estimate, promote};
 use crate::agent::rpc::{Reply, Request};
 use crate::agent::snapshot::export;
 use crate::agent::volume::pending_edits::{self, Outcome, waits};
 use crate::api::{
     ApiError, AttachRequest, BundleReply, BundleRequest, DeployReply, DownRequest, Duplex,
     ErrorCode, EventList, EventQuery, ExportRequest, Exported, FileRequest, Forecast, MapReply,
-    MapRequest, MoveReport, MoveRequest, Operations, PlanReply, Progress, ProjectList,
+    MapRequest, MovePreview, MoveReport, MoveRequest, Operations, PlanReply, Progress, ProjectList,
     ProjectReply, ProjectRequest, PromoteRequest, Promoted, Removed, RevisionList, RollbackRequest,
     RouteChanged, RouteRequest, SecretReply, SecretRequest, ServiceChanged, ServiceList,
     ServiceReply, ServiceRequest, Status, Version, VolumeList, VolumeReply, VolumeRequest,
@@ -190,6 +190,12 @@ impl Operations for AgentOperations {
             Reply::Forecast(forecast) => Ok(forecast),
             other => Err(unexpected_reply(&other)),
         }
+    }
+
+    async fn preview_move(&self, request: MoveRequest) -> Result<MovePreview, ApiError> {
+        let volume = mounted(&find_service(&self.cx, &request.service)?)?;
+        let forecast = self.forecast(request).await?;
+        Ok(MovePreview { forecast, connections: connections::of_master(&self.cx, volume).await })
     }
 
     async fn move_service(

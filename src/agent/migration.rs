@@ -15,7 +15,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::mpsc;
 
-mod connections;
+pub(crate) mod connections;
 pub(crate) mod estimate;
 pub(crate) mod evacuate;
 mod prepare;

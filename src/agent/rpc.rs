@@ -16,8 +16,8 @@ mod service_report;
 
 use crate::agent::takeover::NodeCondition;
 use crate::api::{
-    ApiError, CopyCheck, Forecast, InstanceStats, MoveReport, MoveRequest, Progress,
-    PromoteRequest, Promoted, VolumeChanged,
+    ApiError, ConnectionGroup, CopyCheck, Forecast, InstanceStats, MoveReport, MoveRequest,
+    Progress, PromoteRequest, Promoted, VolumeChanged,
 };
 
 pub use report::{CopyReport, InstanceReport, ReplicaReport, Report, TakeoverReport};
@@ -46,6 +46,8 @@ pub enum Request {
     ForceMove(MoveRequest),
     /// What would it take to move a service of which you are the master?
     Forecast(MoveRequest),
+    /// What would a move do with the connections to this volume's services? Unknown to release 0.1.
+    Connections(VolumeId),
     /// How does that move fare? Answers with the progress from this index on.
     WatchMove {
         /// The operation.
@@ -176,6 +178,8 @@ pub enum Reply {
     },
     /// To [`Request::Forecast`].
     Forecast(Forecast),
+    /// To [`Request::Connections`].
+    Connections(Vec<ConnectionGroup>),
     /// To [`Request::TakeOver`]: the service answers under this epoch.
     Serving {
         /// The epoch.

@@ -254,11 +254,11 @@ pub(super) async fn relocate(context: &Context, args: args::Move) -> Result<(), 
     let request = MoveRequest { service: args.service, to };
     if args.dry_run {
         let client = context.client(FORECASTING);
-        let found = unless_interrupted(client.forecast(&request), NOTHING_CHANGED).await?;
+        let found = unless_interrupted(client.preview_move(&request), NOTHING_CHANGED).await?;
         return if context.json() {
             output::document(found)
         } else {
-            output::result(&crate::render::forecast(&found))
+            output::result(&crate::render::move_preview(&found))
         };
     }
     let client = context.client(MOVING);

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use flocker::api::client::Client;
-use flocker::api::{ApiError, Destination, ErrorCode, MoveReport, MoveRequest, Status};
+use flocker::api::{ApiError, Destination, MoveReport, MoveRequest, Progress, Status};
 use flocker_base::Name;
 use flocker_chaos::harness::mesh::{HOST, Mesh, PATIENCE, settled};
 use flocker_chaos::workload::http::HttpClient;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
+use tokio::time::timeout;
 
 const NODES: [(&str, &str); 3] = [("eu-1", "eu"), ("eu-2", "eu"), ("us-1", "us")];
 
@@ -53,19 +55,28 @@ async fn all(mesh: &mut Mesh) -> Result<()> {
     std::fs::remove_file(forbids)?;
     mesh.until(source, PATIENCE, "all is well again", well).await?;
 
-    // A request whose body never comes whole is in flight for as long as its client likes.
-    let mut endless = TcpStream::connect(mesh.nodes()[source].http()).await?;
-    let head = format!("POST / HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 100\r\n\r\nhalf");
-    endless.write_all(head.as_bytes()).await?;
-    client.post("meanwhile", PATIENCE).await.map_err(|why| anyhow!("{why}"))?;
-    let failed = fails(mesh, source, target).await?;
-    ensure!(failed.code == ErrorCode::Busy && failed.message.contains("no answer"), "{failed:?}");
-    drop(endless);
-
-    moved(mesh, source, target).await??;
+    // A request whose body has not all arrived is waited for, while others are served.
+    let mut slow = TcpStream::connect(mesh.nodes()[source].http()).await?;
+    let head = format!("POST / HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 10\r\n\r\nslow ");
+    slow.write_all(head.as_bytes()).await?;
+    client.post("earlier", PATIENCE).await.map_err(|why| anyhow!("{why}"))?;
+    let waits = Notify::new();
+    let finishes = async {
+        timeout(PATIENCE, waits.notified()).await?;
+        client.post("meanwhile", PATIENCE).await.map_err(|why| anyhow!("{why}"))?;
+        anyhow::Ok(slow.write_all(b"entry").await?)
+    };
+    let on_step = |step: &Progress| {
+        if step.step == "wait" {
+            waits.notify_one();
+        }
+    };
+    let (report, finished) = tokio::join!(moved(mesh, source, target, on_step), finishes);
+    finished?;
+    report??;
     let lines = client.get("/entries", PATIENCE).await.map_err(|why| anyhow!("{why}"))?;
     let lines = String::from_utf8_lossy(&lines);
-    for line in ["before", "between", "meanwhile"] {
+    for line in ["before", "between", "meanwhile", "slow entry"] {
         ensure!(lines.contains(line), "{line} is lost: {lines:?}");
     }
     let status = mesh.until(target, PATIENCE, "all is well after a move that works", well).await?;
@@ -88,16 +99,22 @@ services:
     )
 }
 
-async fn moved(mesh: &Mesh, from: usize, to: usize) -> Result<Result<MoveReport, ApiError>> {
+async fn moved(
+    mesh: &Mesh,
+    from: usize,
+    to: usize,
+    on_step: impl FnMut(&Progress) + Send,
+) -> Result<Result<MoveReport, ApiError>> {
     let to = Destination::Node(Name::new(mesh.nodes()[to].name())?);
     let request = MoveRequest { service: Name::new("tally")?, to };
     let socket = mesh.nodes()[from].client().socket().to_owned();
-    Ok(Client::new(socket, Duration::from_secs(90)).move_service(&request, |_| {}).await)
+    Ok(Client::new(socket, Duration::from_secs(90)).move_service(&request, on_step).await)
 }
 
 /// Why the move fails, which also says that the service is back.
 async fn fails(mesh: &Mesh, from: usize, to: usize) -> Result<ApiError> {
-    let failed = moved(mesh, from, to).await?.err().ok_or_else(|| anyhow!("it was moved"))?;
+    let failed =
+        moved(mesh, from, to, |_| {}).await?.err().ok_or_else(|| anyhow!("it was moved"))?;
     let back = format!("the service runs on {}", mesh.nodes()[from].name());
     ensure!(failed.hint.contains(&back), "{failed:?}");
     ensure!(mesh.master(from).await? == from, "another leads");

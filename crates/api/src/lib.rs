@@ -11,6 +11,7 @@
 pub mod attach;
 pub mod bundles;
 pub mod conflicts;
+mod connections;
 pub use conflicts as care;
 pub mod client;
 pub mod error;
@@ -36,6 +37,7 @@ pub use conflicts::{
     ConflictList, FieldConflict, FieldValue, MapReply, MapRequest, NameConflict, PendingEdit,
     PendingList, QuarantineList, QuarantinedRecord, Settled, UnreadableRecord,
 };
+pub use connections::{ConnectionGroup, ConnectionOutcome, MovePreview};
 pub use error::{ApiError, ErrorCode};
 pub use events::{EventEntry, EventList, EventQuery};
 pub use export::{ExportEvent, ExportRequest, Exported};
@@ -185,6 +187,11 @@ pub trait Operations: TokenOperations + NodeOperations {
     /// What a move would take. It moves nothing.
     async fn forecast(&self, _request: MoveRequest) -> Result<Forecast, ApiError> {
         Err(ApiError::internal("this agent moves nothing"))
+    }
+
+    /// The same, with what would become of the open connections.
+    async fn preview_move(&self, request: MoveRequest) -> Result<MovePreview, ApiError> {
+        Ok(MovePreview { forecast: self.forecast(request).await?, connections: None })
     }
 
     /// Writes a snapshot or a branch that this node holds into a new folder.

@@ -291,30 +291,6 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Waits until either side says something, as long as a tunnel may be quiet; if its service is to stop, as long as a
-    /// client that was let in then has for its first question. Whether the conversation goes on.
-    async fn until_spoken(&mut self, reached: &mut Backend, let_in: tokio::time::Instant) -> bool {
-        let Backend { side, slot, route, .. } = reached;
-        let (idle, own, mut is_spoken) = (self.shared.config.tunnel_idle, &mut self.side, false);
-        let is_over = async {
-            slot.asked.cancelled().await;
-            tokio::time::sleep_until(let_in + tunnel::drain::FIRST_QUESTION).await;
-        };
-        let heard = async {
-            tokio::select! {
-                biased;
-                more = own.more() => more?,
-                more = side.more() => more?,
-                () = tokio::time::sleep(idle) => return Err(io::ErrorKind::TimedOut.into()),
-                () = is_over => return Err(io::ErrorKind::ConnectionAborted.into()),
-            }
-            is_spoken = true;
-            Ok(())
-        };
-        tunnel::until_cut(heard, &slot.cut, route, self.shutdown).await;
-        is_spoken
-    }
-
     /// Carries what both sides say from now on, until one ends.
     async fn carry(self, reached: Backend) {
         let (protocol, idle) = (Some(self.listing.protocol), self.shared.config.tunnel_idle);

@@ -16,6 +16,7 @@ use crate::io::stream::Stream;
 use crate::listener::{self, PortKind};
 use crate::protocol;
 use crate::routing::table::{DefaultRoute, Place, RouteTable};
+use crate::service::activity::ConnectionStatus;
 use crate::service::continuity::{History, SessionPolicy};
 use crate::service::stats::RouteStats;
 use crate::service::{Drained, ServiceStats, Unfinished};
@@ -204,8 +205,8 @@ impl Proxy {
         )
     }
 
-    /// Waits, at most for `limit` and without holding anything, until the service's long requests and file transfers
-    /// have ended. If they keep overlapping, returns how long they take: give [`Proxy::drain`] that much more time.
+    /// Waits, at most for `limit` and without holding anything, until the service's long requests, transactions and
+    /// file transfers have ended. If they keep overlapping, returns how long they take: give [`Proxy::drain`] that much more time.
     ///
     /// # Errors
     /// How many have been in progress for the whole of `limit`.
@@ -215,7 +216,16 @@ impl Proxy {
         limit: Duration,
     ) -> Result<Option<Duration>, usize> {
         let Some(service) = self.shared.service_or_other(service) else { return Ok(None) };
-        service.gate.cohorts.settle(limit).await
+        let began = tokio::time::Instant::now();
+        service.activities.settle_transfers(limit).await?;
+        service.gate.cohorts.settle(limit.saturating_sub(began.elapsed())).await
+    }
+
+    /// How many of the open connections to a service have each status. Requests on routes are in [`Proxy::stats`].
+    #[must_use]
+    pub fn connections(&self, service: ServiceId) -> Vec<(ConnectionStatus, usize)> {
+        let service = self.shared.service_or_other(service);
+        service.map(|it| it.activities.census(it.stats().tunnels)).unwrap_or_default()
     }
 
     /// Lets database sessions outlive a [`Proxy::drain`] where the policy allows it. Without a policy every

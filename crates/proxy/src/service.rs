@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use self::gate::Gate;
 use crate::routing::table::Place;
 
+pub(crate) mod activity;
 pub(crate) mod balancer;
 pub(crate) mod cohort;
 pub(crate) mod continuity;
@@ -80,6 +81,7 @@ pub(crate) struct Service {
     pub(crate) gate: Arc<Gate>,
     pub(crate) mysql: mysql_greeting::GreetingCache,
     pub(crate) sessions: Arc<sessions::Sessions>,
+    pub(crate) activities: Arc<activity::Activities>,
     /// Whether it runs in several places at a time.
     shared: AtomicBool,
     /// The ports of its instances, if there are several.
@@ -135,6 +137,7 @@ pub(crate) struct TunnelSlot {
     pub(crate) cut: CancellationToken,
     /// Set for a file transfer, which a move waits for as for a request.
     pub(crate) transfer: Option<cohort::Member>,
+    pub(crate) activity: Arc<activity::Activity>,
 }
 
 impl Service {
@@ -149,6 +152,7 @@ impl Service {
             gate,
             mysql: mysql_greeting::GreetingCache::default(),
             sessions: Arc::default(),
+            activities: Arc::default(),
             shared: AtomicBool::new(false),
             exposed: ArcSwap::default(),
             apart: AtomicBool::new(false),
@@ -249,8 +253,9 @@ impl Service {
         }
         let OfPlace { asked, cut, awaited } = of_place;
         let awaited = [Arc::clone(&self.awaited), awaited];
-        let count = Arc::clone(&self.tunnels);
-        let mut slot = TunnelSlot { count, awaited, is_awaited: false, asked, cut, transfer: None };
+        let (count, activity) = (Arc::clone(&self.tunnels), self.activities.open(&self.gate));
+        let mut slot =
+            TunnelSlot { count, awaited, is_awaited: false, asked, cut, transfer: None, activity };
         slot.wait_for();
         slot
     }

@@ -6,12 +6,16 @@ use std::time::Duration;
 
 use flocker_base::{ServiceId, VolumeId};
 use flocker_model::DrainOptions;
-use flocker_proxy::{Drained, Unfinished};
+use flocker_proxy::{ConnectionKind, ConnectionStatus, Drained, Obstacle, Unfinished};
 use futures_util::future::try_join_all;
 
+use super::estimate::ANSWER_DEADLINE;
 use super::{Steps, name_of};
 use crate::agent::context::Context;
-use crate::api::{ApiError, ErrorCode, StepState};
+use crate::agent::context::lookup::remote_master;
+use crate::agent::context::rpc_client::call_peer;
+use crate::agent::rpc::{Reply, Request};
+use crate::api::{ApiError, ConnectionGroup, ConnectionOutcome, ErrorCode, StepState};
 
 /// A shorter wait is not shown as a step.
 const SHOWN_AFTER: Duration = Duration::from_millis(500);
@@ -38,7 +42,11 @@ pub(super) async fn await_long_requests(
     let wait = |(id, limit): (ServiceId, Duration)| async move {
         match proxy.await_long_requests(id, limit).await {
             Err(count) if !steps.is_forced => {
-                let what = counted(count, "request or file transfer", "requests or file transfers");
+                let what = counted(
+                    count,
+                    "request, transaction or file transfer",
+                    "requests, transactions or file transfers",
+                );
                 Err(refusal(steps.cx, id, &what, limit))
             }
             waited => Ok(waited.ok().flatten()),
@@ -105,5 +113,61 @@ pub(super) fn report_carried(steps: &Steps<'_>, volume: VolumeId, before: usize)
     };
     for state in [StepState::Started, StepState::Done] {
         steps.tell("sessions", &text, state);
+    }
+}
+
+/// What a move would do with the connections to a volume's services, according to its master. `None` if that does
+/// not say.
+pub(crate) async fn of_master(cx: &Context, volume: VolumeId) -> Option<Vec<ConnectionGroup>> {
+    let Some(master) = remote_master(cx, volume) else { return Some(preview(cx, volume)) };
+    match call_peer(cx, master, &Request::Connections(volume), ANSWER_DEADLINE).await {
+        Ok(Reply::Connections(groups)) => Some(groups),
+        _ => None,
+    }
+}
+
+/// The same on the master.
+pub(crate) fn preview(cx: &Context, volume: VolumeId) -> Vec<ConnectionGroup> {
+    let mut groups = Vec::new();
+    for (id, _) in timeouts(cx, volume) {
+        let name = name_of(cx, id).to_string();
+        let requests = (ConnectionOutcome::Awaited, "a request is in progress");
+        groups.push(ConnectionGroup::new(&name, "http", cx.proxy.stats(id).in_flight, requests));
+        for (status, count) in cx.proxy.connections(id) {
+            let protocol = match status.kind {
+                ConnectionKind::Postgres => "postgres",
+                ConnectionKind::Mysql => "mysql",
+                ConnectionKind::Redis => "redis",
+                ConnectionKind::Http => "http",
+                _ => "other",
+            };
+            groups.push(ConnectionGroup::new(&name, protocol, count, outcome(status)));
+        }
+    }
+    groups.retain(|group| group.count > 0);
+    groups.sort_by_key(|group| group.outcome);
+    groups
+}
+
+const fn outcome(status: ConnectionStatus) -> (ConnectionOutcome, &'static str) {
+    use ConnectionOutcome::{Awaited, Carried, Ended};
+    match (status.kind, status.is_busy, status.obstacle) {
+        (ConnectionKind::Other, ..) => {
+            (Ended, "encrypted, a stream, or a protocol that is not carried")
+        }
+        (_, true, None) => (Awaited, "a request or transaction is in progress; carried afterwards"),
+        (_, true, Some(_)) => {
+            (Awaited, "a request or transaction is in progress; ended afterwards")
+        }
+        (ConnectionKind::Postgres | ConnectionKind::Mysql, _, None) => {
+            (Carried, "unless the server reports state such as temporary tables or locks")
+        }
+        (.., None) => (Carried, "its state can be restored"),
+        (.., Some(Obstacle::Disabled)) => (Ended, "the service carries no sessions"),
+        (.., Some(Obstacle::Password)) => {
+            (Ended, "no password is known for its user: set password-files")
+        }
+        (.., Some(Obstacle::Login)) => (Ended, "its authentication method is not supported"),
+        (.., Some(_)) => (Ended, "it has state that cannot be restored"),
     }
 }

@@ -21,7 +21,7 @@ use crate::agent::context::Context;
 use crate::agent::context::lookup::require_master;
 use crate::agent::context::takeover::own_condition;
 use crate::agent::migration::start::{resolve_move, start_move};
-use crate::agent::migration::{estimate, promote, rollback};
+use crate::agent::migration::{connections, estimate, promote, rollback};
 use crate::agent::rpc::{self, Reply, Request};
 use crate::agent::service::{images, progress, stateless};
 use crate::agent::snapshot::{operations, scrub, verify};
@@ -99,6 +99,7 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
         Request::StartMove(request) => start_move(cx, &request, false).map(started),
         Request::ForceMove(request) => start_move(cx, &request, true).map(started),
         Request::Forecast(request) => forecast(cx, &request).await,
+        Request::Connections(volume) => Ok(Reply::Connections(connections::preview(cx, volume))),
         Request::WatchMove { operation, from } => watch_move(cx, operation, from),
         Request::TakeOver { volume, on_trial } => take_over(cx, from, volume, on_trial).await,
         Request::InheritHistory(volume, history) => {

@@ -6,6 +6,7 @@ use tokio::time::timeout;
 
 use super::{Client, Effect, MAX_DOCUMENT, Reply};
 use crate::attach::{AttachRequest, Duplex, PROTOCOL};
+use crate::connections::MovePreview;
 use crate::error::ApiError;
 use crate::requests::{DeployRequest, Forecast, MoveRequest, Progress};
 use crate::revisions::{RevisionList, RollbackRequest};
@@ -37,6 +38,14 @@ impl Client {
     /// # Errors
     /// As [`Self::status`].
     pub async fn forecast(&self, request: &MoveRequest) -> Result<Forecast, ApiError> {
+        self.call(Method::POST, "/v1/forecasts", Some(request), Effect::Reads).await
+    }
+
+    /// The same, with what would become of the open connections.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn preview_move(&self, request: &MoveRequest) -> Result<MovePreview, ApiError> {
         self.call(Method::POST, "/v1/forecasts", Some(request), Effect::Reads).await
     }
 

@@ -53,7 +53,7 @@ async fn forecast(State(server): Shared, request: Request) -> Response {
         Ok(body) => body,
         Err(error) => return answer::<Envelopeless>(Err(error)),
     };
-    answer(server.within_deadline(server.operations.forecast(body)).await)
+    answer(server.within_deadline(server.operations.preview_move(body)).await)
 }
 
 async fn route(State(server): Shared, request: Request) -> Response {

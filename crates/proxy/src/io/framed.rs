@@ -1,8 +1,10 @@
 //! A byte stream between two nodes that also carries one signal in each direction. Each frame is a
 //! big-endian `u16` length and that many bytes. Length 0 is a half-close, and `0xffff` the signal.
+//! `0xfeNN` says that the connection's status is now the byte `NN`.
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
@@ -12,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 const END: u16 = 0;
 const SIGNAL: u16 = u16::MAX;
+const STATUS: u8 = 0xfe;
 const MAX_FRAME: u16 = 32 * 1024;
 const READ_BYTES: usize = 16 * 1024;
 
@@ -29,6 +32,21 @@ pub(crate) struct Framed<S> {
     received: CancellationToken,
     /// Once it is cancelled, the next flush sends the signal.
     send: Option<CancellationToken>,
+    report: Report,
+}
+
+/// A connection's status, as the byte that travels. It is 0 at first.
+pub(crate) trait Status: std::fmt::Debug + Send + Sync {
+    fn load(&self) -> u8;
+    fn store(&self, status: u8);
+}
+
+/// Which way the status travels.
+#[derive(Debug)]
+pub(crate) enum Report {
+    /// A flush sends it if it differs from the one that was sent last.
+    Send(Arc<dyn Status>, u8),
+    Receive(Arc<dyn Status>),
 }
 
 impl<S> Framed<S> {
@@ -38,6 +56,7 @@ impl<S> Framed<S> {
         early: &[u8],
         received: CancellationToken,
         send: CancellationToken,
+        report: Report,
     ) -> Self {
         Self {
             io,
@@ -48,6 +67,7 @@ impl<S> Framed<S> {
             has_sent_end: false,
             received,
             send: Some(send),
+            report,
         }
     }
 
@@ -93,7 +113,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Framed<S> {
                 match this.incoming.get_u16() {
                     END => this.has_read_end = true,
                     SIGNAL => this.received.cancel(),
-                    length => this.left = length.into(),
+                    word => match (word.to_be_bytes(), &this.report) {
+                        ([STATUS, byte], Report::Receive(status)) => status.store(byte),
+                        ([STATUS, _], Report::Send(..)) => {}
+                        _ => this.left = word.into(),
+                    },
                 }
                 continue;
             }
@@ -126,6 +150,13 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Framed<S> {
         if this.send.take_if(|send| send.is_cancelled()).is_some() {
             this.outgoing.put_u16(SIGNAL);
         }
+        if let Report::Send(status, sent) = &mut this.report
+            && !this.has_sent_end
+            && status.load() != *sent
+        {
+            *sent = status.load();
+            this.outgoing.put_slice(&[STATUS, *sent]);
+        }
         ready!(this.poll_send(cx))?;
         Pin::new(&mut this.io).poll_flush(cx)
     }
@@ -145,10 +176,20 @@ pub(crate) fn read_any(bytes: &[u8]) {
     use futures_util::FutureExt as _;
     use tokio::io::AsyncReadExt as _;
 
+    #[derive(Debug)]
+    struct Ignored;
+    impl Status for Ignored {
+        fn load(&self) -> u8 {
+            0
+        }
+        fn store(&self, _: u8) {}
+    }
+
     let read = |at: usize| {
         let (signal, mut all) = (CancellationToken::new(), Vec::new());
         let (early, rest) = bytes.split_at(at);
-        let mut framed = Framed::new(rest, early, signal.clone(), CancellationToken::new());
+        let report = Report::Receive(Arc::new(Ignored));
+        let mut framed = Framed::new(rest, early, signal.clone(), CancellationToken::new(), report);
         let read = tokio::task::coop::unconstrained(framed.read_to_end(&mut all)).now_or_never();
         assert!(matches!(read, Some(Ok(length)) if length <= bytes.len()));
         (all, signal.is_cancelled())

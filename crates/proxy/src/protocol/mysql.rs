@@ -7,7 +7,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use futures_util::future::select_ok;
 use rustls::crypto::ring;
 use tokio::time::timeout;
@@ -27,8 +26,8 @@ const MAX_ASKED: usize = 8;
 /// How long a server may take to refuse a client that has gone.
 const PARTING: Duration = Duration::from_secs(1);
 /// What a server says of [`SHA2`]: that the proof was right, or that it needs the password itself.
-const PROVEN: [u8; 2] = [1, 3];
-const NEEDS_PASSWORD: [u8; 2] = [1, 4];
+pub(super) const PROVEN: [u8; 2] = [1, 3];
+pub(super) const NEEDS_PASSWORD: [u8; 2] = [1, 4];
 
 /// Why a client is sent away.
 struct Refusal {
@@ -217,25 +216,13 @@ async fn start(mut caller: Client<'_>, login: &Login, number: u8, shown: u32) ->
         part(met).await;
         return proven.map(drop);
     }
-    let Met { service, mut reached, greeting, is_within_tls, plugin, needs_password, .. } = met;
+    let Met { service, reached, greeting, is_within_tls, plugin, needs_password, .. } = met;
     let thread = greeting.thread;
     let state = caller.state;
     let (user, from) = (login.user.clone(), caller.origin.shown());
     let session = Session { service: Arc::clone(&service), user, from, thread };
-    let _known = state.mysql.note(shown, session);
+    let known = state.mysql.note(shown, session);
     let let_in = tokio::time::Instant::now();
-    while reached.side.read.is_empty() && sessions::may_become_an_ending(&caller.side.read) {
-        if !caller.until_spoken(&mut reached, let_in).await {
-            if reached.slot.asked.is_cancelled() {
-                break;
-            }
-            return Ok(());
-        }
-    }
-    let thread = |shown| state.mysql.thread(shown, &service);
-    if let Some(said) = sessions::ending(&caller.side.read, thread) {
-        caller.side.read = BytesMut::from(&said[..]);
-    }
     let account = session::mysql::Account {
         login: login.clone(),
         greeting,
@@ -243,9 +230,8 @@ async fn start(mut caller: Client<'_>, login: &Login, number: u8, shown: u32) ->
         needs_password,
         is_within_tls,
     };
-    let renumber = |thread| state.mysql.renumber(shown, thread);
     let connection = caller.into_connection(service);
-    session::mysql::run(connection, reached, (account, let_in), &renumber).await;
+    session::mysql::run(connection, reached, (account, let_in), &known).await;
     Ok(())
 }
 
@@ -331,6 +317,6 @@ pub(crate) fn read_any(bytes: &[u8]) {
         assert_eq!(again, Answer::Login(login), "a login is read otherwise");
     }
     session::mysql::read_any(bytes);
-    let ending = sessions::ending(bytes, |shown| shown.checked_add(1));
-    assert!(ending.is_none() || !sessions::may_become_an_ending(bytes), "it was whole");
+    let command = sessions::translate_kill(bytes, |shown| shown.checked_add(1));
+    assert!(command.is_none_or(|it| it[0] == bytes[0]), "it is the same command");
 }

@@ -18,11 +18,12 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
-use self::relay::{Event, Follower, Relay};
+use self::relay::{Event, Follower, Phase, Relay};
 use super::{Backend, ClientIo, Side, socket_of};
 use crate::codec::http_headers::Origin;
 use crate::context::Shared;
 use crate::http::error_response::ErrorResponse;
+use crate::service::activity::{ConnectionKind, ConnectionStatus, Obstacle};
 use crate::service::{LOGIN, Service};
 use crate::tcp;
 use crate::tunnel::drain::tracker::is_mysql_greeting;
@@ -73,6 +74,18 @@ pub(super) struct Connection<'a> {
 #[async_trait]
 trait Resume: Send {
     fn follower(&mut self) -> &mut dyn Follower;
+
+    fn kind(&self) -> ConnectionKind;
+
+    /// What would keep a node from logging in again.
+    fn login_obstacle(&self) -> Option<Obstacle> {
+        None
+    }
+
+    /// Whether the session is known to have state that cannot be carried, without asking the server.
+    fn is_pinned(&self) -> bool {
+        false
+    }
 
     /// Whether a connection is all that there is to restore. It is then made only for the next request.
     fn is_stateless(&self) -> bool {
@@ -138,6 +151,18 @@ fn retry_pause(began: Instant) -> Duration {
 /// An error that ends a session.
 fn obstacle(reason: impl Into<String>) -> io::Error {
     io::Error::other(reason.into())
+}
+
+fn status_of(
+    session: &mut dyn Resume,
+    relay: &Relay,
+    obstacle: Option<Obstacle>,
+) -> ConnectionStatus {
+    let is_pinned = session.is_pinned() || matches!(session.follower().phase(), Phase::Unless(..));
+    let kind = session.kind();
+    // Redis commands are short. A client that pipelines them may be never idle until a drain holds it.
+    let is_busy = relay.is_busy() && kind != ConnectionKind::Redis;
+    ConnectionStatus { kind, obstacle: obstacle.or(is_pinned.then_some(Obstacle::State)), is_busy }
 }
 
 const fn history_of(server: &Backend) -> Option<u64> {
@@ -226,8 +251,15 @@ impl Connection<'_> {
     async fn run(mut self, mut server: Backend, session: &mut dyn Resume, began: Instant) {
         let mut relay =
             Relay::new((!session.is_stateless()).then_some(began), self.shared.config.tunnel_idle);
+        let mut login_obstacle = None;
         let reason = loop {
             server.slot.wait_for();
+            let disabled = history_of(&server).is_none().then_some(Obstacle::Disabled);
+            let status = status_of(session, &relay, disabled.or(login_obstacle.flatten()));
+            if status != server.slot.activity.status() {
+                server.slot.activity.set(status);
+                relay.flush_to_server();
+            }
             let (cut, route) = (server.slot.cut.clone(), Arc::clone(&server.route));
             let mut event = Event::Closed;
             let relayed = async {
@@ -237,7 +269,15 @@ impl Connection<'_> {
             until_cut(relayed, &cut, &route, self.shutdown).await;
             let next = match event {
                 Event::Closed => return,
-                Event::Unfollowed => return self.tunnel(server).await,
+                Event::Report => {
+                    // Not earlier: it may open a secret, and many sessions are over by now.
+                    login_obstacle.get_or_insert_with(|| session.login_obstacle());
+                    continue;
+                }
+                Event::Unfollowed => {
+                    server.slot.activity.set(ConnectionStatus::default());
+                    return self.tunnel(server).await;
+                }
                 Event::End(reason) => Err(obstacle(reason)),
                 Event::AwaitServer => self.await_server(server, session).await,
                 Event::Idle => Box::pin(self.carry(server, session)).await,
@@ -247,6 +287,7 @@ impl Connection<'_> {
                 Err(reason) => break reason,
             }
         };
+        tracing::debug!(%reason, "a session ends");
         let has_left = reason.kind() == io::ErrorKind::UnexpectedEof && self.client.read.is_empty();
         if !has_left
             && !session.is_stateless()

@@ -12,8 +12,9 @@ use tokio::time::Instant;
 use crate::service::TunnelSlot;
 
 mod frames;
+mod http2;
 mod imap;
-mod mysql;
+pub(crate) mod mysql;
 mod postgres;
 pub(crate) mod tracker;
 mod websocket;
@@ -72,6 +73,7 @@ struct State {
     tongue: Option<Box<dyn Tracker>>,
     /// Since when the client is logged in, if it has not asked anything yet: it may be about to.
     fresh_since: Option<Instant>,
+    has_greeted: bool,
     is_over: bool,
     /// When the client last spoke after the service.
     asked_at: Option<Instant>,
@@ -97,6 +99,7 @@ impl<'a> DrainTracker<'a> {
             pieces: 0,
             tongue: protocol.and_then(tracker::of),
             fresh_since: Some(Instant::now()),
+            has_greeted: false,
             is_over: false,
             asked_at: None,
             is_answered: true,
@@ -110,9 +113,17 @@ impl<'a> DrainTracker<'a> {
         locked(&self.state)
     }
 
+    fn hear(&self, state: &mut State, speaker: Speaker, said: &[u8]) {
+        if matches!(speaker, Speaker::Service) && !std::mem::replace(&mut state.has_greeted, true) {
+            self.slot.activity.note_greeting(said);
+        }
+        self.slot.activity.note_bytes(said.len());
+        state.hear(speaker, said);
+    }
+
     /// Notes what was said and has been passed on already. An error if the conversation ends with it.
     pub(crate) fn note(&self, speaker: Speaker, said: &[u8]) -> io::Result<()> {
-        self.state().hear(speaker, said);
+        self.hear(&mut self.state(), speaker, said);
         self.wants_client().map(drop)
     }
 
@@ -160,13 +171,14 @@ impl<'a> DrainTracker<'a> {
         if state.is_late && is_question && state.turn() == Turn::Unknown {
             return None;
         }
-        state.hear(speaker, said);
+        self.hear(&mut state, speaker, said);
         state.passing += 1;
         Some(Passing(self, speaker))
     }
 
     /// The same for a flood, of which nothing is looked at.
-    pub(crate) fn pass_flood(&self, speaker: Speaker) -> Option<Passing<'_>> {
+    pub(crate) fn pass_flood(&self, speaker: Speaker, length: usize) -> Option<Passing<'_>> {
+        self.slot.activity.note_bytes(length);
         self.state().tongue = None;
         self.pass(speaker, &[])
     }
@@ -271,6 +283,9 @@ impl State {
         }
         if matches!(speaker, Speaker::Client) && self.turn() != Turn::Unknown {
             self.fresh_since = None;
+        }
+        if is_first && self.tongue.is_none() && http2::begins(speaker, said) {
+            self.tongue = Some(Box::<http2::Http2>::default());
         }
         self.tongue.take_if(|tongue| tongue.hear(speaker, said).is_err());
         if self.tongue.is_none() && matches!(speaker, Speaker::Service) {

@@ -5,16 +5,17 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use flocker_base::sync::locked;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio_util::sync::CancellationToken;
 
 use super::{BUFFER_BYTES, Kind, Tunnel, until_cut};
-use crate::io::framed::Framed;
+use crate::io::framed::{Framed, Report};
 use crate::io::lazy_poll::LazyPoll;
 use crate::io::stream::Stream;
+use crate::service::activity::Activity;
 use crate::upstream::connection::UpstreamIo;
 
 /// What the client's node knows of such a tunnel.
@@ -49,7 +50,9 @@ pub(crate) fn unframe(mut tunnel: Tunnel) -> Tunnel {
     };
     tunnel.slot.asked = tunnel.slot.asked.child_token();
     let early = std::mem::take(&mut tunnel.early);
-    let framed = Framed::new(tunnel.io, &early, tunnel.slot.asked.clone(), suspended.clone());
+    let report = Report::Send(Arc::<Activity>::clone(&tunnel.slot.activity), 0);
+    let framed =
+        Framed::new(tunnel.io, &early, tunnel.slot.asked.clone(), suspended.clone(), report);
     Tunnel { io: UpstreamIo::Peer(Box::new(framed)), ..tunnel }
 }
 
@@ -60,7 +63,8 @@ where
 {
     let Tunnel { io, slot, route, kind: Kind::ForPeer(sessions), .. } = tunnel else { return };
     let (suspended, draining) = (CancellationToken::new(), CancellationToken::new());
-    let peer = Mutex::new(Framed::new(peer, &[], suspended.clone(), draining.clone()));
+    let report = Report::Receive(Arc::<Activity>::clone(&slot.activity));
+    let peer = Mutex::new(Framed::new(peer, &[], suspended.clone(), draining.clone(), report));
     let (mut from_service, mut to_service) = tokio::io::split(io);
     let there = async {
         let mut buffer = vec![0; BUFFER_BYTES];
@@ -70,12 +74,14 @@ where
             if read.filled().is_empty() {
                 return to_service.shutdown().await;
             }
+            slot.activity.note_bytes(read.filled().len());
             to_service.write_all(read.filled()).await?;
         }
     };
     let back = async {
         let mut buffer = vec![0; BUFFER_BYTES];
         let mut asked = LazyPoll::new(Box::pin(slot.asked.cancelled()));
+        let mut is_first = true;
         loop {
             let read = tokio::select! {
                 biased;
@@ -88,6 +94,10 @@ where
                     read => read,
                 }
             };
+            if std::mem::take(&mut is_first) {
+                slot.activity.note_greeting(&buffer[..read]);
+            }
+            slot.activity.note_bytes(read);
             // The buffer is smaller than a frame, so one write takes all of it.
             poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_write(cx, &buffer[..read])).await?;
             poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_flush(cx)).await?;

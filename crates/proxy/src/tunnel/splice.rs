@@ -158,7 +158,7 @@ async fn flood(
             }
             Err(error) => return Err(error),
         };
-        let Some(passing) = talk.pass_flood(speaker) else { return pending().await };
+        let Some(passing) = talk.pass_flood(speaker, taken) else { return pending().await };
         give(&out, to, taken, |_| {}).await?;
         passing.done().await?;
     }

@@ -1,6 +1,7 @@
 //! Database sessions through moves, with real servers and their own client programs.
 
 mod mariadb;
+mod mysql;
 mod postgres;
 mod redis;
 
@@ -67,6 +68,10 @@ struct Cluster {
 
 impl Cluster {
     async fn start(recipe: &'static Recipe) -> Self {
+        // A failing test shows why each session ended.
+        let log =
+            tracing_subscriber::fmt().with_env_filter("flocker_proxy::protocol::session=debug");
+        drop(log.with_test_writer().try_init());
         let (mesh, directory) = (Mesh::new(), tempfile::tempdir().expect("a directory"));
         std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o777))
             .expect("chmod");

@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use flocker_base::sync::locked;
 
-use crate::codec::mysql::packet;
+use crate::protocol::session::mysql::Ids;
 use crate::service::Service;
 
 const QUERY: u8 = 3;
 const END_PROCESS: u8 = 12;
 /// The longest command that is read for it.
-const MAX_ENDING: usize = 64;
+const MAX_KILL: usize = 64;
 
 /// Those that last, by the number that their client was greeted with.
 #[derive(Debug, Default)]
@@ -38,25 +38,12 @@ impl Sessions {
         Known(self, shown)
     }
 
-    /// Notes the server's number for a session that was resumed.
-    pub(super) fn renumber(&self, shown: u32, thread: u32) {
-        if let Some(session) = self.all().get_mut(&shown) {
-            session.thread = thread;
-        }
-    }
-
     /// The service that this user of this client is with, if it is one alone: who ends a query names no database.
     pub(super) fn with(&self, user: &[u8], from: &str) -> Option<Arc<Service>> {
         let all = self.all();
         let mut own = all.values().filter(|one| one.user == user && one.from == from);
         let first = &own.next()?.service;
         own.all(|one| Arc::ptr_eq(&one.service, first)).then(|| Arc::clone(first))
-    }
-
-    /// The server's number for the session that was shown this one.
-    pub(super) fn thread(&self, shown: u32, service: &Arc<Service>) -> Option<u32> {
-        let all = self.all();
-        all.get(&shown).filter(|one| Arc::ptr_eq(&one.service, service)).map(|one| one.thread)
     }
 
     fn all(&self) -> MutexGuard<'_, HashMap<u32, Session>> {
@@ -70,26 +57,29 @@ impl Drop for Known<'_> {
     }
 }
 
-/// Whether these bytes are the beginning of a command that [`ending`] might read.
-pub(super) fn may_become_an_ending(said: &[u8]) -> bool {
-    let Some((head, payload)) = said.split_first_chunk::<4>() else { return true };
-    let length = u32::from_le_bytes([head[0], head[1], head[2], 0]) as usize;
-    let fits = payload.first().is_none_or(|command| [QUERY, END_PROCESS].contains(command));
-    length <= MAX_ENDING && payload.len() < length && fits
+impl Ids for Known<'_> {
+    fn renumber(&self, id: u32) {
+        if let Some(session) = self.0.all().get_mut(&self.1) {
+            session.thread = id;
+        }
+    }
+
+    fn translate(&self, shown: u32) -> Option<u32> {
+        let all = self.0.all();
+        let (own, other) = (all.get(&self.1)?, all.get(&shown)?);
+        Arc::ptr_eq(&own.service, &other.service).then_some(other.thread)
+    }
 }
 
-/// If these bytes are a command to end a session's query, or the session, and nothing else: the same by the server's
-/// own number, where `thread` knows it.
-pub(super) fn ending(said: &[u8], thread: impl Fn(u32) -> Option<u32>) -> Option<Vec<u8>> {
-    let (head, payload) = said.split_first_chunk::<4>()?;
-    let [low, middle, high, number] = *head;
-    if u32::from_le_bytes([low, middle, high, 0]) as usize != payload.len() {
-        return None;
-    }
-    let (command, rest) = payload.split_first()?;
+/// If this payload is a command to kill a query or a session: the same with the server's own id, if `thread` knows it.
+pub(in crate::protocol) fn translate_kill(
+    payload: &[u8],
+    thread: impl Fn(u32) -> Option<u32>,
+) -> Option<Vec<u8>> {
+    let (command, rest) = payload.split_first().filter(|_| payload.len() <= MAX_KILL)?;
     if *command == END_PROCESS {
         let thread = thread(u32::from_le_bytes(rest.try_into().ok()?))?;
-        return Some(packet(number, &[&[END_PROCESS], &thread.to_le_bytes()[..]].concat()));
+        return Some([&[END_PROCESS], &thread.to_le_bytes()[..]].concat());
     }
     // Newer clients say first that the query has no attributes.
     let text = rest.strip_prefix(&[0, 1]).unwrap_or(rest);
@@ -101,7 +91,7 @@ pub(super) fn ending(said: &[u8], thread: impl Fn(u32) -> Option<u32>) -> Option
         return None;
     }
     let text = format!("{what} {}", thread(shown.parse().ok()?)?);
-    Some(packet(number, &[before, text.as_bytes()].concat()))
+    Some([before, text.as_bytes()].concat())
 }
 
 #[cfg(test)]
@@ -123,17 +113,13 @@ mod tests {
             (b"\x03SELECT 1574163635", None),
             (b"\x03KILL QUERY 1574163635 OR 1", None),
         ];
-        for (said, ending) in cases {
-            let said = packet(0, said);
-            let shown = said.escape_ascii();
-            assert_eq!(super::ending(&said, thread), ending.map(|it| packet(0, it)), "{shown}");
-            for length in 0..said.len() {
-                let is_one = said[4] != 2 || length < 5;
-                assert_eq!(may_become_an_ending(&said[..length]), is_one, "{length} of {shown}");
-            }
-            assert!(!may_become_an_ending(&said));
+        for (said, expected) in cases {
+            assert_eq!(
+                translate_kill(said, thread).as_deref(),
+                expected,
+                "{}",
+                said.escape_ascii()
+            );
         }
-        let long = packet(0, &[QUERY; 65]);
-        assert!(!may_become_an_ending(&long[..10]), "nobody waits for all of it");
     }
 }

@@ -11,6 +11,7 @@ use super::Resume;
 use super::relay::{Follower, Phase, Step};
 use crate::http::event_stream::is_event_stream;
 use crate::protocol::Backend;
+use crate::service::activity::ConnectionKind;
 
 const MAX_HEAD_BYTES: usize = 64 * 1024;
 const MAX_HEADERS: usize = 100;
@@ -182,6 +183,10 @@ impl Follower for Http {
 impl Resume for Http {
     fn follower(&mut self) -> &mut dyn Follower {
         self
+    }
+
+    fn kind(&self) -> ConnectionKind {
+        ConnectionKind::Http
     }
 
     fn is_stateless(&self) -> bool {

@@ -2,7 +2,7 @@
 //! accept logins, so there is no starting server to wait for.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use flocker_base::Protocol;
@@ -11,18 +11,22 @@ use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
 use self::follower::MysqlFollower;
-use self::state::State;
+use self::state::{Dialect, Server, State};
+use self::statements::{COM_STMT_PREPARE, Response};
 use super::relay::Follower;
 use super::{Connection, Resume, login_deadline, obstacle};
-use crate::codec::mysql::{self, Answer, Greeting, HIDDEN, Login, NATIVE, framed, packet};
+use crate::codec::mysql::{self, Answer, Greeting, HIDDEN, Login, NATIVE, SHA2, framed, packet};
 use crate::context::Shared;
 use crate::protocol::Backend;
-use crate::protocol::mysql::inner_tls;
+use crate::protocol::mysql::{NEEDS_PASSWORD, PROVEN, inner_tls};
 use crate::service::Service;
-use crate::service::sessions::Alias;
+use crate::service::activity::{ConnectionKind, Obstacle};
+use crate::service::sessions::{Alias, Sessions};
 
 mod follower;
 mod state;
+mod statements;
+mod user_variables;
 
 const COM_QUIT: u8 = 1;
 
@@ -38,13 +42,39 @@ pub(in crate::protocol) struct Account {
     pub(in crate::protocol) is_within_tls: bool,
 }
 
+/// The connection ids that clients know, which `KILL` names.
+pub(in crate::protocol) trait Ids: Sync {
+    /// Notes the id that a new server has given this session.
+    fn renumber(&self, id: u32);
+
+    /// The server's id for the session whose client knows this one, if it is to be translated.
+    fn translate(&self, _shown: u32) -> Option<u32> {
+        None
+    }
+}
+
+/// The client knows the first server's id for its connection, which a new server may give to another.
+#[derive(Default)]
+struct ServerIds {
+    sessions: Arc<Sessions>,
+    shown: u32,
+    alias: OnceLock<Alias>,
+}
+
+impl Ids for ServerIds {
+    fn renumber(&self, _id: u32) {
+        self.alias
+            .get_or_init(|| self.sessions.alias(self.shown.to_le_bytes().to_vec(), Vec::new()));
+    }
+}
+
 struct Mysql<'a> {
     shared: Arc<Shared>,
     service: Arc<Service>,
     account: Account,
-    /// Told the connection id of each new server.
-    renumber: &'a (dyn Fn(u32) + Sync),
-    follower: MysqlFollower,
+    dialect: Dialect,
+    ids: &'a dyn Ids,
+    follower: MysqlFollower<'a>,
     saved: State,
 }
 
@@ -64,13 +94,9 @@ pub(super) async fn log_in(mut connection: Connection<'_>, mut server: Backend) 
         connection.tunnel(server).await;
         return Ok(());
     };
-    // The client knows the old server's id for its connection, which the new server may give to another.
     let (sessions, shown) = (Arc::clone(&connection.service.sessions), account.greeting.thread);
-    let alias = std::sync::OnceLock::<Alias>::new();
-    let renumber = |_| {
-        alias.get_or_init(|| sessions.alias(shown.to_le_bytes().to_vec(), Vec::new()));
-    };
-    run(connection, server, (account, Instant::now()), &renumber).await;
+    let ids = ServerIds { sessions, shown, alias: OnceLock::new() };
+    run(connection, server, (account, Instant::now()), &ids).await;
     Ok(())
 }
 
@@ -131,12 +157,15 @@ pub(in crate::protocol) async fn run(
     connection: Connection<'_>,
     server: Backend,
     (account, began): (Account, Instant),
-    renumber: &(dyn Fn(u32) + Sync),
+    ids: &dyn Ids,
 ) {
     let (shared, service) = (Arc::clone(&connection.shared), Arc::clone(&connection.service));
-    let follower = MysqlFollower::new(Arc::clone(&service.sessions));
+    let dialect = Dialect::of(&account.greeting.version);
+    let mut follower =
+        MysqlFollower::new(Arc::clone(&service.sessions), ids, account.login.capabilities);
+    follower.user_variables = (dialect == Dialect::Mysql).then(Default::default);
     let mut session =
-        Mysql { shared, service, account, renumber, follower, saved: State::default() };
+        Mysql { shared, service, account, dialect, ids, follower, saved: State::default() };
     Box::pin(connection.run(server, &mut session, began)).await;
 }
 
@@ -146,15 +175,26 @@ fn hash(algorithm: &'static Algorithm, parts: &[&[u8]]) -> Vec<u8> {
     context.finish().as_ref().to_vec()
 }
 
-/// The proof of `mysql_native_password`.
-fn native_proof(password: &[u8], nonce: &[u8]) -> Vec<u8> {
-    if password.is_empty() {
-        return Vec::new();
-    }
-    let sha1 = &digest::SHA1_FOR_LEGACY_USE_ONLY;
-    let once = hash(sha1, &[password]);
-    let mask = hash(sha1, &[nonce, &hash(sha1, &[&once])]);
-    once.iter().zip(mask).map(|(a, b)| a ^ b).collect()
+/// The proof for a server that asks for `mysql_native_password` or `caching_sha2_password`.
+fn proof(request: &[u8], password: &[u8]) -> Option<Vec<u8>> {
+    let plugin = mysql::asked_for(request)?;
+    let nonce = request.get(plugin.len() + 2..)?.get(..20)?;
+    let (once, mask) = match std::str::from_utf8(plugin) {
+        Ok(NATIVE | SHA2) if password.is_empty() => return Some(Vec::new()),
+        Ok(NATIVE) => {
+            let sha1 = &digest::SHA1_FOR_LEGACY_USE_ONLY;
+            let once = hash(sha1, &[password]);
+            let mask = hash(sha1, &[nonce, &hash(sha1, &[&once])]);
+            (once, mask)
+        }
+        Ok(SHA2) => {
+            let once = hash(&digest::SHA256, &[password]);
+            let mask = hash(&digest::SHA256, &[&hash(&digest::SHA256, &[&once]), nonce]);
+            (once, mask)
+        }
+        _ => return None,
+    };
+    Some(once.iter().zip(mask).map(|(a, b)| a ^ b).collect())
 }
 
 impl Mysql<'_> {
@@ -165,35 +205,65 @@ impl Mysql<'_> {
         known.filter(|_| self.account.needs_password).unwrap_or_default()
     }
 
+    const fn server<'b>(&self, backend: &'b mut Backend) -> Server<'b> {
+        Server::new(&mut backend.side, self.dialect, self.account.login.capabilities)
+    }
+
+    /// A server that has just started has no cache for `caching_sha2_password`, and needs the password itself.
+    fn needs_tls(&self) -> bool {
+        let Account { plugin, needs_password, is_within_tls, .. } = &self.account;
+        *is_within_tls || *needs_password && plugin == SHA2.as_bytes()
+    }
+
     async fn log_in(&self, mut server: Backend) -> io::Result<(Backend, u32)> {
-        let Account { login, is_within_tls, .. } = &self.account;
+        let (login, needs_tls) = (&self.account.login, self.needs_tls());
         let (_, said) = server.side.next(framed).await?;
         let greeting = Greeting::read(&said[4..]).filter(|greeting| login.suits(greeting));
         let greeting =
             greeting.ok_or_else(|| obstacle("the new server's greeting does not suit it"))?;
         let mut number = 1;
-        if *is_within_tls {
+        if needs_tls {
             server.side.say(&packet(number, &login.wish_for_tls())).await?;
             server = inner_tls::begin(server).await?;
             number += 1;
         }
-        server.side.say(&packet(number, &login.introduction(*is_within_tls))).await?;
+        server.side.say(&packet(number, &login.introduction(needs_tls))).await?;
         loop {
             let (number, said) = server.side.next(framed).await?;
             let payload = &said[4..];
-            if payload.first() == Some(&0) {
-                return Ok((server, greeting.thread));
-            }
-            let nonce = payload.get(NATIVE.len() + 2..).and_then(|rest| rest.get(..20));
-            let Some(nonce) =
-                nonce.filter(|_| mysql::asked_for(payload) == Some(NATIVE.as_bytes()))
-            else {
+            let reply = match payload {
+                [0, ..] => return Ok((server, greeting.thread)),
+                _ if payload == PROVEN => continue,
+                _ if payload == NEEDS_PASSWORD && needs_tls => {
+                    Some([&self.password()[..], &[0]].concat())
+                }
+                _ => proof(payload, &self.password()),
+            };
+            let Some(reply) = reply.map(Zeroizing::new) else {
                 let code = mysql::refused(payload).map_or(0, |(code, _)| code);
                 return Err(obstacle(format!("the new server refused the login (error {code})")));
             };
-            let proof = native_proof(&self.password(), nonce);
-            server.side.say(&packet(number.wrapping_add(1), &proof)).await?;
+            server.side.say(&Zeroizing::new(packet(number.wrapping_add(1), &reply))).await?;
         }
+    }
+
+    /// Prepares the session's statements on a new server.
+    async fn prepare_again(&mut self, server: &mut Backend) -> io::Result<()> {
+        let differs = || obstacle("a prepared statement differs on the new server");
+        let capabilities = self.follower.statements.capabilities();
+        for statement in self.follower.statements.open.values_mut() {
+            let text = statement.text.as_deref().ok_or_else(differs)?;
+            server.side.say(&packet(0, &[&[COM_STMT_PREPARE], text].concat())).await?;
+            let (_, first) = server.side.next(framed).await?;
+            let mut response = Response::begin(&first[4..], capabilities).ok_or_else(differs)?;
+            while !response.is_complete() {
+                response.describe(&server.side.next(framed).await?.1[4..]);
+            }
+            if !statement.prepared_again(&response) {
+                return Err(differs());
+            }
+        }
+        Ok(())
     }
 }
 
@@ -203,29 +273,46 @@ impl Resume for Mysql<'_> {
         &mut self.follower
     }
 
-    async fn save(&mut self, server: &mut Backend) -> io::Result<()> {
+    fn kind(&self) -> ConnectionKind {
+        ConnectionKind::Mysql
+    }
+
+    fn login_obstacle(&self) -> Option<Obstacle> {
         let Account { login, greeting, plugin, needs_password, .. } = &self.account;
-        if !greeting.version.contains("MariaDB") {
-            return Err(obstacle("only MariaDB reports all state of a session"));
+        if ![NATIVE, SHA2].iter().any(|known| known.as_bytes() == plugin)
+            || login.capabilities & mysql::PLUGIN_AUTH == 0
+            || self.needs_tls() && greeting.capabilities & mysql::TLS == 0
+        {
+            return Some(Obstacle::Login);
         }
-        if plugin != NATIVE.as_bytes() || login.capabilities & mysql::PLUGIN_AUTH == 0 {
-            return Err(obstacle("the authentication method is not supported"));
+        (*needs_password && self.password().is_empty()).then_some(Obstacle::Password)
+    }
+
+    fn is_pinned(&self) -> bool {
+        self.follower.obstacle().is_some()
+    }
+
+    async fn save(&mut self, server: &mut Backend) -> io::Result<()> {
+        match self.login_obstacle() {
+            Some(Obstacle::Password) => {
+                let user = self.account.login.user.escape_ascii();
+                return Err(obstacle(format!("no password is known for user \"{user}\"")));
+            }
+            Some(_) => return Err(obstacle("the authentication method is not supported")),
+            None => {}
         }
-        if *needs_password && self.password().is_empty() {
-            let user = login.user.escape_ascii();
-            return Err(obstacle(format!("no password is known for user \"{user}\"")));
-        }
-        if let Some(reason) = self.follower.obstacle {
+        if let Some(reason) = self.follower.obstacle() {
             return Err(obstacle(reason));
         }
-        self.saved = State::read(&mut server.side).await?;
+        self.saved = State::read(&mut self.server(server)).await?;
         server.side.say(&packet(0, &[COM_QUIT])).await
     }
 
     async fn restore(&mut self, server: Backend) -> io::Result<Option<Backend>> {
         let (mut server, thread) = self.log_in(server).await?;
-        std::mem::take(&mut self.saved).restore(&mut server.side).await?;
-        (self.renumber)(thread);
+        std::mem::take(&mut self.saved).restore(&mut self.server(&mut server)).await?;
+        self.prepare_again(&mut server).await?;
+        self.ids.renumber(thread);
         self.follower.resumed();
         Ok(Some(server))
     }
@@ -233,8 +320,24 @@ impl Resume for Mysql<'_> {
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub(in crate::protocol) fn read_any(bytes: &[u8]) {
+    let ids = ServerIds::default();
+    let mut statements =
+        statements::Statements::new(if bytes.len() % 2 == 0 { 0 } else { u32::MAX });
+    if let Some(response) = Response::begin(b"\0\x01\0\0\0\0\0\x02\0", 0)
+        && statements.id_for(&response).is_ok()
+    {
+        statements.add(Some(bytes::Bytes::new()), &response);
+        for command in [statements::COM_STMT_EXECUTE, statements::COM_STMT_BULK_EXECUTE] {
+            let payload = [&[command, 1, 0, 0, 0], bytes].concat();
+            statements.open.values_mut().for_each(|it| _ = it.prepared_again(&response));
+            if let Ok(Some((replaced, _))) = statements.command(&payload) {
+                assert!(replaced <= payload.len());
+            }
+        }
+    }
     super::relay::follow_any(bytes, || {
-        let mut follower = MysqlFollower::new(Arc::default());
+        let mut follower = MysqlFollower::new(Arc::default(), &ids, 0);
+        follower.user_variables = Some(user_variables::Scanner::default());
         follower.resumed();
         follower
     });

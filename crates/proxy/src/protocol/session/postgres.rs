@@ -19,6 +19,7 @@ use crate::codec::postgres::{
 use crate::context::Shared;
 use crate::protocol::{Backend, is_end};
 use crate::service::Service;
+use crate::service::activity::{ConnectionKind, Obstacle};
 use crate::service::sessions::Alias;
 use crate::tunnel::drain::WHY;
 
@@ -222,15 +223,26 @@ impl Resume for Postgres {
         &mut self.follower
     }
 
-    async fn save(&mut self, server: &mut Backend) -> io::Result<()> {
+    fn kind(&self) -> ConnectionKind {
+        ConnectionKind::Postgres
+    }
+
+    fn login_obstacle(&self) -> Option<Obstacle> {
         if self.startup.windows(13).any(|word| word == b"\0replication\0") {
-            return Err(obstacle("it is a replication connection"));
+            return Some(Obstacle::State);
         }
-        let continuity = &self.shared.continuity;
-        if self.needs_password
-            && continuity.password(self.service.id, Protocol::Postgres, &self.user).is_none()
-        {
-            return Err(obstacle(format!("no password is known for user {:?}", self.user)));
+        let password =
+            || self.shared.continuity.password(self.service.id, Protocol::Postgres, &self.user);
+        (self.needs_password && password().is_none()).then_some(Obstacle::Password)
+    }
+
+    async fn save(&mut self, server: &mut Backend) -> io::Result<()> {
+        match self.login_obstacle() {
+            Some(Obstacle::Password) => {
+                return Err(obstacle(format!("no password is known for user {:?}", self.user)));
+            }
+            Some(_) => return Err(obstacle("it is a replication connection")),
+            None => {}
         }
         self.saved = State::read(&mut server.side, &self.follower).await?;
         server.side.say(&wire::message(b'X', &[])).await

@@ -9,6 +9,7 @@ use self::follower::RedisFollower;
 use super::relay::Follower;
 use super::{Resume, obstacle};
 use crate::protocol::Backend;
+use crate::service::activity::ConnectionKind;
 
 mod follower;
 mod resp;
@@ -32,6 +33,14 @@ async fn call(server: &mut Backend, command: &[u8]) -> io::Result<bytes::Bytes> 
 impl Resume for Redis {
     fn follower(&mut self) -> &mut dyn Follower {
         &mut self.0
+    }
+
+    fn kind(&self) -> ConnectionKind {
+        ConnectionKind::Redis
+    }
+
+    fn is_pinned(&self) -> bool {
+        self.0.obstacle.is_some()
     }
 
     async fn save(&mut self, _server: &mut Backend) -> io::Result<()> {

@@ -21,6 +21,8 @@ const READ_BYTES: usize = 16 * 1024;
 pub(super) const QUIET: Duration = Duration::from_millis(100);
 /// A session this young may be about to end by itself, which needs no password and loses no state.
 const YOUNG: Duration = Duration::from_millis(500);
+/// A request or transaction that lasts so long is waited for before a move holds others.
+const LONG: Duration = Duration::from_millis(250);
 /// How often a drain checks the time.
 const TICK: Duration = Duration::from_millis(5);
 
@@ -33,13 +35,20 @@ pub(super) trait Follower: Send {
     fn server(&mut self, bytes: &[u8]) -> Step;
 
     fn phase(&self) -> Phase;
+
+    /// Whether the phase is [`Phase::Busy`]. It is asked after every message.
+    fn is_busy(&self) -> bool {
+        self.phase() == Phase::Busy
+    }
 }
 
 /// What becomes of the bytes that a follower was shown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// So many of them, at least one, are passed on.
     Pass(usize),
+    /// So many of them, at least one, are replaced by these, which are passed on.
+    Replace(usize, Vec<u8>),
     /// They are the start of a message that has to be seen whole.
     Incomplete,
     /// They wait.
@@ -68,6 +77,8 @@ pub(super) enum Event {
     /// The service is being drained, and the session is idle.
     Idle,
     AwaitServer,
+    /// The session's status may have changed.
+    Report,
     /// Also when a side has hung up. What was read and not passed on is still in its buffer.
     Unfollowed,
     End(&'static str),
@@ -94,6 +105,8 @@ pub(super) struct Relay {
     began: Option<Instant>,
     last_active: Instant,
     idle_timeout: Duration,
+    /// When the request or transaction in progress began.
+    busy_since: Option<Instant>,
 }
 
 impl Flow {
@@ -114,6 +127,16 @@ impl Flow {
             while self.passed < from.read.len() {
                 match follow(&from.read[self.passed..]) {
                     Step::Pass(length) => self.passed += length,
+                    Step::Replace(length, bytes) if length == bytes.len() => {
+                        from.read[self.passed..][..length].copy_from_slice(&bytes);
+                        self.passed += length;
+                    }
+                    Step::Replace(length, bytes) => {
+                        let rest = from.read.split_off(self.passed);
+                        from.read.extend_from_slice(&bytes);
+                        self.passed = from.read.len();
+                        from.read.extend_from_slice(&rest[length..]);
+                    }
                     // The buffer goes to the tunnel as it is.
                     Step::Unfollow => return Poll::Ready(Ok(Step::Unfollow)),
                     other => {
@@ -159,7 +182,18 @@ impl Relay {
             began,
             last_active: began.unwrap_or_else(Instant::now),
             idle_timeout,
+            busy_since: None,
         }
+    }
+
+    /// Whether a request or transaction has been in progress for long.
+    pub(super) fn is_busy(&self) -> bool {
+        self.busy_since.is_some_and(|since| since.elapsed() >= LONG)
+    }
+
+    /// Has the connection to the server flushed, which sends the session's status to its node.
+    pub(super) const fn flush_to_server(&mut self) {
+        self.requests.needs_flush = true;
     }
 
     /// Relays until the driver has something to do.
@@ -170,17 +204,32 @@ impl Relay {
         follower: &mut dyn Follower,
     ) -> io::Result<Event> {
         let asked = server.slot.asked.clone();
-        while !asked.is_cancelled() {
-            let deadline = self.last_active + self.idle_timeout;
-            if deadline <= Instant::now() {
+        if !asked.is_cancelled() {
+            let (was_active, was_busy) =
+                (self.last_active, self.is_busy().then_some(self.busy_since));
+            if was_active.elapsed() >= self.idle_timeout {
                 return Err(io::ErrorKind::TimedOut.into());
             }
+            // An active session reports at intervals, and a silent one when it stops being so.
+            let is_silent = was_active.elapsed() >= LONG;
+            let deadline =
+                if is_silent { was_active + self.idle_timeout } else { Instant::now() + LONG };
             let interrupted = pin!(asked.run_until_cancelled(sleep_until(deadline)));
-            tokio::select! {
+            let relayed = poll_fn(|cx| {
+                let event = self.poll(cx, client, server, follower, false);
+                let has_changed = is_silent && self.last_active != was_active
+                    || was_busy.is_some_and(|since| since != self.busy_since);
+                if event.is_pending() && has_changed {
+                    Poll::Ready(Ok(Event::Report))
+                } else {
+                    event
+                }
+            });
+            return tokio::select! {
                 biased;
-                event = poll_fn(|cx| self.poll(cx, client, server, follower, false)) => return event,
-                _ = LazyPoll::new(interrupted) => {}
-            }
+                event = relayed => event,
+                _ = LazyPoll::new(interrupted) => Ok(Event::Report),
+            };
         }
         loop {
             let quiet = self.last_active.elapsed();
@@ -219,11 +268,14 @@ impl Relay {
             let has_replied = std::mem::take(&mut self.replies.has_moved);
             if std::mem::take(&mut self.requests.has_moved) || has_replied {
                 self.last_active = Instant::now();
+                let since = self.busy_since.unwrap_or(self.last_active);
+                self.busy_since = follower.is_busy().then_some(since);
             }
             let is_flushed = self.requests.is_flushed() && self.replies.is_flushed();
             let is_idle =
                 || is_flushed && server.read.is_empty() && follower.phase() == Phase::Idle;
             let event = match (request, reply) {
+                (_, Poll::Ready(Step::End(reason))) => Event::End(reason),
                 (_, Poll::Ready(_)) => Event::Unfollowed,
                 (Poll::Ready(Step::End(reason)), _) => Event::End(reason),
                 // The reply may have opened a transaction, which needs the held request.
@@ -247,7 +299,7 @@ pub(super) fn feed(
     let (mut start, mut end) = (0, piece.min(bytes.len()));
     while start < bytes.len() {
         match if start < end { follow(&bytes[start..end]) } else { Step::Incomplete } {
-            Step::Pass(length) => {
+            Step::Pass(length) | Step::Replace(length, _) => {
                 assert!((1..=end - start).contains(&length), "it passes what it was shown");
                 start += length;
             }

@@ -98,6 +98,10 @@ impl<'a, 'b> Login<'a, 'b> {
             let answer = match (said[0], &self.other) {
                 (message::DISCONNECT, _) => return Ok(None),
                 (message::LOGIN, _) => self.hear(&said).await?,
+                // Some clients, such as paramiko, ask again before each attempt.
+                (message::SERVICE_REQUEST, _) if Fields(&said[1..]).bytes()? == LOGIN_SERVICE => {
+                    Answer::Own(vec![message::SERVICE_ACCEPT].put_bytes(LOGIN_SERVICE))
+                }
                 (message::LOGIN_ANSWER, Other::Server(_) | Other::Nobody) => {
                     self.pass_on(Attempt::Answers, &said).await
                 }

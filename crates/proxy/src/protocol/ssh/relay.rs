@@ -14,6 +14,7 @@ use super::login::Server;
 use crate::codec::ssh::transport::Transport;
 use crate::codec::ssh::wire::{Fields, Reason, disconnect, message, wrong};
 use crate::protocol::{Backend, Client, Side};
+use crate::service::activity::{Activity, SSH_GREETING};
 
 /// What may wait for one side before no more is taken from the other.
 const MAX_WAITING: usize = 512 * 1024;
@@ -38,10 +39,11 @@ struct End<S> {
 pub(super) async fn run(caller: Client<'_>, client: Transport, server: Server) -> io::Result<()> {
     let Backend { side, mut slot, route, .. } = server.reached;
     slot.wait_for();
+    slot.activity.note_greeting(SSH_GREETING);
     let (mut near, mut far) = (End::new(caller.side, client), End::new(side, server.transport));
     let idle = caller.shared.config.tunnel_idle;
     let why = tokio::select! {
-        ended = carry(&mut near, &mut far, idle) => match ended? {
+        ended = carry(&mut near, &mut far, idle, &slot.activity) => match ended? {
             Some(why) => why,
             None => return Ok(()),
         },
@@ -61,6 +63,7 @@ async fn carry<A, B>(
     near: &mut End<A>,
     far: &mut End<B>,
     idle: Duration,
+    activity: &Activity,
 ) -> io::Result<Option<&'static str>>
 where
     A: AsyncRead + AsyncWrite,
@@ -81,14 +84,16 @@ where
         far.read.reserve(ROOM);
         tokio::select! {
             read = near.reader.read_buf(&mut near.read), if near.may_speak(&far.transport) => {
-                if read? == 0 {
-                    return Ok(None);
+                match read? {
+                    0 => return Ok(None),
+                    read => activity.note_bytes(read),
                 }
                 is_active = true;
             }
             read = far.reader.read_buf(&mut far.read), if far.may_speak(&near.transport) => {
-                if read? == 0 {
-                    return Ok(Some("the service's side ended, connect again"));
+                match read? {
+                    0 => return Ok(Some("the service's side ended, connect again")),
+                    read => activity.note_bytes(read),
                 }
                 is_active = true;
             }

@@ -74,7 +74,7 @@ impl Packets {
 
 /// A session, by default one whose client has just been let in.
 #[derive(Debug, Default)]
-pub(super) struct Mysql {
+pub(crate) struct Mysql {
     client: Packets,
     server: Packets,
     owed: VecDeque<Owed>,
@@ -93,6 +93,11 @@ impl Mysql {
         let [length, 0, 0, 0, 10, rest @ ..] = said else { return None };
         let session = Self { owed: [Owed::Login].into(), is_greeted: true, ..Self::default() };
         (usize::from(*length) == rest.len() + 1).then_some(session)
+    }
+
+    /// Whether the client's next packet belongs to a file, or to a command that fills several packets.
+    pub(crate) const fn expects_data(&self) -> bool {
+        self.is_loading || self.client.first.is_some()
     }
 
     fn asked(&mut self, packet: &Frame<4>) -> Result<(), Lost> {

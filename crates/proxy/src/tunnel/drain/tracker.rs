@@ -38,7 +38,7 @@ pub(crate) trait Tracker: Debug + Send + Sync {
 pub(crate) fn of(protocol: Protocol) -> Option<Box<dyn Tracker>> {
     match protocol {
         Protocol::Postgres => Some(postgres()),
-        Protocol::Mysql => Some(mysql()),
+        Protocol::Mysql => Some(Box::<Mysql>::default()),
         Protocol::Imap | Protocol::Imaps => Some(Box::<Imap>::default()),
         _ => None,
     }
@@ -47,11 +47,6 @@ pub(crate) fn of(protocol: Protocol) -> Option<Box<dyn Tracker>> {
 /// A tracker for a PostgreSQL session whose client has just logged in.
 pub(crate) fn postgres() -> Box<dyn Tracker> {
     Box::<Postgres>::default()
-}
-
-/// The same for MySQL.
-pub(crate) fn mysql() -> Box<dyn Tracker> {
-    Box::<Mysql>::default()
 }
 
 /// Whether a server's first bytes are a MySQL greeting.
@@ -107,6 +102,7 @@ pub(crate) fn read_any(bytes: &[u8]) {
         }
     }
     super::websocket::read_any(bytes);
+    super::http2::read_any(bytes);
     let longer = [bytes, b"\0"].concat();
     assert!(!(is_pong(bytes) && is_pong(&longer)), "a pong has one length");
     let greets = |said| Mysql::greeted_with(said).is_some();

@@ -1,12 +1,13 @@
-//! MariaDB, with its own client.
+//! MariaDB, with its own client and with Perl's driver for prepared statements.
 
 use flocker_base::Protocol;
 
 use super::{Case, Cluster, Recipe};
 
+/// Each has its own directory for temporary files, because a starting server deletes those of any other.
 const MARIADB: Recipe = Recipe {
     initialize: r#"
-        mariadb-install-db --no-defaults --datadir="$PWD/data" --skip-test-db --innodb-log-file-size=4M
+        mariadb-install-db --no-defaults --tmpdir="$PWD" --datadir="$PWD/data" --skip-test-db --innodb-log-file-size=4M
         cat >users.sql <<'SQL'
 CREATE DATABASE IF NOT EXISTS shop;
 CREATE DATABASE IF NOT EXISTS other;
@@ -18,7 +19,7 @@ GRANT ALL ON *.* TO trusted;
 CREATE ROLE IF NOT EXISTS clerk WITH ADMIN app;
 SQL"#,
     serve: r#"exec /usr/sbin/mariadbd --no-defaults --datadir="$PWD/data" --bind-address="$HOST" --port="$PORT" \
-        --socket="$PWD/socket" --init-file="$PWD/users.sql" --skip-name-resolve --innodb-log-file-size=4M"#,
+        --tmpdir="$PWD" --socket="$PWD/socket" --init-file="$PWD/users.sql" --skip-name-resolve --innodb-log-file-size=4M"#,
     route: Some((Protocol::Mysql, "/shop")),
 };
 
@@ -82,4 +83,48 @@ async fn state_is_carried_or_its_session_ends() {
         ("app", "", "select row_count();", None),
     ];
     Cluster::start(&MARIADB).await.check(&cases, client).await;
+}
+
+/// Keeps every statement prepared on the server, gives each `?` the value 20, and prints a line's last result.
+pub(super) fn preparing_client(port: u16, user: &str) -> String {
+    let script = r#"
+        $| = 1;
+        $db = DBI->connect("dbi:mysql:shop;host=127.0.0.1;port=$ARGV[0];mysql_server_prepare=1", $ARGV[1], "secret",
+            {RaiseError => 1, PrintError => 0, mysql_auto_reconnect => 0});
+        while (<STDIN>) {
+            eval {
+                for (grep /\S/, split /;/) {
+                    s/^\s+//;
+                    $sth = $prepared{$_} //= $db->prepare($_);
+                    $sth->execute((20) x tr/?//);
+                    $row = $sth->{NUM_OF_FIELDS} && $sth->fetchall_arrayref->[0];
+                }
+                print "$row->[0]\n";
+            } or print "ERROR $DBI::err\n";
+        }"#;
+    format!("perl -MDBI -e '{script}' {port} {user}")
+}
+
+pub(super) const PREPARED: [Case; 6] = [
+    ("app", "select 1 + ?;", "select 1 + ?;", Some("21")),
+    (
+        "app",
+        "select concat('a', ?, ?); select 2 + ?;",
+        "select 3 + ?; select concat('a', ?, ?);",
+        Some("a2020"),
+    ),
+    ("app", "select 2 + ?;", "select 2 + ?; select 3 + ?; select 4 + ?; select 2 + ?;", Some("22")),
+    (
+        "app",
+        "select count(*) from t where id < ?;",
+        "select count(*) from t where id < ?;",
+        Some("0"),
+    ),
+    ("app", "select 1 + ?; set sql_mode = 'ANSI_QUOTES';", "select 1;", None),
+    ("app", "select row_count();", "select row_count();", None),
+];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn prepared_statements_are_carried() {
+    Cluster::start(&MARIADB).await.check(&PREPARED, preparing_client).await;
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use flocker_base::Protocol;
+use flocker_proxy::{ConnectionKind, Obstacle};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncWriteExt;
 
@@ -134,4 +135,41 @@ async fn pgbench_loses_and_doubles_nothing_in_any_mode() {
         runs += said.matches("processed: 80/80").count();
     }
     assert_eq!(watcher.ask(count).await, (80 * runs).to_string());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_master_knows_what_each_session_does_and_waits_for_a_long_transaction() {
+    let cluster = Cluster::start(&POSTGRES).await;
+    let (master, service) = (&cluster.nodes[0].proxy, crate::harness::SERVICE);
+    let [mut local, mut remote, mut unknown] = [(0, "postgres"), (1, "postgres"), (5, "unknown")]
+        .map(|(way, user)| Session::open(&psql(cluster.port(way), user)));
+    let shows = async |expected: &[(Option<Obstacle>, bool, usize)]| {
+        let found = || {
+            let all = master
+                .connections(service)
+                .into_iter()
+                .filter(|(it, _)| it.kind == ConnectionKind::Postgres);
+            all.map(|(it, count)| (it.obstacle, it.is_busy, count)).collect::<Vec<_>>()
+        };
+        let reported = async {
+            while found() != expected {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        assert!(tokio::time::timeout(super::PATIENCE, reported).await.is_ok(), "{:?}", found());
+    };
+    for session in [&mut local, &mut remote] {
+        assert_eq!(session.ask("begin; select 1;").await, "1");
+    }
+    assert_eq!(unknown.ask("select 1;").await, "1");
+    shows(&[(None, true, 2), (Some(Obstacle::Password), false, 1)]).await;
+    assert_eq!(master.await_long_requests(service, Duration::from_secs(1)).await, Err(2));
+    let commits = async {
+        assert_eq!(unknown.ask("select 2;").await, "2", "others are served meanwhile");
+        for session in [&mut local, &mut remote] {
+            assert_eq!(session.ask("commit; select 1;").await, "1");
+        }
+    };
+    assert!(tokio::join!(master.await_long_requests(service, super::PATIENCE), commits).0.is_ok());
+    shows(&[(None, false, 2), (Some(Obstacle::Password), false, 1)]).await;
 }

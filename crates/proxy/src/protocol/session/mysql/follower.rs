@@ -1,35 +1,61 @@
 //! Follows a MySQL session for the state that the server cannot be asked for: prepared statements,
-//! and what one statement leaves for the next.
+//! and what one statement leaves for the next. It translates the ids of statements and connections.
 
 use std::sync::Arc;
 
-use super::COM_QUIT;
+use bytes::Bytes;
+
+use super::statements::{
+    COM_STMT_BULK_EXECUTE, COM_STMT_CLOSE, COM_STMT_EXECUTE, COM_STMT_FETCH, COM_STMT_PREPARE,
+    COM_STMT_RESET, COM_STMT_SEND_LONG_DATA, LAST, Response, Statements,
+};
+use super::{COM_QUIT, Ids, user_variables};
+use crate::codec::mysql::framed;
+use crate::protocol::mysql::sessions::translate_kill;
 use crate::protocol::session::relay::{Follower, Phase, QUIET, Step};
 use crate::service::sessions::Sessions;
-use crate::tunnel::drain::tracker::{self, Tracker};
+use crate::tunnel::drain::mysql::Mysql;
+use crate::tunnel::drain::tracker::{Lost, Tracker as _};
 use crate::tunnel::drain::{Speaker, Turn};
 
-/// So much of the start of a statement is inspected.
-const MAX_INSPECTED: usize = 16 * 1024;
-/// So many commands may pass during a drain to close a prepared statement, as some drivers do after each use.
+/// So much of the start of a statement is inspected. A longer prepared statement is not carried.
+const MAX_INSPECTED: usize = 64 * 1024;
+/// A packet of this length goes on in the next.
+const FULL: usize = 0xff_ffff;
+/// So many commands may pass during a drain to release what pins the session, such as a cursor.
 const MAX_PASSED_IN_PAUSE: u8 = 8;
 
+const COM_INIT_DB: u8 = 0x02;
 const COM_QUERY: u8 = 0x03;
 const COM_PROCESS_KILL: u8 = 0x0c;
 const COM_CHANGE_USER: u8 = 0x11;
-const COM_STMT_PREPARE: u8 = 0x16;
-const COM_STMT_CLOSE: u8 = 0x19;
 const COM_SET_OPTION: u8 = 0x1b;
 const COM_RESET_CONNECTION: u8 = 0x1f;
 
-#[derive(Debug)]
-pub(super) struct MysqlFollower {
-    tracker: Box<dyn Tracker>,
+/// A `SET` with a word that starts so can change the meaning of a statement's text.
+const PARSER_SETTINGS: [&str; 5] = ["sql_mode", "names", "charset", "character", "collation"];
+
+/// A `COM_STMT_PREPARE` whose response has not passed completely.
+struct Preparing {
+    text: Option<Bytes>,
+    response: Option<Response>,
+}
+
+/// How many bytes at the start of a payload are replaced, and by what.
+type Replacement = Option<(usize, Vec<u8>)>;
+
+pub(super) struct MysqlFollower<'a> {
+    tracker: Mysql,
     sessions: Arc<Sessions>,
+    ids: &'a dyn Ids,
     /// What is still to come of the client's current packet.
     left: usize,
-    /// At least as many as the server has.
-    statements: usize,
+    /// Whether that packet is the text of a statement.
+    is_text: bool,
+    pub(super) statements: Statements,
+    preparing: Option<Preparing>,
+    /// Only for a server that cannot be asked for them.
+    pub(super) user_variables: Option<user_variables::Scanner>,
     passed_in_pause: u8,
     /// `SET TRANSACTION` has set up a transaction that has not begun.
     is_transaction_set_up: bool,
@@ -37,16 +63,20 @@ pub(super) struct MysqlFollower {
     /// The last statement, and the last `SELECT`, ran on another server.
     is_statement_lost: bool,
     is_select_lost: bool,
-    pub(super) obstacle: Option<&'static str>,
+    obstacle: Option<&'static str>,
 }
 
-impl MysqlFollower {
-    pub(super) fn new(sessions: Arc<Sessions>) -> Self {
+impl<'a> MysqlFollower<'a> {
+    pub(super) fn new(sessions: Arc<Sessions>, ids: &'a dyn Ids, capabilities: u32) -> Self {
         Self {
-            tracker: tracker::mysql(),
+            tracker: Mysql::default(),
             sessions,
+            ids,
             left: 0,
-            statements: 0,
+            is_text: false,
+            statements: Statements::new(capabilities),
+            preparing: None,
+            user_variables: None,
             passed_in_pause: 0,
             is_transaction_set_up: false,
             is_statement_lost: false,
@@ -57,9 +87,32 @@ impl MysqlFollower {
     }
 
     /// The session goes on with another server process.
-    pub(super) const fn resumed(&mut self) {
+    pub(super) fn resumed(&mut self) {
         (self.is_statement_lost, self.is_select_lost, self.is_resumed) = (true, true, true);
+        self.statements.are_renumbered |= !self.statements.open.is_empty();
         self.passed_in_pause = 0;
+    }
+
+    /// What the session has done that keeps it from ever being carried.
+    pub(super) fn obstacle(&self) -> Option<&'static str> {
+        let has_variables = self.user_variables.as_ref().is_some_and(|it| it.has_found);
+        self.obstacle.or(has_variables.then_some("it may have user variables"))
+    }
+
+    /// What keeps it from being carried now.
+    fn pin(&self) -> Option<&'static str> {
+        let transaction =
+            self.is_transaction_set_up.then_some("it has set up its next transaction");
+        transaction.or_else(|| self.statements.obstacle())
+    }
+
+    /// A session that cannot be followed must end if its statements' ids have to be translated.
+    const fn lost(&self) -> Step {
+        if self.statements.are_renumbered {
+            Step::End("its prepared statements cannot be followed")
+        } else {
+            Step::Unfollow
+        }
     }
 
     fn check_kill(&self, id: Option<u32>) -> Result<(), &'static str> {
@@ -80,6 +133,15 @@ impl MysqlFollower {
         let is_set = is(first, "set");
         self.is_transaction_set_up =
             is_set && (self.is_transaction_set_up || is(second, "transaction"));
+        let changes_parser =
+            |word: &[u8]| PARSER_SETTINGS.iter().any(|name| is(word.get(..name.len()), name));
+        // There may be several statements in the text.
+        if !self.statements.open.is_empty()
+            && (is_set || is(first, "use") || text.contains(&b';'))
+            && words.clone().any(|word| is(Some(word), "use") || changes_parser(word))
+        {
+            self.statements.outdate();
+        }
         if is(first, "kill") {
             let id = words.next_back().and_then(|id| std::str::from_utf8(id).ok()?.parse().ok());
             return self.check_kill(id);
@@ -106,15 +168,31 @@ impl MysqlFollower {
         Ok(())
     }
 
-    fn command(&mut self, payload: &[u8]) -> Result<(), &'static str> {
+    /// Follows a command by its start. `length` is that of its whole payload.
+    fn command(&mut self, payload: &[u8], length: usize) -> Result<Replacement, &'static str> {
+        if let Some(command) = translate_kill(payload, |shown| self.ids.translate(shown)) {
+            return Ok(Some((payload.len(), command)));
+        }
         match payload {
             [COM_QUERY, text @ ..] => self.statement(text)?,
             [COM_STMT_PREPARE, text @ ..] => {
-                self.statement(text)?;
-                self.statements += 1;
+                let text = (payload.len() == length).then(|| Bytes::copy_from_slice(text));
+                if text.is_none() {
+                    self.statement(payload)?;
+                }
+                self.preparing = Some(Preparing { text, response: None });
             }
-            [COM_STMT_CLOSE, ..] => self.statements = self.statements.saturating_sub(1),
-            [COM_RESET_CONNECTION] => self.statements = 0,
+            [COM_STMT_EXECUTE | COM_STMT_BULK_EXECUTE, ..] => {
+                if let Some(text) = self.statements.text(payload) {
+                    self.statement(&text)?;
+                }
+                return self.statements.command(payload);
+            }
+            [COM_STMT_SEND_LONG_DATA | COM_STMT_CLOSE | COM_STMT_RESET | COM_STMT_FETCH, ..] => {
+                return self.statements.command(payload);
+            }
+            [COM_INIT_DB, ..] => self.statements.outdate(),
+            [COM_RESET_CONNECTION] => self.statements.close_all(),
             [COM_PROCESS_KILL, id @ ..] => {
                 self.check_kill(id.try_into().ok().map(u32::from_le_bytes))?;
             }
@@ -123,57 +201,129 @@ impl MysqlFollower {
             }
             _ => {}
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// Whether a command has to wait.
+    fn holds(&mut self, payload: &[u8], pause: bool) -> bool {
+        // The response to a `COM_STMT_PREPARE` is the next thing that the server sends, and its id is known before use.
+        let needs_id =
+            payload.get(1..5) == Some(&LAST.to_le_bytes()) || payload == [COM_RESET_CONNECTION];
+        if self.preparing.is_some() && needs_id
+            || payload.first() == Some(&COM_STMT_PREPARE)
+                && (self.preparing.is_some() || self.tracker.turn() == Turn::Running)
+        {
+            return true;
+        }
+        if pause && self.tracker.ends_by_itself() {
+            if self.pin().is_none() || self.passed_in_pause >= MAX_PASSED_IN_PAUSE {
+                return true;
+            }
+            self.passed_in_pause += 1;
+        }
+        false
+    }
+
+    /// Passes the start of a client's packet with a part replaced.
+    fn replace(&mut self, length: usize, replaced: usize, start: &[u8]) -> Step {
+        let new_length = length - replaced + start.len();
+        if new_length != length && new_length.max(length) >= FULL {
+            return Step::End("a command is too long to be rewritten");
+        }
+        let [low, middle, high, ..] = new_length.to_le_bytes();
+        let bytes = [&[low, middle, high, 0], start].concat();
+        self.left = length - replaced;
+        match self.tracker.hear(Speaker::Client, &bytes) {
+            Ok(()) => Step::Replace(4 + replaced, bytes),
+            Err(Lost) => self.lost(),
+        }
+    }
+
+    /// Follows one packet of the response to a `COM_STMT_PREPARE`.
+    fn prepared(&mut self, mut preparing: Preparing, packet: &[u8]) -> Step {
+        let (payload, mut step) = (&packet[4..], Step::Pass(packet.len()));
+        if let Some(response) = &mut preparing.response {
+            response.describe(payload);
+        } else if let Some(response) = Response::begin(payload, self.statements.capabilities()) {
+            let Ok(id) = self.statements.id_for(&response) else { return self.lost() };
+            step = Step::Replace(
+                packet.len(),
+                [&packet[..5], &id.to_le_bytes(), &packet[9..]].concat(),
+            );
+            preparing.response = Some(response);
+        } else if !payload.starts_with(&[0xff; 3]) {
+            self.statements.refused();
+            return step;
+        }
+        match preparing {
+            Preparing { text, response: Some(response) } if response.is_complete() => {
+                self.statements.add(text, &response);
+            }
+            preparing => self.preparing = Some(preparing),
+        }
+        step
     }
 }
 
-impl Follower for MysqlFollower {
+impl Follower for MysqlFollower<'_> {
     fn client(&mut self, bytes: &[u8], pause: bool) -> Step {
         if self.left == 0 {
             let Some((&[low, middle, high, number], rest)) = bytes.split_first_chunk() else {
                 return Step::Incomplete;
             };
             let length = u32::from_le_bytes([low, middle, high, 0]) as usize;
-            if number == 0 {
+            if number == 0 && !self.tracker.expects_data() {
                 let Some(payload) = rest.get(..length.min(MAX_INSPECTED)) else {
                     return Step::Incomplete;
                 };
                 if payload == [COM_QUIT] {
                     return Step::Unfollow;
                 }
-                if pause && self.tracker.ends_by_itself() {
-                    let is_pinned = self.statements > 0 || self.is_transaction_set_up;
-                    if !is_pinned || self.passed_in_pause >= MAX_PASSED_IN_PAUSE {
-                        return Step::Hold;
-                    }
-                    self.passed_in_pause += 1;
+                if self.holds(payload, pause) {
+                    return Step::Hold;
                 }
-                if let Err(reason) = self.command(payload) {
-                    return Step::End(reason);
+                self.is_text = matches!(payload, [COM_QUERY | COM_STMT_PREPARE, ..]);
+                match self.command(payload, length) {
+                    Ok(None) => {}
+                    Ok(Some((replaced, start))) => return self.replace(length, replaced, &start),
+                    Err(reason) => return Step::End(reason),
                 }
             }
             self.left = 4 + length;
         }
-        let length = bytes.len().min(self.left);
-        self.left -= length;
-        let heard = self.tracker.hear(Speaker::Client, &bytes[..length]);
-        heard.map_or(Step::Unfollow, |()| Step::Pass(length))
+        let passed = &bytes[..bytes.len().min(self.left)];
+        self.left -= passed.len();
+        if let Some(scanner) = self.user_variables.as_mut().filter(|_| self.is_text) {
+            scanner.scan(passed);
+        }
+        let heard = self.tracker.hear(Speaker::Client, passed);
+        heard.map_or_else(|Lost| self.lost(), |()| Step::Pass(passed.len()))
     }
 
     fn server(&mut self, bytes: &[u8]) -> Step {
-        let heard = self.tracker.hear(Speaker::Service, bytes);
-        heard.map_or(Step::Unfollow, |()| Step::Pass(bytes.len()))
+        let length = match self.preparing.as_ref().map(|_| framed(bytes)) {
+            None => bytes.len(),
+            Some(Ok(Some((_, length)))) => length,
+            Some(Ok(None)) => return Step::Incomplete,
+            Some(Err(_)) => return self.lost(),
+        };
+        if self.tracker.hear(Speaker::Service, &bytes[..length]).is_err() {
+            return self.lost();
+        }
+        match self.preparing.take() {
+            Some(preparing) => self.prepared(preparing, &bytes[..length]),
+            None => Step::Pass(length),
+        }
     }
 
     fn phase(&self) -> Phase {
-        if self.tracker.turn() != Turn::Between {
-            Phase::Busy
-        } else if self.statements > 0 {
-            Phase::Unless(QUIET, "it has prepared statements")
-        } else if self.is_transaction_set_up {
-            Phase::Unless(QUIET, "it has set up its next transaction")
-        } else {
-            Phase::Idle
+        if self.is_busy() {
+            return Phase::Busy;
         }
+        self.pin().map_or(Phase::Idle, |reason| Phase::Unless(QUIET, reason))
+    }
+
+    fn is_busy(&self) -> bool {
+        self.tracker.turn() != Turn::Between || self.preparing.is_some()
     }
 }

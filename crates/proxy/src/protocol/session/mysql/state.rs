@@ -1,14 +1,17 @@
-//! Asks the old MariaDB server for the state of an idle session, recreates it on the new one, and
+//! Asks the old server for the state of an idle session, recreates it on the new one, and
 //! checks that the new server then reports the same.
 
 use std::io;
 
 use data_encoding::HEXLOWER;
 
+use super::statements::QUERY_ATTRIBUTES;
 use crate::codec::mysql::{self, framed, packet};
 use crate::protocol::Side;
 use crate::protocol::session::{MAX_STATE_BYTES, obstacle};
-use crate::tunnel::drain::{Speaker, Turn, tracker};
+use crate::tunnel::drain::mysql::Mysql;
+use crate::tunnel::drain::tracker::Tracker as _;
+use crate::tunnel::drain::{Speaker, Turn};
 use crate::upstream::connection::UpstreamIo;
 
 /// One row, which is null or says why the session ends. The counters include what stored routines did. The session
@@ -35,6 +38,57 @@ LIMIT 10000";
 /// One row: the database, the role and the account.
 const IDENTITY: &str = "\
 SELECT CAST(DATABASE() AS BINARY), CAST(CURRENT_ROLE() AS BINARY), CAST(CURRENT_USER() AS BINARY) LIMIT 1";
+
+/// MySQL's forms of these. It does not count temporary tables separately, and a procedure may set user variables.
+const MYSQL_OBSTACLE: &str = "\
+SELECT CAST(CASE WHEN ABS(UNIX_TIMESTAMP(SYSDATE(6)) - @@timestamp) > 2 THEN 'it has set its timestamp'
+WHEN RELEASE_ALL_LOCKS() > 0 THEN 'it holds a named lock' END AS BINARY) LIMIT 1";
+const MYSQL_COUNTERS: &str = "\
+SHOW SESSION STATUS WHERE Variable_name IN ('Com_create_table', 'Com_call_procedure', 'Com_lock_tables',
+  'Com_lock_instance', 'Com_flush', 'Com_prepare_sql', 'Com_ha_open', 'Com_xa_start') AND Value <> '0'";
+
+/// It includes the global variables. MySQL does not tell scope or type.
+const MYSQL_VARIABLES: &str = "\
+SELECT CAST(UPPER(VARIABLE_NAME) AS BINARY), CAST(VARIABLE_VALUE AS BINARY), NULL
+FROM performance_schema.session_variables
+WHERE VARIABLE_NAME NOT IN ('timestamp', 'pseudo_thread_id', 'rand_seed1', 'rand_seed2', 'identity', 'statement_id',
+  'character_set_database', 'collation_database', 'warning_count', 'error_count')
+LIMIT 10000";
+
+/// Errors that say that a session cannot have set a variable.
+const NOT_SETTABLE: [u16; 3] = [1229, 1238, 1621];
+
+/// Whose server it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Dialect {
+    MariaDb,
+    Mysql,
+}
+
+impl Dialect {
+    pub(super) fn of(version: &str) -> Self {
+        if version.contains("MariaDB") { Self::MariaDb } else { Self::Mysql }
+    }
+}
+
+/// A server that a session is logged in to.
+pub(super) struct Server<'a> {
+    side: &'a mut Side<UpstreamIo>,
+    dialect: Dialect,
+    /// What comes before the text of a query.
+    query_prefix: &'static [u8],
+}
+
+impl<'a> Server<'a> {
+    pub(super) const fn new(
+        side: &'a mut Side<UpstreamIo>,
+        dialect: Dialect,
+        capabilities: u32,
+    ) -> Self {
+        let has_attributes = capabilities & QUERY_ATTRIBUTES != 0;
+        Self { side, dialect, query_prefix: if has_attributes { b"\x03\0\x01" } else { b"\x03" } }
+    }
+}
 
 type Row = Vec<Option<Vec<u8>>>;
 
@@ -64,14 +118,27 @@ pub(super) fn columns(mut row: &[u8]) -> Option<Row> {
 }
 
 /// Runs a statement and returns its rows, sorted.
-async fn query(server: &mut Side<UpstreamIo>, text: &[u8]) -> io::Result<Vec<Row>> {
+async fn query(server: &mut Server<'_>, text: &[u8]) -> io::Result<Vec<Row>> {
+    Ok(attempt(server, text).await?.map_err(failed)?.0)
+}
+
+fn failed(code: u16) -> io::Error {
+    obstacle(format!("reading or setting its state failed (error {code})"))
+}
+
+/// The same with whether a transaction is open afterwards, or else the code of the server's error.
+async fn attempt(
+    server: &mut Server<'_>,
+    text: &[u8],
+) -> io::Result<Result<(Vec<Row>, bool), u16>> {
     let malformed = || obstacle("a malformed result");
-    let (request, mut tracker) = (packet(0, &[b"\x03", text].concat()), tracker::mysql());
+    let (request, mut tracker) =
+        (packet(0, &[server.query_prefix, text].concat()), Mysql::default());
     tracker.hear(Speaker::Client, &request).map_err(|_lost| malformed())?;
-    server.say(&request).await?;
+    server.side.say(&request).await?;
     let (mut rows, mut definitions, mut size) = (Vec::new(), None, 0);
     while tracker.turn() == Turn::Running {
-        let (_, said) = server.next(framed).await?;
+        let (_, said) = server.side.next(framed).await?;
         tracker.hear(Speaker::Service, &said).map_err(|_lost| malformed())?;
         size += said.len();
         match (&said[4..], &mut definitions) {
@@ -79,10 +146,7 @@ async fn query(server: &mut Side<UpstreamIo>, text: &[u8]) -> io::Result<Vec<Row
             // A progress report, or the end of a list.
             ([0xff, 0xff, 0xff, ..] | [0xfe, ..], _) => {}
             (error @ [0xff, ..], _) => {
-                let code = mysql::refused(error).map_or(0, |(code, _)| code);
-                return Err(obstacle(format!(
-                    "reading or setting its state failed (error {code})"
-                )));
+                return Ok(Err(mysql::refused(error).map_or(0, |(code, _)| code)));
             }
             (first, None) => definitions = first.first().copied(),
             (_, Some(left @ 1..)) => *left -= 1,
@@ -90,7 +154,7 @@ async fn query(server: &mut Side<UpstreamIo>, text: &[u8]) -> io::Result<Vec<Row
         }
     }
     rows.sort();
-    Ok(rows)
+    Ok(Ok((rows, tracker.turn() == Turn::Open)))
 }
 
 fn quoted(name: &[u8]) -> Vec<u8> {
@@ -100,14 +164,17 @@ fn quoted(name: &[u8]) -> Vec<u8> {
 
 /// The assignment that gives a variable this value.
 fn assignment(row: &Row) -> Option<String> {
-    let [Some(name), value, Some(kind)] = &row[..] else { return None };
+    let [Some(name), value, kind] = &row[..] else { return None };
     let name = std::str::from_utf8(name).ok()?;
     let is_number =
         |value: &[u8]| value.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'-'));
+    let is_numeric = |kind: &[u8]| kind == b"DOUBLE" || kind.windows(3).any(|part| part == b"INT");
     let value = match value.as_deref() {
         None => "NULL".to_owned(),
         Some(b"") if name == "CHARACTER_SET_RESULTS" => "NULL".to_owned(),
-        Some(value) if kind == b"DOUBLE" || kind.windows(3).any(|part| part == b"INT") => {
+        Some(value)
+            if kind.as_deref().map_or(!value.is_empty() && is_number(value), is_numeric) =>
+        {
             String::from_utf8(value.to_vec()).ok().filter(|_| is_number(value))?
         }
         Some(value) => format!("_utf8mb4 X'{}'", HEXLOWER.encode(value)),
@@ -118,21 +185,38 @@ fn assignment(row: &Row) -> Option<String> {
 
 impl State {
     /// An error says why the session cannot be carried.
-    pub(super) async fn read(server: &mut Side<UpstreamIo>) -> io::Result<Self> {
-        let found = query(server, OBSTACLE.as_bytes()).await?;
-        match found.concat().as_slice() {
+    pub(super) async fn read(server: &mut Server<'_>) -> io::Result<Self> {
+        let question = match server.dialect {
+            Dialect::MariaDb => OBSTACLE,
+            Dialect::Mysql => {
+                if attempt(server, b"DO 0").await?.map_err(failed)?.1 {
+                    return Err(obstacle("it is in a transaction"));
+                }
+                if !query(server, MYSQL_COUNTERS.as_bytes()).await?.is_empty() {
+                    return Err(obstacle(
+                        "it has created a table, or used CALL, table locks, PREPARE, HANDLER or XA",
+                    ));
+                }
+                MYSQL_OBSTACLE
+            }
+        };
+        match query(server, question.as_bytes()).await?.concat().as_slice() {
             [None] => Self::current(server).await,
             [Some(reason)] => Err(obstacle(reason.escape_ascii().to_string())),
             _ => Err(obstacle("a malformed result")),
         }
     }
 
-    async fn current(server: &mut Side<UpstreamIo>) -> io::Result<Self> {
-        let variables = query(server, VARIABLES.as_bytes()).await?;
+    async fn current(server: &mut Server<'_>) -> io::Result<Self> {
+        let question = if server.dialect == Dialect::Mysql { MYSQL_VARIABLES } else { VARIABLES };
+        let variables = query(server, question.as_bytes()).await?;
+        if variables.is_empty() {
+            return Err(obstacle("the server does not list its variables"));
+        }
         Ok(Self { variables, identity: query(server, IDENTITY.as_bytes()).await? })
     }
 
-    pub(super) async fn restore(self, server: &mut Side<UpstreamIo>) -> io::Result<()> {
+    pub(super) async fn restore(self, server: &mut Server<'_>) -> io::Result<()> {
         let fresh = Self::current(server).await?;
         if fresh == self {
             return Ok(());
@@ -142,21 +226,31 @@ impl State {
         {
             // The role first: it may be what grants access to the database.
             if role != fresh_role {
-                let role = role.as_deref().map_or_else(|| b"NONE".to_vec(), quoted);
+                let role = match (role, server.dialect) {
+                    (None, _) => b"NONE".to_vec(),
+                    (Some(name), Dialect::MariaDb) => quoted(name),
+                    (Some(quoted_names), Dialect::Mysql) => quoted_names.clone(),
+                };
                 query(server, &[b"SET ROLE ", &role[..]].concat()).await?;
             }
             if let Some(database) = database.as_ref().filter(|_| database != fresh_database) {
                 query(server, &[b"USE ", &quoted(database)[..]].concat()).await?;
             }
         }
-        let changed =
-            self.variables.iter().filter(|row| fresh.variables.binary_search(row).is_err());
-        let assignments: Option<Vec<_>> = changed.map(assignment).collect();
-        let assignments = assignments.ok_or_else(|| obstacle("a variable cannot be set again"))?;
-        if !assignments.is_empty() {
-            query(server, format!("SET {}", assignments.join(", ")).as_bytes()).await?;
+        let mut not_settable = Vec::new();
+        for row in self.variables.iter().filter(|row| fresh.variables.binary_search(row).is_err()) {
+            let assignment =
+                assignment(row).ok_or_else(|| obstacle("a variable cannot be set again"))?;
+            match attempt(server, format!("SET {assignment}").as_bytes()).await? {
+                Ok(_) => {}
+                Err(code) if NOT_SETTABLE.contains(&code) => not_settable.push(row),
+                Err(code) => return Err(failed(code)),
+            }
         }
-        if Self::current(server).await? != self {
+        let restored = Self::current(server).await?;
+        let is_restored =
+            |row| restored.variables.binary_search(row).is_ok() || not_settable.contains(&row);
+        if restored.identity != self.identity || !self.variables.iter().all(is_restored) {
             return Err(obstacle("its variables differ on the new server"));
         }
         Ok(())
