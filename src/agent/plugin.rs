@@ -45,6 +45,8 @@ const DRIVER: &str = "flocker";
 /// Containers that lack a volume are looked for so often, and so many times.
 const REVIVED_EVERY: Duration = Duration::from_secs(15);
 const REVIVALS: u32 = 40;
+/// A container whose mount an earlier agent granted has started after this time.
+const START_WITHIN: Duration = Duration::from_secs(60);
 /// What Docker wants answers to be.
 const KIND: &str = "application/vnd.docker.plugins.v1.1+json";
 
@@ -73,6 +75,16 @@ async fn revive(socket: &Path) {
     }
 }
 
+/// Forgets the mounts of containers that ended while no agent ran.
+async fn forget_lost_mounts(cx: &Arc<Context>) {
+    let (cx, before) = (Arc::clone(cx), cx.docker_volumes.mounts.all());
+    tokio::time::sleep(START_WITHIN).await;
+    let work = move || cx.docker_volumes.forget_lost_mounts(&*cx.backend, before);
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(work).await {
+        tracing::warn!(%error, "cannot update the list of Docker's mounts");
+    }
+}
+
 async fn run(cx: &Arc<Context>, path: &Path, stop: &CancellationToken) {
     let mut told = false;
     loop {
@@ -84,7 +96,11 @@ async fn run(cx: &Arc<Context>, path: &Path, stop: &CancellationToken) {
         match ApiSocket::bind(path).await {
             Ok(socket) => {
                 tracing::info!(socket = %path.display(), "Docker has volumes of the driver 'flocker'");
-                tokio::join!(serve(cx, socket, stop), revive(&cx.docker_volumes.docker));
+                tokio::join!(
+                    forget_lost_mounts(cx),
+                    serve(cx, socket, stop),
+                    revive(&cx.docker_volumes.docker)
+                );
                 return;
             }
             Err(error) if !told => {

@@ -99,6 +99,14 @@ pub fn let_go(guard: &Path) {
     }
 }
 
+/// Whether a container has this folder mounted. Blocks.
+///
+/// # Errors
+/// The folder or the list of processes cannot be read.
+pub fn is_mounted(folder: &Path) -> io::Result<bool> {
+    Ok(!users(folder)?.is_empty())
+}
+
 /// The control groups of those who see the folder, or one in it, from a place of their own. None that this process is in.
 fn users(folder: &Path) -> io::Result<Vec<Cgroup>> {
     let (device, path) = mounts::place_of(&fs::canonicalize(folder)?)

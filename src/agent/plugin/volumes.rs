@@ -72,7 +72,11 @@ pub(super) async fn answer(cx: &Arc<Context>, call: Call, request: Request) -> R
 /// Docker activates a plugin once after each start of its daemon.
 async fn activate(cx: &Arc<Context>) -> Reply {
     let cx = Arc::clone(cx);
-    let work = move || cx.docker_volumes.mounts.forget_repeats();
+    let work = move || {
+        let volumes = &cx.docker_volumes;
+        volumes.mounts.forget_repeats()?;
+        volumes.forget_lost_mounts(&*cx.backend, volumes.mounts.all())
+    };
     if let Ok(Err(error)) = tokio::task::spawn_blocking(work).await {
         tracing::warn!(%error, "cannot update the list of Docker's mounts");
     }

@@ -1,5 +1,6 @@
 //! Which volumes Docker's own containers use on this node, through the volume plugin.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -49,6 +50,22 @@ impl DockerVolumes {
             guard: self.guard.clone(),
             held: Mutex::default(),
         })
+    }
+
+    /// Forgets those of these mounts that no container has. Docker does not repeat an unmount that it could not
+    /// deliver. None of them may belong to a container that is about to start. Blocks.
+    pub(crate) fn forget_lost_mounts(
+        &self,
+        backend: &dyn Backend,
+        mounts: BTreeMap<VolumeId, Vec<String>>,
+    ) -> Result<()> {
+        for (volume, ids) in mounts {
+            let live = backend.live(volume).ok().flatten();
+            if live.is_some_and(|live| matches!(outsiders::is_mounted(&live), Ok(false))) {
+                self.mounts.forget(volume, &ids)?;
+            }
+        }
+        Ok(())
     }
 
     /// Whether Docker has the volume mounted here.

@@ -97,6 +97,19 @@ impl Mounts {
         })
     }
 
+    /// The mounts of each volume.
+    pub(crate) fn all(&self) -> BTreeMap<VolumeId, Vec<String>> {
+        locked(&self.counted).volumes.clone()
+    }
+
+    /// Forgets a volume's mounts if they are still exactly these. Waits for the disk.
+    pub(crate) fn forget(&self, volume: VolumeId, ids: &[String]) -> Result<()> {
+        self.change(|volumes| {
+            volumes.retain(|id, mounts| *id != volume || mounts != ids);
+            Ok(())
+        })
+    }
+
     fn change(
         &self,
         make: impl FnOnce(&mut BTreeMap<VolumeId, Vec<String>>) -> Result<()>,
@@ -128,6 +141,12 @@ mod tests {
         mounts.add(volume, "x").expect("another copy begins");
         mounts.forget_repeats().expect("Docker restarts");
         assert_eq!(mounts.count(volume), 1);
+        let before = mounts.all();
+        mounts.add(volume, "y").expect("another container starts");
+        mounts.forget(volume, &before[&volume]).expect("they have changed");
+        assert_eq!(mounts.count(volume), 2);
+        mounts.forget(volume, &mounts.all()[&volume]).expect("no container has it");
+        assert_eq!(mounts.count(volume), 0);
     }
 
     #[test]
