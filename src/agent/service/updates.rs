@@ -13,7 +13,7 @@ use flocker_gossip::model::{
     FailureAction, RevisionSnapshot, ServiceProgress, ServiceSpec, Update, UpdateOutcome,
 };
 use flocker_proxy::Place;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
 use tokio_util::sync::CancellationToken;
 
@@ -26,7 +26,7 @@ use crate::agent::context::error::StepError;
 use crate::agent::state::lifecycle::{self, Phase};
 use crate::agent::state::stateless::definition;
 use crate::agent::state::updates::{self, Pending};
-use crate::engine::EngineError;
+use crate::engine::{EngineError, docker};
 use crate::supervisor::Supervisor;
 use trial::{Observation, Trial, Verdict};
 
@@ -34,6 +34,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The shortest time between two looks at the map.
 const MAP_INTERVAL: Duration = Duration::from_millis(50);
+/// A Docker that restarts ends containers and refuses starts. For so long afterwards that fails no update.
+const DOCKER_RECOVERY: Duration = Duration::from_secs(15);
 /// The longest reason that is stored, in characters.
 const MAX_REASON: usize = 500;
 
@@ -171,7 +173,7 @@ async fn observe(cx: &Context, instance: Candidate) -> Option<Observation> {
 
 /// Runs until the update is no longer pending.
 async fn monitor(cx: Arc<Context>, (id, update): (ServiceId, u64)) {
-    let mut trial: Option<(u32, Trial)> = None;
+    let (mut trial, mut docker_down_at): (Option<(u32, Trial)>, Option<BootTime>) = (None, None);
     loop {
         let noted = cx.update_failures.noted.notified();
         let view = cx.map_view();
@@ -183,11 +185,32 @@ async fn monitor(cx: Arc<Context>, (id, update): (ServiceId, u64)) {
             if verdict.is_none() {
                 verdict = probe(&cx, &view, service, pending.policy.monitor, &mut trial).await;
             }
+            let has_failed = matches!(verdict, Some(Verdict::Failed(_)));
+            if service.engine.container().is_some() && is_docker_down(&cx, has_failed).await {
+                docker_down_at = Some(cx.now());
+            }
+            if has_failed && docker_down_at.is_some_and(|at| cx.now() - at < DOCKER_RECOVERY) {
+                (verdict, trial) = (None, None);
+            }
             if let Some(Err(error)) = verdict.map(|it| conclude(&cx, id, pending.update, it)) {
                 tracing::warn!(service = %service.name, %error, "cannot record how its update ended");
             }
         }
         drop(tokio::time::timeout(PROBE_INTERVAL, noted).await);
+    }
+}
+
+/// Only `thoroughly` does it send Docker a request.
+async fn is_docker_down(cx: &Context, thoroughly: bool) -> bool {
+    let socket = &cx.docker.socket;
+    // A Docker that is starting accepts connections long before it answers.
+    if !cx.docker.answered_last() {
+        return true;
+    }
+    if thoroughly {
+        !docker::answers(socket).await
+    } else {
+        UnixStream::connect(socket).await.is_err()
     }
 }
 
