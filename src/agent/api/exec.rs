@@ -73,8 +73,10 @@ pub(crate) async fn serve(engine: &dyn Engine, mut stream: impl Duplex) {
     match request.to {
         AttachTo::Log(query) => {
             let service = id_there(engine, request.service, request.instance).await;
-            deliver(stream, |said| async move { own_log(engine, service, query, &said).await })
-                .await;
+            deliver(stream, |said| async move {
+                own_log(engine, service, query, &said).await.map(drop)
+            })
+            .await;
         }
         AttachTo::Command(order) => {
             let service = id_there(engine, request.service, request.instance).await;
@@ -204,6 +206,15 @@ async fn logs(
         Some(node) => node,
         None => last_place(cx, &spec).await?,
     };
+    if only.is_none() && !query.follow && spec.volume.is_none() {
+        // An instance that has just replaced a crashed one, on another node, has printed nothing yet.
+        if !log_of(cx, node, &spec, query, &said).await?
+            && let Ok(before) = last_place(cx, &spec).await
+        {
+            log_of(cx, before, &spec, query, &said).await?;
+        }
+        return Ok(());
+    }
     let note = async |text: String| drop(said.send(Said::Note(text)).await);
     let mut is_lost = false;
     loop {
@@ -216,7 +227,7 @@ async fn logs(
             }
         };
         let sending = async {
-            let sent = log_of(cx, node, &spec, query, &said).await;
+            let sent = log_of(cx, node, &spec, query, &said).await.map(drop);
             match sent {
                 Err(error) if query.follow => {
                     if !is_lost {
@@ -243,26 +254,27 @@ async fn logs(
     }
 }
 
-/// Sends the log that a node has.
+/// Sends the log that a node has. Returns whether there was any.
 async fn log_of(
     cx: &Context,
     node: StoreId,
     spec: &ServiceSpec,
     query: LogQuery,
     said: &mpsc::Sender<Said>,
-) -> Result<(), ApiError> {
+) -> Result<bool, ApiError> {
     if node == cx.me {
         let service = id_there(&*cx.engine, spec.id, instance_on(node, spec)).await;
         return own_log(&*cx.engine, service, query, said).await;
     }
-    let mut stream = ask(cx, node, spec, AttachTo::Log(query)).await?;
+    let (mut stream, mut has_output) = (ask(cx, node, spec, AttachTo::Log(query)).await?, false);
     loop {
         match hear::<Said>(&mut stream).await {
-            Ok(Some(Said::Ended(_))) => return Ok(()),
+            Ok(Some(Said::Ended(_))) => return Ok(has_output),
             Ok(Some(Said::Failed(text))) => return Err(Said::error_of(&text)),
             Ok(Some(word)) => {
+                has_output = true;
                 if said.send(word).await.is_err() {
-                    return Ok(());
+                    return Ok(true);
                 }
             }
             Ok(None) => return Err(ApiError::internal("the node went away")),
@@ -276,16 +288,17 @@ async fn own_log(
     service: ServiceId,
     query: LogQuery,
     said: &mpsc::Sender<Said>,
-) -> Result<(), ApiError> {
-    let mut pieces = engine.logs(service, query).await;
+) -> Result<bool, ApiError> {
+    let (mut pieces, mut has_output) = (engine.logs(service, query).await, false);
     while let Some(piece) = pieces.recv().await {
+        has_output = true;
         let piece =
             piece.map_err(|e| ApiError::internal(format!("its log cannot be read: {e}")))?;
         if said.send(Said::Out(piece)).await.is_err() {
             break;
         }
     }
-    Ok(())
+    Ok(has_output)
 }
 
 /// Runs a command beside the service, and carries its words here if that is elsewhere.
