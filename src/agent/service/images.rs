@@ -54,12 +54,39 @@ pub(crate) async fn have(
     let container = definitions(&view).into_iter().find_map(|service| {
         service.engine.container().filter(|it| it.pinned_image() == image).cloned()
     });
-    match container.unwrap_or_default() {
-        ContainerSpec { image: tag, pin: Some(pin), options, .. } => {
-            Box::pin(have_pinned(cx, volume, (&tag, &pin), &options)).await
-        }
-        ContainerSpec { options, .. } => have_as(cx, volume, image, &options).await,
+    let ContainerSpec { image: tag, pin, options, .. } = container.unwrap_or_default();
+    match pin {
+        Some(pin) => Box::pin(have_pinned(cx, volume, (&tag, &pin), &options)).await?,
+        None => have_as(cx, volume, image, &options).await?,
     }
+    if options.platform.is_some() {
+        return Ok(());
+    }
+    // Docker pulls an image for one platform whatever that is, and only warns when it creates the container.
+    let own = architecture_in(std::env::consts::ARCH).unwrap_or_default();
+    let found = cx.images.local.architecture_of(image).await?;
+    match found.filter(|found| !runs_on(found, own) && !has_emulator()) {
+        Some(found) => Err(format!("image '{image}' is for {found}, and this node is {own}")),
+        None => Ok(()),
+    }
+}
+
+fn has_emulator() -> bool {
+    let mut handlers =
+        std::fs::read_dir("/proc/sys/fs/binfmt_misc").into_iter().flatten().flatten();
+    handlers.any(|it| {
+        it.file_name().to_str().is_some_and(|it| it.starts_with("qemu-") || it == "rosetta")
+    })
+}
+
+/// Whether a node of one architecture runs an image of another without emulation. In doubt, it does.
+fn runs_on(image: &str, node: &str) -> bool {
+    !matches!(
+        (image, node),
+        ("arm" | "arm64", "amd64")
+            | ("386" | "amd64", "arm64")
+            | ("ppc64le" | "riscv64" | "s390x", "amd64" | "arm64")
+    )
 }
 
 /// Sees that one version of an image is here under its pinned name. A node that has no image under the tag

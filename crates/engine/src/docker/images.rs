@@ -47,7 +47,8 @@ impl LocalImages {
     pub async fn architecture_of(&self, image: &str) -> Result<Option<String>, String> {
         let asked = async { Ok(connect(&self.0).await?.inspect_image(image).await) };
         match self.soon(asked).await? {
-            Ok(found) => Ok(Some(found.architecture.unwrap_or_default())),
+            // The containerd image store reports none for an image whose configuration is missing.
+            Ok(found) => Ok(found.architecture.filter(|it| !it.is_empty())),
             Err(Error::DockerResponseServerError { status_code: 404, .. }) => Ok(None),
             Err(error) => Err(format!("cannot look at image '{image}': {}", words(&error))),
         }
@@ -120,10 +121,20 @@ impl LocalImages {
         Ok(layers.unwrap_or_default())
     }
 
-    /// How many of these layers are here, counted from the lowest: some image begins with them.
+    /// How many of these layers are here, counted from the lowest: some image begins with them. None with the
+    /// containerd image store, which would load an image without them and then be unable to export it.
     pub async fn has_of(&self, layers: &[String]) -> Result<usize, String> {
         let asked = async {
             let client = connect(&self.0).await?;
+            let driver = client.info().await.map_err(|error| words(&error))?.driver_status;
+            if driver
+                .iter()
+                .flatten()
+                .flatten()
+                .any(|it| it.starts_with("io.containerd.snapshotter"))
+            {
+                return Ok(0);
+            }
             let options = ListImagesOptions { all: true, ..Default::default() };
             let images = client.list_images(Some(options)).await.map_err(|error| words(&error))?;
             let mut most = 0;
@@ -158,7 +169,11 @@ impl LocalImages {
         let options = ImportImageOptions { quiet: true, ..Default::default() };
         let mut said = Box::pin(client.import_image_stream(options, archive, None));
         while let Some(said) = said.next().await {
-            said.map_err(|error| words(&error))?;
+            // The containerd image store reports an incomplete image as ordinary output.
+            let text = said.map_err(|error| words(&error))?.stream.unwrap_or_default();
+            if text.contains("Error unpacking") {
+                return Err(text.trim().to_owned());
+            }
         }
         Ok(())
     }
