@@ -66,7 +66,7 @@ fn named(name: &str) -> io::Result<raw::btrfs_ioctl_vol_args_v2> {
     }
     let mut bytes = [0; 4040];
     for (to, from) in bytes.iter_mut().zip(name.bytes()) {
-        *to = from.cast_signed();
+        *to = std::ffi::c_char::from_ne_bytes([from]);
     }
     Ok(raw::btrfs_ioctl_vol_args_v2 {
         fd: 0,

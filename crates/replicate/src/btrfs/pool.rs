@@ -115,6 +115,9 @@ impl Pool {
                 return Err(PoolError::Taken { path: folder.to_owned(), source_name });
             }
         }
+        if let Some(device) = mounted_at(folder).map_err(io("look for", folder))? {
+            use_direct_io(&device, file);
+        }
         // It may have been interrupted right after the file had grown.
         run("btrfs", "btrfs-progs", "grow", folder, &|command| {
             command.args(["filesystem", "resize", "max"]).arg(folder)
@@ -160,6 +163,16 @@ impl Pool {
             let _interrupted = rustix::thread::nanosleep(&pause);
         }
         unmount()
+    }
+}
+
+/// Keeps the pool's blocks from being cached a second time, for its file. Not every file system allows that.
+fn use_direct_io(device: &str, file: &Path) {
+    let set = run("losetup", "mount", "use direct I/O for", file, &|command| {
+        command.args(["--direct-io=on", device])
+    });
+    if let Err(error) = set {
+        tracing::debug!(%error, "the pool uses the page cache");
     }
 }
 

@@ -49,6 +49,11 @@ pub(crate) struct Seen {
     pub(crate) signature: Signature,
 }
 
+/// `st_nlink` has 32 bits on some architectures.
+fn widen(count: impl Into<u64>) -> u64 {
+    count.into()
+}
+
 pub(crate) fn signature(stat: &Stat) -> Signature {
     let time = |secs: i64, nanos: u64| (secs, u32::try_from(nanos).unwrap_or(0));
     Signature {
@@ -61,7 +66,7 @@ pub(crate) fn signature(stat: &Stat) -> Signature {
         mode: stat.st_mode & 0o7777,
         uid: stat.st_uid,
         gid: stat.st_gid,
-        links: stat.st_nlink,
+        links: widen(stat.st_nlink),
     }
 }
 
