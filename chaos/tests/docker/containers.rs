@@ -171,10 +171,10 @@ async fn killed(
     say(&format!("{newest} writes were acknowledged, {safe} surely replicated, {last} are there"));
 
     fleet.revive(master).await?;
-    let tail = format!("tail-{}-", HOSTS[master]);
+    // The branch is named 'diverged-…' if all of the writes were in a snapshot that no replica got.
     let back = |s: &Status| {
-        let branches = s.volumes.iter().flat_map(|v| &v.branches);
-        settled(s, HOSTS.len()) && branches.into_iter().any(|b| b.name.starts_with(&tail))
+        let mut branches = s.volumes.iter().flat_map(|v| &v.branches);
+        settled(s, HOSTS.len()) && branches.any(|b| b.node.as_str() == HOSTS[master])
     };
     let what = "the machine's copy follows again, and its tail is a branch";
     let status = fleet.mesh.until(through, WELL_WITHIN, what, back).await?;
