@@ -40,12 +40,7 @@ pub struct Writes {
 /// Whether a replica with this snapshot is too far behind to take over, by the master's hint.
 #[must_use]
 pub fn exceeds_lag_limit(hint: Stamp, replica: Stamp, limit: Duration) -> bool {
-    // A master that a forced promotion replaced may have run on, so its snapshots' times say nothing of the writes
-    // of a successor that has taken none yet.
-    let is_superseded =
-        hint.head.seq.0 == 0 && hint.head.epoch.generation > replica.head.epoch.generation;
-    hint.head > replica.head
-        && (is_superseded || hint.taken_at.saturating_since(replica.taken_at) > limit)
+    hint.head > replica.head && hint.taken_at.saturating_since(replica.taken_at) > limit
 }
 
 /// A lower bound for the snapshot that a master of this epoch takes after `head`.

@@ -70,16 +70,6 @@ impl Master {
 }
 
 #[test]
-fn a_replaced_master_s_snapshot_lacks_the_stalled_writes_of_its_successor() {
-    let stamp = |generation, seq| Stamp {
-        head: Head::new(Epoch { generation, counter: 1 }, seq),
-        taken_at: WallTime::default(),
-    };
-    assert!(exceeds_lag_limit(stamp(1, 0), stamp(0, 9), Duration::from_secs(60)));
-    assert!(!exceeds_lag_limit(stamp(1, 0), stamp(1, 1), Duration::from_secs(60)));
-}
-
-#[test]
 fn a_replica_is_refused_once_the_writes_that_it_lacks_span_more_than_the_limit() {
     let mut master = Master::new();
     let replica = master.snapshot(1_000);
