@@ -322,7 +322,7 @@ impl Resume for Mysql<'_> {
 pub(in crate::protocol) fn read_any(bytes: &[u8]) {
     let ids = ServerIds::default();
     let mut statements =
-        statements::Statements::new(if bytes.len() % 2 == 0 { 0 } else { u32::MAX });
+        statements::Statements::new(if bytes.len().is_multiple_of(2) { 0 } else { u32::MAX });
     if let Some(response) = Response::begin(b"\0\x01\0\0\0\0\0\x02\0", 0)
         && statements.id_for(&response).is_ok()
     {
