@@ -31,7 +31,7 @@ impl Default for Limits {
             served: 64,
             open: Duration::from_secs(5),
             relay: Duration::from_secs(60),
-            // One that stands still ends by its own deadlines long before.
+            // A stalled one reaches its own deadlines long before.
             session: Duration::from_secs(30 * 24 * 3600),
         }
     }

@@ -152,7 +152,7 @@ impl World {
         if newest.head.epoch > epoch {
             return;
         }
-        // A lone voter's lease has no end, so nothing bounds what it writes while its agent stands still.
+        // A lone voter's lease has no end, so nothing bounds what it writes while its agent is paused.
         let this = &self.nodes[node];
         let held = this.core.as_ref().and_then(|core| core.held(volume));
         let is_unbounded =
