@@ -5,6 +5,7 @@
 //! |---|---|
 //! | a deployment | `api`, then `deploy` |
 //! | a planned move | `migration/start`, then `migration` |
+//! | a drain, or rebalancing | `api/drain`, `migration/relocate`, `migration/relief` |
 //! | a failover | `volume/failover`, `volume/reconcile`, then `volume/executor` |
 //! | a route | `routing` (the table), `ingress` (the ports), `api/routes` (edits) |
 //! | a stateless service | `service/stateless` |
@@ -27,7 +28,8 @@
 //! node
 //! deploy
 //! routing
-//! placement rpc config
+//! rpc config
+//! placement
 //! takeover
 //! ```
 

@@ -148,6 +148,7 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
         Command::Snapshot(command) => snapshots::snapshot(context, command).await,
         Command::Events(args) => events::events(context, &args).await,
         Command::Move(args) => commands::relocate(context, args).await,
+        Command::Rebalance(args) => commands::placement::rebalance(context, &args).await,
         Command::Route(command) => routes::route(context, command).await,
         Command::Secret(command) => secrets::secret(context, command).await,
         Command::Token(args) => nodes::token(context, &args).await,

@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 
 mod mesh;
 mod nodes;
+mod placement;
 mod sanitize;
 mod secrets;
 mod services;
@@ -26,6 +27,7 @@ pub use snapshots::{branch, branches, diff, files, snapshots, trash, volume};
 
 pub use mesh::{routes, status};
 pub use nodes::{node, nodes, removal, tokens};
+pub use placement::placement;
 pub use secrets::secrets;
 pub use services::{plan, revisions, service};
 pub use tables::{services, stats, volumes};

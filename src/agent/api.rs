@@ -6,11 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use flocker_base::{Name, StoreId};
+use flocker_base::Name;
 use flocker_gossip::map::{Amendment, Edit, MapView};
 use flocker_gossip::model::{ProjectSpec, RouteKey, ServiceSpec, UpdatePolicy};
 use futures_util::future::BoxFuture;
@@ -18,11 +17,14 @@ use tokio::sync::mpsc;
 
 mod bundles;
 mod conflicts;
+mod drain;
 pub(crate) mod exec;
 mod id_prefix;
 pub(crate) mod image_pins;
 mod lifecycle;
+mod moves;
 mod nodes;
+mod placement;
 mod project_images;
 mod projects;
 pub(crate) mod reports;
@@ -40,11 +42,11 @@ mod volumes;
 use crate::agent::catalog::browse;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_service, remote_master};
-use crate::agent::context::nodes::{candidates, is_old_release, old_node};
+use crate::agent::context::nodes::old_node;
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::deploy::{self, Existing};
 use crate::agent::maintenance::node_removal;
-use crate::agent::migration::start::{mounted, resolve_move, start_move};
+use crate::agent::migration::start::{mounted, resolve_move};
 use crate::agent::migration::{estimate, promote};
 use crate::agent::rpc::{Reply, Request};
 use crate::agent::snapshot::export;
@@ -52,20 +54,16 @@ use crate::agent::volume::pending_edits::{self, Outcome, waits};
 use crate::api::{
     ApiError, AttachRequest, BundleReply, BundleRequest, DeployReply, DownRequest, Duplex,
     ErrorCode, EventList, EventQuery, ExportRequest, Exported, FileRequest, Forecast, MapReply,
-    MapRequest, MoveReport, MoveRequest, Operations, PlanReply, Progress, ProjectList,
-    ProjectReply, ProjectRequest, PromoteRequest, Promoted, Removed, RevisionList, RollbackRequest,
-    RouteChanged, RouteRequest, SecretReply, SecretRequest, ServiceChanged, ServiceList,
-    ServiceReply, ServiceRequest, Status, Version, VolumeList, VolumeReply, VolumeRequest,
+    MapRequest, MoveReport, MoveRequest, Operations, PlacementReport, PlacementRequest, PlanReply,
+    Progress, ProjectList, ProjectReply, ProjectRequest, PromoteRequest, Promoted, Removed,
+    RevisionList, RollbackRequest, RouteChanged, RouteRequest, SecretReply, SecretRequest,
+    ServiceChanged, ServiceList, ServiceReply, ServiceRequest, Status, Version, VolumeList,
+    VolumeReply, VolumeRequest,
 };
 use crate::manifest::Deployment;
+use moves::move_service;
+use placement::{RuleChange, Rules};
 use reports::gather;
-
-/// Time for a master to take in an edit.
-const EDIT_DEADLINE: Duration = Duration::from_secs(5);
-/// Time between two looks at a move that runs on another node.
-const WATCH_EVERY: Duration = Duration::from_millis(50);
-/// How long a peer that runs a move may be silent before the watcher gives up on it.
-const WATCH_PATIENCE: u32 = 100;
 
 /// The status of the mesh, as this node sees it.
 pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, Status> {
@@ -75,6 +73,7 @@ pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, Status> {
         node_removal::annotate_status(&cx, &mut status);
         lifecycle::annotate_status(&cx, &mut status);
         revisions::annotate_status(&cx, &mut status);
+        placement::annotate_status(&cx, &mut status);
         status
     })
 }
@@ -99,7 +98,9 @@ impl Operations for AgentOperations {
 
     async fn deploy(&self, mut deployment: Deployment) -> Result<DeployReply, ApiError> {
         let warnings = image_pins::pin(&self.cx, &mut deployment, false).await;
-        let mut reply = apply(&self.cx, &deployment, None, &BTreeMap::new()).await?;
+        let applied = apply(&self.cx, &deployment, None, &BTreeMap::new(), &Rules::new()).await;
+        let (mut reply, ruled) = applied?;
+        placement::report(&ruled, &mut reply);
         reply.warnings.extend(warnings);
         Ok(reply)
     }
@@ -122,7 +123,7 @@ impl Operations for AgentOperations {
 
     async fn plan(&self, mut deployment: Deployment) -> Result<PlanReply, ApiError> {
         image_pins::pin(&self.cx, &mut deployment, true).await;
-        services::plan(&self.cx, &deployment)
+        services::plan(&self.cx, &deployment, &Rules::new())
     }
 
     async fn service(
@@ -197,7 +198,7 @@ impl Operations for AgentOperations {
         request: MoveRequest,
         progress: mpsc::Sender<Progress>,
     ) -> Result<MoveReport, ApiError> {
-        move_service(&self.cx, request, false, &progress).await
+        move_service(&self.cx, request, (false, None), &progress).await
     }
 
     async fn force_move(
@@ -205,7 +206,15 @@ impl Operations for AgentOperations {
         request: MoveRequest,
         progress: mpsc::Sender<Progress>,
     ) -> Result<MoveReport, ApiError> {
-        move_service(&self.cx, request, true, &progress).await
+        move_service(&self.cx, request, (true, None), &progress).await
+    }
+
+    async fn placement(
+        &self,
+        request: PlacementRequest,
+        progress: mpsc::Sender<Progress>,
+    ) -> Result<PlacementReport, ApiError> {
+        Box::pin(placement::handle(&self.cx, request, &progress)).await
     }
 
     async fn map(&self, request: MapRequest) -> Result<MapReply, ApiError> {
@@ -248,43 +257,20 @@ impl Operations for AgentOperations {
     }
 }
 
-async fn move_service(
-    cx: &Arc<Context>,
-    request: MoveRequest,
-    is_forced: bool,
-    progress: &mpsc::Sender<Progress>,
-) -> Result<MoveReport, ApiError> {
-    lookup::require_member(cx)?;
-    let spec = find_service(cx, &request.service)?;
-    let master = remote_master(cx, mounted(&spec)?).unwrap_or(cx.me);
-    let operation = if master == cx.me {
-        start_move(cx, &request, is_forced)?
-    } else {
-        // Release 0.1 knows one kind of move, which cuts most work.
-        let is_forced = is_forced && !is_old_release(cx, master);
-        let request =
-            if is_forced { Request::ForceMove(request) } else { Request::StartMove(request) };
-        match call_peer(cx, master, &request, EDIT_DEADLINE).await? {
-            Reply::Started { operation } => operation,
-            other => return Err(unexpected_reply(&other)),
-        }
-    };
-    watch(cx, master, operation, progress).await
-}
-
 /// Plans a deployment and writes it. The project's record comes first, so that what is created has an owner.
 async fn apply(
     cx: &Context,
     deployment: &Deployment,
     project: Option<&ProjectSpec>,
     policies: &BTreeMap<Name, UpdatePolicy>,
-) -> Result<DeployReply, ApiError> {
+    rules: &Rules,
+) -> Result<(DeployReply, Vec<RuleChange>), ApiError> {
     lookup::require_member(cx)?;
     deploy::project::check_version(deployment, old_node(cx).as_ref())?;
     let existing = existing(cx);
-    let (now, candidates) = (cx.clock.wall(), candidates(cx));
+    let (now, placer) = (cx.clock.wall(), placement::placer(cx, deployment, rules)?);
     let (secrets, mut changes) = secrets::deployed(cx, deployment)?;
-    let plan = deploy::plan(deployment, &existing, &candidates, now, || cx.random10())?;
+    let plan = deploy::plan_with(deployment, &existing, placer, now, || cx.random10())?;
     if let Some(project) = project {
         projects::write(cx, project).await?;
     }
@@ -292,6 +278,8 @@ async fn apply(
     secrets::write(cx, secrets)?;
     revisions::prepare(cx, deployment, policies)?;
     changes.extend(plan.changes);
+    let ruled = placement::rule_changes(cx, (deployment, rules), &plan.services);
+    placement::store(cx, &ruled)?;
     for shortfall in &plan.shortfalls {
         tracing::warn!("{shortfall}");
     }
@@ -340,7 +328,7 @@ async fn apply(
         warnings.push(shrink(cx, &member).await?);
     }
     cx.wake.for_all();
-    Ok(DeployReply { changes, warnings })
+    Ok((DeployReply { changes, warnings }, ruled))
 }
 
 /// Removes a service that no other links to.
@@ -400,48 +388,6 @@ async fn shrink(cx: &Context, member: &ServiceSpec) -> Result<String, ApiError> 
             Ok(format!("{}; {}", error.message, error.hint))
         }
         Err(error) => Err(error),
-    }
-}
-
-/// Follows a move to its end, wherever it runs.
-async fn watch(
-    cx: &Arc<Context>,
-    master: StoreId,
-    operation: u64,
-    progress: &mpsc::Sender<Progress>,
-) -> Result<MoveReport, ApiError> {
-    let mut from = 0u32;
-    let mut failures = 0;
-    loop {
-        let reply = if master == cx.me {
-            let watched = cx.moves.watch(operation, from);
-            watched
-                .map(|(lines, outcome)| Reply::Progress { lines, outcome })
-                .ok_or_else(|| ApiError::not_found("no such move"))
-        } else {
-            call_peer(cx, master, &Request::WatchMove { operation, from }, EDIT_DEADLINE).await
-        };
-        match reply {
-            Ok(Reply::Progress { lines, outcome }) => {
-                failures = 0;
-                from = from.saturating_add(u32::try_from(lines.len()).unwrap_or(u32::MAX));
-                for line in lines {
-                    // A caller that is slow or gone misses lines.
-                    drop(progress.try_send(line));
-                }
-                if let Some(outcome) = outcome {
-                    return outcome;
-                }
-            }
-            Ok(other) => return Err(unexpected_reply(&other)),
-            Err(error) => {
-                failures += 1;
-                if failures >= WATCH_PATIENCE || error.code == ErrorCode::NotFound {
-                    return Err(error);
-                }
-            }
-        }
-        tokio::time::sleep(WATCH_EVERY).await;
     }
 }
 

@@ -27,6 +27,7 @@ pub(crate) mod error;
 mod groups;
 pub(crate) mod lookup;
 pub(crate) mod nodes;
+pub(crate) mod placement;
 pub(crate) mod replicas;
 pub(crate) mod rpc_client;
 pub(crate) mod sessions;
@@ -39,6 +40,7 @@ use crate::agent::node::docker::DockerStatus;
 use crate::agent::node::image_store::ImageStore;
 use crate::agent::node::removed::RemovedFlag;
 use crate::agent::routing::{Known, Serving, route_table};
+use crate::agent::state::balance::BalanceState;
 use crate::agent::state::docker_volumes::DockerVolumes;
 use crate::agent::state::elections::ElectionHints;
 use crate::agent::state::events::EventLog;
@@ -104,6 +106,7 @@ pub(crate) struct Context {
     pub(crate) elections: Mutex<ElectionHints>,
     pub(crate) locks: VolumeLocks,
     pub(crate) moves: Arc<Moves>,
+    pub(crate) balance: Mutex<BalanceState>,
     /// The snapshots that are shown as folders here.
     pub(crate) snapshot_mounts: SnapshotMounts,
     /// What is done here with snapshots.

@@ -4,18 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::{Name, ServiceId, StoreId, VolumeId, WallTime};
-use flocker_gossip::model::{
-    RouteKey, RouteSpec, ServiceSpec, VolumeMount, VolumePolicy, VolumeSpec,
-};
+use flocker_gossip::model::{RouteKey, RouteSpec, ServiceSpec, VolumeMount, VolumeSpec};
 
 mod linking;
+pub(crate) mod placing;
 pub mod project;
 mod sets;
 
-use crate::agent::placement::allocate::{Allocation, Candidate, allocate};
+use crate::agent::placement::allocate::Candidate;
 use crate::api::{ApiError, Change, ChangeKind, ChangedRecord, ErrorCode};
 use crate::manifest::{Deployment, ServiceDraft, VolumeDraft, policy, route};
-use sets::{Expanded, apart_from, expand};
+use placing::{Placer, Users};
+use sets::{Expanded, expand};
 
 /// What there is already, by name.
 #[derive(Clone, Debug, Default)]
@@ -55,6 +55,17 @@ pub fn plan(
     existing: &Existing,
     candidates: &[Candidate],
     now: WallTime,
+    random: impl FnMut() -> [u8; 10],
+) -> Result<Plan, ApiError> {
+    plan_with(deployment, existing, Placer::plain(candidates), now, random)
+}
+
+/// The same under placement rules.
+pub(crate) fn plan_with(
+    deployment: &Deployment,
+    existing: &Existing,
+    mut placer: Placer,
+    now: WallTime,
     mut random: impl FnMut() -> [u8; 10],
 ) -> Result<Plan, ApiError> {
     let Expanded { deployment, members, surplus } = expand(deployment, existing)?;
@@ -62,25 +73,21 @@ pub fn plan(
     let mut leaders = leaders(existing);
     let mut volume_ids: BTreeMap<&Name, VolumeId> =
         existing.volumes.iter().map(|(name, v)| (name, v.id)).collect();
-    let mut candidates = candidates.to_vec();
     for draft in &deployment.volumes {
+        let users = deployment.services.iter().filter(|s| s.volume.as_ref() == Some(&draft.name));
+        let users: Vec<_> =
+            users.map(|s| (members.get(&s.name).map_or(&s.name, |it| &it.set), s)).collect();
         let change = match existing.volumes.get(&draft.name) {
-            Some(old) => change_volume(&mut plan, draft, old)?,
+            Some(old) => {
+                plan.shortfalls.extend(placer.check_volume(old.id, &users)?);
+                change_volume(&mut plan, draft, old)?
+            }
             None => {
-                let id = VolumeId::new(now, random());
+                let (id, mut none) = (VolumeId::new(now, random()), Vec::new());
                 volume_ids.insert(&draft.name, id);
-                let users = || {
-                    deployment.services.iter().filter(|s| s.volume.as_ref() == Some(&draft.name))
-                };
-                let (user, pinned) = (users().next(), users().any(|it| it.engine.options().pinned));
-                let contained = user.is_some_and(|s| s.engine.container().is_some());
-                let set = user.and_then(|s| Some(members.get(&s.name)?.set.clone()));
-                let mut none = Vec::new();
-                let others = match set {
-                    Some(set) => leaders.entry(set).or_default(),
-                    None => &mut none,
-                };
-                create_volume(&mut plan, draft, id, &mut candidates, (contained, pinned), others)?;
+                let set = users.first().and_then(|(_, s)| Some(members.get(&s.name)?.set.clone()));
+                let others = set.map_or(&mut none, |set| leaders.entry(set).or_default());
+                create_volume(&mut plan, (draft, id), &mut placer, &users, others)?;
                 ChangeKind::Created
             }
         };
@@ -102,11 +109,11 @@ pub fn plan(
         let (stopped, restarts) = old.map_or((false, 0), |s| (s.stopped, s.restarts));
         // Somebody may have scaled it since.
         let instances = draft.instances.or(old.map(|s| s.instances)).unwrap_or(1);
-        if let Some(left) = existing
-            .volumes
-            .values()
-            .find(|it| old.and_then(ServiceSpec::volume_id) == Some(it.id) && volume != Some(it.id))
-        {
+        if volume.is_none() {
+            placer.check_instances(draft, (id, instances))?;
+        }
+        let before = old.and_then(ServiceSpec::volume_id).filter(|it| volume != Some(*it));
+        if let Some(left) = existing.volumes.values().find(|it| before == Some(it.id)) {
             plan.shortfalls.push(format!(
                 "service {} no longer uses volume {}, which is kept",
                 draft.name, left.name
@@ -212,61 +219,30 @@ fn leaders(existing: &Existing) -> BTreeMap<Name, Vec<StoreId>> {
 /// `others` lead what else there is of the volume's set.
 fn create_volume(
     plan: &mut Plan,
-    draft: &VolumeDraft,
-    id: VolumeId,
-    candidates: &mut [Candidate],
-    (contained, pinned): (bool, bool),
+    (draft, id): (&VolumeDraft, VolumeId),
+    placer: &mut Placer,
+    users: &Users<'_>,
     others: &mut Vec<StoreId>,
 ) -> Result<(), ApiError> {
     let policy = draft.policy();
-    let here = pinned.then(|| allocate_on_first(&policy, candidates)).flatten();
-    let place = here.or_else(|| allocate(&policy, &apart_from(candidates, others), contained)).ok_or_else(|| {
-        let what = format!("no live node can take volume {}", draft.name);
-        let hint = if contained && candidates.iter().any(|n| !n.witness) {
-            "its service is a container, and no node has a Docker that answers: install one, or say \
-             where it listens with flocker up --docker"
-        } else {
-            "see which nodes live and are no witnesses: flocker node ls"
-        };
-        ApiError::new(ErrorCode::CannotPlace, what).hint(hint)
-    })?;
+    let place = placer.allocate((&draft.name, &policy), users, others)?;
     for (missing, what) in
         [(place.missing_local, "in its region"), (place.missing_remote, "in other regions")]
     {
         if missing > 0 {
             let on = place.storage.as_ref().map_or_else(String::new, |kind| format!(" on {kind}"));
+            let which = if placer.restricts(users) { "eligible " } else { "" };
             plan.shortfalls.push(format!(
-                "volume {} has {missing} fewer replicas {what} than it asks for: no other node that \
+                "volume {} has {missing} fewer replicas {what} than it asks for: no other {which}node that \
                  keeps volumes{on} is there to hold them; they are made once there is",
                 draft.name
             ));
         }
     }
-    for candidate in candidates.iter_mut().filter(|c| c.store == place.birth.master) {
-        candidate.load += 1;
-    }
     others.push(place.birth.master);
     let birth = place.birth;
     plan.volumes.push(VolumeSpec { id, name: draft.name.clone(), policy, birth });
     Ok(())
-}
-
-/// Makes the first node a new volume's master, if it can be: a pinned service's path is on that node.
-fn allocate_on_first(policy: &VolumePolicy, candidates: &[Candidate]) -> Option<Allocation> {
-    let first = candidates.first().filter(|it| it.docker && !it.witness)?;
-    let others = candidates.iter().skip(1);
-    let others = others.map(|it| Candidate {
-        load: it.load + 1,
-        witness: it.witness || it.storage != first.storage,
-        ..it.clone()
-    });
-    let nodes: Vec<Candidate> =
-        std::iter::once(Candidate { load: 0, ..first.clone() }).chain(others).collect();
-    // Otherwise a region with room for more replicas would be preferred.
-    let near =
-        nodes.iter().filter(|it| it.region == first.region && it.docker && !it.witness).count() - 1;
-    let local_replicas = policy.local_replicas.min(u8::try_from(near).unwrap_or(u8::MAX));
-    allocate(&VolumePolicy { local_replicas, ..policy.clone() }, &nodes, true)
 }
 
 fn change_volume(

@@ -29,6 +29,7 @@ mod wall_clock;
 
 use crate::agent::context::Context;
 use crate::agent::context::rpc_client::call_peer;
+use crate::agent::migration::{relief, relocate};
 use crate::agent::rpc::{Reply, Request};
 use crate::agent::snapshot::clone;
 use crate::supervisor::Supervisor;
@@ -57,6 +58,9 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
     supervisor
         .spawn("health paths", move |stop| service_health::watch(Arc::clone(&services), stop));
     supervisor.spawn("routes", move |stop| route_conflicts::watch(Arc::clone(&routes), stop));
+    let [moves, load] = [0; 2].map(|_| Arc::clone(cx));
+    supervisor.spawn("relocation", move |stop| relocate::run(Arc::clone(&moves), stop));
+    supervisor.spawn("pressure", move |stop| relief::run(Arc::clone(&load), stop));
 }
 
 async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {

@@ -20,6 +20,8 @@ pub(crate) mod estimate;
 pub(crate) mod evacuate;
 mod prepare;
 pub(crate) mod promote;
+pub(crate) mod relief;
+pub(crate) mod relocate;
 pub(crate) mod rollback;
 pub(crate) mod start;
 

@@ -1,8 +1,12 @@
 //! Pure placement decisions: which nodes get a volume's master, replicas and votes, and a stateless
-//! service's instances.
+//! service's instances, and what moves where. `eligibility` has the rules that the others share.
 
 pub mod allocate;
+pub(crate) mod drain;
+pub(crate) mod eligibility;
 pub(crate) mod instances;
+pub(crate) mod moves;
+pub(crate) mod pressure;
 pub(crate) mod relays;
 pub mod repair;
 pub mod voters;

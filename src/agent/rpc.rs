@@ -11,6 +11,7 @@ use flocker_gossip::model::{ImagePin, ServiceSpec, VolumePolicy, VolumeSpec};
 use flocker_replicate::{Guid, SnapshotInfo, Usage, VolumeSpace};
 use serde::{Deserialize, Serialize};
 
+mod balance;
 mod report;
 mod service_report;
 
@@ -20,6 +21,7 @@ use crate::api::{
     PromoteRequest, Promoted, VolumeChanged,
 };
 
+pub use balance::{BalanceReport, BalanceRequest, Headroom};
 pub use report::{CopyReport, InstanceReport, ReplicaReport, Report, TakeoverReport};
 pub use service_report::{RunningReport, ServiceReport};
 
@@ -155,6 +157,8 @@ pub enum Request {
     },
     /// What does your clock show, the one that leases run on?
     Clock,
+    /// About your drain or your load. Unknown to release 0.1.
+    Balance(BalanceRequest),
 }
 
 /// The answer to a [`Request`].
@@ -208,6 +212,8 @@ pub enum Reply {
     Instances(Box<StatelessReport>),
     /// To [`Request::Clock`].
     Clock(BootTime),
+    /// To [`Request::Balance`].
+    Balance(BalanceReport),
     /// To [`Request::Condition`].
     Condition(NodeCondition),
     /// To [`Request::WatchOrder`].

@@ -100,6 +100,7 @@ pub(crate) async fn build_context<G>(
         elections: Mutex::default(),
         locks: locks::VolumeLocks::new(Arc::clone(&wake)),
         moves: Arc::new(Moves::default()),
+        balance: Mutex::default(),
         snapshot_mounts: mounts::SnapshotMounts::none(state_dir.db.store_id()),
         snapshot_operations: Arc::default(),
         readiness: readiness::Readiness::default(),

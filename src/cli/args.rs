@@ -12,6 +12,7 @@ use flocker_replicate::BandwidthLimit;
 
 mod identity;
 mod nodes;
+pub(super) mod placement;
 pub(super) mod projects;
 pub(super) mod routes;
 pub(super) mod secrets;
@@ -155,6 +156,9 @@ pub(super) enum Command {
     /// Move a service with its volume to another node; its requests wait meanwhile.
     #[command(long_about = help::MOVE, after_long_help = help::relocate())]
     Move(Move),
+    /// Spread services evenly over the nodes, or set what nodes do under pressure.
+    #[command(long_about = help::REBALANCE, after_long_help = help::rebalance())]
+    Rebalance(placement::Rebalance),
     /// Show what happened in the mesh, as this node saw it.
     #[command(long_about = help::EVENTS, after_long_help = help::events())]
     Events(Events),
@@ -164,7 +168,7 @@ pub(super) enum Command {
     /// Let new nodes join: make, list and revoke join tokens.
     #[command(subcommand, arg_required_else_help = true)]
     Token(Token),
-    /// List, label and remove nodes.
+    /// List, label, drain and remove nodes.
     #[command(subcommand, arg_required_else_help = true)]
     Node(Node),
     /// List and settle what two sides wrote into the placement map.

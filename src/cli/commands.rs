@@ -13,6 +13,7 @@ pub(crate) mod events;
 pub(crate) mod identity;
 mod join;
 pub(crate) mod nodes;
+pub(crate) mod placement;
 pub(crate) mod projects;
 pub(crate) mod rollback;
 pub(crate) mod routes;

@@ -10,6 +10,7 @@ use ErrorCode::{
 pub(crate) mod conflicts;
 mod deploy;
 mod nodes;
+mod placement;
 mod projects;
 mod routes;
 mod secrets;
@@ -21,6 +22,7 @@ use crate::api::ErrorCode;
 pub(super) use deploy::*;
 
 pub(super) use nodes::*;
+pub(super) use placement::*;
 pub(super) use projects::*;
 pub(super) use routes::*;
 pub(super) use secrets::*;

@@ -84,6 +84,7 @@ fn node_row(node: &NodeStatus, style: &Style) -> Vec<String> {
         Liveness::Removed => "removed".to_owned(),
         Liveness::Unknown => "never heard of".to_owned(),
     };
+    let health = health + &values::mark(node.availability);
     let distance = if node.is_self {
         "this node".to_owned()
     } else {

@@ -81,10 +81,11 @@ pub fn nodes(list: &NodeList, style: &Style) -> String {
     table.set_header(header);
     for node in &list.nodes {
         let (mark, state) = of_node(node.state);
+        let witness = if node.witness { ", witness" } else { "" };
         let mut row = vec![
             node.name.to_string(),
             node.region.to_string(),
-            format!("{} {state}{}", style.mark(mark), if node.witness { ", witness" } else { "" }),
+            format!("{} {state}{witness}{}", style.mark(mark), values::mark(node.availability)),
             span_or_unknown(node.state_for_ms),
             if node.is_self { "this node".to_owned() } else { span_or_unknown(node.rtt_ms) },
             node.version.as_deref().map_or_else(|| values::UNKNOWN.to_owned(), values::clean),
@@ -135,6 +136,9 @@ pub fn node(details: &NodeDetails, style: &Style) -> String {
         "state",
         format!("{} {state}, for {}", style.mark(mark), span_or_unknown(node.state_for_ms)),
     );
+    if !node.availability.is_active() {
+        line("marked as", node.availability.to_string());
+    }
     line("region", node.region.to_string());
     line("id", node.store.to_string());
     line("starts", or_unknown(node.incarnation.as_ref()));

@@ -45,6 +45,9 @@ pub fn service(it: &ServiceDetails, style: &Style) -> String {
             }
         }
     }
+    for line in &it.placement {
+        let _ = writeln!(text, "  placement: {}", clean(line));
+    }
     text.push_str("  deployed as:\n");
     for setting in &it.definition {
         let _ = writeln!(text, "    {}: {}", clean(&setting.name), clean(&setting.value));

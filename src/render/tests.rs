@@ -19,6 +19,7 @@ fn node(id: u8, text: &str, region: &str) -> NodeStatus {
         name: name(text),
         region: name(region),
         witness: false,
+        availability: Default::default(),
         liveness: Liveness::Live,
         suspected_for_ms: None,
         control: Some(([127, 0, 0, id], 4523).into()),

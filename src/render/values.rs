@@ -64,6 +64,11 @@ pub(crate) fn clean(text: &str) -> String {
     text.chars().take(500).map(harmless).collect()
 }
 
+/// What follows a node's state if it is cordoned or drained.
+pub(super) fn mark(availability: crate::api::Availability) -> String {
+    if availability.is_active() { String::new() } else { format!(", {availability}") }
+}
+
 pub(super) const fn of_liveness(liveness: Liveness) -> Mark {
     match liveness {
         Liveness::Live => Mark::Good,

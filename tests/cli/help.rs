@@ -56,6 +56,10 @@ async fn every_command_has_help_that_teaches() {
         &["node", "show"],
         &["node", "rm"],
         &["node", "label"],
+        &["node", "drain"],
+        &["node", "undrain"],
+        &["node", "cordon"],
+        &["rebalance"],
         &["demo"],
         &["version"],
     ] {

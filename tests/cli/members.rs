@@ -95,6 +95,7 @@ fn fake_node(called: &str, state: NodeState) -> NodeInfo {
         name: name(called),
         region: name("eu"),
         witness: false,
+        availability: Default::default(),
         state,
         state_for_ms: Some(5_000),
         version: Some("0.1.0".to_owned()),

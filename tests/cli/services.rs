@@ -58,6 +58,7 @@ pub(crate) fn service(
     let (services, text) = match request {
         ServiceRequest::Show { .. } => {
             return Ok(ServiceReply::Details(Box::new(ServiceDetails {
+                placement: Vec::new(),
                 status: Fake::service(),
                 stopped: false,
                 running_for_ms: Some(61_000),

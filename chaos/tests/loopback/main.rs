@@ -3,6 +3,7 @@
 mod clocks;
 mod copies;
 mod crowd;
+mod drain;
 mod failover;
 mod history;
 mod instances;

@@ -17,6 +17,7 @@ pub mod error;
 pub mod events;
 pub mod export;
 pub mod nodes;
+pub mod placement;
 pub mod projects;
 pub mod promote;
 pub mod requests;
@@ -42,6 +43,10 @@ pub use export::{ExportEvent, ExportRequest, Exported};
 pub use nodes::{
     NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList, NodeOperations,
     NodeRemove, NodeRemoved, NodeState, NodeVolume,
+};
+pub use placement::{
+    Availability, MarkRequest, PlacementEvent, PlacementReport, PlacementRequest, PlannedMove,
+    RebalanceMode,
 };
 pub use projects::{DownRequest, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest};
 pub use promote::{PromoteRequest, Promoted};
@@ -184,6 +189,15 @@ pub trait Operations: TokenOperations + NodeOperations {
 
     /// What a move would take. It moves nothing.
     async fn forecast(&self, _request: MoveRequest) -> Result<Forecast, ApiError> {
+        Err(ApiError::internal("this agent moves nothing"))
+    }
+
+    /// Cordons or drains nodes, or rebalances services. Progress is reported as in a move.
+    async fn placement(
+        &self,
+        _request: PlacementRequest,
+        _progress: mpsc::Sender<Progress>,
+    ) -> Result<PlacementReport, ApiError> {
         Err(ApiError::internal("this agent moves nothing"))
     }
 

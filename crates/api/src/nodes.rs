@@ -51,6 +51,9 @@ pub struct NodeInfo {
     /// Whether it only votes.
     #[serde(default)]
     pub witness: bool,
+    /// Whether it is cordoned or drained.
+    #[serde(default, skip_serializing_if = "crate::Availability::is_active")]
+    pub availability: crate::Availability,
     /// Whether it is of the cluster and seems to live.
     pub state: NodeState,
     /// For how long it has been so, as far as the viewing node knows.

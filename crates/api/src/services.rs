@@ -128,6 +128,9 @@ pub struct ServiceDetails {
     pub volume: Option<VolumeStatus>,
     /// Why it did not run lately, the newest first.
     pub failures: Vec<ServiceFailure>,
+    /// Its placement rules, its latest move, and the nodes that cannot take it, a sentence each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub placement: Vec<String>,
 }
 
 impl Schema for ServiceDetails {

@@ -69,6 +69,9 @@ pub struct NodeStatus {
     /// Whether it only votes.
     #[serde(default)]
     pub witness: bool,
+    /// Whether it is cordoned or drained.
+    #[serde(default, skip_serializing_if = "crate::Availability::is_active")]
+    pub availability: crate::Availability,
     /// Whether it is thought to live.
     pub liveness: Liveness,
     /// For how long it has been suspected; `None` while it lives or if that is not known.

@@ -142,7 +142,7 @@ pub(super) fn bytes(entry: &Entry, path: &str) -> Result<u64, Problem> {
     clippy::cast_sign_loss,
     reason = "the number is within bounds"
 )]
-fn thousandths(entry: &Entry, path: &str) -> Result<u32, Problem> {
+pub(super) fn thousandths(entry: &Entry, path: &str) -> Result<u32, Problem> {
     let text = read::text(&entry.value, path)?;
     let number = text.parse::<f64>().ok().filter(|cpus| (0.01..=MOST_CPUS).contains(cpus));
     number.map(|cpus| (cpus * 1000.0).round() as u32).ok_or_else(|| {

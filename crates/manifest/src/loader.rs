@@ -19,6 +19,7 @@ mod merge;
 mod mounts;
 mod networks;
 mod normalize;
+mod placement;
 mod ports;
 mod section;
 mod service;

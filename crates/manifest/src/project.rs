@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use flocker_base::Name;
-use flocker_model::{Endpoints, UpdatePolicy};
+use flocker_model::{Endpoints, PlacementRules, UpdatePolicy};
 use serde::{Deserialize, Serialize};
 
 use crate::Deployment;
@@ -35,4 +35,7 @@ pub struct Project {
     /// How each service is updated.
     #[serde(default)]
     pub updates: BTreeMap<Name, UpdatePolicy>,
+    /// The placement rules of the services that have any.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub placement: BTreeMap<Name, PlacementRules>,
 }

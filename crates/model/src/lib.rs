@@ -21,6 +21,7 @@ mod network;
 mod node;
 mod options;
 mod project;
+mod rules;
 mod secret;
 mod token;
 mod update;
@@ -37,6 +38,10 @@ pub use network::{
 pub use node::{LabelError, LabelKey, MAX_LABEL_VALUE, MAX_LABELS, NodeSpec, Origin, Removal};
 pub use options::{ContainerOptions, PullPolicy, UnsupportedSetting};
 pub use project::{ProjectSpec, ProjectVolume};
+pub use rules::{
+    Availability, LastMove, MAX_RULES, NodeAttribute, NodeMatch, PlacementRules, RebalanceMode,
+    Resources, RuleError,
+};
 pub use secret::{MAX_SECRET, NoSecretName, SECRETS_VARIABLE, SecretName, SecretSpec, SecretUse};
 pub use token::{KEPT_AFTER_END, MAX_NOTE_BYTES, MAX_USES, TokenSpec};
 pub use update::{FailureAction, Revision, RevisionSnapshot, Update, UpdateOutcome, UpdatePolicy};

@@ -3,7 +3,7 @@
 use flocker_base::{Name, ServiceId, StoreId};
 use serde::{Deserialize, Serialize};
 
-use crate::{Revision, ServiceSpec, Update, UpdateOutcome, UpdatePolicy};
+use crate::{LastMove, PlacementRules, Revision, ServiceSpec, Update, UpdateOutcome, UpdatePolicy};
 
 /// What happens when a container exits without being asked to. One that is killed by a signal, or
 /// loses its node, is started again under every policy.
@@ -69,6 +69,10 @@ pub struct ServiceProgress {
     pub outcome: Option<UpdateOutcome>,
     /// Its earlier definitions, the oldest first.
     pub history: Option<Vec<Revision>>,
+    /// Where it may run.
+    pub rules: Option<PlacementRules>,
+    /// Its latest planned move.
+    pub moved: Option<LastMove>,
 }
 
 impl ServiceProgress {
@@ -87,6 +91,8 @@ impl ServiceProgress {
             update: None,
             outcome: None,
             history: None,
+            rules: None,
+            moved: None,
         }
     }
 
@@ -105,6 +111,8 @@ impl ServiceProgress {
             update: news.update.or(self.update),
             outcome: news.outcome.or(self.outcome),
             history: news.history.or(self.history),
+            rules: news.rules.or(self.rules),
+            moved: news.moved.or(self.moved),
         }
     }
 }

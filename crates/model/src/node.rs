@@ -7,6 +7,8 @@ use std::str::FromStr;
 use flocker_base::{Name, StoreId, TokenId, WallTime};
 use serde::{Deserialize, Serialize};
 
+use crate::{Availability, RebalanceMode};
+
 /// The most labels on a node.
 pub const MAX_LABELS: usize = 64;
 
@@ -32,6 +34,10 @@ pub struct NodeSpec {
     pub origin: Option<Origin>,
     /// What people say of it. Each label is a field of its own in the record.
     pub labels: BTreeMap<LabelKey, String>,
+    /// Whether it is cordoned or drained.
+    pub availability: Availability,
+    /// The cluster's mode as last set through this node, after a counter. The highest of all nodes applies.
+    pub rebalance: Option<(u64, RebalanceMode)>,
 }
 
 impl NodeSpec {
@@ -47,6 +53,8 @@ impl NodeSpec {
             removal: None,
             origin: None,
             labels: BTreeMap::new(),
+            availability: Availability::Active,
+            rebalance: None,
         }
     }
 }

@@ -4,17 +4,24 @@ use flocker_gossip::map::{Amendment, Edit, MapView};
 use flocker_gossip::model::{Condition, Dependency, ServiceSpec};
 
 use crate::agent::context::Context;
-use crate::agent::context::nodes::candidates;
+use crate::agent::context::placement::{hosts, needs_of};
+use crate::agent::placement::instances::{Site, shares};
 use crate::agent::state::lifecycle::{Phase, before_update, effective, named};
 use crate::agent::volume::pending_edits;
 use crate::api::{
     ApiError, Attention, ChangeKind, ChangedRecord, DeployReply, ServiceState, Severity, Status,
 };
 
-/// A service as it is expected to run now: not at all if it waits or has exited, and on each node with Docker if
+/// A service as it is expected to run now: not at all if it waits or has exited, and on each node that can run it if
 /// it is global.
 pub(super) fn as_expected(cx: &Context, service: &ServiceSpec) -> ServiceSpec {
-    let nodes = || candidates(cx).iter().filter(|it| it.docker && !it.witness).count();
+    let nodes = || {
+        let live = hosts(cx, |_| false)
+            .into_iter()
+            .filter(|it| it.obstacle.is_none() && !it.candidate.witness);
+        shares(service, needs_of(&cx.map_view(), service), &live.map(Site::new).collect::<Vec<_>>())
+            .len()
+    };
     let instances = if service.options().global {
         u16::try_from(nodes()).unwrap_or(u16::MAX).max(1)
     } else {

@@ -90,7 +90,7 @@ impl NodeOperations for AgentOperations {
     }
 }
 
-fn edit(cx: &Context, edits: Vec<Edit>) -> Result<(), ApiError> {
+pub(super) fn edit(cx: &Context, edits: Vec<Edit>) -> Result<(), ApiError> {
     cx.map.edit(edits).map_err(|e| match e {
         MapError::TooManyLabels { .. } | MapError::TooLarge { .. } => {
             ApiError::new(ErrorCode::Usage, e.to_string()).hint("take some away: 'NAME-'")
@@ -100,7 +100,7 @@ fn edit(cx: &Context, edits: Vec<Edit>) -> Result<(), ApiError> {
 }
 
 /// The node of this name, else the one whose store's id the text names.
-fn find(view: &MapView, text: &str) -> Result<NodeSpec, ApiError> {
+pub(super) fn find(view: &MapView, text: &str) -> Result<NodeSpec, ApiError> {
     if let Ok(name) = Name::new(text)
         && let Some(node) = view.node_named(&name)
     {
@@ -134,6 +134,7 @@ fn info(cx: &Context, spec: &NodeSpec) -> NodeInfo {
         name: spec.name.clone(),
         region: spec.region.clone(),
         witness: spec.witness,
+        availability: spec.availability,
         state,
         state_for_ms: if spec.removed { since_removal } else { since },
         version: member.map(|m| m.facts.version.clone()),

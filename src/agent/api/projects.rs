@@ -8,6 +8,7 @@ use flocker_base::Name;
 use flocker_gossip::map::{Edit, MapView};
 use flocker_gossip::model::{ProjectSpec, PullPolicy, ServiceSpec};
 
+use super::placement::{self, Rules};
 use super::project_images::inspect;
 use super::{AgentOperations, apply, bundles, existing, forget, image_pins, lifecycle, services};
 use crate::agent::context::Context;
@@ -47,7 +48,7 @@ pub(super) async fn deploy(
         // A project that is refused fetches nothing.
         let trial =
             project::resolve(&request, &mesh(cx), &inspect(cx, &request.project.deployment).await)?;
-        services::plan(cx, &trial.deployment)?;
+        services::plan(cx, &trial.deployment, &rules(&request, &trial.record))?;
         bundles::check(cx, &mut request.project.storage)?;
         failed = match ops.fetches.fetch(cx, &request.project.deployment).await {
             Ok(failed) => failed,
@@ -94,8 +95,9 @@ async fn deploy_with(
     let mut networks = endpoints::network_changes(&mesh, &record);
     let mut services = record.services.clone();
     services.retain(|_, name| deployment.services.iter().any(|it| it.name == *name));
+    let rules = rules(request, &record);
     if request.plan {
-        let mut reply = services::plan(cx, &deployment)?;
+        let mut reply = services::plan(cx, &deployment, &rules)?;
         for change in reply.changes.iter_mut().filter(|it| it.record == ChangedRecord::Service) {
             if let Some(field) = networks.remove(&change.name) {
                 change.change = ChangeKind::Changed;
@@ -115,8 +117,9 @@ async fn deploy_with(
     let policies = request.project.updates.iter();
     let policies =
         policies.filter_map(|(key, it)| Some((services.get(key)?.clone(), *it))).collect();
-    let mut reply = apply(cx, &deployment, Some(&record), &policies).await?;
+    let (mut reply, ruled) = apply(cx, &deployment, Some(&record), &policies, &rules).await?;
     lifecycle::rerun_exited(cx, &mut reply).await?;
+    placement::report(&ruled, &mut reply);
     for change in reply.changes.iter_mut().filter(|it| it.record == ChangedRecord::Service) {
         if networks.contains_key(&change.name) {
             change.change = ChangeKind::Changed;
@@ -128,6 +131,12 @@ async fn deploy_with(
         remove_services(cx, record, &orphans, &mut reply).await?;
     }
     Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Deployed(reply) })
+}
+
+/// The project's placement rules, by the mesh's names.
+fn rules(request: &ProjectRequest, record: &ProjectSpec) -> Rules {
+    let all = request.project.placement.iter().filter(|(_, it)| !it.is_empty());
+    all.filter_map(|(key, it)| Some((record.services.get(key)?.clone(), it.clone()))).collect()
 }
 
 /// A service is pinned to the node that deploys it, where its path is. Its volume must be there first.

@@ -333,7 +333,7 @@ fn nodes(cx: &Context) -> Vec<NodeStatus> {
         if spec.removed {
             node.liveness = Liveness::Removed;
         }
-        node.witness = spec.witness;
+        (node.witness, node.availability) = (spec.witness, spec.availability);
         nodes.insert(spec.store, node);
     }
     for (store, member) in &members.nodes {
@@ -358,6 +358,7 @@ fn blank(
         name: name.clone(),
         region: region.clone(),
         witness: false,
+        availability: Default::default(),
         liveness: if store == cx.me { Liveness::Live } else { Liveness::Unknown },
         suspected_for_ms: None,
         control: None,

@@ -10,11 +10,12 @@ use flocker_gossip::model::{RouteKey, ServiceSpec};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::placement::{self, Rules};
 use super::spec_diff::{Line, changes, of_service, of_volume};
 use super::{AgentOperations, existing, lifecycle, rollout, secrets, stats};
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_service};
-use crate::agent::context::nodes::{candidates, old_node};
+use crate::agent::context::nodes::old_node;
 use crate::agent::context::replicas::replica_nodes;
 use crate::agent::context::rpc_client::{self, call_peer};
 use crate::agent::deploy::{self, Existing, Plan};
@@ -294,6 +295,7 @@ async fn details(ops: &AgentOperations, name: &Name) -> Result<ServiceDetails, A
         routes: routes.map(|route| route.route).collect(),
         volume: status.volumes.into_iter().find(|it| Some(it.id) == spec.volume_id()),
         failures,
+        placement: placement::explain(cx, &spec),
         status: service,
     })
 }
@@ -328,18 +330,27 @@ async fn standings(cx: &Arc<Context>, spec: &ServiceSpec) -> Vec<ServiceReport> 
 }
 
 /// What the deployment would do now.
-pub(super) fn plan(cx: &Context, deployment: &Deployment) -> Result<PlanReply, ApiError> {
+pub(super) fn plan(
+    cx: &Context,
+    deployment: &Deployment,
+    rules: &Rules,
+) -> Result<PlanReply, ApiError> {
     lookup::require_member(cx)?;
     deploy::project::check_version(deployment, old_node(cx).as_ref())?;
     let existing = existing(cx);
-    let (now, candidates) = (cx.clock.wall(), candidates(cx));
+    let (now, placer) = (cx.clock.wall(), placement::placer(cx, deployment, rules)?);
     let (_, secrets) = secrets::deployed(cx, deployment)?;
-    let plan = deploy::plan(deployment, &existing, &candidates, now, || cx.random10())?;
+    let plan = deploy::plan_with(deployment, &existing, placer, now, || cx.random10())?;
     let places = |stores: &[StoreId]| {
         let names: Vec<String> = stores.iter().map(|it| cx.name_of(*it).to_string()).collect();
         names.join(", ")
     };
+    let ruled = placement::rule_changes(cx, (deployment, rules), &plan.services);
     let mut reply = compared(&existing, plan, places);
+    for line in &mut reply.changes {
+        let own = ruled.iter().find(|it| it.amend((line.record, &line.name), &mut line.change));
+        line.fields.extend(own.map(|it| it.field.clone()));
+    }
     let planned = secrets.into_iter().map(|Change { record, name, change }| PlannedChange {
         record,
         name,

@@ -89,6 +89,14 @@ pub(crate) fn peer_can_take_over(
     can_take_over(&contender, occasion).is_ok()
 }
 
+/// Why a node cannot be handed any volume now, as far as the last probe shows.
+pub(crate) fn node_obstacle(cx: &Context, store: StoreId) -> Option<Obstacle> {
+    let probed = || cx.incarnation_of(store).and_then(|it| cx.health.peers.condition(store, it));
+    let node = if store == cx.me { Some(known_condition(cx)) } else { probed() };
+    let any = VolumeCondition::default();
+    can_take_over(&Contender::new(node.as_ref(), &any), Occasion::Handover).err()
+}
+
 /// Whether a planned move of the volume to this peer is worth trying.
 pub(crate) fn peer_can_receive(cx: &Context, volume: VolumeId, store: StoreId) -> bool {
     peer_can_take_over(cx, (volume, store), Freshness::Empty, Occasion::Handover)

@@ -281,7 +281,7 @@ fn destinations(cx: &Context, instance: &Instance) -> Vec<Move> {
     let targets = placement.replicas.iter().copied();
     let mut targets: Vec<StoreId> =
         targets.filter(|s| *s != cx.me && peer_can_receive(cx, volume.id, *s)).collect();
-    handover::freshest_first(cx, volume.id, &mut targets);
+    handover::best_first(cx, volume.id, &mut targets);
     let plan = |target| Move { service: service.clone(), volume: volume.clone(), target };
     targets.into_iter().map(plan).collect()
 }

@@ -8,10 +8,10 @@ use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 use super::Move;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::find_service;
-use crate::agent::context::nodes::{candidates, has_docker};
-use crate::agent::context::takeover::peer_can_receive;
+use crate::agent::context::placement::{cluster, unit};
 use crate::agent::migration;
-use crate::agent::placement::allocate::Candidate;
+use crate::agent::placement::eligibility::{Host, Refusal, Role, eligible};
+use crate::agent::placement::moves::Unit;
 use crate::api::{ApiError, Destination, ErrorCode, MoveRequest};
 
 /// Starts a move on this node, the volume's master, and returns at once.
@@ -63,22 +63,7 @@ pub(crate) fn resolve_move(cx: &Context, request: &MoveRequest) -> Result<Move, 
         .hint("see where it is: flocker status"));
     }
     check_movable(cx, id)?;
-    let replicas = cx.placement(id).map_or_else(|| volume.birth.replicas.clone(), |p| p.replicas);
-    let can_run = |store: StoreId| service.engine.container().is_none() || has_docker(cx, store);
-    let target =
-        choose_target(cx, &request.to, &replicas, |store| peer_can_receive(cx, id, store))?;
-    if !can_run(target) {
-        let what = format!("node {} has no Docker that answers", cx.name_of(target));
-        return Err(ApiError::new(ErrorCode::CannotPlace, what)
-            .hint("start dockerd there, or name another node"));
-    }
-    if target == cx.me {
-        return Err(ApiError::new(
-            ErrorCode::CannotPlace,
-            format!("{} is on {} already", service.name, cx.name),
-        )
-        .hint("name another node or region"));
-    }
+    let target = choose_target(cx, &request.to, &Unit { master: cx.me, ..unit(&view, &volume) })?;
     Ok(Move { service, volume, target })
 }
 
@@ -123,48 +108,44 @@ pub(super) fn check_jobs(cx: &Context, volume: VolumeId) -> Result<(), ApiError>
     }
 }
 
-/// The node that is meant: of a region the one whose copy is there already, if one is.
-fn choose_target(
-    cx: &Context,
-    to: &Destination,
-    replicas: &[StoreId],
-    can_run: impl Fn(StoreId) -> bool,
-) -> Result<StoreId, ApiError> {
-    let names: Vec<_> = replicas.iter().map(|s| cx.name_of(*s).to_string()).collect();
+/// The node that is meant: of a region, the best one.
+fn choose_target(cx: &Context, to: &Destination, unit: &Unit) -> Result<StoreId, ApiError> {
+    let names: Vec<_> = unit.replicas.iter().map(|s| cx.name_of(*s).to_string()).collect();
     let holders = format!("copies are on: {}", names.join(", "));
-    let cannot = |text: String, hint: &str| {
-        Err(ApiError::new(ErrorCode::CannotPlace, text).hint(hint.to_owned()))
-    };
-    // No kind of storage reads what another sends.
-    let can_keep = |it: &Candidate| !it.witness && it.storage.as_ref() == Some(&cx.storage);
-    match to {
-        Destination::Node(name) => {
-            let view = cx.map_view();
-            let node = view.node_named(name).map(|n| n.spec.store).ok_or_else(|| {
-                ApiError::not_found(format!("there is no node {name}")).hint(holders.clone())
-            })?;
-            match candidates(cx).into_iter().find(|it| it.store == node) {
-                None => cannot(
-                    format!("node {name} does not answer"),
-                    "wait for it, or name another: flocker status",
-                ),
-                Some(found) if !can_keep(&found) => {
-                    let what = if found.witness { "only votes" } else { "has other storage" };
-                    cannot(format!("node {name} {what}"), &holders)
-                }
-                Some(_) => Ok(node),
-            }
-        }
+    let cannot = |text: String, hint: &str| ApiError::new(ErrorCode::CannotPlace, text).hint(hint);
+    let cluster = cluster(cx, |_| false);
+    let name = match to {
+        Destination::Node(name) => name,
         Destination::Region(region) => {
-            let others = candidates(cx).into_iter().filter(|it| it.store != cx.me);
-            others
-                .filter(|it| it.region == *region && can_keep(it) && can_run(it.store))
-                .min_by_key(|it| (!replicas.contains(&it.store), it.load, it.store))
-                .map(|it| it.store)
-                .ok_or_else(|| {
-                    let text = format!("no other live node of region {region} can keep the volume");
-                    ApiError::new(ErrorCode::CannotPlace, text).hint(holders)
-                })
+            let found = cluster.target(unit, |it| it.candidate.region == *region);
+            return found.map(Host::store).map_err(|why| {
+                let text = format!("no other live node of region {region} can keep the volume");
+                cannot(format!("{text}: {why}"), &holders)
+            });
         }
+    };
+    let node = cx.map_view().node_named(name).map(|n| n.spec.store).ok_or_else(|| {
+        ApiError::not_found(format!("there is no node {name}")).hint(holders.clone())
+    })?;
+    if node == cx.me {
+        let service = &unit.name;
+        return Err(cannot(
+            format!("{service} is on {name} already"),
+            "name another node or region",
+        ));
     }
+    let Some(host) = cluster.host(node).filter(|_| cx.is_live(node)) else {
+        let hint = "wait for it, or name another: flocker status";
+        return Err(cannot(format!("node {name} does not answer"), hint));
+    };
+    // The move asks the node itself about its health.
+    let host = Host { obstacle: None, ..host.clone() };
+    eligible(&host, &cluster.needs(unit), Role::Service).map(|()| node).map_err(|refusal| {
+        let hint = match refusal {
+            Refusal::NoDocker => "start dockerd there, or name another node".to_owned(),
+            Refusal::Marked(_) => format!("name another node, or run: flocker node undrain {name}"),
+            _ => holders,
+        };
+        cannot(format!("node {name} {refusal}"), &hint)
+    })
 }

@@ -56,7 +56,7 @@ fn cpus() -> usize {
 }
 
 /// The kernel's own small files, which never block.
-fn read(path: &str) -> Option<String> {
+pub(super) fn read(path: &str) -> Option<String> {
     std::fs::read_to_string(path).ok()
 }
 
@@ -68,7 +68,7 @@ fn disk(folder: &Path) -> Option<(u64, u64)> {
 }
 
 /// All memory and what of it is available, in bytes.
-fn memory(meminfo: &str) -> Option<(u64, u64)> {
+pub(super) fn memory(meminfo: &str) -> Option<(u64, u64)> {
     let of = |name: &str| {
         let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
         let kib: u64 = line.split_whitespace().next()?.parse().ok()?;

@@ -21,7 +21,7 @@ use crate::agent::context::Context;
 use crate::agent::context::lookup::require_master;
 use crate::agent::context::takeover::own_condition;
 use crate::agent::migration::start::{resolve_move, start_move};
-use crate::agent::migration::{estimate, promote, rollback};
+use crate::agent::migration::{estimate, promote, relief, rollback};
 use crate::agent::rpc::{self, Reply, Request};
 use crate::agent::service::{images, progress, stateless};
 use crate::agent::snapshot::{operations, scrub, verify};
@@ -149,6 +149,7 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
             Ok(progress::replicate(cx, volume).map(|()| Reply::Done).await)
         }
         Request::IsPast { time } => Ok(is_past(cx, time)),
+        Request::Balance(request) => relief::answer(cx, from, request).map(Reply::Balance),
         Request::Clock => Ok(Reply::Clock(cx.now())),
         Request::PutService(spec) => edit(cx, spec.volume_id(), Edit::PutService(spec)),
         Request::PutVolume(spec) => edit(cx, Some(spec.id), Edit::PutVolume(spec)),

@@ -53,8 +53,19 @@ const PLAIN: &str = "dir";
 pub fn allocate(policy: &VolumePolicy, nodes: &[Candidate], contained: bool) -> Option<Allocation> {
     let holders: Vec<&Candidate> =
         nodes.iter().filter(|n| !n.witness && (n.docker || !contained)).collect();
+    allocate_among(policy, &holders, nodes, |_| true)
+}
+
+/// The same with replicas on some of the `holders`, votes on some of the `nodes`, and a master that
+/// `may_lead` accepts.
+pub(crate) fn allocate_among(
+    policy: &VolumePolicy,
+    holders: &[&Candidate],
+    nodes: &[Candidate],
+    may_lead: impl Fn(StoreId) -> bool,
+) -> Option<Allocation> {
     let kinds: BTreeSet<Option<&Name>> = holders.iter().map(|n| n.storage.as_ref()).collect();
-    let on = |kind| allocate_on(kind, policy, &holders, nodes);
+    let on = |kind| allocate_on(kind, policy, holders, nodes, &may_lead);
     kinds.into_iter().filter_map(on).min_by_key(|found| {
         let is_plain = found.storage.as_ref().is_some_and(|kind| kind.as_str() == PLAIN);
         let master = nodes.iter().find(|n| n.store == found.birth.master);
@@ -68,16 +79,18 @@ fn allocate_on(
     policy: &VolumePolicy,
     holders: &[&Candidate],
     nodes: &[Candidate],
+    may_lead: impl Fn(StoreId) -> bool,
 ) -> Option<Allocation> {
     let mut by_region: BTreeMap<&Name, Vec<&Candidate>> = BTreeMap::new();
     for node in holders.iter().copied().filter(|n| n.storage.as_ref() == kind) {
         by_region.entry(&node.region).or_default().push(node);
     }
     for members in by_region.values_mut() {
-        members.sort_by_key(|n| (n.load, n.store));
+        members.sort_by_key(|n| (!may_lead(n.store), n.load, n.store));
     }
     let wanted_here = usize::from(policy.local_replicas) + 1;
-    let (home, members) = by_region.iter().max_by_key(|(region, members)| {
+    let homes = by_region.iter().filter(|(_, members)| members.iter().any(|n| may_lead(n.store)));
+    let (home, members) = homes.max_by_key(|(region, members)| {
         let idle = std::cmp::Reverse(members.first().map_or(usize::MAX, |n| n.load));
         (members.len().min(wanted_here), idle, std::cmp::Reverse(**region))
     })?;
@@ -111,9 +124,9 @@ fn spread<'a>(
         .collect()
 }
 
-/// So many of these, no two in one zone while there is another: the less loaded first.
+/// So many of these, no two in one zone while there is another: the first, then the less loaded.
 fn apart<'a>(members: &[&'a Candidate], wanted: usize) -> Vec<&'a Candidate> {
-    let mut chosen: Vec<&Candidate> = Vec::new();
+    let mut chosen: Vec<&Candidate> = members.iter().copied().take(wanted.min(1)).collect();
     while chosen.len() < wanted {
         let left = members.iter().filter(|n| chosen.iter().all(|c| c.store != n.store));
         let Some(next) = left.min_by_key(|n| (in_zone(n, &chosen), n.load, n.store)) else { break };

@@ -5,46 +5,96 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
 use flocker_base::{Name, ServiceId, StoreId};
+use flocker_gossip::model::{Availability, ServiceSpec};
+
+use super::eligibility::{Host, Needs, Refusal, Role, eligible, score};
 
 /// A node that takes instances.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Site {
-    pub(crate) store: StoreId,
-    pub(crate) region: Name,
-    pub(crate) zone: Option<Name>,
-    /// Whether containers can run there.
-    pub(crate) docker: bool,
+    pub(crate) host: Host,
     /// Services that it cannot run at the moment.
     pub(crate) unable: Vec<ServiceId>,
+    /// The instances that it runs. Needed only if it is cordoned, or the service has constraints.
+    pub(crate) runs: BTreeMap<ServiceId, u16>,
 }
 
-/// How many instances each node runs: no node a second one before all have one, then as even as can be over
-/// regions, then over zones. Among equals the node with the highest weight for this service goes first
-/// (rendezvous hashing, Thaler and Ravishankar 1998).
+impl Site {
+    pub(crate) const fn new(host: Host) -> Self {
+        Self { host, unable: Vec::new(), runs: BTreeMap::new() }
+    }
+}
+
+/// Why a node is given an instance. A later reason applies only if no node has an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Tier {
+    Eligible,
+    Overcommitted,
+    Marked(Availability),
+    /// It no longer matches a constraint, and the instance that it runs has nowhere to go.
+    Stranded,
+}
+
+fn tier(service: ServiceId, site: &Site, host: &Host, needs: &Needs) -> Option<Tier> {
+    let keeps = needs.siblings_on(host) < site.runs.get(&service).copied().unwrap_or(0);
+    match eligible(host, needs, Role::Service) {
+        Ok(()) => Some(Tier::Eligible),
+        Err(Refusal::Marked(Availability::Cordoned)) if keeps => Some(Tier::Eligible),
+        Err(Refusal::NoRoom(..)) => Some(Tier::Overcommitted),
+        Err(Refusal::Marked(mark)) => Some(Tier::Marked(mark)),
+        Err(Refusal::Constraint(..)) if keeps => Some(Tier::Stranded),
+        Err(_) => None,
+    }
+}
+
+/// How many instances each node runs. A global service runs once on every node that meets its
+/// constraints, marked or not.
+pub(crate) fn shares(
+    service: &ServiceSpec,
+    needs: Needs,
+    sites: &[Site],
+) -> BTreeMap<StoreId, u16> {
+    if !service.options().global {
+        return spread(service.id, service.instances, needs, sites);
+    }
+    let hosts = sites.iter().map(|it| &it.host).filter(|it| it.candidate.docker);
+    hosts.filter(|it| it.meets(&needs.rules).is_ok()).map(|it| (it.store(), 1)).collect()
+}
+
+/// Spreads instances by [`score`], then as evenly as possible over regions, then over zones. Among equals
+/// the node with the highest weight for this service goes first (rendezvous hashing, Thaler and
+/// Ravishankar 1998).
 pub(crate) fn spread(
     service: ServiceId,
     instances: u16,
-    contained: bool,
+    mut needs: Needs,
     sites: &[Site],
 ) -> BTreeMap<StoreId, u16> {
-    let able = |site: &&Site| (site.docker || !contained) && !site.unable.contains(&service);
-    let able: Vec<_> =
-        sites.iter().filter(able).map(|s| (Reverse(weight(service, s.store)), s)).collect();
+    let able = sites.iter().filter(|site| !site.unable.contains(&service));
+    let mut able: Vec<_> =
+        able.map(|it| (Reverse(weight(service, it.host.store())), it, it.host.clone())).collect();
     let mut chosen = BTreeMap::new();
     let mut regions: HashMap<&Name, u16> = HashMap::new();
     let mut zones: HashMap<(&Name, &Name), u16> = HashMap::new();
     for _ in 0..instances {
-        let next = able.iter().min_by_key(|(weight, site)| {
-            let here = chosen.get(&site.store).copied().unwrap_or(0);
-            let in_region = regions.get(&site.region).copied().unwrap_or(0);
-            let zone = site.zone.as_ref().and_then(|zone| zones.get(&(&site.region, zone)));
-            (here, in_region, zone.copied().unwrap_or(0), *weight, site.store)
+        let ranked = able.iter().enumerate().filter_map(|(index, (weight, site, host))| {
+            let (tier, node) = (tier(service, site, host, &needs)?, &host.candidate);
+            let in_region = regions.get(&node.region).copied().unwrap_or(0);
+            let zone = node.zone.as_ref().and_then(|zone| zones.get(&(&node.region, zone)));
+            // A cordoned node keeps its instances, whatever joins the cluster.
+            let is_new = tier != Tier::Eligible || host.availability.is_active();
+            let place = (in_region, zone.copied().unwrap_or(0), *weight, node.store);
+            Some((is_new, tier, score(host, &needs), place, index))
         });
-        let Some((_, site)) = next else { break };
-        *chosen.entry(site.store).or_default() += 1;
-        *regions.entry(&site.region).or_default() += 1;
-        if let Some(zone) = &site.zone {
-            *zones.entry((&site.region, zone)).or_default() += 1;
+        let Some((.., index)) = ranked.min() else { break };
+        let (_, site, host) = &mut able[index];
+        let node = &site.host.candidate;
+        needs.add_sibling(host);
+        host.reserved = host.reserved.plus(needs.rules.reserves);
+        *chosen.entry(node.store).or_default() += 1;
+        *regions.entry(&node.region).or_default() += 1;
+        if let Some(zone) = &node.zone {
+            *zones.entry((&node.region, zone)).or_default() += 1;
         }
     }
     chosen
@@ -64,16 +114,56 @@ pub(crate) fn number_of(hash: &blake3::Hash) -> u64 {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use serde_json::json;
 
     use super::*;
+    use crate::agent::placement::eligibility::tests::{host, labelled, rules};
 
     fn name(text: &str) -> Name {
         Name::new(text).expect("a name")
     }
 
     fn site(number: u8, region: &str, zone: &str) -> Site {
-        let (store, zone) = (StoreId::from_bytes([number; 16]), Some(name(zone)));
-        Site { store, region: name(region), zone, docker: number != 1, unable: Vec::new() }
+        let mut host = host(number, region);
+        (host.candidate.zone, host.candidate.docker) = (Some(name(zone)), number != 1);
+        Site::new(host)
+    }
+
+    fn plain(container: bool) -> Needs {
+        Needs::new(rules(json!({})), container)
+    }
+
+    /// The instances on each of the sites.
+    fn counts(instances: u16, wanted: serde_json::Value, sites: &[Site]) -> Vec<u16> {
+        let chosen = spread(service(1), instances, Needs::new(rules(wanted), false), sites);
+        sites.iter().map(|it| chosen.get(&it.host.store()).copied().unwrap_or(0)).collect()
+    }
+
+    #[test]
+    fn a_cordoned_node_keeps_its_instances_and_a_drained_one_is_the_last_resort() {
+        let mut sites = [1, 2, 3].map(|it| Site::new(host(it, "eu")));
+        sites[0].host.availability = Availability::Drained;
+        sites[1].host.availability = Availability::Cordoned;
+        sites[1].runs.insert(service(1), 1);
+        assert_eq!(counts(1, json!({}), &sites), [0, 1, 0]);
+        assert_eq!(counts(4, json!({}), &sites), [0, 1, 3]);
+        assert_eq!(counts(4, json!({}), &sites[..2]), [0, 4]);
+        assert_eq!(counts(4, json!({}), &sites[..1]), [4]);
+    }
+
+    #[test]
+    fn rules_decide_where_instances_go_and_stop_none_that_has_no_other_place() {
+        let rack = |(number, rack)| Site::new(labelled(host(number, "eu"), "rack", rack));
+        let mut sites = [(1, "a"), (2, "a"), (3, "b")].map(rack);
+        assert_eq!(counts(2, json!({"spread": ["node.labels.rack"]}), &sites)[2], 1);
+        assert_eq!(counts(2, json!({"prefer": ["node.labels.rack == a"]}), &sites), [1, 1, 0]);
+        let in_b = json!({"constraints": ["node.labels.rack == b"], "max_per_node": 2});
+        assert_eq!(counts(3, in_b.clone(), &sites), [0, 0, 2]);
+        sites[0].runs.insert(service(1), 1);
+        assert_eq!(counts(3, in_b.clone(), &sites), [1, 0, 2]);
+        assert_eq!(counts(2, in_b, &sites), [0, 0, 2]);
+        sites[0].host.reserved.cpu_milli = 3500;
+        assert_eq!(counts(4, json!({"reserves": {"cpu_milli": 1000}}), &sites), [0, 2, 2]);
     }
 
     fn service(number: u8) -> ServiceId {
@@ -81,7 +171,7 @@ mod tests {
     }
 
     fn count(chosen: &BTreeMap<StoreId, u16>, sites: &[Site], of: impl Fn(&Site) -> bool) -> u16 {
-        sites.iter().filter(|s| of(s)).filter_map(|s| chosen.get(&s.store)).sum()
+        sites.iter().filter(|s| of(s)).filter_map(|s| chosen.get(&s.host.store())).sum()
     }
 
     #[test]
@@ -94,25 +184,28 @@ mod tests {
             site(5, "us", "a"),
         ];
         for number in 0..50 {
-            let two = spread(service(number), 2, false, &sites);
-            assert_eq!(count(&two, &sites, |s| s.region == name("us")), 1);
-            let three = spread(service(number), 3, false, &sites);
+            let two = spread(service(number), 2, plain(false), &sites);
+            assert_eq!(count(&two, &sites, |s| s.host.candidate.region == name("us")), 1);
+            let three = spread(service(number), 3, plain(false), &sites);
             for zone in ["a", "b"] {
-                let there = |s: &Site| s.region == name("eu") && s.zone == Some(name(zone));
+                let there = |s: &Site| {
+                    s.host.candidate.region == name("eu")
+                        && s.host.candidate.zone == Some(name(zone))
+                };
                 assert_eq!(count(&three, &sites, there), 1);
             }
-            let seven = spread(service(number), 7, false, &sites);
+            let seven = spread(service(number), 7, plain(false), &sites);
             assert!(seven.len() == 5 && seven.values().all(|n| *n <= 2), "{seven:?}");
         }
-        assert!(spread(service(1), 3, false, &[]).is_empty());
+        assert!(spread(service(1), 3, plain(false), &[]).is_empty());
     }
 
     #[test]
     fn who_cannot_run_it_is_left_out() {
         let mut sites = [site(1, "eu", "a"), site(2, "eu", "a"), site(3, "eu", "a")];
         sites[1].unable.push(service(9));
-        let chosen = spread(service(9), 3, true, &sites);
-        assert_eq!(chosen, [(sites[2].store, 3)].into());
+        let chosen = spread(service(9), 3, plain(true), &sites);
+        assert_eq!(chosen, [(sites[2].host.store(), 3)].into());
     }
 
     proptest! {
@@ -123,11 +216,11 @@ mod tests {
         ) {
             let region = |r: &u8| ["a", "b", "c"][usize::from(*r)];
             let sites: Vec<_> = (1u8..).zip(&regions).map(|(n, r)| site(n, region(r), "z")).collect();
-            let before = spread(service(number), instances, false, &sites);
+            let before = spread(service(number), instances, plain(false), &sites);
             prop_assert_eq!(before.values().sum::<u16>(), instances);
             let mut left = sites.clone();
-            let gone = left.remove(gone.index(sites.len())).store;
-            let after = spread(service(number), instances, false, &left);
+            let gone = left.remove(gone.index(sites.len())).host.store();
+            let after = spread(service(number), instances, plain(false), &left);
             let lost = before.get(&gone).copied().unwrap_or(0);
             let ended: u16 = before
                 .iter()

@@ -5,14 +5,16 @@
 //! grace period, because re-replication is expensive. If many nodes vanish together, none is
 //! replaced: this node's own link is the likely fault.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use flocker_base::{Name, StoreId};
-use flocker_gossip::model::{VolumePolicy, Voters};
+use flocker_gossip::model::{Availability, PlacementRules, VolumePolicy, Voters};
 
 use super::allocate::{Candidate, in_zone};
-use super::voters::choose_voters;
+use super::eligibility::{Host, Needs, Role, eligible};
+use super::voters::{MIN_VOTERS, choose_voters};
 
 // The name under which this type was first released.
 pub use self::Repair as Mend;
@@ -63,6 +65,34 @@ pub struct Kept<'a> {
     pub contained: bool,
     /// How many bytes it holds, as far as is known.
     pub bytes: u64,
+}
+
+/// What marks and placement rules mean for one volume's replicas and votes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Limits {
+    /// Nodes that get no new replica.
+    closed: BTreeSet<StoreId>,
+    /// Nodes whose replica is dropped once another has replaced it.
+    leaving: BTreeSet<StoreId>,
+    /// The nodes that are not active.
+    marks: BTreeMap<StoreId, Availability>,
+    /// How many preferences each node misses, if any.
+    unmet: BTreeMap<StoreId, usize>,
+}
+
+impl Limits {
+    pub(crate) fn new(hosts: &[Host], rules: PlacementRules) -> Self {
+        let (mut limits, needs) = (Self::default(), Needs::new(rules, false));
+        for host in hosts {
+            let (store, mark) = (host.store(), host.availability);
+            limits.closed.extend(eligible(host, &needs, Role::Replica).err().map(|_| store));
+            let leaves = mark == Availability::Retired || host.meets(&needs.rules).is_err();
+            limits.leaving.extend(leaves.then_some(store));
+            limits.marks.extend((!mark.is_active()).then_some((store, mark)));
+            limits.unmet.extend(Some((store, host.unmet(&needs.rules))).filter(|it| it.1 > 0));
+        }
+        limits
+    }
 }
 
 /// A change.
@@ -153,33 +183,39 @@ impl Mesh {
     /// What is to be changed about this volume first, if anything.
     #[must_use]
     pub fn mend(&self, volume: &Kept<'_>) -> Option<(Repair, Due)> {
+        self.next_change(volume, &Limits::default())
+    }
+
+    /// The same under marks and placement rules.
+    pub(crate) fn next_change(&self, volume: &Kept<'_>, limits: &Limits) -> Option<(Repair, Due)> {
         // The map tells of a node that was removed for ever. One that it does not know is too new.
         if volume.replicas.iter().chain(volume.voters).any(|s| self.node(*s).is_none()) {
             return None;
         }
-        match (self.replicas(volume), self.voters(volume)) {
+        match (self.replicas(volume, limits), self.voters(volume, limits)) {
             (Some((mend, Due::Now)), _) | (_, Some((mend, Due::Now))) => Some((mend, Due::Now)),
             (copies, votes) => copies.or(votes),
         }
     }
 
-    fn replicas(&self, volume: &Kept<'_>) -> Option<(Repair, Due)> {
+    fn replicas(&self, volume: &Kept<'_>, limits: &Limits) -> Option<(Repair, Due)> {
         let home = self.region(volume.master)?;
-        let (here, there): (Vec<StoreId>, Vec<StoreId>) = volume
-            .replicas
-            .iter()
-            .copied()
-            .filter(|s| self.keeps(*s, self.grace) && !self.is_witness(*s))
-            .partition(|s| self.region(*s) == Some(home));
+        let is_here = |s: &StoreId| self.region(*s) == Some(home);
+        let kept = volume.replicas.iter().copied();
+        let kept = kept.filter(|s| self.keeps(*s, self.grace) && !self.is_witness(*s));
+        let (leaving, staying): (Vec<StoreId>, Vec<StoreId>) =
+            kept.partition(|s| *s != volume.master && limits.leaving.contains(s));
+        let (here, there): (Vec<StoreId>, Vec<StoreId>) =
+            staying.iter().copied().partition(is_here);
         let wanted_here = usize::from(volume.policy.local_replicas) + 1;
         let wanted_there = usize::from(volume.policy.remote_replicas);
         let missing = here.len() + there.len() < wanted_here + wanted_there;
         let added = (here.len() < wanted_here)
-            .then(|| self.best(volume, |n| n.candidate.region == *home))
+            .then(|| self.best(volume, limits, |n| n.candidate.region == *home))
             .flatten()
             .or_else(|| {
                 (there.len() < wanted_there)
-                    .then(|| self.best(volume, |n| n.candidate.region != *home))
+                    .then(|| self.best(volume, limits, |n| n.candidate.region != *home))
                     .flatten()
             });
         if let Some(store) = added {
@@ -197,7 +233,14 @@ impl Mesh {
                 (Repair::Replicas(left), due)
             })
         };
-        if let Some(lost) = volume.replicas.iter().find(|s| !here.contains(s) && !there.contains(s))
+        let is_replaced = |s: &&StoreId| {
+            if is_here(s) { here.len() >= wanted_here } else { there.len() >= wanted_there }
+        };
+        if let Some(change) = leaving.iter().find(is_replaced).and_then(|s| without(*s, Due::Now)) {
+            return Some(change);
+        }
+        if let Some(lost) =
+            volume.replicas.iter().find(|s| !staying.contains(s) && !leaving.contains(s))
         {
             let removed = self.node(*lost).is_none_or(|n| n.presence == Presence::Removed);
             if removed || self.is_witness(*lost) {
@@ -215,7 +258,12 @@ impl Mesh {
 
     /// The live node without a copy that is best to hold one: on storage of the master's kind, for
     /// another can't read what it sends.
-    fn best(&self, volume: &Kept<'_>, fits: impl Fn(&Node) -> bool) -> Option<StoreId> {
+    fn best(
+        &self,
+        volume: &Kept<'_>,
+        limits: &Limits,
+        fits: impl Fn(&Node) -> bool,
+    ) -> Option<StoreId> {
         let holders: Vec<&Candidate> = volume
             .replicas
             .iter()
@@ -232,8 +280,10 @@ impl Mesh {
             .filter(|n| n.room.is_none_or(|room| room / ROOM_FOR >= volume.bytes))
             .map(|n| &n.candidate)
             .filter(|n| !n.witness && Some(&n.storage) == storage)
-            .filter(|n| !volume.replicas.contains(&n.store))
-            .min_by_key(|n| (in_region(n), in_zone(n, &holders), n.load, n.store))
+            .filter(|n| !volume.replicas.contains(&n.store) && !limits.closed.contains(&n.store))
+            .min_by_key(|n| {
+                (in_region(n), in_zone(n, &holders), limits.unmet.get(&n.store), n.load, n.store)
+            })
             .map(|n| n.store)
     }
 
@@ -255,7 +305,7 @@ impl Mesh {
         held.iter().copied().filter(|s| *s != volume.master).max_by_key(key)
     }
 
-    fn voters(&self, volume: &Kept<'_>) -> Option<(Repair, Due)> {
+    fn voters(&self, volume: &Kept<'_>, limits: &Limits) -> Option<(Repair, Due)> {
         let grace = self.grace / VOTES_SOONER;
         let votes = |s: StoreId| volume.voters.contains(&s);
         // A node that is away may keep its vote and is given none.
@@ -271,7 +321,18 @@ impl Mesh {
         let mut copies = vec![volume.master];
         let able = |s: &StoreId| volume.whole.contains(s) || votes(*s);
         copies.extend(volume.replicas.iter().filter(|s| **s != volume.master && able(s)));
-        let wanted = choose_voters(&copies, &nodes, volume.voters)?;
+        // A marked node gets or keeps a vote only if the volume could not fail over otherwise. One that is
+        // drained for removal keeps it for as long as it has a replica.
+        let may_vote = |s: StoreId| match limits.marks.get(&s) {
+            None => true,
+            Some(Availability::Retired) => votes(s) && volume.replicas.contains(&s),
+            Some(_) => votes(s),
+        };
+        let open = nodes.iter().filter(|n| n.store == volume.master || may_vote(n.store));
+        let open: Vec<Candidate> = open.cloned().collect();
+        let wanted =
+            choose_voters(&copies, &open, volume.voters).filter(|it| it.len() >= MIN_VOTERS);
+        let wanted = wanted.or_else(|| choose_voters(&copies, &nodes, volume.voters))?;
         if wanted[..] == *volume.voters {
             return None;
         }
@@ -282,7 +343,9 @@ impl Mesh {
         }
         let lost = volume.voters.iter().any(|s| nodes.iter().all(|n| n.store != *s));
         let more = wanted.len() > volume.voters.len();
-        let due = if lost || more || !votes(volume.master) { Due::Now } else { Due::Later };
+        let retires = volume.voters.iter().any(|s| !may_vote(*s) && !wanted.contains(s));
+        let due =
+            if lost || more || retires || !votes(volume.master) { Due::Now } else { Due::Later };
         Some((Repair::Voters(wanted), due))
     }
 }

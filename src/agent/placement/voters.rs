@@ -8,8 +8,11 @@ use flocker_gossip::model::Voters;
 
 use super::allocate::{Candidate, in_zone};
 
+/// The smallest set that can lose a voter.
+pub(crate) const MIN_VOTERS: usize = 3;
+
 /// The sizes of a set that can lose a voter.
-const SIZES: [usize; 2] = [3, MOST_VOTERS];
+const SIZES: [usize; 2] = [MIN_VOTERS, MOST_VOTERS];
 
 /// From this many regions on, none of them may hold a majority.
 const REGIONS_TO_BALANCE: usize = 3;

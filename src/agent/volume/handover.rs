@@ -9,6 +9,7 @@ use flocker_gossip::model::VolumeSpec;
 
 use super::eligibility::check_can_lead;
 use crate::agent::context::Context;
+use crate::agent::context::placement::takeover_order;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::rpc::{Reply, Request};
 use crate::agent::state::masters::Masters;
@@ -29,6 +30,13 @@ pub(crate) fn freshest_first(cx: &Context, volume: VolumeId, stores: &mut [Store
     stores.sort_by_cached_key(|store| Reverse(acked(cx, volume, *store)));
 }
 
+/// Puts the best successor first: by marks and placement rules, then by freshness.
+pub(crate) fn best_first(cx: &Context, volume: VolumeId, stores: &mut [StoreId]) {
+    freshest_first(cx, volume, stores);
+    let order = takeover_order(cx, volume);
+    stores.sort_by_cached_key(|store| order(*store));
+}
+
 /// Gives the volume to the first of these that has all of it in time, and waits until that leads it.
 pub(crate) async fn transfer_to_any(
     cx: &Context,
@@ -36,7 +44,7 @@ pub(crate) async fn transfer_to_any(
     epoch: Epoch,
     mut successors: Vec<StoreId>,
 ) -> Result<StoreId, ApiError> {
-    freshest_first(cx, volume.id, &mut successors);
+    best_first(cx, volume.id, &mut successors);
     let nobody = format!("no other node could take {} now", volume.name);
     let mut failed = ApiError::new(ErrorCode::Busy, nobody);
     for successor in successors {

@@ -7,6 +7,7 @@ use flocker_gossip::model::{Placement, ServiceSpec, VolumeSpec};
 use super::failover::{Distance, takeover_rank};
 use super::reconcile::{Lease, LocalCopy, ObservedState, Released, RunningInstance, Tries};
 use crate::agent::context::Context;
+use crate::agent::context::placement::takeover_order;
 use crate::agent::context::replicas::{has_failover_candidate, replica_nodes};
 use crate::agent::context::takeover::campaigns_last;
 
@@ -73,15 +74,23 @@ pub(crate) fn observe<'a>(
         tries,
         others_can: has_failover_candidate(cx, spec, placement),
         can_run: service.is_none_or(|s| cx.docker.can_run(s)),
-        rank: takeover_rank(
-            cx.me,
-            last_master,
-            replicas,
-            |s| distance(cx, s, last_master),
-            |s| cx.is_live(s),
-        )
-        .saturating_add(u32::try_from(last).unwrap_or(u32::MAX)),
+        rank: rank(cx, spec, last_master, replicas)
+            .saturating_add(u32::try_from(last).unwrap_or(u32::MAX)),
     }
+}
+
+/// Marks and placement rules order the replicas first, and distance orders those that are equal.
+fn rank(cx: &Context, spec: &VolumeSpec, last_master: StoreId, replicas: &[StoreId]) -> u32 {
+    if last_master == cx.me {
+        return 0;
+    }
+    let order = takeover_order(cx, spec.id);
+    let own = order(cx.me);
+    let is_better = |it: &&StoreId| **it != last_master && cx.is_live(**it) && order(**it) < own;
+    let better = u32::try_from(replicas.iter().filter(is_better).count()).unwrap_or(u32::MAX);
+    let is_equal = |it| cx.is_live(it) && order(it) == own;
+    takeover_rank(cx.me, last_master, replicas, |it| distance(cx, it, last_master), is_equal)
+        .saturating_add(better)
 }
 
 /// Whether enough of the volume's voters live.

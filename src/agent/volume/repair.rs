@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use flocker_base::{BootTime, Epoch, StoreId, VolumeId};
 use flocker_gossip::lease::{Stamp, exceeds_lag_limit};
-use flocker_gossip::model::{Failover, Placement, PlacementState, VolumeSpec};
+use flocker_gossip::model::{Failover, Placement, PlacementRules, PlacementState, VolumeSpec};
 use flocker_replicate::ReplicaProgress;
 
 use super::announce;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::nodes::nodes;
+use crate::agent::context::placement::{attributes, volume_rules};
 use crate::agent::context::takeover::peer_can_take_over;
-use crate::agent::placement::repair::{Due, Kept, Mesh, Repair};
+use crate::agent::placement::eligibility::Host;
+use crate::agent::placement::repair::{Due, Kept, Limits, Mesh, Repair};
 use crate::agent::takeover::{Freshness, Occasion};
 
 /// Time between two looks at the mesh. Its nodes are gone through for each volume.
@@ -30,6 +32,8 @@ pub(crate) struct RepairPlanner {
     /// How long a node may be away before its replicas are recreated elsewhere.
     replace_after: Duration,
     mesh: Option<Mesh>,
+    /// The labels and marks of its nodes, and a count of their changes.
+    hosts: (Vec<Host>, u64),
     next: BootTime,
     wanted: HashMap<VolumeId, (Repair, BootTime)>,
     /// What each volume was as it should be with: as long as all of it is the same, so is the answer.
@@ -39,7 +43,8 @@ pub(crate) struct RepairPlanner {
 /// What the decision for one volume rests on, briefly.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Seen {
-    mesh: u64,
+    mesh: (u64, u64),
+    rules: PlacementRules,
     placed: (Epoch, u64),
     whole: Vec<StoreId>,
     wanted: (u8, u8),
@@ -59,8 +64,14 @@ impl RepairPlanner {
         }
         self.next = now + LOOK_EVERY;
         self.wanted.retain(|volume, _| cx.holds(*volume).is_some());
-        let mesh = Mesh::new(nodes(cx), self.replace_after);
-        let changed = self.mesh.as_ref().is_none_or(|before| before.stamp() != mesh.stamp());
+        let (view, nodes) = (cx.map_view(), nodes(cx));
+        let hosts: Vec<Host> =
+            nodes.iter().filter_map(|it| attributes(cx, &view, it.candidate.store)).collect();
+        let is_relabelled = hosts != self.hosts.0;
+        self.hosts = (hosts, self.hosts.1 + u64::from(is_relabelled));
+        let mesh = Mesh::new(nodes, self.replace_after);
+        let changed =
+            is_relabelled || self.mesh.as_ref().is_none_or(|before| before.stamp() != mesh.stamp());
         self.mesh = Some(mesh);
         if changed {
             self.good.retain(|volume, _| cx.holds(*volume).is_some());
@@ -94,7 +105,8 @@ impl RepairPlanner {
                 replicas.filter(|(s, r)| can_take_over(cx, spec, **s, r)).map(|(s, _)| *s).collect()
             });
         let seen = Seen {
-            mesh: mesh.stamp(),
+            mesh: (mesh.stamp(), self.hosts.1),
+            rules: volume_rules(&cx.map_view(), spec.id),
             placed: (placement.epoch, placement.sequence),
             whole: whole.clone(),
             wanted: (spec.policy.local_replicas, spec.policy.remote_replicas),
@@ -107,7 +119,7 @@ impl RepairPlanner {
         let bytes = newest.map_or(0, |newest| newest.bytes);
         let service = cx.service_of(spec.id);
         let contained = service.is_some_and(|service| service.engine.container().is_some());
-        let found = mesh.mend(&Kept {
+        let kept = Kept {
             master: cx.me,
             policy: &spec.policy,
             replicas: &placement.replicas,
@@ -115,9 +127,9 @@ impl RepairPlanner {
             voters: &lease.config.voters,
             contained,
             bytes,
-        });
+        };
         let now = cx.now();
-        match found {
+        match mesh.next_change(&kept, &Limits::new(&self.hosts.0, seen.rules.clone())) {
             None => {
                 self.wanted.remove(&spec.id);
                 let wanted = usize::from(seen.wanted.0) + usize::from(seen.wanted.1) + 1;

@@ -185,7 +185,7 @@ impl TestCluster {
     }
 
     /// Waits until all nodes have the same map.
-    async fn converge(&self) {
+    pub(crate) async fn converge(&self) {
         let same = || self.nodes.iter().all(|n| n.cx.map.root() == self.nodes[0].cx.map.root());
         eventually("the maps are equal", async || same().then_some(())).await;
     }

@@ -8,6 +8,7 @@ use flocker_gossip::lease::LeaseConfig;
 use flocker_gossip::lease::config::LONGEST_LEASE;
 use flocker_gossip::map::quarantine::QuarantineConfig;
 
+use super::placement::{Drain, Nodes};
 use crate::cli::help;
 
 /// The guard looks at the leases ten times a second: a shorter one leaves it no room.
@@ -122,6 +123,15 @@ pub(in crate::cli) enum Node {
     /// Set and take away labels of a node.
     #[command(long_about = help::NODE_LABEL, after_long_help = help::node_label())]
     Label(NodeLabel),
+    /// Move all services off nodes, and keep new ones away.
+    #[command(long_about = help::NODE_DRAIN, after_long_help = help::node_drain())]
+    Drain(Drain),
+    /// End a drain or a cordon, and bring services back.
+    #[command(visible_alias = "uncordon", long_about = help::NODE_UNDRAIN, after_long_help = help::node_undrain())]
+    Undrain(Nodes),
+    /// Keep new services off nodes.
+    #[command(long_about = help::NODE_CORDON, after_long_help = help::node_cordon())]
+    Cordon(Nodes),
 }
 
 #[derive(Debug, Args)]
@@ -165,7 +175,7 @@ pub(in crate::cli) struct NodeLabel {
 }
 
 /// A name or an id: both have these letters alone, so that it can stand in a path.
-fn node(text: &str) -> Result<String, String> {
+pub(super) fn node(text: &str) -> Result<String, String> {
     match Name::new(text) {
         Ok(name) => Ok(name.to_string()),
         Err(error) => Err(error.to_string()),

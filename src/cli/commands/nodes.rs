@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use flocker_gossip::join::{JoinString, Token as JoinToken};
 
-use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, unless_interrupted};
+use super::{
+    CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, placement, unless_interrupted,
+};
 use crate::api::{self, ApiError, ErrorCode, NodeDetails, NodeState, TokenState};
 use crate::cli::args::{Node, NodeLabel, NodeRm, Token, TokenCreate, TokenRevoke};
 use crate::cli::output::{self, Ended};
@@ -124,6 +126,9 @@ pub(in crate::cli) async fn node(context: &Context, args: &Node) -> Result<(), E
         }
         Node::Rm(args) => remove(context, args).await,
         Node::Label(args) => label(context, args).await,
+        Node::Drain(args) => placement::drain(context, args).await,
+        Node::Undrain(args) => placement::mark(context, args, api::Availability::Active).await,
+        Node::Cordon(args) => placement::mark(context, args, api::Availability::Cordoned).await,
     }
 }
 

@@ -55,8 +55,8 @@ docs/SECURITY.md.
 It asks for the node's name first, unless --yes is given.";
 
 pub(in crate::cli) const NODE_LABEL: &str = "\
-Sets labels of a node, or takes them away. Labels are for people and for their programs: flocker \
-itself does not act on them. Edits of different labels at the same time on different nodes all count.
+Sets labels of a node, or takes them away. Placement rules can test them, and a service moves \
+off a node that no longer meets its constraints. Edits of different labels at the same time on different nodes all count.
 
 A label's name has 1 to 63 of a-z, 0-9, '-', '.' and '/'; its value at most 128 bytes. A node has at \
 most 64.";

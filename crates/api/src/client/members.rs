@@ -2,9 +2,11 @@
 
 use http::Method;
 
-use super::{Client, Effect};
+use super::{Client, Effect, MAX_DOCUMENT};
 use crate::error::ApiError;
 use crate::nodes::{NodeDetails, NodeLabel, NodeLabelled, NodeList, NodeRemove, NodeRemoved};
+use crate::placement::{PlacementEvent, PlacementReport, PlacementRequest};
+use crate::requests::Progress;
 use crate::tokens::{TokenCreate, TokenCreated, TokenList, TokenRevoke, TokensRevoked};
 
 impl Client {
@@ -54,6 +56,26 @@ impl Client {
     /// As [`Self::status`].
     pub async fn remove_node(&self, request: &NodeRemove) -> Result<NodeRemoved, ApiError> {
         self.call(Method::POST, "/v1/nodes/remove", Some(request), Effect::Changes).await
+    }
+
+    /// Cordons or drains nodes, or rebalances services. Dropping the future does not stop that.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn placement(
+        &self,
+        request: &PlacementRequest,
+        mut on_step: impl FnMut(&Progress),
+    ) -> Result<PlacementReport, ApiError> {
+        self.follow("/v1/placement", request, MAX_DOCUMENT, |event| match event {
+            PlacementEvent::Step(step) => {
+                on_step(&step);
+                None
+            }
+            PlacementEvent::Done(report) => Some(Ok(report)),
+            PlacementEvent::Failed(error) => Some(Err(error)),
+        })
+        .await
     }
 
     /// Changes a node's labels.

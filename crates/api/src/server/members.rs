@@ -7,8 +7,9 @@ use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use axum::routing::{get, post};
 
-use super::{Envelopeless, Server, Shared, answer};
+use super::{Envelopeless, Server, Shared, Told, answer, line};
 use crate::nodes::{NodeLabel, NodeRemove};
+use crate::placement::{PlacementEvent, PlacementRequest};
 use crate::tokens::{TokenCreate, TokenRevoke};
 
 pub(super) fn routes() -> Router<Arc<Server>> {
@@ -18,6 +19,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
         .route("/v1/nodes", get(nodes))
         .route("/v1/nodes/remove", post(remove_node))
         .route("/v1/nodes/label", post(label_node))
+        .route("/v1/placement", post(placement))
         .route("/v1/nodes/by/{node}", get(node))
 }
 
@@ -67,4 +69,17 @@ async fn label_node(State(server): Shared, request: Request) -> Response {
     };
     let operations = Arc::clone(&server.operations);
     answer(server.to_the_end(async move { operations.label_node(body).await }).await)
+}
+
+async fn placement(State(server): Shared, request: Request) -> Response {
+    let body: PlacementRequest = match server.body(request).await {
+        Ok(body) => body,
+        Err(error) => return answer::<Envelopeless>(Err(error)),
+    };
+    let operations = Arc::clone(&server.operations);
+    let work = move |progress| async move { operations.placement(body, progress).await };
+    server.told(work, |told| match told {
+        Told::Step(step) => line(PlacementEvent::Step(step)),
+        Told::Ended(ended) => line(ended.map_or_else(PlacementEvent::Failed, PlacementEvent::Done)),
+    })
 }

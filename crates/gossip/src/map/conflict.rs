@@ -14,7 +14,8 @@ use super::register::Register;
 use super::stamp::Stamp;
 use super::typed::members::{FIRST_LABEL, LAST_LABEL};
 use crate::model::{
-    Birth, Failover, HealthCheck, Link, SecretName, SecretUse, SetMember, Trash, VolumeMount,
+    Availability, Birth, Failover, HealthCheck, Link, SecretName, SecretUse, SetMember, Trash,
+    VolumeMount,
 };
 
 /// A field with more than one value, none of which replaces the others.
@@ -155,6 +156,8 @@ pub(super) const fn field_name(kind: Kind, field: FieldId) -> &'static str {
         (Kind::NODE, 4) => "removal",
         (Kind::NODE, 5) => "origin",
         (Kind::NODE, 6) => "witness",
+        (Kind::NODE, 7) => "availability",
+        (Kind::NODE, 8) => "rebalancing mode",
         (Kind::NODE, FIRST_LABEL..=LAST_LABEL) => "label",
         _ => "unknown field",
     }
@@ -166,6 +169,7 @@ pub(super) fn describe(kind: Kind, field: FieldId, bytes: &[u8]) -> String {
             text::<String>(bytes, Clone::clone)
         }
         (Kind::VOLUME, 2) => text::<Birth>(bytes, |birth| format!("born on {}", birth.master)),
+        (Kind::NODE, 7) => text::<Availability>(bytes, ToString::to_string),
         (Kind::VOLUME, 3 | 4) => text::<u8>(bytes, ToString::to_string),
         (Kind::VOLUME, 23) => text::<Option<u64>>(bytes, |limit| match limit {
             Some(limit) => format!("{limit} bytes"),

@@ -40,6 +40,7 @@ pub(super) enum Change {
 
 /// What takes a node's disk.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "an edit is large, and few are queued")]
 pub(super) enum Work {
     Read(Vec<RecordKey>),
     Merge(Vec<Parcel>),
@@ -49,6 +50,7 @@ pub(super) enum Work {
 
 /// What happens next.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "an edit is large, and few are queued")]
 pub(super) enum Item {
     Push { from: usize, to: usize, bytes: Bytes },
     Question { from: usize, life: u32, to: usize, ask: Ask, bytes: Bytes },

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::Name;
-use flocker_model::{Condition, Dependency, EngineKind, RestartPolicy, UpdatePolicy};
+use flocker_model::{
+    Condition, Dependency, EngineKind, PlacementRules, RestartPolicy, UpdatePolicy,
+};
 
 use super::diagnostics::Log;
 use super::section::{self, Section};
@@ -20,6 +22,7 @@ pub(super) struct Lifecycle {
     restart: Option<(RestartPolicy, usize, String)>,
     pub(super) global: bool,
     pub(super) update: UpdatePolicy,
+    pub(super) placement: PlacementRules,
     job: bool,
     depends_on: BTreeMap<Name, Condition>,
     /// The position and path of the service.

@@ -10,7 +10,7 @@ use super::lifecycle::{self, Lifecycle};
 use super::networks::{self, Membership};
 use super::section::{self, Section};
 use super::translate::{Context, Definitions};
-use super::{configs, environment, hardware, mounts, settings};
+use super::{configs, environment, hardware, mounts, placement, settings};
 use crate::error::Problem;
 use crate::keys::{DEPLOY, HEALTHCHECK, SECRET_USE, SERVICE};
 use crate::yaml::{Entry, Node, Value};
@@ -206,12 +206,12 @@ fn deploy(
     log: &mut Log,
 ) -> (Lifecycle, Vec<(Node, String)>) {
     let mut deploy = service.section("deploy", log);
-    let lifecycle = lifecycle::read(service, &mut deploy, defined, log);
-    let swarm = ["endpoint_mode", "labels", "placement"];
-    deploy.ignore(&swarm, "it applies to Docker Swarm", log);
+    let mut lifecycle = lifecycle::read(service, &mut deploy, defined, log);
+    deploy.ignore(&["endpoint_mode", "labels"], "it applies to Docker Swarm", log);
     let mut resources = deploy.section("resources", log);
     let (mut limits, mut reservations) =
         (resources.section("limits", log), resources.section("reservations", log));
+    lifecycle.placement = placement::read(&mut deploy, &mut reservations, log);
     for (entry, key) in [
         (limits.take("memory"), "mem_limit"),
         (limits.take("cpus"), "cpus"),
@@ -220,7 +220,7 @@ fn deploy(
     ] {
         entry.into_iter().for_each(|entry| set_once(service, key, entry, log));
     }
-    reservations.ignore(&["cpus", "generic_resources"], "it applies to Docker Swarm", log);
+    reservations.ignore(&["generic_resources"], "it applies to Docker Swarm", log);
     let devices = reservations.items("devices", log);
     [limits, reservations, resources].into_iter().for_each(|fields| fields.finish(log));
     if let Some(scale) = service.take("scale") {

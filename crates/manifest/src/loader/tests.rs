@@ -6,6 +6,7 @@ use serde_json::json;
 use super::*;
 use crate::ServiceDraft;
 
+mod placement;
 mod settings;
 mod storage;
 

@@ -142,6 +142,8 @@ pub(super) fn project(
     let (volumes, storage) =
         storage::assign(&mut services, &mounts, volumes, (&defined, &context.directory), log);
     let updates = lifecycles.iter().map(|(name, it)| (name.clone(), it.update)).collect();
+    let placed = lifecycles.iter().filter(|(_, it)| !it.placement.is_empty());
+    let placement = placed.map(|(name, it)| (name.clone(), it.placement.clone())).collect();
     lifecycle::assign(&mut services, lifecycles, log);
     for network in defined.networks.entries() {
         if memberships.values().any(|it| it.networks.contains(&network.key)) {
@@ -158,8 +160,16 @@ pub(super) fn project(
     let Some(mut deployment) = deployment else { return Ok(None) };
     resolve_secrets(&mut deployment.secrets, &defined, context, log)?;
     let (name, explicit_name) = (context.name.clone(), context.explicit_name);
-    let project =
-        Project { name, explicit_name, deployment, storage, endpoints, disabled_services, updates };
+    let project = Project {
+        name,
+        explicit_name,
+        deployment,
+        storage,
+        endpoints,
+        disabled_services,
+        updates,
+        placement,
+    };
     Ok(Some(Loaded::Project(Box::new(project), builds)))
 }
 

@@ -24,6 +24,7 @@ pub(super) fn node(n: u8, region: &str, liveness: Liveness) -> NodeStatus {
         name: name(&format!("{region}-{n}")),
         region: name(region),
         witness: false,
+        availability: Default::default(),
         liveness,
         suspected_for_ms: None,
         control: None,

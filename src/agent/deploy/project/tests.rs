@@ -96,6 +96,7 @@ fn request(project: &str) -> ProjectRequest {
         endpoints: BTreeMap::new(),
         disabled_services: Vec::new(),
         updates: BTreeMap::new(),
+        placement: BTreeMap::new(),
     };
     ProjectRequest { project, plan: false, remove_orphans: false, adopt: None }
 }

@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::agent::placement::eligibility::tests::host;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const GRACE: Duration = Duration::from_secs(600);
@@ -294,4 +295,44 @@ fn a_node_that_the_map_does_not_know_yet_keeps_its_copy_and_vote() {
     let nodes = [live(1, "eu"), live(2, "eu")];
     assert_eq!(mend(&nodes, (1, 1), &[1, 2, 3], &[1, 2], &[1, 2, 3]), None);
     assert_eq!(mend(&nodes, (1, 0), &[1, 2], &[1, 2], &[1, 2, 3]), None);
+}
+
+/// Every change until the volume is at rest, if nodes 1 to `count` are live and `retired` is drained for removal.
+fn retire(count: u8, retired: u8) -> Vec<Repair> {
+    let nodes: Vec<Node> = (1..=count).map(|n| live(n, "eu")).collect();
+    let mut hosts: Vec<Host> = (1..=count).map(|n| host(n, "eu")).collect();
+    hosts[usize::from(retired) - 1].availability = Availability::Retired;
+    let (mesh, limits) = (Mesh::new(nodes, GRACE), Limits::new(&hosts, PlacementRules::default()));
+    let (policy, mut changes) = (VolumePolicy::default(), Vec::new());
+    let (mut replicas, mut voters) = (stores(&[1, 2]), stores(&[1, 2, 3]));
+    loop {
+        let next = |whole: &[StoreId]| {
+            let (replicas, voters) = (&replicas[..], &voters[..]);
+            let (master, policy) = (store(1), &policy);
+            let kept = Kept { master, policy, replicas, whole, voters, contained: false, bytes: 0 };
+            mesh.next_change(&kept, &limits)
+        };
+        if replicas.len() == 3 {
+            assert_eq!(
+                next(&stores(&[2])),
+                None,
+                "nothing is dropped before the new replica is whole"
+            );
+        }
+        let Some((change, Due::Now)) = next(&replicas) else { return changes };
+        match &change {
+            Repair::Replicas(now) => replicas.clone_from(now),
+            Repair::Voters(now) => voters = now.to_vec(),
+        }
+        changes.push(change);
+    }
+}
+
+#[test]
+fn a_node_that_is_drained_for_removal_loses_its_replica_and_vote_after_they_are_replaced() {
+    let replicas = |list| Repair::Replicas(stores(list));
+    let voters = |list| Repair::Voters(stores(list).into_iter().collect());
+    assert_eq!(retire(4, 2), [replicas(&[1, 2, 3]), replicas(&[1, 3]), voters(&[1, 3, 4])]);
+    assert_eq!(retire(4, 3), [voters(&[1, 2, 4])]);
+    assert_eq!(retire(3, 3), [], "the third vote has no other place");
 }

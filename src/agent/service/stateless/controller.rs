@@ -19,13 +19,14 @@ use tokio_util::sync::CancellationToken;
 
 mod failures;
 mod reports;
+mod sites;
 
 use super::backoff::Retry;
 use super::executor;
 use super::reconcile::{self, Act, Pace};
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
-use crate::agent::placement::instances::{self, Site};
+use crate::agent::placement::instances::Site;
 use crate::agent::rpc::StatelessReport;
 use crate::agent::state::lifecycle::{self, Phase};
 use crate::agent::state::stateless::LocalInstance;
@@ -70,6 +71,7 @@ struct Controller {
     unable: HashMap<ServiceId, BootTime>,
     /// The nodes that take instances, and what follows for each service.
     sites: Vec<Site>,
+    rules: sites::Rules,
     targets: HashMap<ServiceId, Target>,
     shown: HashMap<ServiceId, Vec<Place>>,
 }
@@ -101,6 +103,7 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
         lacking: HashMap::new(),
         unable: HashMap::new(),
         sites: Vec::new(),
+        rules: Vec::new(),
         targets: HashMap::new(),
         shown: HashMap::new(),
     };
@@ -188,16 +191,13 @@ impl Controller {
         let members = cx.members.borrow().clone();
         let mut state = locked(&cx.stateless.state);
         state.takes = !witness && !leaves;
-        let mut sites = Vec::new();
-        if state.takes {
-            sites.push(Site {
-                store: cx.me,
-                region: cx.region.clone(),
-                zone: cx.zone.clone(),
-                docker: cx.docker.answers(),
-                unable: self.unable.keys().copied().collect::<BTreeSet<_>>().into_iter().collect(),
-            });
-        }
+        let mut sites = Vec::from_iter(state.takes.then(|| {
+            let unable = self.unable.keys().copied().collect::<BTreeSet<_>>().into_iter().collect();
+            let runs =
+                state.own.values().filter(|it| !it.ends).map(|it| (it.service, it.definition, 1));
+            let place = (cx.region.clone(), cx.zone.clone());
+            sites::site(cx, view, (cx.me, place, cx.docker.answers()), unable, runs)
+        }));
         let mut all_spoke = true;
         let mut heard = BTreeSet::from([cx.me]);
         for (store, member) in members.nodes.iter().filter(|(store, _)| **store != cx.me) {
@@ -210,19 +210,17 @@ impl Controller {
                 Some(report) => {
                     heard.insert(*store);
                     let facts = &member.facts;
-                    sites.extend(report.takes.then(|| Site {
-                        store: *store,
-                        region: facts.region.clone(),
-                        zone: facts.zone.clone(),
-                        docker: facts.docker,
-                        unable: report.unable.clone(),
-                    }));
+                    let node = (*store, (facts.region.clone(), facts.zone.clone()), facts.docker);
+                    let runs = report.runs.iter().map(|it| (it.service, it.definition, it.all));
+                    let site = || sites::site(cx, view, node, report.unable.clone(), runs);
+                    sites.extend(report.takes.then(site));
                 }
             }
         }
         drop(state);
-        if sites != self.sites {
-            self.sites = sites;
+        let rules = sites::rules(view);
+        if sites != self.sites || rules != self.rules {
+            (self.sites, self.rules) = (sites, rules);
             self.targets.clear();
         }
         let mut nodes = view.nodes().filter(|node| !node.spec.removed).map(|node| node.spec.store);
@@ -241,12 +239,7 @@ impl Controller {
         if let Some(known) = known.filter(is_same) {
             return (known.definition, Arc::clone(&known.counts));
         }
-        let contained = spec.engine.container().is_some();
-        let counts = Arc::new(if spec.options().global {
-            self.sites.iter().filter(|site| site.docker).map(|site| (site.store, 1)).collect()
-        } else {
-            instances::spread(spec.id, spec.instances, contained, &self.sites)
-        });
+        let counts = Arc::new(sites::shares(&view, spec, &self.sites));
         let definition = state::stateless::definition(&view, spec);
         if self.targets.get(&spec.id).is_some_and(|known| known.definition != definition) {
             // That the former one failed says nothing of this one.

@@ -2,13 +2,15 @@
 //! containers.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufStream};
 use tokio::net::UnixListener;
 
 use super::{TestCluster, TestNode, clock, eventually, name};
+use crate::agent::migration::relocate;
 use crate::agent::service;
-use crate::api::{Operations as _, ProjectRequest, ServiceState};
+use crate::api::{ApiError, Operations as _, ProjectReply, ProjectRequest, ServiceState};
 use crate::manifest::loader::{self, Loaded, Options};
 use crate::supervisor::{BackOff, Supervisor};
 
@@ -33,6 +35,9 @@ impl TestCluster {
         let mut cluster = Self::create(size, true).await.with_controllers();
         let supervisor = Supervisor::new(clock(), BackOff::default()).expect("a supervisor");
         cluster.nodes.iter().for_each(|node| service::spawn(&supervisor, &node.cx));
+        for cx in cluster.nodes.iter().map(|node| Arc::clone(&node.cx)) {
+            supervisor.spawn("relocation", move |stop| relocate::run(Arc::clone(&cx), stop));
+        }
         cluster.tasks.spawn(async move {
             let _kept = supervisor;
             std::future::pending::<()>().await;
@@ -42,6 +47,11 @@ impl TestCluster {
 
     /// Deploys a Compose file as a project through the first node.
     pub(crate) async fn up(&self, file: &str) {
+        self.try_up(file).await.expect("deploys");
+    }
+
+    /// The same for a file that may be refused.
+    pub(crate) async fn try_up(&self, file: &str) -> Result<ProjectReply, ApiError> {
         let directory = tempfile::tempdir().expect("a directory");
         flocker_base::durable::write_plain(
             &directory.path().join("compose.yaml"),
@@ -59,8 +69,9 @@ impl TestCluster {
         };
         let request =
             ProjectRequest { project: *project, plan: false, remove_orphans: false, adopt: None };
-        self.nodes[0].api.deploy_project(request).await.expect("deploys");
+        let reply = self.nodes[0].api.deploy_project(request).await;
         self.converge().await;
+        reply
     }
 
     /// Waits until the first node's status shows a service in this state.

@@ -33,6 +33,7 @@ fn node() -> NodeInfo {
         name: name("eu-2"),
         region: name("eu"),
         witness: false,
+        availability: Default::default(),
         state: NodeState::Live,
         state_for_ms: None,
         version: None,

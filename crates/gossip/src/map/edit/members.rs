@@ -10,10 +10,11 @@ use super::{Author, MapError, put};
 use crate::map::key::RecordKey;
 use crate::map::record::{FieldId, Intent, IntentState};
 use crate::map::typed::members::{
-    ENDED, FLAG, REMOVAL, USES_LEFT, WITNESS, field_of_label, labels_bytes, read_labels,
+    AVAILABILITY, ENDED, FLAG, REBALANCE, REMOVAL, USES_LEFT, WITNESS, field_of_label,
+    labels_bytes, read_labels,
 };
 use crate::map::typed::{self, Typed};
-use crate::model::{LabelKey, MAX_LABELS, NodeSpec, Removal};
+use crate::model::{Availability, LabelKey, MAX_LABELS, NodeSpec, RebalanceMode, Removal};
 
 /// A change of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +42,10 @@ pub enum NodeChange {
     Label(BTreeMap<LabelKey, Option<String>>),
     /// From now on it only votes, or does so no longer.
     Witness(bool),
+    /// It is cordoned, drained, or active again.
+    Availability(Availability),
+    /// The cluster's rebalancing mode: see [`NodeSpec::rebalance`].
+    Rebalance(u64, RebalanceMode),
 }
 
 pub(super) fn change_token(
@@ -80,6 +85,12 @@ pub(super) fn change_node(
         }
         NodeChange::Witness(witness) => {
             write(key, intent, author, WITNESS, witness);
+        }
+        NodeChange::Availability(availability) => {
+            write(key, intent, author, AVAILABILITY, availability);
+        }
+        NodeChange::Rebalance(counter, mode) => {
+            write(key, intent, author, REBALANCE, &(counter, mode));
         }
         NodeChange::Label(labels) => {
             for (label, value) in labels {

@@ -30,6 +30,10 @@ pub(in crate::map) const REMOVAL: FieldId = 4;
 
 /// Whether a node only votes.
 pub(in crate::map) const WITNESS: FieldId = 6;
+/// Whether a node is cordoned or drained.
+pub(in crate::map) const AVAILABILITY: FieldId = 7;
+/// The cluster's rebalancing mode.
+pub(in crate::map) const REBALANCE: FieldId = 8;
 
 /// The field that a label lies in.
 #[must_use]
@@ -122,6 +126,9 @@ impl Typed for NodeSpec {
         put_some(&mut fields, REMOVAL, self.removal.as_ref());
         put_some(&mut fields, 5, self.origin.as_ref());
         put_some(&mut fields, WITNESS, self.witness.then_some(&true));
+        let mark = Some(&self.availability).filter(|it| !it.is_active());
+        put_some(&mut fields, AVAILABILITY, mark);
+        put_some(&mut fields, REBALANCE, self.rebalance.as_ref());
         let mut by_field: BTreeMap<FieldId, BTreeMap<LabelKey, String>> = BTreeMap::new();
         for (key, value) in &self.labels {
             by_field.entry(field_of_label(key)).or_default().insert(key.clone(), value.clone());
@@ -141,6 +148,8 @@ impl Typed for NodeSpec {
             removal: get_some(fields, REMOVAL).unwrap_or_default(),
             origin: get_some(fields, 5).unwrap_or_default(),
             witness: get_some(fields, WITNESS).unwrap_or_default().unwrap_or_default(),
+            availability: get_some(fields, AVAILABILITY).unwrap_or_default().unwrap_or_default(),
+            rebalance: get_some(fields, REBALANCE).unwrap_or_default(),
             labels: labels.flat_map(|(_, bytes)| read_labels(bytes)).collect(),
         })
     }

@@ -26,6 +26,8 @@ impl Typed for ServiceProgress {
         put_json(&mut fields, 9, &self.update);
         put_json(&mut fields, 10, &self.outcome);
         put_json(&mut fields, 11, &self.history);
+        put_json(&mut fields, 12, &self.rules);
+        put_json(&mut fields, 13, &self.moved);
         fields
     }
 
@@ -41,6 +43,8 @@ impl Typed for ServiceProgress {
             update: get_json(fields, 9)?,
             outcome: get_json(fields, 10)?,
             history: get_json(fields, 11)?,
+            rules: get_json(fields, 12)?,
+            moved: get_json(fields, 13)?,
             listens: get_or(fields, 5, None)?,
         })
     }

@@ -1,0 +1,296 @@
+//! Cordons and drains nodes. A drain is a mark in the map, on which each master acts by itself; this
+//! module checks beforehand that everything has a place, and then watches.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use flocker_base::clock::millis;
+use flocker_base::{BootTime, Name, StoreId};
+use flocker_gossip::map::{Edit, NodeChange};
+use flocker_gossip::model::Availability;
+use futures_util::future::join_all;
+use tokio::sync::mpsc;
+
+use super::nodes::{edit, find};
+use super::placement::{require_upgraded, shown};
+use crate::agent::context::Context;
+use crate::agent::context::placement::{availability, cluster, needs_of};
+use crate::agent::migration::relief;
+use crate::agent::placement::drain::{leftover, stranded};
+use crate::agent::placement::voters::MIN_VOTERS;
+use crate::agent::rpc::BalanceRequest;
+use crate::agent::service::stateless;
+use crate::api::{ApiError, ErrorCode, MarkRequest, PlacementReport, Progress, StepState};
+
+const MAX_NODES: usize = 1000;
+const MAX_WAIT: Duration = Duration::from_secs(86_400);
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// The most entries that an error lists.
+const MAX_LISTED: usize = 20;
+
+pub(super) async fn mark(
+    cx: &Context,
+    request: &MarkRequest,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<PlacementReport, ApiError> {
+    if !(1..=MAX_NODES).contains(&request.nodes.len()) {
+        return Err(ApiError::new(ErrorCode::Usage, format!("name 1 to {MAX_NODES} nodes")));
+    }
+    let (view, mark) = (cx.map_view(), request.availability);
+    let mut nodes = BTreeSet::new();
+    for node in &request.nodes {
+        let node = find(&view, node)?;
+        if node.removed {
+            return Err(ApiError::new(
+                ErrorCode::Usage,
+                format!("{} was removed from the cluster", node.name),
+            ));
+        }
+        nodes.insert(node.store);
+    }
+    if !mark.is_active() {
+        require_upgraded(cx, "cordons and drains")?;
+    }
+    let names = listed(nodes.iter().map(|it| cx.name_of(*it).to_string()), ", ");
+    let (verb, is_drain) =
+        (if nodes.len() == 1 { "is" } else { "are" }, mark >= Availability::Drained);
+    let (mut report, stuck) = if is_drain { preview(cx, &nodes, mark) } else { Default::default() };
+    if request.dry_run {
+        report.summary = format!("{names} would be {mark}; nothing was changed");
+        return Ok(report);
+    }
+    if !report.obstacles.is_empty() && !request.partial {
+        let text =
+            format!("{names} cannot be {mark}: {}", listed(report.obstacles.into_iter(), ". "));
+        return Err(ApiError::new(ErrorCode::CannotPlace, text)
+            .hint("nothing was changed; make room, or move the rest with --partial"));
+    }
+    let changed: Vec<StoreId> =
+        nodes.iter().copied().filter(|it| availability(&view, *it) != mark).collect();
+    if !changed.is_empty() {
+        edit(
+            cx,
+            changed
+                .iter()
+                .map(|it| Edit::ChangeNode(*it, NodeChange::Availability(mark)))
+                .collect(),
+        )?;
+    }
+    for name in changed.into_iter().map(|it| cx.name_of(it)) {
+        cx.events.add(
+            cx.clock.wall(),
+            "node.availability",
+            name.as_str(),
+            format!("{name} is {mark}"),
+        );
+    }
+    report.summary = format!("{names} {verb} {mark}");
+    if is_drain {
+        let within = Duration::from_millis(request.within_ms).min(MAX_WAIT);
+        let watch = Watch { cx, nodes: &nodes, mark, began: cx.now(), progress };
+        watch.until_empty(&stuck, within).await?;
+        correct(cx, &mut report);
+    }
+    Ok(report)
+}
+
+fn listed(items: impl ExactSizeIterator<Item = String>, separator: &str) -> String {
+    let more = items.len().checked_sub(MAX_LISTED + 1).map(|it| format!("and {} more", it + 1));
+    items.take(MAX_LISTED).chain(more).collect::<Vec<_>>().join(separator)
+}
+
+/// What has an obstacle: by its name, and whether it is a replica or a vote.
+type Stuck = BTreeSet<(Name, bool)>;
+
+/// The moves and obstacles of a drain.
+fn preview(
+    cx: &Context,
+    nodes: &BTreeSet<StoreId>,
+    mark: Availability,
+) -> (PlacementReport, Stuck) {
+    let (view, mut cluster) = (cx.map_view(), cluster(cx, |_| true));
+    let (mut report, mut stuck) = (PlacementReport::default(), Stuck::new());
+    cluster
+        .hosts
+        .iter_mut()
+        .filter(|it| nodes.contains(&it.store()))
+        .for_each(|it| it.availability = mark);
+    for index in 0..cluster.units.len() {
+        let (name, master) = (cluster.units[index].name.clone(), cluster.units[index].master);
+        if !nodes.contains(&master) {
+            continue;
+        }
+        let down = || format!("{} is down, so it has to fail over", cx.name_of(master));
+        match if cx.is_live(master) { cluster.required(index) } else { Err(down()) } {
+            Ok(found) => report.moves.extend(found.map(|it| shown(cx, &cluster, it))),
+            Err(why) => {
+                report.obstacles.push(format!("{name} cannot move: {why}"));
+                let volume = view.volume(&cluster.units[index].volume);
+                stuck.extend(volume.map(|it| (it.spec.name.clone(), true)));
+                stuck.insert((name, false));
+            }
+        }
+    }
+    for service in view.services().map(|it| &it.spec).filter(|it| it.volume.is_none()) {
+        let name = &service.name;
+        if !stateless::nodes_of(cx, service.id).iter().any(|it| nodes.contains(it)) {
+            continue;
+        }
+        match stranded(&cluster.hosts, &needs_of(&view, service), service.instances) {
+            _ if service.options().global => {
+                report.notes.push(format!("{name} is global, and stays"));
+            }
+            _ if service.options().job => {
+                report.notes.push(format!("{name} is a job, and finishes first"));
+            }
+            Some(why) => {
+                report.obstacles.push(format!("{name} cannot move: {why}"));
+                stuck.insert((name.clone(), false));
+            }
+            None => report.notes.push(format!("{name} starts on other nodes before it stops here")),
+        }
+    }
+    let retired = cluster.hosts.iter().filter(|it| nodes.contains(&it.store()));
+    for node in retired.filter(|_| mark == Availability::Retired) {
+        for unit in &cluster.units {
+            let Some(volume) = view.volume(&unit.volume).map(|it| &it.spec) else { continue };
+            let voters =
+                view.placement(&volume.id).map_or(&volume.birth.voters, |it| &it.voters.voters);
+            if let Some(why) = leftover(&cluster, (unit, &volume.policy), voters, node) {
+                report.obstacles.push(format!("volume {} needs {}: {why}", volume.name, node.name));
+                stuck.insert((volume.name.clone(), true));
+            }
+        }
+    }
+    (report, stuck)
+}
+
+/// Puts the targets that the masters chose in place of the planned ones.
+fn correct(cx: &Context, report: &mut PlacementReport) {
+    let view = cx.map_view();
+    for planned in &mut report.moves {
+        let of_service = view.service_named(&planned.name).and_then(|it| it.spec.volume_id());
+        let volume = of_service.or_else(|| Some(view.volume_named(&planned.name)?.spec.id));
+        let holder = volume.and_then(|it| view.placement(&it)).map(|it| cx.name_of(it.holder));
+        if let Some(holder) = holder.filter(|it| *it != planned.from) {
+            planned.to = holder;
+        }
+    }
+}
+
+/// What is still on the nodes, by name, node and kind, each with why it has not left.
+type Remaining = BTreeMap<(Name, StoreId, &'static str), Option<String>>;
+
+struct Watch<'a> {
+    cx: &'a Context,
+    nodes: &'a BTreeSet<StoreId>,
+    mark: Availability,
+    began: BootTime,
+    progress: &'a mpsc::Sender<Progress>,
+}
+
+impl Watch<'_> {
+    /// Waits until only what is `stuck` remains.
+    async fn until_empty(&self, stuck: &Stuck, within: Duration) -> Result<(), ApiError> {
+        let (cx, mut before) = (self.cx, Remaining::new());
+        loop {
+            if let Some(node) =
+                self.nodes.iter().find(|it| availability(&cx.map_view(), **it) != self.mark)
+            {
+                let text = format!(
+                    "the drain has ended: {} is no longer {}",
+                    cx.name_of(*node),
+                    self.mark
+                );
+                return Err(ApiError::new(ErrorCode::Busy, text));
+            }
+            let (mut now, silent) = self.remaining().await;
+            now.retain(|(name, _, kind), _| !stuck.contains(&(name.clone(), !kind.is_empty())));
+            // A node that did not answer may still have what it had.
+            before.retain(|key, _| {
+                let stays = now.contains_key(key) || silent.contains(&key.1);
+                if !stays {
+                    self.tell(key, "has left", StepState::Done, None);
+                }
+                stays
+            });
+            for (key, why) in &now {
+                if before.insert(key.clone(), why.clone()).flatten() != *why && why.is_some() {
+                    self.tell(key, "is still on", StepState::Failed, why.as_deref());
+                }
+            }
+            if before.is_empty() && silent.is_empty() {
+                return Ok(());
+            }
+            if cx.now() - self.began >= within {
+                let left =
+                    before.iter().map(|(key, why)| self.line(key, "is still on", why.as_deref()));
+                let silent =
+                    silent.iter().map(|it| format!("{} has not confirmed it", cx.name_of(*it)));
+                let text = listed(left.chain(silent).collect::<Vec<_>>().into_iter(), ". ");
+                return Err(ApiError::new(ErrorCode::TimedOut, format!("the drain is not finished: {text}"))
+                    .hint("it continues: run the command again to wait, or end it with 'flocker node undrain'"));
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Also returns the live nodes that did not answer, or have not heard of their mark.
+    async fn remaining(&self) -> (Remaining, BTreeSet<StoreId>) {
+        let (cx, mut all, mut silent) = (self.cx, Remaining::new(), BTreeSet::new());
+        let live: Vec<StoreId> = self.nodes.iter().copied().filter(|it| cx.is_live(*it)).collect();
+        let reports =
+            join_all(live.iter().map(|it| relief::ask(cx, *it, BalanceRequest::Report))).await;
+        for (node, report) in live.iter().zip(reports) {
+            match report.ok().filter(|it| it.availability == self.mark) {
+                Some(it) => {
+                    all.extend(
+                        it.remaining.into_iter().map(|(name, why)| ((name, *node, ""), why)),
+                    );
+                }
+                None => drop(silent.insert(*node)),
+            }
+        }
+        let view = cx.map_view();
+        for volume in view.volumes().map(|it| &it.spec).filter(|it| it.policy.trash.is_none()) {
+            let Some(placed) = view.placement(&volume.id) else { continue };
+            let name = view.service_with(&volume.id).map_or(&volume.name, |it| &it.spec.name);
+            if self.nodes.contains(&placed.holder) {
+                let why = (!live.contains(&placed.holder)).then(|| "the node is down".to_owned());
+                all.entry((name.clone(), placed.holder, "")).or_insert(why);
+            }
+            // A volume's only vote follows its master, and the node must not be stopped before it has.
+            let (voters, is_retired) =
+                (placed.voters.members(), self.mark == Availability::Retired);
+            for node in self.nodes.iter().filter(|_| is_retired || voters.len() < MIN_VOTERS) {
+                let roles = [
+                    (is_retired && placed.replicas.contains(node), "the replica of "),
+                    (voters.contains(node), "the vote for "),
+                ];
+                let held = roles.into_iter().filter(|(has, _)| *has);
+                all.extend(held.map(|(_, kind)| ((volume.name.clone(), *node, kind), None)));
+            }
+        }
+        (all, silent)
+    }
+
+    fn line(
+        &self,
+        (name, node, kind): &(Name, StoreId, &str),
+        verb: &str,
+        why: Option<&str>,
+    ) -> String {
+        let why = why.map(|it| format!(": {it}")).unwrap_or_default();
+        format!("{kind}{name} {verb} {}{why}", self.cx.name_of(*node))
+    }
+
+    fn tell(&self, key: &(Name, StoreId, &str), verb: &str, state: StepState, why: Option<&str>) {
+        let (text, elapsed_ms) = (self.line(key, verb, why), millis(self.cx.now() - self.began));
+        drop(self.progress.try_send(Progress {
+            step: "drain".to_owned(),
+            text,
+            state,
+            elapsed_ms,
+        }));
+    }
+}

@@ -1,0 +1,172 @@
+//! Rules, drains and rebalancing through the API of a cluster in one process.
+
+use flocker_base::BootTime;
+use flocker_base::sync::locked;
+
+use super::*;
+use crate::agent::placement::pressure::Sample;
+use crate::agent::wiring::testing::{TestCluster, eventually, name};
+use crate::api::{MarkRequest, NodeLabel, NodeOperations as _, Operations as _};
+
+/// A file with a service `db`, which has a volume, and a stateless one, `web`.
+fn file(placement: &str) -> String {
+    format!(
+        "services:
+  db: {{image: db, expose: [1], volumes: ['data:/data'], deploy: {{placement: {placement}}}}}
+  web: {{image: web, expose: [1], deploy: {{placement: {placement}}}}}
+volumes:
+  data: {{x-flocker: {{replicas: 1, remote-replicas: 0}}}}
+"
+    )
+}
+
+const ON_SSD: &str = "{constraints: [node.labels.disk == ssd]}";
+
+async fn label(cluster: &TestCluster, node: &str, disk: &str) {
+    let labels = [("disk".to_owned(), Some(disk.to_owned()))].into();
+    cluster.nodes[0]
+        .api
+        .label_node(NodeLabel { node: node.to_owned(), labels })
+        .await
+        .expect("labels");
+}
+
+async fn ask(
+    cluster: &TestCluster,
+    request: PlacementRequest,
+) -> Result<PlacementReport, ApiError> {
+    let reply = cluster.nodes[0].api.placement(request, mpsc::channel(1).0).await;
+    cluster.converge().await;
+    reply
+}
+
+fn mark(nodes: &[&str], availability: Availability) -> MarkRequest {
+    let nodes = nodes.iter().map(|it| (*it).to_owned()).collect();
+    MarkRequest { nodes, availability, dry_run: false, partial: false, within_ms: 60_000 }
+}
+
+async fn until_on(cluster: &TestCluster, service: &str, node: &str) {
+    eventually(&format!("{service} runs on {node} alone"), async || {
+        matches!(&cluster.instances(service).await[..], [(on, _)] if on.cx.name == name(node))
+            .then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_constraint_is_refused_until_a_node_meets_it_and_services_follow_the_label() {
+    let cluster = TestCluster::with_containers(3).await;
+    let cx = &cluster.nodes[0].cx;
+    label(&cluster, "node-1", "hdd").await;
+    let root = cx.map.root();
+    let error = cluster.try_up(&file(ON_SSD)).await.expect_err("no node has the label");
+    assert_eq!(error.code, ErrorCode::CannotPlace);
+    for reason in
+        ["node-1 does not match 'node.labels.disk == ssd' (it is 'hdd')", "node-3 does not"]
+    {
+        assert!(error.message.contains(reason), "{error}");
+    }
+    assert_eq!(cx.map.root(), root, "a refused deployment changes nothing");
+
+    label(&cluster, "node-2", "ssd").await;
+    cluster.up(&file(ON_SSD)).await;
+    until_on(&cluster, "db", "node-2").await;
+    until_on(&cluster, "web", "node-2").await;
+    let volume = cluster.nodes[0].volume("data").id;
+    cluster.master_of(volume).await.write(volume, "row", "kept");
+    let pid = cluster.running("db").await.1.pid;
+
+    let drain = mark(&["node-2"], Availability::Drained);
+    let error =
+        ask(&cluster, PlacementRequest::Mark(drain)).await.expect_err("it has no other place");
+    assert!(error.message.contains("db cannot move: node-1 does not match"), "{error}");
+    assert!(error.message.contains("web cannot move"), "{error}");
+    assert!(cx.map_view().nodes().all(|it| it.availability.is_active()));
+
+    label(&cluster, "node-2", "hdd").await;
+    let blocked =
+        async || cluster.nodes[1].event_kinds().await.contains(&"placement.blocked".to_owned());
+    eventually("the move is blocked", async || blocked().await.then_some(())).await;
+    assert_eq!(cluster.running("db").await.1.pid, pid, "it is not stopped");
+    let status = cluster.nodes[0].api.status().await.expect("a status");
+    assert!(status.attention.iter().any(|it| it.text.starts_with("service db stays on node-2")));
+
+    label(&cluster, "node-3", "ssd").await;
+    until_on(&cluster, "db", "node-3").await;
+    until_on(&cluster, "web", "node-3").await;
+    assert_eq!(cluster.master_of(volume).await.read(volume, "row"), "kept");
+
+    let pid = cluster.running("db").await.1.pid;
+    cluster.up(&file("{x-flocker: {prefer: [node.hostname == node-1]}}")).await;
+    let report =
+        ask(&cluster, PlacementRequest::Rebalance { dry_run: true }).await.expect("a plan");
+    assert_eq!(
+        report.moves[0].reason,
+        "node-1 matches 1 of its 1 preference(s) and node-3 matches 0"
+    );
+    assert_eq!(cluster.running("db").await.1.pid, pid, "a changed rule restarts nothing");
+}
+
+#[tokio::test]
+async fn a_drain_for_removal_moves_services_idle_volumes_replicas_and_votes() {
+    let cluster = TestCluster::with_containers(4).await;
+    let others = mark(&["node-2", "node-3", "node-4"], Availability::Cordoned);
+    ask(&cluster, PlacementRequest::Mark(others.clone())).await.expect("cordons");
+    cluster.up(&(file("{}") + "  idle: {x-flocker: {replicas: 1, remote-replicas: 0}}\n")).await;
+    until_on(&cluster, "db", "node-1").await;
+    let to = Destination::Node(name("node-2"));
+    let moved = cluster.nodes[0]
+        .api
+        .move_service(MoveRequest { service: name("db"), to }, mpsc::channel(1).0);
+    assert_eq!(moved.await.expect_err("it is refused").message, "node node-2 is cordoned");
+    let others = MarkRequest { availability: Availability::Active, ..others };
+    ask(&cluster, PlacementRequest::Mark(others)).await.expect("uncordons");
+
+    let drain = PlacementRequest::Mark(mark(&["node-1"], Availability::Retired));
+    assert_eq!(ask(&cluster, drain).await.expect("drains").moves.len(), 2);
+    let node = cluster.nodes[0].api.node("node-1".to_owned()).await.expect("a node");
+    assert_eq!((node.volumes, node.node.availability), (Vec::new(), Availability::Retired));
+    assert!(cluster.nodes[0].cx.engine.instances().await.is_empty());
+    for placed in cluster.nodes[0].cx.map_view().placements() {
+        assert_eq!((placed.replicas.len(), placed.voters.voters.len()), (2, 3));
+    }
+}
+
+#[tokio::test]
+async fn a_node_under_pressure_advises_a_move_and_in_auto_mode_makes_it() {
+    let cluster = TestCluster::with_containers(3).await;
+    cluster.up(&file("{}")).await;
+    let volume = cluster.nodes[0].volume("data").id;
+    let hot = cluster.master_of(volume).await;
+    let cpu = |cpu_milli| Resources { cpu_milli, memory: 1 };
+    for (node, minute) in
+        cluster.nodes.iter().flat_map(|it| (0..=5).map(move |minute| (it, minute)))
+    {
+        locked(&node.cx.balance).monitor.observe(Sample {
+            at: BootTime::from_millis(minute * 60_000),
+            capacity: Resources { cpu_milli: 4000, memory: 100 },
+            used: cpu(if node.cx.me == hot.cx.me { 4000 } else { 400 }),
+            volumes: [(volume, cpu(2000))].into(),
+            ..Sample::default()
+        });
+    }
+    let advice = relief::relieve(&hot.cx).await.expect("it is under pressure");
+    assert!(
+        advice.starts_with("'flocker move db --to node-") && advice.ends_with("at 60%"),
+        "{advice}"
+    );
+    ask(&cluster, PlacementRequest::SetMode(RebalanceMode::Off)).await.expect("sets it");
+    assert_eq!(relief::relieve(&hot.cx).await, None);
+    assert!(hot.cx.serves(volume).is_some());
+
+    ask(&cluster, PlacementRequest::SetMode(RebalanceMode::Auto)).await.expect("sets it");
+    let done = relief::relieve(&hot.cx).await.expect("it is under pressure");
+    assert!(done.starts_with("db moved to node-"), "{done}");
+    let target = cluster.master_of(volume).await;
+    assert!(locked(&target.cx.balance).monitor.headroom().is_err(), "the target settles first");
+    let lines = explain(&hot.cx, &hot.service("db"));
+    assert!(
+        lines[0].contains("under CPU pressure (100% used); the move leaves it at 50%"),
+        "{lines:?}"
+    );
+}

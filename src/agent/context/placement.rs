@@ -1,0 +1,189 @@
+//! Collects what the placement core decides on: the nodes with their labels, marks and reservations, and
+//! the volumes with the rules of their services.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flocker_base::{StoreId, VolumeId};
+use flocker_gossip::map::{Edit, MapView};
+use flocker_gossip::model::{
+    Availability, LastMove, PlacementRules, RebalanceMode, Resources, ServiceProgress, ServiceSpec,
+    VolumeSpec,
+};
+
+use super::Context;
+use super::nodes::nodes;
+use super::takeover::node_obstacle;
+use crate::agent::placement::allocate::Candidate;
+use crate::agent::placement::eligibility::{Host, Needs, combined, failover_order};
+use crate::agent::placement::instances::{self, Site};
+use crate::agent::placement::moves::{Cluster, Unit};
+use crate::agent::placement::repair::Presence;
+use crate::agent::takeover::Obstacle;
+
+pub(crate) fn rules_of<'a>(view: &'a MapView, service: &ServiceSpec) -> Option<&'a PlacementRules> {
+    view.progress(&service.id)?.spec.rules.as_ref().filter(|it| !it.is_empty())
+}
+
+pub(crate) fn needs_of(view: &MapView, service: &ServiceSpec) -> Needs {
+    let rules = rules_of(view, service).cloned().unwrap_or_default();
+    Needs::new(rules, service.engine.container().is_some())
+}
+
+/// The rules of all services of a volume. A stopped service reserves nothing.
+pub(crate) fn volume_rules(view: &MapView, volume: VolumeId) -> PlacementRules {
+    let rules = |it: &ServiceSpec| rules_of(view, it);
+    let services = || view.services_with(volume).map(|it| &it.spec);
+    let reserves = combined(services().filter(|it| !it.stopped).filter_map(rules)).reserves;
+    PlacementRules { reserves, ..combined(services().filter_map(rules)) }
+}
+
+/// The services that have rules, by id.
+pub(crate) fn ruled(view: &MapView) -> impl Iterator<Item = (&ServiceSpec, &PlacementRules)> {
+    let records = view.progress_records().filter(|it| it.spec.rules.is_some());
+    let services = records.filter_map(|it| view.service(&it.spec.service));
+    services.filter_map(|it| Some((&it.spec, rules_of(view, &it.spec)?)))
+}
+
+pub(crate) fn availability(view: &MapView, store: StoreId) -> Availability {
+    view.node(&store).map(|it| it.spec.availability).unwrap_or_default()
+}
+
+/// The cluster's rebalancing mode, after the counter of its latest change.
+pub(crate) fn mode(view: &MapView) -> (u64, RebalanceMode) {
+    view.nodes().filter_map(|it| it.spec.rebalance).max().unwrap_or_default()
+}
+
+pub(crate) fn last_move(view: &MapView, volume: VolumeId) -> Option<&LastMove> {
+    let records = view.services_with(volume).filter_map(|it| view.progress(&it.spec.id));
+    records.filter_map(|it| it.spec.moved.as_ref()).max_by_key(|it| it.at)
+}
+
+/// Stores a move with every service of the volume. A failure is only logged: the move stands.
+pub(crate) async fn record_move(cx: &Context, volume: VolumeId, moved: LastMove) {
+    let record = |id| ServiceProgress { moved: Some(moved.clone()), ..ServiceProgress::new(id) };
+    let (view, map) = (cx.map_view(), cx.map.clone());
+    let edits: Vec<_> =
+        view.services_with(volume).map(|it| Edit::PutProgress(record(it.id))).collect();
+    if edits.is_empty() {
+        return;
+    }
+    let written = tokio::task::spawn_blocking(move || map.edit(edits)).await;
+    if !matches!(written, Ok(Ok(()))) {
+        tracing::warn!(%volume, outcome = ?written, "a move was not recorded");
+    }
+}
+
+/// Adds what the map and membership say of a node. Nothing is reserved on it, and nothing is in its way.
+pub(crate) fn host(cx: &Context, view: &MapView, candidate: Candidate) -> Host {
+    let (store, listed) = (candidate.store, view.node(&candidate.store));
+    let capacity = cx.members.borrow().nodes.get(&store).and_then(|it| it.facts.capacity);
+    Host {
+        labels: listed.map(|it| it.spec.labels.clone()).unwrap_or_default(),
+        availability: availability(view, store),
+        capacity: capacity
+            .map(|it| Resources { cpu_milli: u64::from(it.cpus) * 1000, memory: it.memory }),
+        ..Host::new(candidate, cx.name_of(store))
+    }
+}
+
+/// A node with only what constraints and preferences test. It costs little.
+pub(crate) fn attributes(cx: &Context, view: &MapView, store: StoreId) -> Option<Host> {
+    let (region, zone) = (cx.region_of(store)?, cx.zone_of(store));
+    let candidate =
+        Candidate { store, region, zone, load: 0, storage: None, docker: true, witness: false };
+    Some(host(cx, view, candidate))
+}
+
+/// See [`failover_order`].
+pub(crate) fn takeover_order(
+    cx: &Context,
+    volume: VolumeId,
+) -> impl Fn(StoreId) -> (bool, Availability, usize) {
+    let view = cx.map_view();
+    let rules = volume_rules(&view, volume);
+    move |store| match rules.is_empty() {
+        true => (false, availability(&view, store), 0),
+        false => {
+            attributes(cx, &view, store).map(|it| failover_order(&it, &rules)).unwrap_or_default()
+        }
+    }
+}
+
+fn master_of(view: &MapView, volume: VolumeId) -> Option<StoreId> {
+    let placed = view.placement(&volume).map(|it| it.holder);
+    placed.or_else(|| Some(view.volume(&volume)?.spec.birth.master))
+}
+
+/// Adds the reservations of the services that `counts` accepts. Stateless ones come after those with
+/// volumes, in the order of their ids. The service `until` and later ones are left out.
+pub(crate) fn reserve(
+    view: &MapView,
+    sites: &mut [Site],
+    counts: impl Fn(&ServiceSpec) -> bool,
+    until: Option<&ServiceSpec>,
+) {
+    let reserving = ruled(view)
+        .filter(|(it, rules)| rules.reserves != Resources::default() && !it.stopped && counts(it));
+    let (stateful, stateless): (Vec<_>, Vec<_>) =
+        reserving.partition(|(it, _)| it.volume.is_some());
+    let earlier =
+        stateless.into_iter().filter(|(it, _)| until.is_none_or(|until| it.id < until.id));
+    for (service, rules) in stateful.into_iter().chain(earlier) {
+        let shares: BTreeMap<StoreId, u16> = match service.volume_id() {
+            Some(volume) => master_of(view, volume).map(|it| (it, 1)).into_iter().collect(),
+            None => instances::shares(service, needs_of(view, service), sites),
+        };
+        for Site { host, .. } in &mut *sites {
+            for _ in 0..shares.get(&host.store()).copied().unwrap_or(0) {
+                host.reserved = host.reserved.plus(rules.reserves);
+            }
+        }
+    }
+}
+
+/// The nodes, this one first, with the reservations of the services that `counts` accepts. Their only
+/// obstacle is that they are not live.
+pub(crate) fn hosts(cx: &Context, counts: impl Fn(&ServiceSpec) -> bool) -> Vec<Host> {
+    let (view, mut nodes) = (cx.map_view(), nodes(cx));
+    nodes.retain(|it| it.presence != Presence::Removed);
+    nodes.sort_by_key(|it| it.candidate.store != cx.me);
+    let sites = nodes.into_iter().map(|node| {
+        let obstacle = (node.presence != Presence::Live).then_some(Obstacle::Unresponsive);
+        Site::new(Host { obstacle, ..host(cx, &view, node.candidate) })
+    });
+    let mut sites: Vec<Site> = sites.collect();
+    reserve(&view, &mut sites, counts, None);
+    sites.into_iter().map(|it| it.host).collect()
+}
+
+pub(crate) fn unit(view: &MapView, volume: &VolumeSpec) -> Unit {
+    let services = || view.services_with(volume.id).map(|it| &it.spec);
+    let placement = view.placement(&volume.id);
+    Unit {
+        volume: volume.id,
+        name: services().next().map_or(&volume.name, |it| &it.name).clone(),
+        has_services: services().next().is_some(),
+        master: placement.map_or(volume.birth.master, |it| it.holder),
+        replicas: placement.map_or(&volume.birth.replicas, |it| &it.replicas).clone(),
+        rules: volume_rules(view, volume.id),
+        container: services().any(|it| it.engine.container().is_some()),
+        set: services().find_map(|it| Some(it.member.as_ref()?.set.clone())),
+        pinned: services().any(|it| it.options().pinned),
+        home: last_move(view, volume.id).and_then(|it| it.home),
+        avoid: BTreeSet::new(),
+    }
+}
+
+/// The nodes with their health, and the volumes that `includes` accepts and that are not in the trash.
+/// All members of sets are included, because they keep apart.
+pub(crate) fn cluster(cx: &Context, includes: impl Fn(VolumeId) -> bool) -> Cluster {
+    let (view, mut hosts) = (cx.map_view(), hosts(cx, |_| true));
+    for host in hosts.iter_mut().filter(|it| it.obstacle.is_none()) {
+        host.obstacle = node_obstacle(cx, host.store());
+    }
+    let members = view.services().filter(|it| it.spec.member.is_some());
+    let members: BTreeSet<VolumeId> = members.filter_map(|it| it.spec.volume_id()).collect();
+    let volumes = view.volumes().map(|it| &it.spec).filter(|it| it.policy.trash.is_none());
+    let volumes = volumes.filter(|it| includes(it.id) || members.contains(&it.id));
+    Cluster { hosts, units: volumes.map(|it| unit(&view, it)).collect() }
+}

@@ -1,0 +1,189 @@
+//! Applies placement rules to a deployment: chooses the nodes of new volumes, and refuses rules that no
+//! node can meet. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flocker_base::{Name, ServiceId, StoreId, VolumeId};
+use flocker_gossip::model::{Availability, PlacementRules, VolumePolicy};
+
+use super::sets::apart_from;
+use crate::agent::placement::allocate::{Allocation, Candidate, allocate_among};
+use crate::agent::placement::eligibility::{
+    Host, Needs, Role, combined, eligible, refusals, score,
+};
+use crate::agent::placement::instances::{Site, spread};
+use crate::agent::placement::voters::MIN_VOTERS;
+use crate::api::{ApiError, ErrorCode};
+use crate::manifest::ServiceDraft;
+
+/// The nodes and the rules that a deployment is planned with.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Placer {
+    /// The deploying node first. Their reservations leave out the services that are in `changed`, and
+    /// those that share a volume with one.
+    pub(crate) hosts: Vec<Host>,
+    /// By the name of the service, or of its set.
+    pub(crate) rules: BTreeMap<Name, PlacementRules>,
+    /// The services that are new, or whose rules or number of instances change.
+    pub(crate) changed: BTreeSet<Name>,
+    pub(crate) masters: BTreeMap<VolumeId, StoreId>,
+}
+
+/// The services of a volume, each with the name that its rules are under.
+pub(super) type Users<'a> = [(&'a Name, &'a ServiceDraft)];
+
+impl Placer {
+    /// Active nodes without labels, and no rules.
+    pub(super) fn plain(candidates: &[Candidate]) -> Self {
+        let host = |it: &Candidate| {
+            Host::new(it.clone(), Name::new(it.store.short()).unwrap_or_else(|_| it.region.clone()))
+        };
+        Self { hosts: candidates.iter().map(host).collect(), ..Self::default() }
+    }
+
+    fn needs(&self, users: &Users<'_>) -> Needs {
+        let rules = combined(users.iter().filter_map(|(name, _)| self.rules.get(*name)));
+        Needs::new(rules, users.iter().any(|(_, it)| it.engine.container().is_some()))
+    }
+
+    /// Whether a constraint or a mark keeps the volume's replicas from some node.
+    pub(super) fn restricts(&self, users: &Users<'_>) -> bool {
+        let rules = self.needs(users).rules;
+        self.hosts.iter().any(|it| !it.availability.is_active() || it.meets(&rules).is_err())
+    }
+
+    /// Places a new volume. `siblings` are the masters of the other volumes of its set.
+    pub(super) fn allocate(
+        &mut self,
+        (volume, policy): (&Name, &VolumePolicy),
+        users: &Users<'_>,
+        siblings: &[StoreId],
+    ) -> Result<Allocation, ApiError> {
+        let mut needs = self.needs(users);
+        for store in siblings {
+            self.hosts
+                .iter()
+                .filter(|it| it.store() == *store)
+                .for_each(|it| needs.add_sibling(it));
+        }
+        // A pinned service's path is on the deploying node.
+        let is_pinned = users.iter().any(|(_, it)| it.engine.options().pinned)
+            && self.hosts.first().is_some_and(|it| it.candidate.docker && !it.candidate.witness);
+        let possible = &self.hosts[..if is_pinned { 1 } else { self.hosts.len() }];
+        let able = || possible.iter().filter(|it| eligible(it, &needs, Role::Service).is_ok());
+        // Members of a set share a node only for the sake of replicas, which `allocate_among` weighs.
+        let has_wishes = !needs.rules.prefer.is_empty() || !needs.rules.spread.is_empty();
+        let best = able().map(|it| score(it, &needs)).min().filter(|_| has_wishes);
+        let leaders =
+            able().filter(|it| best.as_ref().is_none_or(|best| score(it, &needs) == *best));
+        let leaders: BTreeSet<StoreId> = leaders.map(Host::store).collect();
+
+        let all: Vec<Candidate> = self.hosts.iter().map(|it| it.candidate.clone()).collect();
+        let all = apart_from(&all, siblings);
+        let those = |accepts: &dyn Fn(&Host) -> bool| -> Vec<Candidate> {
+            let pairs = self.hosts.iter().zip(&all);
+            pairs.filter(|(host, _)| accepts(host)).map(|(_, it)| it.clone()).collect()
+        };
+        let holders = those(&|it| eligible(it, &needs, Role::Replica).is_ok());
+        let mut voters = those(&|it| it.obstacle.is_none() && it.availability.is_active());
+        if voters.len() < MIN_VOTERS {
+            voters = those(&|it| it.obstacle.is_none() && it.availability < Availability::Retired);
+        }
+        let found =
+            allocate_among(policy, &Vec::from_iter(&holders), &voters, |it| leaders.contains(&it));
+        let found = found.ok_or_else(|| no_place(&format!("volume {volume}"), possible, &needs))?;
+        self.reserve(found.birth.master, &needs, 1);
+        Ok(found)
+    }
+
+    /// Checks the changed rules of an existing volume. Returns a warning if it is going to move.
+    pub(super) fn check_volume(
+        &mut self,
+        volume: VolumeId,
+        users: &Users<'_>,
+    ) -> Result<Option<String>, ApiError> {
+        let mut needs = self.needs(users);
+        let master = self.masters.get(&volume);
+        let master = self.hosts.iter().find(|it| Some(&it.store()) == master);
+        let changed = users.iter().find(|(name, _)| self.changed.contains(*name));
+        let (Some(master), Some((_, service))) = (master, changed) else { return Ok(None) };
+        let (name, what) = (&service.name, format!("service {}", service.name));
+        let Err(refusal) = master.meets(&needs.rules) else {
+            master.fits(needs.rules.reserves).map_err(|refusal| {
+                ApiError::new(
+                    ErrorCode::CannotPlace,
+                    format!("{what} does not fit: {} {refusal}", master.name),
+                )
+                .hint(format!("reserve less, or move it first: flocker move {name} --to NODE"))
+            })?;
+            self.reserve(master.store(), &needs, 0);
+            return Ok(None);
+        };
+        needs.storage.clone_from(&master.candidate.storage);
+        let is_pinned = users.iter().any(|(_, it)| it.engine.options().pinned);
+        let possible = if is_pinned { std::slice::from_ref(master) } else { &self.hosts };
+        let able = possible.iter().filter(|it| eligible(it, &needs, Role::Service).is_ok());
+        let to = able.min_by_key(|it| (score(it, &needs), it.candidate.load));
+        let to = to.ok_or_else(|| no_place(&what, possible, &needs))?.store();
+        let warning = format!("{what} will move to another node: {} {refusal}", master.name);
+        self.reserve(to, &needs, 1);
+        Ok(Some(warning))
+    }
+
+    /// Checks that every instance of a stateless service with changed rules has a place.
+    pub(super) fn check_instances(
+        &mut self,
+        draft: &ServiceDraft,
+        (id, instances): (ServiceId, u16),
+    ) -> Result<(), ApiError> {
+        let mut needs = self.needs(&[(&draft.name, draft)]);
+        if needs.rules.is_empty() || !self.changed.contains(&draft.name) {
+            return Ok(());
+        }
+        let instances = if draft.engine.options().global { 1 } else { instances };
+        let sites: Vec<Site> = self.hosts.iter().cloned().map(Site::new).collect();
+        let mut placed = 0;
+        for (store, count) in spread(id, instances, needs.clone(), &sites) {
+            for _ in 0..count {
+                let host = self.hosts.iter().find(|it| it.store() == store);
+                let Some(host) = host.filter(|it| eligible(it, &needs, Role::Service).is_ok())
+                else {
+                    break;
+                };
+                needs.add_sibling(host);
+                self.reserve(store, &needs, 0);
+                placed += 1;
+            }
+        }
+        if placed == instances {
+            return Ok(());
+        }
+        let what = format!("instance {} of {instances} of service {}", placed + 1, draft.name);
+        Err(no_place(&what, &self.hosts, &needs))
+    }
+
+    fn reserve(&mut self, store: StoreId, needs: &Needs, volumes: usize) {
+        for host in self.hosts.iter_mut().filter(|it| it.store() == store) {
+            host.reserved = host.reserved.plus(needs.rules.reserves);
+            host.candidate.load += volumes;
+        }
+    }
+}
+
+fn no_place(what: &str, hosts: &[Host], needs: &Needs) -> ApiError {
+    let full = || hosts.iter().filter(|it| it.obstacle.is_none() && !it.candidate.witness);
+    let hint = if full().next().is_none() {
+        "see which nodes live and are no witnesses: flocker node ls"
+    } else if needs.rules.is_empty()
+        && full().all(|it| !it.candidate.docker && it.availability.is_active())
+    {
+        "its service is a container, and no node has a Docker that answers: install one, or say \
+         where it listens with flocker up --docker"
+    } else {
+        "change 'deploy' in the file, or the nodes' labels or marks: flocker node ls -o wide"
+    };
+    let reasons =
+        if hosts.is_empty() { String::new() } else { format!(": {}", refusals(hosts, needs)) };
+    ApiError::new(ErrorCode::CannotPlace, format!("no live node can take {what}{reasons}"))
+        .hint(hint)
+}

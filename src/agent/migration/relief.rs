@@ -1,0 +1,203 @@
+//! Samples this node's load, and under lasting pressure advises or makes the move that
+//! [`crate::agent::placement::pressure`] chooses. Also answers other nodes' offers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, ServiceId, StoreId, VolumeId};
+use flocker_gossip::model::{Availability, RebalanceMode, Resources};
+use futures_util::future::{OptionFuture, join_all};
+use tokio_util::sync::CancellationToken;
+
+use super::relocate;
+use crate::agent::context::Context;
+use crate::agent::context::nodes::is_old_release;
+use crate::agent::context::placement::{availability, cluster, last_move, mode};
+use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
+use crate::agent::node::usage::UsageReader;
+use crate::agent::placement::eligibility::Host;
+use crate::agent::placement::moves::{Cluster, Unit};
+use crate::agent::placement::pressure::{Headroom, Offer, is_resting, next_rest};
+use crate::agent::rpc::{BalanceReport, BalanceRequest, Reply, Request};
+use crate::agent::state::updates;
+use crate::api::{ApiError, ErrorCode};
+
+const SAMPLE_EVERY: Duration = Duration::from_secs(15);
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most nodes that are asked for their headroom.
+const MAX_ASKED: usize = 8;
+/// While the pressure lasts, an event repeats the advice this often.
+const REMIND_EVERY: Duration = Duration::from_secs(3600);
+
+/// The CPU time of each service at the previous sample.
+type CpuTimes = BTreeMap<ServiceId, (BootTime, Duration)>;
+
+pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
+    let watching = async {
+        let (mut reader, mut times, mut reminded) = (UsageReader::default(), CpuTimes::new(), None);
+        loop {
+            if let Some(mut sample) = reader.sample(cx.now()) {
+                let wants_details = locked(&cx.balance).monitor.wants_details();
+                if wants_details && mode(&cx.map_view()).1 != RebalanceMode::Off {
+                    sample.volumes = volume_use(&cx, &mut times).await;
+                } else {
+                    times.clear();
+                }
+                locked(&cx.balance).monitor.observe(sample);
+                let advice = Box::pin(relieve(&cx)).await;
+                reminded = reminded.filter(|it| advice.is_some() && cx.now() < *it + REMIND_EVERY);
+                if let Some(text) = advice.clone().filter(|_| reminded.is_none()) {
+                    reminded = Some(cx.now());
+                    cx.events.add(cx.clock.wall(), "placement.pressure", cx.name.as_str(), text);
+                }
+                locked(&cx.balance).advice = advice;
+            }
+            tokio::time::sleep(SAMPLE_EVERY).await;
+        }
+    };
+    stop.run_until_cancelled(watching).await;
+    Ok(())
+}
+
+/// What the services of each volume have used since the previous call.
+async fn volume_use(cx: &Context, times: &mut CpuTimes) -> BTreeMap<VolumeId, Resources> {
+    let (before, instances) = (std::mem::take(times), locked(&cx.instances).clone());
+    let mut all: BTreeMap<VolumeId, Resources> = BTreeMap::new();
+    for instance in instances {
+        let Ok(stats) = cx.engine.stats(instance.service).await else { continue };
+        times.insert(instance.service, (cx.now(), stats.cpu));
+        let Some((then, cpu)) = before.get(&instance.service) else { continue };
+        let span = cx.now().saturating_since(*then).as_millis().max(1);
+        let cpu_milli =
+            u64::try_from(stats.cpu.saturating_sub(*cpu).as_micros() / span).unwrap_or(0);
+        let sum = all.entry(instance.volume).or_default();
+        *sum = sum.plus(Resources { cpu_milli, memory: stats.memory });
+    }
+    all
+}
+
+/// Acts on this node's pressure, if it is under any, and says what it decided.
+pub(crate) async fn relieve(cx: &Arc<Context>) -> Option<String> {
+    let (view, monitor) = (cx.map_view(), locked(&cx.balance).monitor.clone());
+    let (pressure, mode) = (monitor.describe()?, mode(&view).1);
+    if mode == RebalanceMode::Off || cx.shutting_down.load(Relaxed) || cx.removed.is_set() {
+        return None;
+    }
+    let cluster = cluster(cx, |it| cx.holds(it).is_some());
+    let me = cluster.host(cx.me)?;
+    let stays = |why: String| format!("{} is under {pressure}, and nothing moves: {why}", cx.name);
+    let mut region = cluster.hosts.iter().filter(|it| it.candidate.region == cx.region);
+    if let Some(suspect) = region.find(|it| cx.is_suspected(it.store())) {
+        return Some(stays(format!("{} is suspected to be down", suspect.name)));
+    }
+    let (peers, now) = (headrooms(cx, &cluster).await, cx.clock.wall());
+    let mode_of = |unit: &Unit| unit.rules.rebalance.unwrap_or(mode);
+    let offer = |least: RebalanceMode| {
+        monitor.offer((&cluster, me), &peers, |unit| {
+            let is_updating =
+                view.services_with(unit.volume).any(|it| updates::pending(&view, it).is_some());
+            let is_free = !is_updating && !cx.locks.is_locked(unit.volume);
+            is_free && mode_of(unit) >= least && !is_resting(last_move(&view, unit.volume), now)
+        })
+    };
+    let offer = match offer(RebalanceMode::Auto).or_else(|_| offer(RebalanceMode::Advise)) {
+        Ok(offer) => offer,
+        Err(why) => return Some(stays(why)),
+    };
+    let (unit, to) = (&cluster.units[offer.unit], cx.name_of(offer.to));
+    if mode_of(unit) != RebalanceMode::Auto {
+        return Some(format!(
+            "'flocker move {} --to {to}' would help: {}",
+            unit.name, offer.reason
+        ));
+    }
+    Some(match carry_out(cx, unit, &offer, next_rest(last_move(&view, unit.volume), now)).await {
+        Ok(()) => format!("{} moved to {to}: {}", unit.name, offer.reason),
+        Err(error) => stays(format!("the move of {} to {to} failed: {}", unit.name, error.message)),
+    })
+}
+
+/// Asks the least loaded nodes of the region what they can take.
+async fn headrooms(cx: &Context, cluster: &Cluster) -> BTreeMap<StoreId, Headroom> {
+    let is_open = |it: &&Host| {
+        let is_near =
+            it.store() != cx.me && it.candidate.region == cx.region && !it.candidate.witness;
+        is_near
+            && it.obstacle.is_none()
+            && it.availability.is_active()
+            && !is_old_release(cx, it.store())
+    };
+    let mut nodes: Vec<StoreId> = cluster.hosts.iter().filter(is_open).map(Host::store).collect();
+    nodes.sort_by_cached_key(|node| {
+        let load = cx.members.borrow().nodes.get(node).and_then(|it| it.load);
+        // Chance breaks ties, so that sources do not all ask the same nodes.
+        (load.map_or(100, |it| it.cpu.max(it.memory)), cx.random10())
+    });
+    nodes.truncate(MAX_ASKED);
+    let reports = join_all(nodes.iter().map(|it| ask(cx, *it, BalanceRequest::Report))).await;
+    nodes
+        .into_iter()
+        .zip(reports)
+        .filter_map(|(node, it)| Some((node, it.ok()?.headroom?)))
+        .collect()
+}
+
+async fn carry_out(
+    cx: &Arc<Context>,
+    unit: &Unit,
+    offer: &Offer,
+    rest: u32,
+) -> Result<(), ApiError> {
+    ask(cx, offer.to, BalanceRequest::Accept(offer.demand)).await?;
+    locked(&cx.balance).monitor.begin();
+    let moved = relocate::perform(cx, unit, (offer.to, &offer.reason), None, rest).await;
+    locked(&cx.balance).monitor.finish();
+    // A target that does not hear of it forgets the move in time.
+    drop(ask(cx, offer.to, BalanceRequest::Finished).await);
+    moved
+}
+
+/// Asks a node, which may be this one.
+pub(crate) async fn ask(
+    cx: &Context,
+    node: StoreId,
+    request: BalanceRequest,
+) -> Result<BalanceReport, ApiError> {
+    let message = Request::Balance(request);
+    let call = (node != cx.me).then(|| call_peer(cx, node, &message, ASK_TIMEOUT));
+    match OptionFuture::from(call).await.transpose()? {
+        None => answer(cx, cx.me, request),
+        Some(Reply::Balance(report)) => Ok(report),
+        Some(other) => Err(unexpected_reply(&other)),
+    }
+}
+
+pub(crate) fn answer(
+    cx: &Context,
+    from: StoreId,
+    request: BalanceRequest,
+) -> Result<BalanceReport, ApiError> {
+    let availability = availability(&cx.map_view(), cx.me);
+    let remaining =
+        if availability >= Availability::Drained { relocate::remaining(cx) } else { Vec::new() };
+    let mut state = locked(&cx.balance);
+    match request {
+        BalanceRequest::Report => {}
+        BalanceRequest::Accept(demand) => {
+            let refused =
+                |why| ApiError::new(ErrorCode::CannotPlace, format!("{} declines: {why}", cx.name));
+            state.monitor.accept(demand).map_err(refused)?;
+            state.accepted_from = Some(from);
+        }
+        BalanceRequest::Finished => {
+            if state.accepted_from.take_if(|it| *it == from).is_some() {
+                state.monitor.finish();
+            }
+        }
+    }
+    let (headroom, advice) = (state.monitor.headroom().ok(), state.advice.clone());
+    Ok(BalanceReport { availability, remaining, headroom, advice })
+}

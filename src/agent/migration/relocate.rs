@@ -1,0 +1,235 @@
+//! Makes the moves that this node's volumes need: away from a drained node or one that no longer meets a
+//! constraint, and back after a drain. [`Cluster::required`] decides.
+//!
+//! Each master acts on the map alone, so a drain continues through restarts and failovers, and without
+//! the command that began it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use flocker_base::sync::locked;
+use flocker_base::{Name, StoreId, VolumeId};
+use flocker_gossip::model::{Availability, LastMove};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use super::start::start_move;
+use crate::agent::context::Context;
+use crate::agent::context::placement::{
+    attributes, availability, cluster, last_move, record_move, volume_rules,
+};
+use crate::agent::migration;
+use crate::agent::placement::moves::{Cluster, Unit, must_leave};
+use crate::api::{ApiError, Destination, ErrorCode, MoveRequest};
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+const WATCH_EVERY: Duration = Duration::from_millis(20);
+/// Moves from one node at a time.
+const MAX_MOVES: usize = 2;
+/// Services return to a node that has been live for this long.
+const RETURN_AFTER: Duration = Duration::from_secs(5);
+/// A service stays where it is after this many failed attempts to return.
+const MAX_RETURNS: u32 = 8;
+/// The most entries of [`remaining`].
+const MAX_REMAINING: usize = 200;
+
+pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
+    let mut moves = JoinSet::new();
+    locked(&cx.balance).moving.clear();
+    let mut seen = None;
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return Ok(()),
+            Some(ended) = moves.join_next() => ended?,
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+        }
+        let root = cx.map.root();
+        if seen == Some(root) || cx.shutting_down.load(Relaxed) || cx.removed.is_set() {
+            continue;
+        }
+        let due = due(&cx).await;
+        locked(&cx.balance).failures.retain(|volume, _| due.contains(volume));
+        // Nothing is due until the map changes.
+        seen = due.is_empty().then_some(root);
+        start(&cx, &due, &mut moves);
+    }
+}
+
+/// The volumes that the map places here and that must leave, or have a node to return to.
+async fn due(cx: &Context) -> BTreeSet<VolumeId> {
+    let (view, mut due) = (cx.map_view(), BTreeSet::new());
+    let Some(me) = attributes(cx, &view, cx.me) else { return due };
+    let own: Vec<VolumeId> =
+        view.placements().filter(|it| it.holder == cx.me).map(|it| it.volume).collect();
+    for volume in own {
+        if view.volume(&volume).is_none_or(|it| it.spec.policy.trash.is_some()) {
+            continue;
+        }
+        let last = last_move(&view, volume);
+        let home = last.and_then(|it| view.node(&it.home?)).map(|it| &it.spec);
+        let home = home.filter(|it| it.availability.is_active() && !it.removed).map(|it| it.store);
+        if must_leave(&me, &volume_rules(&view, volume)).is_some()
+            || home.is_some_and(|it| it != cx.me)
+        {
+            due.insert(volume);
+        } else if let Some(last) = last.filter(|_| home.is_some() && !cx.locks.is_locked(volume)) {
+            // It is home, and a later failover is not to be undone.
+            record_move(cx, volume, LastMove { home: None, ..last.clone() }).await;
+        }
+    }
+    due
+}
+
+fn start(cx: &Arc<Context>, due: &BTreeSet<VolumeId>, moves: &mut JoinSet<()>) {
+    let (moving, failures) = {
+        let state = locked(&cx.balance);
+        (state.moving.clone(), state.failures.clone())
+    };
+    let is_ready = |volume: &VolumeId| {
+        cx.holds(*volume).is_some()
+            && !cx.locks.is_locked(*volume)
+            && !moving.contains_key(volume)
+            && failures.get(volume).is_none_or(|it| cx.now() >= it.retry_at)
+    };
+    if moves.len() >= MAX_MOVES || !due.iter().any(is_ready) {
+        return;
+    }
+    let mut cluster: Cluster = cluster(cx, |it| due.contains(&it) || moving.contains_key(&it));
+    let mut busy_sets = BTreeSet::new();
+    for index in 0..cluster.units.len() {
+        if let Some(to) = moving.get(&cluster.units[index].volume) {
+            busy_sets.extend(cluster.units[index].set.clone());
+            cluster.relocate(index, *to, String::new());
+        }
+    }
+    for index in 0..cluster.units.len() {
+        let unit = &mut cluster.units[index];
+        let waits =
+            moves.len() >= MAX_MOVES || unit.set.as_ref().is_some_and(|it| busy_sets.contains(it));
+        if waits || !due.contains(&unit.volume) || !is_ready(&unit.volume) {
+            continue;
+        }
+        unit.avoid = failures.get(&unit.volume).map(|it| it.targets.clone()).unwrap_or_default();
+        let before = unit.clone();
+        let may_return = failures.get(&unit.volume).is_none_or(|it| it.count < MAX_RETURNS);
+        unit.home = unit.home.filter(|it| may_return && is_steady(cx, *it));
+        match cluster.required(index) {
+            Ok(None) => {}
+            Ok(Some(found)) => {
+                busy_sets.extend(before.set.clone());
+                locked(&cx.balance).moving.insert(before.volume, found.to);
+                moves.spawn(relocate(Arc::clone(cx), before, found.to, found.reason));
+            }
+            // Nothing was tried, so it is looked at again soon.
+            Err(why) => note_failure(cx, &before, why, false),
+        }
+    }
+}
+
+fn is_steady(cx: &Context, node: StoreId) -> bool {
+    let since = cx.members.borrow().nodes.get(&node).map(|it| it.since);
+    since.is_some_and(|it| cx.now().saturating_since(it) >= RETURN_AFTER)
+}
+
+fn note_failure(cx: &Context, unit: &Unit, why: String, backs_off: bool) {
+    let text = format!("{} cannot move from {}: {why}", unit.name, cx.name);
+    cx.events.add_news(cx.clock.wall(), "placement.blocked", unit.name.as_str(), text);
+    let mut state = locked(&cx.balance);
+    let failure = state.failures.entry(unit.volume).or_default();
+    if backs_off { failure.add(cx.now(), why) } else { failure.why = why }
+}
+
+async fn relocate(cx: Arc<Context>, unit: Unit, to: StoreId, reason: String) {
+    let is_drained = availability(&cx.map_view(), cx.me) == Availability::Drained;
+    let home = unit.home.or(is_drained.then_some(cx.me));
+    if home != unit.home {
+        // Before the move, so that the service returns even if this node dies during it.
+        let text = format!("leaving {}: {reason}", cx.name);
+        record_move(
+            &cx,
+            unit.volume,
+            LastMove { at: cx.clock.wall(), text, home, rest_minutes: 0 },
+        )
+        .await;
+    }
+    if let Err(error) = perform(&cx, &unit, (to, &reason), home.filter(|it| *it != to), 0).await {
+        note_failure(&cx, &unit, error.message, true);
+        if error.code != ErrorCode::Busy {
+            locked(&cx.balance).failures.entry(unit.volume).or_default().targets.insert(to);
+        }
+    }
+    locked(&cx.balance).moving.remove(&unit.volume);
+}
+
+/// Makes a planned move that cuts no work in progress, and records why.
+pub(super) async fn perform(
+    cx: &Arc<Context>,
+    unit: &Unit,
+    (to, reason): (StoreId, &str),
+    home: Option<StoreId>,
+    rest_minutes: u32,
+) -> Result<(), ApiError> {
+    if unit.has_services {
+        let request =
+            MoveRequest { service: unit.name.clone(), to: Destination::Node(cx.name_of(to)) };
+        let operation = start_move(cx, &request, false)?;
+        loop {
+            tokio::time::sleep(WATCH_EVERY).await;
+            let watched = cx.moves.watch(operation, u32::MAX);
+            if let Some(outcome) =
+                watched.ok_or_else(|| ApiError::internal("the move is unknown"))?.1
+            {
+                outcome?;
+                break;
+            }
+        }
+    } else {
+        Box::pin(move_idle(cx, unit.volume, to)).await?;
+    }
+    let (at, text) =
+        (cx.clock.wall(), format!("moved from {} to {}: {reason}", cx.name, cx.name_of(to)));
+    cx.events.add(at, "placement.moved", unit.name.as_str(), format!("{} {text}", unit.name));
+    record_move(cx, unit.volume, LastMove { at, text, home, rest_minutes }).await;
+    // Otherwise it would seem to be due again.
+    cx.until_map(|map| map.placement(&unit.volume).is_none_or(|it| it.holder != cx.me)).await;
+    Ok(())
+}
+
+async fn move_idle(cx: &Arc<Context>, id: VolumeId, to: StoreId) -> Result<(), ApiError> {
+    let volume = cx.map_view().volume(&id).map(|it| it.spec.clone());
+    let volume = volume.ok_or_else(|| ApiError::not_found("the volume is gone"))?;
+    let busy = |text: String| ApiError::new(ErrorCode::Busy, text);
+    let unused = || match cx.service_of(id).is_some() || cx.instance_of(id).is_some() {
+        true => Err(busy(format!("a service is using volume {}", volume.name))),
+        false => cx.docker_volumes.unused(&cx.name, &volume),
+    };
+    unused()?;
+    let text = format!("move {} to {}", volume.name, cx.name_of(to));
+    let lock = cx.locks.acquire(id, text, cx.now());
+    let lock = lock.map_err(|other| busy(format!("{} is under way", other.text)))?;
+    migration::add_replica(cx, &volume, to).await?;
+    migration::move_idle_volume(cx, &lock, (&volume, to), unused).await
+}
+
+/// What a drain of this node still waits for, each with why its last move failed. Global services stay.
+pub(crate) fn remaining(cx: &Context) -> Vec<(Name, Option<String>)> {
+    let view = cx.map_view();
+    let own: Vec<_> = locked(&cx.stateless.state).own.values().map(|it| it.service).collect();
+    let stateless = own.iter().filter_map(|it| view.service(it)).filter(|it| !it.options().global);
+    let mut all: Vec<_> = stateless.map(|it| (it.spec.name.clone(), None)).collect();
+    let state = locked(&cx.balance);
+    for volume in view.volumes().map(|it| &it.spec).filter(|it| it.policy.trash.is_none()) {
+        let (id, placed) = (volume.id, view.placement(&volume.id));
+        let is_placed = placed.map_or(volume.birth.master, |it| it.holder) == cx.me;
+        if is_placed || cx.holds(id).is_some() || state.moving.contains_key(&id) {
+            let name = view.service_with(&id).map_or(&volume.name, |it| &it.spec.name);
+            all.push((name.clone(), state.failures.get(&id).map(|it| it.why.clone())));
+        }
+    }
+    all.sort();
+    all.dedup();
+    all.truncate(MAX_REMAINING);
+    all
+}

@@ -1,0 +1,106 @@
+//! What a drain, a constraint and levelling move, and what they leave.
+
+use proptest::prelude::*;
+use serde_json::json;
+
+use super::*;
+use crate::agent::placement::eligibility::tests::{GIB, host, labelled, rules, store};
+
+/// Service `sNUMBER`, whose master is the first of these replicas.
+pub(crate) fn unit(number: u16, replicas: &[u8]) -> Unit {
+    Unit {
+        volume: VolumeId::from_bytes(u128::from(number).to_be_bytes()),
+        name: Name::new(format!("s{number}")).expect("a name"),
+        has_services: true,
+        master: store(replicas[0]),
+        replicas: replicas.iter().copied().map(store).collect(),
+        rules: PlacementRules::default(),
+        container: false,
+        set: None,
+        pinned: false,
+        home: None,
+        avoid: BTreeSet::new(),
+    }
+}
+
+fn drained(number: u8) -> Host {
+    Host { availability: Availability::Drained, ..host(number, "eu") }
+}
+
+fn required(cluster: &mut Cluster, index: usize) -> Result<Option<StoreId>, String> {
+    cluster.required(index).map(|it| it.map(|it| it.to))
+}
+
+#[test]
+fn a_drain_prefers_a_replica_in_the_region_and_skips_other_drained_nodes() {
+    let hosts = vec![drained(1), drained(2), host(3, "eu"), host(4, "eu"), host(5, "us")];
+    let failed = Unit { avoid: [store(4)].into(), ..unit(2, &[1, 4]) };
+    let units = vec![unit(0, &[1, 2, 4]), unit(1, &[1, 5]), failed, unit(3, &[3, 1])];
+    let mut cluster = Cluster { hosts, units };
+    let targets = [0, 1, 2, 3].map(|it| required(&mut cluster, it).expect("it has a place"));
+    assert_eq!(targets, [Some(store(4)), Some(store(3)), Some(store(3)), None]);
+}
+
+#[test]
+fn a_drain_counts_the_reservations_of_its_earlier_moves() {
+    let large = |number| Unit {
+        rules: rules(json!({"reserves": {"memory": 5 * GIB}})),
+        ..unit(number, &[1])
+    };
+    let units = vec![large(0), large(1), Unit { pinned: true, ..unit(2, &[1]) }];
+    let mut cluster = Cluster { hosts: vec![drained(1), host(2, "eu")], units };
+    assert_eq!(required(&mut cluster, 0), Ok(Some(store(2))));
+    let full = "n2 has 3072 MiB unreserved, and 5120 MiB are needed";
+    assert_eq!(required(&mut cluster, 1), Err(full.to_owned()));
+    assert_eq!(required(&mut cluster, 2), Err("it keeps data in a path of its node".to_owned()));
+}
+
+#[test]
+fn a_service_returns_once_its_home_is_active_and_a_cordon_moves_nothing() {
+    let cordoned = |number| Host { availability: Availability::Cordoned, ..host(number, "eu") };
+    let units = vec![Unit { home: Some(store(1)), ..unit(0, &[2, 1]) }];
+    let mut cluster = Cluster { hosts: vec![cordoned(1), cordoned(2), host(3, "eu")], units };
+    assert_eq!(required(&mut cluster, 0), Ok(None));
+    cluster.hosts[0] = host(1, "eu");
+    assert_eq!(required(&mut cluster, 0), Ok(Some(store(1))));
+    assert_eq!(required(&mut cluster, 0), Ok(None));
+}
+
+#[test]
+fn levelling_follows_preferences_and_never_undoes_them() {
+    let fast = rules(json!({"prefer": ["node.labels.disk == ssd"]}));
+    let units = (0..4).map(|it| Unit { rules: fast.clone(), ..unit(it, &[2]) }).collect();
+    let hosts = vec![labelled(host(1, "eu"), "disk", "ssd"), host(2, "eu")];
+    let mut cluster = Cluster { hosts, units };
+    cluster.units[3].rules.rebalance = Some(RebalanceMode::Off);
+    let moves = cluster.level();
+    assert_eq!(moves.iter().map(|it| it.unit).collect::<Vec<_>>(), [0, 1, 2]);
+    assert_eq!(moves[0].reason, "n1 matches 1 of its 1 preference(s) and n2 matches 0");
+    assert_eq!(cluster.level(), []);
+}
+
+#[test]
+fn a_node_that_came_back_gets_its_share_from_its_replicas() {
+    let units =
+        (0..300_u16).map(|it| unit(it, &[1 + u8::from(it % 2 == 0), 3 + u8::from(it < 100)]));
+    let hosts = vec![host(1, "eu"), host(2, "eu"), host(3, "eu"), host(4, "us")];
+    let moves = Cluster { hosts, units: units.collect() }.level();
+    assert_eq!(moves.len(), 100);
+    assert!(moves.iter().all(|it| it.to == store(3) && it.has_replica));
+    assert_eq!(moves[0].reason, "n1 runs 150 and n3 runs 0");
+}
+
+proptest! {
+    #[test]
+    fn levelling_ends_within_one_and_a_second_run_moves_nothing(
+        masters in prop::collection::vec(1u8..=4, 0..60), nodes in 4u8..9,
+    ) {
+        let units = (0..).zip(&masters).map(|(number, master)| unit(number, &[*master])).collect();
+        let mut cluster = Cluster { hosts: (1..=nodes).map(|it| host(it, "eu")).collect(), units };
+        let moves = cluster.level();
+        let loads = || cluster.hosts.iter().map(|it| it.candidate.load);
+        prop_assert!(loads().max() <= loads().min().map(|it| it + 1));
+        prop_assert!(moves.iter().all(|a| moves.iter().all(|b| a.to != b.from)), "a needless move");
+        prop_assert_eq!(cluster.level(), []);
+    }
+}

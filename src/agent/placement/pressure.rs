@@ -1,0 +1,319 @@
+//! Decides whether a node is under lasting CPU or memory pressure, which move would relieve it, and
+//! whether it accepts such a move from another node. Pure; a node's time is that of its latest sample.
+//!
+//! There is no leader: the source offers a move, and the target judges it by its own samples.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use flocker_base::{BootTime, StoreId, VolumeId, WallTime};
+use flocker_gossip::model::{LastMove, Resources};
+use serde::{Deserialize, Serialize};
+
+use super::eligibility::{Host, Role, eligible, score};
+use super::moves::{Cluster, Unit};
+
+const MINUTE: Duration = Duration::from_secs(60);
+/// Pressure counts once it has lasted this long.
+const LASTING: Duration = MINUTE.saturating_mul(3);
+/// Peaks are those of this span.
+const WINDOW: Duration = MINUTE.saturating_mul(15);
+/// A node accepts nothing for this long after its agent starts.
+const WARM_UP: Duration = MINUTE.saturating_mul(5);
+/// A node takes part in no move for this long after one.
+const SETTLE: Duration = MINUTE.saturating_mul(2);
+/// An accepted move whose end is not reported is forgotten after this long.
+const MOVE_TIMEOUT: Duration = MINUTE.saturating_mul(30);
+const HOUR: Duration = MINUTE.saturating_mul(60);
+/// Counts the moves from a node and those to it.
+const MAX_MOVES_PER_HOUR: usize = 6;
+/// A moved service rests this long, and twice as long after each further move.
+const MIN_REST_MINUTES: u32 = 60;
+/// The longest rest, and the one after a move by hand.
+pub(crate) const MAX_REST_MINUTES: u32 = 24 * 60;
+
+/// What a node can be short of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Resource {
+    Cpu,
+    Memory,
+}
+
+impl Resource {
+    const ALL: [Self; 2] = [Self::Memory, Self::Cpu];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Cpu => "CPU",
+            Self::Memory => "memory",
+        }
+    }
+
+    /// The share that a target may use after a move, in per cent.
+    const fn limit(self) -> u64 {
+        match self {
+            Self::Cpu => 70,
+            Self::Memory => 80,
+        }
+    }
+
+    fn percent(self, used: Resources, capacity: Resources) -> u64 {
+        let (used, capacity) = match self {
+            Self::Cpu => (used.cpu_milli, capacity.cpu_milli),
+            Self::Memory => (used.memory, capacity.memory),
+        };
+        used.saturating_mul(100).div_ceil(capacity.max(1))
+    }
+}
+
+/// One reading of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sample {
+    pub(crate) at: BootTime,
+    pub(crate) capacity: Resources,
+    pub(crate) used: Resources,
+    /// The share of the last minute in which some task waited for a CPU, in per cent, if the kernel says.
+    pub(crate) cpu_stall: Option<u64>,
+    /// The same for all tasks waiting for memory.
+    pub(crate) memory_stall: Option<u64>,
+    /// What the services of each volume use. Needed only while [`Monitor::wants_details`].
+    pub(crate) volumes: BTreeMap<VolumeId, Resources>,
+}
+
+impl Sample {
+    /// Whether the resource is over its mark; with `is_hot`, over the lower one at which pressure ends.
+    /// Stalls on a node with spare capacity come from a service's own limits, and no move cures those.
+    fn is_over(&self, resource: Resource, is_hot: bool) -> bool {
+        let (used, divisor) = (resource.percent(self.used, self.capacity), 1 + u64::from(is_hot));
+        let is_busy = used > resource.limit();
+        match (resource, self.cpu_stall) {
+            (Resource::Cpu, Some(stall)) => is_busy && stall > 20 / divisor,
+            (Resource::Cpu, None) => used > if is_hot { 75 } else { 85 },
+            (Resource::Memory, _) => {
+                let stalls = self.memory_stall.is_some_and(|it| it > 2 / divisor);
+                (is_busy && stalls) || used > if is_hot { 85 } else { 90 }
+            }
+        }
+    }
+}
+
+/// What a node that accepts moves tells a source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Headroom {
+    /// Its CPUs and memory.
+    pub capacity: Resources,
+    /// Its highest recent use.
+    pub peak: Resources,
+}
+
+impl Headroom {
+    fn after(self, resource: Resource, demand: Resources) -> u64 {
+        resource.percent(self.peak.plus(demand), self.capacity)
+    }
+
+    fn fits(self, demand: Resources) -> bool {
+        Resource::ALL.into_iter().all(|it| self.after(it, demand) <= it.limit())
+    }
+}
+
+/// The move that would relieve a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Offer {
+    pub(crate) unit: usize,
+    pub(crate) to: StoreId,
+    /// What the unit is expected to use at its peak.
+    pub(crate) demand: Resources,
+    pub(crate) reason: String,
+}
+
+/// A node's recent samples and moves.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Monitor {
+    started: Option<BootTime>,
+    samples: VecDeque<Sample>,
+    /// What has been over its mark, and since when.
+    over: Option<(Resource, BootTime)>,
+    busy_until: BootTime,
+    moves: VecDeque<BootTime>,
+    /// The peak that the last accepted move is expected to cause, and until when that counts.
+    expected: (Resources, BootTime),
+}
+
+fn highest(all: impl Iterator<Item = Resources>) -> Resources {
+    all.fold(Resources::default(), |a, b| a.plus(b.minus(a)))
+}
+
+impl Monitor {
+    fn now(&self) -> BootTime {
+        self.samples.back().map(|it| it.at).unwrap_or_default()
+    }
+
+    pub(crate) fn observe(&mut self, sample: Sample) {
+        let (now, is_hot) = (sample.at, self.is_hot());
+        self.started.get_or_insert(now);
+        let lasts = self.over.filter(|(it, _)| sample.is_over(*it, is_hot));
+        let begins = || Resource::ALL.into_iter().find(|it| sample.is_over(*it, false));
+        self.over = lasts.or_else(|| begins().map(|it| (it, now)));
+        self.samples.push_back(sample);
+        while self.samples.front().is_some_and(|it| now.saturating_since(it.at) > WINDOW) {
+            self.samples.pop_front();
+        }
+        self.moves.retain(|it| now.saturating_since(*it) <= HOUR);
+    }
+
+    fn over_for(&self, span: Duration) -> bool {
+        self.over.is_some_and(|(_, since)| self.now().saturating_since(since) >= span)
+    }
+
+    pub(crate) fn is_hot(&self) -> bool {
+        self.over_for(LASTING)
+    }
+
+    /// Whether the next sample should include each volume's use, which is costly to measure.
+    pub(crate) fn wants_details(&self) -> bool {
+        self.over_for(MINUTE)
+    }
+
+    /// The pressure in figures, while the node is hot.
+    pub(crate) fn describe(&self) -> Option<String> {
+        let ((resource, _), sample) = (self.over.filter(|_| self.is_hot())?, self.samples.back()?);
+        let stall = if resource == Resource::Cpu { sample.cpu_stall } else { sample.memory_stall };
+        let stall = stall.map(|it| format!(", stalled {it}% of the time")).unwrap_or_default();
+        let used = resource.percent(sample.used, sample.capacity);
+        Some(format!("{} pressure ({used}% used{stall})", resource.name()))
+    }
+
+    fn check_budget(&self) -> Result<(), String> {
+        if self.now() < self.busy_until {
+            Err("a move is under way or settling".to_owned())
+        } else if self.moves.len() >= MAX_MOVES_PER_HOUR {
+            Err(format!("it took part in {MAX_MOVES_PER_HOUR} moves within the hour"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// What this node can take, or why it takes nothing now.
+    pub(crate) fn headroom(&self) -> Result<Headroom, String> {
+        let is_warm = |_: &&Sample| self.started.is_some_and(|it| self.now() >= it + WARM_UP);
+        let latest = self.samples.back().filter(is_warm).ok_or("its agent has just started")?;
+        self.check_budget()?;
+        let expected = (self.now() < self.expected.1).then_some(self.expected.0);
+        let peak = highest(self.samples.iter().map(|it| it.used).chain(expected));
+        Ok(Headroom { capacity: latest.capacity, peak })
+    }
+
+    /// Accepts a move and reserves room for it. No other is accepted until after [`Self::finish`].
+    pub(crate) fn accept(&mut self, demand: Resources) -> Result<(), String> {
+        let room = self.headroom()?;
+        if !room.fits(demand) {
+            let [memory, cpu] = Resource::ALL.map(|it| room.after(it, demand));
+            return Err(format!("it would use {cpu}% of its CPUs and {memory}% of its memory"));
+        }
+        self.expected = (room.peak.plus(demand), self.now() + MOVE_TIMEOUT);
+        self.begin();
+        Ok(())
+    }
+
+    /// A move from or to this node begins.
+    pub(crate) fn begin(&mut self) {
+        self.moves.push_back(self.now());
+        self.busy_until = self.now() + MOVE_TIMEOUT;
+    }
+
+    /// It has ended, in whatever way.
+    pub(crate) fn finish(&mut self) {
+        self.busy_until = self.now() + SETTLE;
+        self.expected.1 = self.expected.1.min(self.now() + WINDOW);
+    }
+
+    /// A unit's peak. Its CPU use is scaled up by the stalls, since it takes more once it can.
+    fn demand(&self, volume: VolumeId) -> Resources {
+        highest(self.samples.iter().filter_map(|sample| {
+            let (used, scale) = (sample.volumes.get(&volume)?, 100 + sample.cpu_stall.unwrap_or(0));
+            Some(Resources { cpu_milli: used.cpu_milli.saturating_mul(scale) / 100, ..*used })
+        }))
+    }
+
+    /// The cheapest move that ends the pressure, or else the one that helps most. `peers` are the nodes that
+    /// accept moves, and `may_move` says which of this node's units are free to go.
+    pub(crate) fn offer(
+        &self,
+        (cluster, me): (&Cluster, &Host),
+        peers: &BTreeMap<StoreId, Headroom>,
+        may_move: impl Fn(&Unit) -> bool,
+    ) -> Result<Offer, String> {
+        let hot = self.over.zip(self.samples.back()).zip(self.describe());
+        let (((resource, _), sample), pressure) = hot.ok_or("the pressure has ended")?;
+        self.check_budget()?;
+        let percent = |used| resource.percent(used, sample.capacity);
+        let before = percent(sample.used);
+        // If one service fills the node and fits nowhere else, its neighbours leave however little they use.
+        let is_stuck = |volume| !peers.values().any(|it| it.fits(self.demand(volume)));
+        let is_filled =
+            sample.volumes.iter().any(|(id, it)| percent(*it) > resource.limit() && is_stuck(*id));
+        let own = cluster
+            .units
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| it.master == me.store() && !it.pinned);
+        let own: Vec<_> =
+            own.filter(|(_, it)| sample.volumes.contains_key(&it.volume) && may_move(it)).collect();
+        let mut options = Vec::new();
+        for (index, unit) in &own {
+            let (needs, demand) = (cluster.needs(unit), self.demand(unit.volume));
+            let after = percent(sample.used.minus(sample.volumes[&unit.volume]));
+            for (host, room) in peers.iter().filter_map(|(id, it)| Some((cluster.host(*id)?, it))) {
+                let there = room.after(resource, demand);
+                if room.fits(demand)
+                    && (is_filled || after.max(there) * 10 <= before * 9)
+                    && host.candidate.region == me.candidate.region
+                    && eligible(host, &needs, Role::Service).is_ok()
+                    && score(host, &needs) <= score(me, &needs)
+                {
+                    let (remains, copies) =
+                        (after.max(resource.limit()), !unit.replicas.contains(&host.store()));
+                    options.push(((remains, copies, there, *index, host.store()), after, host));
+                }
+            }
+        }
+        let Some(((_, _, there, unit, to), after, host)) =
+            options.into_iter().min_by_key(|it| it.0)
+        else {
+            return Err(no_offer(own.len(), peers.len()));
+        };
+        let reason = format!(
+            "{} is under {pressure}; the move leaves it at {after}% and {} at {there}%",
+            me.name, host.name
+        );
+        Ok(Offer { unit, to, demand: self.demand(cluster.units[unit].volume), reason })
+    }
+}
+
+fn no_offer(units: usize, peers: usize) -> String {
+    let [memory, cpu] = Resource::ALL.map(Resource::limit);
+    match (units, peers) {
+        (0, _) => "none of its services with a volume is free to move".to_owned(),
+        (_, 0) => "no node of its region accepts a move now".to_owned(),
+        _ => format!(
+            "no move of its {units} service(s) lowers the load by a tenth and leaves an eligible node \
+             within {cpu}% of its CPUs and {memory}% of its memory"
+        ),
+    }
+}
+
+/// Whether a service is still resting from its last move.
+pub(crate) fn is_resting(last: Option<&LastMove>, now: WallTime) -> bool {
+    last.is_some_and(|it| now.saturating_since(it.at) < MINUTE * it.rest_minutes)
+}
+
+/// How long a service rests after a move that is made now because of pressure.
+pub(crate) fn next_rest(last: Option<&LastMove>, now: WallTime) -> u32 {
+    let recent = last.filter(|it| now.saturating_since(it.at) < MINUTE * 2 * MAX_REST_MINUTES);
+    recent
+        .map_or(0, |it| it.rest_minutes.saturating_mul(2))
+        .clamp(MIN_REST_MINUTES, MAX_REST_MINUTES)
+}
+
+#[cfg(test)]
+mod simulation;

@@ -1,0 +1,259 @@
+//! The real [`Monitor`] on simulated nodes: seeded demand with noise, stale headroom, lost messages
+//! and partitions. Every run checks the budgets, the rest of moved services and the targets' limits.
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::*;
+use crate::agent::placement::eligibility::tests::{GIB, host, store};
+use crate::agent::placement::moves::tests::unit;
+
+const STEP_SECONDS: u64 = 30;
+const CAPACITY: Resources = Resources { cpu_milli: 4000, memory: 8 * GIB };
+/// As in the agent, a source asks only some nodes.
+const ASKED: usize = 8;
+
+#[derive(Debug)]
+struct Moved {
+    second: u64,
+    unit: usize,
+    from: usize,
+    to: usize,
+}
+
+struct World {
+    cluster: Cluster,
+    monitors: Vec<Monitor>,
+    /// What each service would use of an idle node, before noise.
+    demand: Vec<Resources>,
+    last: Vec<Option<LastMove>>,
+    /// Each node's headroom as others know it. With `faults`, it can be many minutes old.
+    told: Vec<Option<Headroom>>,
+    /// Nodes reach each other if this is the same.
+    side: Vec<bool>,
+    faults: bool,
+    random: StdRng,
+    second: u64,
+    moves: Vec<Moved>,
+    refusals: Vec<String>,
+}
+
+fn index(node: StoreId) -> usize {
+    usize::from(node.as_bytes()[0])
+}
+
+impl World {
+    /// Service `i` is on node `i % nodes`, with a replica on the next.
+    fn new(seed: u64, nodes: u8, services: u16, cpu_milli: u64) -> Self {
+        let node = |number: u16| u8::try_from(number % u16::from(nodes)).expect("a node");
+        let units = (0..services).map(|it| unit(it, &[node(it), node(it + 1)])).collect();
+        let (count, all) = (usize::from(nodes), usize::from(services));
+        Self {
+            cluster: Cluster { hosts: (0..nodes).map(|it| host(it, "eu")).collect(), units },
+            monitors: vec![Monitor::default(); count],
+            demand: vec![Resources { cpu_milli, memory: GIB / 8 }; all],
+            last: vec![None; all],
+            told: vec![None; count],
+            side: vec![false; count],
+            faults: false,
+            random: StdRng::seed_from_u64(seed),
+            second: 0,
+            moves: Vec::new(),
+            refusals: Vec::new(),
+        }
+    }
+
+    fn run(&mut self, minutes: u64) {
+        for _ in 0..minutes * 60 / STEP_SECONDS {
+            self.second += STEP_SECONDS;
+            if self.faults && self.random.random_ratio(1, 20) {
+                self.side.fill_with(|| self.random.random_ratio(1, 4));
+            }
+            self.sample();
+            (0..self.monitors.len()).for_each(|node| self.decide(node));
+        }
+    }
+
+    /// A node that is asked for more CPU than it has shares it in proportion, and stalls.
+    fn sample(&mut self) {
+        let at = BootTime::from_millis(self.second * 1000);
+        let mut samples =
+            vec![Sample { at, capacity: CAPACITY, ..Sample::default() }; self.monitors.len()];
+        for (unit, demand) in self.cluster.units.iter().zip(&self.demand) {
+            let cpu_milli = demand.cpu_milli * self.random.random_range(80..=120) / 100;
+            let (node, used) = (index(unit.master), Resources { cpu_milli, ..*demand });
+            samples[node].used = samples[node].used.plus(used);
+            if self.monitors[node].wants_details() {
+                samples[node].volumes.insert(unit.volume, used);
+            }
+        }
+        for (node, mut sample) in samples.into_iter().enumerate() {
+            let wanted = sample.used.cpu_milli.max(1);
+            sample.used.cpu_milli = wanted.min(CAPACITY.cpu_milli);
+            sample.cpu_stall =
+                Some((wanted * 100 / CAPACITY.cpu_milli).saturating_sub(75).min(100));
+            for used in sample.volumes.values_mut() {
+                used.cpu_milli = used.cpu_milli * sample.used.cpu_milli / wanted;
+            }
+            self.monitors[node].observe(sample);
+        }
+        if self.monitors.iter().any(Monitor::is_hot) {
+            for (told, monitor) in self.told.iter_mut().zip(&self.monitors) {
+                if !self.faults || self.random.random_ratio(1, 10) {
+                    *told = monitor.headroom().ok();
+                }
+            }
+        }
+    }
+
+    fn decide(&mut self, from: usize) {
+        if !self.monitors[from].is_hot() {
+            return;
+        }
+        let now = WallTime::from_millis(self.second * 1000);
+        let known =
+            self.cluster.hosts.iter().zip(&self.told).filter(|(it, _)| index(it.store()) != from);
+        let mut peers: Vec<_> =
+            known.filter_map(|(it, room)| Some((it.store(), (*room)?))).collect();
+        peers.sort_by_key(|(_, room)| room.peak.cpu_milli);
+        let peers = peers.into_iter().take(ASKED).collect();
+        let number = |unit: &Unit| usize::try_from(u128::from_be_bytes(*unit.volume.as_bytes()));
+        let is_free = |it: &Unit| !is_resting(self.last[number(it).expect("small")].as_ref(), now);
+        let offer =
+            self.monitors[from].offer((&self.cluster, &self.cluster.hosts[from]), &peers, is_free);
+        let Offer { unit, to, demand, reason } = match offer {
+            Ok(offer) => offer,
+            Err(why) => return self.refusals.push(why),
+        };
+        let to = index(to);
+        if self.side[from] != self.side[to] || self.monitors[to].accept(demand).is_err() {
+            return;
+        }
+        if self.faults && self.random.random_ratio(1, 10) {
+            // The answer is lost.
+            return;
+        }
+        self.monitors[from].begin();
+        let rest_minutes = next_rest(self.last[unit].as_ref(), now);
+        self.last[unit] =
+            Some(LastMove { at: now, text: reason.clone(), home: None, rest_minutes });
+        self.cluster.relocate(unit, self.cluster.hosts[to].store(), reason);
+        self.monitors[from].finish();
+        self.monitors[to].finish();
+        self.check(Moved { second: self.second, unit, from, to });
+    }
+
+    fn check(&mut self, new: Moved) {
+        let within = |seconds| self.moves.iter().filter(move |it| new.second - it.second < seconds);
+        assert!(within(3600).all(|it| it.unit != new.unit), "{new:?} came too soon");
+        for node in [new.from, new.to] {
+            let count =
+                |seconds| within(seconds).filter(|it| it.from == node || it.to == node).count();
+            assert!(count(120) == 0 && count(3600) < MAX_MOVES_PER_HOUR, "{new:?} is over budget");
+        }
+        // Limits are checked on noisy samples. A target must stay well below the mark, which is at 95%.
+        let load = self.load(new.to);
+        assert!(load <= 85, "{new:?} loads its target to {load}%");
+        self.moves.push(new);
+    }
+
+    /// What a node is asked for, in per cent of its CPUs.
+    fn load(&self, node: usize) -> u64 {
+        let own =
+            self.cluster.units.iter().zip(&self.demand).filter(|(it, _)| index(it.master) == node);
+        own.map(|(_, it)| it.cpu_milli).sum::<u64>() * 100 / CAPACITY.cpu_milli
+    }
+
+    fn is_calm(&self) -> bool {
+        !self.monitors.iter().any(Monitor::is_hot)
+    }
+}
+
+/// 100 nodes with 20 services each, a quarter loaded, after their warm-up.
+fn large() -> World {
+    let mut world = World::new(1, 100, 2000, 50);
+    world.run(6);
+    world
+}
+
+#[test]
+fn a_day_of_noise_and_short_bursts_moves_nothing() {
+    let mut world = large();
+    world.demand.iter_mut().for_each(|it| it.cpu_milli = 160);
+    for burst in 0..48 {
+        world.demand[burst].cpu_milli = 3000;
+        world.run(2);
+        world.demand[burst].cpu_milli = 160;
+        world.run(28);
+    }
+    assert!(world.moves.is_empty() && world.refusals.is_empty(), "{:?}", world.moves);
+}
+
+#[test]
+fn one_hot_node_is_relieved_in_time_with_few_moves() {
+    let mut world = large();
+    // 141% in all. Two of the four must leave.
+    [0, 100, 200, 300].into_iter().for_each(|it| world.demand[it].cpu_milli = 1210);
+    let began = world.second;
+    world.run(10);
+    assert!(world.moves[0].second - began <= 240 && world.is_calm(), "{:?}", world.moves);
+    world.run(120);
+    assert!((2..=3).contains(&world.moves.len()), "{:?}", world.moves);
+    let text = &world.last[world.moves[0].unit].as_ref().expect("it moved").text;
+    assert!(text.starts_with("n0 is under CPU pressure (100% used, stalled "), "{text}");
+}
+
+#[test]
+fn memory_pressure_moves_the_service_that_ends_it() {
+    let mut world = World::new(1, 3, 9, 50);
+    world.run(6);
+    (world.demand[0].memory, world.demand[3].memory) = (5 * GIB, 5 * GIB / 2);
+    world.run(60);
+    assert!(
+        matches!(world.moves[..], [Moved { unit: 3, from: 0, to: 1, .. }]),
+        "{:?}",
+        world.moves
+    );
+}
+
+#[test]
+fn a_service_too_large_for_any_node_stays_and_its_neighbours_leave() {
+    let mut world = World::new(1, 4, 12, 50);
+    world.run(6);
+    world.demand[0].cpu_milli = 6000;
+    world.run(120);
+    assert_eq!(world.cluster.units[0].master, store(0));
+    assert_eq!(world.moves.len(), 2, "{:?}", world.moves);
+    assert!(world.refusals.last().is_some_and(|it| it.starts_with("no move of its 1 service")));
+}
+
+#[test]
+fn nothing_moves_while_all_nodes_are_hot() {
+    let mut world = large();
+    world.demand.iter_mut().for_each(|it| it.cpu_milli = 250);
+    world.run(15);
+    assert!(world.moves.is_empty() && !world.refusals.is_empty(), "{:?}", world.moves);
+}
+
+/// Every half hour, other services become busy.
+fn with_faults(mut world: World, half_hours: usize) -> usize {
+    world.faults = true;
+    for _ in 0..half_hours {
+        for demand in &mut world.demand {
+            let is_busy = world.random.random_ratio(1, 16);
+            demand.cpu_milli = world.random.random_range(if is_busy { 800..2000 } else { 10..60 });
+        }
+        world.run(30);
+    }
+    world.moves.len()
+}
+
+#[test]
+fn budgets_and_limits_hold_with_stale_figures_and_partitions() {
+    let moves = with_faults(World::new(0, 100, 2000, 0), 12);
+    assert!(moves > 30, "only {moves} moves were checked");
+    let seeds =
+        std::env::var("FLOCKER_BALANCE_SEEDS").map_or(20, |it| it.parse().expect("a number"));
+    let moves: usize = (1..=seeds).map(|seed| with_faults(World::new(seed, 10, 200, 0), 6)).sum();
+    assert!(moves > 20, "only {moves} moves were checked");
+}

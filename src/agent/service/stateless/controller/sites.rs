@@ -1,0 +1,65 @@
+//! What the placement of stateless instances depends on besides the peers' reports: the nodes' labels and
+//! marks, and the services' rules.
+
+use std::collections::BTreeMap;
+
+use flocker_base::{Name, ServiceId, StoreId};
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::{Availability, PlacementRules, Resources, ServiceSpec};
+
+use crate::agent::context::Context;
+use crate::agent::context::placement::{host, needs_of, reserve, ruled};
+use crate::agent::placement::allocate::Candidate;
+use crate::agent::placement::instances::{self, Site};
+
+/// The services with rules, each with how many instances run and its volume's master.
+pub(super) type Rules = Vec<(ServiceId, PlacementRules, u16, Option<StoreId>)>;
+
+/// Shares are computed again when this changes.
+pub(super) fn rules(view: &MapView) -> Rules {
+    let entry = |(service, rules): (&ServiceSpec, &PlacementRules)| {
+        let master = service.volume_id().and_then(|it| view.placement(&it)).map(|it| it.holder);
+        (service.id, rules.clone(), if service.stopped { 0 } else { service.instances }, master)
+    };
+    ruled(view).map(entry).collect()
+}
+
+/// `runs` are the node's instances by definition. They are kept only where they matter, since they change often.
+pub(super) fn site(
+    cx: &Context,
+    view: &MapView,
+    (store, (region, zone), docker): (StoreId, (Name, Option<Name>), bool),
+    unable: Vec<ServiceId>,
+    runs: impl Iterator<Item = (ServiceId, u64, u16)>,
+) -> Site {
+    let node = Candidate { store, region, zone, load: 0, storage: None, docker, witness: false };
+    let mut site = Site { unable, ..Site::new(host(cx, view, node)) };
+    let mut sums: BTreeMap<(ServiceId, u64), u16> = BTreeMap::new();
+    for (service, definition, count) in runs {
+        let rules = view.progress(&service).and_then(|it| it.spec.rules.as_ref());
+        if site.host.availability == Availability::Cordoned
+            || rules.is_some_and(|it| site.host.meets(it).is_err())
+        {
+            let sum = sums.entry((service, definition)).or_default();
+            *sum = sum.saturating_add(count);
+            // During an update an instance and its replacement count once.
+            let most = site.runs.entry(service).or_default();
+            *most = (*most).max(*sum);
+        }
+    }
+    site
+}
+
+pub(super) fn shares(
+    view: &MapView,
+    service: &ServiceSpec,
+    sites: &[Site],
+) -> BTreeMap<StoreId, u16> {
+    let needs = needs_of(view, service);
+    if needs.rules.reserves == Resources::default() {
+        return instances::shares(service, needs, sites);
+    }
+    let mut sites = sites.to_vec();
+    reserve(view, &mut sites, |_| true, Some(service));
+    instances::shares(service, needs, &sites)
+}

@@ -1,0 +1,44 @@
+//! The arguments of `flocker node drain`, `undrain` and `cordon`, and of `flocker rebalance`.
+
+use clap::{Args, ValueEnum};
+
+use super::nodes::node;
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Nodes {
+    /// The nodes' names or ids.
+    #[arg(value_name = "NODE", required = true, value_parser = node)]
+    pub(in crate::cli) nodes: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Drain {
+    #[command(flatten)]
+    pub(in crate::cli) nodes: Nodes,
+    /// Move replicas and votes too, so that the nodes can be removed.
+    #[arg(long)]
+    pub(in crate::cli) for_removal: bool,
+    /// Drain although something cannot move. That keeps running where it is.
+    #[arg(long)]
+    pub(in crate::cli) partial: bool,
+    /// List the moves and obstacles, and change nothing.
+    #[arg(long)]
+    pub(in crate::cli) dry_run: bool,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Rebalance {
+    /// List the moves, and change nothing.
+    #[arg(long)]
+    pub(in crate::cli) dry_run: bool,
+    /// Only set what nodes do under pressure: off, advise or auto.
+    #[arg(long, value_enum, hide_possible_values = true, conflicts_with = "dry_run")]
+    pub(in crate::cli) mode: Option<Mode>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(in crate::cli) enum Mode {
+    Off,
+    Advise,
+    Auto,
+}
