@@ -18,6 +18,7 @@ pub mod error;
 pub mod events;
 pub mod export;
 pub mod nodes;
+pub mod placement;
 pub mod projects;
 pub mod promote;
 pub mod requests;
@@ -44,6 +45,10 @@ pub use export::{ExportEvent, ExportRequest, Exported};
 pub use nodes::{
     NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList, NodeOperations,
     NodeRemove, NodeRemoved, NodeState, NodeVolume,
+};
+pub use placement::{
+    Availability, MarkRequest, PlacementEvent, PlacementReport, PlacementRequest, PlannedMove,
+    RebalanceMode,
 };
 pub use projects::{DownRequest, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest};
 pub use promote::{PromoteRequest, Promoted};
@@ -192,6 +197,15 @@ pub trait Operations: TokenOperations + NodeOperations {
     /// The same, with what would become of the open connections.
     async fn preview_move(&self, request: MoveRequest) -> Result<MovePreview, ApiError> {
         Ok(MovePreview { forecast: self.forecast(request).await?, connections: None })
+    }
+
+    /// Cordons or drains nodes, or rebalances services. Progress is reported as in a move.
+    async fn placement(
+        &self,
+        _request: PlacementRequest,
+        _progress: mpsc::Sender<Progress>,
+    ) -> Result<PlacementReport, ApiError> {
+        Err(ApiError::internal("this agent moves nothing"))
     }
 
     /// Writes a snapshot or a branch that this node holds into a new folder.
