@@ -115,7 +115,9 @@ pub async fn run(options: UpOptions) -> Result<()> {
     let random = StdRng::try_from_rng(&mut SysRng).context("the system gives no randomness")?;
     let mut agent = Agent::start(&options, clock, random).await?;
     agent.greet(&options);
+    node::systemd::notify("READY=1");
     let why = agent.wait(&options).await;
+    node::systemd::notify("STOPPING=1");
     let hand_over = !matches!(why, Ok(End::ParentGone));
     let pool = agent.pool.take();
     agent.stop(hand_over).await;

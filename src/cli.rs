@@ -11,17 +11,21 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::Parser;
 use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{CommandFactory as _, FromArgMatches as _};
 
 mod args;
 mod commands;
+mod config_file;
 mod defaults;
 mod error;
 mod help;
 mod log;
 pub mod options;
 mod output;
+mod remote;
+mod spellings;
 pub mod storage;
 
 use crate::api::{ApiError, ErrorCode};
@@ -40,21 +44,39 @@ const READER_GONE: u8 = 141;
 /// Runs the command line of this process.
 #[must_use]
 pub fn main() -> ExitCode {
-    let arguments: Vec<OsString> = std::env::args_os().collect();
+    let mut arguments: Vec<OsString> = std::env::args_os().collect();
     if let Some(outcome) = own_use(&arguments) {
         return outcome.unwrap_or_else(|error| failed(&error::of_any(&error), false));
     }
-    let cli = match Cli::try_parse_from(&arguments) {
-        Ok(cli) => cli,
+    match configured(&arguments) {
+        Ok(more) => arguments.extend(more),
+        Err(error) => return failed(&error, wants_json(&arguments)),
+    }
+    let parsed = Cli::command().try_get_matches_from(&arguments).and_then(|matches| {
+        Ok((Cli::from_arg_matches(&matches)?, matches.value_source("socket")))
+    });
+    let (cli, socket) = match parsed {
+        Ok(parsed) => parsed,
         Err(error) => return not_run(&error, &arguments),
     };
-    let context = Context::new(cli.global);
+    let context = Context::new(cli.global, socket == Some(ValueSource::CommandLine));
     match run(&context, cli.command) {
         Ok(code) => code,
         Err(Ended::ReaderGone) => ExitCode::from(READER_GONE),
         Err(Ended::Code(code)) => ExitCode::from(code),
         Err(Ended::Failed(error)) => failed(&error, context.json()),
     }
+}
+
+/// The arguments that the configuration file adds, if the command is `up`.
+fn configured(arguments: &[OsString]) -> Result<Vec<OsString>, ApiError> {
+    if !arguments.iter().any(|argument| argument == "up") {
+        return Ok(Vec::new());
+    }
+    // A flag may require another that only the file has.
+    let lenient = Cli::command().ignore_errors(true).try_get_matches_from(arguments).ok();
+    let given = lenient.as_ref().and_then(|matches| matches.subcommand_matches("up"));
+    given.map_or_else(|| Ok(Vec::new()), config_file::arguments_for_up)
 }
 
 fn failed(error: &ApiError, json: bool) -> ExitCode {
@@ -108,7 +130,15 @@ fn run(context: &Context, command: Command) -> Result<ExitCode, Ended> {
     let long = |outcome: anyhow::Result<()>| {
         outcome.map(|()| ExitCode::SUCCESS).map_err(|error| error::of_any(&error).into())
     };
+    if matches!(command, Command::Up(_) | Command::Demo(_) | Command::Identity(_) | Command::Repair(_))
+    {
+        context.require_local()?;
+    }
+    let done = |()| ExitCode::SUCCESS;
     match command {
+        Command::Completion { shell } => commands::manuals::completion(shell).map(done),
+        Command::Man { directory } => commands::manuals::man(&directory).map(done),
+        Command::DialStdio(args) => Ok(commands::dial_stdio::run(context, &args).map(done)?),
         Command::Up(args) => {
             let _log = log::to_stderr(&args.log, args.log_format, context.style().colour)?;
             let options = up::options(context, *args)?;
@@ -128,7 +158,7 @@ fn run(context: &Context, command: Command) -> Result<ExitCode, Ended> {
             }))
         }
         command => {
-            single_threaded()?.block_on(ask(context, command))?;
+            single_threaded()?.block_on(Box::pin(ask(context, command)))?;
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -136,8 +166,17 @@ fn run(context: &Context, command: Command) -> Result<ExitCode, Ended> {
 
 /// The commands that ask the agent.
 async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
+    match &command {
+        // These need no agent, or connect by themselves.
+        Command::Context(_) | Command::Config(_) | Command::Doctor(_) | Command::Version => {}
+        Command::Node(args::Node::Add(_)) | Command::Deploy(args::Deploy { check: true, .. }) => {}
+        _ => context.connect().await?,
+    }
     match command {
-        Command::Status(args) => commands::status(context, &args).await,
+        Command::Context(command) => commands::contexts::run(context, command).await,
+        Command::Config(command) => commands::config::run(context, command).await,
+        Command::Doctor(args) => commands::doctor::run(context, &args).await,
+        Command::Status(args) => commands::status::run(context, &args).await,
         Command::Deploy(args) => deploy::deploy(context, &args).await,
         Command::Rollback(args) => commands::rollback::run(context, &args).await,
         Command::Ps(args) => projects::ps(context, &args).await,

@@ -11,6 +11,7 @@ mod sanitize;
 mod secrets;
 mod services;
 mod snapshots;
+mod summary;
 mod tables;
 pub(crate) mod values;
 
@@ -28,6 +29,7 @@ pub use mesh::{routes, status};
 pub use nodes::{node, nodes, removal, tokens};
 pub use secrets::secrets;
 pub use services::{plan, revisions, service};
+pub use summary::{only, summary};
 pub use tables::{services, stats, volumes};
 
 /// What a deployment did, a record a line.

@@ -243,6 +243,10 @@ impl Operations for AgentOperations {
         browse::file(&self.cx, request).await
     }
 
+    async fn cluster(&self) -> Result<crate::api::ClusterStatus, ApiError> {
+        Ok(crate::api::ClusterStatus { id: self.cx.cluster })
+    }
+
     async fn version(&self) -> Version {
         Version { version: env!("CARGO_PKG_VERSION").to_owned(), node: self.cx.name.clone() }
     }

@@ -20,3 +20,4 @@ mod seeds;
 pub(crate) mod setup;
 pub(crate) mod state_dir;
 pub(crate) mod storage;
+pub(crate) mod systemd;

@@ -9,6 +9,7 @@ use flocker_base::Name;
 mod identity;
 mod nodes;
 pub(super) mod projects;
+pub(super) mod remote;
 pub(super) mod routes;
 pub(super) mod secrets;
 pub(super) mod services;
@@ -56,6 +57,12 @@ pub(super) struct Global {
         value_name = "PATH"
     )]
     pub(super) socket: Option<PathBuf>,
+    /// Use the agent on another machine, through SSH: `ssh://[USER@]HOST[:PORT]`.
+    #[arg(short = 'H', long, global = true, value_name = "HOST")]
+    pub(super) host: Option<String>,
+    /// Use this context's cluster instead of the current one.
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(super) context: Option<String>,
     /// How to print data: table, wide (with ids and addresses) or json.
     #[arg(
         short,
@@ -175,6 +182,27 @@ pub(super) enum Command {
     /// Repair what a stopped node's disk damaged.
     #[command(subcommand, arg_required_else_help = true)]
     Repair(super::commands::conflicts::Repair),
+    /// Choose the cluster that commands use: add, list, use and remove contexts.
+    #[command(subcommand, arg_required_else_help = true)]
+    Context(remote::ContextCommand),
+    /// Check the machines and the cluster, and say how to fix what is wrong.
+    #[command(long_about = help::DOCTOR, after_long_help = help::doctor())]
+    Doctor(remote::Doctor),
+    /// Show the agent's configuration.
+    #[command(subcommand, arg_required_else_help = true)]
+    Config(remote::Config),
+    /// Print a script that completes commands in a shell.
+    #[command(after_long_help = help::completion())]
+    Completion {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
+    /// Write the manual pages into a directory.
+    #[command(hide = true)]
+    Man { directory: PathBuf },
+    /// Connect the standard input and output to the agent. Remote commands run this.
+    #[command(hide = true)]
+    DialStdio(remote::DialStdio),
     /// See it work: three agents on this machine, a move and a failover under load.
     #[command(long_about = help::DEMO, after_long_help = help::demo())]
     Demo(Demo),
@@ -191,6 +219,21 @@ pub(super) struct Status {
     /// Exit with 3 if something needs a person.
     #[arg(long)]
     pub(super) check: bool,
+    /// Show everything, even if it does not fit the terminal.
+    #[arg(short, long)]
+    pub(super) all: bool,
+    /// Show only problems, regions and counts.
+    #[arg(long, conflicts_with = "all")]
+    pub(super) summary: bool,
+    /// Show only what is on this node.
+    #[arg(long, value_name = "NODE")]
+    pub(super) node: Option<Name>,
+    /// Show only what is in this region.
+    #[arg(long, value_name = "REGION")]
+    pub(super) region: Option<Name>,
+    /// Refresh every two seconds, until Ctrl-C.
+    #[arg(short, long, conflicts_with = "check")]
+    pub(super) watch: bool,
 }
 
 #[derive(Debug, Args)]

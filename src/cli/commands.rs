@@ -2,16 +2,24 @@
 
 use std::future::Future;
 use std::io::{self, BufRead, IsTerminal};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use flocker_base::Name;
+use flocker_base::sync::locked;
 use serde::{Deserialize, Serialize};
 
+pub(crate) mod config;
 pub(crate) mod conflicts;
+pub(crate) mod contexts;
 pub(crate) mod deploy;
+pub(crate) mod dial_stdio;
+pub(crate) mod doctor;
 pub(crate) mod events;
 pub(crate) mod identity;
 mod join;
+pub(crate) mod manuals;
+mod node_add;
 pub(crate) mod nodes;
 pub(crate) mod projects;
 pub(crate) mod rollback;
@@ -19,14 +27,18 @@ pub(crate) mod routes;
 pub(crate) mod secrets;
 pub(crate) mod services;
 pub(crate) mod snapshots;
+pub(crate) mod status;
 pub(crate) mod up;
 
 use super::args::{self, Format, Global};
 use super::defaults;
 use super::output::{self, Ended};
+use super::remote::contexts::Contexts;
+use super::remote::target::{self, Choice, Target};
+use super::remote::{self, Remote};
 use crate::api::client::Client;
 use crate::api::{
-    ApiError, Destination, ErrorCode, ExportRequest, MoveEvent, MoveRequest, Progress,
+    ApiError, Destination, ErrorCode, ExportRequest, Exported, MoveEvent, MoveRequest, Progress,
     PromoteRequest, Schema, ServiceList, TrashList, Version,
 };
 use crate::style::Style;
@@ -44,13 +56,64 @@ const MOVING: Duration = Duration::from_secs(600);
 pub(super) struct Context {
     global: Global,
     style: Style,
+    /// Which agent the flags choose.
+    flags: Choice,
+    /// The agent on another machine, once it is connected.
+    remote: Mutex<Option<Arc<Remote>>>,
 }
 
 impl Context {
-    pub(super) fn new(global: Global) -> Self {
+    /// `socket_flag`: the socket was given as a flag, not in the environment.
+    pub(super) fn new(global: Global, socket_flag: bool) -> Self {
         let wide = global.format() == Format::Wide;
         let style = Style::for_stdout(global.color, global.ascii, wide);
-        Self { global, style }
+        let (host, context) = (global.host.clone(), global.context.clone());
+        let flags = Choice { host, context, socket: socket_flag };
+        Self { global, style, flags, remote: Mutex::default() }
+    }
+
+    /// The agent that the user means.
+    pub(super) fn target(&self) -> Result<Target, ApiError> {
+        target::choose(&self.flags, &Choice::of_environment(), Contexts::load)
+    }
+
+    /// Refuses a flag that names another machine, for a command that acts on this one.
+    pub(super) fn require_local(&self) -> Result<(), ApiError> {
+        if self.flags.is_remote() {
+            let text = "this command acts on the machine that it runs on";
+            return Err(ApiError::new(ErrorCode::Usage, text)
+                .hint("run it there, without --host and --context"));
+        }
+        Ok(())
+    }
+
+    /// Connects to a node, if the user means another machine. Clients use that node from then on.
+    pub(super) async fn connect(&self) -> Result<(), ApiError> {
+        let nodes = match (self.remote(), self.target()?) {
+            // A long-running command stays with its cluster when the current context changes.
+            (Some(former), _) => former.nodes.clone(),
+            (None, Target::Remote(nodes)) => nodes,
+            (None, Target::Default | Target::Local) => return Ok(()),
+        };
+        let remote = Box::pin(nodes.connect()).await?;
+        let used = remote.session.host();
+        if let Some(first) = nodes.hosts.first().filter(|first| *first != used)
+            && !self.json()
+            && !self.quiet()
+        {
+            output::note(&format!("note: {first} is not available; using {used}"));
+        }
+        *locked(&self.remote) = Some(Arc::new(remote));
+        Ok(())
+    }
+
+    pub(super) fn remote(&self) -> Option<Arc<Remote>> {
+        locked(&self.remote).clone()
+    }
+
+    /// What a question begins with, so that it names the cluster of a remote command.
+    pub(super) fn question_prefix(&self) -> String {
+        self.remote().map(|it| format!("On cluster {}: ", it.describe())).unwrap_or_default()
     }
 
     pub(super) const fn style(&self) -> Style {
@@ -75,7 +138,15 @@ impl Context {
     }
 
     pub(super) fn client(&self, usual: Duration) -> Client {
-        Client::new(self.socket(), self.global.timeout.unwrap_or(usual))
+        self.client_with(self.global.timeout.unwrap_or(usual))
+    }
+
+    /// A client with this deadline, whatever `--timeout` says.
+    pub(super) fn client_with(&self, deadline: Duration) -> Client {
+        match self.remote() {
+            Some(remote) => remote::client(&remote.session, deadline),
+            None => Client::new(self.socket(), deadline),
+        }
     }
 }
 
@@ -85,33 +156,17 @@ pub(super) async fn unless_interrupted<T>(
     after: &str,
 ) -> Result<T, ApiError> {
     tokio::select! {
-        ended = work => ended,
+        // Ctrl-C ends `ssh` too, which must not be reported as a lost connection.
+        biased;
         _ = tokio::signal::ctrl_c() => {
             Err(ApiError::new(ErrorCode::Interrupted, "interrupted").hint(after))
         }
+        ended = work => ended,
     }
 }
 
 pub(super) const NOTHING_CHANGED: &str = "nothing was changed";
 pub(super) const MAY_GO_ON: &str = "the agent may go on with it: see 'flocker status'";
-
-pub(super) async fn status(context: &Context, args: &args::Status) -> Result<(), Ended> {
-    let client = context.client(READING);
-    let status = unless_interrupted(client.status(), NOTHING_CHANGED).await?;
-    let needed = status.attention.len();
-    if context.json() {
-        output::document(status)?;
-    } else if !context.quiet() {
-        output::result(&crate::render::status(&status, &context.style))?;
-    }
-    if args.check && needed > 0 {
-        let text = if needed == 1 { "1 thing needs" } else { &format!("{needed} things need") };
-        return Err(ApiError::new(ErrorCode::Degraded, format!("{text} a person"))
-            .hint("'flocker status' lists it at the top")
-            .into());
-    }
-    Ok(())
-}
 
 pub(super) async fn service(context: &Context, args: &args::Service) -> Result<(), Ended> {
     match args {
@@ -144,7 +199,7 @@ fn list_services(context: &Context, list: ServiceList) -> Result<(), Ended> {
 
 async fn remove_service(context: &Context, args: &args::services::ServiceRm) -> Result<(), Ended> {
     if !args.yes {
-        confirm(&format!("Stop and forget the service {}? Its volume stays.", args.service))?;
+        confirm(context, &format!("Stop and forget the service {}? Its volume stays.", args.service))?;
     }
     let client = context.client(CHANGING);
     let removed = unless_interrupted(client.remove_service(&args.service), MAY_GO_ON).await?;
@@ -158,12 +213,12 @@ async fn remove_service(context: &Context, args: &args::services::ServiceRm) -> 
 }
 
 /// Asks a person; without one, refuses.
-pub(super) fn confirm(question: &str) -> Result<(), ApiError> {
+pub(super) fn confirm(context: &Context, question: &str) -> Result<(), ApiError> {
     if !io::stdin().is_terminal() {
         return Err(ApiError::new(ErrorCode::Usage, "this needs a yes, and nobody is here to ask")
             .hint("add --yes"));
     }
-    output::note(&format!("{question} [y/N]"));
+    output::note(&format!("{}{question} [y/N]", context.question_prefix()));
     let mut answer = String::new();
     let read = io::stdin().lock().read_line(&mut answer);
     if read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes") {
@@ -209,10 +264,20 @@ async fn export(context: &Context, args: &args::VolumeExport) -> Result<(), Ende
     let into = std::path::absolute(&args.to).map_err(|error| {
         ApiError::new(ErrorCode::Usage, format!("cannot use {}: {error}", args.to.display()))
     })?;
-    let request = ExportRequest { volume: args.volume.clone(), branch: args.branch.clone(), into };
-    let (doing, client) = (snapshots::Doing::default(), context.client(snapshots::LONG));
-    let exporting = client.export(&request, |step| doing.is(step));
-    let exported = doing.said_during(context, unless_interrupted(exporting, MAY_GO_ON)).await?;
+    let write = async |into| {
+        let (volume, branch) = (args.volume.clone(), args.branch.clone());
+        let request = ExportRequest { volume, branch, into };
+        let (doing, client) = (snapshots::Doing::default(), context.client(snapshots::LONG));
+        let exporting = client.export(&request, |step| doing.is(step));
+        doing.said_during(context, unless_interrupted(exporting, MAY_GO_ON)).await
+    };
+    let exported = match context.remote() {
+        Some(remote) => {
+            let (exported, _) = Box::pin(remote::files::fetch(&remote.session, &into, write)).await?;
+            Exported { into, ..exported }
+        }
+        None => write(into).await?,
+    };
     if context.json() {
         output::document(exported)
     } else if context.quiet() {
@@ -225,7 +290,7 @@ async fn export(context: &Context, args: &args::VolumeExport) -> Result<(), Ende
 async fn promote(context: &Context, args: &args::VolumePromote) -> Result<(), Ended> {
     let args::VolumePromote { volume, node, gone, .. } = args.clone();
     if let Some(gone) = gone.as_ref().filter(|_| !args.yes) {
-        confirm(&format!(
+        confirm(context, &format!(
             "{gone} is off for good, and what only it had of {volume} may stay behind as a branch on \
              it. Until it hears of this there may be two masters. Go on?"
         ))?;
@@ -309,9 +374,12 @@ impl Schema for Versions {
 }
 
 pub(super) async fn version(context: &Context) -> Result<(), Ended> {
-    let client = context.client(Duration::from_secs(2));
     let program = env!("CARGO_PKG_VERSION").to_owned();
-    let agent = client.version().await;
+    let agent = match context.connect().await {
+        Ok(()) if context.remote().is_some() => context.client(READING).version().await,
+        Ok(()) => context.client(Duration::from_secs(2)).version().await,
+        Err(error) => Err(error),
+    };
     if context.json() {
         return output::document(Versions { program, agent: agent.ok() });
     }

@@ -4,10 +4,22 @@ use std::path::PathBuf;
 
 use flocker_base::{Name, NameError};
 
+/// The state directory and the socket of an agent that runs as root.
+pub(super) const SYSTEM_STATE_DIR: &str = "/var/lib/flocker";
+pub(super) const SYSTEM_SOCKET: &str = "/run/flocker/flocker.sock";
+/// Docker's socket.
+pub(super) const DOCKER_SOCKET: &str = "/var/run/docker.sock";
+
+/// The directory of the user's own settings.
+pub(super) fn config_dir() -> Option<PathBuf> {
+    let base = folder("XDG_CONFIG_HOME").or_else(|| folder("HOME").map(|it| it.join(".config")));
+    base.map(|base| base.join("flocker"))
+}
+
 /// The state folder.
 pub(super) fn state_dir() -> PathBuf {
     if is_root() {
-        return PathBuf::from("/var/lib/flocker");
+        return PathBuf::from(SYSTEM_STATE_DIR);
     }
     folder("XDG_STATE_HOME")
         .or_else(|| folder("HOME").map(|home| home.join(".local/state")))
@@ -18,7 +30,7 @@ pub(super) fn state_dir() -> PathBuf {
 /// The API's socket.
 pub(super) fn socket() -> PathBuf {
     if is_root() {
-        return PathBuf::from("/run/flocker/flocker.sock");
+        return PathBuf::from(SYSTEM_SOCKET);
     }
     folder("XDG_RUNTIME_DIR")
         .map_or_else(state_dir, |runtime| runtime.join("flocker"))
@@ -40,7 +52,8 @@ fn folder(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).map(PathBuf::from).filter(|folder| folder.is_absolute())
 }
 
-fn name_from_host(host: &str) -> Option<Name> {
+/// The node name for a host name.
+pub(super) fn name_from_host(host: &str) -> Option<Name> {
     let first = host.split('.').next().unwrap_or_default();
     let tame: String = first
         .chars()

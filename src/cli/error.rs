@@ -61,6 +61,10 @@ pub(super) fn of_usage(error: &clap::Error, arguments: &[OsString]) -> ApiError 
     };
     let tips = rendered.lines().filter_map(|line| line.trim().strip_prefix("tip: "));
     let mut hints: Vec<String> = tips.map(str::to_owned).collect();
+    if matches!(error.kind(), ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument) {
+        let words: Vec<&str> = arguments.iter().skip(1).filter_map(|it| it.to_str()).collect();
+        hints = super::spellings::hint(&words).map_or(hints, |hint| vec![hint]);
+    }
     hints.push(format!("see '{} --help'", command_of(arguments)));
     ApiError::new(ErrorCode::Usage, message).hint(hints.join("; "))
 }

@@ -11,6 +11,7 @@ pub(crate) mod conflicts;
 mod deploy;
 mod nodes;
 mod projects;
+mod remote;
 mod routes;
 mod secrets;
 mod services;
@@ -22,6 +23,7 @@ pub(super) use deploy::*;
 
 pub(super) use nodes::*;
 pub(super) use projects::*;
+pub(super) use remote::*;
 pub(super) use routes::*;
 pub(super) use secrets::*;
 pub(super) use services::*;
@@ -48,7 +50,9 @@ Shows the mesh as this node sees it: what needs a person and the command that se
 nodes by region, the volumes with their copies, the services, the routes, what is under way.
 
 It asks the live nodes for what only they know and waits 150 ms for them, so it answers even when \
-nothing else does, and says so. What is not known is shown as '?', never as 0. Lag is measured from the newest snapshot that a copy has acknowledged as durable.";
+nothing else does, and says so. What is not known is shown as '?', never as 0. Lag is measured from the newest snapshot that a copy has acknowledged as durable.
+
+On a terminal that is too short for all of it, it shows a summary: problems, regions and counts.";
 
 pub(super) const EVENTS: &str = "\
 Shows the newest thousand things that happened, the oldest first: nodes that joined, left because \
@@ -105,6 +109,9 @@ pub(super) fn top() -> String {
 Examples:
   See it work on this machine:
     flocker demo
+  Set up machines over SSH, and deploy the Compose file in this directory:
+    flocker node add root@10.0.0.1              (again for each machine)
+    flocker deploy
   Make a cluster, and let a second machine join:
     flocker up                                  (first machine)
     flocker token create                        (first machine, prints the next line)
@@ -116,7 +123,8 @@ Files and variables:
   State is in /var/lib/flocker, the socket in /run/flocker/flocker.sock; for other users than root
   in ~/.local/state/flocker and $XDG_RUNTIME_DIR. Whoever can use the socket is as good as root of
   the cluster. FLOCKER_SOCKET, FLOCKER_STATE_DIR, FLOCKER_JOIN, FLOCKER_TOKEN, FLOCKER_SEEDS,
-  FLOCKER_LOG and FLOCKER_ASCII stand for the flags of those names. NO_COLOR and CLICOLOR_FORCE are heeded."
+  FLOCKER_LOG, FLOCKER_ASCII, FLOCKER_HOST, FLOCKER_CONTEXT and FLOCKER_CONFIG stand for the flags
+  of those names. NO_COLOR and CLICOLOR_FORCE are heeded. Contexts are kept in ~/.config/flocker."
     )
 }
 
@@ -142,6 +150,7 @@ pub(super) fn status() -> String {
     page(
         &[
             ("Look at the mesh:", "flocker status"),
+            ("Keep one region in view:", "flocker status --watch --region eu"),
             ("In a check that alarms:", "flocker status --check --quiet || page-someone"),
         ],
         &[Degraded, NoAgent],

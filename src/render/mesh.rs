@@ -31,7 +31,7 @@ pub fn status(status: &Status, style: &Style) -> String {
     style.paint(text)
 }
 
-fn head(status: &Status) -> String {
+pub(super) fn head(status: &Status) -> String {
     let age = match status.oldest_fact_ms {
         Some(age) => format!("no fact older than {}", span(age)),
         None => "some facts of unknown age".to_owned(),

@@ -4,6 +4,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -27,7 +28,7 @@ use super::requests::{
     DeployReply, DeployRequest, MoveEvent, MoveReport, MoveRequest, Progress, Removed, ServiceList,
     Version, VolumeList,
 };
-use super::status::Status;
+use super::status::{ClusterStatus, Status};
 use super::{Envelope, Schema};
 use flocker_manifest::Deployment;
 
@@ -43,11 +44,19 @@ const MAX_LINE: usize = 64 * 1024;
 /// Time for the agent to accept a connection.
 const CONNECT: Duration = Duration::from_secs(3);
 
-/// A client of the agent on this machine.
+/// Opens connections to an agent that is not on a local socket.
+#[async_trait::async_trait]
+pub trait Dialer: std::fmt::Debug + Send + Sync {
+    /// A new connection.
+    async fn dial(&self) -> Result<UnixStream, ApiError>;
+}
+
+/// A client of an agent.
 #[derive(Clone, Debug)]
 pub struct Client {
     socket: PathBuf,
     deadline: Duration,
+    dialer: Option<Arc<dyn Dialer>>,
 }
 
 /// Whether a call that got no answer may be going on all the same.
@@ -61,7 +70,13 @@ impl Client {
     /// A client of the agent that listens on this socket. Each call ends within the deadline.
     #[must_use]
     pub const fn new(socket: PathBuf, deadline: Duration) -> Self {
-        Self { socket, deadline }
+        Self { socket, deadline, dialer: None }
+    }
+
+    /// Takes its connections from a dialer. The socket's path then only names the agent in errors.
+    #[must_use]
+    pub fn through(self, dialer: Arc<dyn Dialer>) -> Self {
+        Self { dialer: Some(dialer), ..self }
     }
 
     /// The socket.
@@ -76,6 +91,20 @@ impl Client {
     /// As every call: [`ErrorCode::NoAgent`], [`ErrorCode::TimedOut`], or what the agent says.
     pub async fn status(&self) -> Result<Status, ApiError> {
         self.call(Method::GET, "/v1/status", None::<&()>, Effect::Reads).await
+    }
+
+    /// The agent's cluster. Unlike [`Self::status`], it asks no peer.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn cluster(&self) -> Result<ClusterStatus, ApiError> {
+        match self.call(Method::GET, "/v1/cluster", None::<&()>, Effect::Reads).await {
+            // An agent of release 0.1 lacks the route.
+            Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Usage) => {
+                Ok(self.status().await?.cluster)
+            }
+            outcome => outcome,
+        }
     }
 
     /// Deploys.
@@ -279,10 +308,13 @@ impl Client {
         body: Option<&B>,
         protocol: Option<&str>,
     ) -> Result<Reply, ApiError> {
-        let stream = timeout(CONNECT, UnixStream::connect(&self.socket))
-            .await
-            .map_err(|_elapsed| self.unreachable(&io::ErrorKind::TimedOut.into()))?
-            .map_err(|error| self.unreachable(&error))?;
+        let stream = match &self.dialer {
+            Some(dialer) => dialer.dial().await?,
+            None => timeout(CONNECT, UnixStream::connect(&self.socket))
+                .await
+                .map_err(|_elapsed| self.unreachable(&io::ErrorKind::TimedOut.into()))?
+                .map_err(|error| self.unreachable(&error))?,
+        };
         let body = match body {
             Some(body) => serde_json::to_vec(body).map_err(|error| {
                 ApiError::internal(format!("the request has no JSON form: {error}"))

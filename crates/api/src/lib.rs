@@ -91,6 +91,11 @@ pub trait Operations: TokenOperations + NodeOperations {
     /// not answer within 150 ms is left out, and the status says so.
     async fn status(&self) -> Result<Status, ApiError>;
 
+    /// The cluster that this node belongs to.
+    async fn cluster(&self) -> Result<ClusterStatus, ApiError> {
+        Ok(self.status().await?.cluster)
+    }
+
     /// Makes the cluster's services, volumes and routes those of the deployment. What it does not
     /// name is left alone; the same deployment twice changes nothing.
     async fn deploy(&self, deployment: Deployment) -> Result<DeployReply, ApiError>;

@@ -157,6 +157,7 @@ type Shared = State<Arc<Server>>;
 fn router(server: Arc<Server>) -> Router {
     Router::new()
         .route("/v1/status", get(status))
+        .route("/v1/cluster", get(cluster))
         .route("/v1/deploy", post(deploy))
         .route("/v1/services", get(services))
         .route("/v1/services/{name}", delete(remove_service))
@@ -179,6 +180,10 @@ fn router(server: Arc<Server>) -> Router {
 
 async fn status(State(server): Shared) -> Response {
     answer(server.within_deadline(server.operations.status()).await)
+}
+
+async fn cluster(State(server): Shared) -> Response {
+    answer(server.within_deadline(server.operations.cluster()).await)
 }
 
 async fn services(State(server): Shared) -> Response {

@@ -57,6 +57,10 @@ pub struct ClusterStatus {
     pub id: ClusterId,
 }
 
+impl Schema for ClusterStatus {
+    const SCHEMA: &'static str = "flocker.cluster/1";
+}
+
 /// A node as the viewing node knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {

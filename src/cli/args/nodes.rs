@@ -110,6 +110,9 @@ fn span(text: &str, such_as: &str, least: Duration, most: Duration) -> Result<Du
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Node {
+    /// Set up a machine over SSH, and add it to the cluster or create one.
+    #[command(long_about = help::NODE_ADD, after_long_help = help::node_add())]
+    Add(super::remote::NodeAdd),
     /// List the nodes.
     #[command(visible_alias = "list", long_about = help::NODE_LS, after_long_help = help::node_ls())]
     Ls(NodeLs),

@@ -324,7 +324,7 @@ pub(in crate::cli) struct SnapshotRestore {
     /// The path in the volume.
     #[arg(value_name = "PATH")]
     pub(in crate::cli) path: PathBuf,
-    /// Write it to this new path of the agent's machine, and leave the volume alone.
+    /// Write it to this new path on this machine, and leave the volume alone.
     #[arg(long, value_name = "PATH")]
     pub(in crate::cli) to: Option<PathBuf>,
     /// Say what would be done, and do nothing.

@@ -13,10 +13,14 @@ use flocker_replicate::BandwidthLimit;
 use super::nodes;
 use crate::agent::config::Advertise;
 use crate::agent::config::storage::StorageChoice;
-use crate::cli::{options, storage};
+use crate::cli::{defaults, options, storage};
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Up {
+    /// A file with these options, one `NAME = VALUE` a line; flags take precedence [default for root
+    /// without --state-dir: /etc/flocker/flocker.conf].
+    #[arg(long, env = "FLOCKER_CONFIG", hide_env_values = true, value_name = "FILE")]
+    config: Option<PathBuf>,
     /// Join the cluster of this token, as `flocker token create` printed it. Other users of this
     /// machine can see it here; `--join-file` hides it.
     #[arg(
@@ -64,7 +68,7 @@ pub(in crate::cli) struct Up {
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = nodes::replacement)]
     pub(in crate::cli) replace_after: Duration,
     /// The socket of the Docker that containers run on. A node without one takes other services.
-    #[arg(long, value_name = "SOCKET", default_value = "/var/run/docker.sock")]
+    #[arg(long, value_name = "SOCKET", default_value = defaults::DOCKER_SOCKET)]
     pub(in crate::cli) docker: PathBuf,
     /// Where that Docker looks for the volume plugin 'flocker', or 'none'.
     #[arg(long, value_name = "SOCKET|none", default_value = "/run/docker/plugins/flocker.sock")]

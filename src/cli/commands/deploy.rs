@@ -13,7 +13,6 @@ use flocker_model::{EngineKind, ImagePin};
 
 use super::services::change;
 use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, relocate, unless_interrupted};
-use crate::api::client::Client;
 use crate::api::{
     ApiError, DeployReply, ErrorCode, NodeStatus, PlanReply, ProjectOutcome, ProjectRequest,
     ServiceRequest, ServiceStatus,
@@ -109,7 +108,7 @@ async fn deploy_project(
     let sent = files::send(&mut project.storage, (!args.plan).then_some(&client));
     unless_interrupted(sent, NOTHING_CHANGED).await?;
     for image in &builds {
-        let id = unless_interrupted(build::image_id(image, args.plan), NOTHING_CHANGED).await?;
+        let id = unless_interrupted(build::image_id(context, image, args.plan), NOTHING_CHANGED).await?;
         for service in &mut project.deployment.services {
             if let (EngineKind::Container(container), Some(id)) = (&mut service.engine, &id)
                 && container.image == image.tag
@@ -190,7 +189,7 @@ async fn deploy_version1(
 async fn wait(context: &Context, services: Vec<Name>) -> Result<(), Ended> {
     let within = context.timeout().unwrap_or(WAITING);
     let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
-    let client = Client::new(context.socket(), within.saturating_add(ANSWER));
+    let client = context.client_with(within.saturating_add(ANSWER));
     change(context, &client, ServiceRequest::Await { services, within_ms }).await
 }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::{Context, NOTHING_CHANGED, unless_interrupted};
-use crate::api::client::Client;
 use crate::api::{EventList, EventQuery};
 use crate::cli::args;
 use crate::cli::output::{self, Ended};
@@ -15,7 +14,7 @@ const ANSWER: Duration = Duration::from_secs(25);
 pub(in crate::cli) async fn events(context: &Context, args: &args::Events) -> Result<(), Ended> {
     // While it follows, the agent takes its time.
     let within = context.timeout().filter(|within| !args.follow || *within > ANSWER);
-    let client = Client::new(context.socket(), within.unwrap_or(ANSWER));
+    let client = context.client_with(within.unwrap_or(ANSWER));
     let mut query = EventQuery::default();
     loop {
         let list = unless_interrupted(client.events(&query), NOTHING_CHANGED).await?;

@@ -99,6 +99,7 @@ fn id_of(text: &str) -> String {
 
 pub(in crate::cli) async fn node(context: &Context, args: &Node) -> Result<(), Ended> {
     match args {
+        Node::Add(args) => super::node_add::run(context, args).await,
         Node::Ls(args) => {
             let client = context.client(READING);
             let mut list = unless_interrupted(client.nodes(), NOTHING_CHANGED).await?;
@@ -150,7 +151,7 @@ async fn remove(context: &Context, args: &NodeRm) -> Result<(), Ended> {
             .into());
     }
     if !args.yes {
-        ask_for_the_name(&found)?;
+        ask_for_the_name(context, &found)?;
     }
     // By its store: the name may be another's by now.
     let request = api::NodeRemove { node: found.node.store.to_string(), force: args.force };
@@ -167,14 +168,15 @@ async fn remove(context: &Context, args: &NodeRm) -> Result<(), Ended> {
     output::result(&format!("removed node {} ({})\n", removed.node, removed.store.short()))
 }
 
-fn ask_for_the_name(found: &NodeDetails) -> Result<(), ApiError> {
+fn ask_for_the_name(context: &Context, found: &NodeDetails) -> Result<(), ApiError> {
     if !io::stdin().is_terminal() {
         return Err(ApiError::new(ErrorCode::Usage, "this needs a yes, and nobody is here to ask")
             .hint("add --yes"));
     }
     let name = &found.node.name;
     output::note(crate::render::removal(found).trim_end());
-    output::note(&format!("This can't be undone. To remove the node, type its name ({name}):"));
+    let on = context.question_prefix();
+    output::note(&format!("{on}This can't be undone. To remove the node, type its name ({name}):"));
     let mut answer = String::new();
     let read = io::stdin().lock().read_line(&mut answer);
     if read.is_ok() && answer.trim() == name.as_str() {

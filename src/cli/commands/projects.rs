@@ -35,7 +35,7 @@ pub(in crate::cli) async fn ps(context: &Context, args: &Ps) -> Result<(), Ended
 pub(in crate::cli) async fn down(context: &Context, args: &Down) -> Result<(), Ended> {
     let project = find(context, args.project.as_deref()).await?.name;
     if args.volumes && !args.yes {
-        confirm(&format!("Remove project {project}, and move its volumes to the trash?"))?;
+        confirm(context, &format!("Remove project {project}, and move its volumes to the trash?"))?;
     }
     let (client, request) =
         (context.client(CHANGING), DownRequest { project, volumes: args.volumes });

@@ -23,7 +23,7 @@ pub(in crate::cli) async fn run(context: &Context, args: &Rollback) -> Result<()
         };
     }
     if args.data && !args.yes {
-        confirm(&format!(
+        confirm(context, &format!(
             "Return the volume of {service} to its state before the update, also for services that \
              share it? What was written since is kept as a branch."
         ))?;

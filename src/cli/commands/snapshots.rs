@@ -21,6 +21,7 @@ use crate::cli::args::snapshots::{
     VolumeCreate, VolumeDiff, VolumeResize, VolumeRm, VolumeSet, VolumeUndelete,
 };
 use crate::cli::output::{self, Ended};
+use crate::cli::remote;
 use crate::manifest::PolicyDraft;
 use crate::render::values::clean;
 
@@ -105,6 +106,10 @@ async fn change(context: &Context, request: VolumeRequest) -> Result<(), Ended> 
     let VolumeReply::Changed(done) = ask(context, &request, MAY_GO_ON).await? else {
         return Err(nonsense());
     };
+    show_changed(context, done)
+}
+
+fn show_changed(context: &Context, done: VolumeChanged) -> Result<(), Ended> {
     if context.json() {
         return output::document(done);
     }
@@ -128,7 +133,7 @@ async fn change_if_sure(
         else {
             return Err(nonsense());
         };
-        confirm(&format!("{}. Go on?", clean(&text)))?;
+        confirm(context, &format!("{}. Go on?", clean(&text)))?;
         seen = snapshot;
     }
     change(context, request(false, seen)).await
@@ -266,10 +271,11 @@ pub(in crate::cli) async fn snapshot(context: &Context, command: Snapshot) -> Re
             diff(context, VolumeRequest::Diff { volume, from, to, most }).await
         }
         Snapshot::Browse(args) => browse(context, args).await,
-        Snapshot::Restore(SnapshotRestore { volume, snapshot, path, to, dry_run }) => {
-            let path = inside(Some(path))?;
-            let into = to.map(absolute).transpose()?;
-            change(context, VolumeRequest::Restore { volume, snapshot, path, into, dry_run }).await
+        Snapshot::Restore(args) => restore(context, args).await,
+        Snapshot::Mount(_) | Snapshot::Unmount(_) if context.remote().is_some() => {
+            let text = "a snapshot can be mounted only on a node";
+            let hint = "run this there, or copy files here with 'flocker snapshot restore --to'";
+            Err(ApiError::new(ErrorCode::Usage, text).hint(hint).into())
         }
         Snapshot::Mount(SnapshotMount { volume, snapshot, at }) => {
             let at = absolute(at)?;
@@ -279,6 +285,20 @@ pub(in crate::cli) async fn snapshot(context: &Context, command: Snapshot) -> Re
             change(context, VolumeRequest::Unmount { at: absolute(at)? }).await
         }
     }
+}
+
+async fn restore(context: &Context, args: SnapshotRestore) -> Result<(), Ended> {
+    let SnapshotRestore { volume, snapshot, path, to, dry_run } = args;
+    let (path, to) = (inside(Some(path))?, to.map(absolute).transpose()?);
+    let request = |into| VolumeRequest::Restore { volume, snapshot, path, into, dry_run };
+    let Some((remote, to)) = context.remote().zip(to.clone()).filter(|_| !dry_run) else {
+        return change(context, request(to)).await;
+    };
+    let write = async |into| ask(context, &request(Some(into)), MAY_GO_ON).await;
+    let fetched = Box::pin(remote::files::fetch(&remote.session, &to, write)).await?;
+    let (VolumeReply::Changed(mut done), there) = fetched else { return Err(nonsense()) };
+    done.text = done.text.replace(&*there.to_string_lossy(), &to.to_string_lossy());
+    show_changed(context, done)
 }
 
 /// The same path for the agent, whose working folder is not the caller's.

@@ -1,20 +1,49 @@
-//! Runs `docker build` for a service's `build`. No shell is involved.
+//! Runs `docker build` for a service's `build`. No shell is involved. A remote command builds on its node.
 
 use std::io;
+use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use crate::api::ApiError;
+use crate::cli::commands::Context;
+use crate::cli::remote;
 use crate::manifest::loader::Build;
 
 /// Builds the image, unless this is a plan, and returns its id. A plan gets that of the last build, if any.
-pub(super) async fn image_id(build: &Build, is_plan: bool) -> Result<Option<String>, ApiError> {
-    if !is_plan {
-        run(build).await?;
+pub(super) async fn image_id(
+    context: &Context,
+    build: &Build,
+    is_plan: bool,
+) -> Result<Option<String>, ApiError> {
+    let Some(remote) = context.remote() else { return image_id_on(None, build, is_plan).await };
+    let on_node = async |socket: &Path| image_id_on(Some(socket), build, is_plan).await;
+    remote::docker::with_socket(&remote.session, on_node).await
+}
+
+/// `docker`, for the daemon on this socket or else the user's own.
+fn command(socket: Option<&Path>) -> Command {
+    let mut command = Command::new("docker");
+    if let Some(socket) = socket {
+        command.env("DOCKER_HOST", format!("unix://{}", socket.display()));
+        for name in ["DOCKER_CONTEXT", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "BUILDX_BUILDER"] {
+            command.env_remove(name);
+        }
     }
-    match output(&["image", "inspect", "--format={{.Id}}", "--", &build.tag]).await {
+    command
+}
+
+async fn image_id_on(
+    socket: Option<&Path>,
+    build: &Build,
+    is_plan: bool,
+) -> Result<Option<String>, ApiError> {
+    if !is_plan {
+        run(socket, build).await?;
+    }
+    match output(socket, &["image", "inspect", "--format={{.Id}}", "--", &build.tag]).await {
         Err(why) if !is_plan => {
             let text = format!("the built image {} cannot be inspected: {why}", build.tag);
             Err(ApiError::internal(text).hint("nothing was deployed"))
@@ -23,8 +52,8 @@ pub(super) async fn image_id(build: &Build, is_plan: bool) -> Result<Option<Stri
     }
 }
 
-async fn output(arguments: &[&str]) -> Result<String, String> {
-    let output = Command::new("docker")
+async fn output(socket: Option<&Path>, arguments: &[&str]) -> Result<String, String> {
+    let output = command(socket)
         .args(arguments)
         .kill_on_drop(true)
         .output()
@@ -34,8 +63,8 @@ async fn output(arguments: &[&str]) -> Result<String, String> {
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
-async fn run(build: &Build) -> Result<(), ApiError> {
-    let (what, hint) = match docker(build).await {
+async fn run(socket: Option<&Path>, build: &Build) -> Result<(), ApiError> {
+    let (what, hint) = match docker(socket, build).await {
         Ok(status) if status.success() => return Ok(()),
         Ok(status) => (format!("'docker build' failed ({status})"), "see its output above"),
         Err(error) => (
@@ -47,8 +76,8 @@ async fn run(build: &Build) -> Result<(), ApiError> {
     Err(ApiError::internal(message).hint(hint))
 }
 
-async fn docker(build: &Build) -> io::Result<ExitStatus> {
-    let mut child = Command::new("docker")
+async fn docker(socket: Option<&Path>, build: &Build) -> io::Result<ExitStatus> {
+    let mut child = command(socket)
         .args(&build.arguments)
         // They would give the same image another id in every build.
         .env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")

@@ -1,0 +1,98 @@
+//! The arguments of the commands that reach and set up other machines.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use flocker_base::Name;
+
+use crate::cli::help;
+use crate::cli::remote::Host;
+use crate::cli::remote::contexts::new_name;
+
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum ContextCommand {
+    /// Create a context for an existing cluster, or add nodes to one.
+    #[command(long_about = help::CONTEXT_ADD, after_long_help = help::context_add())]
+    Add(ContextAdd),
+    /// List the contexts; '*' marks the current one.
+    #[command(visible_alias = "list", after_long_help = help::context_ls())]
+    Ls,
+    /// Choose the context that commands use.
+    #[command(after_long_help = help::context_use())]
+    Use {
+        /// The context; `local` is the agent on this machine.
+        name: String,
+    },
+    /// Remove a context, or nodes from it. The cluster is not changed.
+    #[command(visible_alias = "remove", after_long_help = help::context_rm())]
+    Rm(ContextRm),
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ContextAdd {
+    /// The context's name.
+    #[arg(value_parser = new_name)]
+    pub(in crate::cli) name: String,
+    /// Nodes of one cluster, each as `[ssh://][USER@]HOST[:PORT]`.
+    #[arg(value_name = "HOST", required = true)]
+    pub(in crate::cli) hosts: Vec<Host>,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ContextRm {
+    /// The context.
+    pub(in crate::cli) name: String,
+    /// Remove only these nodes from it.
+    #[arg(value_name = "HOST")]
+    pub(in crate::cli) hosts: Vec<Host>,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct DialStdio {
+    /// Connect to the agent's Docker instead of the agent.
+    #[arg(long)]
+    pub(in crate::cli) docker: bool,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct NodeAdd {
+    /// The machine, as `[ssh://][USER@]HOST[:PORT]`.
+    #[arg(value_name = "HOST")]
+    pub(in crate::cli) machine: Host,
+    /// Create a new cluster on it, with a context of this name.
+    #[arg(long, value_name = "CONTEXT", value_parser = new_name)]
+    pub(in crate::cli) create: Option<String>,
+    /// The node's name [default: its host name].
+    #[arg(long, value_name = "NAME")]
+    pub(in crate::cli) name: Option<Name>,
+    /// The node's region [default: 'default'].
+    #[arg(long, value_name = "NAME")]
+    pub(in crate::cli) region: Option<Name>,
+    /// The flocker binary to install [default: this one].
+    #[arg(long, value_name = "FILE")]
+    pub(in crate::cli) binary: Option<PathBuf>,
+    /// Further options of `flocker up`, for the node's configuration file.
+    #[arg(last = true, value_name = "OPTION")]
+    pub(in crate::cli) options: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Doctor {
+    /// Check only this machine, whatever the context.
+    #[arg(long)]
+    pub(in crate::cli) local: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum Config {
+    /// Show the options that the agent would start with, and where each comes from.
+    #[command(long_about = help::CONFIG_SHOW, after_long_help = help::config_show())]
+    Show {
+        /// The configuration file [default: /etc/flocker/flocker.conf].
+        #[arg(long, env = "FLOCKER_CONFIG", hide_env_values = true, value_name = "FILE")]
+        config: Option<PathBuf>,
+        /// Show this machine's options, whatever the context.
+        #[arg(long)]
+        local: bool,
+    },
+}

@@ -1,0 +1,136 @@
+//! `flocker doctor`: collects findings about machines and their cluster. It changes nothing.
+
+use std::fmt::Write as _;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::{Clock as _, SystemClock};
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+mod findings;
+mod machine;
+
+use super::{Context, NOTHING_CHANGED, READING, unless_interrupted};
+use crate::api::{ApiError, Envelope, ErrorCode, Schema};
+use crate::cli::args::remote::Doctor;
+use crate::cli::output::{self, Ended};
+use crate::cli::remote::ssh::{self, Prompts, Session};
+use crate::cli::remote::target::Target;
+use crate::cli::remote::{self, Nodes};
+use crate::render::values::clean;
+use crate::style::{Mark, Style};
+use findings::{Finding, Level};
+
+/// Time for the checks of one machine.
+const MACHINE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Problems on the machine are findings, not a failure of the command.
+const CHECK_MACHINE: &str = "flocker doctor --local --json; code=$?; [ $code = 3 ] || exit $code";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Report {
+    sections: Vec<Section>,
+}
+
+/// The findings about one machine, or about the cluster.
+#[derive(Debug, Serialize, Deserialize)]
+struct Section {
+    subject: String,
+    findings: Vec<Finding>,
+}
+
+impl Schema for Report {
+    const SCHEMA: &'static str = "flocker.doctor/1";
+}
+
+pub(in crate::cli) async fn run(context: &Context, args: &Doctor) -> Result<(), Ended> {
+    let work = async {
+        Ok(match if args.local { Target::Local } else { context.target()? } {
+            Target::Remote(nodes) => of_nodes(&nodes).await,
+            Target::Default | Target::Local => of_this_machine(context, !args.local).await,
+        })
+    };
+    let report = unless_interrupted(Box::pin(work), NOTHING_CHANGED).await?;
+    let findings = report.sections.iter().flat_map(|section| &section.findings);
+    let problems = findings.filter(|finding| finding.level == Level::Problem).count();
+    if context.json() {
+        output::document(report)?;
+    } else if !context.quiet() {
+        output::result(&text(&report, &context.style()))?;
+    }
+    match problems {
+        0 => Ok(()),
+        1 => Err(ApiError::new(ErrorCode::Degraded, "1 problem was found").into()),
+        _ => Err(ApiError::new(ErrorCode::Degraded, format!("{problems} problems were found")).into()),
+    }
+}
+
+async fn of_this_machine(context: &Context, with_cluster: bool) -> Report {
+    let status = context.client(READING).status().await;
+    let findings = findings::of_machine(&machine::inspect(&status).await);
+    let mut sections = vec![Section { subject: "this machine".to_owned(), findings }];
+    if let Some(status) = status.ok().filter(|_| with_cluster) {
+        sections.push(Section { subject: "cluster".into(), findings: findings::of_cluster(&status) });
+    }
+    Report { sections }
+}
+
+async fn of_nodes(nodes: &Nodes) -> Report {
+    let prompts = if nodes.hosts.len() == 1 { Prompts::Allowed } else { Prompts::Never };
+    let check = async |host| match Session::open(host, prompts).await {
+        Ok(session) => (of_machine(&session).await, Some(Arc::new(session))),
+        Err(error) => (vec![findings::of_error("ssh", &error)], None),
+    };
+    let (mut sections, mut status) = (Vec::new(), None);
+    let checked = join_all(nodes.hosts.iter().map(check)).await;
+    for (host, (findings, session)) in nodes.hosts.iter().zip(checked) {
+        sections.push(Section { subject: host.to_string(), findings });
+        if let Some(session) = session.filter(|_| status.is_none()) {
+            let seen = remote::client(&session, READING).status().await.ok();
+            status = seen.filter(|it| nodes.cluster.is_none_or(|id| id == it.cluster.id));
+        }
+    }
+    let findings = status.as_ref().map_or_else(findings::without_cluster, findings::of_cluster);
+    sections.push(Section { subject: "cluster".to_owned(), findings });
+    Report { sections }
+}
+
+async fn of_machine(session: &Session) -> Vec<Finding> {
+    let words = ssh::as_root(&ssh::script(CHECK_MACHINE, &[]));
+    let report = session.run(&words, Stdio::null(), MACHINE_TIMEOUT).await.and_then(|text| {
+        let report = serde_json::from_str::<Envelope<Report>>(&text);
+        report.map_err(|it| ApiError::internal(format!("its report is not readable: {it}")))
+    });
+    let mut found: Vec<Finding> = match report {
+        Ok(report) => report.body.sections.into_iter().flat_map(|it| it.findings).collect(),
+        Err(error) => vec![findings::of_error("agent", &error)],
+    };
+    let before = SystemClock.wall().as_millis();
+    let theirs = session.run(&["date", "+%s%3N"], Stdio::null(), READING).await;
+    if let Some(theirs) = theirs.ok().and_then(|text| text.trim().parse().ok()) {
+        found.push(findings::of_clock(before, theirs, SystemClock.wall().as_millis()));
+    }
+    found
+}
+
+fn text(report: &Report, style: &Style) -> String {
+    let mut text = String::new();
+    for Section { subject, findings } in &report.sections {
+        let gap = if text.is_empty() { "" } else { "\n" };
+        let _ = writeln!(text, "{gap}{}", style.heading(&clean(subject)));
+        for finding in findings {
+            let (mark, word) = match finding.level {
+                Level::Ok => (Mark::Good, "ok"),
+                Level::Warning => (Mark::Partly, "warning"),
+                Level::Problem => (Mark::Down, "problem"),
+            };
+            let (check, said) = (clean(&finding.check), clean(&finding.text));
+            let _ = writeln!(text, "  {} {word:<7}  {check:<8}  {said}", style.mark(mark));
+            if let Some(fix) = &finding.fix {
+                let _ = writeln!(text, "      {} {}", style.arrow(), clean(fix));
+            }
+        }
+    }
+    style.paint(text)
+}

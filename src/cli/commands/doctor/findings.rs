@@ -1,0 +1,254 @@
+//! Judges facts. Pure. Every finding that is not `ok` has a fix, and what is not known is never `ok`.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::machine::Facts;
+use crate::api::{ApiError, Liveness, NodeStatus, Severity, Status};
+
+/// QUIC needs datagrams of 1200 bytes; this leaves room for the headers of IPv6 and UDP.
+const MIN_MTU: u32 = 1248;
+/// The largest difference between two clocks that is not reported.
+const MAX_CLOCK_OFFSET_MS: u64 = 2000;
+/// The fewest nodes that can lose one.
+const MIN_NODES: usize = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Level {
+    Ok,
+    Warning,
+    #[serde(other)]
+    Problem,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Finding {
+    pub(super) check: String,
+    pub(super) level: Level,
+    pub(super) text: String,
+    pub(super) fix: Option<String>,
+}
+
+fn ok(check: &str, text: impl Into<String>) -> Finding {
+    Finding { check: check.to_owned(), level: Level::Ok, text: text.into(), fix: None }
+}
+
+fn warning(check: &str, text: impl Into<String>, fix: impl Into<String>) -> Finding {
+    Finding { level: Level::Warning, fix: Some(fix.into()), ..ok(check, text) }
+}
+
+fn problem(check: &str, text: impl Into<String>, fix: impl Into<String>) -> Finding {
+    Finding { level: Level::Problem, ..warning(check, text, fix) }
+}
+
+pub(super) fn of_error(check: &str, error: &ApiError) -> Finding {
+    let fix = Some(error.hint.as_str()).filter(|hint| !hint.is_empty());
+    problem(check, &error.message, fix.unwrap_or("run 'flocker doctor --local' on that machine"))
+}
+
+/// `theirs` was read between `before` and `after` by this machine's clock.
+pub(super) fn of_clock(before: u64, theirs: u64, after: u64) -> Finding {
+    let (ahead, behind) = (theirs.saturating_sub(after), before.saturating_sub(theirs));
+    if ahead.max(behind) <= MAX_CLOCK_OFFSET_MS {
+        return ok("clock", "agrees with this machine's");
+    }
+    let (seconds, side) = (ahead.max(behind) / 1000, if ahead > 0 { "ahead of" } else { "behind" });
+    let text = format!("is {seconds} s {side} this machine's");
+    warning("clock", text, "on both machines: timedatectl set-ntp true")
+}
+
+pub(super) fn of_machine(facts: &Facts) -> Vec<Finding> {
+    let mut found = vec![match &facts.agent {
+        Ok(name) => ok("agent", format!("node {name} answers")),
+        Err(error) => problem(
+            "agent",
+            &error.message,
+            "as root: systemctl start flocker; if that fails, see journalctl -u flocker",
+        ),
+    }];
+    if facts.enabled == Some(false) {
+        found.push(warning("agent", "is not started at boot", "systemctl enable flocker"));
+    }
+    found.push(match &facts.docker {
+        Ok(()) => ok("docker", "answers"),
+        Err(why) => warning(
+            "docker",
+            format!("no containers can run here: {why}"),
+            "install Docker, then: systemctl enable --now docker",
+        ),
+    });
+    found.extend(facts.synchronised.map(|is| match is {
+        true => ok("clock", "is synchronised"),
+        false => warning("clock", "is not synchronised", "timedatectl set-ntp true"),
+    }));
+    found.extend(facts.mtu.as_ref().map(|(mtu, peer)| match *mtu >= MIN_MTU {
+        true => ok("mtu", format!("the routes to all peers carry {mtu} bytes")),
+        false => problem(
+            "mtu",
+            format!("the route to {peer} carries {mtu} bytes, and {MIN_MTU} are needed"),
+            "ip link set INTERFACE mtu 1280, or raise the MTU of the tunnel",
+        ),
+    }));
+    found.push(firewall(facts));
+    found
+}
+
+/// Whether a rule such as `4523/udp`, `4523:4524/udp` or `4523` covers a UDP port.
+fn allows(rule: &str, port: u16) -> bool {
+    rule.strip_suffix("/udp").unwrap_or(rule).split(',').any(|ports| {
+        let (first, last) = ports.split_once([':', '-']).unwrap_or((ports, ports));
+        matches!((first.parse(), last.parse()), (Ok(first), Ok(last)) if (first..=last).contains(&port))
+    })
+}
+
+fn firewall(facts: &Facts) -> Finding {
+    let [control, data] = facts.ports;
+    let (name, rules, fix) = match (&facts.ufw, &facts.firewalld) {
+        (Some(rules), _) => {
+            let allowing = rules.lines().filter(|line| line.contains("ALLOW"));
+            ("ufw", allowing.collect::<Vec<_>>().join(" "), format!("ufw allow {control},{data}/udp"))
+        }
+        (None, Some(rules)) => {
+            let ports = format!("--add-port={control}/udp --add-port={data}/udp");
+            let fix = format!("firewall-cmd --permanent {ports} && firewall-cmd --reload");
+            ("firewalld", rules.clone(), fix)
+        }
+        (None, None) => return ok("firewall", "no active ufw or firewalld was found"),
+    };
+    if facts.ports.iter().all(|port| rules.split_whitespace().any(|rule| allows(rule, *port))) {
+        return ok("firewall", format!("{name} allows UDP ports {control} and {data}"));
+    }
+    warning("firewall", format!("{name} has no rule for UDP ports {control} and {data}"), fix)
+}
+
+pub(super) fn without_cluster() -> Vec<Finding> {
+    vec![problem("nodes", "no agent of the cluster answers", "fix the problems above first")]
+}
+
+pub(super) fn of_cluster(status: &Status) -> Vec<Finding> {
+    let nodes: Vec<&NodeStatus> =
+        status.nodes.iter().filter(|node| node.liveness != Liveness::Removed).collect();
+    let mut found = vec![match nodes.len() {
+        count @ MIN_NODES.. => ok("nodes", format!("{count} nodes")),
+        count => warning(
+            "nodes",
+            format!("automatic failover needs {MIN_NODES} nodes, and the cluster has {count}"),
+            "flocker node add USER@HOST",
+        ),
+    }];
+    let (links, others): (Vec<_>, Vec<_>) =
+        status.attention.iter().partition(|it| it.text.contains(" cannot reach the "));
+    let open = "allow the control and data ports (UDP 4523 and 4524 by default) in both directions";
+    let mut ports: Vec<Finding> = links.iter().map(|it| problem("ports", &it.text, open)).collect();
+    for node in &nodes {
+        if node.liveness != Liveness::Live {
+            let text = format!("node {} does not answer", node.name);
+            ports.push(problem("ports", text, format!("start its agent, and {open}")));
+        } else if node.control.is_some_and(|at| at.ip().is_loopback()) && nodes.len() == 1 {
+            let text = format!("node {} advertises a loopback address", node.name);
+            ports.push(warning("ports", text, "set 'advertise = IP' in /etc/flocker/flocker.conf"));
+        }
+    }
+    if ports.is_empty() {
+        ports.push(ok("ports", "no node reports a peer that it cannot reach"));
+    }
+    found.extend(ports);
+    found.extend([versions(&nodes), storage(&nodes)]);
+    found.extend(others.into_iter().map(|it| {
+        let fix = it.command.as_deref().unwrap_or("see 'flocker status' and 'flocker events'");
+        match it.severity {
+            Severity::Warning => warning("status", &it.text, fix),
+            Severity::Critical => problem("status", &it.text, fix),
+        }
+    }));
+    found
+}
+
+fn listed<'a>(words: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    words.collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+fn versions(nodes: &[&NodeStatus]) -> Finding {
+    match &listed(nodes.iter().filter_map(|node| node.version.as_deref()))[..] {
+        [version] => ok("versions", format!("the nodes run {version}")),
+        several => warning(
+            "versions",
+            format!("the nodes run different versions: {}", several.join(", ")),
+            "upgrade them one at a time; 'flocker status --all' shows each node's version",
+        ),
+    }
+}
+
+fn storage(nodes: &[&NodeStatus]) -> Finding {
+    let full = || nodes.iter().filter(|node| !node.witness);
+    let low = full().filter(|node| node.pool.is_some_and(|it| it.free_bytes <= it.reserve_bytes));
+    let low = listed(low.map(|node| node.name.as_str()));
+    if !low.is_empty() {
+        let text = format!("the pool is nearly full on {}", low.join(", "));
+        return problem("storage", text, "remove volumes or snapshots, or raise 'pool-size'");
+    }
+    match &listed(full().filter_map(|node| Some(node.storage.as_ref()?.as_str())))[..] {
+        ["dir"] => warning(
+            "storage",
+            "volumes are plain directories, whose snapshots are slow",
+            "install btrfs-progs on a machine before adding it",
+        ),
+        [kind] => ok("storage", format!("volumes are on {kind}")),
+        several => warning(
+            "storage",
+            format!("volumes replicate only within one kind of storage; found: {}", several.join(", ")),
+            "add nodes with the same 'storage' setting",
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flocker_base::Name;
+
+    use super::*;
+
+    fn healthy() -> Facts {
+        let name = Name::new("a").expect("a name");
+        Facts {
+            agent: Ok(name.clone()),
+            enabled: Some(true),
+            docker: Ok(()),
+            synchronised: Some(true),
+            mtu: Some((1500, name)),
+            ports: [4523, 4524],
+            ufw: Some("Status: active\n4523:4524/udp ALLOW Anywhere".to_owned()),
+            firewalld: None,
+        }
+    }
+
+    #[test]
+    fn each_fault_of_a_machine_is_one_finding_with_a_fix() {
+        let rules = |text: &str| Some(text.to_owned());
+        for (facts, wanted) in [
+            (healthy(), None),
+            (Facts { ufw: None, firewalld: rules("ports: 4000-5000/udp"), ..healthy() }, None),
+            (Facts { agent: Err(ApiError::internal("x")), ..healthy() }, Some("start flocker")),
+            (Facts { enabled: Some(false), ..healthy() }, Some("enable flocker")),
+            (Facts { docker: Err("x".into()), ..healthy() }, Some("install Docker")),
+            (Facts { synchronised: Some(false), ..healthy() }, Some("set-ntp")),
+            (Facts { mtu: healthy().mtu.map(|it| (1200, it.1)), ..healthy() }, Some("mtu 1280")),
+            (Facts { ufw: rules("4523,4524/tcp ALLOW x"), ..healthy() }, Some("ufw allow")),
+            (Facts { ufw: rules("4523 ALLOW x\n4524 DENY x"), ..healthy() }, Some("ufw allow")),
+            (Facts { ufw: None, firewalld: rules("ports: 80/tcp"), ..healthy() }, Some("--add-port")),
+        ] {
+            let fixes: Vec<String> = of_machine(&facts).into_iter().filter_map(|it| it.fix).collect();
+            assert_eq!(fixes.len(), usize::from(wanted.is_some()), "{facts:?}");
+            assert!(wanted.is_none_or(|part| fixes[0].contains(part)), "{fixes:?}");
+        }
+    }
+
+    #[test]
+    fn a_slow_answer_is_not_a_wrong_clock() {
+        assert_eq!(of_clock(10_000, 19_000, 20_000).level, Level::Ok);
+        assert_eq!(of_clock(10_000, 15_100, 10_100).text, "is 5 s ahead of this machine's");
+        assert_eq!(of_clock(10_000, 7_000, 10_100).text, "is 3 s behind this machine's");
+    }
+}

@@ -1,0 +1,94 @@
+//! Reads the facts about this machine that `flocker doctor` judges. It sends no packet to a peer.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::path::Path;
+use std::time::Duration;
+
+use flocker_base::Name;
+use rustix::net::sockopt;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use crate::api::{ApiError, Status};
+use crate::cli::config_file;
+
+/// Time for Docker, or for a program of the system, to answer.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// The control and data ports of an agent that does not answer.
+const DEFAULT_PORTS: [u16; 2] = [4523, 4524];
+
+/// `None` stands for a fact that this machine cannot tell.
+#[derive(Debug)]
+pub(super) struct Facts {
+    pub(super) agent: Result<Name, ApiError>,
+    /// Whether systemd starts the agent at boot.
+    pub(super) enabled: Option<bool>,
+    pub(super) docker: Result<(), String>,
+    pub(super) synchronised: Option<bool>,
+    /// The smallest MTU of a route to a peer, and that peer.
+    pub(super) mtu: Option<(u32, Name)>,
+    pub(super) ports: [u16; 2],
+    /// What `ufw` and `firewall-cmd` list, if they are active.
+    pub(super) ufw: Option<String>,
+    pub(super) firewalld: Option<String>,
+}
+
+pub(super) async fn inspect(status: &Result<Status, ApiError>) -> Facts {
+    let nodes = status.as_ref().map_or(&[][..], |status| &status.nodes);
+    let own = nodes.iter().find(|node| node.is_self);
+    let peers = nodes.iter().filter(|node| !node.is_self);
+    let (enabled, synchronised, ufw, firewalld, docker) = tokio::join!(
+        output(&["systemctl", "is-enabled", "flocker"]),
+        output(&["timedatectl", "show", "--value", "--property", "NTPSynchronized"]),
+        output(&["ufw", "status"]),
+        output(&["firewall-cmd", "--list-all"]),
+        timeout(TIMEOUT, ping_docker()),
+    );
+    let has_systemd = Path::new("/run/systemd/system").is_dir();
+    Facts {
+        agent: status.as_ref().map(|status| status.viewed_from.clone()).map_err(Clone::clone),
+        enabled: enabled.filter(|_| has_systemd).map(|state| state == "enabled"),
+        docker: docker.unwrap_or_else(|_elapsed| Err("it does not answer".to_owned())),
+        synchronised: synchronised.map(|answer| answer == "yes"),
+        mtu: peers.filter_map(|peer| Some((mtu_to(peer.data?)?, peer.name.clone()))).min(),
+        ports: own.and_then(|it| Some([it.control?.port(), it.data?.port()])).unwrap_or(DEFAULT_PORTS),
+        ufw: ufw.filter(|rules| rules.starts_with("Status: active")),
+        firewalld: firewalld.filter(|zone| zone.contains("ports:")),
+    }
+}
+
+/// What a program prints, if it exists and prints anything.
+async fn output(words: &[&str]) -> Option<String> {
+    let (program, arguments) = words.split_first()?;
+    let mut command = Command::new(program);
+    let run = command.args(arguments).env("LC_ALL", "C").kill_on_drop(true).output();
+    let output = timeout(TIMEOUT, run).await.ok()?.ok()?;
+    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned()).filter(|it| !it.is_empty())
+}
+
+async fn ping_docker() -> Result<(), String> {
+    let path = config_file::docker_socket();
+    let ping = async {
+        let mut stream = UnixStream::connect(&path).await?;
+        stream.write_all(b"GET /_ping HTTP/1.0\r\n\r\n").await?;
+        let mut head = [0; 12];
+        stream.read_exact(&mut head).await.map(|_| head.ends_with(b" 200"))
+    };
+    match ping.await {
+        Ok(true) => Ok(()),
+        Ok(false) => Err("it answers with an error".to_owned()),
+        Err(error) => Err(format!("{}: {error}", path.display())),
+    }
+}
+
+/// The path MTU as far as the kernel knows it.
+fn mtu_to(peer: SocketAddr) -> Option<u32> {
+    let socket = match peer {
+        SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)),
+        SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)),
+    };
+    let socket = socket.ok().filter(|socket| socket.connect(peer).is_ok())?;
+    if peer.is_ipv4() { sockopt::ip_mtu(&socket).ok() } else { sockopt::ipv6_mtu(&socket).ok() }
+}

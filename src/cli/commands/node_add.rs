@@ -1,0 +1,229 @@
+//! `flocker node add`: sets up a machine over SSH, and joins it to a cluster or creates one. Every check
+//! comes before the first change, and a machine that has a node's state is never changed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::{ClusterId, Name};
+use serde::Serialize;
+
+mod install;
+mod survey;
+
+use super::{CHANGING, Context, READING, unless_interrupted};
+use crate::api::client::Client;
+use crate::api::{ApiError, ErrorCode, NodeState, Schema, TokenCreate, TokenRevoke};
+use crate::cli::args::remote::NodeAdd;
+use crate::cli::config_file::{self, Setting};
+use crate::cli::output::{self, Ended};
+use crate::cli::remote::contexts::Contexts;
+use crate::cli::remote::ssh::{Prompts, Session};
+use crate::cli::remote::target::Target;
+use crate::cli::remote::{self, Host};
+use survey::Survey;
+
+/// The context of a first cluster that the user did not name.
+const DEFAULT_CONTEXT: &str = "default";
+/// How long the join token is valid. It is revoked as soon as it has served.
+const TOKEN_LIFE_MS: u64 = 10 * 60 * 1000;
+/// The pause between two attempts to reach the new agent.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// The outcome.
+#[derive(Debug, Serialize)]
+struct Added {
+    host: Host,
+    node: Name,
+    cluster: ClusterId,
+    context: Option<String>,
+    /// `created`, `joined` or `unchanged`.
+    change: &'static str,
+}
+
+impl Schema for Added {
+    const SCHEMA: &'static str = "flocker.node-added/1";
+}
+
+/// The cluster that the machine is to be in.
+struct Cluster {
+    context: Option<String>,
+    /// Its id and one of its agents; `None` if it is to be created.
+    existing: Option<(ClusterId, Client)>,
+}
+
+pub(in crate::cli) async fn run(context: &Context, args: &NodeAdd) -> Result<(), Ended> {
+    let added = unless_interrupted(Box::pin(add(context, args)), "run it again to finish").await?;
+    if context.json() {
+        return output::document(added);
+    }
+    if context.quiet() {
+        return output::result(&format!("{}\n", added.node));
+    }
+    let Added { node, cluster, context: name, change, .. } = added;
+    let id = cluster.short();
+    let cluster = name.map_or_else(|| id.to_string(), |name| format!("{name} ({id})"));
+    output::result(&match change {
+        "created" => format!("{node} is the first node of cluster {cluster}, the current context\n"),
+        "joined" => format!("{node} joined cluster {cluster}\n"),
+        _ => format!("{node} is a member of cluster {cluster} already\n"),
+    })
+}
+
+async fn add(context: &Context, args: &NodeAdd) -> Result<Added, ApiError> {
+    let (host, settings) = (&args.machine, settings(args)?);
+    let cluster = cluster(context, args).await?;
+    let session = Arc::new(Session::open(host, Prompts::Allowed).await?);
+    let expected = cluster.existing.as_ref().map(|(id, _)| *id);
+    let (id, change) = match remote::cluster_of(&session).await {
+        Ok(id) => (id, "unchanged"),
+        Err(_no_agent) => {
+            let id = set_up(context, args, &session, settings, &cluster).await?;
+            (id, if expected.is_some() { "joined" } else { "created" })
+        }
+    };
+    if let Some(expected) = expected.filter(|expected| *expected != id) {
+        return Err(remote::other_cluster(host, id, expected)
+            .hint("to operate that cluster, use 'flocker context add'"));
+    }
+    if let Some(name) = &cluster.context {
+        Contexts::update(|all| {
+            if expected.is_none() {
+                all.current = Some(name.clone());
+            }
+            all.add(name, id, host)
+        })?;
+    }
+    let node = remote::client(&session, READING).version().await?.node;
+    Ok(Added { host: host.clone(), node, cluster: id, context: cluster.context, change })
+}
+
+fn settings(args: &NodeAdd) -> Result<Vec<Setting>, ApiError> {
+    let mut options = args.options.clone();
+    options.extend(args.name.iter().map(|name| format!("--name={name}")));
+    options.extend(args.region.iter().map(|region| format!("--region={region}")));
+    let settings = config_file::settings_of(&options)?;
+    if args.machine.socket().is_some() || settings.iter().any(|(name, _)| name == "join-file") {
+        let text = "'node add' chooses the agent's socket and its join file itself";
+        return Err(ApiError::new(ErrorCode::Usage, text).hint("leave them out"));
+    }
+    Ok(settings)
+}
+
+/// A cluster that is chosen but does not answer is an error, never a reason to create another.
+async fn cluster(context: &Context, args: &NodeAdd) -> Result<Cluster, ApiError> {
+    let (contexts, new) =
+        (Contexts::load()?, |name: &str| Cluster { context: Some(name.into()), existing: None });
+    let target = match &args.create {
+        Some(name) => match contexts.nodes(name) {
+            Err(_missing) => return Ok(new(name)),
+            Ok(nodes) if nodes.hosts.contains(&args.machine) => Target::Remote(nodes),
+            Ok(_) => {
+                return Err(ApiError::new(ErrorCode::Usage, format!("context {name} exists"))
+                    .hint(format!("to join its cluster, replace --create with --context {name}")));
+            }
+        },
+        None => context.target()?,
+    };
+    if let Target::Remote(nodes) = target {
+        let remote = nodes.connect().await?;
+        let client = remote::client(&remote.session, CHANGING);
+        return Ok(Cluster { context: nodes.context, existing: Some((remote.cluster, client)) });
+    }
+    let client = context.client(CHANGING);
+    match client.cluster().await {
+        Ok(found) => Ok(Cluster { context: None, existing: Some((found.id, client)) }),
+        Err(error) if error.code != ErrorCode::NoAgent || target == Target::Local => Err(error),
+        Err(_) if contexts.contexts.is_empty() => Ok(new(DEFAULT_CONTEXT)),
+        Err(_) => Err(ApiError::new(ErrorCode::Usage, "no context is chosen")
+            .hint("name the cluster to join with --context, or a new one with --create")),
+    }
+}
+
+async fn set_up(
+    context: &Context,
+    args: &NodeAdd,
+    session: &Arc<Session>,
+    settings: Vec<Setting>,
+    cluster: &Cluster,
+) -> Result<ClusterId, ApiError> {
+    let step = |text: &str| {
+        if !context.quiet() && !context.json() {
+            output::note(&format!("{}: {text}", session.host()));
+        }
+    };
+    let setting = |name: &str| settings.iter().find(|it| it.0 == name).map(|it| it.1.as_str());
+    step("checking the machine");
+    let survey = Survey::take(session, setting("state-dir"), setting("docker")).await?;
+    let plan = survey.plan(args.binary.is_some()).map_err(|error| ApiError {
+        message: format!("{} was not changed: {}", session.host(), error.message),
+        ..error
+    })?;
+    let inviter = cluster.existing.as_ref().map(|(_, client)| client);
+    if let Some(client) = inviter {
+        check_name(client, setting("name").map(str::to_owned).or_else(|| survey.name())).await?;
+    }
+    for warning in &plan.warnings {
+        step(&format!("warning: {warning}"));
+    }
+    if plan.install_binary {
+        step("installing flocker");
+        install::binary(session, args.binary.as_deref()).await?;
+    }
+    let token = match inviter {
+        Some(client) => Some(client.create_token(&token_request(session.host())).await?),
+        None => None,
+    };
+    step(if token.is_some() { "joining the cluster" } else { "creating the cluster" });
+    let join = token.as_ref().map(|token| token.join.as_str());
+    let started = start(session, &settings, join, context.timeout().unwrap_or(CHANGING)).await;
+    if let Some((client, id)) = inviter.zip(token.and_then(|token| token.id)) {
+        // If this fails, the token expires soon.
+        drop(client.revoke_tokens(&TokenRevoke { tokens: vec![id.to_string()] }).await);
+    }
+    started
+}
+
+fn token_request(host: &Host) -> TokenCreate {
+    let note = Some(format!("node add {host}").chars().take(60).collect());
+    TokenCreate { valid_for_ms: TOKEN_LIFE_MS, uses: Some(1), region: None, name: None, note }
+}
+
+/// Machines from one image often have one host name.
+async fn check_name(client: &Client, name: Option<String>) -> Result<(), ApiError> {
+    let nodes = client.nodes().await?.nodes;
+    let mut members = nodes.iter().filter(|node| node.state != NodeState::Removed);
+    match members.find(|node| Some(node.name.as_str()) == name.as_deref()) {
+        None => Ok(()),
+        Some(node) => {
+            let text = format!("the cluster has a node named {} already", node.name);
+            Err(ApiError::new(ErrorCode::Usage, text).hint("choose another name with --name"))
+        }
+    }
+}
+
+/// Starts the agent and waits until it answers.
+async fn start(
+    session: &Arc<Session>,
+    settings: &[Setting],
+    join: Option<&str>,
+    limit: Duration,
+) -> Result<ClusterId, ApiError> {
+    install::start(session, settings, join).await?;
+    let answered = async {
+        loop {
+            match remote::cluster_of(session).await {
+                Ok(id) => return Some(id),
+                Err(_) if install::has_failed(session).await => return None,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    };
+    if let Ok(Some(id)) = tokio::time::timeout(limit, answered).await {
+        return install::remove_join_file(session).await.map(|()| id);
+    }
+    let (host, why) = (session.host(), install::give_up(session).await?);
+    let text = format!("the agent on {host} did not start, and is disabled again: {why}");
+    Err(ApiError::new(ErrorCode::NoAgent, text).hint(
+        "nodes must reach each other on UDP ports 4523 and 4524; see 'journalctl -u flocker' there",
+    ))
+}

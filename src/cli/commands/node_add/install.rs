@@ -1,0 +1,119 @@
+//! The changes that `flocker node add` makes on a machine. They use the Debian package's paths, so the
+//! package can take over later. The join token is never part of a command line.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use crate::api::ApiError;
+use crate::cli::commands::CHANGING;
+use crate::cli::config_file::{self, Setting};
+use crate::cli::error;
+use crate::cli::remote::ssh::{self, Session};
+use crate::render::values::clean;
+
+/// The first line of a configuration file that a later attempt may replace.
+pub(super) const CONFIG_HEADER: &str = "# Written by 'flocker node add'.";
+const JOIN_FILE: &str = "/etc/flocker/join";
+const UNIT_FILE: &str = "/usr/lib/systemd/system/flocker.service";
+const UNIT: &str = include_str!("../../../../scripts/debian/flocker.service");
+/// Time to send the binary.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
+
+/// Installs its input as the binary, if that is complete (`$1` bytes) and runs on the machine.
+const INSTALL: &str = r#"
+set -e
+new=$(mktemp /usr/bin/.flocker.XXXXXX)
+trap 'rm -f "$new"' EXIT
+cat >"$new"
+[ "$(wc -c <"$new")" -eq "$1" ] || { echo "the upload is incomplete" >&2; exit 1; }
+chmod 755 "$new"
+"$new" --version | grep -q '^flocker ' || exit 1
+sync "$new"
+mv -f "$new" /usr/bin/flocker
+"#;
+
+/// Writes its input to the file `$1`, with the mode `$2`.
+const WRITE: &str = r#"
+set -e
+(umask 022; mkdir -p "${1%/*}")
+umask 077
+cat >"$1.new"
+chmod "$2" "$1.new"
+sync "$1.new"
+mv -f "$1.new" "$1"
+"#;
+
+const START: &str = "systemctl daemon-reload && systemctl enable --quiet flocker && \
+     systemctl restart --no-block flocker";
+
+/// Succeeds if the agent has exited since it was started.
+const HAS_FAILED: &str = "systemctl is-failed --quiet flocker || \
+     [ \"$(systemctl show --value --property NRestarts flocker)\" -gt 0 ]";
+
+const GIVE_UP: &str = "systemctl disable --quiet --now flocker; \
+     journalctl --unit flocker --lines 50 --output cat --no-pager; exit 0";
+
+async fn as_root(session: &Session, script: &str, arguments: &[&str]) -> Result<String, ApiError> {
+    session.run(&ssh::as_root(&ssh::script(script, arguments)), Stdio::null(), CHANGING).await
+}
+
+/// Installs this file, or the running binary.
+pub(super) async fn binary(session: &Session, file: Option<&Path>) -> Result<(), ApiError> {
+    let path = file.unwrap_or(Path::new("/proc/self/exe"));
+    let opened = File::open(path).and_then(|file| Ok((file.metadata()?.len().to_string(), file)));
+    let (length, file) =
+        opened.map_err(|it| error::of_io(format!("cannot read {}: {it}", path.display()), &it))?;
+    let words = ssh::as_root(&ssh::script(INSTALL, &[&length]));
+    session.run(&words, file.into(), UPLOAD_TIMEOUT).await.map(drop).map_err(|error| {
+        error.hint("if the binary does not run there, name one that does with --binary FILE")
+    })
+}
+
+async fn write(session: &Session, path: &str, mode: &str, text: &str) -> Result<(), ApiError> {
+    // An anonymous file in memory: the text may be a token.
+    let input = || -> io::Result<File> {
+        let memory = rustix::fs::memfd_create("input", rustix::fs::MemfdFlags::CLOEXEC)?;
+        let mut file = File::from(memory);
+        file.write_all(text.as_bytes())?;
+        io::Seek::rewind(&mut file).map(|()| file)
+    };
+    let input = input().map_err(|it| ApiError::internal(format!("cannot prepare {path}: {it}")))?;
+    let words = ssh::as_root(&ssh::script(WRITE, &[path, mode]));
+    session.run(&words, input.into(), CHANGING).await.map(drop)
+}
+
+/// Writes the configuration and the unit, and starts the agent. Without `join` it creates a cluster.
+pub(super) async fn start(
+    session: &Session,
+    settings: &[Setting],
+    join: Option<&str>,
+) -> Result<(), ApiError> {
+    let mut config = format!("{CONFIG_HEADER}\n{}", config_file::lines(settings));
+    if let Some(join) = join {
+        write(session, JOIN_FILE, "600", join).await?;
+        // It stays, so that a node that has lost its state fails instead of creating a cluster.
+        config.push_str(&format!("join-file = {JOIN_FILE}\n"));
+    }
+    write(session, config_file::DEFAULT_PATH, "644", &config).await?;
+    write(session, UNIT_FILE, "644", UNIT).await?;
+    as_root(session, START, &[]).await.map(drop)
+}
+
+pub(super) async fn has_failed(session: &Session) -> bool {
+    as_root(session, HAS_FAILED, &[]).await.is_ok()
+}
+
+pub(super) async fn remove_join_file(session: &Session) -> Result<(), ApiError> {
+    as_root(session, r#"rm -f "$1""#, &[JOIN_FILE]).await.map(drop)
+}
+
+/// Stops an agent that does not come up, and returns the last error in its log.
+pub(super) async fn give_up(session: &Session) -> Result<String, ApiError> {
+    let log = as_root(session, GIVE_UP, &[]).await?;
+    remove_join_file(session).await?;
+    let error = log.lines().rev().find_map(|line| line.strip_prefix("error: "));
+    Ok(error.map_or_else(|| "it did not answer in time".to_owned(), clean))
+}

@@ -1,0 +1,136 @@
+//! Reaches an agent on another machine through the system's `ssh`.
+//!
+//! ```text
+//!   api::client ─▶ ssh ─▶ sshd ─▶ flocker dial-stdio ─▶ the agent's socket
+//! ```
+//!
+//! It adds no trust: the SSH account needs the same access to the socket as a local user. A node is
+//! chosen once, before the first request, so no request is ever sent twice.
+
+use std::io::{self, IsTerminal as _};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::ClusterId;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::net::UnixStream;
+
+pub(super) mod contexts;
+pub(super) mod docker;
+pub(super) mod files;
+mod host;
+pub(super) mod ssh;
+pub(super) mod target;
+
+use crate::api::client::{Client, Dialer};
+use crate::api::{ApiError, ErrorCode};
+pub(super) use host::Host;
+use ssh::{Prompts, Session};
+
+/// How long a node has to answer before the next one is tried as well.
+const HEAD_START: Duration = Duration::from_secs(1);
+/// Time for the agent to name its cluster once SSH is connected.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The nodes of one cluster, any of which may be used.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Nodes {
+    /// The context that lists them; `None` for `--host`.
+    pub(super) context: Option<String>,
+    /// In the order in which they are tried.
+    pub(super) hosts: Vec<Host>,
+    /// The cluster that they must belong to.
+    pub(super) cluster: Option<ClusterId>,
+}
+
+/// An agent that has answered.
+#[derive(Debug)]
+pub(super) struct Remote {
+    pub(super) session: Arc<Session>,
+    /// The nodes that it was chosen from.
+    pub(super) nodes: Nodes,
+    pub(super) cluster: ClusterId,
+}
+
+#[async_trait::async_trait]
+impl Dialer for Session {
+    async fn dial(&self) -> Result<UnixStream, ApiError> {
+        match self.host().socket() {
+            Some(socket) => self.dial_stdio(&[&format!("--socket={socket}")]).await,
+            None => self.dial_stdio(&[]).await,
+        }
+    }
+}
+
+/// A client of the agent at the other end of a session.
+pub(super) fn client(session: &Arc<Session>, deadline: Duration) -> Client {
+    let name = PathBuf::from(session.host().to_string());
+    Client::new(name, deadline).through(Arc::clone(session) as Arc<dyn Dialer>)
+}
+
+/// The cluster of the agent at the other end of a session.
+pub(super) async fn cluster_of(session: &Arc<Session>) -> Result<ClusterId, ApiError> {
+    Ok(client(session, PROBE_TIMEOUT).cluster().await?.id)
+}
+
+impl Remote {
+    /// The cluster, as a question to the user names it.
+    pub(super) fn describe(&self) -> String {
+        let (id, host) = (self.cluster.short(), self.session.host());
+        match &self.nodes.context {
+            Some(name) => format!("{name} ({id}, through {host})"),
+            None => format!("{id} (through {host})"),
+        }
+    }
+}
+
+impl Nodes {
+    /// Connects to the first node that answers.
+    pub(super) async fn connect(&self) -> Result<Remote, ApiError> {
+        if let [host] = &self.hosts[..] {
+            return self.attempt(host, Prompts::Allowed).await;
+        }
+        // Prompts of concurrent attempts would mix on the terminal.
+        let (mut waiting, mut running) = (self.hosts.iter().peekable(), FuturesUnordered::new());
+        let mut errors = Vec::new();
+        loop {
+            if let Some(host) = waiting.next() {
+                running.push(async move { (host, self.attempt(host, Prompts::Never).await) });
+            }
+            tokio::select! {
+                ended = running.next() => match ended {
+                    Some((_, Ok(remote))) => return Ok(remote),
+                    Some((host, Err(error))) => errors.push((host, error)),
+                    None => break,
+                },
+                () = tokio::time::sleep(HEAD_START), if waiting.peek().is_some() => {}
+            }
+        }
+        let refused = errors.iter().find(|(_, error)| error.code == ErrorCode::NotPermitted);
+        if let Some((host, _)) = refused.filter(|_| io::stdin().is_terminal()) {
+            return self.attempt(host, Prompts::Allowed).await;
+        }
+        let reasons: Vec<&str> = errors.iter().map(|(_, error)| error.message.as_str()).collect();
+        let name = self.context.as_deref().unwrap_or_default();
+        let text = format!("no node of context {name} answers: {}", reasons.join("; "));
+        Err(ApiError::new(ErrorCode::NoAgent, text).hint("'flocker context ls' lists its nodes"))
+    }
+
+    async fn attempt(&self, host: &Host, prompts: Prompts) -> Result<Remote, ApiError> {
+        let session = Arc::new(Session::open(host, prompts).await?);
+        let cluster = cluster_of(&session).await?;
+        if let Some(expected) = self.cluster.filter(|expected| *expected != cluster) {
+            return Err(other_cluster(host, cluster, expected)
+                .hint("correct the context with 'flocker context rm' and 'flocker context add'"));
+        }
+        Ok(Remote { session, nodes: self.clone(), cluster })
+    }
+}
+
+/// The error for a node that belongs to another cluster than the user means.
+pub(super) fn other_cluster(host: &Host, found: ClusterId, expected: ClusterId) -> ApiError {
+    let text = format!("{host} belongs to cluster {}, not to {}", found.short(), expected.short());
+    ApiError::new(ErrorCode::Usage, text)
+}

@@ -1,0 +1,92 @@
+//! Brings what an agent writes on its node to this machine. It never overwrites a local path, and the
+//! result gets its name only when it is complete.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use rustix::fs::{CWD, RenameFlags};
+use tokio::process::Command;
+
+use super::ssh::{self, Session};
+use crate::api::{ApiError, ErrorCode};
+use crate::cli::{error, output};
+
+/// The start of the name of a staging directory on the node.
+const STAGING: &str = "/var/tmp/flocker-export.";
+/// What the agent writes in it.
+const DATA: &str = "data";
+/// Time to create or remove it.
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+/// Runs its arguments as root if the machine's agent does.
+const AS_AGENT: &str =
+    r#"[ "$(id -u)" = 0 ] || [ ! -d /run/flocker ] || set -- sudo -n -- "$@"; exec "$@""#;
+
+/// Calls `write` with a path on the node, and moves what is then there to `to`. Also returns that path.
+pub(in crate::cli) async fn fetch<T>(
+    session: &Session,
+    to: &Path,
+    write: impl AsyncFnOnce(PathBuf) -> Result<T, ApiError>,
+) -> Result<(T, PathBuf), ApiError> {
+    if to.symlink_metadata().is_ok() {
+        return Err(exists(to));
+    }
+    let failed = |it: io::Error| error::of_io(format!("cannot write {}: {it}", to.display()), &it);
+    let partial = tempfile::Builder::new()
+        .prefix(".flocker-export-")
+        .tempdir_in(to.parent().unwrap_or(to))
+        .map_err(failed)?;
+    let template = format!("{STAGING}XXXXXXXXXX");
+    let made = session.run(&["mktemp", "-d", &template], Stdio::null(), STEP_TIMEOUT).await?;
+    let staging = made.trim();
+    // It is removed as root, so it must be what was asked for.
+    let unique = staging.strip_prefix(STAGING).unwrap_or_default();
+    if unique.is_empty() || !unique.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        return Err(ApiError::internal(format!("mktemp on {} is not usable", session.host())));
+    }
+    let there = Path::new(staging).join(DATA);
+    let work = async {
+        let written = write(there.clone()).await?;
+        download(session, staging, partial.path()).await.map(|()| written)
+    };
+    let outcome = crate::cli::commands::unless_interrupted(work, "nothing was written here").await;
+    let remove = ssh::script(AS_AGENT, &["rm", "-rf", "--", staging]);
+    if let Err(error) = session.run(&remove, Stdio::null(), STEP_TIMEOUT).await {
+        output::note(&format!("warning: {staging} is left on the node: {error}"));
+    }
+    let (written, from) = (outcome?, partial.path().join(DATA));
+    match rustix::fs::renameat_with(CWD, &from, CWD, to, RenameFlags::NOREPLACE) {
+        Err(rustix::io::Errno::EXIST) => return Err(exists(to)),
+        // Some file systems do not know the flag.
+        Err(rustix::io::Errno::INVAL) if to.symlink_metadata().is_err() => {
+            std::fs::rename(&from, to).map_err(failed)?;
+        }
+        renamed => renamed.map_err(|it| failed(it.into()))?,
+    }
+    Ok((written, there))
+}
+
+fn exists(path: &Path) -> ApiError {
+    ApiError::new(ErrorCode::Usage, format!("{} exists already", path.display()))
+        .hint("name a path that does not exist")
+}
+
+async fn download(session: &Session, staging: &str, into: &Path) -> Result<(), ApiError> {
+    let pack = ["tar", "-C", staging, "--format=posix", "--sparse", "-cf", "-", DATA];
+    let (child, archive) = session.spawn(&ssh::script(AS_AGENT, &pack), Stdio::null()).await?;
+    let unpack = async {
+        let archive: Stdio = archive.try_into()?;
+        let mut tar = Command::new("tar");
+        tar.arg("-C").arg(into).args(["--numeric-owner", "-xf", "-", DATA]);
+        tar.stdin(archive).kill_on_drop(true).output().await
+    };
+    let (unpacked, packed) = tokio::join!(unpack, session.finish(child));
+    let why = match unpacked {
+        Ok(output) if output.status.success() => return packed,
+        Ok(output) => String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or("").into(),
+        Err(error) => format!("cannot run tar: {error}"),
+    };
+    let cause = packed.err().map(|error| format!(" ({error})")).unwrap_or_default();
+    Err(ApiError::internal(format!("cannot unpack the files: {why}{cause}")))
+}

@@ -1,0 +1,141 @@
+//! The mesh on one screen: problems first, then regions and counts. Whatever is left out is counted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+
+use flocker_base::Name;
+
+use super::mesh::head;
+use super::tables::{lines, plain};
+use super::values::{self, of_service, of_severity, of_volume};
+use crate::api::{Liveness, NodeStatus, Severity, Status};
+use crate::style::{Mark, Style};
+
+/// The fewest lines that a summary is given.
+const MIN_ROWS: usize = 16;
+/// The most nodes that are named as down in one region.
+const MAX_NAMED: usize = 3;
+
+/// The mesh in at most `rows` lines.
+#[must_use]
+pub fn summary(status: &Status, style: &Style, rows: usize) -> String {
+    let counts = counts(status, style);
+    // The head, two headings with their gaps, and the last line with its gap.
+    let free = rows.max(MIN_ROWS) - counts.lines().count() - 7;
+    let (problems, regions) = (problems(status, style), regions(status, style));
+    let wanted: usize = problems.iter().map(|it| it.lines().count()).sum();
+    let regions = fit(&regions, free.saturating_sub(wanted).max(free / 3), "regions");
+    let mut text = head(status);
+    if problems.is_empty() {
+        text.push_str("Nothing needs a person.\n");
+    } else {
+        let _ = writeln!(text, "\n{}", style.heading("Needs a person"));
+        text.push_str(&fit(&problems, free - regions.lines().count(), "problems"));
+    }
+    let _ = write!(text, "\n{}\n{regions}{counts}", style.heading("Regions"));
+    text.push_str("\nDetails: flocker status --all, --region REGION or --node NODE\n");
+    style.paint(text)
+}
+
+/// As many whole entries as fit into these lines, and the number of the others.
+fn fit(entries: &[String], rows: usize, what: &str) -> String {
+    let all = entries.concat();
+    if all.lines().count() <= rows {
+        return all;
+    }
+    let mut used = 0;
+    let fits = |entry: &&String| {
+        used += entry.lines().count();
+        used < rows
+    };
+    let shown = entries.iter().take_while(fits).count();
+    format!("{}  and {} more {what}\n", entries[..shown].concat(), entries.len() - shown)
+}
+
+fn problems(status: &Status, style: &Style) -> Vec<String> {
+    let mut items: Vec<_> = status.attention.iter().collect();
+    items.sort_by_key(|item| item.severity != Severity::Critical);
+    let entries = items.into_iter().map(|item| {
+        let (mark, word) = of_severity(item.severity);
+        let mut entry = format!("  {} {word}: {}\n", style.mark(mark), values::clean(&item.text));
+        if let Some(command) = &item.command {
+            let _ = writeln!(entry, "      {} {}", style.arrow(), values::clean(command));
+        }
+        entry
+    });
+    entries.collect()
+}
+
+/// A line for each region, those with nodes that are down first.
+fn regions(status: &Status, style: &Style) -> Vec<String> {
+    let mut regions: BTreeMap<&Name, Vec<&NodeStatus>> = BTreeMap::new();
+    for node in status.nodes.iter().filter(|node| node.liveness != Liveness::Removed) {
+        regions.entry(&node.region).or_default().push(node);
+    }
+    let mut regions: Vec<_> = regions.into_iter().collect();
+    regions.sort_by_key(|(_, nodes)| nodes.iter().all(|node| node.liveness == Liveness::Live));
+    let mut table = plain();
+    for (region, nodes) in regions {
+        let down = nodes.iter().filter(|node| node.liveness != Liveness::Live);
+        let down: Vec<&str> = down.map(|node| node.name.as_str()).collect();
+        let names: BTreeSet<&Name> = nodes.iter().map(|node| &node.name).collect();
+        let masters = status.volumes.iter().filter_map(|volume| volume.master.as_ref());
+        let (mark, down_names) = match down.len() {
+            0 => (Mark::Good, String::new()),
+            1..=MAX_NAMED => (Mark::Partly, format!("down: {}", down.join(", "))),
+            _ => (Mark::Partly, format!("down: {}, ...", down[..MAX_NAMED].join(", "))),
+        };
+        table.add_row(vec![
+            format!("{} {region}", style.mark(if down.len() == nodes.len() { Mark::Down } else { mark })),
+            format!("{} of {} nodes live", nodes.len() - down.len(), nodes.len()),
+            format!("masters: {}", masters.filter(|master| names.contains(master)).count()),
+            down_names,
+        ]);
+    }
+    lines(&table, "  ").lines().map(|line| format!("{line}\n")).collect()
+}
+
+fn counts(status: &Status, style: &Style) -> String {
+    let tally = |states: &mut dyn Iterator<Item = &str>| {
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        states.for_each(|state| *counts.entry(state).or_default() += 1);
+        let parts: Vec<String> = counts.iter().map(|(state, n)| format!("{n} {state}")).collect();
+        if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
+    };
+    let mut volumes = tally(&mut status.volumes.iter().map(|it| of_volume(it.state, true).1));
+    let fragile = status.volumes.iter().filter(|volume| !volume.can_fail_over).count();
+    if fragile > 0 {
+        let _ = write!(volumes, "; {fragile} cannot fail over");
+    }
+    if !status.trash.is_empty() {
+        let _ = write!(volumes, "; {} in the trash", status.trash.len());
+    }
+    let services = tally(&mut status.services.iter().map(|it| of_service(it.state).1));
+    let mut rows =
+        vec![("Volumes", volumes), ("Services", services), ("Routes", status.routes.len().to_string())];
+    if let Some(first) = status.operations.first() {
+        let more = status.operations.len() - 1;
+        let more = if more > 0 { format!(", and {more} more") } else { String::new() };
+        rows.push(("Under way", values::clean(&first.text) + &more));
+    }
+    let line = |(name, text): (&str, String)| format!("{} {text}\n", style.heading(&format!("{name:<9}")));
+    format!("\n{}", rows.into_iter().map(line).collect::<String>())
+}
+
+/// The part of a status that concerns one node or region; `None` if no node matches. Problems stay.
+#[must_use]
+pub fn only(mut status: Status, node: Option<&Name>, region: Option<&Name>) -> Option<Status> {
+    status.nodes.retain(|it| {
+        node.is_none_or(|name| it.name == *name) && region.is_none_or(|name| it.region == *name)
+    });
+    let names: BTreeSet<&Name> = status.nodes.iter().map(|it| &it.name).collect();
+    let is_here = |node: &Option<Name>| node.as_ref().is_some_and(|it| names.contains(it));
+    status.volumes.retain(|it| {
+        is_here(&it.master) || it.replicas.iter().any(|replica| names.contains(&replica.node))
+    });
+    status.services.retain(|it| {
+        is_here(&it.node) || it.instances.iter().any(|instance| names.contains(&instance.node))
+    });
+    status.routes.retain(|route| status.services.iter().any(|it| it.name == route.service));
+    (!status.nodes.is_empty()).then_some(status)
+}
