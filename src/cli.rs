@@ -188,6 +188,7 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
         Command::Events(args) => events::events(context, &args).await,
         Command::Move(args) => commands::relocate(context, args).await,
         Command::Route(command) => routes::route(context, command).await,
+        Command::Https(command) => commands::https::run(context, command).await,
         Command::Secret(command) => secrets::secret(context, command).await,
         Command::Token(args) => nodes::token(context, &args).await,
         Command::Node(args) => nodes::node(context, &args).await,

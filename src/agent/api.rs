@@ -19,6 +19,7 @@ use tokio::sync::mpsc;
 mod bundles;
 mod conflicts;
 pub(crate) mod exec;
+mod https;
 mod id_prefix;
 pub(crate) mod image_pins;
 mod lifecycle;
@@ -49,7 +50,7 @@ use crate::agent::migration::{estimate, promote};
 use crate::agent::rpc::{Reply, Request};
 use crate::agent::snapshot::export;
 use crate::agent::volume::pending_edits::{self, Outcome, waits};
-use crate::api::{
+use crate::api::{ClusterStatus, HttpsRequest, HttpsStatus, 
     ApiError, AttachRequest, BundleReply, BundleRequest, DeployReply, DownRequest, Duplex,
     ErrorCode, EventList, EventQuery, ExportRequest, Exported, FileRequest, Forecast, MapReply,
     MapRequest, MoveReport, MoveRequest, Operations, PlanReply, Progress, ProjectList,
@@ -216,6 +217,10 @@ impl Operations for AgentOperations {
         secrets::handle(&self.cx, request)
     }
 
+    async fn https(&self, request: HttpsRequest) -> Result<HttpsStatus, ApiError> {
+        https::handle(&self.cx, request).await
+    }
+
     async fn route(&self, request: RouteRequest) -> Result<RouteChanged, ApiError> {
         routes::handle(&self.cx, request)
     }
@@ -243,8 +248,8 @@ impl Operations for AgentOperations {
         browse::file(&self.cx, request).await
     }
 
-    async fn cluster(&self) -> Result<crate::api::ClusterStatus, ApiError> {
-        Ok(crate::api::ClusterStatus { id: self.cx.cluster })
+    async fn cluster(&self) -> Result<ClusterStatus, ApiError> {
+        Ok(ClusterStatus { id: self.cx.cluster })
     }
 
     async fn version(&self) -> Version {

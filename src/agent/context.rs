@@ -300,6 +300,9 @@ impl Context {
                 table.services.insert(record.spec.service, Place::Stopped);
             }
         }
+        let mut acme = locked(&self.ingress.acme);
+        acme.refresh(&view, || self.certificate.sealing_key());
+        acme.apply(&mut table);
         self.proxy.set_routes(&table);
     }
 

@@ -23,6 +23,7 @@ pub(crate) mod published;
 mod redirect;
 
 use crate::agent::context::Context;
+use crate::agent::routing::acme;
 
 /// The pause before a port that something else has is tried again.
 const RETRY: Duration = Duration::from_secs(1);
@@ -103,7 +104,7 @@ pub(crate) async fn run(
 fn wanted(view: &MapView, tls: u16) -> (BTreeMap<u16, Use>, BTreeMap<u16, &'static str>) {
     let (mut wanted, mut contested) = (BTreeMap::new(), BTreeMap::new());
     let keys = || view.routes().map(|route| &route.spec.key);
-    if keys().any(|key| matches!(key, RouteKey::TlsName(_))) {
+    if keys().any(|key| matches!(key, RouteKey::TlsName(_))) || acme::hosts(view).next().is_some() {
         wanted.insert(tls, Use::Tls);
     }
     for key in keys() {

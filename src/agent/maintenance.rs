@@ -18,6 +18,7 @@ use flocker_gossip::model::{PlacementState, VolumeSpec};
 use flocker_replicate::{BackendError, Destroy, Scale};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) mod acme;
 mod clock_drift;
 mod disk_health;
 pub(crate) mod node_removal;
@@ -52,6 +53,8 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
     let [pool, sizes] = [0; 2].map(|_| Arc::clone(cx));
     supervisor.spawn("pool", move |stop| space::watch_pool(Arc::clone(&pool), stop));
     supervisor.spawn("sizes", move |stop| space::measure_volumes(Arc::clone(&sizes), stop));
+    let certificates = Arc::clone(cx);
+    supervisor.spawn("acme", move |stop| acme::run(Arc::clone(&certificates), stop));
     supervisor.spawn("clock", move |stop| clock_drift::watch(Arc::clone(&clock), stop));
     supervisor.spawn("peers", move |stop| reachability::watch(Arc::clone(&peers), stop));
     supervisor

@@ -1,6 +1,7 @@
 //! What this node is made of: its state directory, identity, addresses, storage, Docker and control
 //! plane. Nothing here knows about the reconcile loop or requests.
 
+pub(crate) mod acme_client;
 pub(crate) mod address;
 pub(crate) mod admission;
 pub(crate) mod bundle_store;

@@ -7,6 +7,7 @@ use flocker_base::{Epoch, ServiceId, StoreId, VolumeId};
 use flocker_gossip::model::{NetworkMode, RouteKey, RouteSpec, SecretName, ServiceSpec};
 use flocker_proxy::{Callers, ForwardedPolicy, Place, ProxyConfig, RouteTable};
 
+pub(crate) mod acme;
 pub(crate) mod certificates;
 pub(crate) mod networks;
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
 use flocker_base::Name;
 
+pub(super) mod https;
 mod identity;
 mod nodes;
 pub(super) mod projects;
@@ -152,6 +153,9 @@ pub(super) enum Command {
     /// Make services reachable under names and ports: add, list and remove routes.
     #[command(subcommand, arg_required_else_help = true)]
     Route(routes::Route),
+    /// Obtain certificates for routes automatically: enable, disable and show.
+    #[command(subcommand, arg_required_else_help = true)]
+    Https(https::Https),
     /// Keep passwords and keys that services read: set, list and remove them.
     #[command(subcommand, arg_required_else_help = true)]
     Secret(secrets::Secret),

@@ -16,6 +16,7 @@ pub(crate) mod deploy;
 pub(crate) mod dial_stdio;
 pub(crate) mod doctor;
 pub(crate) mod events;
+pub(crate) mod https;
 pub(crate) mod identity;
 mod join;
 pub(crate) mod manuals;

@@ -13,4 +13,5 @@ mod plugin;
 mod project;
 mod protocols;
 mod redis;
+mod remote;
 mod shop;

@@ -16,6 +16,7 @@ pub mod client;
 pub mod error;
 pub mod events;
 pub mod export;
+pub mod https;
 pub mod nodes;
 pub mod projects;
 pub mod promote;
@@ -39,6 +40,7 @@ pub use conflicts::{
 pub use error::{ApiError, ErrorCode};
 pub use events::{EventEntry, EventList, EventQuery};
 pub use export::{ExportEvent, ExportRequest, Exported};
+pub use https::{HttpsHost, HttpsRequest, HttpsSettings, HttpsStatus};
 pub use nodes::{
     NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList, NodeOperations,
     NodeRemove, NodeRemoved, NodeState, NodeVolume,
@@ -213,6 +215,11 @@ pub trait Operations: TokenOperations + NodeOperations {
     /// Lists, sets or removes secrets. No answer has a value in it.
     async fn secret(&self, _request: SecretRequest) -> Result<SecretReply, ApiError> {
         Err(ApiError::internal("this agent has no secrets"))
+    }
+
+    /// Switches automatic HTTPS on or off, or shows its state.
+    async fn https(&self, _request: HttpsRequest) -> Result<HttpsStatus, ApiError> {
+        Err(ApiError::internal("this agent obtains no certificates"))
     }
 
     /// Adds or removes a route.

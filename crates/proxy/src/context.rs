@@ -19,7 +19,7 @@ use crate::io::connection_limits::ConnectionLimits;
 use crate::io::fd_budget::FdBudget;
 use crate::io::workers::Workers;
 use crate::routing::certificate::{self, Certificate};
-use crate::routing::table::{Callers, DefaultRoute, Place, RouteTable, host_key};
+use crate::routing::table::{AcmeHost, Callers, DefaultRoute, Place, RouteTable, host_key};
 use crate::service::Service;
 use crate::service::balancer::Balancer;
 use crate::service::continuity::Continuity;
@@ -112,6 +112,8 @@ pub(crate) struct Shared {
     pub(crate) continuity: Continuity,
     /// The port of the HTTP listener, once there is one.
     pub(crate) http_port: OnceLock<u16>,
+    /// The port of the TLS listener, once there is one.
+    pub(crate) tls_port: OnceLock<u16>,
     pub(crate) default_routes: ArcSwap<Vec<DefaultRoute>>,
     table: ArcSwap<Table>,
     /// Changes to the table and to gates happen one at a time.
@@ -133,6 +135,7 @@ pub(crate) struct Table {
     tls_names: HashMap<String, RouteEntry>,
     /// In the form of `tls_names`.
     certificates: HashMap<String, Certificate>,
+    acme: HashMap<String, AcmeHost>,
     ports: HashMap<u16, RouteEntry>,
     callers: HashMap<u16, Arc<LoginTable>>,
     services: HashMap<ServiceId, Arc<Service>>,
@@ -181,6 +184,7 @@ impl Shared {
             workers: Workers::new(closing),
             continuity: Continuity::default(),
             http_port: OnceLock::new(),
+            tls_port: OnceLock::new(),
             default_routes: ArcSwap::default(),
             table: ArcSwap::from_pointee(Table::default()),
             changing: Mutex::new(HashMap::new()),
@@ -214,6 +218,13 @@ impl Shared {
             let service = Arc::clone(table.services.get(&route.service)?);
             Some(RouteEntry { service, counts: None })
         })
+    }
+
+    /// The ACME settings of a request's host, with the name that its route has.
+    pub(crate) fn acme(&self, host: &str) -> Option<(String, AcmeHost)> {
+        let table = self.table.load();
+        let key = if table.acme.is_empty() { None } else { host_key(host) }?;
+        table.acme.get_key_value(&*key).map(|(name, acme)| (name.clone(), acme.clone()))
     }
 
     /// Whether any host name has a route.
@@ -291,6 +302,9 @@ impl Shared {
         table.certificates = certificates
             .filter_map(|(name, own)| Some((host_key(name)?.into_owned(), own.clone())))
             .collect();
+        let acme = routes.acme.iter();
+        table.acme =
+            acme.filter_map(|(name, it)| Some((host_key(name)?.into_owned(), it.clone()))).collect();
         for (port, id) in &routes.ports {
             if let Some(service) = table.services.get(id) {
                 table.ports.insert(*port, RouteEntry::anew(service, old.ports.get(port)));

@@ -2,6 +2,7 @@
 //! relays the response.
 
 pub(crate) mod access_log;
+pub(crate) mod acme;
 pub(crate) mod connection;
 pub(crate) mod error_response;
 pub(crate) mod event_stream;

@@ -63,7 +63,7 @@ pub use config::{ConfigError, ForwardedPolicy, ProxyConfig, TrustedNet};
 pub use io::stream::Stream;
 pub use proxy::Proxy;
 pub use routing::certificate::{Certificate, CertificateError, MAX_PEM_BYTES};
-pub use routing::table::{Callers, DefaultRoute, Place, RouteTable};
+pub use routing::table::{AcmeHost, Callers, DefaultRoute, Place, RouteTable};
 pub use service::continuity::{History, SessionPolicy};
 pub use service::stats::RouteStats;
 pub use service::{Drained, ServiceStats, Unfinished};

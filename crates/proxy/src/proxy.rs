@@ -63,6 +63,9 @@ impl Proxy {
         listening: CancellationToken,
         shutdown: CancellationToken,
     ) {
+        if let Ok(address) = listener.local_addr() {
+            self.shared.tls_port.get_or_init(|| address.port());
+        }
         self.listen(listener, PortKind::Tls, listening, shutdown).await;
     }
 

@@ -97,6 +97,7 @@ pub(crate) async fn own_page(cx: &Arc<Context>, after: Option<VolumeId>) -> Repo
         closed_ports: cx.ingress.closed.list(),
         closed_links: cx.ingress.closed.links(),
         closed_names: locked(&cx.ingress.certificates).trouble(&cx.map_view()),
+        acme_failures: locked(&cx.ingress.acme_failures).clone(),
         failing,
         failing_updates,
         docker_lost: cx.docker.lost(),

@@ -438,7 +438,9 @@ fn node_trouble(node: &Name, report: &Report) -> Vec<String> {
     });
     let names = report.closed_names.iter();
     let names = names.map(|why| format!("node {node} turns clients away from {why}"));
-    storage.chain(ports).chain(links).chain(names).collect()
+    let acme = report.acme_failures.iter();
+    let acme = acme.map(|why| format!("node {node} cannot obtain a certificate for {why}"));
+    storage.chain(ports).chain(links).chain(names).chain(acme).collect()
 }
 
 /// Says of a volume that lacks copies that nodes are there, but keep volumes otherwise.

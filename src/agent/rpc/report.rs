@@ -28,6 +28,9 @@ pub struct Report {
     /// Routes whose TLS it can't end, and why.
     #[serde(default)]
     pub closed_names: Vec<String>,
+    /// The hosts for which it failed to obtain a certificate, each with the reason.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub acme_failures: Vec<String>,
     /// Why services that are to run there do not, the newest reason of each.
     #[serde(default)]
     pub failing: BTreeMap<ServiceId, String>,

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 
 use flocker_base::sync::locked;
 
+use crate::agent::routing::acme::Acme;
 use crate::agent::routing::certificates::Certificates;
 
 /// What routes need of this node.
@@ -13,6 +14,10 @@ pub(crate) struct IngressState {
     pub(crate) closed: ClosedPorts,
     /// Held while the proxy is given routes, so that older ones never replace newer.
     pub(crate) certificates: Mutex<Certificates>,
+    /// The account and the certificates of automatic HTTPS, as the proxy last got them.
+    pub(crate) acme: Mutex<Acme>,
+    /// The hosts for which this node failed to obtain a certificate, each with the reason.
+    pub(crate) acme_failures: Mutex<Vec<String>>,
 }
 
 /// Why this node does not listen where routes and published ports want it to.

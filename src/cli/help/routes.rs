@@ -47,3 +47,24 @@ pub(in crate::cli) fn route_ls() -> String {
 pub(in crate::cli) fn route_rm() -> String {
     page(&[("Remove one:", "flocker route rm http://www.example.com")], &[NoAgent, NotFound])
 }
+
+pub(in crate::cli) const HTTPS_ENABLE: &str = "\
+Switches automatic HTTPS on for the whole cluster. Each public name that has an http:// route and no \
+https:// route gets a certificate by ACME, now and whenever one is added. Every node then serves it \
+over HTTPS, and redirects HTTP there.
+
+The names must resolve to nodes, and ports 80 and 443 must be open. 'flocker status' shows failures. \
+Run this again to retry at once.";
+
+pub(in crate::cli) fn https_enable() -> String {
+    let example = "flocker https enable --agree-tos --email ops@example.com";
+    page(&[("With Let's Encrypt:", example)], &[NoAgent])
+}
+
+pub(in crate::cli) fn https_status() -> String {
+    page(&[("Which names have certificates?", "flocker https status")], &[NoAgent])
+}
+
+pub(in crate::cli) fn https_disable() -> String {
+    page(&[("Back to plain HTTP:", "flocker https disable")], &[NoAgent])
+}

@@ -7,6 +7,7 @@ use tokio::time::timeout;
 use super::{Client, Effect, MAX_DOCUMENT, Reply};
 use crate::attach::{AttachRequest, Duplex, PROTOCOL};
 use crate::error::ApiError;
+use crate::https::{HttpsRequest, HttpsStatus};
 use crate::requests::{DeployRequest, Forecast, MoveRequest, Progress};
 use crate::revisions::{RevisionList, RollbackRequest};
 use crate::routes::{RouteChanged, RouteRequest};
@@ -30,6 +31,14 @@ impl Client {
     /// As [`Self::status`].
     pub async fn secret(&self, request: &SecretRequest) -> Result<SecretReply, ApiError> {
         self.call(Method::POST, "/v1/secrets", Some(request), Effect::Changes).await
+    }
+
+    /// Switches automatic HTTPS on or off, or shows its state.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn https(&self, request: &HttpsRequest) -> Result<HttpsStatus, ApiError> {
+        self.call(Method::POST, "/v1/https", Some(request), Effect::Changes).await
     }
 
     /// What a move would take.

@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use super::{Envelopeless, Server, Shared, Told, answer, line};
 use crate::attach::{AttachRequest, PROTOCOL};
 use crate::error::{ApiError, ErrorCode};
+use crate::https::HttpsRequest;
 use crate::requests::{DeployRequest, MoveRequest};
 use crate::revisions::RollbackRequest;
 use crate::routes::RouteRequest;
@@ -27,8 +28,18 @@ pub(super) fn routes() -> Router<Arc<Server>> {
         .route("/v1/rollbacks", post(rollback))
         .route("/v1/attach", post(attach))
         .route("/v1/secrets", post(secret))
+        .route("/v1/https", post(https))
         .route("/v1/routes", post(route))
         .route("/v1/forecasts", post(forecast))
+}
+
+async fn https(State(server): Shared, request: Request) -> Response {
+    let body: HttpsRequest = match server.body(request).await {
+        Ok(body) => body,
+        Err(error) => return answer::<Envelopeless>(Err(error)),
+    };
+    let operations = Arc::clone(&server.operations);
+    answer(server.to_the_end(async move { operations.https(body).await }).await)
 }
 
 async fn plan(State(server): Shared, request: Request) -> Response {

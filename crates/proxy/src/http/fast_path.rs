@@ -185,6 +185,7 @@ impl<S: Wire> Line<'_, S> {
                 let service = self.session.shared.service(id.parse().ok()?)?;
                 Some(RouteEntry { service, counts: None })
             }
+            None if self.session.acme(asked.host).is_some() => None,
             None => self.session.named(asked.host).ok(),
         }
     }

@@ -14,12 +14,13 @@ use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use crate::codec::http_headers::{self, Origin, SERVICE, Wants};
 use crate::context::{RouteEntry, Shared};
 use crate::http::access_log::AccessLine;
+use crate::http::acme;
 use crate::http::error_response::ErrorResponse;
 use crate::http::exchange::Exchange;
 use crate::http::response_body::ResponseBody;
 use crate::http::side_channel::{self, SideChannel};
 use crate::io::deadlines::{Limits, Phase, Watch};
-use crate::routing::table::host_key;
+use crate::routing::table::{AcmeHost, host_key};
 use crate::service::Service;
 use crate::tunnel::Tunnel;
 use crate::upstream::request_body::{BodyContext, BodyFate, RequestBody};
@@ -68,7 +69,17 @@ impl Session {
             Origin::Client(_) => AccessLine::of(&request, || self.origin.shown(), self.clock()),
             Origin::Peer(_) => None,
         };
-        let response = match self.answer(request).await {
+        let own = host_of(&request).ok().and_then(|host| self.acme(host)).and_then(|(host, it)| {
+            acme::answer(&it, &host, request.uri(), self.shared.tls_port.get().copied())
+        });
+        let answered = match own {
+            Some(response) => {
+                self.context.watch.enter(Phase::Idle);
+                Ok(response)
+            }
+            None => self.answer(request).await,
+        };
+        let response = match answered {
             Ok(response) => response,
             Err((answer, service)) => {
                 self.log(&answer, service.as_deref());
@@ -160,6 +171,11 @@ impl Session {
             }
         }
         Ok((self.named(host_of(request)?)?, hops))
+    }
+
+    /// The ACME settings of a host, if this is a client's plain HTTP.
+    pub(crate) fn acme(&self, host: &str) -> Option<(String, AcmeHost)> {
+        if self.origin.is_peer() || self.origin.is_secure() { None } else { self.shared.acme(host) }
     }
 
     /// The service that a host belongs to.

@@ -51,6 +51,8 @@ pub struct RouteTable {
     pub tls_names: HashMap<String, ServiceId>,
     /// The certificates of those of them whose TLS ends at this node: their service gets plain HTTP.
     pub certificates: HashMap<String, Certificate>,
+    /// The hosts whose certificates come by ACME, in the form of `hosts`.
+    pub acme: HashMap<String, AcmeHost>,
     /// Ports and the services that connections to them belong to. See [`crate::Proxy::serve_port`].
     pub ports: HashMap<u16, ServiceId>,
     /// Ports whose clients say by their protocol whom they want. See [`crate::Proxy::serve_port`].
@@ -73,6 +75,15 @@ pub struct RouteTable {
     /// Nodes that answer nobody, as far as is known. What was sent to one of them is waited for until
     /// its service is known to be elsewhere.
     pub silent: HashSet<StoreId>,
+}
+
+/// How plain HTTP is answered for a host whose certificate comes by ACME.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AcmeHost {
+    /// The thumbprint of the account's key, which answers its challenges.
+    pub thumbprint: String,
+    /// Whether other requests are redirected to HTTPS.
+    pub redirect: bool,
 }
 
 /// A service that publishes the port of the HTTP or TLS listener. It gets the names without a route.

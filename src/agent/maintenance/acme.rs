@@ -1,0 +1,176 @@
+//! Orders and renews certificates. The live node with the lowest name does it, so another takes over when
+//! that one is lost. During a partition each side may order: that wastes a certificate and nothing else.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow};
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, Name, WallTime};
+use flocker_gossip::map::Edit;
+use flocker_gossip::membership::Liveness;
+use flocker_gossip::model::{SecretName, SecretSpec};
+use tokio_util::sync::CancellationToken;
+
+use crate::agent::context::Context;
+use crate::agent::context::nodes::is_old_release;
+use crate::agent::node::acme_client;
+use crate::agent::routing::acme::{self, Account, Issued};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node waits before it orders: for its map and its view of the members to be current, and
+/// for a new route or account to reach the nodes that may be challenged.
+const SETTLE: Duration = Duration::from_secs(3);
+/// The first and the longest pause after a failure. Let's Encrypt allows five failures an hour.
+const MIN_BACKOFF: Duration = Duration::from_secs(120);
+const MAX_BACKOFF: Duration = Duration::from_secs(6 * 3600);
+/// The most failures that a node reports, and the characters of each reason.
+const MAX_REPORTED: usize = 20;
+const MAX_REASON: usize = 300;
+
+/// When each host that needs a certificate may be tried. Pure.
+#[derive(Debug, Default)]
+struct Schedule {
+    /// The `enabled` of the account that this is for.
+    account: Option<WallTime>,
+    hosts: BTreeMap<String, Attempts>,
+}
+
+#[derive(Debug)]
+struct Attempts {
+    next: BootTime,
+    count: u32,
+    error: Option<String>,
+}
+
+impl Schedule {
+    /// Takes the hosts that are due now, and returns one to try. It counts as tried at once, so that an
+    /// authority whose certificates are due on arrival is not asked in a loop.
+    fn next(&mut self, account: WallTime, due: &[String], now: BootTime) -> Option<String> {
+        if self.account.replace(account) != Some(account) {
+            self.hosts.clear();
+        }
+        self.hosts.retain(|host, _| due.contains(host));
+        for host in due {
+            let first = Attempts { next: now + SETTLE, count: 0, error: None };
+            self.hosts.entry(host.clone()).or_insert(first);
+        }
+        let (host, attempts) = self.hosts.iter_mut().find(|(_, it)| it.next <= now)?;
+        attempts.next = now + (MIN_BACKOFF * (1 << attempts.count.min(10))).min(MAX_BACKOFF);
+        attempts.count += 1;
+        Some(host.clone())
+    }
+
+    fn record(&mut self, host: &str, error: Option<String>) {
+        if let Some(attempts) = self.hosts.get_mut(host) {
+            attempts.error = error;
+        }
+    }
+
+    fn failures(&self, now: BootTime) -> Vec<String> {
+        let failure = |(host, it): (&String, &Attempts)| {
+            let minutes = it.next.saturating_since(now).as_secs().div_ceil(60);
+            Some(format!("{host} (next attempt in {minutes} min): {}", it.error.as_ref()?))
+        };
+        self.hosts.iter().filter_map(failure).take(MAX_REPORTED).collect()
+    }
+}
+
+/// The node that orders certificates, as far as this one knows.
+pub(crate) fn orderer(cx: &Context) -> Name {
+    let (members, view) = (Arc::clone(&cx.members.borrow()), cx.map_view());
+    let able = members.nodes.iter().filter(|(store, member)| {
+        member.liveness == Liveness::Live
+            && !is_old_release(cx, **store)
+            && view.node(store).is_none_or(|node| !node.spec.removed)
+    });
+    able.map(|(_, member)| &member.facts.name).fold(&cx.name, Ord::min).clone()
+}
+
+pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
+    let work = async {
+        let mut schedule = Schedule::default();
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            Box::pin(step(&cx, &mut schedule)).await;
+            *locked(&cx.ingress.acme_failures) = schedule.failures(cx.now());
+        }
+    };
+    stop.run_until_cancelled(work).await;
+    Ok(())
+}
+
+async fn step(cx: &Context, schedule: &mut Schedule) {
+    let account = locked(&cx.ingress.acme).account();
+    let Some(account) = account.filter(|_| orderer(cx) == cx.name) else {
+        *schedule = Schedule::default();
+        return;
+    };
+    let (now, mut due) = (cx.clock.wall(), Vec::new());
+    for (host, issued) in locked(&cx.ingress.acme).hosts() {
+        if issued.is_none_or(|it| it.is_due(&account.settings.directory, now)) {
+            due.push(host.clone());
+        }
+    }
+    let Some(host) = schedule.next(account.enabled, &due, cx.now()) else { return };
+    let error = obtain(cx, &account, &host).await.err();
+    let error = error.map(|it| it.to_string().chars().take(MAX_REASON).collect::<String>());
+    let (kind, text) = match &error {
+        None => ("certificate.issued", format!("{} obtained a certificate for {host}", cx.name)),
+        Some(why) => ("certificate.failed", format!("no certificate for {host}: {why}")),
+    };
+    tracing::info!("{text}");
+    cx.events.add(cx.clock.wall(), kind, &host, text);
+    schedule.record(&host, error);
+}
+
+async fn obtain(cx: &Context, account: &Account, host: &str) -> Result<()> {
+    let secret = acme_client::order(account, host).await?;
+    Issued::parse(host, secret.as_bytes())
+        .map_err(|why| anyhow!("the authority's certificate is not usable: {why}"))?;
+    let name = acme::host_secret(host).context("the name is not valid")?;
+    cx.map.edit(vec![put(cx, name, secret.as_bytes())?]).map_err(|error| anyhow!("{error}"))?;
+    cx.refresh_routes();
+    Ok(())
+}
+
+/// The edit that stores one of the secrets of automatic HTTPS.
+pub(crate) fn put(cx: &Context, name: SecretName, value: &[u8]) -> Result<Edit> {
+    let key = cx.certificate.sealing_key().map_err(|why| anyhow!(why))?;
+    let sealed = key.seal(&name, value, cx.random32()).map_err(|error| anyhow!("{error}"))?;
+    Ok(Edit::PutSecret(SecretSpec { name, sealed, changed: cx.clock.wall() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ACCOUNT: WallTime = WallTime::from_millis(1);
+
+    fn at(seconds: u64) -> BootTime {
+        BootTime::from_millis(seconds * 1000)
+    }
+
+    #[test]
+    fn a_failing_host_is_tried_five_times_in_the_first_hour_and_then_ever_more_rarely() {
+        let (mut schedule, due) = (Schedule::default(), ["a".to_owned()]);
+        let tried: Vec<u64> =
+            (0..86_400).filter(|now| schedule.next(ACCOUNT, &due, at(*now)).is_some()).collect();
+        assert_eq!(tried[..6], [3, 123, 363, 843, 1803, 3723]);
+        assert_eq!(tried.windows(2).map(|it| it[1] - it[0]).max(), Some(MAX_BACKOFF.as_secs()));
+    }
+
+    #[test]
+    fn a_failure_delays_no_other_host_and_ends_when_the_user_asks_again() {
+        let (mut schedule, due) = (Schedule::default(), ["a".to_owned(), "b".to_owned()]);
+        assert_eq!(schedule.next(ACCOUNT, &due, at(0)), None);
+        assert_eq!(schedule.next(ACCOUNT, &due, at(3)).as_deref(), Some("a"));
+        schedule.record("a", Some("refused".to_owned()));
+        assert_eq!(schedule.next(ACCOUNT, &due, at(4)).as_deref(), Some("b"));
+        assert_eq!(schedule.failures(at(4)), ["a (next attempt in 2 min): refused"]);
+        let again = WallTime::from_millis(2);
+        assert_eq!(schedule.next(again, &due, at(5)), None);
+        assert_eq!(schedule.next(again, &due, at(8)).as_deref(), Some("a"));
+    }
+}

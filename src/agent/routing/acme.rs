@@ -1,0 +1,196 @@
+//! What the map says about automatic HTTPS. The ACME account and the certificates are ordinary secrets, so
+//! every node has them. A host with an `https://` route of its own is never touched.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use flocker_base::WallTime;
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::{RouteKey, SecretName};
+use flocker_gossip::sealing::SealingKey;
+use flocker_proxy::{AcmeHost, Certificate, RouteTable};
+use serde::{Deserialize, Serialize};
+
+use crate::api::HttpsSettings;
+
+/// The start of the names of these secrets.
+pub(crate) const PREFIX: &str = "flocker-acme.";
+/// Domains that no authority on the Internet can validate.
+const PRIVATE_DOMAINS: [&str; 5] = [".localhost", ".local", ".internal", ".home.arpa", ".test"];
+
+/// The cluster's account with an authority.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Account {
+    pub(crate) settings: HttpsSettings,
+    pub(crate) thumbprint: String,
+    /// Its URL and private key, as the ACME library keeps them.
+    pub(crate) credentials: serde_json::Value,
+    /// When the user last asked for it. A new value ends every back-off.
+    pub(crate) enabled: WallTime,
+}
+
+impl fmt::Debug for Account {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Account").field("settings", &self.settings).finish_non_exhaustive()
+    }
+}
+
+/// A host's certificate. Its secret is the directory's URL on a line, then the chain and the key as PEM.
+#[derive(Clone, Debug)]
+pub(crate) struct Issued {
+    certificate: Certificate,
+    directory: String,
+    pub(crate) not_before: WallTime,
+    pub(crate) not_after: WallTime,
+}
+
+impl Issued {
+    pub(crate) fn parse(host: &str, secret: &[u8]) -> Result<Self, String> {
+        let certificate = Certificate::from_pem(secret).map_err(|error| error.to_string())?;
+        if !certificate.is_for(host) {
+            return Err(format!("it is not for {host}"));
+        }
+        let (_, first) = x509_parser::pem::parse_x509_pem(secret).map_err(|it| it.to_string())?;
+        let validity = first.parse_x509().map_err(|it| it.to_string())?.validity().clone();
+        let [not_before, not_after] = [validity.not_before, validity.not_after].map(|time| {
+            WallTime::from_millis(u64::try_from(time.timestamp()).unwrap_or(0).saturating_mul(1000))
+        });
+        let directory = secret.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        let directory = String::from_utf8_lossy(directory).into_owned();
+        Ok(Self { certificate, directory, not_before, not_after })
+    }
+
+    /// Whether a third of its lifetime or less is left, or the user has chosen another authority.
+    pub(crate) fn is_due(&self, directory: &str, now: WallTime) -> bool {
+        let lifetime = self.not_after.saturating_since(self.not_before);
+        self.directory != directory || self.not_after.saturating_since(now) <= lifetime / 3
+    }
+}
+
+/// The secret of the account.
+pub(crate) fn account_secret() -> Option<SecretName> {
+    SecretName::new(format!("{PREFIX}account")).ok()
+}
+
+/// The secret of a host's certificate. A name that is too long ends with a hash.
+pub(crate) fn host_secret(host: &str) -> Option<SecretName> {
+    let mut name = format!("{PREFIX}{host}");
+    if name.len() > SecretName::MAX_LEN {
+        let hash = blake3::hash(host.as_bytes()).to_hex();
+        name = format!("{}_{}", name.get(..SecretName::MAX_LEN - 17)?, &hash[..16]);
+    }
+    SecretName::new(name).ok()
+}
+
+fn is_public(host: &str) -> bool {
+    host.contains('.')
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.'))
+        && host.parse::<IpAddr>().is_err()
+        && !PRIVATE_DOMAINS.iter().any(|domain| host.ends_with(domain))
+}
+
+/// The hosts that get certificates; none while automatic HTTPS is off.
+pub(crate) fn hosts(view: &MapView) -> impl Iterator<Item = &String> {
+    let is_on = account_secret().is_some_and(|name| view.secret(&name).is_some());
+    let routes = view.routes().take_while(move |_| is_on);
+    let hosts = routes.filter_map(|route| match &route.spec.key {
+        RouteKey::HttpHost(host) => Some(host),
+        _ => None,
+    });
+    hosts.filter(|host| is_public(host) && view.route(&RouteKey::TlsName((*host).clone())).is_none())
+}
+
+/// The secrets, decrypted once for each value that they have.
+#[derive(Debug, Default)]
+pub(crate) struct Acme {
+    account: Option<(Vec<u8>, Arc<Account>)>,
+    hosts: BTreeMap<String, Option<(Vec<u8>, Issued)>>,
+}
+
+impl Acme {
+    /// Reads what has changed. A secret that cannot be used counts as missing.
+    pub(crate) fn refresh(&mut self, view: &MapView, key: impl Fn() -> Result<SealingKey, String>) {
+        self.account = read(view, account_secret(), self.account.take(), &key, |secret| {
+            serde_json::from_slice(secret).ok().map(Arc::new)
+        });
+        let mut former = std::mem::take(&mut self.hosts);
+        for host in hosts(view).filter(|_| self.account.is_some()) {
+            let (name, known) = (host_secret(host), former.remove(host).flatten());
+            let issued = read(view, name, known, &key, |secret| Issued::parse(host, secret).ok());
+            self.hosts.insert(host.clone(), issued);
+        }
+    }
+
+    pub(crate) fn account(&self) -> Option<Arc<Account>> {
+        self.account.as_ref().map(|(_, account)| Arc::clone(account))
+    }
+
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = (&String, Option<&Issued>)> {
+        self.hosts.iter().map(|(host, issued)| (host, issued.as_ref().map(|it| &it.1)))
+    }
+
+    /// Adds the challenges, the certificates and the redirects to the proxy's table.
+    pub(crate) fn apply(&self, table: &mut RouteTable) {
+        let Some((_, account)) = &self.account else { return };
+        for (host, issued) in self.hosts() {
+            let redirect = account.settings.redirect && issued.is_some();
+            let thumbprint = account.thumbprint.clone();
+            table.acme.insert(host.clone(), AcmeHost { thumbprint, redirect });
+            if let Some((issued, service)) = issued.zip(table.hosts.get(host)) {
+                table.tls_names.insert(host.clone(), *service);
+                table.certificates.insert(host.clone(), issued.certificate.clone());
+            }
+        }
+    }
+}
+
+fn read<T>(
+    view: &MapView,
+    name: Option<SecretName>,
+    known: Option<(Vec<u8>, T)>,
+    key: impl Fn() -> Result<SealingKey, String>,
+    parse: impl Fn(&[u8]) -> Option<T>,
+) -> Option<(Vec<u8>, T)> {
+    let name = name?;
+    let sealed = &view.secret(&name)?.spec.sealed;
+    known.filter(|(former, _)| former == sealed).or_else(|| {
+        let secret = key().ok()?.open(&name, sealed).ok()?;
+        Some((sealed.clone(), parse(&secret)?))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_public_names_get_certificates() {
+        assert!(is_public("shop.example.com"));
+        for host in ["shop", "10.0.0.1", "[::1]", "a.localhost", "db.internal", "a_b.example.com"] {
+            assert!(!is_public(host), "{host}");
+        }
+    }
+
+    #[test]
+    fn long_names_have_distinct_secrets() {
+        let [a, b] = ["com", "org"].map(|end| host_secret(&format!("{}.{end}", "x".repeat(60))));
+        assert!(a.is_some() && b.is_some() && a != b);
+    }
+
+    #[test]
+    fn a_certificate_is_due_after_two_thirds_of_its_life_or_with_another_authority() {
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let mut params = rcgen::CertificateParams::new(["a.example".to_owned()]).expect("a name");
+        params.not_before = rcgen::date_time_ymd(1970, 1, 11);
+        params.not_after = rcgen::date_time_ymd(1970, 4, 11);
+        let pem = params.self_signed(&key).expect("a certificate").pem();
+        let secret = format!("https://ca\n{pem}{}", key.serialize_pem());
+        let issued = Issued::parse("a.example", secret.as_bytes()).expect("usable");
+        let day = |day: u64| WallTime::from_millis(day * 86_400_000);
+        assert!(!issued.is_due("https://ca", day(69)));
+        assert!(issued.is_due("https://ca", day(70)) && issued.is_due("https://other", day(11)));
+        assert!(Issued::parse("b.example", secret.as_bytes()).is_err());
+    }
+}
