@@ -52,9 +52,9 @@ pub fn main() -> ExitCode {
         Ok(more) => arguments.extend(more),
         Err(error) => return failed(&error, wants_json(&arguments)),
     }
-    let parsed = Cli::command().try_get_matches_from(&arguments).and_then(|matches| {
-        Ok((Cli::from_arg_matches(&matches)?, matches.value_source("socket")))
-    });
+    let parsed = Cli::command()
+        .try_get_matches_from(&arguments)
+        .and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches.value_source("socket"))));
     let (cli, socket) = match parsed {
         Ok(parsed) => parsed,
         Err(error) => return not_run(&error, &arguments),
@@ -130,8 +130,10 @@ fn run(context: &Context, command: Command) -> Result<ExitCode, Ended> {
     let long = |outcome: anyhow::Result<()>| {
         outcome.map(|()| ExitCode::SUCCESS).map_err(|error| error::of_any(&error).into())
     };
-    if matches!(command, Command::Up(_) | Command::Demo(_) | Command::Identity(_) | Command::Repair(_))
-    {
+    if matches!(
+        command,
+        Command::Up(_) | Command::Demo(_) | Command::Identity(_) | Command::Repair(_)
+    ) {
         context.require_local()?;
     }
     let done = |()| ExitCode::SUCCESS;
@@ -175,6 +177,7 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
     match command {
         Command::Context(command) => commands::contexts::run(context, command).await,
         Command::Config(command) => commands::config::run(context, command).await,
+        Command::Ui(args) => commands::ui::run(context, &args).await,
         Command::Doctor(args) => commands::doctor::run(context, &args).await,
         Command::Status(args) => commands::status::run(context, &args).await,
         Command::Deploy(args) => deploy::deploy(context, &args).await,

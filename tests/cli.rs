@@ -209,6 +209,8 @@ impl Operations for Fake {
 mod help;
 #[path = "cli/members.rs"]
 mod members;
+#[path = "cli/remote.rs"]
+mod remote;
 #[path = "cli/services.rs"]
 mod services;
 
@@ -271,7 +273,7 @@ async fn each_mistake_is_one_line_that_says_what_to_do() {
         (
             &["stauts"],
             2,
-            "error: unrecognized subcommand 'stauts'; a similar subcommand exists: 'status'; see 'flocker --help'",
+            "error: unrecognized subcommand 'stauts'; some similar subcommands exist: 'https', 'status'; see 'flocker --help'",
         ),
         (
             &["deploy", "nope.yaml"],

@@ -50,13 +50,14 @@ use crate::agent::migration::{estimate, promote};
 use crate::agent::rpc::{Reply, Request};
 use crate::agent::snapshot::export;
 use crate::agent::volume::pending_edits::{self, Outcome, waits};
-use crate::api::{ClusterStatus, HttpsRequest, HttpsStatus, 
-    ApiError, AttachRequest, BundleReply, BundleRequest, DeployReply, DownRequest, Duplex,
-    ErrorCode, EventList, EventQuery, ExportRequest, Exported, FileRequest, Forecast, MapReply,
-    MapRequest, MoveReport, MoveRequest, Operations, PlanReply, Progress, ProjectList,
-    ProjectReply, ProjectRequest, PromoteRequest, Promoted, Removed, RevisionList, RollbackRequest,
-    RouteChanged, RouteRequest, SecretReply, SecretRequest, ServiceChanged, ServiceList,
-    ServiceReply, ServiceRequest, Status, Version, VolumeList, VolumeReply, VolumeRequest,
+use crate::api::{
+    ApiError, AttachRequest, BundleReply, BundleRequest, ClusterStatus, DeployReply, DownRequest,
+    Duplex, ErrorCode, EventList, EventQuery, ExportRequest, Exported, FileRequest, Forecast,
+    HttpsRequest, HttpsStatus, MapReply, MapRequest, MoveReport, MoveRequest, Operations,
+    PlanReply, Progress, ProjectList, ProjectReply, ProjectRequest, PromoteRequest, Promoted,
+    Removed, RevisionList, RollbackRequest, RouteChanged, RouteRequest, SecretReply, SecretRequest,
+    ServiceChanged, ServiceList, ServiceReply, ServiceRequest, Status, Version, VolumeList,
+    VolumeReply, VolumeRequest,
 };
 use crate::manifest::Deployment;
 use reports::gather;

@@ -126,6 +126,9 @@ pub(super) enum Command {
     /// Show the mesh as this node sees it.
     #[command(long_about = help::STATUS, after_long_help = help::status())]
     Status(Status),
+    /// Serve a live, read-only web page of the mesh on this machine.
+    #[command(after_long_help = help::ui())]
+    Ui(remote::Ui),
     /// Make services, volumes and routes what a file says.
     #[command(long_about = help::DEPLOY, after_long_help = help::deploy())]
     Deploy(Deploy),

@@ -29,6 +29,7 @@ pub(crate) mod secrets;
 pub(crate) mod services;
 pub(crate) mod snapshots;
 pub(crate) mod status;
+pub(crate) mod ui;
 pub(crate) mod up;
 
 use super::args::{self, Format, Global};
@@ -200,7 +201,10 @@ fn list_services(context: &Context, list: ServiceList) -> Result<(), Ended> {
 
 async fn remove_service(context: &Context, args: &args::services::ServiceRm) -> Result<(), Ended> {
     if !args.yes {
-        confirm(context, &format!("Stop and forget the service {}? Its volume stays.", args.service))?;
+        confirm(
+            context,
+            &format!("Stop and forget the service {}? Its volume stays.", args.service),
+        )?;
     }
     let client = context.client(CHANGING);
     let removed = unless_interrupted(client.remove_service(&args.service), MAY_GO_ON).await?;
@@ -274,7 +278,8 @@ async fn export(context: &Context, args: &args::VolumeExport) -> Result<(), Ende
     };
     let exported = match context.remote() {
         Some(remote) => {
-            let (exported, _) = Box::pin(remote::files::fetch(&remote.session, &into, write)).await?;
+            let (exported, _) =
+                Box::pin(remote::files::fetch(&remote.session, &into, write)).await?;
             Exported { into, ..exported }
         }
         None => write(into).await?,
@@ -291,10 +296,13 @@ async fn export(context: &Context, args: &args::VolumeExport) -> Result<(), Ende
 async fn promote(context: &Context, args: &args::VolumePromote) -> Result<(), Ended> {
     let args::VolumePromote { volume, node, gone, .. } = args.clone();
     if let Some(gone) = gone.as_ref().filter(|_| !args.yes) {
-        confirm(context, &format!(
-            "{gone} is off for good, and what only it had of {volume} may stay behind as a branch on \
+        confirm(
+            context,
+            &format!(
+                "{gone} is off for good, and what only it had of {volume} may stay behind as a branch on \
              it. Until it hears of this there may be two masters. Go on?"
-        ))?;
+            ),
+        )?;
     }
     let request = PromoteRequest { volume, node, gone };
     let client = context.client(CHANGING);

@@ -129,9 +129,9 @@ fn values(matches: &ArgMatches, arg: &Arg) -> Vec<String> {
 }
 
 fn matches(arguments: &[String]) -> Result<ArgMatches, ApiError> {
-    command().try_get_matches_from(arguments).map_err(|error| {
-        error::of_usage(&error, &[]).hint("'flocker up --help' lists the options")
-    })
+    command()
+        .try_get_matches_from(arguments)
+        .map_err(|error| error::of_usage(&error, &[]).hint("'flocker up --help' lists the options"))
 }
 
 /// Checks flags of `flocker up`, and converts them to settings.
@@ -229,7 +229,8 @@ mod tests {
 
     #[test]
     fn flags_override_the_file() {
-        let text = "# c\nname = a\n region=eu \nwitness = true\nbandwidth = us=1MB/s\nbandwidth = 2MB/s";
+        let text =
+            "# c\nname = a\n region=eu \nwitness = true\nbandwidth = us=1MB/s\nbandwidth = 2MB/s";
         let given = matches(&words("--name b")).expect("valid");
         assert_eq!(
             arguments(&parse(text).expect("valid"), &given),

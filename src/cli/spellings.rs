@@ -61,7 +61,10 @@ mod tests {
         for (theirs, ours) in SPELLINGS {
             assert!(!exists(theirs) && exists(ours), "{theirs}");
             let words: Vec<&str> = theirs.split(' ').chain(["web"]).collect();
-            assert!(hint(&words).expect(theirs).ends_with(&format!("'flocker {ours}'")), "{theirs}");
+            assert!(
+                hint(&words).expect(theirs).ends_with(&format!("'flocker {ours}'")),
+                "{theirs}"
+            );
         }
         assert_eq!(hint(&["stauts"]), None);
     }

@@ -86,7 +86,10 @@ fn regions(status: &Status, style: &Style) -> Vec<String> {
             _ => (Mark::Partly, format!("down: {}, ...", down[..MAX_NAMED].join(", "))),
         };
         table.add_row(vec![
-            format!("{} {region}", style.mark(if down.len() == nodes.len() { Mark::Down } else { mark })),
+            format!(
+                "{} {region}",
+                style.mark(if down.len() == nodes.len() { Mark::Down } else { mark })
+            ),
             format!("{} of {} nodes live", nodes.len() - down.len(), nodes.len()),
             format!("masters: {}", masters.filter(|master| names.contains(master)).count()),
             down_names,
@@ -111,14 +114,18 @@ fn counts(status: &Status, style: &Style) -> String {
         let _ = write!(volumes, "; {} in the trash", status.trash.len());
     }
     let services = tally(&mut status.services.iter().map(|it| of_service(it.state).1));
-    let mut rows =
-        vec![("Volumes", volumes), ("Services", services), ("Routes", status.routes.len().to_string())];
+    let mut rows = vec![
+        ("Volumes", volumes),
+        ("Services", services),
+        ("Routes", status.routes.len().to_string()),
+    ];
     if let Some(first) = status.operations.first() {
         let more = status.operations.len() - 1;
         let more = if more > 0 { format!(", and {more} more") } else { String::new() };
         rows.push(("Under way", values::clean(&first.text) + &more));
     }
-    let line = |(name, text): (&str, String)| format!("{} {text}\n", style.heading(&format!("{name:<9}")));
+    let line =
+        |(name, text): (&str, String)| format!("{} {text}\n", style.heading(&format!("{name:<9}")));
     format!("\n{}", rows.into_iter().map(line).collect::<String>())
 }
 

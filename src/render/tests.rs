@@ -354,3 +354,61 @@ tally    eu-2    0.5%    1.0 MiB          -      -
     assert_eq!(stats(&all, &Style::default()), expected);
     assert_eq!(stats(&[], &Style::default()), "nothing runs\n");
 }
+
+#[test]
+fn the_summary_has_problems_regions_and_counts() {
+    let expected = "\
+Mesh abababab as eu-1 sees it at 2025-06-15T15:06:40Z, no fact older than 400 ms
+
+Needs a person
+  ◐ warning: us-1 has not been heard of for 12 s
+      → flocker status
+
+Regions
+  ○ us  0 of 1 nodes live  masters: 0  down: us-1
+  ● eu  2 of 2 nodes live  masters: 1
+
+Volumes   1 active
+Services  1 running
+Routes    1
+Under way move tally to eu-2
+
+Details: flocker status --all, --region REGION or --node NODE
+";
+    assert_eq!(summary(&mesh(), &Style::default(), 24), expected);
+}
+
+#[test]
+fn the_summary_of_a_large_mesh_fits_and_begins_with_the_worst() {
+    let mut large = mesh();
+    large.nodes.extend((4..=100).map(|n| node(n, &format!("n{n}"), &format!("r{}", n % 40))));
+    large.volumes = vec![volume(); 1000];
+    large.attention = vec![large.attention[0].clone(); 300];
+    let text = "the worst".to_owned();
+    large.attention.push(Attention { severity: Severity::Critical, text, command: None });
+    for rows in 16..100 {
+        let shown = summary(&large, &Style::default(), rows);
+        assert!(shown.lines().count() <= rows, "{rows}: {shown}");
+        assert_eq!(shown.lines().nth(3), Some("  ○ critical: the worst"));
+        for part in ["more problems", "more regions", "1000 active"] {
+            assert!(shown.contains(part), "{rows}: {shown}");
+        }
+    }
+}
+
+#[test]
+fn a_filter_keeps_what_is_on_its_nodes() {
+    let counts = |node: Option<&str>, region: Option<&str>| {
+        let it = only(mesh(), node.map(name).as_ref(), region.map(name).as_ref())?;
+        Some([
+            it.nodes.len(),
+            it.volumes.len(),
+            it.services.len(),
+            it.routes.len(),
+            it.attention.len(),
+        ])
+    };
+    assert_eq!(counts(None, Some("eu")), Some([2, 1, 1, 1, 1]));
+    assert_eq!(counts(Some("us-1"), None), Some([1, 1, 0, 0, 1]));
+    assert_eq!(counts(Some("us-1"), Some("eu")), None);
+}

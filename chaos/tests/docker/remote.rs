@@ -47,7 +47,8 @@ fn set_up(laptop: &Laptop) -> Result<()> {
     ensure!(laptop.json(&first)?["change"] == "created");
     laptop.refused(&add(1, "host-1", ""), "has a node named host-1")?;
     // An address that the machine does not have.
-    laptop.refused(&add(1, "host-2", " --http 10.77.0.9:80"), "cannot take HTTP at 10.77.0.9:80")?;
+    laptop
+        .refused(&add(1, "host-2", " --http 10.77.0.9:80"), "cannot take HTTP at 10.77.0.9:80")?;
     ensure!(laptop.json(&add(1, "host-2", ""))?["change"] == "joined");
     ensure!(laptop.json(&add(2, "host-3", ""))?["change"] == "joined");
     ensure!(laptop.json(&first)?["change"] == "unchanged");
@@ -78,7 +79,15 @@ async fn deploy(laptop: &Laptop) -> Result<()> {
         Ok(())
     })
     .await?;
-    laptop.flocker(&["snapshot", "restore", volume, "newest", "file", "--to", &format!("{path}/2")])?;
+    laptop.flocker(&[
+        "snapshot",
+        "restore",
+        volume,
+        "newest",
+        "file",
+        "--to",
+        &format!("{path}/2"),
+    ])?;
     ensure!(std::fs::read_to_string(to.join("2"))? == "kept\n");
     let left = output(laptop.on(1).args(["ls", "/var/tmp"]))?;
     ensure!(!left.contains("flocker-export"), "{left}");

@@ -303,8 +303,9 @@ impl Shared {
             .filter_map(|(name, own)| Some((host_key(name)?.into_owned(), own.clone())))
             .collect();
         let acme = routes.acme.iter();
-        table.acme =
-            acme.filter_map(|(name, it)| Some((host_key(name)?.into_owned(), it.clone()))).collect();
+        table.acme = acme
+            .filter_map(|(name, it)| Some((host_key(name)?.into_owned(), it.clone())))
+            .collect();
         for (port, id) in &routes.ports {
             if let Some(service) = table.services.get(id) {
                 table.ports.insert(*port, RouteEntry::anew(service, old.ports.get(port)));

@@ -19,7 +19,8 @@ const MAX_ROOTS: usize = 16 * 1024;
 
 pub(crate) async fn handle(cx: &Context, request: HttpsRequest) -> Result<HttpsStatus, ApiError> {
     require_member(cx)?;
-    let name = acme::account_secret().ok_or_else(|| ApiError::internal("no name for the account"))?;
+    let name =
+        acme::account_secret().ok_or_else(|| ApiError::internal("no name for the account"))?;
     match request {
         HttpsRequest::Status => {}
         HttpsRequest::Disable if cx.map_view().secret(&name).is_none() => {}
@@ -39,20 +40,27 @@ pub(crate) async fn handle(cx: &Context, request: HttpsRequest) -> Result<HttpsS
         host: host.clone(),
         expires: issued.map(|it| it.not_after),
     });
-    Ok(HttpsStatus { ordered_by: settings.is_some().then_some(ordered_by), settings, hosts: hosts.collect() })
+    Ok(HttpsStatus {
+        ordered_by: settings.is_some().then_some(ordered_by),
+        settings,
+        hosts: hosts.collect(),
+    })
 }
 
 /// The present account if it suits these settings, or else a new one.
 async fn account(cx: &Context, settings: HttpsSettings) -> Result<Account, ApiError> {
     check(&settings).map_err(|text| ApiError::new(ErrorCode::Usage, text))?;
     let view = cx.map_view();
-    if let Some(old) = view.nodes().find(|it| !it.spec.removed && is_old_release(cx, it.spec.store)) {
-        let text = format!("node {} runs release 0.1, which cannot answer challenges", old.spec.name);
+    if let Some(old) = view.nodes().find(|it| !it.spec.removed && is_old_release(cx, it.spec.store))
+    {
+        let text =
+            format!("node {} runs release 0.1, which cannot answer challenges", old.spec.name);
         return Err(ApiError::new(ErrorCode::NotPermitted, text).hint("upgrade it first"));
     }
     let (present, enabled) = (locked(&cx.ingress.acme).account(), cx.clock.wall());
     let same = HttpsSettings::clone;
-    let suits = |it: &HttpsSettings| HttpsSettings { redirect: settings.redirect, ..same(it) } == settings;
+    let suits =
+        |it: &HttpsSettings| HttpsSettings { redirect: settings.redirect, ..same(it) } == settings;
     if let Some(present) = present.filter(|it| suits(&it.settings)) {
         return Ok(Account { settings, enabled, ..Account::clone(&present) });
     }
@@ -64,7 +72,8 @@ async fn account(cx: &Context, settings: HttpsSettings) -> Result<Account, ApiEr
 }
 
 fn check(settings: &HttpsSettings) -> Result<(), String> {
-    let is_plain = |text: &str| text.len() <= MAX_TEXT && text.bytes().all(|it| it.is_ascii_graphic());
+    let is_plain =
+        |text: &str| text.len() <= MAX_TEXT && text.bytes().all(|it| it.is_ascii_graphic());
     if !settings.directory.starts_with("https://") || !is_plain(&settings.directory) {
         return Err(format!("the directory must be an https:// URL of at most {MAX_TEXT} bytes"));
     }
@@ -72,8 +81,12 @@ fn check(settings: &HttpsSettings) -> Result<(), String> {
         return Err("the e-mail address is not valid".to_owned());
     }
     match &settings.roots {
-        Some(roots) if roots.len() > MAX_ROOTS => Err(format!("the roots exceed {MAX_ROOTS} bytes")),
-        Some(roots) if roots.contains("PRIVATE KEY") => Err("the roots contain a private key".into()),
+        Some(roots) if roots.len() > MAX_ROOTS => {
+            Err(format!("the roots exceed {MAX_ROOTS} bytes"))
+        }
+        Some(roots) if roots.contains("PRIVATE KEY") => {
+            Err("the roots contain a private key".into())
+        }
         _ => Ok(()),
     }
 }

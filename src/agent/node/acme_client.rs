@@ -69,7 +69,8 @@ impl Https {
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let exchange = async move {
             let (parts, body) = sender.send_request(request).await?.into_parts();
-            let body = Limited::new(body, MAX_RESPONSE).collect().await.map_err(|it| anyhow!(it))?;
+            let body =
+                Limited::new(body, MAX_RESPONSE).collect().await.map_err(|it| anyhow!(it))?;
             Ok(BytesResponse { parts, body: Box::new(body.to_bytes()) })
         };
         // The connection ends when the sender is dropped, and its errors reach the exchange.
@@ -99,12 +100,20 @@ fn builder(settings: &HttpsSettings) -> Result<AccountBuilder> {
 pub(crate) async fn register(settings: HttpsSettings, now: WallTime) -> Result<Account> {
     let contact = settings.email.as_ref().map(|email| format!("mailto:{email}"));
     let contact: Vec<&str> = contact.as_deref().into_iter().collect();
-    let new =
-        NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
+    let new = NewAccount {
+        contact: &contact,
+        terms_of_service_agreed: true,
+        only_return_existing: false,
+    };
     let (account, credentials) =
         builder(&settings)?.create(&new, settings.directory.clone(), None).await?;
     let thumbprint = account.key_thumbprint().to_owned();
-    Ok(Account { settings, thumbprint, credentials: serde_json::to_value(credentials)?, enabled: now })
+    Ok(Account {
+        settings,
+        thumbprint,
+        credentials: serde_json::to_value(credentials)?,
+        enabled: now,
+    })
 }
 
 /// Orders a certificate with a new key, and returns the value of its secret.

@@ -99,7 +99,8 @@ pub(crate) fn hosts(view: &MapView) -> impl Iterator<Item = &String> {
         RouteKey::HttpHost(host) => Some(host),
         _ => None,
     });
-    hosts.filter(|host| is_public(host) && view.route(&RouteKey::TlsName((*host).clone())).is_none())
+    hosts
+        .filter(|host| is_public(host) && view.route(&RouteKey::TlsName((*host).clone())).is_none())
 }
 
 /// The secrets, decrypted once for each value that they have.

@@ -32,7 +32,11 @@ pub(in crate::cli) struct Enable {
     #[arg(long, value_name = "ADDRESS")]
     pub(in crate::cli) email: Option<String>,
     /// The authority's ACME directory.
-    #[arg(long, value_name = "URL", default_value = "https://acme-v02.api.letsencrypt.org/directory")]
+    #[arg(
+        long,
+        value_name = "URL",
+        default_value = "https://acme-v02.api.letsencrypt.org/directory"
+    )]
     pub(in crate::cli) directory: String,
     /// Verify the directory's own certificate against the roots in this PEM file, not the system's.
     #[arg(long, value_name = "FILE", requires = "directory")]

@@ -96,3 +96,10 @@ pub(in crate::cli) enum Config {
         local: bool,
     },
 }
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Ui {
+    /// The port on 127.0.0.1; 0 takes a free one.
+    #[arg(long, value_name = "PORT", default_value_t = 0)]
+    pub(in crate::cli) port: u16,
+}

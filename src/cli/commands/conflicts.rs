@@ -189,7 +189,10 @@ pub(in crate::cli) async fn quarantine(
         Quarantine::Admit(Chosen { record }) => MapRequest::Admit { record },
         Quarantine::Drop(Dropped { record, yes }) => {
             if !yes {
-                confirm(context, &format!("Delete {record} everywhere, on the node that brought it too?"))?;
+                confirm(
+                    context,
+                    &format!("Delete {record} everywhere, on the node that brought it too?"),
+                )?;
             }
             MapRequest::Drop { record }
         }
@@ -236,10 +239,13 @@ pub(in crate::cli) fn repair(context: &Context, command: Repair) -> Result<(), E
     let Repair::Map(args) = command;
     let folder = args.state_dir.unwrap_or_else(defaults::state_dir);
     if !args.yes {
-        confirm(context, &format!(
-            "Take what is damaged out of the map in {}? What no other node has is lost.",
-            folder.display()
-        ))?;
+        confirm(
+            context,
+            &format!(
+                "Take what is damaged out of the map in {}? What no other node has is lost.",
+                folder.display()
+            ),
+        )?;
     }
     let report = repair::map(&folder)?;
     if context.json() {

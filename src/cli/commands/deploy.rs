@@ -108,7 +108,8 @@ async fn deploy_project(
     let sent = files::send(&mut project.storage, (!args.plan).then_some(&client));
     unless_interrupted(sent, NOTHING_CHANGED).await?;
     for image in &builds {
-        let id = unless_interrupted(build::image_id(context, image, args.plan), NOTHING_CHANGED).await?;
+        let id =
+            unless_interrupted(build::image_id(context, image, args.plan), NOTHING_CHANGED).await?;
         for service in &mut project.deployment.services {
             if let (EngineKind::Container(container), Some(id)) = (&mut service.engine, &id)
                 && container.image == image.tag

@@ -62,7 +62,10 @@ pub(in crate::cli) async fn run(context: &Context, args: &Doctor) -> Result<(), 
     match problems {
         0 => Ok(()),
         1 => Err(ApiError::new(ErrorCode::Degraded, "1 problem was found").into()),
-        _ => Err(ApiError::new(ErrorCode::Degraded, format!("{problems} problems were found")).into()),
+        _ => {
+            Err(ApiError::new(ErrorCode::Degraded, format!("{problems} problems were found"))
+                .into())
+        }
     }
 }
 
@@ -71,7 +74,8 @@ async fn of_this_machine(context: &Context, with_cluster: bool) -> Report {
     let findings = findings::of_machine(&machine::inspect(&status).await);
     let mut sections = vec![Section { subject: "this machine".to_owned(), findings }];
     if let Some(status) = status.ok().filter(|_| with_cluster) {
-        sections.push(Section { subject: "cluster".into(), findings: findings::of_cluster(&status) });
+        sections
+            .push(Section { subject: "cluster".into(), findings: findings::of_cluster(&status) });
     }
     Report { sections }
 }

@@ -42,7 +42,8 @@ pub(in crate::cli) async fn run(context: &Context, command: Https) -> Result<(),
 fn read(path: &Path) -> Result<String, ApiError> {
     let mut text = String::new();
     let read = File::open(path).and_then(|file| file.take(MAX_ROOTS).read_to_string(&mut text));
-    read.map(|_| text).map_err(|it| error::of_io(format!("cannot read {}: {it}", path.display()), &it))
+    read.map(|_| text)
+        .map_err(|it| error::of_io(format!("cannot read {}: {it}", path.display()), &it))
 }
 
 fn text(status: &HttpsStatus) -> String {

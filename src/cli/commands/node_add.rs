@@ -63,7 +63,9 @@ pub(in crate::cli) async fn run(context: &Context, args: &NodeAdd) -> Result<(),
     let id = cluster.short();
     let cluster = name.map_or_else(|| id.to_string(), |name| format!("{name} ({id})"));
     output::result(&match change {
-        "created" => format!("{node} is the first node of cluster {cluster}, the current context\n"),
+        "created" => {
+            format!("{node} is the first node of cluster {cluster}, the current context\n")
+        }
         "joined" => format!("{node} joined cluster {cluster}\n"),
         _ => format!("{node} is a member of cluster {cluster} already\n"),
     })

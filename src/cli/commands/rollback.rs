@@ -23,10 +23,13 @@ pub(in crate::cli) async fn run(context: &Context, args: &Rollback) -> Result<()
         };
     }
     if args.data && !args.yes {
-        confirm(context, &format!(
-            "Return the volume of {service} to its state before the update, also for services that \
+        confirm(
+            context,
+            &format!(
+                "Return the volume of {service} to its state before the update, also for services that \
              share it? What was written since is kept as a branch."
-        ))?;
+            ),
+        )?;
     }
     let (client, request) =
         (context.client(TIMEOUT), RollbackRequest { service, to: args.to, data: args.data });

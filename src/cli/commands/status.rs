@@ -55,9 +55,11 @@ async fn watch(context: &Context, args: &args::Status) -> Result<(), Ended> {
 fn show(context: &Context, args: &args::Status, status: Status, before: &str) -> Result<(), Ended> {
     let status = match (&args.node, &args.region) {
         (None, None) => status,
-        (node, region) => render::only(status, node.as_ref(), region.as_ref()).ok_or_else(|| {
-            ApiError::not_found("no node matches").hint("'flocker node ls' lists the nodes")
-        })?,
+        (node, region) => {
+            render::only(status, node.as_ref(), region.as_ref()).ok_or_else(|| {
+                ApiError::not_found("no node matches").hint("'flocker node ls' lists the nodes")
+            })?
+        }
     };
     if context.json() {
         return output::document(status);

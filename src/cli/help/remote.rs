@@ -1,7 +1,9 @@
 //! The help of the commands that reach and set up other machines.
 
 use super::page;
-use crate::api::ErrorCode::{Degraded, FileMissing, NoAgent, NotFound, NotPermitted, TimedOut};
+use crate::api::ErrorCode::{
+    AddressInUse, Degraded, FileMissing, NoAgent, NotFound, NotPermitted, TimedOut,
+};
 
 pub(in crate::cli) const CONTEXT_ADD: &str = "\
 A context names a cluster and lists some of its nodes. Commands reach the first node that answers, \
@@ -84,4 +86,8 @@ pub(in crate::cli) fn completion() -> String {
         ],
         &[],
     )
+}
+
+pub(in crate::cli) fn ui() -> String {
+    page(&[("For another cluster:", "flocker --context prod ui")], &[NoAgent, AddressInUse])
 }

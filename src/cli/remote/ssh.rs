@@ -94,7 +94,8 @@ fn not_started(error: &io::Error) -> ApiError {
 fn private_directory() -> io::Result<TempDir> {
     use std::os::unix::fs::PermissionsExt as _;
     let usual = std::env::temp_dir();
-    let fits = usual.to_str().is_some_and(|it| it.len() <= MAX_TEMP_DIR && !it.contains(['%', '$']));
+    let fits =
+        usual.to_str().is_some_and(|it| it.len() <= MAX_TEMP_DIR && !it.contains(['%', '$']));
     let mut builder = tempfile::Builder::new();
     builder.prefix("flocker-").permissions(std::fs::Permissions::from_mode(0o700));
     builder.tempdir_in(if fits { usual } else { PathBuf::from("/tmp") })
@@ -134,7 +135,10 @@ impl Session {
     }
 
     /// A connection to a socket on the machine, through `flocker dial-stdio` with these arguments.
-    pub(in crate::cli) async fn dial_stdio(&self, arguments: &[&str]) -> Result<UnixStream, ApiError> {
+    pub(in crate::cli) async fn dial_stdio(
+        &self,
+        arguments: &[&str],
+    ) -> Result<UnixStream, ApiError> {
         let words = [&["flocker", "--json", "dial-stdio"], arguments].concat();
         // Unlike a pipe, a socket can be closed in one direction. `ssh` ends when it is closed in both.
         let spawn = || {
@@ -156,7 +160,8 @@ impl Session {
         input: Stdio,
     ) -> Result<(Child, tokio::process::ChildStdout), ApiError> {
         let marked = script(r#"echo; echo "$1"; shift; exec "$@""#, &[&[READY], words].concat());
-        let mut child = self.command(&marked).stdin(input).spawn().map_err(|it| not_started(&it))?;
+        let mut child =
+            self.command(&marked).stdin(input).spawn().map_err(|it| not_started(&it))?;
         let mut output = child.stdout.take().ok_or_else(|| ApiError::internal("no pipe"))?;
         await_ready(&self.host, &mut child, &mut output, LOGIN_TIMEOUT).await?;
         Ok((child, output))
@@ -290,7 +295,8 @@ mod tests {
 
     #[test]
     fn quoted_words_reach_the_remote_command_unchanged() {
-        let words = ["", "a b", "it's", "$(echo x)", "`echo x`", "a;b|c&d", "*", "\\", "a\nb", "-n"];
+        let words =
+            ["", "a b", "it's", "$(echo x)", "`echo x`", "a;b|c&d", "*", "\\", "a\nb", "-n"];
         let line = quote(&script(r#"printf '%s\0' "$@""#, &words));
         let output = std::process::Command::new("sh").args(["-c", &line]).output().expect("runs");
         let printed = String::from_utf8(output.stdout).expect("text");
@@ -300,7 +306,8 @@ mod tests {
     #[test]
     fn failures_name_their_cause() {
         let host: Host = "a".parse().expect("a host");
-        let old = r#"{"schema":"flocker.error/1","code":"usage","message":"unrecognized subcommand"}"#;
+        let old =
+            r#"{"schema":"flocker.error/1","code":"usage","message":"unrecognized subcommand"}"#;
         for (exit, errors, code, part) in [
             (255, "ssh: connect to host a: Connection refused\r\n", 4, "Connection refused"),
             (255, "u@a: Permission denied (publickey).", 8, "cannot log in"),

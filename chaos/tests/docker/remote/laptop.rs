@@ -98,7 +98,16 @@ impl Laptop {
     /// Fetches a URL from a machine, whatever host it names.
     pub(super) fn curl(&self, host: usize, url: &str, options: &[&str]) -> Result<String> {
         let mut curl = Command::new("curl");
-        curl.args(["-q", "--silent", "--show-error", "--fail", "--max-time", "5", "--noproxy", "*"]);
+        curl.args([
+            "-q",
+            "--silent",
+            "--show-error",
+            "--fail",
+            "--max-time",
+            "5",
+            "--noproxy",
+            "*",
+        ]);
         output(curl.args(["--connect-to", &format!("::{}:", address(host)), url]).args(options))
     }
 

@@ -44,7 +44,8 @@ impl Pebble {
         // No random pauses and refusals, and every order is validated.
         authority.env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_WFE_NONCEREJECT", "0");
         authority.env("PEBBLE_AUTHZREUSE", "0");
-        let log = OpenOptions::new().create(true).append(true).open(directory.join("pebble.log"))?;
+        let log =
+            OpenOptions::new().create(true).append(true).open(directory.join("pebble.log"))?;
         let mut pebble = Self { processes: Vec::new(), api_root, root };
         for mut command in [dns, authority] {
             command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?);

@@ -57,7 +57,10 @@ mod tests {
 
     #[test]
     fn only_well_formed_challenges_are_answered() {
-        assert_eq!(asked(&format!("{CHALLENGES}a-_9"), true, Some(443)), Some((200, String::new())));
+        assert_eq!(
+            asked(&format!("{CHALLENGES}a-_9"), true, Some(443)),
+            Some((200, String::new()))
+        );
         for token in ["", "a/b", "%3Cb%3E", "a.html", &"a".repeat(MAX_TOKEN + 1)] {
             assert_eq!(asked(&format!("{CHALLENGES}{token}"), false, Some(443)), None, "{token}");
         }
@@ -67,7 +70,10 @@ mod tests {
     fn a_redirect_keeps_the_host_the_path_and_the_query() {
         let to = |url: &str| Some((308, url.to_owned()));
         assert_eq!(asked("/a?b=c", true, Some(443)), to("https://a.example.com/a?b=c"));
-        assert_eq!(asked("//b.example/", true, Some(8443)), to("https://a.example.com:8443//b.example/"));
+        assert_eq!(
+            asked("//b.example/", true, Some(8443)),
+            to("https://a.example.com:8443//b.example/")
+        );
         assert_eq!(asked("*", true, Some(443)), to("https://a.example.com/"));
         assert_eq!(asked("/", true, None), None, "nothing listens for TLS");
         assert_eq!(asked("/", false, Some(443)), None);

@@ -108,7 +108,11 @@ fn firewall(facts: &Facts) -> Finding {
     let (name, rules, fix) = match (&facts.ufw, &facts.firewalld) {
         (Some(rules), _) => {
             let allowing = rules.lines().filter(|line| line.contains("ALLOW"));
-            ("ufw", allowing.collect::<Vec<_>>().join(" "), format!("ufw allow {control},{data}/udp"))
+            (
+                "ufw",
+                allowing.collect::<Vec<_>>().join(" "),
+                format!("ufw allow {control},{data}/udp"),
+            )
         }
         (None, Some(rules)) => {
             let ports = format!("--add-port={control}/udp --add-port={data}/udp");
@@ -198,7 +202,10 @@ fn storage(nodes: &[&NodeStatus]) -> Finding {
         [kind] => ok("storage", format!("volumes are on {kind}")),
         several => warning(
             "storage",
-            format!("volumes replicate only within one kind of storage; found: {}", several.join(", ")),
+            format!(
+                "volumes replicate only within one kind of storage; found: {}",
+                several.join(", ")
+            ),
             "add nodes with the same 'storage' setting",
         ),
     }
@@ -237,9 +244,13 @@ mod tests {
             (Facts { mtu: healthy().mtu.map(|it| (1200, it.1)), ..healthy() }, Some("mtu 1280")),
             (Facts { ufw: rules("4523,4524/tcp ALLOW x"), ..healthy() }, Some("ufw allow")),
             (Facts { ufw: rules("4523 ALLOW x\n4524 DENY x"), ..healthy() }, Some("ufw allow")),
-            (Facts { ufw: None, firewalld: rules("ports: 80/tcp"), ..healthy() }, Some("--add-port")),
+            (
+                Facts { ufw: None, firewalld: rules("ports: 80/tcp"), ..healthy() },
+                Some("--add-port"),
+            ),
         ] {
-            let fixes: Vec<String> = of_machine(&facts).into_iter().filter_map(|it| it.fix).collect();
+            let fixes: Vec<String> =
+                of_machine(&facts).into_iter().filter_map(|it| it.fix).collect();
             assert_eq!(fixes.len(), usize::from(wanted.is_some()), "{facts:?}");
             assert!(wanted.is_none_or(|part| fixes[0].contains(part)), "{fixes:?}");
         }

@@ -53,7 +53,9 @@ pub(super) async fn inspect(status: &Result<Status, ApiError>) -> Facts {
         docker: docker.unwrap_or_else(|_elapsed| Err("it does not answer".to_owned())),
         synchronised: synchronised.map(|answer| answer == "yes"),
         mtu: peers.filter_map(|peer| Some((mtu_to(peer.data?)?, peer.name.clone()))).min(),
-        ports: own.and_then(|it| Some([it.control?.port(), it.data?.port()])).unwrap_or(DEFAULT_PORTS),
+        ports: own
+            .and_then(|it| Some([it.control?.port(), it.data?.port()]))
+            .unwrap_or(DEFAULT_PORTS),
         ufw: ufw.filter(|rules| rules.starts_with("Status: active")),
         firewalld: firewalld.filter(|zone| zone.contains("ports:")),
     }

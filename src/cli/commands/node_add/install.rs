@@ -46,7 +46,8 @@ sync "$1.new"
 mv -f "$1.new" "$1"
 "#;
 
-const START: &str = "systemctl daemon-reload && systemctl enable --quiet flocker && \
+const START: &str = "systemctl reset-failed flocker 2>/dev/null; \
+     systemctl daemon-reload && systemctl enable --quiet flocker && \
      systemctl restart --no-block flocker";
 
 /// Succeeds if the agent has exited since it was started.

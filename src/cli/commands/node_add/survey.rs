@@ -76,7 +76,8 @@ impl Survey {
             return refuse("it does not run Linux with systemd", hint);
         }
         if self.get("state").is_some() {
-            let hint = "start it there with 'systemctl start flocker', then run this again";
+            let hint =
+                "start it with 'systemctl start flocker', or upgrade it if it is release 0.1";
             return refuse("it has the state of a node, whose agent does not answer", hint);
         }
         if let Some(file) = self.get("config") {
@@ -121,7 +122,10 @@ mod tests {
     fn a_binary_is_installed_unless_this_version_is_there() {
         let installs = |more, has_binary| plan(more, has_binary).map(|it| it.install_binary);
         assert_eq!(installs("", false), Ok(true));
-        assert_eq!(installs(concat!("version=flocker ", env!("CARGO_PKG_VERSION")), false), Ok(false));
+        assert_eq!(
+            installs(concat!("version=flocker ", env!("CARGO_PKG_VERSION")), false),
+            Ok(false)
+        );
         assert_eq!(installs("version=flocker 0.1.0\narch=m68k", true), Ok(true));
         assert_eq!(plan("", false).expect("a plan").warnings.len(), 1, "Docker is missing");
     }

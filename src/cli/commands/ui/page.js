@@ -1,0 +1,167 @@
+// Draws the mesh from the API's documents. Text enters the page only as text nodes, never as markup.
+
+const REFRESH_MS = 2000;
+const MAX_PROBLEMS = 10;
+const MAX_ROWS = 50;
+const MAX_CHIPS = 8;
+// With more nodes than this, each shows counts instead of its volumes.
+const MAX_DETAILED_NODES = 12;
+const MARKS = { good: "●", warn: "◐", bad: "○" };
+const GOOD = ["live", "active", "running", "completed"];
+const BAD = ["suspected", "needs-decision", "failed", "unhealthy", "critical", "unknown"];
+
+const state = { status: null, events: [], volume: null, snapshots: null };
+const drawn = new Map();
+const byId = (id) => document.getElementById(id);
+
+function element(tag, className, ...children) {
+  const made = document.createElement(tag);
+  made.className = className;
+  made.append(...children.flat().filter((child) => child != null));
+  return made;
+}
+
+// Replaces a section only if it has changed, which keeps the focus and the selection.
+function show(id, ...children) {
+  const content = element("div", "", ...children);
+  if (!drawn.get(id)?.isEqualNode(content)) {
+    drawn.set(id, content);
+    byId(id).replaceChildren(content);
+  }
+}
+
+function mark(word, text = word) {
+  const level = GOOD.includes(word) ? "good" : BAD.includes(word) ? "bad" : "warn";
+  return element("span", level, `${MARKS[level]} ${text}`);
+}
+
+function table(title, headings, items, row, limit = MAX_ROWS) {
+  if (items.length === 0) return [];
+  const line = (tag, cells) => element("tr", "", cells.map((cell) => element(tag, "", cell ?? "?")));
+  const rows = items.slice(0, limit).map((item) => line("td", row(item)));
+  const more = items.length > limit ? element("p", "muted", `and ${items.length - limit} more`) : null;
+  return [element("h2", "", `${title} (${items.length})`), element("table", "", line("th", headings), rows), more];
+}
+
+const span = (ms) => (ms < 1000 ? `${ms} ms` : ms < 120000 ? `${Math.round(ms / 1000)} s` : `${Math.round(ms / 60000)} min`);
+const time = (ms) => new Date(ms).toLocaleString();
+const lag = (replica) => (replica.lag_ms == null ? "lag ?" : replica.lag_ms === 0 ? "in sync" : `${span(replica.lag_ms)} behind`);
+const matches = (...texts) => texts.some((text) => text?.toLowerCase().includes(byId("filter").value.toLowerCase()));
+const worstFirst = (items, isGood) => items.toSorted((a, b) => isGood(a) - isGood(b));
+const placesOf = (service) => (service.instances ?? [service]).map((it) => it.node).filter(Boolean);
+
+function nodeCard(node, volumes, dense) {
+  const masters = volumes.filter((it) => it.master === node.name);
+  const replicas = volumes.filter((it) => it.master !== node.name && it.replicas.some((copy) => copy.node === node.name));
+  const chips = [
+    ...masters.map((it) => element("span", "chip master", `${it.name}: master`)),
+    ...replicas.map((it) => element("span", "chip", `${it.name}: ${lag(it.replicas.find((copy) => copy.node === node.name))}`)),
+  ];
+  const live = node.liveness === "live";
+  const counts = node.witness ? "witness" : `${masters.length} master, ${replicas.length} replica`;
+  return element(
+    "div",
+    live ? "node" : "node down",
+    element("strong", "", mark(node.liveness, live ? node.name : `${node.name}: ${node.liveness}`)),
+    element("div", "muted", counts),
+    dense ? null : chips.slice(0, MAX_CHIPS),
+  );
+}
+
+function drawRegions({ nodes, volumes }) {
+  const shown = nodes.filter((it) => it.liveness !== "removed" && matches(it.name, it.region));
+  const dense = shown.length > MAX_DETAILED_NODES;
+  const regions = [...Map.groupBy(shown, (it) => it.region)].map(([region, members]) =>
+    element("div", "region", element("h3", "", region), element("div", "nodes", members.map((it) => nodeCard(it, volumes, dense)))),
+  );
+  show("regions", element("h2", "", `Nodes (${shown.length})`), element("div", dense ? "regions dense" : "regions", regions));
+}
+
+function drawTimeline() {
+  if (state.volume == null) return show("timeline");
+  const heading = element("h2", "", `Snapshots of ${state.volume}`);
+  const list = state.snapshots;
+  if (!list?.snapshots?.length) return show("timeline", heading, element("p", "muted", list?.error ?? (list ? "None yet" : "Loading")));
+  const times = list.snapshots.map((it) => it.taken_unix_ms);
+  const [first, last] = [Math.min(...times), Math.max(...times)];
+  const ticks = list.snapshots.map((it) => {
+    const tick = element("span", it.nodes.length > 1 ? "tick" : "tick single");
+    tick.style.left = `${(100 * (it.taken_unix_ms - first)) / Math.max(last - first, 1)}%`;
+    tick.title = `${it.name}, ${time(it.taken_unix_ms)}, on ${it.nodes.join(", ")}`;
+    return tick;
+  });
+  const legend = `${ticks.length} of ${ticks.length + list.more} snapshots; a short one is on one node only`;
+  const ends = [time(first), legend, time(last)].map((text) => element("span", "", text));
+  show("timeline", heading, element("div", "timeline", ticks), element("div", "ends muted", ends));
+}
+
+function volumeRow(volume) {
+  const name = element("button", "", volume.name);
+  name.addEventListener("click", () => select(volume.name));
+  const replicas = volume.replicas.filter((it) => it.node !== volume.master).map((it) => `${it.node} (${lag(it)})`);
+  const failover = volume.can_fail_over ? "yes" : element("span", "warn", `no: ${volume.why_not ?? "?"}`);
+  return [name, mark(volume.state), volume.master, replicas.join(", ") || "none", failover];
+}
+
+function draw() {
+  const { status } = state;
+  if (status == null) return;
+  byId("head").textContent = `Cluster ${status.cluster.id.slice(-8)} as ${status.viewed_from} sees it at ${time(status.at_unix_ms)}`;
+  const problem = (it) => [mark(it.severity), it.text, element("code", "", it.command)];
+  show(
+    "problems",
+    status.attention.length === 0 ? element("p", "", mark("live", "No problems")) : null,
+    table("Problems", ["Severity", "Problem", "Command"], status.attention, problem, MAX_PROBLEMS),
+    table("Under way", ["Operation", "Step", "For"], status.operations, (it) => [it.text, it.step, span(it.elapsed_ms)]),
+  );
+  drawRegions(status);
+  drawTimeline();
+  const volumes = status.volumes.filter((it) => matches(it.name, ...it.replicas.map((copy) => copy.node)));
+  const sorted = worstFirst(volumes, (it) => it.state === "active" && it.can_fail_over);
+  show("volumes", table("Volumes", ["Name", "State", "Master", "Replicas", "Fails over"], sorted, volumeRow));
+  const services = worstFirst(status.services.filter((it) => matches(it.name, ...placesOf(it))), (it) => GOOD.includes(it.state));
+  const routes = (service) => status.routes.filter((it) => it.service === service.name).map((it) => it.route);
+  const serviceRow = (it) => [it.name, mark(it.state), placesOf(it).join(", "), routes(it).join(", ")];
+  show("services", table("Services", ["Name", "State", "Nodes", "Routes"], services, serviceRow));
+  const events = state.events.filter((it) => matches(it.subject, it.text)).reverse();
+  show("events", table("Events", ["Time", "Event"], events, (it) => [time(it.at), it.text]));
+}
+
+async function get(path) {
+  const response = await fetch(`/data/${path}`, { headers: { Authorization: `Bearer ${location.hash.slice(1)}` } });
+  if (!response.ok) throw new Error(await response.text());
+  return response.json();
+}
+
+async function loadSnapshots() {
+  const { volume } = state;
+  if (volume == null) return;
+  const list = await get(`snapshots/${encodeURIComponent(volume)}`).catch((error) => ({ error: error.message }));
+  if (volume === state.volume) state.snapshots = list;
+}
+
+async function select(volume) {
+  Object.assign(state, { volume, snapshots: null });
+  await loadSnapshots();
+  draw();
+  byId("timeline").scrollIntoView({ block: "nearest" });
+}
+
+async function refresh() {
+  let failure = null;
+  try {
+    state.status = await get("status");
+    state.events = (await get("events")).events;
+    await loadSnapshots();
+    draw();
+  } catch (error) {
+    failure = error;
+  }
+  byId("error").hidden = failure == null;
+  byId("error").textContent = failure == null ? "" : `Not up to date: ${failure.message}`;
+  document.querySelector("main").classList.toggle("stale", failure != null);
+  setTimeout(refresh, REFRESH_MS);
+}
+
+byId("filter").addEventListener("input", draw);
+refresh();
