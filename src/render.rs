@@ -12,6 +12,7 @@ mod sanitize;
 mod secrets;
 mod services;
 mod snapshots;
+mod summary;
 mod tables;
 pub(crate) mod values;
 
@@ -30,6 +31,7 @@ pub use nodes::{node, nodes, removal, tokens};
 pub use placement::placement;
 pub use secrets::secrets;
 pub use services::{plan, revisions, service};
+pub use summary::{only, summary};
 pub use tables::{services, stats, volumes};
 
 /// What a deployment did, a record a line.

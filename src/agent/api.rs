@@ -19,6 +19,7 @@ mod bundles;
 mod conflicts;
 mod drain;
 pub(crate) mod exec;
+mod https;
 mod id_prefix;
 pub(crate) mod image_pins;
 mod lifecycle;
@@ -52,13 +53,13 @@ use crate::agent::rpc::{Reply, Request};
 use crate::agent::snapshot::export;
 use crate::agent::volume::pending_edits::{self, Outcome, waits};
 use crate::api::{
-    ApiError, AttachRequest, BundleReply, BundleRequest, DeployReply, DownRequest, Duplex,
-    ErrorCode, EventList, EventQuery, ExportRequest, Exported, FileRequest, Forecast, MapReply,
-    MapRequest, MovePreview, MoveReport, MoveRequest, Operations, PlacementReport,
-    PlacementRequest, PlanReply, Progress, ProjectList, ProjectReply, ProjectRequest,
-    PromoteRequest, Promoted, Removed, RevisionList, RollbackRequest, RouteChanged, RouteRequest,
-    SecretReply, SecretRequest, ServiceChanged, ServiceList, ServiceReply, ServiceRequest, Status,
-    Version, VolumeList, VolumeReply, VolumeRequest,
+    ApiError, AttachRequest, BundleReply, BundleRequest, ClusterStatus, DeployReply, DownRequest,
+    Duplex, ErrorCode, EventList, EventQuery, ExportRequest, Exported, FileRequest, Forecast,
+    HttpsRequest, HttpsStatus, MapReply, MapRequest, MovePreview, MoveReport, MoveRequest,
+    Operations, PlacementReport, PlacementRequest, PlanReply, Progress, ProjectList, ProjectReply,
+    ProjectRequest, PromoteRequest, Promoted, Removed, RevisionList, RollbackRequest, RouteChanged,
+    RouteRequest, SecretReply, SecretRequest, ServiceChanged, ServiceList, ServiceReply,
+    ServiceRequest, Status, Version, VolumeList, VolumeReply, VolumeRequest,
 };
 use crate::manifest::Deployment;
 use moves::move_service;
@@ -231,6 +232,10 @@ impl Operations for AgentOperations {
         secrets::handle(&self.cx, request)
     }
 
+    async fn https(&self, request: HttpsRequest) -> Result<HttpsStatus, ApiError> {
+        https::handle(&self.cx, request).await
+    }
+
     async fn route(&self, request: RouteRequest) -> Result<RouteChanged, ApiError> {
         routes::handle(&self.cx, request)
     }
@@ -256,6 +261,10 @@ impl Operations for AgentOperations {
         request: FileRequest,
     ) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, ApiError> {
         browse::file(&self.cx, request).await
+    }
+
+    async fn cluster(&self) -> Result<ClusterStatus, ApiError> {
+        Ok(ClusterStatus { id: self.cx.cluster })
     }
 
     async fn version(&self) -> Version {

@@ -17,6 +17,7 @@ pub mod client;
 pub mod error;
 pub mod events;
 pub mod export;
+pub mod https;
 pub mod nodes;
 pub mod placement;
 pub mod projects;
@@ -42,6 +43,7 @@ pub use connections::{ConnectionGroup, ConnectionOutcome, MovePreview};
 pub use error::{ApiError, ErrorCode};
 pub use events::{EventEntry, EventList, EventQuery};
 pub use export::{ExportEvent, ExportRequest, Exported};
+pub use https::{HttpsHost, HttpsRequest, HttpsSettings, HttpsStatus};
 pub use nodes::{
     NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList, NodeOperations,
     NodeRemove, NodeRemoved, NodeState, NodeVolume,
@@ -97,6 +99,11 @@ pub trait Operations: TokenOperations + NodeOperations {
     /// The mesh as this node sees it. Live peers are asked for what only they know; one that does
     /// not answer within 150 ms is left out, and the status says so.
     async fn status(&self) -> Result<Status, ApiError>;
+
+    /// The cluster that this node belongs to.
+    async fn cluster(&self) -> Result<ClusterStatus, ApiError> {
+        Ok(self.status().await?.cluster)
+    }
 
     /// Makes the cluster's services, volumes and routes those of the deployment. What it does not
     /// name is left alone; the same deployment twice changes nothing.
@@ -229,6 +236,11 @@ pub trait Operations: TokenOperations + NodeOperations {
     /// Lists, sets or removes secrets. No answer has a value in it.
     async fn secret(&self, _request: SecretRequest) -> Result<SecretReply, ApiError> {
         Err(ApiError::internal("this agent has no secrets"))
+    }
+
+    /// Switches automatic HTTPS on or off, or shows its state.
+    async fn https(&self, _request: HttpsRequest) -> Result<HttpsStatus, ApiError> {
+        Err(ApiError::internal("this agent obtains no certificates"))
     }
 
     /// Adds or removes a route.
