@@ -305,8 +305,9 @@ impl Context {
         }
         let mut acme = locked(&self.ingress.acme);
         acme.refresh(&view, || self.certificate.sealing_key());
-        acme.apply(&mut table);
+        let acme_hosts = acme.apply(&mut table);
         self.proxy.set_routes(&table);
+        self.proxy.set_acme_hosts(acme_hosts);
     }
 
     /// Whether the service was started as it is now wanted, with the secrets that there are now.

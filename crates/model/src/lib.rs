@@ -35,7 +35,9 @@ pub use mount::{BundleId, InitialContent, InvalidBundleId, Mount, MountSource, V
 pub use network::{
     Endpoints, MAX_PUBLISHED_PORTS, NetworkMode, PublishedPort, Transport, is_host_name,
 };
-pub use node::{LabelError, LabelKey, MAX_LABEL_VALUE, MAX_LABELS, NodeSpec, Origin, Removal};
+pub use node::{
+    LabelError, LabelKey, MAX_LABEL_VALUE, MAX_LABELS, NodeMarks, NodeSpec, Origin, Removal,
+};
 pub use options::{ContainerOptions, PullPolicy, UnsupportedSetting};
 pub use project::{ProjectSpec, ProjectVolume};
 pub use rules::{

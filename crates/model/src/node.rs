@@ -34,6 +34,11 @@ pub struct NodeSpec {
     pub origin: Option<Origin>,
     /// What people say of it. Each label is a field of its own in the record.
     pub labels: BTreeMap<LabelKey, String>,
+}
+
+/// What an operator has set on a node for placement. It is stored in the node's record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NodeMarks {
     /// Whether it is cordoned or drained.
     pub availability: Availability,
     /// The cluster's mode as last set through this node, after a counter. The highest of all nodes applies.
@@ -53,8 +58,6 @@ impl NodeSpec {
             removal: None,
             origin: None,
             labels: BTreeMap::new(),
-            availability: Availability::Active,
-            rebalance: None,
         }
     }
 }

@@ -115,6 +115,7 @@ pub(crate) struct Shared {
     /// The port of the TLS listener, once there is one.
     pub(crate) tls_port: OnceLock<u16>,
     pub(crate) default_routes: ArcSwap<Vec<DefaultRoute>>,
+    pub(crate) acme_hosts: ArcSwap<HashMap<String, AcmeHost>>,
     table: ArcSwap<Table>,
     /// Changes to the table and to gates happen one at a time.
     changing: Mutex<HashMap<StoreId, Arc<Pool>>>,
@@ -135,7 +136,6 @@ pub(crate) struct Table {
     tls_names: HashMap<String, RouteEntry>,
     /// In the form of `tls_names`.
     certificates: HashMap<String, Certificate>,
-    acme: HashMap<String, AcmeHost>,
     ports: HashMap<u16, RouteEntry>,
     callers: HashMap<u16, Arc<LoginTable>>,
     services: HashMap<ServiceId, Arc<Service>>,
@@ -186,6 +186,7 @@ impl Shared {
             http_port: OnceLock::new(),
             tls_port: OnceLock::new(),
             default_routes: ArcSwap::default(),
+            acme_hosts: ArcSwap::default(),
             table: ArcSwap::from_pointee(Table::default()),
             changing: Mutex::new(HashMap::new()),
         }
@@ -222,9 +223,9 @@ impl Shared {
 
     /// The ACME settings of a request's host, with the name that its route has.
     pub(crate) fn acme(&self, host: &str) -> Option<(String, AcmeHost)> {
-        let table = self.table.load();
-        let key = if table.acme.is_empty() { None } else { host_key(host) }?;
-        table.acme.get_key_value(&*key).map(|(name, acme)| (name.clone(), acme.clone()))
+        let hosts = self.acme_hosts.load();
+        let key = if hosts.is_empty() { None } else { host_key(host) }?;
+        hosts.get_key_value(&*key).map(|(name, acme)| (name.clone(), acme.clone()))
     }
 
     /// Whether any host name has a route.
@@ -301,10 +302,6 @@ impl Shared {
         let certificates = routes.certificates.iter();
         table.certificates = certificates
             .filter_map(|(name, own)| Some((host_key(name)?.into_owned(), own.clone())))
-            .collect();
-        let acme = routes.acme.iter();
-        table.acme = acme
-            .filter_map(|(name, it)| Some((host_key(name)?.into_owned(), it.clone())))
             .collect();
         for (port, id) in &routes.ports {
             if let Some(service) = table.services.get(id) {

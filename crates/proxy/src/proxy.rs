@@ -15,7 +15,7 @@ use crate::context::Shared;
 use crate::io::stream::Stream;
 use crate::listener::{self, PortKind};
 use crate::protocol;
-use crate::routing::table::{DefaultRoute, Place, RouteTable};
+use crate::routing::table::{AcmeHost, DefaultRoute, Place, RouteTable, host_key};
 use crate::service::activity::ConnectionStatus;
 use crate::service::continuity::{History, SessionPolicy};
 use crate::service::stats::RouteStats;
@@ -98,6 +98,12 @@ impl Proxy {
     /// Replaces the default routes of the HTTP and TLS listeners.
     pub fn set_default_routes(&self, routes: Vec<DefaultRoute>) {
         self.shared.default_routes.store(Arc::new(routes));
+    }
+
+    /// Replaces the hosts whose certificates come by ACME.
+    pub fn set_acme_hosts(&self, hosts: Vec<(String, AcmeHost)>) {
+        let keyed = |(name, host): (String, _)| Some((host_key(&name)?.into_owned(), host));
+        self.shared.acme_hosts.store(Arc::new(hosts.into_iter().filter_map(keyed).collect()));
     }
 
     /// A new table of UDP flows, with limits of its own.

@@ -134,7 +134,7 @@ fn info(cx: &Context, spec: &NodeSpec) -> NodeInfo {
         name: spec.name.clone(),
         region: spec.region.clone(),
         witness: spec.witness,
-        availability: spec.availability,
+        availability: cx.map_view().node_marks(&spec.store).availability,
         state,
         state_for_ms: if spec.removed { since_removal } else { since },
         version: member.map(|m| m.facts.version.clone()),

@@ -257,12 +257,14 @@ pub(super) fn explain(cx: &Context, service: &ServiceSpec) -> Vec<String> {
 /// Warns of services on drained nodes, and of services and replicas on nodes that their constraints exclude.
 pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
     let (view, mut warnings) = (cx.map_view(), Vec::new());
-    for node in view.nodes().filter(|it| it.availability >= Availability::Drained && !it.removed) {
+    let mark_of = |store| view.node_marks(&store).availability;
+    for node in view.nodes().filter(|it| mark_of(it.store) >= Availability::Drained && !it.removed)
+    {
         let own = view.placements().filter(|it| it.holder == node.store);
         let count = own
             .filter(|it| view.volume(&it.volume).is_some_and(|it| it.policy.trash.is_none()))
             .count();
-        let (name, mark) = (&node.spec.name, node.availability);
+        let (name, mark) = (&node.spec.name, mark_of(node.store));
         if count > 0 {
             let text = format!("node {name} is {mark}, and is still master of {count} volume(s)");
             warnings.push((text, format!("flocker node drain {name} --dry-run")));

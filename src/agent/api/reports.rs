@@ -334,7 +334,8 @@ fn nodes(cx: &Context) -> Vec<NodeStatus> {
         if spec.removed {
             node.liveness = Liveness::Removed;
         }
-        (node.witness, node.availability) = (spec.witness, spec.availability);
+        node.witness = spec.witness;
+        node.availability = view.node_marks(&spec.store).availability;
         nodes.insert(spec.store, node);
     }
     for (store, member) in &members.nodes {

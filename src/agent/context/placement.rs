@@ -45,12 +45,12 @@ pub(crate) fn ruled(view: &MapView) -> impl Iterator<Item = (&ServiceSpec, &Plac
 }
 
 pub(crate) fn availability(view: &MapView, store: StoreId) -> Availability {
-    view.node(&store).map(|it| it.spec.availability).unwrap_or_default()
+    view.node_marks(&store).availability
 }
 
 /// The cluster's rebalancing mode, after the counter of its latest change.
 pub(crate) fn mode(view: &MapView) -> (u64, RebalanceMode) {
-    view.nodes().filter_map(|it| it.spec.rebalance).max().unwrap_or_default()
+    view.nodes().filter_map(|it| view.node_marks(&it.store).rebalance).max().unwrap_or_default()
 }
 
 pub(crate) fn last_move(view: &MapView, volume: VolumeId) -> Option<&LastMove> {

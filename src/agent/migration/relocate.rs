@@ -69,7 +69,8 @@ async fn due(cx: &Context) -> BTreeSet<VolumeId> {
         }
         let last = last_move(&view, volume);
         let home = last.and_then(|it| view.node(&it.home?)).map(|it| &it.spec);
-        let home = home.filter(|it| it.availability.is_active() && !it.removed).map(|it| it.store);
+        let home = home.filter(|it| !it.removed).map(|it| it.store);
+        let home = home.filter(|it| view.node_marks(it).availability.is_active());
         if must_leave(&me, &volume_rules(&view, volume)).is_some()
             || home.is_some_and(|it| it != cx.me)
         {

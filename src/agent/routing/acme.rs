@@ -132,18 +132,20 @@ impl Acme {
         self.hosts.iter().map(|(host, issued)| (host, issued.as_ref().map(|it| &it.1)))
     }
 
-    /// Adds the challenges, the certificates and the redirects to the proxy's table.
-    pub(crate) fn apply(&self, table: &mut RouteTable) {
-        let Some((_, account)) = &self.account else { return };
+    /// Adds the certificates to the proxy's table, and returns the challenges and redirects.
+    pub(crate) fn apply(&self, table: &mut RouteTable) -> Vec<(String, AcmeHost)> {
+        let mut hosts = Vec::new();
+        let Some((_, account)) = &self.account else { return hosts };
         for (host, issued) in self.hosts() {
             let redirect = account.settings.redirect && issued.is_some();
             let thumbprint = account.thumbprint.clone();
-            table.acme.insert(host.clone(), AcmeHost { thumbprint, redirect });
+            hosts.push((host.clone(), AcmeHost { thumbprint, redirect }));
             if let Some((issued, service)) = issued.zip(table.hosts.get(host)) {
                 table.tls_names.insert(host.clone(), *service);
                 table.certificates.insert(host.clone(), issued.certificate.clone());
             }
         }
+        hosts
     }
 }
 

@@ -17,8 +17,8 @@ use super::table::Table;
 use super::tree::Hash;
 use super::typed::{self, Typed, Unreadable};
 use crate::model::{
-    NodeSpec, Placement, ProjectSpec, RouteKey, RouteSpec, SecretName, SecretSpec, ServiceProgress,
-    ServiceSpec, TokenSpec, VolumeSpec,
+    NodeMarks, NodeSpec, Placement, ProjectSpec, RouteKey, RouteSpec, SecretName, SecretSpec,
+    ServiceProgress, ServiceSpec, TokenSpec, VolumeSpec,
 };
 
 /// Most alarms kept; the log has them all.
@@ -67,6 +67,7 @@ pub struct MapView {
     progress: Table<ServiceProgress>,
     tokens: Table<TokenSpec>,
     nodes: Table<NodeSpec>,
+    marks: RedBlackTreeMapSync<StoreId, NodeMarks>,
     placements: RedBlackTreeMapSync<VolumeId, Arc<Placement>>,
     deleted: RedBlackTreeMapSync<RecordKey, Arc<Tombstone>>,
     unreadable: RedBlackTreeMapSync<RecordKey, Unreadable>,
@@ -129,6 +130,12 @@ impl MapView {
         let from = (volume, ServiceId::from_bytes([0; 16]));
         let mounts = self.mounts.range(from..).take_while(move |(of, _)| *of == volume);
         mounts.filter_map(|(_, service)| self.service(service))
+    }
+
+    /// What an operator has set on this node for placement.
+    #[must_use]
+    pub fn node_marks(&self, store: &StoreId) -> NodeMarks {
+        self.marks.get(store).copied().unwrap_or_default()
     }
 
     /// The node that goes by this name.
@@ -262,7 +269,7 @@ impl MapView {
             (Kind::PROGRESS, Record::Intent(it)) => show_in(&mut self.progress, key, it),
             (Kind::SECRET, Record::Intent(it)) => show_in(&mut self.secrets, key, it),
             (Kind::TOKEN, Record::Intent(it)) => show_in(&mut self.tokens, key, it),
-            (Kind::NODE, Record::Intent(it)) => show_in(&mut self.nodes, key, it),
+            (Kind::NODE, Record::Intent(it)) => self.show_node(key, it),
             (Kind::PLACEMENT, Record::Placed(placed)) => typed::placement(key, placed)
                 .map(|said| self.placements.insert_mut(said.volume, Arc::new(said))),
             // A kind of a newer version.
@@ -275,6 +282,14 @@ impl MapView {
         if let Record::Intent(intent) = record {
             self.show_disputes(key, intent);
         }
+    }
+
+    fn show_node(&mut self, key: &RecordKey, intent: &Intent) -> Result<(), Unreadable> {
+        if let Some(store) = NodeSpec::id_of(key) {
+            let fields = typed::shown(key.kind(), intent);
+            self.marks.insert_mut(store, typed::members::node_marks(&fields));
+        }
+        show_in(&mut self.nodes, key, intent)
     }
 
     fn show_service(&mut self, key: &RecordKey, intent: &Intent) -> Result<(), Unreadable> {

@@ -51,8 +51,6 @@ pub struct RouteTable {
     pub tls_names: HashMap<String, ServiceId>,
     /// The certificates of those of them whose TLS ends at this node: their service gets plain HTTP.
     pub certificates: HashMap<String, Certificate>,
-    /// The hosts whose certificates come by ACME, in the form of `hosts`.
-    pub acme: HashMap<String, AcmeHost>,
     /// Ports and the services that connections to them belong to. See [`crate::Proxy::serve_port`].
     pub ports: HashMap<u16, ServiceId>,
     /// Ports whose clients say by their protocol whom they want. See [`crate::Proxy::serve_port`].

@@ -217,7 +217,6 @@ impl Node {
 
 pub(crate) fn routes(place: Place) -> RouteTable {
     RouteTable {
-        acme: Default::default(),
         hosts: HashMap::from([(HOST.to_owned(), SERVICE)]),
         tls_names: HashMap::from([(HOST.to_owned(), SERVICE)]),
         certificates: HashMap::new(),

@@ -81,7 +81,8 @@ async fn a_constraint_is_refused_until_a_node_meets_it_and_services_follow_the_l
         ask(&cluster, PlacementRequest::Mark(drain)).await.expect_err("it has no other place");
     assert!(error.message.contains("db cannot move: node-1 does not match"), "{error}");
     assert!(error.message.contains("web cannot move"), "{error}");
-    assert!(cx.map_view().nodes().all(|it| it.availability.is_active()));
+    let view = cx.map_view();
+    assert!(view.nodes().all(|it| view.node_marks(&it.store).availability.is_active()));
 
     label(&cluster, "node-2", "hdd").await;
     let blocked =

@@ -44,7 +44,7 @@ pub enum NodeChange {
     Witness(bool),
     /// It is cordoned, drained, or active again.
     Availability(Availability),
-    /// The cluster's rebalancing mode: see [`NodeSpec::rebalance`].
+    /// The cluster's rebalancing mode: see [`crate::model::NodeMarks::rebalance`].
     Rebalance(u64, RebalanceMode),
 }
 

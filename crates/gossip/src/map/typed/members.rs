@@ -12,7 +12,7 @@ use flocker_base::{StoreId, TokenId};
 use super::{Fields, NAME, Typed, Unreadable, get, get_or, put};
 use crate::map::key::{Kind, RecordKey};
 use crate::map::record::FieldId;
-use crate::model::{LabelKey, NodeSpec, TokenSpec};
+use crate::model::{LabelKey, NodeMarks, NodeSpec, TokenSpec};
 
 /// The first field of a node's labels.
 pub(in crate::map) const FIRST_LABEL: FieldId = 256;
@@ -110,6 +110,14 @@ impl Typed for TokenSpec {
     }
 }
 
+/// The marks in a node's record. One that cannot be read counts as not set.
+pub(in crate::map) fn node_marks(fields: &Fields) -> NodeMarks {
+    NodeMarks {
+        availability: get_some(fields, AVAILABILITY).unwrap_or_default().unwrap_or_default(),
+        rebalance: get_some(fields, REBALANCE).unwrap_or_default(),
+    }
+}
+
 impl Typed for NodeSpec {
     const KIND: Kind = Kind::NODE;
     key_by_uuid!(StoreId);
@@ -126,9 +134,6 @@ impl Typed for NodeSpec {
         put_some(&mut fields, REMOVAL, self.removal.as_ref());
         put_some(&mut fields, 5, self.origin.as_ref());
         put_some(&mut fields, WITNESS, self.witness.then_some(&true));
-        let mark = Some(&self.availability).filter(|it| !it.is_active());
-        put_some(&mut fields, AVAILABILITY, mark);
-        put_some(&mut fields, REBALANCE, self.rebalance.as_ref());
         let mut by_field: BTreeMap<FieldId, BTreeMap<LabelKey, String>> = BTreeMap::new();
         for (key, value) in &self.labels {
             by_field.entry(field_of_label(key)).or_default().insert(key.clone(), value.clone());
@@ -148,8 +153,6 @@ impl Typed for NodeSpec {
             removal: get_some(fields, REMOVAL).unwrap_or_default(),
             origin: get_some(fields, 5).unwrap_or_default(),
             witness: get_some(fields, WITNESS).unwrap_or_default().unwrap_or_default(),
-            availability: get_some(fields, AVAILABILITY).unwrap_or_default().unwrap_or_default(),
-            rebalance: get_some(fields, REBALANCE).unwrap_or_default(),
             labels: labels.flat_map(|(_, bytes)| read_labels(bytes)).collect(),
         })
     }
