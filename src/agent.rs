@@ -172,6 +172,7 @@ impl Agent {
             folder: storage.folder.clone(),
             storage: storage.kind.clone(),
             witness: options.witness,
+            stored: if options.witness { storage.backend.volumes()? } else { Vec::new() },
             quarantine: QuarantineConfig { after: options.quarantine_after },
             leases,
             answers: rpc_server.clone(),

@@ -85,7 +85,7 @@ pub(crate) async fn start(
     book.learn_all(&state_dir.known)?;
     let own = setup.advertised;
     book.learn(state_dir.db.store_id(), &own.controls(), &own.datas())?;
-    introduce(state_dir, setup.witness, &map)?;
+    introduce(state_dir, &setup, &map)?;
     let builder = Builder {
         node: state_dir.identity.clone(),
         db: state_dir.db.clone(),
@@ -118,8 +118,8 @@ pub(crate) async fn start(
 }
 
 /// Puts this node into the map, if it is not there or has changed.
-fn introduce(state_dir: &StateDir, witness: bool, map: &Map) -> Result<()> {
-    let store = state_dir.db.store_id();
+fn introduce(state_dir: &StateDir, setup: &Setup, map: &Map) -> Result<()> {
+    let (store, witness) = (state_dir.db.store_id(), setup.witness);
     let spec = NodeSpec {
         witness,
         ..NodeSpec::new(store, state_dir.name.clone(), state_dir.region.clone())
@@ -127,7 +127,7 @@ fn introduce(state_dir: &StateDir, witness: bool, map: &Map) -> Result<()> {
     // What the map already says of this node is not said again. A joiner says the same as the node
     // that admitted it, and equal values are no conflict.
     if let Some(listed) = map.view().node(&store) {
-        let edits = role::change(&map.view(), &listed.spec, witness)?;
+        let edits = role::change(&map.view(), &listed.spec, witness, &setup.stored)?;
         if edits.is_empty() {
             return Ok(());
         }

@@ -1,5 +1,6 @@
 //! Changes a node between a full node and a witness, which only votes. Pure.
 
+use flocker_base::VolumeId;
 use flocker_gossip::map::{Edit, MapView, NodeChange};
 use flocker_gossip::model::NodeSpec;
 
@@ -9,6 +10,7 @@ use crate::api::{ApiError, ErrorCode};
 const NAMED: usize = 5;
 
 /// What has to be written so that a node that the map lists is what it was started as.
+/// `stored` are the volumes on its disk: a new replica can have the data before its map has the placement.
 ///
 /// # Errors
 /// If it is to be a witness and holds copies: nobody would keep them.
@@ -16,6 +18,7 @@ pub(crate) fn change(
     view: &MapView,
     listed: &NodeSpec,
     witness: bool,
+    stored: &[VolumeId],
 ) -> Result<Vec<Edit>, ApiError> {
     if listed.witness == witness {
         return Ok(Vec::new());
@@ -25,7 +28,7 @@ pub(crate) fn change(
         .filter(|volume| {
             let placement = view.placement(&volume.spec.id);
             let copies = placement.map_or(&volume.spec.birth.replicas, |p| &p.replicas);
-            copies.contains(&listed.store)
+            copies.contains(&listed.store) || stored.contains(&volume.spec.id)
         })
         .map(|volume| volume.spec.name.as_str())
         .collect();
@@ -43,4 +46,25 @@ pub(crate) fn change(
          another node, and let it join as a new node with another --state-dir",
         listed.name
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::wiring::testing::TestCluster;
+
+    #[tokio::test]
+    async fn a_replica_that_the_map_does_not_list_yet_keeps_a_node_from_becoming_a_witness() {
+        let cluster = TestCluster::start(1).await;
+        cluster
+            .deploy("services: {db: {image: db, volumes: ['data:/data']}}\nvolumes: {data: }")
+            .await;
+        let node = &cluster.nodes[0];
+        let view = node.cx.map_view();
+        let me = &view.node(&node.cx.me).expect("listed").spec;
+        let other = NodeSpec { store: flocker_base::StoreId::from_bytes([9; 16]), ..me.clone() };
+        assert!(change(&view, &other, true, &[]).is_ok());
+        let refused = change(&view, &other, true, &[node.volume("data").id]).expect_err("refused");
+        assert!(refused.to_string().contains("(data)"), "{refused}");
+    }
 }

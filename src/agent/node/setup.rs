@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use flocker_base::{Clock, Name};
+use flocker_base::{Clock, Name, VolumeId};
 use flocker_gossip::control::Handler;
 use flocker_gossip::lease::LeaseConfig;
 use flocker_gossip::map::quarantine::QuarantineConfig;
@@ -19,6 +19,8 @@ pub(crate) struct Setup {
     pub(crate) http: Option<SocketAddr>,
     pub(crate) zone: Option<Name>,
     pub(crate) witness: bool,
+    /// The volumes on its disk. Only listed for a witness.
+    pub(crate) stored: Vec<VolumeId>,
     /// Where volumes are: its disk is part of the node's capacity.
     pub(crate) folder: PathBuf,
     /// The kind of storage that they are on.
