@@ -52,7 +52,9 @@ pub use placement::{
     Availability, MarkRequest, PlacementEvent, PlacementReport, PlacementRequest, PlannedMove,
     RebalanceMode,
 };
-pub use projects::{DownRequest, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest};
+pub use projects::{
+    CloneSource, DownRequest, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest,
+};
 pub use promote::{PromoteRequest, Promoted};
 pub use requests::{
     Change, ChangeKind, ChangedRecord, DeployReply, DeployRequest, Destination, Forecast,

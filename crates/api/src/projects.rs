@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use flocker_base::Name;
+use flocker_manifest::SecretValue;
 use flocker_manifest::project::Project;
 use flocker_model::ProjectSpec;
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,42 @@ pub struct ProjectRequest {
     /// are adopted unless they seem to be another application's.
     #[serde(default)]
     pub adopt: Option<bool>,
+    /// Start on clones of another project's volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clone_from: Option<CloneSource>,
+    /// The user's login for each registry, as JSON: `username` and `password`, or `identitytoken`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub logins: BTreeMap<String, SecretValue>,
+    /// Store these logins as secrets of the cluster. Otherwise they serve this deployment's pulls only.
+    #[serde(default)]
+    pub keep_logins: bool,
+}
+
+impl ProjectRequest {
+    /// A deployment of this project, without options.
+    #[must_use]
+    pub const fn new(project: Project) -> Self {
+        Self {
+            project,
+            plan: false,
+            remove_orphans: false,
+            adopt: None,
+            clone_from: None,
+            logins: BTreeMap::new(),
+            keep_logins: false,
+        }
+    }
+}
+
+/// The project whose volumes are cloned.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CloneSource {
+    /// Its name.
+    pub project: Name,
+    /// A time or an age, which selects a snapshot of each volume. Without it, the newest.
+    #[serde(default)]
+    pub at: Option<String>,
 }
 
 /// The reply to a [`ProjectRequest`].

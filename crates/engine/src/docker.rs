@@ -31,6 +31,7 @@ mod mounts;
 mod nested;
 pub mod network;
 mod populate;
+pub mod registry;
 pub mod revive;
 mod settings;
 pub(super) mod shim;

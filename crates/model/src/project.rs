@@ -30,6 +30,26 @@ pub struct ProjectSpec {
     pub image_volumes: BTreeMap<Name, Vec<String>>,
     /// Its secrets.
     pub secrets: BTreeMap<SecretName, SecretName>,
+    /// The project that it is a clone of.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cloned_from: Option<Name>,
+}
+
+impl ProjectSpec {
+    /// A project that has nothing yet.
+    #[must_use]
+    pub const fn new(name: Name) -> Self {
+        Self {
+            name,
+            services: BTreeMap::new(),
+            endpoints: BTreeMap::new(),
+            volumes: BTreeMap::new(),
+            volume_details: BTreeMap::new(),
+            image_volumes: BTreeMap::new(),
+            secrets: BTreeMap::new(),
+            cloned_from: None,
+        }
+    }
 }
 
 /// Where a volume of a project is kept, and where it came from.

@@ -12,10 +12,13 @@ use futures_util::future::{BoxFuture, Shared, join_all};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::registry_logins;
 use crate::agent::context::Context;
 use crate::agent::deploy::project::ImageVolumes;
 use crate::agent::node::image_store::is_name;
 use crate::agent::service::images;
+use crate::api::ProjectRequest;
+use crate::engine::docker::registry::Login;
 use crate::manifest::Deployment;
 
 /// How long one request waits for its images: half of what the API allows it.
@@ -59,19 +62,20 @@ impl Fetches {
     pub(super) async fn fetch(
         &self,
         cx: &Arc<Context>,
-        deployment: &Deployment,
+        request: &ProjectRequest,
     ) -> Result<BTreeMap<String, String>, Vec<String>> {
         let begin = |(image, options): (String, ContainerOptions)| {
             let (mut all, now) = (locked(&self.all), cx.now());
             all.retain(|_, (asked, fetch)| fetch.peek().is_none() || now - *asked < KEPT);
+            let login = registry_logins::for_image(&request.logins, &image);
             let (asked, fetch) = all
                 .entry(image.clone())
-                .or_insert_with(|| (now, self.start(cx, image.clone(), options)));
+                .or_insert_with(|| (now, self.start(cx, image.clone(), options, login)));
             *asked = now;
             (image, fetch.clone())
         };
         let (images, fetches): (Vec<String>, Vec<Fetch>) =
-            wanted(deployment).into_iter().map(begin).unzip();
+            wanted(&request.project.deployment).into_iter().map(begin).unzip();
         let Ok(outcomes) = timeout(FETCH_DEADLINE, join_all(fetches.clone())).await else {
             let late = images.into_iter().zip(fetches).filter(|(_, fetch)| fetch.peek().is_none());
             return Err(late.map(|(image, _)| image).collect());
@@ -84,15 +88,24 @@ impl Fetches {
             .collect())
     }
 
-    fn start(&self, cx: &Arc<Context>, image: String, options: ContainerOptions) -> Fetch {
+    fn start(
+        &self,
+        cx: &Arc<Context>,
+        image: String,
+        options: ContainerOptions,
+        login: Option<Login>,
+    ) -> Fetch {
         let (tasks, cx, turns) = (cx.moves.tasks.clone(), Arc::clone(cx), Arc::clone(&self.turns));
         let fetch = async move {
             let _turn = turns.acquire().await;
+            locked(&cx.images.logins).extend(login.map(|it| (image.clone(), it)));
             let pulled = match options.pull_policy {
                 PullPolicy::Always => images::pull(&cx, &image, &options).await,
                 PullPolicy::Missing | PullPolicy::Never => Ok(()),
             };
-            Box::pin(images::have_as(&cx, None, &image, &options)).await.and(pulled)
+            let outcome = Box::pin(images::have_as(&cx, None, &image, &options)).await;
+            locked(&cx.images.logins).remove(&image);
+            outcome.and(pulled)
         };
         let fetch = fetch.boxed().shared();
         tasks.spawn(fetch.clone());

@@ -10,11 +10,14 @@ use flocker_gossip::model::{ProjectSpec, PullPolicy, ServiceSpec};
 
 use super::placement::{self, Rules};
 use super::project_images::inspect;
-use super::{AgentOperations, apply, bundles, existing, forget, image_pins, lifecycle, services};
+use super::{
+    AgentOperations, apply, bundles, existing, forget, image_pins, lifecycle, project_clones,
+    registry_logins, services,
+};
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{remote_master, require_member};
 use crate::agent::context::nodes::old_node;
-use crate::agent::deploy::project::{self, ImageVolumes, Mesh, Resolved, endpoints, unit};
+use crate::agent::deploy::project::{self, ImageVolumes, Mesh, Resolved, cloning, endpoints, unit};
 use crate::agent::routing::networks::Networks;
 use crate::agent::snapshot::trash;
 use crate::api::{
@@ -46,11 +49,15 @@ pub(super) async fn deploy(
     let mut failed = BTreeMap::new();
     if !request.plan {
         // A project that is refused fetches nothing.
+        let (mut trial, mut mesh) = (request.clone(), mesh(cx));
+        let cloning = cloning::prepare(&mut trial, &mut mesh)?;
+        project_clones::snapshots(cx, &request, &cloning).await?;
+        registry_logins::check(&request.logins)?;
         let trial =
-            project::resolve(&request, &mesh(cx), &inspect(cx, &request.project.deployment).await)?;
+            project::resolve(&trial, &mesh, &inspect(cx, &request.project.deployment).await)?;
         services::plan(cx, &trial.deployment, &rules(&request, &trial.record))?;
         bundles::check(cx, &mut request.project.storage)?;
-        failed = match ops.fetches.fetch(cx, &request.project.deployment).await {
+        failed = match ops.fetches.fetch(cx, &request).await {
             Ok(failed) => failed,
             Err(late) => {
                 let outcome = ProjectOutcome::Fetching(late);
@@ -71,8 +78,11 @@ pub(super) async fn deploy(
         }
         images.entry(image).or_insert(Err(why));
     }
-    let mut reply = deploy_with(ops, &request, &images).await?;
+    let mut reply = Box::pin(deploy_with(ops, &mut request, &images)).await?;
     if let ProjectOutcome::Deployed(reply) = &mut reply.outcome {
+        if request.keep_logins {
+            reply.changes.extend(registry_logins::keep(cx, &request.logins)?);
+        }
         reply.warnings.extend(stale);
     }
     Ok(reply)
@@ -80,14 +90,18 @@ pub(super) async fn deploy(
 
 async fn deploy_with(
     ops: &AgentOperations,
-    request: &ProjectRequest,
+    request: &mut ProjectRequest,
     images: &ImageVolumes,
 ) -> Result<ProjectReply, ApiError> {
     let cx = &ops.cx;
     let _turn = if request.plan { None } else { Some(ops.project_edits.lock().await) };
-    let mesh = mesh(cx);
-    let Resolved { record, mut deployment, orphans, mut warnings, notes } =
+    let mut mesh = mesh(cx);
+    let cloning = cloning::prepare(request, &mut mesh)?;
+    let Resolved { record, mut deployment, orphans, mut warnings, mut notes } =
         project::resolve(request, &mesh, images)?;
+    warnings.extend(cloning.warnings.iter().cloned());
+    let clones = project_clones::snapshots(cx, request, &cloning).await?;
+    notes.extend(clones.iter().map(ToString::to_string));
     check_pins(cx, &deployment)?;
     warnings.extend(image_pins::pin(cx, &mut deployment, request.plan).await);
     let removed: Vec<&Name> = orphans.iter().map(unit).collect();
@@ -113,6 +127,11 @@ async fn deploy_with(
             fields: Vec::new(),
         }));
         return Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Planned(reply) });
+    }
+    if !clones.is_empty() {
+        // The record comes first, so that an interrupted deployment can be repeated.
+        write(cx, &record).await?;
+        project_clones::create(cx, clones).await?;
     }
     let policies = request.project.updates.iter();
     let policies =

@@ -149,7 +149,7 @@ async fn set(
     trash::amend(cx, &volume, &wanted, format!("volume {name} is changed: {change}")).await
 }
 
-async fn clone(
+pub(super) async fn clone(
     cx: &Arc<Context>,
     volume: &Name,
     snapshot: Option<String>,

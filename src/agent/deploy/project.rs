@@ -9,6 +9,7 @@ use flocker_base::Name;
 use flocker_gossip::model::{ProjectSpec, SecretName, ServiceSpec};
 
 mod adoption;
+pub mod cloning;
 mod containers;
 pub mod endpoints;
 mod groups;
@@ -74,15 +75,7 @@ pub fn resolve(
 ) -> Result<Resolved, ApiError> {
     let name = &request.project.name;
     let record = mesh.projects.iter().find(|it| it.name == *name).cloned();
-    let record = record.unwrap_or_else(|| ProjectSpec {
-        name: name.clone(),
-        services: BTreeMap::new(),
-        endpoints: BTreeMap::new(),
-        volumes: BTreeMap::new(),
-        volume_details: BTreeMap::new(),
-        image_volumes: BTreeMap::new(),
-        secrets: BTreeMap::new(),
-    });
+    let record = record.unwrap_or_else(|| ProjectSpec::new(name.clone()));
     let mut resolver =
         Resolver { request, mesh, record, sets: BTreeMap::new(), warnings: Vec::new() };
     let mut deployment = request.project.deployment.clone();

@@ -29,6 +29,7 @@ mod layers;
 
 use crate::agent::takeover::MissingImage;
 use crate::engine::docker::images::LocalImages;
+use crate::engine::docker::registry::Login;
 
 /// A peer says in this time whether it has an image.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
@@ -81,6 +82,8 @@ pub(crate) struct ImageStore {
     pub(crate) at_hand: Mutex<BTreeSet<String>>,
     /// What could not be fetched when it was last looked for.
     pub(crate) unavailable: Mutex<BTreeSet<String>>,
+    /// For each image that a deployment is fetching, the user's login.
+    pub(crate) logins: Mutex<HashMap<String, Login>>,
     /// One fetches an image; who wants the same one waits.
     turns: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
@@ -89,7 +92,15 @@ impl ImageStore {
     pub(crate) fn new(docker: &Path, peers: Arc<dyn Transport>) -> Arc<Self> {
         let (local, given) = (LocalImages(docker.to_owned()), Semaphore::new(MAX_GIVEN));
         let (at_hand, unavailable, turns) = (Mutex::default(), Mutex::default(), Mutex::default());
-        Arc::new(Self { local, peers, given, at_hand, unavailable, turns })
+        Arc::new(Self {
+            local,
+            peers,
+            given,
+            at_hand,
+            unavailable,
+            logins: Mutex::default(),
+            turns,
+        })
     }
 
     /// Whether the service could start here without waiting for an image, as far as is known.

@@ -220,7 +220,8 @@ pub(crate) async fn pull(
     if options.pull_policy == PullPolicy::Never {
         return Err("its pull_policy is 'never'".to_owned());
     }
-    let pulled = cx.images.local.pull_for(image, options.platform.as_deref());
+    let login = super::logins::for_image(cx, image);
+    let pulled = cx.images.local.pull_as(image, options.platform.as_deref(), login);
     let late = |_late| Err("its registry takes too long".to_owned());
     tokio::time::timeout(PULL_DEADLINE, pulled).await.unwrap_or_else(late)
 }

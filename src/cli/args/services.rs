@@ -8,6 +8,13 @@ use flocker_base::Name;
 
 use crate::cli::help;
 
+fn clone_source(text: &str) -> Result<crate::api::CloneSource, String> {
+    let (project, at) = text.split_once('@').map_or((text, None), |(it, at)| (it, Some(at)));
+    let project = Name::new(project.to_ascii_lowercase().replace('_', "-"));
+    let project = project.map_err(|error| error.to_string())?;
+    Ok(crate::api::CloneSource { project, at: at.map(str::to_owned) })
+}
+
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Deploy {
     /// The Compose file; `-` is the standard input [default: compose.yaml and its override file].
@@ -37,6 +44,13 @@ pub(in crate::cli) struct Deploy {
     /// Leave them alone, and create the project's own.
     #[arg(long)]
     pub(in crate::cli) no_adopt: bool,
+    /// Start on clones of another project's volumes, as they are now or were at TIME, such as `1h`. That
+    /// project keeps its routes and ports.
+    #[arg(long, value_name = "PROJECT[@TIME]", value_parser = clone_source, conflicts_with = "adopt")]
+    pub(in crate::cli) clone_from: Option<crate::api::CloneSource>,
+    /// Store your Docker logins for these images as secrets of the cluster, so that any node can pull later.
+    #[arg(long, conflicts_with_all = ["plan", "check"])]
+    pub(in crate::cli) keep_login: bool,
     /// Only load the files and show what they resolve to. Needs no agent.
     #[arg(long, conflicts_with_all = ["plan", "wait"])]
     pub(in crate::cli) check: bool,

@@ -3,6 +3,7 @@
 mod build;
 mod check;
 mod files;
+mod logins;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -121,9 +122,7 @@ async fn deploy_project(
             output::note(&format!("note: the image {} would be built", clean(&image.tag)));
         }
     }
-    let adopt = (args.adopt || args.no_adopt).then_some(args.adopt);
-    let request =
-        ProjectRequest { project, plan: args.plan, remove_orphans: args.remove_orphans, adopt };
+    let request = request(args, project).await?;
     let (limit, interrupted) =
         if args.plan { (READING, NOTHING_CHANGED) } else { (CHANGING, MAY_GO_ON) };
     let client = context.client(limit);
@@ -150,15 +149,34 @@ async fn deploy_project(
     }
 }
 
+async fn request(args: &Deploy, project: Project) -> Result<ProjectRequest, ApiError> {
+    let logins = if args.plan { BTreeMap::new() } else { logins::read(&project.deployment).await };
+    if args.keep_login && logins.is_empty() {
+        let text = "there is no Docker login for the registries of these images";
+        return Err(ApiError::new(ErrorCode::Usage, text).hint("run 'docker login' first"));
+    }
+    Ok(ProjectRequest {
+        project,
+        plan: args.plan,
+        remove_orphans: args.remove_orphans,
+        adopt: (args.adopt || args.no_adopt).then_some(args.adopt),
+        clone_from: args.clone_from.clone(),
+        logins,
+        keep_logins: args.keep_login,
+    })
+}
+
 async fn deploy_version1(
     context: &Context,
     args: &Deploy,
     deployment: Deployment,
     places: BTreeMap<Name, String>,
 ) -> Result<(), Ended> {
-    if args.project_name.is_some() || args.remove_orphans || args.adopt || args.no_adopt {
+    let flags = [args.remove_orphans, args.adopt, args.no_adopt, args.keep_login];
+    if args.project_name.is_some() || args.clone_from.is_some() || flags.contains(&true) {
         let what = "the files of Flocker's first version belong to no project";
-        let hint = "leave out -p, --remove-orphans, --adopt and --no-adopt";
+        let hint =
+            "leave out -p, --remove-orphans, --adopt, --no-adopt, --clone-from and --keep-login";
         return Err(ApiError::new(ErrorCode::Usage, what).hint(hint).into());
     }
     if args.check {

@@ -13,6 +13,7 @@ use bollard::query_parameters::{
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 
+use super::registry::{self, Login};
 use super::{connect, connect_for, words};
 
 /// A Docker that takes longer to say what it has hangs.
@@ -188,14 +189,28 @@ impl LocalImages {
     /// # Errors
     /// What Docker or the registry says.
     pub async fn pull_for(&self, image: &str, platform: Option<&str>) -> Result<(), String> {
+        self.pull_as(image, platform, None).await
+    }
+
+    /// The same with a login for the image's registry.
+    ///
+    /// # Errors
+    /// As [`Self::pull_for`].
+    pub async fn pull_as(
+        &self,
+        image: &str,
+        platform: Option<&str>,
+        login: Option<Login>,
+    ) -> Result<(), String> {
         let client = connect(&self.0).await?;
+        let credentials = login.map(|it| it.credentials(registry::of(image)));
         let from_image = Some(with_tag(image));
         let options = CreateImageOptions {
             from_image,
             platform: platform.unwrap_or_default().to_owned(),
             ..Default::default()
         };
-        let mut said = Box::pin(client.create_image(Some(options), None, None));
+        let mut said = Box::pin(client.create_image(Some(options), None, credentials));
         while let Some(said) = said.next().await {
             said.map_err(|error| words(&error))?;
         }

@@ -10,6 +10,7 @@ use crate::agent::routing::networks::Networks;
 use crate::manifest::project::Project;
 use crate::manifest::{RouteDraft, SecretDraft, SecretValue};
 
+mod cloning;
 mod groups;
 mod network;
 
@@ -98,7 +99,7 @@ fn request(project: &str) -> ProjectRequest {
         updates: BTreeMap::new(),
         placement: BTreeMap::new(),
     };
-    ProjectRequest { project, plan: false, remove_orphans: false, adopt: None }
+    ProjectRequest::new(project)
 }
 
 fn db(request: &mut ProjectRequest) -> &mut ServiceDraft {

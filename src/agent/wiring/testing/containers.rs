@@ -52,6 +52,16 @@ impl TestCluster {
 
     /// The same for a file that may be refused.
     pub(crate) async fn try_up(&self, file: &str) -> Result<ProjectReply, ApiError> {
+        self.try_up_as("test", file, |_| {}).await
+    }
+
+    /// The same for another project, or with options.
+    pub(crate) async fn try_up_as(
+        &self,
+        project: &str,
+        file: &str,
+        change: impl FnOnce(&mut ProjectRequest),
+    ) -> Result<ProjectReply, ApiError> {
         let directory = tempfile::tempdir().expect("a directory");
         flocker_base::durable::write_plain(
             &directory.path().join("compose.yaml"),
@@ -61,14 +71,14 @@ impl TestCluster {
         .expect("writes");
         let options = Options {
             directory: directory.path().into(),
-            project_name: Some("test".into()),
+            project_name: Some(project.into()),
             ..Options::default()
         };
         let Ok((Loaded::Project(project, _), _)) = loader::load(&options) else {
             panic!("{:?}", loader::load(&options))
         };
-        let request =
-            ProjectRequest { project: *project, plan: false, remove_orphans: false, adopt: None };
+        let mut request = ProjectRequest::new(*project);
+        change(&mut request);
         let reply = self.nodes[0].api.deploy_project(request).await;
         self.converge().await;
         reply

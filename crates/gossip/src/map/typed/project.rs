@@ -30,6 +30,7 @@ impl Typed for ProjectSpec {
         put_json(&mut fields, 4, &self.secrets);
         put_json(&mut fields, 12, &self.volume_details);
         put_json(&mut fields, 11, &self.image_volumes);
+        put_json(&mut fields, 13, &self.cloned_from);
         fields
     }
 
@@ -42,6 +43,7 @@ impl Typed for ProjectSpec {
             volume_details: get_json(fields, 12)?,
             image_volumes: get_json(fields, 11)?,
             secrets: get_json(fields, 4)?,
+            cloned_from: get_json(fields, 13)?,
         })
     }
 }
@@ -60,6 +62,7 @@ mod tests {
             "volume_details": {"data": {"is_member": true}},
             "image_volumes": {"db": ["/data"]},
             "secrets": {"key": "shop-key"},
+            "cloned_from": "store",
         }))
         .expect("a project");
         assert_eq!(ProjectSpec::read(project.name.clone(), &project.fields()), Ok(project));

@@ -5,7 +5,7 @@ use flocker_gossip::model::{BundleId, Failover, InitialContent};
 use super::*;
 use crate::manifest::loader::{self, Loaded, Options};
 
-fn load(project: &str, text: &str) -> ProjectRequest {
+pub(super) fn load(project: &str, text: &str) -> ProjectRequest {
     let directory = tempfile::tempdir().expect("a directory");
     flocker_base::durable::write_plain(
         &directory.path().join("compose.yaml"),
@@ -21,7 +21,7 @@ fn load(project: &str, text: &str) -> ProjectRequest {
     let Ok((Loaded::Project(project, _), _)) = loader::load(&options) else {
         panic!("{:?}", loader::load(&options))
     };
-    ProjectRequest { project: *project, plan: false, remove_orphans: false, adopt: None }
+    ProjectRequest::new(*project)
 }
 
 /// A file with the volumes `a`, `b` and `c`, and these services with these mounts.
