@@ -27,7 +27,8 @@ pub enum DurableError {
     },
     /// The content does not match its checksum, or is no state file at all.
     #[error(
-        "{} is damaged ({reason}): restore it from a backup, or move it away to start as a new node",
+        "{} is damaged ({reason}): restore it from a backup, or move it aside to start as a new \
+         node",
         path.display()
     )]
     Damaged {
@@ -38,7 +39,7 @@ pub enum DurableError {
     },
     /// The content is of a version that this binary does not know.
     #[error(
-        "{} has version {found}, and this binary reads up to {known}: upgrade flocker",
+        "{} has version {found}, but this binary supports up to {known}: upgrade flocker",
         path.display()
     )]
     Version {
@@ -50,7 +51,7 @@ pub enum DurableError {
         known: u8,
     },
     /// The content is larger than the caller allows.
-    #[error("{} is larger than {limit} bytes: it is not a file of ours", path.display())]
+    #[error("{} is larger than {limit} bytes: it is not a flocker state file", path.display())]
     TooLarge {
         /// The file.
         path: PathBuf,
@@ -117,12 +118,12 @@ pub fn read(
         return Err(DurableError::TooLarge { path: path.to_owned(), limit });
     }
     if framed.len() < HEADER_LEN || &framed[..4] != MAGIC {
-        return Err(damaged("it does not begin as a state file does"));
+        return Err(damaged("invalid state file header"));
     }
     let version = framed[4];
     let content = framed.split_off(HEADER_LEN);
     if checksum(version, &content).as_bytes() != &framed[5..HEADER_LEN] {
-        return Err(damaged("its checksum does not match"));
+        return Err(damaged("checksum mismatch"));
     }
     if version > newest_version {
         return Err(DurableError::Version {

@@ -106,7 +106,10 @@ pub struct Name(Arc<str>);
 
 /// Why a string is not a [`Name`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is not a name: use 1 to 63 of a-z, 0-9 and '-', starting with a letter or a digit")]
+#[error(
+    "'{0}' is not a valid name: use 1 to 63 characters from a-z, 0-9 and '-', starting with a \
+     letter or a digit"
+)]
 pub struct NameError(String);
 
 impl Name {

@@ -50,7 +50,7 @@ impl FromStr for ProxyProtocol {
         match text {
             "v1" => Ok(Self::V1),
             "v2" => Ok(Self::V2),
-            _ => Err("the PROXY protocol has the versions v1 and v2"),
+            _ => Err("the PROXY protocol version must be v1 or v2"),
         }
     }
 }
@@ -115,7 +115,7 @@ impl fmt::Display for Protocol {
 
 /// The text is the scheme of no protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no protocol is called so")]
+#[error("unknown protocol")]
 pub struct UnknownProtocol;
 
 impl FromStr for Protocol {

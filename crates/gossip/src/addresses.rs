@@ -34,7 +34,8 @@ pub enum AddressError {
     /// The database failed. After a failed commit nothing in it can be relied on: the caller must
     /// end the process.
     #[error(
-        "cannot {action} the address book in the state database: {source}; check the disk, then start flocker again"
+        "cannot {action} the address book in the state database: {source}; check the disk, then \
+         restart flocker"
     )]
     Database {
         /// What was attempted, as a verb.
@@ -44,13 +45,12 @@ pub enum AddressError {
     },
     /// An entry is not of a form that this binary reads.
     #[error(
-        "the address book's entry of store {0} can't be read: it is damaged, or a newer flocker wrote it; upgrade flocker, or restore the state folder from a backup"
+        "cannot read the address book entry for store {0}: it is damaged or was written by a newer \
+         flocker; upgrade flocker, or restore the state directory from a backup"
     )]
     Entry(StoreId),
     /// The book is full.
-    #[error(
-        "the address book holds {MAX_STORES} stores and takes no more: this is the most that one cluster may have"
-    )]
+    #[error("the address book is full: a cluster can have at most {MAX_STORES} stores")]
     Full,
 }
 

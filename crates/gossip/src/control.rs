@@ -137,10 +137,10 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// The peer refused the call, in its own words. It may have acted in part.
-    #[error("the node refused: {0}")]
+    #[error("the node refused the request: {0}")]
     Refused(String),
     /// No connection to the peer: the call did not reach it.
-    #[error("node {to} can't be reached: {reason}")]
+    #[error("node {to} is unreachable: {reason}")]
     Unreachable {
         /// The peer.
         to: StoreId,
@@ -148,7 +148,7 @@ pub enum WireError {
         reason: String,
     },
     /// No answer in time. The peer may have acted.
-    #[error("node {to} did not answer within {after:?}")]
+    #[error("node {to} did not respond within {after:?}")]
     Deadline {
         /// The peer.
         to: StoreId,
@@ -156,7 +156,7 @@ pub enum WireError {
         after: Duration,
     },
     /// The connection broke, or the answer made no sense. The peer may have acted.
-    #[error("the call to node {to} broke: {reason}")]
+    #[error("the request to node {to} failed: {reason}")]
     Broken {
         /// The peer.
         to: StoreId,
@@ -164,7 +164,7 @@ pub enum WireError {
         reason: String,
     },
     /// The request is larger than the kind allows. It was not sent.
-    #[error("a request of {length} bytes, where {max} are allowed")]
+    #[error("the request is {length} bytes; the limit is {max}")]
     TooLarge {
         /// The request's size, in bytes.
         length: usize,

@@ -67,16 +67,21 @@ pub enum IdentityError {
     },
     /// A request for a certificate that is refused.
     #[error(
-        "the certificate request is refused: {0}; start the join anew with the same version of flocker on both nodes"
+        "the certificate request was refused: {0}; run the same version of flocker on both nodes \
+         and join again"
     )]
     Request(&'static str),
     /// Parts of an identity that do not belong together.
     #[error(
-        "the identity does not hold together: {0}; restore the state folder from a backup, or move it away and join as a new node"
+        "the node identity is inconsistent: {0}; restore the state directory from a backup, or \
+         move it aside and join as a new node"
     )]
     Inconsistent(&'static str),
     /// The state folder could not be made private.
-    #[error("cannot {action} {}: {source}; check the folder's owner and the disk", path.display())]
+    #[error(
+        "cannot {action} {}: {source}; check the directory's owner and the disk",
+        path.display()
+    )]
     Folder {
         /// What was attempted, as a verb.
         action: &'static str,
@@ -93,11 +98,13 @@ pub enum IdentityError {
     Outside(#[from] OutsideError),
     /// The authority is outside, so no node signs.
     #[error(
-        "this cluster's certificates come from an authority outside: run `flocker identity csr` on the new node, have that authority sign what it writes, and start with --ca-cert, --cert and --key"
+        "this cluster uses an external CA: run `flocker identity csr` on the new node, have the CA \
+         sign the request, and start with --ca-cert, --cert and --key"
     )]
     NoKey,
     /// The identity's file has another form than its version says.
-    #[error("{} is not an identity that this binary can read: restore it from a backup, or move the state folder away and join as a new node", .0.display())]
+    #[error("{} is not an identity file that this binary can read: restore it from a backup, or \
+        move the state directory aside and join as a new node", .0.display())]
     Malformed(PathBuf),
 }
 
@@ -120,7 +127,7 @@ impl Authority {
     /// # Errors
     /// [`IdentityError::Make`] if the system gives no randomness.
     pub fn generate(cluster: ClusterId, now: WallTime) -> Result<Self, IdentityError> {
-        let make = |source| IdentityError::Make { action: "make the cluster's authority", source };
+        let make = |source| IdentityError::Make { action: "create the cluster CA", source };
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(make)?;
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, format!("flocker cluster {cluster}"));
@@ -144,13 +151,11 @@ impl Authority {
         let key = authority.key()?;
         let cert = parse(&authority.cert_der)?;
         if !cert.is_ca() {
-            return Err(IdentityError::Inconsistent(
-                "the authority's certificate is no authority's",
-            ));
+            return Err(IdentityError::Inconsistent("the CA certificate is not marked as a CA"));
         }
         if public_key(&cert) != key.der_bytes() {
             return Err(IdentityError::Inconsistent(
-                "the authority's key is not the key of its certificate",
+                "the CA key does not match the CA certificate",
             ));
         }
         Ok(authority)
@@ -211,7 +216,7 @@ impl Authority {
             return Err(IdentityError::NoKey);
         }
         if csr_der.len() > MAX_CSR_BYTES {
-            return Err(IdentityError::Request("it is larger than any of ours"));
+            return Err(IdentityError::Request("it is too large"));
         }
         let request =
             CertificateSigningRequestParams::from_der(&csr_der.into()).map_err(|_why| {
@@ -248,9 +253,8 @@ impl Authority {
     }
 
     fn key(&self) -> Result<KeyPair, IdentityError> {
-        KeyPair::try_from(self.key_der.as_slice()).map_err(|_why| {
-            IdentityError::Inconsistent("the authority's private key can't be read")
-        })
+        KeyPair::try_from(self.key_der.as_slice())
+            .map_err(|_why| IdentityError::Inconsistent("cannot read the CA's private key"))
     }
 }
 
@@ -274,7 +278,7 @@ impl KeyRequest {
     /// # Errors
     /// [`IdentityError::Make`] if the system gives no randomness.
     pub fn generate(store: StoreId) -> Result<Self, IdentityError> {
-        let make = |source| IdentityError::Make { action: "make this node's key", source };
+        let make = |source| IdentityError::Make { action: "generate this node's key", source };
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(make)?;
         let params =
             CertificateParams::new(vec![flocker_quic::server_name(store)]).map_err(make)?;
@@ -333,18 +337,18 @@ impl NodeIdentity {
         key_der: Zeroizing<Vec<u8>>,
     ) -> Result<Self, IdentityError> {
         let key = KeyPair::try_from(key_der.as_slice())
-            .map_err(|_why| IdentityError::Inconsistent("the node's private key can't be read"))?;
+            .map_err(|_why| IdentityError::Inconsistent("cannot read the node's private key"))?;
         let cert = parse(&cert_der)?;
         let signer = parse(authority.cert_der())?;
         if flocker_quic::store_of_certificate(&cert_der) != Some(store) {
-            return Err(IdentityError::Inconsistent("the certificate names another store"));
+            return Err(IdentityError::Inconsistent("the certificate belongs to another store"));
         }
         if public_key(&cert) != key.der_bytes() {
-            return Err(IdentityError::Inconsistent("the key is not the certificate's"));
+            return Err(IdentityError::Inconsistent("the key does not match the certificate"));
         }
         if cert.verify_signature(Some(signer.public_key())).is_err() {
             return Err(IdentityError::Inconsistent(
-                "the certificate is not signed by the cluster's authority",
+                "the certificate is not signed by the cluster CA",
             ));
         }
         Ok(Self { cluster, store, authority, cert_der, intermediates: Vec::new(), key_der })
@@ -474,7 +478,7 @@ fn set_validity(params: &mut CertificateParams, now: WallTime, valid: Duration) 
 fn parse(der: &[u8]) -> Result<X509Certificate<'_>, IdentityError> {
     match X509Certificate::from_der(der) {
         Ok(([], cert)) => Ok(cert),
-        Ok(_) | Err(_) => Err(IdentityError::Inconsistent("a certificate can't be read")),
+        Ok(_) | Err(_) => Err(IdentityError::Inconsistent("cannot read a certificate")),
     }
 }
 

@@ -339,7 +339,10 @@ impl Map {
             Ok(true) => merged.changed.push(key),
             Ok(false) => {}
             Err(MapError::TooLarge { key, size }) => {
-                refuse(key, format!("merged it has {size} bytes: settle its conflicts"));
+                refuse(
+                    key,
+                    format!("the merged record would be {size} bytes: settle its conflicts"),
+                );
             }
             Err(other) => return Err(other),
         }
@@ -431,16 +434,16 @@ impl Map {
 /// Reads what is kept beside the map; gives the attendance that was noted.
 fn load_sides(store: &MapStore, view: &mut MapView) -> Result<Option<Attendance>, MapError> {
     store.load_side(Side::Quarantine, |key, bytes| {
-        let damaged = |why| MapError::Damaged { what: "a record in quarantine".to_owned(), why };
-        let key = RecordKey::from_bytes(key).ok_or_else(|| damaged("its key is none"))?;
+        let damaged = |why| MapError::Damaged { what: "a quarantined record".to_owned(), why };
+        let key = RecordKey::from_bytes(key).ok_or_else(|| damaged("its key is invalid"))?;
         let kept = Kept::decode(bytes).map_err(|why| unreadable(&key, &why))?;
         view.quarantine(&key, kept.shown(&key));
         Ok(())
     })?;
     store.load_side(Side::Pending, |key, bytes| {
-        let damaged = |why| MapError::Damaged { what: "a waiting edit".to_owned(), why };
-        let number = key.try_into().map_err(|_length| damaged("its number is none"))?;
-        let edit = Pending::decode(bytes).ok_or_else(|| damaged("it does not parse"))?;
+        let damaged = |why| MapError::Damaged { what: "a pending edit".to_owned(), why };
+        let number = key.try_into().map_err(|_length| damaged("its number is invalid"))?;
+        let edit = Pending::decode(bytes).ok_or_else(|| damaged("it cannot be parsed"))?;
         view.set_pending(u64::from_be_bytes(number), Some(edit));
         Ok(())
     })?;

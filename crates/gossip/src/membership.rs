@@ -372,7 +372,7 @@ impl Membership {
         let mut requests = inner.requests.try_lock().map_err(|_why| MembershipError::Running)?;
         if inner.generations.load(Ordering::Relaxed) == 0 && !inner.local.announce_after.is_zero() {
             let after = inner.local.announce_after;
-            tracing::warn!(?after, "this node started often of late, and waits before it gossips");
+            tracing::warn!(?after, "this node has restarted frequently and is delaying gossip");
             tokio::select! {
                 () = tokio::time::sleep(after) => {}
                 () = shutdown.cancelled() => return Ok(()),
@@ -390,10 +390,10 @@ impl Inner {
     fn next_generation(&self) -> Result<u64, MembershipError> {
         let damaged = MembershipError::Incarnation(self.local.incarnation.0);
         let add = |n: u16| n.checked_add(1);
-        let run = self
-            .generations
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
-            .map_err(|_all_used| MembershipError::Start("it was started too often".to_owned()))?;
+        let run =
+            self.generations.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(
+                |_all_used| MembershipError::Start("it was restarted too many times".to_owned()),
+            )?;
         chat_id::generation(self.local.incarnation, run).ok_or(damaged)
     }
 
@@ -415,7 +415,7 @@ impl Inner {
                 restarted = of(EventKind::Restarted),
                 suspected = of(EventKind::Suspected),
                 returned = of(EventKind::Returned),
-                "many nodes changed at once (`flocker events`)"
+                "many nodes changed state at once (see `flocker events`)"
             );
         } else {
             events.iter().for_each(Event::log);

@@ -25,7 +25,7 @@ impl Niceness {
     /// Gives it to the calling thread, if it may have it.
     pub fn take(self) {
         if let Err(error) = setpriority_process(None, self.0) {
-            tracing::debug!(%error, niceness = self.0, "a thread is served like all others");
+            tracing::debug!(%error, niceness = self.0, "cannot set a thread's priority");
         }
     }
 }

@@ -47,16 +47,16 @@ impl fmt::Debug for SealingKey {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
     /// Over [`MAX_SECRET`].
-    #[error("a secret has at most {MAX_SECRET} bytes")]
+    #[error("a secret can be at most {MAX_SECRET} bytes")]
     TooLarge,
     /// The operator's key is none.
     #[error(
-        "the key for secrets has {} to {} bytes: make one with 'openssl rand -hex 32'",
+        "the secrets key must be {} to {} bytes: generate one with 'openssl rand -hex 32'",
         KEY_FILE.start(), KEY_FILE.end()
     )]
     NoKey,
     /// It was sealed with another key than this node has.
-    #[error("it was set by a node with another key for secrets")]
+    #[error("it was set by a node with a different secrets key")]
     OtherKey,
     /// It is not what any node wrote.
     #[error("it is damaged")]

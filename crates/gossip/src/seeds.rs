@@ -137,7 +137,7 @@ impl Seeker {
         while let Some(outcome) = reach.next().await {
             match outcome {
                 Outcome::Unresolved { seed, reason } => {
-                    tracing::debug!(%seed, reason, "a seed leads nowhere");
+                    tracing::debug!(%seed, reason, "cannot resolve a seed");
                 }
                 Outcome::Reached { seed, address, result: Ok(connection) } => {
                     found |= self.take(&seed, address, connection).await?;
@@ -168,10 +168,10 @@ impl Seeker {
         match learnt {
             Ok(Err(AddressError::Full)) | Ok(Ok(_)) => {}
             Ok(Err(error)) => return Err(error),
-            Err(error) => tracing::error!(%error, "an address was not noted"),
+            Err(error) => tracing::error!(%error, "cannot record an address"),
         }
         if self.peers.existing(peer).is_some() {
-            connection.close(CloseCode::Done, "there is another connection");
+            connection.close(CloseCode::Done, "duplicate connection");
             return Ok(false);
         }
         tracing::info!(%seed, %address, store = %peer, "found a node at a seed");

@@ -31,15 +31,18 @@ pub use map_file::{MAP_FILE, Repaired};
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// Another process has it.
-    #[error("another agent is using {}: stop it, or give this one another state folder", path.display())]
+    #[error(
+        "another agent is using {}: stop it, or give this agent a different state directory",
+        path.display()
+    )]
     InUse {
         /// The file.
         path: PathBuf,
     },
     /// The file is not what this store last wrote.
     #[error(
-        "{} is damaged ({reason}): do not restore an old copy, which would take votes back; move \
-         the state folder away and join again as a new node",
+        "{} is damaged ({reason}): do not restore a backup, which would undo votes; move the state \
+         directory aside and rejoin as a new node",
         path.display()
     )]
     Damaged {
@@ -51,7 +54,7 @@ pub enum StoreError {
     /// The placement map's file is not what was last written there.
     #[error(
         "{} is damaged ({reason}): stop the agent and run 'flocker repair map', which keeps what \
-         can be read and lets the peers bring back the rest",
+         is readable so that peers can restore the rest",
         path.display()
     )]
     MapDamaged {
@@ -62,8 +65,8 @@ pub enum StoreError {
     },
     /// A file of another store.
     #[error(
-        "{} belongs to store {found}, and the state beside it to store {own}: put the files that \
-         belong together back",
+        "{} belongs to store {found}, but the rest of the state belongs to store {own}: restore \
+         the matching files",
         path.display()
     )]
     Foreign {
@@ -75,7 +78,10 @@ pub enum StoreError {
         own: StoreId,
     },
     /// A newer binary wrote it.
-    #[error("{} has format {found}, and this binary reads {FORMAT_VERSION}: upgrade flocker", path.display())]
+    #[error(
+        "{} has format {found}, but this binary supports {FORMAT_VERSION}: upgrade flocker",
+        path.display()
+    )]
     Format {
         /// The file.
         path: PathBuf,
@@ -94,8 +100,8 @@ pub enum StoreError {
     },
     /// A write did not reach the disk. The process must abort: what is on the disk is unknown.
     #[error(
-        "cannot write {}: {reason}; what is on the disk is unknown, so this process must stop: \
-         check the disk and its free space, then start the agent again",
+        "cannot write {}: {reason}; the state on disk is unknown, so this process must stop: check \
+         the disk and its free space, then restart the agent",
         path.display()
     )]
     Fatal {
@@ -227,7 +233,7 @@ fn create(path: &Path, store: StoreId) -> Result<(), StoreError> {
     };
     match std::fs::remove_file(&temporary) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-            return Err(io("remove the unfinished", e.to_string()));
+            return Err(io("remove the incomplete", e.to_string()));
         }
         _ => {}
     }
@@ -261,7 +267,7 @@ fn open_database(path: &Path, cache: usize, checked: bool) -> Result<Database, S
             Err(StoreError::InUse { path: path.to_owned() })
         }
         Ok(Err(e)) => Err(read_error(path, &e.into())),
-        Err(_panic) => Err(damaged(path, "its pages contradict one another")),
+        Err(_panic) => Err(damaged(path, "its pages are inconsistent")),
     }
 }
 
@@ -276,7 +282,7 @@ fn start(database: &Database, path: &Path) -> Result<(StoreId, Incarnation), Sto
     match format.as_deref() {
         Some([FORMAT_VERSION]) => {}
         Some([found]) => return Err(StoreError::Format { path: path.to_owned(), found: *found }),
-        _ => return Err(damaged(path, "it does not say its format")),
+        _ => return Err(damaged(path, "it has no format version")),
     }
     let store: [u8; 16] = store
         .and_then(|bytes| bytes.try_into().ok())
@@ -286,7 +292,7 @@ fn start(database: &Database, path: &Path) -> Result<(StoreId, Incarnation), Sto
         .ok_or_else(|| damaged(path, "it has no incarnation"))?;
     let next = u64::from_be_bytes(incarnation)
         .checked_add(1)
-        .ok_or_else(|| damaged(path, "its incarnation has no successor"))?;
+        .ok_or_else(|| damaged(path, "its incarnation counter is exhausted"))?;
     let transaction = begin(database, path)?;
     let write = || -> Result<(), redb::Error> {
         transaction.open_table(META)?.insert(INCARNATION, next.to_be_bytes().as_slice())?;

@@ -94,7 +94,7 @@ pub struct BundleId(String);
 
 /// A text that is not a [`BundleId`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a bundle id is 64 lower-case hexadecimal digits")]
+#[error("a bundle id must be 64 lower-case hexadecimal digits")]
 pub struct InvalidBundleId;
 
 impl BundleId {

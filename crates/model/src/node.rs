@@ -92,12 +92,14 @@ pub struct LabelKey(String);
 pub enum LabelError {
     /// The key has another form.
     #[error(
-        "'{0}' is no name of a label: use 1 to 63 of a-z, 0-9, '-', '.' and '/', starting with a letter or a digit"
+        "'{0}' is not a valid label name: use 1 to 63 characters from a-z, 0-9, '-', '.' and '/', \
+         starting with a letter or a digit"
     )]
     Key(String),
     /// The value is too long or can't be shown.
     #[error(
-        "the value of label '{0}' is refused: a value has at most {MAX_LABEL_VALUE} bytes and no control characters"
+        "invalid value for label '{0}': use at most {MAX_LABEL_VALUE} bytes and no control \
+         characters"
     )]
     Value(LabelKey),
 }

@@ -66,7 +66,7 @@ impl PlacementRules {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
     /// It is not a comparison.
-    #[error("a rule has the form 'ATTRIBUTE == VALUE' or 'ATTRIBUTE != VALUE'")]
+    #[error("a rule must have the form 'ATTRIBUTE == VALUE' or 'ATTRIBUTE != VALUE'")]
     Form,
     /// Nodes have no such attribute.
     #[error(
@@ -77,10 +77,10 @@ pub enum RuleError {
     #[error(transparent)]
     Label(#[from] crate::LabelError),
     /// The value is invalid.
-    #[error("a value has 1 to {MAX_LABEL_VALUE} bytes, and no '=' or control character")]
+    #[error("a value must be 1 to {MAX_LABEL_VALUE} bytes, with no '=' or control characters")]
     Value,
     /// A list is too long.
-    #[error("a service has at most {MAX_RULES} rules of each kind")]
+    #[error("a service can have at most {MAX_RULES} rules of each kind")]
     TooMany,
     /// No node can match both.
     #[error("'{0}' contradicts '{1}'")]

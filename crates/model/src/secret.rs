@@ -20,7 +20,8 @@ pub struct SecretName(String);
 /// A text that is no secret's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a secret's name has 1 to 64 letters, digits, '.', '_' and '-', and begins with a letter or digit"
+    "a secret name must be 1 to 64 letters, digits, '.', '_' or '-', and begin with a letter or \
+     digit"
 )]
 pub struct NoSecretName;
 

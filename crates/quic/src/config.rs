@@ -160,7 +160,7 @@ impl EndpointConfig {
         let rules: [(bool, &str); 12] = [
             (
                 self.purpose == Purpose::Control || !self.admit_joiners,
-                "only a control endpoint admits joiners (admit_joiners)",
+                "only a control endpoint can accept joins (admit_joiners)",
             ),
             (
                 self.keep_alive.is_none_or(|every| {
@@ -173,21 +173,24 @@ impl EndpointConfig {
                 self.silence >= Duration::from_millis(100) && self.silence <= self.idle_timeout,
                 "silence must be 100 ms or more, and at most idle_timeout",
             ),
-            (self.idle_timeout <= Duration::from_secs(300), "idle_timeout is at most 5 minutes"),
+            (
+                self.idle_timeout <= Duration::from_secs(300),
+                "idle_timeout must be at most 5 minutes",
+            ),
             (
                 self.handshake_timeout >= Duration::from_millis(100)
                     && self.handshake_timeout <= Duration::from_secs(60),
-                "handshake_timeout must lie between 100 ms and 60 s",
+                "handshake_timeout must be between 100 ms and 60 s",
             ),
             (
                 (1..=65_536).contains(&self.max_handshakes),
-                "max_handshakes must lie between 1 and 65536",
+                "max_handshakes must be between 1 and 65536",
             ),
             (
                 self.prove_address_above < self.max_handshakes,
                 "prove_address_above must be below max_handshakes",
             ),
-            ((8..=65_536).contains(&self.max_streams), "max_streams must lie between 8 and 65536"),
+            ((8..=65_536).contains(&self.max_streams), "max_streams must be between 8 and 65536"),
             (
                 self.stream_window.min(self.request_window).min(self.send_window)
                     >= STRANGER_WINDOW,
@@ -199,13 +202,14 @@ impl EndpointConfig {
             ),
             (
                 (64 << 10..=256 << 20).contains(&self.socket_buffer),
-                "socket_buffer must lie between 64 KiB and 256 MiB",
+                "socket_buffer must be between 64 KiB and 256 MiB",
             ),
             (
                 SMALLEST_MTU <= self.initial_mtu
                     && self.initial_mtu <= self.max_mtu
                     && self.max_mtu <= LARGEST_MTU,
-                "initial_mtu and max_mtu must rise from 1200 to 6500 at most",
+                "initial_mtu and max_mtu must be between 1200 and 6500, with initial_mtu at most \
+                 max_mtu",
             ),
         ];
         match rules.iter().find(|(holds, _)| !holds) {

@@ -38,8 +38,8 @@ pub enum CloseCode {
 }
 
 /// What a removed node is told when it is refused.
-pub const REMOVED: &str = "this node was removed from the cluster; move its state folder away and \
-                           join as a new node";
+pub const REMOVED: &str =
+    "this node was removed from the cluster; move its state directory aside and join as a new node";
 
 impl From<CloseCode> for VarInt {
     fn from(code: CloseCode) -> Self {

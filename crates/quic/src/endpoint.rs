@@ -165,7 +165,7 @@ impl Endpoint {
         let inner = &*self.inner;
         if identity.store != inner.store {
             return Err(QuicError::Identity(format!(
-                "it is of store {} and this node is store {}",
+                "it belongs to store {}, but this node is store {}",
                 identity.store, inner.store
             )));
         }
@@ -282,7 +282,9 @@ impl Endpoint {
                 Err(failed(DialFailure::Itself))
             }
             Some(peer) => Ok(self.connected(quic, peer, Lane::Bulk)),
-            None => Err(failed(DialFailure::Broken("its certificate names no node".to_owned()))),
+            None => Err(failed(DialFailure::Broken(
+                "its certificate does not identify a node".to_owned(),
+            ))),
         }
     }
 
@@ -327,14 +329,14 @@ impl Endpoint {
             self.inner.admission.refuse(
                 SocketAddr::new(ip, 0),
                 Refusal::Unfinished,
-                "too many unfinished handshakes from there, its oldest was dropped",
+                "too many incomplete handshakes from this address; dropped the oldest",
             );
         }
     }
 
     /// Stops accepting and ends every connection. Peers are told.
     pub fn close(&self) {
-        self.inner.quic.close(CloseCode::Shutdown.into(), b"the node shuts down");
+        self.inner.quic.close(CloseCode::Shutdown.into(), b"the node is shutting down");
     }
 
     /// Waits until peers have been told of every closed connection, or `most` has passed.
@@ -356,7 +358,7 @@ fn names_its_store(identity: &Identity) -> Result<(), QuicError> {
         return Ok(());
     }
     Err(QuicError::Identity(format!(
-        "its certificate names {} and not store {}",
+        "its certificate identifies {} instead of store {}",
         named.map_or_else(|| "no store".to_owned(), |s| format!("store {s}")),
         identity.store
     )))
@@ -405,7 +407,7 @@ async fn await_welcome(quic: &quinn::Connection) -> Result<(), quinn::Connection
     if let Ok(WELCOME) = stream.read_u8().await {
         return Ok(());
     }
-    quic.close(CloseCode::Protocol.into(), b"the welcome is of an unknown version");
+    quic.close(CloseCode::Protocol.into(), b"the welcome message has an unknown version");
     Err(quic.closed().await)
 }
 

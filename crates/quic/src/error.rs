@@ -15,13 +15,13 @@ use crate::frame::FrameError;
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum QuicError {
     /// A setting, or the relation of two, is wrong.
-    #[error("the transport's settings are wrong: {0}")]
+    #[error("invalid transport settings: {0}")]
     Config(String),
     /// The node's own certificate, key or CA can't be used.
-    #[error("this node's identity can't be used ({0}): restore it, or join again as a new node")]
+    #[error("this node's identity cannot be used ({0}): restore it, or rejoin as a new node")]
     Identity(String),
     /// Another program listens there.
-    #[error("UDP port {} on {} is taken by another program: stop it, or choose another port",
+    #[error("UDP port {} on {} is in use by another program: stop it, or choose another port",
         at.port(), at.ip())]
     PortTaken {
         /// The address asked for.
@@ -38,7 +38,7 @@ pub enum QuicError {
         source: Arc<io::Error>,
     },
     /// There is no tokio runtime to run on.
-    #[error("the transport needs a tokio runtime and there is none on this thread")]
+    #[error("the transport requires a tokio runtime, but this thread has none")]
     NoRuntime,
     /// One address was tried in vain.
     #[error("cannot connect to node {to} at {at}: {reason}")]
@@ -67,19 +67,19 @@ pub enum QuicError {
         tried: Vec<(SocketAddr, DialFailure)>,
     },
     /// No address of the node is known.
-    #[error("cannot connect to node {to}: no address of it is known")]
+    #[error("cannot connect to node {to}: no known address")]
     NoAddress {
         /// The node.
         to: StoreId,
     },
     /// The node asked for is this one.
-    #[error("cannot connect to node {to}: that is this node itself")]
+    #[error("cannot connect to node {to}: it is this node")]
     Itself {
         /// This node.
         to: StoreId,
     },
     /// Nothing came of it in time.
-    #[error("no connection to node {to} within {after:?}")]
+    #[error("could not connect to node {to} within {after:?}")]
     Deadline {
         /// The node.
         to: StoreId,
@@ -95,7 +95,7 @@ pub enum QuicError {
         reason: String,
     },
     /// A node could not be asked for admission.
-    #[error("cannot ask {at} for admission: {reason}")]
+    #[error("cannot send a join request to {at}: {reason}")]
     Join {
         /// Where.
         at: SocketAddr,
@@ -103,7 +103,7 @@ pub enum QuicError {
         reason: DialFailure,
     },
     /// A frame of the exchange for admission could not be sent or read.
-    #[error("the exchange for admission with {at} broke: {source}")]
+    #[error("the join exchange with {at} failed: {source}")]
     JoinFrame {
         /// The other side.
         at: SocketAddr,
@@ -116,25 +116,25 @@ pub enum QuicError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DialFailure {
     /// The host answered that nothing listens on that port.
-    #[error("nothing listens there (port unreachable): is flocker running on it?")]
+    #[error("nothing is listening (port unreachable): is flocker running there?")]
     NothingListens,
     /// Nothing came back in time.
-    #[error("no answer within {0:?}: is it up, and may UDP pass?")]
+    #[error("no response within {0:?}: is the host up, and is UDP traffic allowed?")]
     Silent(Duration),
     /// This side does not trust the other.
-    #[error("what answers there is not trusted: {0}")]
+    #[error("the peer is not trusted: {0}")]
     Untrusted(String),
     /// The other side refused this one.
-    #[error("it refused this node: {0}")]
+    #[error("the peer refused this node: {0}")]
     Refused(String),
     /// This node itself is there.
-    #[error("that is this node itself")]
+    #[error("the address belongs to this node")]
     Itself,
     /// It could not be tried from here.
-    #[error("it can't be tried from here: {0}")]
+    #[error("cannot connect from this node: {0}")]
     Local(String),
     /// The connection broke while it was set up.
-    #[error("it broke: {0}")]
+    #[error("the connection failed: {0}")]
     Broken(String),
 }
 

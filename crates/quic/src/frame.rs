@@ -18,7 +18,7 @@ const LENGTH: usize = size_of::<u32>();
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     /// The frame is larger than allowed here.
-    #[error("a frame of {length} bytes, where {max} are allowed")]
+    #[error("a frame of {length} bytes exceeds the limit of {max}")]
     TooLarge {
         /// The length, as claimed or as given.
         length: usize,
@@ -26,16 +26,16 @@ pub enum FrameError {
         max: usize,
     },
     /// The stream ended inside the frame.
-    #[error("the stream ended inside a frame")]
+    #[error("the stream ended in the middle of a frame")]
     Truncated,
     /// The stream broke.
-    #[error("the stream broke: {0}")]
+    #[error("the stream failed: {0}")]
     Io(#[source] io::Error),
     /// The bytes are not the value expected, or the value has no encoding.
-    #[error("not the message expected: {0}")]
+    #[error("unexpected message: {0}")]
     Codec(#[source] postcard::Error),
     /// Bytes are left over after the value.
-    #[error("not the message expected: {0} bytes too many")]
+    #[error("unexpected message: {0} trailing bytes")]
     Trailing(usize),
 }
 

@@ -61,7 +61,7 @@ impl<T: Send + 'static> Handshakes<T> {
                 Ok(Some(done)) => return Some(done),
                 Ok(None) => {}
                 Err(e) if e.is_cancelled() => {}
-                Err(e) => tracing::error!("a handshake's task panicked: {e}"),
+                Err(e) => tracing::error!("a handshake task panicked: {e}"),
             }
         }
         None

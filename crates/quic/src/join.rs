@@ -97,7 +97,7 @@ impl JoinerConnection {
     /// [`QuicError::Join`] or [`QuicError::JoinFrame`]; the client may or may not have it.
     pub async fn reply(mut self, answer: &[u8], deadline: Duration) -> Result<(), QuicError> {
         let Some(mut send) = self.stream.take() else {
-            return Err(self.broken("nothing was asked".to_owned()));
+            return Err(self.broken("no request was received".to_owned()));
         };
         let reply = async {
             frame::write_frame(&mut send, answer).await.map_err(|e| self.frame(e))?;

@@ -21,10 +21,12 @@ pub(crate) fn bind(at: SocketAddr, buffer: usize) -> Result<UdpSocket, QuicError
         .map_err(failed("open a UDP socket for"))?;
     if at.is_ipv6() {
         // One socket for both families where the address is the unspecified one.
-        socket.set_only_v6(!at.ip().is_unspecified()).map_err(failed("set the family of"))?;
+        socket
+            .set_only_v6(!at.ip().is_unspecified())
+            .map_err(failed("set the address family for"))?;
     }
-    enlarge(&socket, buffer, at).map_err(failed("set the buffers of"))?;
-    socket.set_nonblocking(true).map_err(failed("make non-blocking"))?;
+    enlarge(&socket, buffer, at).map_err(failed("set the buffer sizes for"))?;
+    socket.set_nonblocking(true).map_err(failed("set non-blocking mode for"))?;
     socket.bind(&at.into()).map_err(|source| match source.kind() {
         io::ErrorKind::AddrInUse => QuicError::PortTaken { at },
         _ => failed("listen on")(source),
@@ -45,8 +47,8 @@ fn enlarge(socket: &Socket, buffer: usize, at: SocketAddr) -> io::Result<()> {
     if got < ENOUGH.min(buffer) {
         tracing::info!(
             %at, got, wanted = buffer,
-            "the system limits UDP buffers, bulk transfers may be slower: \
-             raise net.core.rmem_max and net.core.wmem_max"
+            "the system limits UDP buffer sizes, so bulk transfers may be slower: raise \
+             net.core.rmem_max and net.core.wmem_max"
         );
     }
     Ok(())

@@ -192,7 +192,7 @@ impl ServerCertVerifier for PinnedAuthority {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let Some(ca) = intermediates.iter().find(|c| fingerprint(c) == self.ca_fingerprint) else {
             return Err(rustls::Error::General(
-                "its cluster is another one than the token's (the CA's fingerprint differs)"
+                "it belongs to a different cluster than the token (CA fingerprint mismatch)"
                     .to_owned(),
             ));
         };
@@ -226,7 +226,7 @@ impl ServerCertVerifier for PinnedAuthority {
 }
 
 fn tls12_is_not_spoken() -> rustls::Error {
-    rustls::Error::General("TLS 1.2 is not spoken here".to_owned())
+    rustls::Error::General("TLS 1.2 is not supported".to_owned())
 }
 
 /// The clock that certificates are judged by.

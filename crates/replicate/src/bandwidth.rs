@@ -54,7 +54,8 @@ impl FromStr for BandwidthLimit {
                 let span = hours.split_once('-').and_then(|(from, until)| {
                     Some((minute(from)?, minute(until)?)).filter(|(from, until)| from != until)
                 });
-                let span = span.ok_or_else(|| bad(format!("'{hours}' is no time of day")))?;
+                let span =
+                    span.ok_or_else(|| bad(format!("'{hours}' is not a valid time range")))?;
                 (rest, Some(span))
             }
             None => (text, None),
@@ -67,9 +68,11 @@ impl FromStr for BandwidthLimit {
             None => (None, rest),
         };
         let bytes_per_second =
-            bytes_per_second(rate).ok_or_else(|| bad(format!("'{rate}' is no rate")))?;
+            bytes_per_second(rate).ok_or_else(|| bad(format!("'{rate}' is not a valid rate")))?;
         if bytes_per_second < LEAST {
-            return Err(bad(format!("'{rate}' is too slow, {LEAST} bytes a second are the least")));
+            return Err(bad(format!(
+                "'{rate}' is too slow; the minimum is {LEAST} bytes per second"
+            )));
         }
         Ok(Self { region, bytes_per_second, daily })
     }

@@ -84,7 +84,7 @@ impl BtrfsBackend {
         fs::create_dir_all(&folder).map_err(|e| BackendError::io("create", &folder, e))?;
         let held = File::open(&folder).map_err(|e| BackendError::io("open", &folder, e))?;
         ioctl::info(&held)
-            .map_err(|e| BackendError::io("use, for it is no folder of a btrfs,", &folder, e))?;
+            .map_err(|e| BackendError::io("use the non-btrfs directory", &folder, e))?;
         let lock = crate::fs::lock::lock(&folder)?;
         let volumes = folder.join("volumes");
         fs::create_dir_all(&volumes).map_err(|e| BackendError::io("create", &volumes, e))?;
@@ -379,7 +379,7 @@ fn copy(from: &Path, into: &Path) -> Result<()> {
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .output()
-        .map_err(|e| BackendError::io("start 'cp' for", into, e))?;
+        .map_err(|e| BackendError::io("run 'cp' for", into, e))?;
     if copied.status.success() {
         return Ok(());
     }

@@ -132,7 +132,9 @@ impl DirBackend {
                 && let Err(error) = remove_tree(&path)
             {
                 // It takes room, and no volume is the worse for it.
-                tracing::warn!(path = %path.display(), %error, "the remains of a volume cannot be removed");
+                tracing::warn!(
+                    path = %path.display(), %error, "cannot remove the leftover files of a volume"
+                );
             }
         }
         Ok(Self {
@@ -197,7 +199,7 @@ impl Backend for DirBackend {
     fn exists(&self, volume: VolumeId) -> Result<bool> {
         is_there(&self.folder, &self.held)?;
         let path = self.path(volume);
-        path.try_exists().map_err(|e| BackendError::io("look at", path, e))
+        path.try_exists().map_err(|e| BackendError::io("inspect", path, e))
     }
 
     fn snapshot(
@@ -344,7 +346,7 @@ impl Backend for DirBackend {
         drop(work);
         if let Err(error) = self.volume(to).and_then(|clone| clone.shed()) {
             // It costs room until its snapshots are pruned, and the clone is there.
-            tracing::warn!(volume = %to, %error, "a clone keeps room that its source gives up");
+            tracing::warn!(volume = %to, %error, "cannot free a clone's unused space");
         }
         Ok(info)
     }

@@ -13,13 +13,16 @@ use crate::model::{Guid, short_guid};
 #[derive(Debug, thiserror::Error)]
 pub enum BackendError {
     /// The volume is not held here.
-    #[error("volume {0} is not held on this node")]
+    #[error("volume {0} is not stored on this node")]
     NoVolume(VolumeId),
     /// The volume is held here already.
-    #[error("volume {0} is held on this node already")]
+    #[error("volume {0} already exists on this node")]
     Exists(VolumeId),
     /// The snapshot is not held here.
-    #[error("volume {volume} has no snapshot {} here: it may have been pruned", short_guid(guid))]
+    #[error(
+        "volume {volume} has no snapshot {} on this node: it may have been pruned",
+        short_guid(guid)
+    )]
     NoSnapshot {
         /// The volume.
         volume: VolumeId,
@@ -27,7 +30,7 @@ pub enum BackendError {
         guid: Guid,
     },
     /// The snapshot that is looked into has nothing of the kind there.
-    #[error("the snapshot has no {what} at '{path}': list the folder that it should be in")]
+    #[error("the snapshot has no {what} at '{path}': list its parent directory")]
     NotThere {
         /// What was looked for: a file or a folder.
         what: &'static str,
@@ -43,7 +46,7 @@ pub enum BackendError {
         text: String,
     },
     /// There is no branch of this name.
-    #[error("volume {volume} has no branch '{name}' here: see its list of branches")]
+    #[error("volume {volume} has no branch '{name}' on this node: list its branches")]
     NoBranch {
         /// The volume.
         volume: VolumeId,
@@ -55,8 +58,8 @@ pub enum BackendError {
     NotWritable(VolumeId),
     /// The volume is writable here, and its line has gone on elsewhere.
     #[error(
-        "volume {volume} went on to {newest} on another node while it was writable here: demote \
-         it, which keeps what was written here as a branch"
+        "volume {volume} advanced to {newest} on another node while it was writable on this node: \
+         demote it, which saves the local writes as a branch"
     )]
     Superseded {
         /// The volume.
@@ -65,7 +68,7 @@ pub enum BackendError {
         newest: Head,
     },
     /// A snapshot was asked for under an epoch older than the line's.
-    #[error("volume {volume} has reached epoch {newest}: epoch {epoch} may no longer add to it")]
+    #[error("volume {volume} has reached epoch {newest}: epoch {epoch} can no longer write to it")]
     StaleEpoch {
         /// The volume.
         volume: VolumeId,
@@ -75,7 +78,10 @@ pub enum BackendError {
         newest: Epoch,
     },
     /// The stream's snapshot is not newer than what is held.
-    #[error("volume {volume} is at {newest} here, and the stream offers {offered}: nothing to do")]
+    #[error(
+        "volume {volume} is at {newest} on this node, and the stream offers {offered}: nothing to \
+         do"
+    )]
     NotNewer {
         /// The volume.
         volume: VolumeId,
@@ -85,10 +91,10 @@ pub enum BackendError {
         newest: Head,
     },
     /// Another stream for the volume is coming in.
-    #[error("volume {0} is receiving another stream: try again when it has ended")]
+    #[error("volume {0} is receiving another stream: try again when it has finished")]
     Busy(VolumeId),
     /// The stream is not one that an honest sender makes.
-    #[error("the stream for volume {volume} is refused: {why}")]
+    #[error("the stream for volume {volume} was refused: {why}")]
     BadStream {
         /// The volume.
         volume: VolumeId,
@@ -96,7 +102,7 @@ pub enum BackendError {
         why: String,
     },
     /// The stream broke off. What came is kept.
-    #[error("the stream for volume {volume} broke off at byte {at}: {source}")]
+    #[error("the stream for volume {volume} was interrupted at byte {at}: {source}")]
     Cut {
         /// The volume.
         volume: VolumeId,
@@ -106,7 +112,7 @@ pub enum BackendError {
         source: io::Error,
     },
     /// The receiving end of a stream that is being sent is gone.
-    #[error("the stream of volume {volume} could not be sent on: {source}")]
+    #[error("cannot send the stream for volume {volume}: {source}")]
     Output {
         /// The volume.
         volume: VolumeId,
@@ -114,7 +120,7 @@ pub enum BackendError {
         source: io::Error,
     },
     /// Something is there that no other node is known to hold.
-    #[error("volume {volume} is not destroyed: {what} may be nowhere else")]
+    #[error("nothing was deleted from volume {volume}: {what} may not exist on any other node")]
     Unique {
         /// The volume.
         volume: VolumeId,
@@ -123,7 +129,8 @@ pub enum BackendError {
     },
     /// Stored data is not what was written.
     #[error(
-        "{} is damaged ({reason}): move the volume's folder away and let replication make it anew",
+        "{} is damaged ({reason}): move the volume's directory aside so that replication recreates \
+         it",
         path.display()
     )]
     Damaged {
@@ -133,7 +140,7 @@ pub enum BackendError {
         reason: String,
     },
     /// A file of the volume is of a form that cannot be kept.
-    #[error("volume {volume} cannot be kept: {what}")]
+    #[error("volume {volume} cannot be stored: {what}")]
     Unsupported {
         /// The volume.
         volume: VolumeId,
@@ -141,7 +148,10 @@ pub enum BackendError {
         what: String,
     },
     /// The disk is full.
-    #[error("no room to {action} {}: free some space, replication then goes on", path.display())]
+    #[error(
+        "not enough free space to {action} {}: free some space, and replication will resume",
+        path.display()
+    )]
     Full {
         /// What was attempted, as a verb.
         action: &'static str,
@@ -200,7 +210,7 @@ impl From<flocker_base::durable::DurableError> for BackendError {
                 Self::Damaged { path, reason: reason.to_owned() }
             }
             DurableError::Version { path, found, .. } => {
-                Self::Damaged { path, reason: format!("its version {found} is not known here") }
+                Self::Damaged { path, reason: format!("its version {found} is not supported") }
             }
             DurableError::TooLarge { path, limit } => {
                 Self::Damaged { path, reason: format!("it is larger than {limit} bytes") }

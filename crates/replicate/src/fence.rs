@@ -20,7 +20,7 @@ pub trait Fence: Send + Sync + std::fmt::Debug {
 pub enum FenceRefusal {
     /// Its epoch is over.
     #[error(
-        "epoch {offered} of volume {volume} is over: epoch {highest} has been granted or seen here"
+        "epoch {offered} of volume {volume} is stale: this node has granted or seen epoch {highest}"
     )]
     LowerEpoch {
         /// The volume.
@@ -41,7 +41,7 @@ pub enum FenceRefusal {
         master: StoreId,
     },
     /// The copy here is still writable: its tail has to be kept first. Try again in a moment.
-    #[error("the copy of volume {0} here is still being made a replica: try again in a moment")]
+    #[error("volume {0} is still being demoted to a replica on this node: try again in a moment")]
     NotYet(VolumeId),
     /// This node has not heard of the volume. Try again once its map is up to date.
     #[error("this node does not know volume {0} yet: try again in a moment")]

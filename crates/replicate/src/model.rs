@@ -107,7 +107,7 @@ impl StreamHeader {
         } else if self.lineage.last().map(|last| last.guid) != Some(self.snapshot.guid) {
             Some("its lineage does not end in its snapshot")
         } else if self.base == Some(self.snapshot.guid) {
-            Some("it builds on itself")
+            Some("it is its own base")
         } else {
             None
         }

@@ -45,7 +45,8 @@ const REST: Duration = Duration::from_secs(600);
 const IDLE: Duration = Duration::from_secs(24 * 3600);
 
 /// What a node says to a version that it does not know.
-const OTHERWISE: &str = "this node's version looks into snapshots otherwise: upgrade flocker";
+const OTHERWISE: &str =
+    "this node's version uses a different snapshot browsing protocol: upgrade flocker";
 
 const MESSAGE: u8 = 1;
 const DATA: u8 = 2;
@@ -163,7 +164,7 @@ impl RemoteTree {
         let stream = match runtime.block_on(opening) {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Err(of_peer(peer, &error)),
-            Err(_elapsed) => return Err(of_peer(peer, &"it does not answer in time")),
+            Err(_elapsed) => return Err(of_peer(peer, &"it did not respond in time")),
         };
         let tree = Self { runtime, peer, version, stream: Mutex::new(Some(stream)) };
         match tree.ask(&Ask::Open { version, volume, snapshot }, &mut io::sink())? {
@@ -187,7 +188,7 @@ impl RemoteTree {
             match next {
                 Ok((DATA, data)) => out
                     .write_all(&data)
-                    .map_err(|e| BackendError::io("pass on", "what another node sends", e))?,
+                    .map_err(|e| BackendError::io("forward", "data from another node", e))?,
                 Ok((_, message)) => {
                     let answer = decode(&message).map_err(broken)?;
                     *held = Some(stream);
@@ -201,7 +202,7 @@ impl RemoteTree {
     fn refused(&self, answer: Answer) -> BackendError {
         match answer {
             Answer::Failed(text) => of_peer(self.peer, &text),
-            _ => of_peer(self.peer, &"it answers something else than was asked"),
+            _ => of_peer(self.peer, &"its response does not match the request"),
         }
     }
 }
@@ -334,12 +335,12 @@ fn work(tree: &dyn Tree, ask: Ask, out: &mut dyn Write) -> Answer {
         Ask::Piece { file, offset, most } => {
             tree.piece(&file, offset, most.min(PIECE_MAX)).and_then(|piece| {
                 let passed = out.write_all(&piece);
-                passed.map_err(|e| BackendError::io("pass on", "a piece of a file", e))?;
+                passed.map_err(|e| BackendError::io("forward", "part of a file", e))?;
                 Ok(Answer::Read(piece.len() as u64))
             })
         }
         Ask::Attributes(path) => tree.attributes(&path).map(Answer::Attributes),
-        Ask::Open { .. } => return Answer::Failed("a snapshot is open already".to_owned()),
+        Ask::Open { .. } => return Answer::Failed("a snapshot is already open".to_owned()),
     };
     answer.unwrap_or_else(|error| match error {
         BackendError::NotThere { .. } => Answer::NotThere,
@@ -351,7 +352,7 @@ fn work(tree: &dyn Tree, ask: Ask, out: &mut dyn Write) -> Answer {
 async fn next_ask(stream: &mut Box<dyn Stream>) -> io::Result<Option<Ask>> {
     match timeout(IDLE, receive(stream, ASK_MAX)).await? {
         Ok((MESSAGE, bytes)) => decode(&bytes).map(Some),
-        Ok(_) => Err(bad("data where a question belongs")),
+        Ok(_) => Err(bad("expected a request but received data")),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
         Err(error) => Err(error),
     }
@@ -362,7 +363,7 @@ async fn answer(stream: &mut Box<dyn Stream>, answer: &Answer) -> io::Result<()>
 }
 
 async fn send(stream: &mut Box<dyn Stream>, kind: u8, content: &[u8]) -> io::Result<()> {
-    let len = u32::try_from(content.len()).map_err(|_large| bad("a frame that is too large"))?;
+    let len = u32::try_from(content.len()).map_err(|_large| bad("a frame is too large"))?;
     let mut frame = Vec::with_capacity(5 + content.len());
     frame.extend_from_slice(&len.to_le_bytes());
     frame.push(kind);
@@ -376,7 +377,7 @@ async fn receive(stream: &mut Box<dyn Stream>, most: usize) -> io::Result<(u8, V
     stream.read_exact(&mut head).await?;
     let len = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
     if len > most || !matches!(head[4], MESSAGE | DATA) {
-        return Err(bad("a frame of an unknown kind or beyond the limit"));
+        return Err(bad("a frame has an unknown type or exceeds the size limit"));
     }
     let mut content = vec![0; len];
     match stream.read_exact(&mut content).await {

@@ -396,7 +396,7 @@ impl Inner {
     /// finds out when it does the same itself.
     fn tell(&self, event: Event) {
         if self.events.try_send(event).is_err() {
-            tracing::debug!("the schedule's inbox is full");
+            tracing::debug!("the replication scheduler's queue is full");
         }
     }
 

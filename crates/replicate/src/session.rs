@@ -62,7 +62,7 @@ impl Default for SessionConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
     /// The peer refused.
-    #[error("the peer refuses: {text}")]
+    #[error("the peer refused: {text}")]
     Refused {
         /// For programs.
         reason: Reason,
@@ -70,7 +70,9 @@ pub enum SessionError {
         text: String,
     },
     /// This node may no longer write the volume.
-    #[error("this node does not hold volume {volume} at epoch {epoch} any more: nothing is sent")]
+    #[error(
+        "this node is no longer the master of volume {volume} at epoch {epoch}: nothing was sent"
+    )]
     Fenced {
         /// The volume.
         volume: VolumeId,
@@ -78,7 +80,10 @@ pub enum SessionError {
         epoch: Epoch,
     },
     /// The peer is ahead of this node.
-    #[error("the peer holds {theirs} of volume {volume}, newer than {ours} here: fetch it first")]
+    #[error(
+        "the peer has {theirs} of volume {volume}, which is newer than {ours} on this node: fetch \
+         it first"
+    )]
     Ahead {
         /// The volume.
         volume: VolumeId,
@@ -94,7 +99,7 @@ pub enum SessionError {
     #[error(transparent)]
     Backend(#[from] BackendError),
     /// The stream broke.
-    #[error("the stream broke while {doing}: {source}")]
+    #[error("the stream failed while {doing}: {source}")]
     Broken {
         /// What was going on.
         doing: &'static str,
@@ -102,13 +107,13 @@ pub enum SessionError {
         source: io::Error,
     },
     /// The peer did not answer in time.
-    #[error("the peer did not answer within {0:?} while {1}")]
+    #[error("the peer did not respond within {0:?} while {1}")]
     TimedOut(Duration, &'static str),
     /// The peer does not speak as it should.
-    #[error("the peer does not follow the protocol: {0}")]
+    #[error("the peer violated the protocol: {0}")]
     Protocol(String),
     /// Another session for the volume took over.
-    #[error("a newer stream for volume {0} took this one's place")]
+    #[error("a newer stream for volume {0} replaced this one")]
     Replaced(VolumeId),
 }
 
@@ -137,8 +142,8 @@ pub(crate) async fn blocking<T: Send + 'static>(
     match tokio::task::spawn_blocking(move || work(&*backend)).await {
         Ok(result) => Ok(result?),
         Err(_ended) => Err(SessionError::Backend(BackendError::io(
-            "work in",
-            "the backend",
+            "access",
+            "the storage backend",
             io::Error::other("its thread ended early"),
         ))),
     }

@@ -100,7 +100,7 @@ impl ZfsBackend {
         let folder = folder.canonicalize().map_err(|e| BackendError::io("find", &folder, e))?;
         let plain = |text: &str| text.len() < 512 && !text.contains(|c: char| c.is_control());
         let Some(home) = folder.to_str().filter(|text| plain(text)) else {
-            return Err(refuse(format!("ZFS takes no mount point in {}", folder.display())));
+            return Err(refuse(format!("ZFS cannot use a mount point in {}", folder.display())));
         };
         let lock = crate::fs::lock::lock(&folder)?;
         let programs = Programs::new(clock);
@@ -154,7 +154,9 @@ impl ZfsBackend {
         if filled.is_err()
             && let Err(error) = zfs("destroy", &["destroy", "-r", &fresh])
         {
-            tracing::warn!(%volume, %error, "half a volume is left until the next start");
+            tracing::warn!(
+                %volume, %error, "a partially created volume remains until the next start"
+            );
         }
         filled
     }
@@ -165,13 +167,13 @@ const FRESH: &str = ".new";
 
 /// Makes the dataset if there is none, and marks it as this folder's.
 fn claim(programs: &Programs, dataset: &str, folder: &str) -> Result<()> {
-    match programs.zfs("look at", &["get", "-Hp", "-o", "value", MARK, dataset]) {
+    match programs.zfs("inspect", &["get", "-Hp", "-o", "value", MARK, dataset]) {
         Ok(mark) if mark.trim_end_matches('\n') == folder => return Ok(()),
         Ok(mark) if mark.trim() == "-" => {}
         Ok(mark) => {
             let why = format!(
-                "it holds the volumes of {}: name another dataset, or destroy it if they are not \
-                 needed",
+                "it contains the volumes of {}: specify another dataset, or destroy it if they are \
+                 not needed",
                 mark.trim()
             );
             return Err(BackendError::io("use", dataset, io::Error::other(why)));
@@ -198,7 +200,9 @@ fn sweep(pool: &Pool) -> Result<()> {
                 // Somebody is in it still. It holds nothing of its own, and is in no volume's way.
                 Err(error) if look => {
                     browse::avoid(part);
-                    tracing::warn!(dataset = name, %error, "a clone to look into stays until the next start");
+                    tracing::warn!(
+                        dataset = name, %error, "a temporary clone remains until the next start"
+                    );
                 }
                 gone => drop(gone?),
             }
@@ -235,12 +239,12 @@ impl Backend for ZfsBackend {
             return Ok(true);
         }
         let asked = ["list", "-H", "-o", "name", &root];
-        match self.pool.programs.zfs("look at", &asked) {
+        match self.pool.programs.zfs("inspect", &asked) {
             Ok(_) => Ok(true),
             Err(BackendError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
                 // A pool that is gone is no word about its volumes.
                 let pool = ["list", "-H", "-o", "name", &self.pool.dataset];
-                self.pool.programs.zfs("look at", &pool).map(|_| false)
+                self.pool.programs.zfs("inspect", &pool).map(|_| false)
             }
             Err(error) => Err(error),
         }

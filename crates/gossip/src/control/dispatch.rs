@@ -82,7 +82,7 @@ impl Dispatch {
             Some(handler) => handler.on_message(from, payload).await,
             None => {
                 if let Some(unsaid) = self.unhandled.allow(SystemClock.boot()) {
-                    tracing::warn!(%from, ?kind, unsaid, "dropped a message: nothing handles it");
+                    tracing::warn!(%from, ?kind, unsaid, "dropped a message that has no handler");
                 }
             }
         }
@@ -100,9 +100,11 @@ impl Dispatch {
         };
         let answer = handler.on_call(from, payload).await?;
         if answer.len() > kind.max_frame() {
-            tracing::error!(%from, ?kind, bytes = answer.len(), "an answer is over the limit");
+            tracing::error!(
+                %from, ?kind, bytes = answer.len(), "a response exceeds the size limit"
+            );
             return Err(format!(
-                "the answer has {} bytes, where {} are allowed",
+                "the response is {} bytes; the limit is {}",
                 answer.len(),
                 kind.max_frame()
             ));

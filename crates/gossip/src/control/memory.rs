@@ -199,7 +199,7 @@ impl MemoryWire {
         }
         match answer {
             Ok(answer) if answer.len() > kind.max_frame() => {
-                Err(WireError::Refused("the answer is over the limit".to_owned()))
+                Err(WireError::Refused("the response exceeds the size limit".to_owned()))
             }
             Ok(answer) => Ok(answer),
             Err(text) => Err(WireError::Refused(text)),

@@ -109,7 +109,7 @@ impl Control {
                 _ = sweep.tick() => self.drop_removed(),
                 Some(ended) = work.join_next(), if !work.is_empty() => {
                     if let Err(e) = ended {
-                        tracing::error!("a task of the control endpoint panicked: {e}");
+                        tracing::error!("a control endpoint task panicked: {e}");
                     }
                 }
             }
@@ -125,10 +125,10 @@ impl Control {
             // It dials again within a second, and is told why: no line of the log for each.
             tracing::debug!(
                 %peer, remote = %connection.remote_addr(),
-                "refused a connection: this node knows of no admission of that one; if it has just \
-                 joined elsewhere, it is let in once that is known here"
+                "refused a connection from an unknown node; if it has just joined through another \
+                 node, it will be accepted once this node learns of the join"
             );
-            connection.close(CloseCode::Busy, "this node was not told of your admission yet");
+            connection.close(CloseCode::Busy, "this node has not learned of your admission yet");
             return false;
         }
         if !self.wire.dispatch.admission.is_removed(peer) {
@@ -137,7 +137,7 @@ impl Control {
         if let Some(unsaid) = self.removed.allow(SystemClock.boot()) {
             tracing::warn!(
                 %peer, remote = %connection.remote_addr(), unsaid,
-                "refused a connection: this node was removed from the cluster"
+                "refused a connection from a node that was removed from the cluster"
             );
         }
         connection.close(CloseCode::NotAMember, REMOVED);
@@ -148,7 +148,9 @@ impl Control {
     fn drop_removed(&self) {
         for peer in self.wire.peers.connected() {
             if self.wire.dispatch.admission.is_removed(peer) {
-                tracing::warn!(%peer, "closed its connections: it was removed from the cluster");
+                tracing::warn!(
+                    %peer, "closed the connections to a node that was removed from the cluster"
+                );
                 self.wire.peers.drop_peer(peer);
                 self.wire.dispatch.forget(peer);
             }
@@ -159,16 +161,20 @@ impl Control {
         let remote = joiner.remote_addr();
         let Some(handler) = self.joiners.clone() else {
             if let Some(unsaid) = self.turned_away.allow(SystemClock.boot()) {
-                tracing::warn!(%remote, unsaid, "refused a request to join: this node admits none");
+                tracing::warn!(
+                    %remote, unsaid, "refused a join request: this node does not accept joins"
+                );
             }
-            joiner.refuse("this node admits none: try another");
+            joiner.refuse("this node does not accept joins: try another node");
             return;
         };
         let Some(place) = joins.take(remote.ip()) else {
             if let Some(unsaid) = self.turned_away.allow(SystemClock.boot()) {
-                tracing::warn!(%remote, unsaid, "refused a request to join: too many at once");
+                tracing::warn!(
+                    %remote, unsaid, "refused a join request: too many concurrent requests"
+                );
             }
-            joiner.refuse("too many ask to join at once: try again");
+            joiner.refuse("too many concurrent join requests: try again");
             return;
         };
         let turned_away = Arc::clone(&self.turned_away);
@@ -176,7 +182,7 @@ impl Control {
             if let Err(e) = admit(joiner, &*handler).await
                 && let Some(unsaid) = turned_away.allow(SystemClock.boot())
             {
-                tracing::warn!(%remote, unsaid, "a request to join came to nothing: {e}");
+                tracing::warn!(%remote, unsaid, "a join request failed: {e}");
             }
             drop(place);
         });
@@ -198,8 +204,8 @@ async fn admit(mut joiner: JoinerConnection, handler: &dyn JoinHandler) -> Resul
     match answer.await {
         Ok(answer) => joiner.reply(&answer, JOIN_STEP).await,
         Err(_elapsed) => {
-            joiner.refuse("this node is too busy: try another");
-            tracing::error!(%remote, "a request to join was not decided in time");
+            joiner.refuse("this node is too busy: try another node");
+            tracing::error!(%remote, "a join request timed out");
             Ok(())
         }
     }

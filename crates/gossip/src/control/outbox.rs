@@ -41,7 +41,7 @@ impl Outbox {
         while queue.waiting.len() > lane.1.queue() || queue.bytes > MAX_BYTES {
             let Some(oldest) = queue.waiting.pop_front() else { break };
             queue.bytes -= oldest.len();
-            tracing::debug!(to = %lane.0, kind = ?lane.1, "the oldest waiting message was dropped");
+            tracing::debug!(to = %lane.0, kind = ?lane.1, "dropped the oldest queued message");
         }
         new
     }

@@ -43,9 +43,8 @@ struct Peer {
 /// The kind of request that a stream begins with.
 pub(super) async fn read_kind(stream: &mut (impl AsyncRead + Unpin)) -> Result<Kind, String> {
     let number = stream.read_u8().await;
-    let number = number.map_err(|e| format!("its stream ended before a kind: {e}"))?;
-    Kind::from_wire(number)
-        .ok_or_else(|| format!("{number} is no kind of message that this node knows"))
+    let number = number.map_err(|e| format!("the stream ended before the message type: {e}"))?;
+    Kind::from_wire(number).ok_or_else(|| format!("unknown message type {number}"))
 }
 
 /// Takes notice of a stream's end. Otherwise QUIC asks the peer to stop what has long stopped, and
@@ -58,8 +57,8 @@ pub(super) async fn see_end(stream: &mut (impl AsyncRead + Unpin), within: Durat
 /// What a peer did whose request could not be read.
 fn offence(kind: Kind, error: &FrameError) -> String {
     match error {
-        FrameError::TooLarge { .. } => format!("it sent {error} for {kind:?}"),
-        _ => format!("its request of {kind:?} was cut short: {error}"),
+        FrameError::TooLarge { .. } => format!("{error} (message type {kind:?})"),
+        _ => format!("truncated {kind:?} request: {error}"),
     }
 }
 
@@ -161,11 +160,11 @@ impl Peer {
         &self,
         recv: &mut RecvStream,
     ) -> Result<(Kind, Bytes, OwnedSemaphorePermit), String> {
-        let late = |_elapsed| "it did not send its request in time".to_owned();
+        let late = |_elapsed| "timed out waiting for the request".to_owned();
         let kind = tokio::time::timeout(STREAM_DEADLINE, read_kind(recv)).await.map_err(late)??;
         let turn = Arc::clone(self.bounds.inward(kind)).acquire_owned();
         let Ok(Ok(turn)) = tokio::time::timeout(TURN_DEADLINE, turn).await else {
-            return Err(format!("too much of {kind:?} at once"));
+            return Err(format!("too many concurrent {kind:?} requests"));
         };
         let read = frame::read_frame(recv, kind.max_frame());
         match tokio::time::timeout(STREAM_DEADLINE, read).await.map_err(late)? {

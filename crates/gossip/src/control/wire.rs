@@ -41,7 +41,7 @@ impl Wire for QuicWire {
 
     fn send(&self, to: StoreId, kind: Kind, payload: Bytes) {
         if payload.len() > kind.max_frame() {
-            tracing::error!(%to, ?kind, bytes = payload.len(), "a message is over the limit");
+            tracing::error!(%to, ?kind, bytes = payload.len(), "a message exceeds the size limit");
             return;
         }
         if self.outbox.push((to, kind), payload) {
@@ -125,7 +125,7 @@ impl QuicWire {
             let why = match sent {
                 Ok(Ok(())) => continue,
                 Ok(Err(why)) => why.to_string(),
-                Err(_elapsed) => format!("it took more than {SEND_DEADLINE:?}"),
+                Err(_elapsed) => format!("timed out after {SEND_DEADLINE:?}"),
             };
             let dropped = self.outbox.clear(lane) + 1;
             tracing::debug!(%to, ?kind, dropped, "messages were dropped: {why}");
@@ -168,7 +168,7 @@ async fn exchange(connection: &Connection, kind: Kind, payload: &[u8]) -> Result
 pub(super) enum AnswerError {
     #[error(transparent)]
     None(std::io::Error),
-    #[error("{0} begins no answer")]
+    #[error("invalid response type {0}")]
     Status(u8),
     #[error(transparent)]
     Frame(#[from] FrameError),

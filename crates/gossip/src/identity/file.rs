@@ -141,15 +141,16 @@ pub(super) fn make_private(folder: &Path) -> Result<(), IdentityError> {
         .mode(0o700)
         .create(folder)
         .map_err(|e| fail("create", e))?;
-    let mode = fs::metadata(folder).map_err(|e| fail("look at", e))?.permissions().mode();
+    let mode = fs::metadata(folder).map_err(|e| fail("inspect", e))?.permissions().mode();
     if mode & 0o077 != 0 {
         tracing::warn!(
             folder = %folder.display(),
             mode = format_args!("{:03o}", mode & 0o777),
-            "the state folder holds the cluster's keys and was open to other users: closing it"
+            "the state directory contains the cluster's keys and was accessible to other users: \
+             restricting its permissions"
         );
         fs::set_permissions(folder, fs::Permissions::from_mode(0o700))
-            .map_err(|e| fail("close to other users", e))?;
+            .map_err(|e| fail("restrict access to", e))?;
     }
     Ok(())
 }

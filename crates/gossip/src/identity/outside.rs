@@ -26,28 +26,32 @@ const MAX_INTERMEDIATES: usize = 3;
 pub enum OutsideError {
     /// The file of the authority holds no certificate, or several.
     #[error(
-        "{0} certificates are in the authority's file, and there must be one: the one that all nodes trust; those between it and the nodes' go into the file of the node's certificate, after that one"
+        "the CA file contains {0} certificates, but must contain exactly one, which all nodes \
+         trust; put intermediate certificates in the node's certificate file, after the node's own"
     )]
     Authority(usize),
     /// It is no authority's.
-    #[error("what is in the authority's file is no authority's certificate (basic constraints)")]
+    #[error("the certificate in the CA file is not a CA certificate (basic constraints)")]
     NoAuthority,
     /// The file of the node's certificate holds none, or too many.
     #[error(
-        "{0} certificates are in the node's file: there must be the node's own, then at most {MAX_INTERMEDIATES} between it and the authority's, each signed by the next"
+        "the node's certificate file contains {0} certificates: it must contain the node's own, \
+         then at most {MAX_INTERMEDIATES} intermediates, each signed by the next"
     )]
     Chain(usize),
     /// The key is missing or of another form.
     #[error(
-        "there is no usable private key in the key's file: it must be PKCS #8 in PEM ('BEGIN PRIVATE KEY'), not encrypted; `openssl pkcs8 -topk8 -nocrypt` makes one of another"
+        "the key file contains no usable private key: it must be unencrypted PKCS #8 in PEM format \
+         ('BEGIN PRIVATE KEY'); convert other formats with `openssl pkcs8 -topk8 -nocrypt`"
     )]
     Key,
     /// A certificate is not X.509.
-    #[error("a certificate can't be read")]
+    #[error("cannot read a certificate")]
     Unreadable,
     /// It names something else.
     #[error(
-        "the certificate names {found}, and must name {} and nothing else, as a DNS subject alternative name: issue it from what `flocker identity csr` writes",
+        "the certificate names {found}, but must name only {} as a DNS subject alternative name: \
+         issue it from the output of `flocker identity csr`",
         flocker_quic::server_name(*expected)
     )]
     Name {
@@ -62,7 +66,7 @@ pub enum OutsideError {
     )]
     Usage(&'static str),
     /// It does not lead to the authority, or its dates are wrong.
-    #[error("the certificate does not hold against the cluster's authority: {0}")]
+    #[error("the certificate failed verification against the cluster CA: {0}")]
     Untrusted(String),
 }
 
@@ -188,7 +192,7 @@ impl std::fmt::Debug for Request {
 /// [`OutsideError::Key`] if the key is of another form, [`IdentityError::Make`] if the system gives
 /// no randomness.
 pub fn request(store: StoreId, key_pem: Option<&str>) -> Result<Request, IdentityError> {
-    let make = |source| IdentityError::Make { action: "make a certificate request", source };
+    let make = |source| IdentityError::Make { action: "create a certificate request", source };
     let key = match key_pem {
         Some(pem) => KeyPair::from_pem(pem).map_err(|_why| OutsideError::Key)?,
         None => KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(make)?,

@@ -50,17 +50,18 @@ pub struct Preset {
 pub enum Refusal {
     /// The request is too large.
     #[error(
-        "the join request has {0} bytes and may have {MAX_REQUEST_BYTES}: run the same version of flocker on both nodes"
+        "the join request is {0} bytes, but the limit is {MAX_REQUEST_BYTES}: run the same version \
+         of flocker on both nodes"
     )]
     TooLarge(usize),
     /// The address has tried too often.
     #[error("this address has tried to join {TRIES} times within a minute: try again in {} s", .0.as_secs() + 1)]
     TooOften(Duration),
     /// The request can't be read.
-    #[error("the join request can't be read: {0}")]
+    #[error("cannot read the join request: {0}")]
     Unreadable(String),
     /// The name or region can't be one.
-    #[error("the {what} is refused: {why}; start again with another one")]
+    #[error("invalid {what}: {why}; start again with a different one")]
     BadName {
         /// Which: `name` or `region`.
         what: &'static str,
@@ -69,33 +70,39 @@ pub enum Refusal {
     },
     /// No one here knows the token.
     #[error(
-        "this cluster knows no such token; if it was made within the last seconds, try again or join through the node that made it, else make one with `flocker token create`"
+        "unknown join token; if it was created in the last few seconds, try again or join through \
+         the node that created it; otherwise create one with `flocker token create`"
     )]
     UnknownToken,
     /// There were too many wrong proofs.
     #[error(
-        "this token is blocked at this node after {WRONG_PROOFS} wrong proofs: make a new one with `flocker token create`"
+        "this token is blocked on this node after {WRONG_PROOFS} failed attempts: create a new one \
+         with `flocker token create`"
     )]
     Blocked,
     /// The secret is not the token's, or the proof belongs to another connection.
     #[error(
-        "the proof is wrong: the token's secret does not match; copy the whole line that `flocker token create` printed"
+        "authentication failed: the token's secret does not match; copy the whole line that \
+         `flocker token create` printed"
     )]
     WrongProof,
     /// The token was revoked.
-    #[error("this token was revoked: make a new one with `flocker token create`")]
+    #[error("this token was revoked: create a new one with `flocker token create`")]
     Revoked,
     /// The token has ended.
-    #[error("this token expired {} min ago by this node's clock: make a new one with `flocker token create`", .0.as_secs() / 60)]
+    #[error("this token expired {} min ago by this node's clock: create a new one with `flocker \
+        token create`", .0.as_secs() / 60)]
     Expired(Duration),
     /// Every use of the token is spent.
     #[error(
-        "this token was for {0} node(s), and as many have joined with it: make a new one with `flocker token create`"
+        "this token was valid for {0} node(s) and is used up: create a new one with `flocker token \
+         create`"
     )]
     UsedUp(u32),
     /// Only the node that made a token for limited uses admits with it.
     #[error(
-        "this token is for a limited number of nodes, and only the node that made it, {issuer}, admits with it: join through that node{}",
+        "this token has a limited number of uses, so only the node that created it, {issuer}, \
+         accepts it: join through that node{}",
         reached_at(at)
     )]
     OtherIssuer {
@@ -106,15 +113,18 @@ pub enum Refusal {
     },
     /// The node that made the token was removed, and its tokens with it.
     #[error(
-        "this token was made by a node that has been removed from the cluster, and is void: make a new one with `flocker token create`"
+        "this token is no longer valid because the node that created it was removed from the \
+         cluster: create a new one with `flocker token create`"
     )]
     IssuerRemoved,
     /// The newcomer names itself otherwise than its token does.
-    #[error("this token is for the {what} '{preset}', and this node asks for '{asked}': leave --{what} out, or make another token", what = .0.what, preset = .0.preset, asked = .0.asked)]
+    #[error("this token is for the {what} '{preset}', but this node requested '{asked}': omit \
+        --{what}, or create another token", what = .0.what, preset = .0.preset, asked = .0.asked)]
     Preset(Box<Preset>),
     /// Another node has the name.
     #[error(
-        "the name '{name}' is taken by the node with store {holder}: start again with another --name"
+        "the name '{name}' is already used by the node with store {holder}: start again with a \
+         different --name"
     )]
     NameTaken {
         /// The name.
@@ -124,12 +134,14 @@ pub enum Refusal {
     },
     /// The store was removed from the cluster.
     #[error(
-        "the store {0} was removed from this cluster and can't come back: move its state folder away and join as a new node"
+        "store {0} was removed from this cluster and cannot rejoin: move its state directory aside \
+         and join as a new node"
     )]
     Removed(StoreId),
     /// An address can't be reached by anyone.
     #[error(
-        "the {what} address {address} can't be reached by other nodes: start again with --advertise and an address that they reach"
+        "other nodes cannot reach the {what} address {address}: start again with --advertise and a \
+         reachable address"
     )]
     BadAddress {
         /// Which: `control` or `data`.
@@ -142,7 +154,7 @@ pub enum Refusal {
     BadRequest(String),
     /// The member that was asked failed.
     #[error(
-        "this node could not admit anyone just now ({0}): try another node, and look at this one's log"
+        "this node cannot accept joins right now ({0}): try another node, and check this node's log"
     )]
     Failed(String),
 }
@@ -282,7 +294,10 @@ impl Door {
         let count = self.wrong.entry(id).or_default();
         *count = count.saturating_add(1);
         if *count == WRONG_PROOFS {
-            tracing::warn!(token = %id, "a join token is blocked at this node: {WRONG_PROOFS} wrong proofs");
+            tracing::warn!(
+                token = %id,
+                "blocked a join token on this node after {WRONG_PROOFS} failed attempts"
+            );
         }
     }
 }

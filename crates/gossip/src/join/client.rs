@@ -100,11 +100,11 @@ impl fmt::Display for Attempts<'_> {
 
 fn advice(attempts: &[Attempt]) -> &'static str {
     if attempts.iter().any(|attempt| attempt.refused) {
-        "A member answered and refused: do what its line says, then run the same command again."
+        "A member refused the join: follow the advice above, then run the same command again."
     } else {
-        "No member answered: check that `flocker up` runs on at least one of these hosts, that its \
-         control port (4523/udp by default) is reached from here, and that the join line is of \
-         this cluster; then run the same command again."
+        "No member responded: check that `flocker up` is running on at least one of these hosts, \
+         that its control port (4523/udp by default) is reachable from here, and that the join \
+         string is for this cluster; then run the same command again."
     }
 }
 
@@ -154,7 +154,7 @@ pub async fn join_as(
             }
         };
         let Failed { refused, reason, try_at } = failed;
-        tracing::warn!(%seed, reason, "could not join here");
+        tracing::warn!(%seed, reason, "could not join through this seed");
         attempts.push(Attempt { seed, address, refused, reason });
         for other in try_at.into_iter().map(Seed::from) {
             if named.len() < to.seeds.len() + MAX_ADDRESSES && named.insert(other.clone()) {
@@ -205,7 +205,7 @@ async fn ask(
         .ok_or_else(|| Failed::unanswered("the join request could not be encoded"))?;
     let answer = connection.exchange(&message, ANSWER).await.map_err(Failed::unanswered)?;
     let Answer { reply, recorded, try_at } = Answer::decode(&answer)
-        .map_err(|e| Failed::unanswered(format!("the member's reply can't be read: {e}")))?;
+        .map_err(|e| Failed::unanswered(format!("cannot read the member's response: {e}")))?;
     match reply {
         Reply::Admitted(admission) => {
             let asked = || (newcomer.name.clone(), newcomer.region.clone());
@@ -229,9 +229,10 @@ fn take(
     at: SocketAddr,
     (name, region): (Name, Name),
 ) -> Result<Joined, Failed> {
-    let wrong = |reason: &str| Failed::unanswered(format!("the member's reply is wrong: {reason}"));
+    let wrong =
+        |reason: &str| Failed::unanswered(format!("the member's response is invalid: {reason}"));
     if <[u8; 32]>::from(Sha256::digest(&admission.authority_cert)) != token.ca {
-        return Err(wrong("its authority is not the one that the token names"));
+        return Err(wrong("its CA does not match the token"));
     }
     let identity = identity(&mut admission, store, key, outside).map_err(|e| wrong(&e))?;
     let mut known = std::mem::take(&mut admission.known);
@@ -261,7 +262,7 @@ fn identity(
         {
             Ok(NodeIdentity::outside(admission.cluster, store, outside.clone()))
         }
-        Some(_) => Err("its cluster has another authority than --ca-cert".to_owned()),
+        Some(_) => Err("its cluster CA does not match --ca-cert".to_owned()),
         None => {
             let cert = std::mem::take(&mut admission.authority_cert);
             let authority =

@@ -120,7 +120,8 @@ impl Drop for Admission {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ExchangeError {
     #[error(
-        "it has version {0}, and this node speaks versions 1 and 2: run the same version of flocker on both nodes"
+        "it has version {0}, but this node supports versions 1 and 2: run the same version of \
+         flocker on both nodes"
     )]
     Version(u8),
     #[error("it is malformed")]

@@ -156,13 +156,13 @@ async fn wrong_unknown_revoked_and_expired_tokens_are_refused_with_what_to_do() 
     let refused = async |token: &Token, says: &str| {
         let result = join(&member.line(token), &newcomer(1)).await;
         let text = result.as_ref().expect_err("refused").to_string();
-        assert!(text.contains(says) && text.contains("A member answered and refused"), "{text}");
+        assert!(text.contains(says) && text.contains("A member refused the join"), "{text}");
         assert!(attempts(result)[0].refused);
     };
     let wrong = Token { secret: [0; 32], ..member.token.clone() };
-    refused(&wrong, "proof is wrong").await;
+    refused(&wrong, "secret does not match").await;
     let unknown = Token { id: TokenId::from_bytes([8; 16]), ..member.token.clone() };
-    refused(&unknown, "knows no such token").await;
+    refused(&unknown, "unknown join token").await;
     member.change(|t| t.expires = WallTime::from_millis(1000));
     refused(&member.token, "expired").await;
     member.change(|t| t.revoked = true);
@@ -206,7 +206,7 @@ async fn a_proof_replayed_on_another_connection_is_refused() {
     let exchange::Reply::Refused(reason) = answer.reply else {
         panic!("admitted by a replay");
     };
-    assert!(reason.contains("proof is wrong"), "{reason}");
+    assert!(reason.contains("secret does not match"), "{reason}");
     assert!(member.cluster.admitted().is_empty());
     let answered = first.exchange(&message, deadline).await.expect("answered");
     let reply = exchange::Answer::decode(&answered).expect("decodes").reply;

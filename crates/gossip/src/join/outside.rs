@@ -143,7 +143,7 @@ async fn certificates_of_others_and_of_other_nodes_get_nothing() {
     let others = issued(&operator, 2);
     let stranger = issued(&self::operator(), 1);
     let stranger = Outside { authority_cert: operator.cert_der().to_vec(), ..stranger };
-    for (given, says) in [(others, "must name"), (stranger, "does not hold")] {
+    for (given, says) in [(others, "must name"), (stranger, "failed verification")] {
         let error = join_as(&member.line, &newcomer(1), Some(&given)).await.expect_err(says);
         assert!(error.to_string().contains(says), "{error}");
     }

@@ -107,7 +107,7 @@ impl Reach {
 
     fn try_next(&mut self, now: Instant) {
         let Some((seed, address)) = self.waiting.pop_front() else { return };
-        tracing::info!(%seed, %address, "asking to join");
+        tracing::info!(%seed, %address, "sending a join request");
         self.next_try = now + STAGGER;
         self.under_way.push((seed, address));
         let authority = self.authority;

@@ -23,18 +23,16 @@ const REMEMBERED: usize = 16;
 #[derive(Debug, thiserror::Error)]
 pub enum RedeemError {
     /// Nothing is kept of this token here.
-    #[error("this node keeps no count of the token's uses")]
+    #[error("this node does not track the token's uses")]
     NotKept,
     /// There is no use left.
-    #[error("no use of the token is left")]
+    #[error("the token has no uses left")]
     UsedUp,
     /// What is kept can't be read.
-    #[error(
-        "the count of the token's uses can't be read: a newer flocker wrote it, or it is damaged"
-    )]
+    #[error("cannot read the token's use count: it is damaged or was written by a newer flocker")]
     Unreadable,
     /// The database failed. Whether a use was spent is not known.
-    #[error("cannot {action} the count of the token's uses: {source}; check the disk")]
+    #[error("cannot {action} the token's use count: {source}; check the disk")]
     Database {
         /// What was attempted, as a verb.
         action: &'static str,

@@ -146,14 +146,14 @@ impl JoinHandler for JoinServer {
         let answer = match answered.await {
             Ok(answer) => answer,
             Err(error) => {
-                tracing::error!(%remote, %error, "a join request ended in a defect of this program");
-                Answer::refused(Refusal::Failed("an internal defect".to_owned()).to_string())
+                tracing::error!(%remote, %error, "a join request failed with an internal error");
+                Answer::refused(Refusal::Failed("internal error".to_owned()).to_string())
             }
         };
         match answer.encode(version) {
             Some(bytes) if bytes.len() <= MAX_REPLY_BYTES => bytes.into(),
             Some(_) | None => {
-                tracing::error!(%remote, "the reply to a join could not be encoded");
+                tracing::error!(%remote, "cannot encode the response to a join request");
                 Bytes::new()
             }
         }
@@ -205,12 +205,14 @@ impl Inner {
         let key = Sha256::digest(&passed.csr).into();
         match self.tokens.redeem(passed.token.id, key) {
             Ok(left) => {
-                tracing::info!(token = %passed.token.id, left, "a use of a join token was spent");
+                tracing::info!(token = %passed.token.id, left, "recorded a use of a join token");
                 Ok(())
             }
             Err(RedeemError::UsedUp | RedeemError::NotKept) => Err(Refusal::UsedUp(uses)),
             Err(error) => {
-                tracing::error!(token = %passed.token.id, %error, "no use of a token could be spent");
+                tracing::error!(
+                    token = %passed.token.id, %error, "cannot record a use of a join token"
+                );
                 Err(Refusal::Failed(error.to_string()))
             }
         }

@@ -68,17 +68,19 @@ impl fmt::Debug for Token {
 pub enum TokenError {
     /// It does not begin as a token does.
     #[error(
-        "this is no join token: one begins with 'flk1-'; copy the whole line that `flocker token create` printed"
+        "not a join token: tokens begin with 'flk1-'; copy the whole line that `flocker token \
+         create` printed"
     )]
     NotAToken,
     /// It begins as a token of another version does.
     #[error(
-        "this join token has a form that this binary does not know: run the same version of flocker on both nodes"
+        "this join token has an unsupported format: run the same version of flocker on both nodes"
     )]
     Version,
     /// Characters are missing or too many.
     #[error(
-        "this join token has {found} characters after 'flk1-' and should have {TEXT_LEN}: it was not copied whole"
+        "this join token has {found} characters after 'flk1-' instead of {TEXT_LEN}: copy the \
+         whole token"
     )]
     Length {
         /// How many characters there are.
@@ -171,7 +173,8 @@ pub struct JoinString {
 pub enum JoinStringError {
     /// There is no `@`, or more than one.
     #[error(
-        "a join string is TOKEN@HOST[:PORT][,HOST...]: copy the whole line that `flocker token create` printed"
+        "a join string has the form TOKEN@HOST[:PORT][,HOST...]: copy the whole line that `flocker \
+         token create` printed"
     )]
     Form,
     /// The part before the `@` is no token.
@@ -179,11 +182,12 @@ pub enum JoinStringError {
     Token(#[from] TokenError),
     /// There are too many hosts.
     #[error(
-        "a join string names at most {MAX_SEEDS} hosts, and any one member of the cluster is enough: name fewer"
+        "a join string can list at most {MAX_SEEDS} hosts: list fewer; any one cluster member is \
+         enough"
     )]
     TooMany,
     /// A host can't be read.
-    #[error("'{text}' in the join string is no host: {reason}")]
+    #[error("invalid host '{text}' in the join string: {reason}")]
     Host {
         /// The host as it was given.
         text: String,
@@ -234,16 +238,16 @@ impl FromStr for Seed {
         let bad = |reason| JoinStringError::Host { text: text.chars().take(80).collect(), reason };
         let (host, port) = if let Some(rest) = text.strip_prefix('[') {
             let (host, after) = rest.split_once(']').ok_or(bad("'[' without ']'"))?;
-            host.parse::<Ipv6Addr>().map_err(|_why| bad("no IPv6 address in the brackets"))?;
+            host.parse::<Ipv6Addr>().map_err(|_why| bad("invalid IPv6 address in the brackets"))?;
             match after.strip_prefix(':') {
                 Some(port) => (host, Some(port)),
                 None if after.is_empty() => (host, None),
-                None => return Err(bad("something other than ':PORT' after the ']'")),
+                None => return Err(bad("expected ':PORT' after ']'")),
             }
         } else {
             match text.matches(':').count() {
                 0 => (text, None),
-                1 => text.split_once(':').map(|(h, p)| (h, Some(p))).ok_or(bad("no port"))?,
+                1 => text.split_once(':').map(|(h, p)| (h, Some(p))).ok_or(bad("missing port"))?,
                 _ => {
                     return Err(bad("write an IPv6 address in brackets, as in [2001:db8::1]:4523"));
                 }
@@ -252,12 +256,12 @@ impl FromStr for Seed {
         let port = match port {
             None => DEFAULT_PORT,
             Some(port) => match port.parse() {
-                Ok(0) | Err(_) => return Err(bad("a port is a number from 1 to 65535")),
+                Ok(0) | Err(_) => return Err(bad("the port must be a number from 1 to 65535")),
                 Ok(port) => port,
             },
         };
         let named = host.parse::<IpAddr>().is_ok() || is_dns_name(host);
-        if named { Ok(Self { host: host.to_owned(), port }) } else { Err(bad("no DNS name")) }
+        if named { Ok(Self { host: host.to_owned(), port }) } else { Err(bad("invalid DNS name")) }
     }
 }
 

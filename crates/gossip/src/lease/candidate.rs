@@ -55,7 +55,7 @@ impl LeaseCore {
                 }
             }
             None => {
-                tracing::debug!(%volume, rank, why, "campaign starts");
+                tracing::debug!(%volume, rank, why, "election started");
                 entry.campaign = Some(Campaign {
                     rank,
                     since: now,

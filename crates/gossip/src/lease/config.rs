@@ -58,7 +58,7 @@ impl Default for LeaseConfig {
 
 /// Why a [`LeaseConfig`] can't work.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the lease times do not fit together: {0}")]
+#[error("invalid lease timing: {0}")]
 pub struct LeaseConfigError(String);
 
 impl LeaseConfig {
@@ -91,12 +91,12 @@ impl LeaseConfig {
             (self.heartbeat >= Duration::from_millis(10), "heartbeat is under 10 ms"),
             (self.repeat >= Duration::from_millis(10), "repeat is under 10 ms"),
             (self.repeat <= self.heartbeat, "repeat is longer than heartbeat"),
-            (self.drift_percent >= 1, "drift_percent is 0, and no clock is perfect"),
+            (self.drift_percent >= 1, "drift_percent must be greater than 0"),
             (self.drift_percent <= 40, "drift_percent is over 40"),
             (self.lease <= LONGEST_LEASE, "lease is over 10 minutes"),
             (
                 (self.heartbeat + self.repeat) * 2 <= usable,
-                "lease, less drift and freeze_lead, must hold two heartbeats and two repeats",
+                "lease minus drift and freeze_lead must cover two heartbeats and two repeats",
             ),
             (self.reservation <= self.lease, "reservation is longer than lease"),
             (self.reservation >= self.heartbeat, "reservation is shorter than heartbeat"),
@@ -105,7 +105,7 @@ impl LeaseConfig {
             (self.frozen_limit >= self.lease, "frozen_limit is shorter than lease"),
             (self.retry_limit >= self.reservation, "retry_limit is shorter than reservation"),
             (self.batch > 0, "batch is 0"),
-            (self.batch <= 10_000, "batch is over 10,000, more than a frame holds"),
+            (self.batch <= 10_000, "batch is over 10,000, which does not fit in a frame"),
         ];
         match rules.iter().find(|(holds, _)| !holds) {
             Some((_, broken)) => Err(LeaseConfigError((*broken).to_owned())),
@@ -148,7 +148,7 @@ mod tests {
         let cases: [(&str, Spoil); 7] = [
             ("two heartbeats", |c| c.heartbeat = Duration::from_millis(1_100)),
             ("repeat is longer", |c| c.repeat = Duration::from_secs(2)),
-            ("drift_percent is 0", |c| c.drift_percent = 0),
+            ("drift_percent must be greater than 0", |c| c.drift_percent = 0),
             ("reservation is longer", |c| c.reservation = Duration::from_secs(4)),
             ("successor_hold", |c| c.successor_hold = Duration::from_secs(1)),
             ("over 10 minutes", |c| c.lease = Duration::from_secs(601)),

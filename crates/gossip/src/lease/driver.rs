@@ -52,7 +52,7 @@ pub enum StartError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The system refused the committing thread.
-    #[error("cannot start the thread that writes leases to the disk: {0}")]
+    #[error("cannot start the lease writer thread: {0}")]
     Thread(#[from] std::io::Error),
 }
 
@@ -225,7 +225,7 @@ impl LeaseDriver {
                 Ok(packets) => packets.into_iter().for_each(|packet| {
                     self.wire.0.send(to, Kind::Lease, packet);
                 }),
-                Err(error) => tracing::error!(%error, "a lease message has no encoding"),
+                Err(error) => tracing::error!(%error, "cannot encode a lease message"),
             }
         }
     }
@@ -277,7 +277,7 @@ impl Handler for Inlet {
         match message::decode(&payload) {
             Ok(packet) => {
                 if self.packets.try_send((from, packet)).is_err() {
-                    self.refuse(from, &"the lease task is busy or gone");
+                    self.refuse(from, &"the lease task is busy or has stopped");
                 }
             }
             Err(error) => self.refuse(from, &error),
@@ -285,8 +285,8 @@ impl Handler for Inlet {
     }
 
     async fn on_call(&self, from: StoreId, _payload: Bytes) -> Result<Bytes, String> {
-        self.refuse(from, &"leases take messages, no calls");
-        Err("leases take messages, no calls".to_owned())
+        self.refuse(from, &"the lease service accepts only one-way messages");
+        Err("the lease service accepts only one-way messages".to_owned())
     }
 }
 
@@ -401,7 +401,7 @@ fn commit_all(db: &StateDb, jobs: &Receiver<(Ticket, Vec<Write>)>, done: &mpsc::
     priority::go_first();
     while let Ok((ticket, writes)) = jobs.recv() {
         if let Err(error) = table::commit(db, &writes) {
-            tracing::error!(%error, "stopping at once");
+            tracing::error!(%error, "stopping immediately");
             // Meanwhile nobody is told of anything that this commit was to hold.
             let _interrupted = rustix::thread::nanosleep(&LAST_WORDS);
             std::process::abort();

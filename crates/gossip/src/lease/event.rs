@@ -255,16 +255,16 @@ pub struct Election {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum CampaignFailure {
     /// Nothing is known of the volume.
-    #[error("nothing is known of this volume here")]
+    #[error("the volume is unknown on this node")]
     UnknownVolume,
     /// Too few voters answer.
-    #[error("no quorum of voters answers; missing: {}", names(.missing))]
+    #[error("no quorum of voters is responding; missing: {}", names(.missing))]
     NoQuorum {
         /// Voters that did not answer.
         missing: Vec<StoreId>,
     },
     /// Somebody has it.
-    #[error("node {holder} holds it under epoch {epoch}")]
+    #[error("node {holder} holds the lease at epoch {epoch}")]
     Held {
         /// Who.
         holder: StoreId,
@@ -272,16 +272,16 @@ pub enum CampaignFailure {
         epoch: Epoch,
     },
     /// The store was found to be a copy.
-    #[error("this store is a restored or copied one and may not lead")]
+    #[error("this store was restored or copied and cannot become master")]
     Condemned,
     /// Not a set of voters to force with.
-    #[error("the voters to go on with must be an odd number, this node among them")]
+    #[error("the remaining voters must be odd in number and include this node")]
     BadVoters,
     /// The volume is being won or given up at this moment.
-    #[error("an election of it is under way on this node: try again")]
+    #[error("an election for the volume is in progress on this node: try again")]
     UnderWay,
     /// The voters of this generation are not known here.
-    #[error("epoch {0} is of voters that this node does not know yet: try again")]
+    #[error("this node does not know the voters of epoch {0} yet: try again")]
     Outdated(Epoch),
 }
 
@@ -289,19 +289,19 @@ pub enum CampaignFailure {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum LeaseError {
     /// This node does not hold the volume.
-    #[error("this node does not hold volume {0}: ask the node that does")]
+    #[error("this node is not the master of volume {0}: send the request to its master")]
     NotHolder(VolumeId),
     /// One change at a time.
-    #[error("the voters of volume {0} are being changed: wait for that to end")]
+    #[error("the voters of volume {0} are being changed: wait for the change to finish")]
     ChangeInProgress(VolumeId),
     /// Not a set of voters.
-    #[error("{0} voters were given: give 1, 3 or 5")]
+    #[error("{0} voters were specified: specify 1, 3 or 5")]
     BadVoters(usize),
     /// The epoch moved on.
-    #[error("volume {0} was lost while the request was under way")]
+    #[error("the lease on volume {0} was lost while the request was in progress")]
     Lost(VolumeId),
     /// The campaign or another request stands in the way of it.
-    #[error("volume {volume}: no quorum of voters answered in time; missing: {}", names(.missing))]
+    #[error("volume {volume}: no quorum of voters responded in time; missing: {}", names(.missing))]
     NoQuorum {
         /// The volume.
         volume: VolumeId,
@@ -331,8 +331,8 @@ fn names(stores: &[StoreId]) -> String {
 pub enum Alarm {
     /// A peer's store is older than it was.
     #[error(
-        "refused node {store}: its start {refused:?} is not the newest known, {newest:?}; its \
-         state was restored or copied, and it must join again as a new node"
+        "refused node {store}: its start {refused:?} is not the latest known ({newest:?}); its \
+         state was restored or copied, so it must rejoin as a new node"
     )]
     StaleStart {
         /// The peer.
@@ -344,8 +344,8 @@ pub enum Alarm {
     },
     /// A peer's store has lost changes that it had told of.
     #[error(
-        "refused node {store}: its store has {had} changes and had told of {told}: it was restored from a \
-         backup or a snapshot, and must join again as a new node"
+        "refused node {store}: its store has {had} changes but previously reported {told}; it was \
+         restored from a backup or a snapshot and must rejoin as a new node"
     )]
     WentBack {
         /// The peer.
@@ -356,12 +356,13 @@ pub enum Alarm {
         told: u64,
     },
     /// A voter forgot what it withdrew.
-    #[error("voter {0} went back to an older support number: its state was restored")]
+    #[error("voter {0} reverted to an older support number: its state was restored")]
     RolledBack(StoreId),
     /// This store is older than it was.
     #[error(
-        "peers know a later start of this store ({newest:?}) than its own ({own:?}): its state was \
-         restored or copied. It leads and votes no more: move the state folder away and join again"
+        "peers know of a later start of this store ({newest:?}) than its own ({own:?}): its state \
+         was restored or copied. This node can no longer vote or be master: move the state \
+         directory aside and join again"
     )]
     Condemned {
         /// Our start.
@@ -371,8 +372,9 @@ pub enum Alarm {
     },
     /// This store has lost changes that it had told of.
     #[error(
-        "this store has {had} changes, and had told its peers of {told}: it was restored from a backup or a \
-         snapshot. It leads and votes no more: move the state folder away and join again"
+        "this store has {had} changes but previously reported {told} to its peers: it was restored \
+         from a backup or a snapshot. This node can no longer vote or be master: move the state \
+         directory aside and join again"
     )]
     Restored {
         /// The changes that it has.
@@ -381,10 +383,12 @@ pub enum Alarm {
         told: u64,
     },
     /// A peer asks for a promise that is too long.
-    #[error("refused a heartbeat of node {0}: it asks for a lease of {1:?}")]
+    #[error("refused a heartbeat from node {0}: it requests a lease of {1:?}")]
     LeaseTooLong(StoreId, Duration),
     /// An epoch out of all proportion.
-    #[error("ignored epoch {epoch} of volume {volume}: it is far above {known}, the highest known")]
+    #[error(
+        "ignored epoch {epoch} of volume {volume}: it is far above the highest known epoch, {known}"
+    )]
     EpochJump {
         /// The volume.
         volume: VolumeId,
@@ -394,7 +398,10 @@ pub enum Alarm {
         known: Epoch,
     },
     /// The disk does not answer, and so heartbeats ask for nothing.
-    #[error("a durable write has been under way for {0:?}: asking for no promises until it ends")]
+    #[error(
+        "a disk write has been in progress for {0:?}: not requesting or renewing leases until it \
+         completes"
+    )]
     DiskStalled(Duration),
 }
 

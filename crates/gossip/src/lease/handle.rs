@@ -372,7 +372,9 @@ impl Leases {
     pub fn events(&self) -> mpsc::Receiver<LeaseEvent> {
         let taken = locked(&self.events).take();
         taken.unwrap_or_else(|| {
-            tracing::error!("lease events were taken twice: the second taker gets none");
+            tracing::error!(
+                "lease events were subscribed to twice: the second subscriber receives none"
+            );
             mpsc::channel(1).1
         })
     }

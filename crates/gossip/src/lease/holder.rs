@@ -320,7 +320,7 @@ impl LeaseCore {
                 let election = campaign.as_ref().map(|campaign| holding.story(campaign, now));
                 let promotion = campaign.and_then(|won| won.promotion);
                 let config = holding.config.clone();
-                tracing::debug!(%volume, %epoch, store = %me, "lease won");
+                tracing::debug!(%volume, %epoch, store = %me, "lease acquired");
                 self.out.emit(LeaseEvent::Won { volume, epoch, config, until, election });
                 if let Some(request) = promotion.and_then(|promotion| promotion.request) {
                     self.out.reply(request, Ok(Outcome::Won(epoch)));

@@ -262,7 +262,7 @@ pub struct SetConfigReply {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PacketError {
     /// A newer binary wrote it.
-    #[error("the lease packet has version {0}, and this binary reads up to {PACKET_VERSION}")]
+    #[error("the lease packet has version {0}, but this binary supports up to {PACKET_VERSION}")]
     Version(u8),
     /// It is no packet.
     #[error("the lease packet is malformed: {0}")]
@@ -322,7 +322,7 @@ pub fn decode(bytes: &[u8]) -> Result<Packet, PacketError> {
         }
         other => return Err(PacketError::Version(other)),
     };
-    if rest.is_empty() { Ok(packet) } else { Err(malformed("bytes are left over")) }
+    if rest.is_empty() { Ok(packet) } else { Err(malformed("it has trailing bytes")) }
 }
 
 #[cfg(test)]

@@ -86,7 +86,7 @@ impl LeaseCore {
             // Its voters are told: if nothing comes of this, another may lead.
             self.fall(now, volume, None);
         }
-        tracing::debug!(%volume, forced = force.is_some(), "promotion starts");
+        tracing::debug!(%volume, forced = force.is_some(), "promotion started");
         let until = now + GIVEN_UP_AFTER;
         let promotion = Promotion { request: Some(request), force, until };
         self.volume_mut(volume).campaign = Some(Campaign {

@@ -228,7 +228,7 @@ impl Durable {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// A newer binary wrote it.
-    #[error("it has version {0}, and this binary reads {RECORD_VERSION}: upgrade flocker")]
+    #[error("it has version {0}, but this binary supports {RECORD_VERSION}: upgrade flocker")]
     Version(u8),
     /// It is no record.
     #[error("it is malformed: {0}")]
@@ -256,7 +256,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RecordError> {
     }
     let (record, rest) =
         postcard::take_from_bytes(body).map_err(|e| RecordError::Malformed(e.to_string()))?;
-    if rest.is_empty() { Ok(record) } else { Err(malformed("bytes are left over")) }
+    if rest.is_empty() { Ok(record) } else { Err(malformed("it has trailing bytes")) }
 }
 
 #[cfg(test)]

@@ -68,7 +68,7 @@ fn decode(key: &[u8], value: &[u8]) -> Result<Write, String> {
             Write::Told(StoreId::from_bytes(id()?), record::decode(value).map_err(text)?)
         }
         Some(&STORE) => Write::Store(record::decode(value).map_err(text)?),
-        _ => return Err("it is of a kind that this binary does not know".to_owned()),
+        _ => return Err("its type is unknown to this binary".to_owned()),
     })
 }
 

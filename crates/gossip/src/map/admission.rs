@@ -14,13 +14,16 @@ pub const MAX_LIFE_JUMP: u32 = 1 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// Its clock.
-    #[error("it is stamped {ahead:?} ahead of this node's clock: set the clocks of both nodes")]
+    #[error(
+        "its timestamp is {ahead:?} ahead of this node's clock: synchronize the clocks of both \
+         nodes"
+    )]
     FromTheFuture {
         /// By how much.
         ahead: Duration,
     },
     /// Its epoch.
-    #[error("it jumps from epoch {from} to {to}, further than any number of elections goes")]
+    #[error("it jumps from epoch {from} to {to}, more than elections can account for")]
     EpochJump {
         /// What is here.
         from: flocker_base::Epoch,
@@ -28,7 +31,7 @@ pub enum Refusal {
         to: flocker_base::Epoch,
     },
     /// Its life.
-    #[error("it jumps from life {from} to {to}")]
+    #[error("it jumps from generation {from} to {to}")]
     LifeJump {
         /// What is here.
         from: u32,
@@ -36,7 +39,7 @@ pub enum Refusal {
         to: u32,
     },
     /// A placement under an intent's key, or the reverse.
-    #[error("its form is not that of its kind")]
+    #[error("its format does not match its record type")]
     Shape,
 }
 

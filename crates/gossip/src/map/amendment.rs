@@ -42,9 +42,9 @@ impl TryFrom<Wire> for Amendment {
     type Error = &'static str;
 
     fn try_from(wire: Wire) -> Result<Self, Self::Error> {
-        let key = RecordKey::from_bytes(&wire.key).ok_or("a key that is none")?;
+        let key = RecordKey::from_bytes(&wire.key).ok_or("invalid key")?;
         if key.kind() == Kind::PLACEMENT {
-            return Err("a placement is not edited");
+            return Err("a placement cannot be edited");
         }
         Ok(Self { key, base: wire.base, wanted: wire.wanted })
     }

@@ -221,7 +221,7 @@ pub(super) fn stored(key: &RecordKey, bytes: &[u8]) -> Result<Record, MapError> 
 
 pub(super) fn unreadable(key: &RecordKey, why: &DecodeError) -> MapError {
     let why = match why {
-        DecodeError::Newer(_) => "a newer version wrote it",
+        DecodeError::Newer(_) => "it was written by a newer version",
         DecodeError::TooLarge(_) => "too large",
         DecodeError::Malformed(why) => why,
     };

@@ -86,8 +86,8 @@ impl fmt::Display for Alarm {
         let Self { key, actor, .. } = self;
         write!(
             f,
-            "store {actor} wrote two different values of {key} as one: its disk was copied or \
-             restored while the original went on; wipe one of the two"
+            "store {actor} wrote two different values for the same version of {key}: its disk was \
+             copied or restored while the original kept running; wipe one of the two"
         )
     }
 }
@@ -168,7 +168,9 @@ pub(super) fn describe(kind: Kind, field: FieldId, bytes: &[u8]) -> String {
         (Kind::VOLUME | Kind::SERVICE | Kind::NODE, 1) | (Kind::NODE, 2) => {
             text::<String>(bytes, Clone::clone)
         }
-        (Kind::VOLUME, 2) => text::<Birth>(bytes, |birth| format!("born on {}", birth.master)),
+        (Kind::VOLUME, 2) => {
+            text::<Birth>(bytes, |birth| format!("initially placed on {}", birth.master))
+        }
         (Kind::NODE, 7) => text::<Availability>(bytes, ToString::to_string),
         (Kind::VOLUME, 3 | 4) => text::<u8>(bytes, ToString::to_string),
         (Kind::VOLUME, 23) => text::<Option<u64>>(bytes, |limit| match limit {

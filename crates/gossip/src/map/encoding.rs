@@ -26,13 +26,13 @@ pub const MAX_SIBLINGS: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// A version that this binary does not know.
-    #[error("it has version {0}, this node knows up to {VERSION}: upgrade this node")]
+    #[error("it has version {0}, but this node supports up to {VERSION}: upgrade this node")]
     Newer(u8),
     /// Over [`MAX_RECORD`].
-    #[error("it has {0} bytes, the limit is {MAX_RECORD}")]
+    #[error("it is {0} bytes; the limit is {MAX_RECORD}")]
     TooLarge(usize),
     /// Not the bytes that any node writes.
-    #[error("its bytes are malformed: {0}")]
+    #[error("it is malformed: {0}")]
     Malformed(&'static str),
 }
 
@@ -78,7 +78,7 @@ pub fn encode(record: &Record) -> Result<Vec<u8>, DecodeError> {
         },
     };
     let bytes = postcard::to_extend(&wire, vec![VERSION])
-        .map_err(|_refused| DecodeError::Malformed("a value cannot be written"))?;
+        .map_err(|_refused| DecodeError::Malformed("a value cannot be encoded"))?;
     if bytes.len() > MAX_RECORD { Err(DecodeError::TooLarge(bytes.len())) } else { Ok(bytes) }
 }
 
@@ -126,7 +126,7 @@ pub(super) fn decode_own(bytes: &[u8]) -> Result<Record, DecodeError> {
 
 fn record_of(body: &[u8]) -> Result<Record, DecodeError> {
     let wire: Wire = postcard::from_bytes(body)
-        .map_err(|_refused| DecodeError::Malformed("it does not parse"))?;
+        .map_err(|_refused| DecodeError::Malformed("it cannot be parsed"))?;
     Ok(match wire {
         Wire::Placed { epoch, sequence, holder, content } => {
             let content = content.into_iter().collect::<BTreeMap<_, _>>();
@@ -134,14 +134,14 @@ fn record_of(body: &[u8]) -> Result<Record, DecodeError> {
         }
         Wire::Deleted { life, stamp, actor, label } => {
             if life % 2 == 0 {
-                return Err(DecodeError::Malformed("a deleted record with an even life"));
+                return Err(DecodeError::Malformed("a deleted record with an even generation"));
             }
             let state = IntentState::Deleted(Tombstone { stamp, actor, label });
             Record::Intent(Intent { life, state })
         }
         Wire::Live { life, fields } => {
             if life % 2 != 0 {
-                return Err(DecodeError::Malformed("a live record with an odd life"));
+                return Err(DecodeError::Malformed("a live record with an odd generation"));
             }
             let mut registers = BTreeMap::new();
             for (id, siblings) in fields {
@@ -154,7 +154,7 @@ fn record_of(body: &[u8]) -> Result<Record, DecodeError> {
 
 fn register_of(wire: Vec<WireSibling>) -> Result<Register, DecodeError> {
     if wire.is_empty() || wire.len() > MAX_SIBLINGS {
-        return Err(DecodeError::Malformed("a field with no value or too many"));
+        return Err(DecodeError::Malformed("a field with no values or too many"));
     }
     let mut siblings: Vec<Sibling> = Vec::with_capacity(wire.len());
     for WireSibling { clock, writer, bytes } in wire {
@@ -162,12 +162,12 @@ fn register_of(wire: Vec<WireSibling>) -> Result<Register, DecodeError> {
             return Err(DecodeError::Malformed("a value whose writer is not in its clock"));
         };
         if clock.iter().any(|(_, count)| *count == 0) {
-            return Err(DecodeError::Malformed("a clock that counts from nothing"));
+            return Err(DecodeError::Malformed("a clock with a zero counter"));
         }
         let clock = VClock { dots: clock.into_iter().collect() };
         let sibling = Sibling { clock, stamp: Stamp::from_u64(stamp), actor, bytes };
         if siblings.iter().any(|other| !other.concurrent(&sibling)) {
-            return Err(DecodeError::Malformed("a value beside one that replaces it"));
+            return Err(DecodeError::Malformed("a value stored with one that supersedes it"));
         }
         siblings.push(sibling);
     }

@@ -22,7 +22,7 @@ pub enum MapError {
     /// Stored bytes are not what was written.
     #[error(
         "the placement map on this disk is damaged at {what}: {why}; stop the agent and run \
-         'flocker repair map', which drops what is damaged and lets the peers bring it back"
+         'flocker repair map', which drops the damaged records so that peers can restore them"
     )]
     Damaged {
         /// The record.
@@ -31,16 +31,16 @@ pub enum MapError {
         why: &'static str,
     },
     /// A setting is out of its range.
-    #[error("the placement map's settings: {why}")]
+    #[error("invalid placement map settings: {why}")]
     Config {
         /// What is wrong.
         why: &'static str,
     },
     /// A former change failed half-way.
-    #[error("an earlier change of the placement map failed on disk; restart this node")]
+    #[error("an earlier write of the placement map to disk failed; restart this node")]
     Stopped,
     /// The edit is too large.
-    #[error("{key} would have {size} bytes, the limit is {MAX_EDITED}")]
+    #[error("{key} would be {size} bytes; the limit is {MAX_EDITED}")]
     TooLarge {
         /// The record.
         key: RecordKey,
@@ -48,25 +48,25 @@ pub enum MapError {
         size: usize,
     },
     /// The record's key is too long: a host name over some 290 bytes.
-    #[error("a key of {length} bytes is too long, the limit is {}", RecordKey::MAX_LEN)]
+    #[error("a key of {length} bytes is too long; the limit is {}", RecordKey::MAX_LEN)]
     KeyTooLong {
         /// Its length.
         length: usize,
     },
     /// There is no such record or field.
-    #[error("there is no {key}, or not what was to be changed of it")]
+    #[error("{key} does not exist, or does not have the field to be changed")]
     Unknown {
         /// The record.
         key: RecordKey,
     },
     /// Ids of deleted records are not used again.
-    #[error("{key} was deleted; make a new one, ids are never reused")]
+    #[error("{key} was deleted; create a new one (IDs are never reused)")]
     Deleted {
         /// The record.
         key: RecordKey,
     },
     /// The name is taken.
-    #[error("the name '{name}' is taken by {by}; choose another")]
+    #[error("the name '{name}' is already used by {by}; choose another")]
     NameTaken {
         /// The name.
         name: Name,
@@ -74,13 +74,13 @@ pub enum MapError {
         by: RecordKey,
     },
     /// A birth is written once.
-    #[error("the birth of volume {volume} cannot be changed")]
+    #[error("the initial placement of volume {volume} cannot be changed")]
     BirthFixed {
         /// The volume.
         volume: VolumeId,
     },
     /// The node would have too many labels.
-    #[error("{key} would have {count} labels, the limit is {}", crate::model::MAX_LABELS)]
+    #[error("{key} would have {count} labels; the limit is {}", crate::model::MAX_LABELS)]
     TooManyLabels {
         /// The record.
         key: RecordKey,
@@ -88,15 +88,14 @@ pub enum MapError {
         count: usize,
     },
     /// Placements are not edited.
-    #[error("{key} is not edited: only a volume's master places it")]
+    #[error("{key} cannot be edited: only a volume's master changes its placement")]
     NotEditable {
         /// The record.
         key: RecordKey,
     },
     /// Someone else changed the same meanwhile.
     #[error(
-        "{key} was changed by someone else since this edit was made, in: {fields}; look at it and \
-         make the edit again"
+        "{key} has changed since this edit was made ({fields}); review it and make the edit again"
     )]
     ChangedMeanwhile {
         /// The record.
@@ -105,36 +104,36 @@ pub enum MapError {
         fields: String,
     },
     /// The list of waiting edits is full.
-    #[error("{} edits wait already; see 'flocker pending ls'", super::pending::MAX_PENDING)]
+    #[error("{} edits are already pending; see 'flocker pending ls'", super::pending::MAX_PENDING)]
     TooManyPending,
     /// There is no such waiting edit.
-    #[error("no edit with the number {number} waits here; see 'flocker pending ls'")]
+    #[error("there is no pending edit {number} on this node; see 'flocker pending ls'")]
     NotPending {
         /// The number asked for.
         number: u64,
     },
     /// There is no such record in quarantine.
-    #[error("{key} is not in quarantine here; see 'flocker quarantine ls'")]
+    #[error("{key} is not in quarantine on this node; see 'flocker quarantine ls'")]
     NotQuarantined {
         /// The record.
         key: RecordKey,
     },
     /// A placement goes with its volume.
-    #[error("{key} goes with its volume: decide on that")]
+    #[error("{key} belongs to its volume: decide on the volume instead")]
     GoesWithVolume {
         /// The placement.
         key: RecordKey,
     },
     /// The value to settle on is none of those that were written.
-    #[error("the value chosen for {key} is not one of those that are there now; list them again")]
+    #[error("the value chosen for {key} is not one of its current values; list them again")]
     NoSuchValue {
         /// The record.
         key: RecordKey,
     },
     /// The disk has too little room for a change to be begun safely.
     #[error(
-        "the disk of the state folder has {} MiB left, and the map is not changed with less than \
-         {} MiB: free some space; nothing was changed",
+        "the state directory's disk has {} MiB free, but changing the map requires {} MiB: free \
+         some space; nothing was changed",
         free >> 20,
         needed >> 20
     )]
@@ -146,8 +145,8 @@ pub enum MapError {
     },
     /// This node's clock is wrong, or was.
     #[error(
-        "this node's clock is {by:?} behind what it wrote or accepted before, so peers would \
-         refuse the edit: set the clock"
+        "this node's clock is {by:?} behind changes that it already wrote or accepted, so peers \
+         would reject the edit: correct the clock"
     )]
     ClockBehind {
         /// By how much.

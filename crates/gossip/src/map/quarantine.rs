@@ -48,7 +48,8 @@ impl QuarantineConfig {
         if range.contains(&self.after) {
             Ok(())
         } else {
-            Err("records are quarantined after an absence of one day to ten years")
+            Err("the absence after which records are quarantined must be between one day and ten \
+                years")
         }
     }
 
@@ -210,11 +211,11 @@ impl Kept {
         let record = encoding::encode(&self.record)?;
         let wire = WireKept { from: self.from, at: self.at, record };
         postcard::to_extend(&wire, vec![VERSION])
-            .map_err(|_refused| encoding::DecodeError::Malformed("a value cannot be written"))
+            .map_err(|_refused| encoding::DecodeError::Malformed("a value cannot be encoded"))
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, encoding::DecodeError> {
-        let malformed = encoding::DecodeError::Malformed("it does not parse");
+        let malformed = encoding::DecodeError::Malformed("it cannot be parsed");
         let Some((&VERSION, body)) = bytes.split_first() else { return Err(malformed) };
         let wire: WireKept = postcard::from_bytes(body).map_err(|_refused| malformed)?;
         let record = encoding::decode_own(&wire.record)?;

@@ -63,7 +63,7 @@ impl Side {
     fn name_of(self, key: &[u8]) -> String {
         match self {
             Self::Quarantine => format!("{} in quarantine", name_of(key)),
-            Self::Pending => format!("waiting edit {}", data_encoding::HEXLOWER.encode(key)),
+            Self::Pending => format!("pending edit {}", data_encoding::HEXLOWER.encode(key)),
             Self::Notes => format!("note '{}'", String::from_utf8_lossy(key)),
         }
     }
@@ -120,8 +120,11 @@ impl MapStore {
             each(key, bytes)?;
         }
         if found != totals {
-            let what = format!("the whole, {} records of {}", found.records, totals.records);
-            return Err(damaged(what, "records are missing or were put back"));
+            let what = format!(
+                "the record totals ({} of {} records found)",
+                found.records, totals.records
+            );
+            return Err(damaged(what, "records are missing or were reverted"));
         }
         Ok(totals)
     }
@@ -132,7 +135,7 @@ impl MapStore {
         side: Side,
         mut each: impl FnMut(&[u8], &[u8]) -> Result<(), MapError>,
     ) -> Result<(), MapError> {
-        let opening = failed("reading what is kept beside the placement map");
+        let opening = failed("reading the placement map's auxiliary data");
         let txn = self.db.begin_read().map_err(|e| opening(e.into()))?;
         let table = match txn.open_table(side.table()) {
             Ok(table) => table,
@@ -201,7 +204,7 @@ impl MapStore {
 
     /// Begins a change; waits for another that is under way.
     pub(super) fn begin(&self) -> Result<Transaction, MapError> {
-        let beginning = failed("beginning a change of the placement map");
+        let beginning = failed("starting a placement map transaction");
         let txn = begin(&self.db).map_err(&beginning)?;
         let totals = {
             let table = txn.open_table(TOTALS).map_err(|e| beginning(e.into()))?;
@@ -280,7 +283,7 @@ impl Tables<'_> {
 
     /// One row beside the map.
     pub(super) fn side(&self, side: Side, key: &[u8]) -> Result<Option<Vec<u8>>, MapError> {
-        let reading = failed("reading what is kept beside the placement map");
+        let reading = failed("reading the placement map's auxiliary data");
         let table = self.txn.open_table(side.table()).map_err(|e| reading(e.into()))?;
         let Some(row) = table.get(key).map_err(|e| reading(e.into()))? else { return Ok(None) };
         let (_, bytes) =
@@ -295,7 +298,7 @@ impl Tables<'_> {
         key: &[u8],
         bytes: &[u8],
     ) -> Result<(), MapError> {
-        let writing = failed("writing beside the placement map");
+        let writing = failed("writing the placement map's auxiliary data");
         self.written = true;
         let row = [checksum(side.row(), key, bytes).as_slice(), bytes].concat();
         let mut table = self.txn.open_table(side.table()).map_err(|e| writing(e.into()))?;
@@ -305,7 +308,7 @@ impl Tables<'_> {
 
     /// Removes one row beside the map.
     pub(super) fn remove_side(&mut self, side: Side, key: &[u8]) -> Result<(), MapError> {
-        let writing = failed("writing beside the placement map");
+        let writing = failed("writing the placement map's auxiliary data");
         self.written = true;
         let mut table = self.txn.open_table(side.table()).map_err(|e| writing(e.into()))?;
         table.remove(key).map_err(|e| writing(e.into()))?;
@@ -318,7 +321,7 @@ fn open_record<'a>(
     row: &'a [u8],
 ) -> Result<(RecordKey, rows::Checksum, &'a [u8]), MapError> {
     let Some(name) = RecordKey::from_bytes(key) else {
-        return Err(damaged(name_of(key), "its key is none"));
+        return Err(damaged(name_of(key), "its key is invalid"));
     };
     let (sum, bytes) = open(RECORD_ROW, key, row).map_err(|why| damaged(name.to_string(), why))?;
     Ok((name, sum, bytes))

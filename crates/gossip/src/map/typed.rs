@@ -45,10 +45,10 @@ pub enum Unreadable {
     #[error("field {0} is missing")]
     Missing(FieldId),
     /// A field holds what this version cannot read.
-    #[error("field {0} holds what this version cannot read")]
+    #[error("field {0} has a value that this version cannot read")]
     Field(FieldId),
     /// The key is not one of the kind.
-    #[error("its key is not one of its kind")]
+    #[error("its key does not match its record type")]
     Key,
 }
 

@@ -57,13 +57,14 @@ impl MembershipConfig {
             (
                 self.heartbeat_lasts >= self.longest_rest * 8
                     && self.heartbeat_lasts <= Duration::from_secs(3600),
-                "heartbeat_lasts must be 8 times longest_rest or more, and at most an hour: \
-                 heartbeats come by way of several nodes",
+                "heartbeat_lasts must be at least 8 times longest_rest and at most an hour: \
+                 heartbeats are relayed through several nodes",
             ),
             (
                 self.dead_node_grace >= Duration::from_secs(60)
                     && self.dead_node_grace <= Duration::from_secs(3600),
-                "dead_node_grace must be from 1 to 60 min: every restart's state stays that long",
+                "dead_node_grace must be from 1 to 60 min: the state of every restart is kept that \
+                 long",
             ),
             (
                 self.view_interval >= ms(20) && self.view_interval <= self.gossip_interval * 2,

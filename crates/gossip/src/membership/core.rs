@@ -215,17 +215,19 @@ impl Core {
         request: &[u8],
     ) -> Result<Vec<u8>, String> {
         if !self.admits(now, from) {
-            return Err("too many requests: ask again later".to_owned());
+            return Err("too many requests: try again later".to_owned());
         }
-        let unread = || "the request can't be read".to_owned();
+        let unread = || "cannot read the request".to_owned();
         let encoded = match message::decode_request(request).ok_or_else(unread)? {
             Request::Greet(contact) if contact.store == from => {
                 message::encode::<Greeting>(&self.scout.answer(now, &contact, &self.view))
             }
-            Request::Greet(_) => return Err("it greets in another's name".to_owned()),
+            Request::Greet(_) => {
+                return Err("the greeting names a different node than its sender".to_owned());
+            }
             Request::Pull(wants) => message::encode::<Vec<Part>>(&self.rosters.parts(&wants)),
         };
-        encoded.ok_or_else(|| "the answer can't be written".to_owned())
+        encoded.ok_or_else(|| "cannot encode the response".to_owned())
     }
 
     /// Whether a mate is live, or another region was heard of late: a node alone carries nothing.

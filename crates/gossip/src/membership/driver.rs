@@ -49,20 +49,20 @@ pub(super) struct Desk(pub(super) mpsc::Sender<Asked>);
 #[async_trait::async_trait]
 impl Handler for Desk {
     async fn on_message(&self, from: StoreId, _payload: Bytes) {
-        tracing::debug!(%from, "dropped a message about rosters: they are asked for by calls");
+        tracing::debug!(%from, "dropped a one-way roster message: rosters must be requested");
     }
 
     async fn on_call(&self, from: StoreId, request: Bytes) -> Result<Bytes, String> {
         // Many may wait, so none that would be refused.
         if request.len() > MAX_REQUEST {
-            return Err("the request can't be read".to_owned());
+            return Err("cannot read the request".to_owned());
         }
         let (answer, answered) = oneshot::channel();
         let asked = Asked { from, request, answer };
-        self.0.try_send(asked).map_err(|_full| "this node is too busy to answer".to_owned())?;
+        self.0.try_send(asked).map_err(|_full| "this node is too busy to respond".to_owned())?;
         match answered.await {
             Ok(answer) => answer.map(Bytes::from),
-            Err(_gone) => Err("membership does not run here".to_owned()),
+            Err(_gone) => Err("membership is not running on this node".to_owned()),
         }
     }
 }
@@ -216,9 +216,9 @@ impl<'a> Driver<'a> {
                 states,
                 alarm = ALARM_STATES,
                 most = MAX_STATES,
-                "there are many states in one pool of the membership gossip, and every restart of \
-                 a node adds one for a while: look for nodes that start over and over \
-                 (`flocker events`), and for regions of too many nodes"
+                "a membership gossip pool has many states, and every node restart adds one \
+                 temporarily: check for nodes that restart repeatedly (`flocker events`) and for \
+                 regions with too many nodes"
             );
         }
         self.region.inlet().keep(&held);
@@ -314,7 +314,7 @@ impl<'a> Driver<'a> {
         };
         match entered.await {
             Ok(pool) => {
-                tracing::info!("this node carries between its region and the others");
+                tracing::info!("this node now relays gossip between its region and the others");
                 for store in self.core.bridges_to_meet() {
                     pool.gossip(store);
                 }
@@ -325,7 +325,7 @@ impl<'a> Driver<'a> {
                 Box::pin(self.obey(commands)).await;
             }
             Err(error) => {
-                tracing::error!(%error, "this node can't carry between regions");
+                tracing::error!(%error, "this node cannot relay gossip between regions");
                 self.core.fell_out();
             }
         }
@@ -333,7 +333,7 @@ impl<'a> Driver<'a> {
 
     async fn leave(&mut self) {
         let Some((pool, _)) = self.between.take() else { return };
-        tracing::info!("this node no longer carries between regions: others do");
+        tracing::info!("this node no longer relays gossip between regions: other nodes do");
         self.leaving.spawn(async move {
             pool.bid_farewell(STEPPED_DOWN).await;
             pool.close().await;
@@ -342,7 +342,7 @@ impl<'a> Driver<'a> {
 
     /// The pool between regions has ended by itself; the core will have this node enter anew.
     async fn fall_out(&mut self, why: &str) {
-        tracing::error!(why, "the gossip between regions ended by itself, and is started again");
+        tracing::error!(why, "gossip between regions stopped unexpectedly; restarting it");
         if let Some((pool, _)) = self.between.take() {
             pool.close().await;
         }
@@ -365,7 +365,7 @@ impl<'a> Driver<'a> {
         let book = self.inner.book.clone();
         let written = tokio::task::spawn_blocking(move || match book.learn_batch(&reached) {
             Err(error @ AddressError::Full) => {
-                tracing::warn!(%error, "some addresses are not noted");
+                tracing::warn!(%error, "some addresses were not recorded");
                 Ok(())
             }
             other => other,

@@ -7,11 +7,12 @@ use crate::addresses::AddressError;
 #[derive(Debug, thiserror::Error)]
 pub enum MembershipError {
     /// The configuration does not hold together.
-    #[error("the membership configuration can't be used: {0}")]
+    #[error("invalid membership configuration: {0}")]
     Config(&'static str),
     /// The incarnation can't be announced.
     #[error(
-        "this store's count of starts ({0}) is beyond what can be announced: the state database is damaged; move the state folder away and join as a new node"
+        "this store's start count ({0}) is too large to announce: the state database is damaged; \
+         move the state directory aside and join as a new node"
     )]
     Incarnation(u64),
     /// A value can't be announced.
@@ -22,11 +23,12 @@ pub enum MembershipError {
     Start(String),
     /// Gossip ended although no one asked it to.
     #[error(
-        "membership gossip ended by itself ({0}): this node no longer knows who is alive; it must be started again"
+        "membership gossip stopped unexpectedly ({0}): this node can no longer tell which nodes \
+         are alive and must be restarted"
     )]
     Ended(String),
     /// It runs already.
-    #[error("membership runs already: it can't be run twice at once")]
+    #[error("membership is already running")]
     Running,
     /// The address book could not be written.
     #[error(transparent)]
@@ -37,11 +39,15 @@ pub enum MembershipError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
     /// The key is reserved, empty, too long or has other characters.
-    #[error("'{0}' can't be announced as a key: use 2 to {MAX_KEY_BYTES} of a-z, 0-9 and '_'")]
+    #[error(
+        "'{0}' cannot be announced as a key: use 2 to {MAX_KEY_BYTES} characters from a-z, 0-9 and \
+         '_'"
+    )]
     Key(String),
     /// The value is too long.
     #[error(
-        "the value of '{key}' has {len} bytes and may have {MAX_VALUE_BYTES}: announce a digest of it, and let peers pull it"
+        "the value of '{key}' is {len} bytes, but the limit is {MAX_VALUE_BYTES}: announce a \
+         digest and let peers pull the value"
     )]
     Long {
         /// The key.
@@ -51,7 +57,8 @@ pub enum ValueError {
     },
     /// All values together are too long.
     #[error(
-        "with '{key}' this node would announce {len} bytes in {keys} keys, and may announce {MAX_ANNOUNCED_BYTES} in {MAX_KEYS}"
+        "with '{key}' this node would announce {len} bytes in {keys} keys; the limit is \
+         {MAX_ANNOUNCED_BYTES} bytes in {MAX_KEYS} keys"
     )]
     Total {
         /// The key.

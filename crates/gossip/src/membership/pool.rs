@@ -92,7 +92,7 @@ impl Pool {
     /// safe, and may be awaited again.
     pub(super) fn ended(&self) -> impl Future<Output = String> + use<> {
         let ended = self.chat.termination_watcher();
-        async move { ended.await.map_or_else(|e| format!("{e:#}"), |()| "without a word".into()) }
+        async move { ended.await.map_or_else(|e| format!("{e:#}"), |()| "unknown cause".into()) }
     }
 
     /// What the pool holds, as long as the lock is.
@@ -164,8 +164,8 @@ impl Pool {
         self.inlet.close();
         match timeout(ENDING, self.chat.shutdown()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "membership gossip did not end well"),
-            Err(_) => tracing::warn!("membership gossip did not end in time"),
+            Ok(Err(error)) => tracing::warn!(%error, "membership gossip did not stop cleanly"),
+            Err(_) => tracing::warn!("membership gossip did not stop in time"),
         }
     }
 

@@ -151,7 +151,7 @@ impl Inlet {
     fn log_refused(&self, from: StoreId, reject: Reject) {
         if reject == Reject::Own {
             // A peer that answers an older digest of ours does this too.
-            tracing::debug!(%from, reason = %reject, "a gossip message is not used");
+            tracing::debug!(%from, reason = %reject, "ignored a gossip message");
             return;
         }
         let now = self.clock.boot();
@@ -185,7 +185,7 @@ impl Handler for Inlet {
     }
 
     async fn on_call(&self, _from: StoreId, _payload: Bytes) -> Result<Bytes, String> {
-        Err("membership answers no calls".to_owned())
+        Err("membership accepts only one-way messages".to_owned())
     }
 }
 
@@ -237,8 +237,9 @@ impl Socket for Outlet {
             tracing::error!(
                 bytes = bytes.len(),
                 most = self.kind.max_frame(),
-                "the membership gossip has outgrown its messages, and peers no longer learn from \
-                 this node: remove nodes that are gone, and look for nodes that start over and over"
+                "the membership state no longer fits in a gossip message, so peers get no updates \
+                 from this node: remove nodes that are gone, and check for nodes that restart \
+                 repeatedly"
             );
             return Ok(());
         }
@@ -253,8 +254,8 @@ impl Socket for Outlet {
             let mut rest = &bytes[..];
             match ChitchatMessage::deserialize(&mut rest) {
                 Ok(message) if rest.is_empty() => return Ok((chat_id::address(from), message)),
-                Ok(_) => tracing::warn!(%from, "a gossip message has bytes too many"),
-                Err(error) => tracing::warn!(%from, %error, "a gossip message can't be read"),
+                Ok(_) => tracing::warn!(%from, "a gossip message has trailing bytes"),
+                Err(error) => tracing::warn!(%from, %error, "cannot read a gossip message"),
             }
         }
     }

@@ -60,25 +60,25 @@ const IPV6: u8 = 6;
 /// Why a message is not passed on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Reject {
-    #[error("it is cut short or has bytes too many")]
+    #[error("it is truncated or has trailing bytes")]
     Length,
-    #[error("it is no gossip message of a version that this node speaks")]
+    #[error("it is not a gossip message of a supported version")]
     Form,
-    #[error("it is of another pool or cluster")]
+    #[error("it belongs to another pool or cluster")]
     Cluster,
-    #[error("it names a node in a way that no node of ours does")]
+    #[error("it contains an invalid node ID")]
     Name,
-    #[error("a compressed block in it can't be read, or there are more than {MAX_BLOCKS}")]
+    #[error("it has an unreadable compressed block, or more than {MAX_BLOCKS} blocks")]
     Blocks,
-    #[error("versions in it are out of order")]
+    #[error("its versions are out of order")]
     Versions,
-    #[error("a key or value in it is longer than allowed")]
+    #[error("it contains a key or value that is too long")]
     Value,
-    #[error("it tells this node what this node itself says")]
+    #[error("it contains updates to this node's own state")]
     Own,
-    #[error("it would make this node remember more than {MAX_STATES} states")]
+    #[error("it would make this node store more than {MAX_STATES} states")]
     States,
-    #[error("it would make this node remember too much of one state")]
+    #[error("it would exceed the size limit for one state")]
     Held,
 }
 

@@ -467,8 +467,8 @@ impl MemberView {
             if self.unreadable.insert((run.store, run.generation)) {
                 tracing::warn!(
                     store = %run.store,
-                    "what a node says of itself can't be read, and it is left out: it may run a \
-                     newer flocker; upgrade this node"
+                    "ignoring a node whose announcement cannot be read: it may run a newer \
+                     flocker; upgrade this node"
                 );
             }
             return None;
@@ -493,8 +493,8 @@ impl MemberView {
             self.copy_warned = Some(now);
             tracing::error!(
                 store = %self.me,
-                "another node runs with this node's store: a copied or restored disk; stop one of \
-                 them, move its state folder away and join it as a new node"
+                "another node is running with this node's store (a copied or restored disk): stop \
+                 one of them, move its state directory aside and join it as a new node"
             );
         }
     }

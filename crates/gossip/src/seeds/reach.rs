@@ -126,7 +126,7 @@ impl<T: Send + 'static, E: Send + 'static> Reach<T, E> {
             self.resolving.spawn(async move {
                 let found = timeout(RESOLVE, resolver.resolve(&seed.host, seed.port)).await;
                 let addresses = match found {
-                    Err(_) => Err(format!("no answer within {} s", RESOLVE.as_secs())),
+                    Err(_) => Err(format!("no response within {} s", RESOLVE.as_secs())),
                     Ok(Err(error)) => Err(format!("the name does not resolve: {error}")),
                     Ok(Ok(found)) if found.is_empty() => Err("the name has no address".to_owned()),
                     Ok(Ok(found)) => Ok(found),
@@ -211,7 +211,7 @@ mod tests {
             "10.0.0.2:4523 true",
             "10.0.0.3:4523 true",
             "gone:4523 the name does not resolve: no such name",
-            "hangs:4523 no answer within 5 s",
+            "hangs:4523 no response within 5 s",
             "none:4523 the name has no address",
         ];
         assert_eq!(outcomes, expected);

@@ -47,7 +47,7 @@ impl StateDb {
         match (std::fs::metadata(&path), had_one) {
             (Ok(_), _) => {}
             (Err(e), true) if e.kind() == std::io::ErrorKind::NotFound => {
-                return Err(map_damaged(&path, "it is gone"));
+                return Err(map_damaged(&path, "it is missing"));
             }
             (Err(e), false) if e.kind() == std::io::ErrorKind::NotFound => self.make(&path)?,
             (Err(e), _) => {
@@ -122,7 +122,7 @@ impl StateDb {
         drop(damaged);
         let old = if path.exists() {
             let old = free_name(path);
-            std::fs::rename(path, &old).map_err(|e| io("move away", path, &e))?;
+            std::fs::rename(path, &old).map_err(|e| io("move aside", path, &e))?;
             Some(old)
         } else {
             None
@@ -135,7 +135,7 @@ impl StateDb {
         let new = new_name(path);
         match std::fs::remove_file(&new) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                return Err(io("remove the unfinished", &new, &e));
+                return Err(io("remove the incomplete", &new, &e));
             }
             _ => {}
         }
@@ -186,7 +186,7 @@ fn open(path: &Path, checked: bool) -> Result<Database, StoreError> {
         Ok(found) if found.len() == 0 => return Err(map_damaged(path, "it is empty")),
         Ok(_) => {}
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-            return Err(map_damaged(path, "it is gone"));
+            return Err(map_damaged(path, "it is missing"));
         }
         Err(e) => return Err(io("open", path, &e)),
     }
@@ -206,7 +206,7 @@ fn check_owner(database: &Database, path: &Path, own: StoreId) -> Result<(), Sto
     match format.as_deref() {
         Some([FORMAT_VERSION]) => {}
         Some([found]) => return Err(StoreError::Format { path: path.to_owned(), found: *found }),
-        _ => return Err(map_damaged(path, "it does not say its format")),
+        _ => return Err(map_damaged(path, "it has no format version")),
     }
     let store: [u8; 16] = store
         .and_then(|bytes| bytes.try_into().ok())

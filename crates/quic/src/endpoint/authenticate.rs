@@ -51,7 +51,7 @@ impl Authenticator {
                 return None;
             }
             Err(_elapsed) => {
-                self.refuse(remote, Refusal::Unfinished, "the handshake was not finished in time");
+                self.refuse(remote, Refusal::Unfinished, "the handshake timed out");
                 return None;
             }
         };
@@ -75,13 +75,13 @@ impl Authenticator {
     /// Whose certificate it is. TLS has checked its signature and dates already.
     fn identify(&self, quic: &quinn::Connection) -> Result<StoreId, (Refusal, &'static str)> {
         let Some(leaf) = leaf(quic) else {
-            return Err((Refusal::NoCertificate, "it has no certificate of this cluster"));
+            return Err((Refusal::NoCertificate, "it has no certificate from this cluster"));
         };
         match store_of_certificate(&leaf) {
-            None => Err((Refusal::NoIdentity, "its certificate names no node")),
+            None => Err((Refusal::NoIdentity, "its certificate does not identify a node")),
             Some(store) if store == self.store => Err((
                 Refusal::Myself,
-                "it shows this node's own identity: is its disk a copy of this one's?",
+                "it presented this node's own identity: was its disk copied from this node?",
             )),
             Some(store) => Ok(store),
         }
@@ -108,7 +108,7 @@ impl Authenticator {
                 Some(Accepted::Peer(Connection::new(quic, peer, false, lane, window)))
             }
             Ok(None) | Err(_) => {
-                self.refuse(remote, Refusal::Unfinished, "it left before it was let in");
+                self.refuse(remote, Refusal::Unfinished, "it disconnected before it was accepted");
                 None
             }
         }

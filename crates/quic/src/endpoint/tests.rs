@@ -120,7 +120,7 @@ async fn a_client_without_a_certificate_is_not_heard() {
     assert!(accepted.is_empty());
     let quinn::ConnectionError::ApplicationClosed(close) = ended else { panic!("{ended}") };
     assert_eq!(close.error_code, CloseCode::NotAMember.into());
-    let lines = log.lines_with(&["WARN", "127.0.0.1", "it has no certificate of this cluster"]);
+    let lines = log.lines_with(&["WARN", "127.0.0.1", "it has no certificate from this cluster"]);
     assert_eq!(lines.len(), 1, "{}", log.text());
 }
 
@@ -159,9 +159,10 @@ async fn a_certificate_that_names_no_node_or_this_one_is_refused() {
     let ca = cluster();
     let node = Endpoint::bind(&control(), &ca.identity(store(1))).expect("node");
     let nameless = ca.identity_for_names(&["localhost".to_owned()]);
-    for (identity, reason) in
-        [(nameless, "names no node"), (ca.identity(store(1)), "this node's own identity")]
-    {
+    for (identity, reason) in [
+        (nameless, "does not identify a node"),
+        (ca.identity(store(1)), "this node's own identity"),
+    ] {
         let log = capture_log();
         let stranger = Stranger::new(Purpose::Control.alpn(), Some(&identity));
         let (ended, accepted) = serving(&node, stranger.connect_and_wait(node.local_addr())).await;
@@ -201,7 +202,7 @@ async fn a_refused_node_learns_why_before_it_believes_itself_connected() {
     let (result, accepted) = serving(&node, dial).await;
     assert!(accepted.is_empty());
     let error = result.expect_err("refused").to_string();
-    assert!(error.contains("it refused this node"), "{error}");
+    assert!(error.contains("the peer refused this node"), "{error}");
 }
 
 #[tokio::test]
@@ -310,8 +311,8 @@ async fn a_joiner_is_held_to_its_bounds() {
     let ca = cluster();
     let node = Endpoint::bind(&control(), &ca.identity(store(1))).expect("node");
     for (request, wait, reason) in [
-        (Some(vec![0; crate::MAX_JOIN_REQUEST + 1]), SOON, "are allowed"),
-        (None, Duration::from_millis(300), "no answer within 300ms"),
+        (Some(vec![0; crate::MAX_JOIN_REQUEST + 1]), SOON, "exceeds the limit"),
+        (None, Duration::from_millis(300), "no response within 300ms"),
     ] {
         let join = async {
             let joiner = connect_to_join(node.local_addr(), ca.fingerprint(), SOON).await?;

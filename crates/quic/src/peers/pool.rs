@@ -195,7 +195,7 @@ impl Pool {
     }
 
     pub(super) fn drop_older(&self, store: StoreId, before: BootTime) {
-        self.drop_links(store, before, "the process at its other end was another", |_| true);
+        self.drop_links(store, before, "the peer has restarted", |_| true);
     }
 
     /// Closes every connection to a process that was found gone: nothing more is sent on one that has yet to
@@ -242,7 +242,7 @@ impl Pool {
         let mut untaken = locked(&self.untaken);
         untaken.retain(|connection| !connection.is_closed());
         if untaken.len() >= MAX_UNTAKEN {
-            tracing::warn!("nobody serves the connections that this node dials");
+            tracing::warn!("outgoing connections are not being served");
             untaken.pop_front();
         }
         untaken.push_back(connection);
@@ -255,7 +255,7 @@ impl Pool {
             if let Err(e) = ended
                 && e.is_panic()
             {
-                tracing::error!("a task of the connection pool panicked: {e}");
+                tracing::error!("a connection pool task panicked: {e}");
             }
         }
         tasks.spawn_on(task, self.endpoint.runtime());

@@ -73,7 +73,7 @@ async fn first_to_answer(
                 Some(Ok(Ok(connection))) => return Ok(connection),
                 Some(Ok(Err(QuicError::Dial { at, reason, .. }))) => tried.push((at, reason)),
                 Some(Ok(Err(other))) => return Err(other),
-                Some(Err(e)) => tracing::error!("a dial's task failed: {e}"),
+                Some(Err(e)) => tracing::error!("a dial task failed: {e}"),
                 None if tried.is_empty() => return Err(QuicError::NoAddress { to }),
                 None => return Err(QuicError::Unreachable { to, tried }),
             },
@@ -103,15 +103,15 @@ pub(super) async fn watch_over(pool: Weak<Pool>, connection: Connection) {
         let asked = now();
         let (why, is_gone) = match silence.look(asked, connection.traffic()) {
             Finding::Well => continue,
-            Finding::Dead => ("it answers nothing", false),
+            Finding::Dead => ("it is not responding", false),
             Finding::Waiting if listens_no_more(&pool, &connection).await => {
-                ("nothing listens there any more", true)
+                ("nothing is listening there any more", true)
             }
             Finding::Waiting => continue,
         };
         tracing::warn!(
             peer = %connection.peer(), remote = %connection.remote_addr(),
-            "closed a connection to a silent peer: {why}"
+            "closed a connection to an unresponsive peer: {why}"
         );
         connection.close(CloseCode::Gone, why);
         if let Some(pool) = pool.upgrade().filter(|_| is_gone) {

@@ -274,9 +274,9 @@ async fn a_node_that_is_away_is_an_error_at_once_and_found_when_it_is_back() {
     for _ in 0..6 {
         let dial = a.peers.connection(store(3), SOON);
         let error = tokio::time::timeout(SOON, dial).await.expect("quick").expect_err("away");
-        assert!(error.to_string().contains("nothing listens there"), "{error}");
+        assert!(error.to_string().contains("nothing is listening"), "{error}");
     }
-    let lines = log.lines_with(&["WARN", "cannot connect to node", "nothing listens there"]);
+    let lines = log.lines_with(&["WARN", "cannot connect to node", "nothing is listening"]);
     assert!((1..=4).contains(&lines.len()), "{}", log.text());
     let config = EndpointConfig { bind: at, ..control() };
     let b = within(Node::restart(ca.identity(store(3)), &config, &book)).await;
@@ -307,11 +307,11 @@ async fn a_killed_peer_is_noticed_before_the_idle_timeout_and_found_again_at_its
     say_something(&connection).await;
     // 120 s would be the idle timeout: it is the closed port that tells.
     within(connection.closed()).await;
-    let lines = log.lines_with(&["WARN", "nothing listens there any more"]);
+    let lines = log.lines_with(&["WARN", "nothing is listening there any more"]);
     assert_eq!(lines.len(), 1, "{}", log.text());
     assert!(a.peers.existing(store(2)).is_none());
     let error = a.peers.connection(store(2), SOON).await.expect_err("it is gone");
-    assert!(error.to_string().contains("nothing listens"), "{error}");
+    assert!(error.to_string().contains("nothing is listening"), "{error}");
     let config = EndpointConfig { bind: at, ..slow };
     let again = within(Node::restart(identity, &config, &book)).await;
     within(a.connected_to(&again)).await;
@@ -349,7 +349,7 @@ async fn a_peer_that_answers_nothing_is_dropped_and_an_idle_connection_is_kept()
     within(fell_asleep).await.expect("its only thread is taken");
     say_something(&connection).await;
     within(connection.closed()).await;
-    assert_eq!(log.lines_with(&["WARN", "it answers nothing"]).len(), 1, "{}", log.text());
+    assert_eq!(log.lines_with(&["WARN", "it is not responding"]).len(), 1, "{}", log.text());
     drop(wake);
     runtime.shutdown_background();
 }
@@ -373,7 +373,7 @@ async fn a_peer_that_says_goodbye_is_replaced_at_once() {
     b.tasks.shutdown().await;
     drop(b);
     let ended = within(first.closed()).await.to_string();
-    assert!(ended.contains("the node shuts down"), "{ended}");
+    assert!(ended.contains("the node is shutting down"), "{ended}");
     let config = EndpointConfig { bind: at, ..control() };
     let b = within(Node::restart(identity, &config, &book)).await;
     let second = within(a.connected_to(&b)).await;

@@ -303,13 +303,14 @@ impl Backend for MemoryBackend {
             return Err(BackendError::Cut { volume, at, source });
         }
         if bytes.len() as u64 > header.length {
-            return Err(bad("it goes on beyond its length"));
+            return Err(bad("it exceeds its declared length"));
         }
         if blake3::hash(&bytes).as_bytes().as_slice() != header.detail {
             return Err(bad("it does not match its checksum"));
         }
         self.may(Operation::Receive)?;
-        let tree: Tree = postcard::from_bytes(&bytes).map_err(|_cause| bad("it is no tree"))?;
+        let tree: Tree =
+            postcard::from_bytes(&bytes).map_err(|_cause| bad("it is not a valid tree"))?;
         self.with(volume, |memory| {
             acceptable(volume, memory, header)?;
             let known = |kept: &Kept| header.descends_from(&kept.info);
@@ -459,7 +460,11 @@ impl Backend for MemoryBackend {
                 return Err(unique("its newest snapshot"));
             }
             let before = base.map(|kept| kept.tree.clone()).unwrap_or_default();
-            if memory.writable && before != tree { Err(unique("its tail")) } else { Ok(()) }
+            if memory.writable && before != tree {
+                Err(unique("its unreplicated data"))
+            } else {
+                Ok(())
+            }
         })?;
         locked(&self.volumes).remove(&volume);
         let folder = self.folder(volume);

@@ -117,7 +117,7 @@ impl Apply {
         }
         match *command {
             Command::Whole { .. } | Command::Incremental { .. } => {
-                return Err(io::Error::new(ErrorKind::InvalidData, "a second beginning"));
+                return Err(io::Error::new(ErrorKind::InvalidData, "duplicate start command"));
             }
             Command::Nothing | Command::End => {}
             Command::MakeFile { path } => {
@@ -249,7 +249,7 @@ impl Apply {
             return Ok(&self.root);
         }
         let base = self.base.as_ref().filter(|_| origin.base.as_ref() == Some(uuid));
-        base.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "content of another subvolume"))
+        base.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "data from another subvolume"))
     }
 
     /// The file at this path, open for its content.
@@ -284,7 +284,10 @@ impl Apply {
 fn regular(root: &Root, path: &[u8], access: OFlags) -> io::Result<OwnedFd> {
     let found = root.file(path, OFlags::PATH, Mode::empty())?;
     if FileType::from_raw_mode(fstat(&found)?.st_mode) != FileType::RegularFile {
-        return Err(io::Error::new(ErrorKind::InvalidData, "content for what is no file"));
+        return Err(io::Error::new(
+            ErrorKind::InvalidData,
+            "data for something that is not a regular file",
+        ));
     }
     Ok(openat(CWD, by_number(&found, b""), access | OFlags::CLOEXEC, Mode::empty())?)
 }
@@ -306,7 +309,7 @@ fn copy(from: &OwnedFd, mut at: u64, to: &OwnedFd, mut offset: u64, len: u64) ->
         let most = usize::try_from(left).unwrap_or(usize::MAX).min(1 << 30);
         match copy_file_range(from, Some(&mut at), to, Some(&mut offset), most) {
             Ok(0) => {
-                return Err(io::Error::new(ErrorKind::InvalidData, "content that is not there"));
+                return Err(io::Error::new(ErrorKind::InvalidData, "the source data is missing"));
             }
             Ok(copied) => left = left.saturating_sub(copied as u64),
             Err(Errno::INTR) => {}

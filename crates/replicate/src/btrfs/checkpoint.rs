@@ -42,7 +42,9 @@ impl Volume {
     /// is worth no more than none.
     pub(super) fn kept_part(&self) -> Result<Option<Partial>> {
         let read = durable::read(&self.path("offer"), VERSION, LIMIT).unwrap_or_else(|error| {
-            tracing::warn!(volume = %self.id, %error, "a partial stream is begun anew");
+            tracing::warn!(
+                volume = %self.id, %error, "restarting a partial stream from the beginning"
+            );
             None
         });
         let partial = read.and_then(|(_, bytes)| postcard::from_bytes::<Partial>(&bytes).ok());

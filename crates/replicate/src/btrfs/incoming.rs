@@ -140,7 +140,10 @@ impl Volume {
                 if at - partial.kept_at >= checkpoint::AFTER_CUT
                     && let Err(error) = self.keep_part(&mut partial)
                 {
-                    tracing::warn!(volume = %self.id, %error, "a restart will lose a partial stream");
+                    tracing::warn!(
+                        volume = %self.id, %error,
+                        "a partial stream will be lost if the agent restarts"
+                    );
                 }
                 *incoming = Some(partial);
                 return Err(BackendError::Cut { volume: self.id, at, source });
@@ -176,7 +179,7 @@ impl Volume {
         if let Some(base) = &header.base
             && record.on_line(base)?.head >= offered
         {
-            return Err(self.bad("it builds on a snapshot that is newer than its own"));
+            return Err(self.bad("its base snapshot is newer than its own snapshot"));
         }
         Ok(())
     }
@@ -252,7 +255,7 @@ impl Volume {
             rest = after;
         }
         if partial.ended && rest.len() > Chain::LEN {
-            return Err(self.bad("it goes on beyond its end"));
+            return Err(self.bad("it has data after its end"));
         }
         Ok(bytes.len() - rest.len())
     }
@@ -265,7 +268,7 @@ impl Volume {
                 Command::Incremental { uuid, base } if incremental => {
                     Origin { uuid, base: Some(base) }
                 }
-                _ => return Err(self.bad("it does not begin as its header says")),
+                _ => return Err(self.bad("its start does not match its header")),
             });
             return Ok(());
         };
@@ -282,9 +285,9 @@ impl Volume {
         });
         done.map_err(|error| {
             if is_of_stream(&error) {
-                self.bad(format!("it says what cannot be done here: {error}"))
+                self.bad(format!("it contains a command that cannot be applied: {error}"))
             } else {
-                BackendError::io("write what is received to", self.path("receiving"), error)
+                BackendError::io("write received data to", self.path("receiving"), error)
             }
         })
     }
@@ -378,7 +381,7 @@ impl Partial {
             return Ok(Left::Cut(ErrorKind::UnexpectedEof.into()));
         }
         if rest != self.chain.bytes() {
-            return Err("its beginning was another when it was sent first");
+            return Err("its start differs from the first attempt");
         }
         Ok(Left::Whole)
     }

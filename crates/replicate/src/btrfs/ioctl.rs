@@ -62,7 +62,7 @@ fn call<const OPCODE: Opcode, T: Takes<OPCODE>>(
 /// The arguments of the calls that name a subvolume in a folder.
 fn named(name: &str) -> io::Result<raw::btrfs_ioctl_vol_args_v2> {
     if name.is_empty() || name.len() > NAME_MAX || name.contains(['/', '\0']) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "no name for a subvolume"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid subvolume name"));
     }
     let mut bytes = [0; 4040];
     for (to, from) in bytes.iter_mut().zip(name.bytes()) {

@@ -77,7 +77,8 @@ impl Volume {
         let branch = record.set_aside(&name, Some(from), at, vec![kept]).name;
         tracing::warn!(
             volume = %self.id, branch,
-            "someone wrote to this replica: that is kept as a branch, and replaced"
+            "this replica was modified locally: saving the changes as a branch and resetting the \
+             replica"
         );
         self.commit(work, record)
     }

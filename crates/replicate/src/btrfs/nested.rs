@@ -23,7 +23,8 @@ impl Volume {
         subvolume::rename(&live, &left)?;
         tracing::warn!(
             volume = %self.id, folder = %left.display(),
-            "a service made subvolumes in its volume, which no copy has: the folder is kept"
+            "a service created subvolumes in its volume, which are not replicated: keeping the \
+             directory"
         );
         Ok(())
     }
@@ -52,8 +53,8 @@ pub(super) fn complaint(left: &[PathBuf]) -> Option<String> {
     let folders: Vec<String> = left.iter().map(|path| path.display().to_string()).collect();
     (!folders.is_empty()).then(|| {
         format!(
-            "btrfs subvolumes that services made in their volumes are in no copy, and stayed in {}: take out what \
-             is needed, then remove that",
+            "btrfs subvolumes that services created in their volumes are not replicated and were \
+             left in {}: copy out what you need, then remove them",
             folders.join(", ")
         )
     })

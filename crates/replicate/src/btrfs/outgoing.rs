@@ -52,14 +52,16 @@ impl Volume {
         let snapshot = &snapshot;
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC).map_err(|e| open(e.into()))?;
         if let Err(error) = fcntl_setpipe_size(&writer, PIPE) {
-            tracing::debug!(%error, "a pipe stays as small as it is");
+            tracing::debug!(%error, "cannot enlarge a pipe");
         }
         thread::scope(|scope| {
             let sending = scope.spawn(move || {
                 in_known_version(|version| ioctl::send(snapshot, base_id, version, &writer))
             });
             let passed = pass_on(File::from(reader), &flags, offset, out);
-            let sent = sending.join().unwrap_or_else(|_| Err(io::Error::other("its thread died")));
+            let sent = sending
+                .join()
+                .unwrap_or_else(|_| Err(io::Error::other("its thread terminated unexpectedly")));
             match (passed, sent) {
                 (Err(Passing::Output(source)), _) => {
                     Err(BackendError::Output { volume: self.id, source })

@@ -23,7 +23,7 @@ const OPTIONS: &str = "loop,noatime,nodev";
 #[derive(Debug, thiserror::Error)]
 pub enum PoolError {
     /// A program is missing.
-    #[error("'{program}' cannot be started ({source}): install {package}")]
+    #[error("cannot run '{program}' ({source}): install {package}")]
     Program {
         /// The program.
         program: &'static str,
@@ -44,14 +44,15 @@ pub enum PoolError {
     },
     /// The size given is too small.
     #[error(
-        "a pool of {bytes} bytes is too small: give at least {POOL_MIN_BYTES}, and no less than it has"
+        "a pool of {bytes} bytes is too small: specify at least {POOL_MIN_BYTES}, and no less than \
+         its current size"
     )]
     Small {
         /// The size given.
         bytes: u64,
     },
     /// Something else is mounted where the pool belongs.
-    #[error("{} is in use by {source_name}: unmount that first", path.display())]
+    #[error("{} is in use by {source_name}: unmount it first", path.display())]
     Taken {
         /// The folder.
         path: PathBuf,
@@ -94,7 +95,7 @@ impl Pool {
                 make(file, bytes)?;
                 bytes
             }
-            Err(error) => return Err(io("look at", file)(error)),
+            Err(error) => return Err(io("inspect", file)(error)),
         };
         if bytes > held {
             let file = OpenOptions::new().write(true).open(file).map_err(io("open", file))?;
@@ -191,7 +192,7 @@ fn make(file: &Path, bytes: u64) -> Result<(), PoolError> {
         .open(&fresh)
         .map_err(io)?;
     made.set_len(bytes).map_err(io)?;
-    run("mkfs.btrfs", "btrfs-progs", "make a btrfs in", &fresh, &|command| {
+    run("mkfs.btrfs", "btrfs-progs", "create a btrfs file system in", &fresh, &|command| {
         command.args(["--quiet", "--label", "flocker", "--"]).arg(&fresh)
     })?;
     made.sync_all().map_err(io)?;

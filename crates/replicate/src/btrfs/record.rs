@@ -104,7 +104,7 @@ impl Record {
                 Err(error) => return Err(BackendError::io("read", path, error)),
             };
             let entry = decode(&target)
-                .ok_or_else(|| damaged(path.clone(), "it is no entry of a journal".to_owned()))?;
+                .ok_or_else(|| damaged(path.clone(), "it is not a journal entry".to_owned()))?;
             record.add(entry);
         }
         Ok(Some(record))
@@ -123,7 +123,7 @@ impl Record {
         durable::write(&path, VERSION, &bytes)?;
         // It counts from here on. An entry that stays is passed over, and removed another time.
         if let Err(error) = self.clear_journal(folder) {
-            tracing::warn!(volume = %self.volume, %error, "old entries of its journal stay");
+            tracing::warn!(volume = %self.volume, %error, "cannot remove old journal entries");
         }
         Ok(())
     }
@@ -244,7 +244,7 @@ impl Record {
         for info in self.everything() {
             if !exists(&info.guid)? {
                 let volume = self.volume;
-                tracing::warn!(%volume, snapshot = %info.head, "a snapshot is not there any more");
+                tracing::warn!(%volume, snapshot = %info.head, "a snapshot no longer exists");
                 missing.insert(info.guid);
             }
         }
@@ -283,7 +283,7 @@ impl Record {
         let name = format!("diverged-{epoch}-{}", short_guid(&last.guid));
         tracing::warn!(
             volume = %self.volume, last = %last.head, received = %header.snapshot.head,
-            branch = name, "snapshots that the master's line does not have are kept as a branch"
+            branch = name, "snapshots that are not in the master's history were saved as a branch"
         );
         // A live tail that was set aside on top of them belongs to the same branch.
         let on_top = |branch: &&mut BranchInfo| branch.forked_from == Some(last.guid);
@@ -307,7 +307,7 @@ impl Record {
         let name = format!("changed-by-hand-{}", short_guid(&info.guid));
         tracing::warn!(
             volume = %self.volume, snapshot = %info.head, branch = name,
-            "someone wrote to a snapshot: it is kept as a branch"
+            "a snapshot was modified: saving it as a branch"
         );
         self.line.retain(|known| known.guid != info.guid);
         let before = self.line.iter().rfind(|known| known.head < info.head).map(|known| known.guid);

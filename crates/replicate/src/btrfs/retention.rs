@@ -20,7 +20,7 @@ impl Volume {
         }
         // What failed may have left some that no record tells of.
         if let Err(error) = self.remove_strays(&mut work) {
-            tracing::debug!(volume = %self.id, %error, "a snapshot that nobody needs stays for now");
+            tracing::debug!(volume = %self.id, %error, "cannot remove an unused snapshot yet");
         }
         Ok(gone.len())
     }
@@ -46,7 +46,10 @@ impl Volume {
             removed = removed.and(subvolume::destroy(&self.snapshot_path(guid)));
         }
         if is_full && let Err(error) = self.commit(work, without) {
-            tracing::warn!(volume = %self.id, %error, "its record is written once their room is free");
+            tracing::warn!(
+                volume = %self.id, %error,
+                "the volume record will be written once the removed snapshots' space is free"
+            );
         }
         removed
     }
@@ -62,7 +65,10 @@ impl Volume {
         if branch.snapshots.iter().any(|info| Some(info.guid) == rests) {
             return Err(BackendError::Unique {
                 volume: self.id,
-                what: format!("the live folder still rests on branch '{name}': demote it first;"),
+                what: format!(
+                    "branch '{name}', which the live directory is still based on (demote the \
+                     volume first),"
+                ),
             });
         }
         let gone: Vec<Guid> = branch.snapshots.iter().map(|info| info.guid).collect();
@@ -81,14 +87,14 @@ impl Volume {
             return Ok(Some(format!("its snapshot {}", newest.head)));
         }
         if let Some(left) = nested::left(self.folder())?.first() {
-            return Ok(Some(format!("subvolumes that its service made, in {},", left.display())));
+            return Ok(Some(format!("subvolumes that its service created in {}", left.display())));
         }
         if let Live::Writable { base } = record.live {
             if self.was_written_since(base.as_ref())? {
-                return Ok(Some("what was written since its newest snapshot".to_owned()));
+                return Ok(Some("data written since its latest snapshot".to_owned()));
             }
             if subvolume::has_inner(&self.path("live"))? {
-                return Ok(Some("subvolumes that its service made".to_owned()));
+                return Ok(Some("subvolumes that its service created".to_owned()));
             }
         }
         Ok(None)

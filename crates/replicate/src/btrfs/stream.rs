@@ -170,9 +170,9 @@ pub(super) fn opening(bytes: &[u8; OPENING]) -> Result<u32, &'static str> {
     let (magic, version) = bytes.split_at(MAGIC.len());
     let version = number(version);
     match u32::try_from(version) {
-        _ if magic != MAGIC => Err("it is no stream of btrfs"),
+        _ if magic != MAGIC => Err("it is not a btrfs stream"),
         Ok(version @ 1..=NEWEST) => Ok(version),
-        _ => Err("its version is not known here"),
+        _ => Err("its version is not supported"),
     }
 }
 
@@ -180,7 +180,7 @@ impl Head {
     pub(super) fn decode(bytes: &[u8; HEAD]) -> Result<Self, &'static str> {
         let len = usize::try_from(number(&bytes[..4])).unwrap_or(usize::MAX);
         if len > COMMAND_MAX {
-            return Err("a command is longer than any may be");
+            return Err("a command is too long");
         }
         let kind = u16::from_le_bytes([bytes[4], bytes[5]]);
         let checksum = u32::from_le_bytes([bytes[6], bytes[7], bytes[8], bytes[9]]);
@@ -203,7 +203,7 @@ impl Head {
         version: u32,
         bytes: &'a [u8],
     ) -> Result<Command<'a>, &'static str> {
-        let (head, body) = bytes.split_at_checked(HEAD).ok_or("a command is cut short")?;
+        let (head, body) = bytes.split_at_checked(HEAD).ok_or("a command is truncated")?;
         if checksum_of(head, body) != self.checksum {
             return Err("a command does not match its checksum");
         }
@@ -320,7 +320,7 @@ fn command<'a>(of: u16, all: &Attributes<'a>) -> Result<Command<'a>, &'static st
             len: all.number(kind::SIZE)?,
         },
         // 25, a compressed write, comes only to a reader that asks the kernel for it.
-        _ => return Err("a command is not known here"),
+        _ => return Err("a command is unknown"),
     })
 }
 
@@ -329,7 +329,7 @@ struct Attributes<'a>([Option<&'a [u8]>; kind::END]);
 
 impl<'a> Attributes<'a> {
     fn read(version: u32, mut rest: &'a [u8]) -> Result<Self, &'static str> {
-        let short = "an attribute is cut short";
+        let short = "an attribute is truncated";
         let mut all = [None; kind::END];
         while !rest.is_empty() {
             let (of, after) = rest.split_at_checked(2).ok_or(short)?;
@@ -343,8 +343,8 @@ impl<'a> Attributes<'a> {
             };
             match all.get_mut(of) {
                 Some(place @ None) => *place = Some(content),
-                Some(Some(_)) => return Err("an attribute comes twice"),
-                None => return Err("an attribute is not known here"),
+                Some(Some(_)) => return Err("an attribute is duplicated"),
+                None => return Err("an attribute is unknown"),
             }
             rest = after;
         }
@@ -363,24 +363,24 @@ impl<'a> Attributes<'a> {
     fn number(&self, of: usize) -> Result<u64, &'static str> {
         match self.bytes(of)? {
             bytes if bytes.len() == 8 => Ok(number(bytes)),
-            _ => Err("a number is not of its size"),
+            _ => Err("a number has the wrong size"),
         }
     }
 
     fn small(&self, of: usize) -> Result<u32, &'static str> {
-        u32::try_from(self.number(of)?).map_err(|_large| "a number is out of its range")
+        u32::try_from(self.number(of)?).map_err(|_large| "a number is out of range")
     }
 
     /// The highest number is no owner: the system takes it for none given.
     fn owner(&self, of: usize) -> Result<u32, &'static str> {
         match self.small(of)? {
-            u32::MAX => Err("an owner is none"),
+            u32::MAX => Err("an owner is invalid"),
             owner => Ok(owner),
         }
     }
 
     fn uuid(&self, of: usize) -> Result<[u8; 16], &'static str> {
-        self.bytes(of)?.try_into().map_err(|_other| "an identity is not of its size")
+        self.bytes(of)?.try_into().map_err(|_other| "a UUID has the wrong size")
     }
 
     fn time(&self, of: usize) -> Result<Time, &'static str> {
@@ -389,7 +389,7 @@ impl<'a> Attributes<'a> {
                 let nanos = u32::try_from(number(nanos)).unwrap_or(0);
                 Ok((number(seconds).cast_signed(), nanos))
             }
-            _ => Err("a time is none"),
+            _ => Err("a timestamp is invalid"),
         }
     }
 }

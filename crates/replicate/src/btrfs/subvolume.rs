@@ -21,7 +21,7 @@ fn place(path: &Path) -> io::Result<(File, &str)> {
     let name = path.file_name().and_then(|name| name.to_str());
     match (path.parent(), name) {
         (Some(folder), Some(name)) => Ok((File::open(folder)?, name)),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidInput, "no place for a subvolume")),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid subvolume path")),
     }
 }
 
@@ -90,7 +90,7 @@ pub(super) fn has_inner(path: &Path) -> Result<bool> {
 
 /// What the file system knows of it.
 pub(super) fn info(path: &Path) -> Result<ioctl::Info> {
-    File::open(path).and_then(ioctl::info).map_err(failed("look at the subvolume", path))
+    File::open(path).and_then(ioctl::info).map_err(failed("inspect the subvolume", path))
 }
 
 /// The same, with all that has been written to its files up to now. Costs the file system no commit, and others
@@ -99,8 +99,8 @@ pub(super) fn info_by_now(path: &Path) -> Result<ioctl::Info> {
     let file = File::open(path).map_err(failed("open", path))?;
     place(path)
         .and_then(|(folder, name)| ioctl::write_out(&file, folder, name))
-        .map_err(failed("write out", path))?;
-    ioctl::info(file).map_err(failed("look at the subvolume", path))
+        .map_err(failed("flush", path))?;
+    ioctl::info(file).map_err(failed("inspect the subvolume", path))
 }
 
 /// Whether anything in it changed after this transaction, what was written just now included. Costs a commit
@@ -116,9 +116,8 @@ pub(super) fn changed_by_now(path: &Path, since: u64) -> Result<bool> {
 /// Whether anything in it changed after this transaction, as far as it has been committed.
 pub(super) fn changed(path: &Path, since: u64) -> Result<bool> {
     let file = File::open(path).map_err(failed("open", path))?;
-    let known = ioctl::info(&file).map_err(failed("look at the subvolume", path))?;
-    Ok(known.generation > since
-        && census::changed(file, since).map_err(failed("look through", path))?)
+    let known = ioctl::info(&file).map_err(failed("inspect the subvolume", path))?;
+    Ok(known.generation > since && census::changed(file, since).map_err(failed("scan", path))?)
 }
 
 /// Writes out all that the file system of this path has not written yet, so that it shows in what
@@ -126,7 +125,7 @@ pub(super) fn changed(path: &Path, since: u64) -> Result<bool> {
 pub(super) fn flush(path: &Path) -> Result<()> {
     File::open(path)
         .and_then(|file| Ok(rustix::fs::syncfs(file)?))
-        .map_err(failed("write out the file system of", path))
+        .map_err(failed("flush the file system of", path))
 }
 
 /// How many files it holds, and their size in bytes.
@@ -134,7 +133,7 @@ pub(super) fn count(path: &Path) -> Result<(u64, u64)> {
     failpoint::point("count a subvolume's files")
         .and_then(|()| File::open(path))
         .and_then(census::count)
-        .map_err(failed("look through", path))
+        .map_err(failed("scan", path))
 }
 
 /// Limits what its files may take together: whoever writes beyond that is told that the quota is
@@ -149,7 +148,7 @@ pub(super) fn limit(path: &Path, bytes: Option<u64>) -> Result<()> {
 pub(super) fn exists(path: &Path) -> Result<bool> {
     failpoint::point("look at a subvolume")
         .and_then(|()| path.try_exists())
-        .map_err(failed("look at", path))
+        .map_err(failed("inspect", path))
 }
 
 /// Renames one. Durable with the next commit.

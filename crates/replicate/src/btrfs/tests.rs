@@ -205,7 +205,7 @@ impl Disk {
 fn another_file_system_and_a_second_process_are_refused() {
     let folder = tempfile::tempdir().expect("folder");
     let error = BtrfsBackend::open(folder.path()).expect_err("no btrfs").to_string();
-    assert!(error.contains("no folder of a btrfs"), "{error}");
+    assert!(error.contains("non-btrfs directory"), "{error}");
     let disk = Disk::new(256);
     let first = disk.backend("x");
     let error = BtrfsBackend::open(disk.path().join("x")).expect_err("locked").to_string();

@@ -75,7 +75,7 @@ impl Volume {
         let mut record = match Record::load(&folder)? {
             Some(record) if record.volume == id => record,
             Some(record) => {
-                return Err(damaged(format!("it is the record of volume {}", record.volume)));
+                return Err(damaged(format!("it belongs to volume {}", record.volume)));
             }
             None if subvolume::exists(&folder)? => {
                 return Err(damaged("it is missing".to_owned()));

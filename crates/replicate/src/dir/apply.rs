@@ -123,13 +123,13 @@ impl Way<'_, '_> {
             .apply
             .root
             .folder(parent)
-            .map_err(|e| self.failed("open the folder", parent, e))?;
+            .map_err(|e| self.failed("open the directory", parent, e))?;
         if !self.touched.contains_key(parent) {
-            let stat = fstat(&fd).map_err(|e| self.failed("look at", parent, e))?;
+            let stat = fstat(&fd).map_err(|e| self.failed("inspect", parent, e))?;
             let now = signature(&stat);
             if !self.superuser && now.mode & 0o300 != 0o300 {
                 fchmod(&fd, Mode::from_raw_mode(now.mode | 0o700))
-                    .map_err(|e| self.failed("open up", parent, e))?;
+                    .map_err(|e| self.failed("change the permissions of", parent, e))?;
             }
             self.touched.insert(parent.to_vec(), Touched { mtime: now.mtime, mode: now.mode });
         }
@@ -182,7 +182,7 @@ impl Way<'_, '_> {
                     tracing::warn!(
                         path = %self.apply.root.display(path).display(),
                         kept = %strays.join(number.to_string()).display(),
-                        "a file that is in no snapshot was in the way and is moved aside"
+                        "moved aside a conflicting file that is not in any snapshot"
                     );
                     return Ok(());
                 }
@@ -191,7 +191,7 @@ impl Way<'_, '_> {
                 Err(error) => return Err(failed(error.into())),
             }
         }
-        Err(failed(io::Error::other("ten thousand files were moved aside already")))
+        Err(failed(io::Error::other("10,000 files were already moved aside")))
     }
 
     fn put(&mut self, change: &Change) -> Result<()> {
@@ -234,7 +234,7 @@ impl Way<'_, '_> {
             .map_err(|e| self.failed("set the attributes of", &entry.path, e))?;
         if !set {
             let path = self.apply.root.display(&entry.path);
-            tracing::warn!(path = %path.display(), "not all of its extended attributes can be set here");
+            tracing::warn!(path = %path.display(), "cannot set some extended attributes of a file");
         }
         Ok(())
     }
@@ -279,7 +279,8 @@ impl Way<'_, '_> {
     }
 
     fn link(&self, folder: &OwnedFd, name: &[u8], path: &[u8], to: &[u8]) -> Result<()> {
-        let (from, first) = path::split(to).ok_or(ManifestError::Bad("a link to the volume"))?;
+        let (from, first) =
+            path::split(to).ok_or(ManifestError::Bad("a hard link to the volume root"))?;
         let from = self.apply.root.folder(from).map_err(|e| self.failed("open", to, e))?;
         self.retry(folder, name, path, |folder, name| {
             linkat(&from, first, folder, name, AtFlags::empty())
@@ -308,7 +309,7 @@ impl Way<'_, '_> {
         let file = match open(OFlags::empty()) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 chmodat(folder, name, own, AtFlags::empty())
-                    .map_err(|e| self.failed("open up", path, e))?;
+                    .map_err(|e| self.failed("change the permissions of", path, e))?;
                 open(OFlags::empty())
             }
             other => other,
@@ -412,7 +413,7 @@ impl Way<'_, '_> {
                 Ok(fd) => fd,
                 // It was one of those removed.
                 Err(error) if entry.is_none() && vanished(&error) => continue,
-                Err(error) => return Err(self.failed("open the folder", &path, error)),
+                Err(error) => return Err(self.failed("open the directory", &path, error)),
             };
             if let Some(entry) = &entry {
                 self.finish_folder(&fd, entry)?;
@@ -435,7 +436,8 @@ impl Way<'_, '_> {
                 .map_err(|e| self.failed("set the owner of", &entry.path, e))?;
         } else {
             // Its own user may set attributes only on what it may write to.
-            fchmod(fd, Mode::RWXU).map_err(|e| self.failed("open up", &entry.path, e))?;
+            fchmod(fd, Mode::RWXU)
+                .map_err(|e| self.failed("change the permissions of", &entry.path, e))?;
         }
         self.set_attributes(fd, entry)
     }

@@ -220,7 +220,7 @@ impl SnapshotTree {
 
     /// Writes an extent's bytes from this one on.
     fn pass(&self, extent: &Extent, skip: u64, out: &mut dyn Write) -> Result<()> {
-        let failed = |e| BackendError::io("pass on", self.volume.path("packs"), e);
+        let failed = |e| BackendError::io("forward", self.volume.path("packs"), e);
         match extent {
             Extent::Data { hash, .. } => {
                 let content = self.with(|reader| reader.read(hash))?;

@@ -79,8 +79,8 @@ impl FrameHeader {
         match header.form {
             RAW if header.stored == header.raw => Ok(header),
             ZSTD if header.stored < header.raw => Ok(header),
-            RAW | ZSTD => Err("a chunk's lengths contradict each other"),
-            _ => Err("a chunk is stored in an unknown form"),
+            RAW | ZSTD => Err("a chunk's lengths are inconsistent"),
+            _ => Err("a chunk is stored in an unknown format"),
         }
     }
 
@@ -94,12 +94,12 @@ impl FrameHeader {
 pub(crate) fn open(header: &FrameHeader, payload: Vec<u8>) -> Result<Vec<u8>, &'static str> {
     let content = if header.form == ZSTD {
         zstd::bulk::decompress(&payload, header.raw as usize)
-            .map_err(|_cause| "a chunk does not decompress to its length")?
+            .map_err(|_cause| "a chunk decompresses to the wrong length")?
     } else {
         payload
     };
     if content.len() != header.raw as usize {
-        return Err("a chunk does not have its length");
+        return Err("a chunk has the wrong length");
     }
     if ChunkHash::of(&content) != header.hash {
         return Err("a chunk does not match its hash");

@@ -71,7 +71,7 @@ impl<'a> FrameReader<'a> {
             Ok(0) => Ok(slots),
             Ok(_) => Err(BackendError::BadStream {
                 volume: self.volume,
-                why: "it goes on beyond its length".to_owned(),
+                why: "it exceeds its declared length".to_owned(),
             }),
             Err(source) => Err(self.cut(source)),
         }
@@ -91,7 +91,7 @@ impl<'a> FrameReader<'a> {
         let mut header = [0; FRAME_HEADER];
         let left = length - self.at;
         if left < FRAME_HEADER as u64 {
-            return Ok(Err("it ends within a frame"));
+            return Ok(Err("it ends in the middle of a frame"));
         }
         self.fill(&mut header)?;
         let header = match FrameHeader::decode(&header) {
@@ -99,7 +99,7 @@ impl<'a> FrameReader<'a> {
             Err(why) => return Ok(Err(why)),
         };
         if header.frame_len() > left {
-            return Ok(Err("a frame goes on beyond the stream's end"));
+            return Ok(Err("a frame extends past the end of the stream"));
         }
         let offset = MAGIC.len() as u64 + self.at;
         let mut payload = vec![0; header.stored as usize];
@@ -145,7 +145,7 @@ impl<'a> FrameReader<'a> {
         }
         let source = io::Error::new(
             io::ErrorKind::InvalidData,
-            "what was kept of it is damaged from here on and has to come again",
+            "the saved partial stream is damaged from this offset and must be sent again",
         );
         BackendError::Cut { volume: self.volume, at: start, source }
     }

@@ -32,7 +32,7 @@ pub(crate) fn check_header(header: &StreamHeader) -> Result<Detail> {
     }
     match postcard::take_from_bytes(&header.detail) {
         Ok((detail, [])) => Ok(detail),
-        _ => Err(bad("its header is of another format")),
+        _ => Err(bad("its header has a different format")),
     }
 }
 
@@ -62,7 +62,7 @@ impl Volume {
         match fs::metadata(&path) {
             Ok(found) => Ok(found.len().saturating_sub(MAGIC.len() as u64).min(header.length)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-            Err(error) => Err(BackendError::io("look at", path, error)),
+            Err(error) => Err(BackendError::io("inspect", path, error)),
         }
     }
 
@@ -127,7 +127,7 @@ impl Volume {
         if let Some(base) = header.base {
             let base = state.on_line(&base)?;
             if base.info.head >= offered {
-                return Err(self.bad("it builds on a snapshot that is newer than its own"));
+                return Err(self.bad("its base snapshot is newer than its own snapshot"));
             }
         }
         Ok(())
@@ -145,7 +145,7 @@ impl Volume {
             OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).map_err(io)?;
         file.write_all(MAGIC).map_err(io)?;
         let bytes = postcard::to_stdvec(header)
-            .map_err(|error| self.bad(&format!("its header cannot be kept: {error}")))?;
+            .map_err(|error| self.bad(&format!("its header cannot be saved: {error}")))?;
         durable::write(&self.offer_path(), OFFER_VERSION, &bytes)?;
         Ok(())
     }
@@ -223,7 +223,7 @@ fn rebase(state: &mut State, header: &StreamHeader) {
     tracing::warn!(
         volume = %state.volume, first = %first.info.head, last = %last.info.head,
         received = %header.snapshot.head, branch = name,
-        "snapshots that the master's line does not have are kept as a branch"
+        "snapshots that are not in the master's history were saved as a branch"
     );
     let tip = Some(last.info.guid);
     let kept_at = last.info.taken_at;

@@ -79,7 +79,8 @@ impl Volume {
             let branch = state.set_aside(&keep.name, at, keep.now, vec![kept]).name;
             tracing::warn!(
                 volume = %self.id, branch,
-                "someone wrote to this replica: that is kept as a branch, and replaced"
+                "this replica was modified locally: saving the changes as a branch and resetting \
+                 the replica"
             );
         }
         state.live = Live::Changing { from: Some(guid), to, writable: false };

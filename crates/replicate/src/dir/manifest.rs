@@ -185,7 +185,7 @@ pub(crate) fn content(
         return Ok(Content::Direct(extents));
     }
     if extents.len() > EXTENTS_MAX {
-        return Err(ManifestError::Bad("it holds a file that is too large"));
+        return Err(ManifestError::Bad("it contains a file that is too large"));
     }
     let mut pages = Vec::new();
     let mut page = Vec::new();
@@ -202,7 +202,7 @@ pub(crate) fn content(
         pages.push(writer.put_list(encode(&page)?)?);
     }
     if pages.len() > PAGES_MAX {
-        return Err(ManifestError::Bad("it holds a file that is too large"));
+        return Err(ManifestError::Bad("it contains a file that is too large"));
     }
     Ok(Content::Paged(pages))
 }
@@ -236,7 +236,7 @@ fn encode<T: Serialize + ?Sized>(value: &T) -> std::result::Result<Vec<u8>, Mani
     let bytes = postcard::to_extend(value, vec![VERSION])
         .map_err(|_cause| ManifestError::Bad("it cannot be encoded"))?;
     if bytes.len() > CHUNK_MAX {
-        return Err(ManifestError::Bad("it holds a file that is too large"));
+        return Err(ManifestError::Bad("it contains a file that is too large"));
     }
     Ok(bytes)
 }
@@ -245,10 +245,10 @@ fn decode<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> std::result::Result<T, Ma
     match bytes.split_first() {
         Some((&VERSION, bytes)) => match postcard::take_from_bytes(bytes) {
             Ok((value, [])) => Ok(value),
-            Ok(_) => Err(ManifestError::Bad("bytes follow its end")),
+            Ok(_) => Err(ManifestError::Bad("it has trailing bytes")),
             Err(_) => Err(ManifestError::Bad("it cannot be decoded")),
         },
-        _ => Err(ManifestError::Bad("its version is not known here")),
+        _ => Err(ManifestError::Bad("its version is not supported")),
     }
 }
 
@@ -261,7 +261,7 @@ pub(crate) fn own<T>(
         ManifestError::Store(error) => error,
         ManifestError::Bad(reason) => crate::error::BackendError::Damaged {
             path: path.to_owned(),
-            reason: format!("a snapshot's tree: {reason}"),
+            reason: format!("invalid snapshot tree: {reason}"),
         },
     })
 }

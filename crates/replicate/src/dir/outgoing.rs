@@ -92,7 +92,7 @@ impl Volume {
         let plan = self.planned(header.base, header.snapshot.guid)?;
         let changed = || BackendError::BadStream {
             volume: self.id,
-            why: "the chunks have been stored anew since it was planned: plan it again".to_owned(),
+            why: "the chunks were repacked after the stream was planned: plan it again".to_owned(),
         };
         if plan.header.detail != header.detail || offset > header.length {
             return Err(changed());

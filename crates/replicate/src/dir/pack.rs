@@ -145,14 +145,14 @@ pub(crate) fn index(path: &Path) -> Result<Vec<Slot>> {
     }
     file.read_exact(&mut magic).map_err(io)?;
     if &magic != MAGIC {
-        return Err(damaged("it does not begin as a pack of a known version does"));
+        return Err(damaged("its header is not that of a supported pack version"));
     }
     let mut trailer = [0; TRAILER];
     file.read_exact_at(&mut trailer, len - TRAILER as u64).map_err(io)?;
     let (index_len, hash) = trailer.split_at(8);
     let index_len = u64::from_le_bytes(index_len.try_into().unwrap_or([0xff; 8]));
     if index_len > len - least {
-        return Err(damaged("its index is longer than it is"));
+        return Err(damaged("its index is larger than the file"));
     }
     let end = len - TRAILER as u64 - index_len;
     let mut index = vec![0; usize::try_from(index_len).unwrap_or(usize::MAX)];
@@ -168,7 +168,7 @@ pub(crate) fn index(path: &Path) -> Result<Vec<Slot>> {
         let header = FrameHeader::decode(&frame).map_err(damaged)?;
         let offset = u64::from_le_bytes(entry[32..40].try_into().unwrap_or([0xff; 8]));
         if offset.saturating_add(u64::from(header.stored)) > end {
-            return Err(damaged("its index points beyond its end"));
+            return Err(damaged("its index points past the end of the file"));
         }
         slots.push(Slot { offset, header });
     }

@@ -229,7 +229,8 @@ impl<'a> Reading<'a> {
                 if !calm {
                     tracing::debug!(
                         path = %self.root.display(path).display(),
-                        "the file changes while it is read: this snapshot may hold it torn"
+                        "the file changed while it was being read: it may be inconsistent in this \
+                         snapshot"
                     );
                 }
                 let entry = before.entry(path, attributes, Kind::File { size, links: 1, content });

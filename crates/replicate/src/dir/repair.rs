@@ -106,7 +106,9 @@ impl Volume {
             if ChunkHash::of(&part.content) != hash {
                 return Err(BackendError::Damaged {
                     path: self.path("packs"),
-                    reason: "a chunk cannot be read, and another node has other content".to_owned(),
+                    reason:
+                        "a chunk cannot be read, and the data from another node does not match it"
+                            .to_owned(),
                 });
             }
             sound.push((hash, part.content));
@@ -156,7 +158,7 @@ impl Volume {
                         }
                         Err(error) => return Err(error),
                     }
-                    pace(u64::from(len)).map_err(|e| BackendError::io("go through", &packs, e))?;
+                    pace(u64::from(len)).map_err(|e| BackendError::io("scan", &packs, e))?;
                 }
             }
         }
@@ -249,7 +251,7 @@ impl Volume {
         let mut changes: Vec<Change> = Vec::new();
         for entry in wrong {
             let path = root.display(&entry.path);
-            tracing::warn!(path = %path.display(), "a replica's file was damaged: it is written anew");
+            tracing::warn!(path = %path.display(), "a file in a replica was damaged: rewriting it");
             let (parent, name) = split(&entry.path).unwrap_or_default();
             // The folder is changed by it and gets its time back.
             let folder = own(entry_at(&mut reader, manifest, parent), &packs)?;

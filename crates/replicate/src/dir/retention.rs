@@ -106,8 +106,8 @@ impl Volume {
         let heads: Vec<String> = damaged.iter().map(ToString::to_string).collect();
         (!heads.is_empty()).then(|| {
             format!(
-                "the disk has spoilt something of volume {}: its snapshots {} are not whole. Look at the disk; \
-                 `flocker snapshot rm` removes old ones",
+                "volume {} has disk corruption: its snapshots {} are damaged. Check the disk; \
+                 `flocker snapshot rm` removes old snapshots",
                 self.id,
                 heads.join(", ")
             )
@@ -130,7 +130,10 @@ impl Volume {
         if branch.snapshots.iter().any(|kept| live.contains(&kept.info.guid)) {
             return Err(BackendError::Unique {
                 volume: self.id,
-                what: format!("the live folder still rests on branch '{name}': demote it first;"),
+                what: format!(
+                    "branch '{name}', which the live directory is still based on (demote the \
+                     volume first),"
+                ),
             });
         }
         self.commit(&mut work, state)?;
@@ -149,7 +152,7 @@ impl Volume {
             return Ok(Some(format!("its snapshot {}", newest.info.head)));
         }
         if self.written_since(&mut work, &Still)? {
-            return Ok(Some("what was written since its newest snapshot".to_owned()));
+            return Ok(Some("data written since its latest snapshot".to_owned()));
         }
         Ok(None)
     }

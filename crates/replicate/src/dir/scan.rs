@@ -95,7 +95,7 @@ pub(crate) fn kind(stat: &Stat) -> Option<SeenKind> {
 /// Walks everything below the root, in the order of a snapshot.
 pub(crate) fn walk(root: &Root) -> Result<Vec<Seen>> {
     let fd = root.folder(b"").map_err(|e| BackendError::io("open", root.display(b""), e))?;
-    let stat = fstat(&fd).map_err(|e| BackendError::io("look at", root.display(b""), e))?;
+    let stat = fstat(&fd).map_err(|e| BackendError::io("inspect", root.display(b""), e))?;
     let top = signature(&stat);
     let mut waiting = vec![Seen { path: Vec::new(), kind: SeenKind::Folder, signature: top }];
     let mut all = Vec::new();
@@ -156,14 +156,16 @@ fn list(root: &Root, path: &[u8]) -> io::Result<Vec<Seen>> {
         if child.len() > PATH_MAX {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidFilename,
-                format!("a path in it is longer than {PATH_MAX} bytes"),
+                format!("it contains a path longer than {PATH_MAX} bytes"),
             ));
         }
         match kind(&stat) {
             Some(kind) => children.push(Seen { path: child, kind, signature: signature(&stat) }),
             None => {
                 let path = root.display(&child);
-                tracing::debug!(path = %path.display(), "a socket is not kept: who listens makes it anew");
+                tracing::debug!(
+                    path = %path.display(), "skipping a socket: its listener will recreate it"
+                );
             }
         }
     }

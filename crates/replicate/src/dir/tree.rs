@@ -83,10 +83,10 @@ impl Entry {
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         check_path(&self.path)?;
         if self.mode & !0o7777 != 0 {
-            return Err("a mode holds more than permission bits");
+            return Err("a mode contains more than permission bits");
         }
         if self.mtime.1 >= 1_000_000_000 {
-            return Err("a time has too many nanoseconds");
+            return Err("a timestamp has too many nanoseconds");
         }
         xattr::check(&self.attributes)?;
         if !self.attributes.is_empty() && matches!(self.kind, Kind::Link(_)) {
@@ -94,12 +94,12 @@ impl Entry {
         }
         match &self.kind {
             Kind::Folder => Ok(()),
-            _ if self.path.is_empty() => Err("the volume itself is not a folder"),
+            _ if self.path.is_empty() => Err("the volume root is not a directory"),
             Kind::Symlink(target) if target.is_empty() || target.len() > PATH_MAX => {
                 Err("a symbolic link's target is empty or too long")
             }
             Kind::Symlink(target) if target.contains(&0) => {
-                Err("a symbolic link's target holds a zero byte")
+                Err("a symbolic link's target contains a zero byte")
             }
             Kind::Link(to) => {
                 check_path(to)?;
@@ -110,7 +110,7 @@ impl Entry {
                 }
             }
             Kind::File { content: Content::Direct(extents), .. } if extents.len() > DIRECT_MAX => {
-                Err("an entry holds too many extents")
+                Err("an entry has too many extents")
             }
             Kind::File { links: 0, .. } => Err("a file has no name"),
             Kind::File { .. } | Kind::Symlink(_) | Kind::Fifo | Kind::Device { .. } => Ok(()),
@@ -176,7 +176,7 @@ impl TreeCheck {
     pub(crate) fn next(&mut self, entry: &Entry) -> Result<(), &'static str> {
         entry.check()?;
         match &self.last {
-            None if !entry.path.is_empty() => return Err("the volume's own folder is missing"),
+            None if !entry.path.is_empty() => return Err("the volume's root directory is missing"),
             Some(last) if compare(last, &entry.path) != Ordering::Less => {
                 return Err("paths are out of order");
             }
@@ -187,7 +187,7 @@ impl TreeCheck {
                 self.folders.pop();
             }
             if self.folders.is_empty() {
-                return Err("a path lies in no folder of the volume");
+                return Err("a path has no parent directory in the volume");
             }
         }
         match &entry.kind {
@@ -200,7 +200,7 @@ impl TreeCheck {
             }
             Kind::Link(to) => match self.linked.get_mut(to) {
                 Some(left) if *left > 0 => *left -= 1,
-                _ => return Err("a hard link leads to no file that expects it"),
+                _ => return Err("a hard link has no matching target file"),
             },
             Kind::Symlink(_) | Kind::Fifo | Kind::Device { .. } => {}
         }

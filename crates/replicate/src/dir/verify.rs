@@ -128,7 +128,7 @@ fn whole(
     }
     check.end().map_err(ManifestError::Bad)?;
     if (check.bytes, check.files) != (told.bytes, told.files) {
-        return Err(ManifestError::Bad("its tree is not of the size that its header tells"));
+        return Err(ManifestError::Bad("its tree size does not match its header"));
     }
     Ok(())
 }
@@ -140,7 +140,7 @@ fn check_content(source: &mut dyn Source, entry: &Entry) -> Checked<()> {
         check.next(&extent).map_err(ManifestError::Bad)?;
         match extent {
             Extent::Data { hash, len } if source.len_of(&hash) != Some(len) => {
-                Err(ManifestError::Bad("a chunk is missing, or is not of its extent's length"))
+                Err(ManifestError::Bad("a chunk is missing or does not match its extent's length"))
             }
             _ => Ok(()),
         }

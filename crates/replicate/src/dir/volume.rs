@@ -104,7 +104,7 @@ impl Volume {
             Some(state) => {
                 return Err(BackendError::Damaged {
                     path: folder.join("state"),
-                    reason: format!("it is the record of volume {}", state.volume),
+                    reason: format!("it belongs to volume {}", state.volume),
                 });
             }
             None if folder.exists() => {

@@ -68,7 +68,7 @@ pub fn write_out(tree: &dyn Tree, path: &[u8], into: &Path) -> Result<Copied> {
     };
     let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
     let root = Root::open(parent).map_err(|e| BackendError::io("open", parent, e))?;
-    let found = tree.look(path)?.ok_or_else(|| not_there("file or folder", path))?;
+    let found = tree.look(path)?.ok_or_else(|| not_there("file or directory", path))?;
     Writer::run(&root, tree, path, found, name.as_bytes())
 }
 
@@ -87,9 +87,9 @@ pub fn restore(
     may: &dyn Fn() -> Result<()>,
 ) -> Result<Restored> {
     let root = Root::open(live).map_err(|e| BackendError::io("open", live, e))?;
-    let found = tree.look(path)?.ok_or_else(|| not_there("file or folder", path))?;
+    let found = tree.look(path)?.ok_or_else(|| not_there("file or directory", path))?;
     // The volume as a whole is rolled back, not restored.
-    let (folder, name) = split(path).ok_or_else(|| not_there("file or folder below", path))?;
+    let (folder, name) = split(path).ok_or_else(|| not_there("file or directory below", path))?;
     make_way(&root, tree, folder)?;
     let failed = |e: io::Error| BackendError::io("restore", root.display(path), e);
     // Only who has it open before anything is written hears for sure that the disk did not take all of it.
@@ -221,7 +221,9 @@ fn discard(at: &OwnedFd, name: &[u8]) {
     if let Err(error) = fs::remove_dir_all(&path)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(name = %super::shown(name), %error, "what was begun to be restored stays");
+        tracing::warn!(
+            name = %super::shown(name), %error, "cannot remove a partially restored directory"
+        );
     }
 }
 
@@ -364,7 +366,7 @@ impl<'a> Writer<'a> {
             .map_err(|e| self.failed("make", to, e))?;
         let file = File::from(file);
         let bytes = if self.tree.share(from, &file) {
-            file.metadata().map_err(|e| self.failed("look at", to, e))?.len()
+            file.metadata().map_err(|e| self.failed("inspect", to, e))?.len()
         } else {
             self.copy(from, &file, to)?
         };
@@ -393,13 +395,14 @@ impl<'a> Writer<'a> {
     fn dress(&self, open: impl AsFd, from: &[u8], to: &[u8], info: &FileInfo) -> Result<()> {
         if self.superuser {
             let (uid, gid) = (Uid::from_raw(info.uid), Gid::from_raw(info.gid));
-            fchown(&open, Some(uid), Some(gid)).map_err(|e| self.failed("give away", to, e))?;
+            fchown(&open, Some(uid), Some(gid))
+                .map_err(|e| self.failed("set the owner of", to, e))?;
         }
         // After the owner, which takes capabilities away, and before the mode, which is a part of an
         // access control list.
         self.set_attributes(&open, from, to)?;
         fchmod(&open, Mode::from_raw_mode(info.mode))
-            .map_err(|e| self.failed("set the rights of", to, e))?;
+            .map_err(|e| self.failed("set the permissions of", to, e))?;
         futimens(&open, &times(info)).map_err(|e| self.failed("set the time of", to, e))
     }
 
@@ -415,7 +418,7 @@ impl<'a> Writer<'a> {
                 Ok(()) => {}
                 // Some belong to the system, some file systems take none.
                 Err(Errno::PERM | Errno::NOTSUP | Errno::ACCESS) => {
-                    tracing::debug!(path = %super::shown(to), "an attribute is not restored");
+                    tracing::debug!(path = %super::shown(to), "cannot restore an attribute");
                 }
                 Err(error) => return Err(failed(error)),
             }
@@ -428,7 +431,7 @@ impl<'a> Writer<'a> {
         if self.superuser {
             let (uid, gid) = (Uid::from_raw(info.uid), Gid::from_raw(info.gid));
             chownat(at, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)
-                .map_err(|e| self.failed("give away", path, e))?;
+                .map_err(|e| self.failed("set the owner of", path, e))?;
         }
         utimensat(at, name, &times(info), AtFlags::SYMLINK_NOFOLLOW)
             .map_err(|e| self.failed("set the time of", path, e))

@@ -41,7 +41,7 @@ pub fn print(tree: &dyn Tree, pace: Pace<'_>) -> Result<Print> {
             let Some(last) = page.last() else { break };
             after = Some(last.name.clone());
             pace(ENTRY * page.len() as u64)
-                .map_err(|e| BackendError::io("go through", "a snapshot", e))?;
+                .map_err(|e| BackendError::io("scan", "a snapshot", e))?;
             for info in page {
                 let path = below(&folder, &info.name);
                 let (kind, target) = match &info.kind {

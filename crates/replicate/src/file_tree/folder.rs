@@ -81,11 +81,11 @@ impl Tree for FolderTree {
         }
         let Some((parent, name)) = split(path) else {
             let folder = self.root.folder(b"").map_err(|e| self.failed("open", b"", e))?;
-            let stat = fstat(&folder).map_err(|e| self.failed("look at", b"", e))?;
+            let stat = fstat(&folder).map_err(|e| self.failed("inspect", b"", e))?;
             return Ok(Some(info(b"", &stat, FileKind::Folder)));
         };
         let Some(folder) = self.folder(parent)? else { return Ok(None) };
-        seen(&folder, name).map_err(|e| self.failed("look at", path, e))
+        seen(&folder, name).map_err(|e| self.failed("inspect", path, e))
     }
 
     fn list(&self, path: &[u8], after: Option<&[u8]>, most: usize) -> Result<Vec<FileInfo>> {
@@ -127,7 +127,7 @@ impl Tree for FolderTree {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(failed(error)),
             };
-            out.write_all(&piece[..read]).map_err(|e| self.failed("pass on", path, e))?;
+            out.write_all(&piece[..read]).map_err(|e| self.failed("forward", path, e))?;
             written += read as u64;
         }
     }

@@ -297,7 +297,7 @@ impl Filesystem for View {
             .map_err(|_old| io::Error::other("this system's FUSE is too old"))?;
         // Without it, rights beyond the nine bits of a mode would count for nothing.
         if config.add_capabilities(InitFlags::FUSE_POSIX_ACL).is_err() {
-            tracing::info!("access control lists do not hold in mounted snapshots");
+            tracing::info!("access control lists are not enforced in mounted snapshots");
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ pub(crate) fn lock(folder: &Path) -> Result<Lock> {
         .open(&path)
         .map_err(io("open"))
         .and_then(|file| {
-            wait_for(&file).map_err(|e| ("lock, for another process uses it,", e.into()))?;
+            wait_for(&file).map_err(|e| ("lock (in use by another process)", e.into()))?;
             Ok(Lock(file))
         })
         .map_err(|(action, e)| BackendError::io(action, &path, e))
@@ -56,12 +56,12 @@ fn wait_for(lock: &File) -> rustix::io::Result<()> {
 /// what the path then leads to is another disk, on which no volume seems to be.
 pub(crate) fn is_there(folder: &Path, held: &File) -> Result<()> {
     let there = fs::metadata(folder).and_then(|there| Ok((there, held.metadata()?)));
-    let (there, held) = there.map_err(|e| BackendError::io("look at", folder, e))?;
+    let (there, held) = there.map_err(|e| BackendError::io("inspect", folder, e))?;
     if (there.dev(), there.ino()) == (held.dev(), held.ino()) {
         return Ok(());
     }
-    let gone = "its file system is not mounted there any more: mount it again, and restart the agent \
-                if this goes on";
+    let gone = "its file system is no longer mounted: mount it again, and restart the agent if the \
+        problem persists";
     Err(BackendError::io("use", folder, io::Error::other(gone)))
 }
 

@@ -17,10 +17,10 @@ pub(crate) fn check_path(path: &[u8]) -> Result<(), &'static str> {
     }
     for part in path.split(|byte| *byte == b'/') {
         match part {
-            b"" => return Err("a path is absolute or has an empty part"),
-            b"." | b".." => return Err("a path climbs"),
+            b"" => return Err("a path is absolute or has an empty component"),
+            b"." | b".." => return Err("a path contains '.' or '..'"),
             part if part.len() > NAME_MAX => return Err("a name is too long"),
-            part if part.contains(&0) => return Err("a path holds a zero byte"),
+            part if part.contains(&0) => return Err("a path contains a zero byte"),
             _ => {}
         }
     }

@@ -28,14 +28,14 @@ pub(crate) fn all_room(path: &Path) -> Result<u64> {
 
 /// The space of the file system, as `df` shows it.
 pub(crate) fn pool_space(path: &Path) -> Result<PoolSpace> {
-    let disk = rustix::fs::statvfs(path).map_err(|e| BackendError::io("look at", path, e))?;
+    let disk = rustix::fs::statvfs(path).map_err(|e| BackendError::io("inspect", path, e))?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
     let used_bytes = bytes(disk.f_blocks.saturating_sub(disk.f_bfree));
     Ok(PoolSpace { used_bytes, free_bytes: bytes(disk.f_bavail) })
 }
 
 fn of_disk(path: &Path) -> Result<(u64, u64)> {
-    let disk = rustix::fs::statvfs(path).map_err(|e| BackendError::io("look at", path, e))?;
+    let disk = rustix::fs::statvfs(path).map_err(|e| BackendError::io("inspect", path, e))?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
     Ok((bytes(disk.f_bavail), bytes(disk.f_blocks)))
 }

@@ -41,8 +41,10 @@ impl Writeback {
         }
         self.since = 0;
         if self.thread.is_none() {
-            self.thread =
-                self.start().inspect_err(|error| tracing::debug!(%error, "no haste")).ok();
+            self.thread = self
+                .start()
+                .inspect_err(|error| tracing::debug!(%error, "cannot start background writeback"))
+                .ok();
         }
         if let Some((wake, _)) = &self.thread {
             // One that is still at it is not waited for: the next step comes soon.
@@ -54,7 +56,9 @@ impl Writeback {
     pub(crate) fn finish(mut self) -> io::Result<()> {
         let Some((wake, thread)) = self.thread.take() else { return Ok(()) };
         drop(wake);
-        thread.join().unwrap_or_else(|_died| Err(io::Error::other("the thread that syncs died")))
+        thread.join().unwrap_or_else(|_died| {
+            Err(io::Error::other("the sync thread terminated unexpectedly"))
+        })
     }
 
     fn start(&self) -> io::Result<(SyncSender<()>, JoinHandle<io::Result<()>>)> {

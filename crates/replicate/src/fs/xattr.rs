@@ -131,7 +131,7 @@ pub(crate) fn check(all: &[Attribute]) -> Result<(), &'static str> {
         return Err("attributes are out of order");
     }
     if all.iter().any(|(name, _)| name.len() > NAME_MAX || name.contains(&0) || !is_kept(name)) {
-        return Err("an attribute has a name that is not kept");
+        return Err("an attribute has an unsupported name");
     }
     if all.iter().any(|(_, value)| value.len() > VALUE_MAX) || weight(all) > ALL_MAX {
         return Err("a file's attributes are larger than the limit");

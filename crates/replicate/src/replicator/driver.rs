@@ -26,7 +26,7 @@ const LAST_HOOKS: Duration = Duration::from_secs(2);
 pub(super) async fn run(inner: &Arc<Inner>, shutdown: CancellationToken) {
     let inbox = locked(&inner.inbox).take();
     let Some(mut inbox) = inbox else {
-        tracing::error!("replication runs already");
+        tracing::error!("replication is already running");
         return;
     };
     let mut core = Schedule::new(inner.config.schedule.clone(), &inner.config.limits);
@@ -184,7 +184,7 @@ async fn perform(inner: Arc<Inner>, command: Command) -> Event {
         Command::Send(volume, to) => {
             let began = inner.clock.boot();
             let sent = inner.send(volume, to).await.map_err(|error| {
-                tracing::debug!(%volume, %to, %error, "a replica was not reached");
+                tracing::debug!(%volume, %to, %error, "cannot replicate to a replica");
                 undelivered(error, inner.clock.boot() - began)
             });
             Event::Sent(volume, to, sent)
@@ -192,7 +192,10 @@ async fn perform(inner: Arc<Inner>, command: Command) -> Event {
         Command::Relay(volume, to, relay) => match inner.relay(volume, to, relay).await {
             Ok(delivered) => Event::Sent(volume, to, Ok(delivered)),
             Err(error) => {
-                tracing::debug!(%volume, %to, %relay, %error, "a replica gets nothing from another");
+                tracing::debug!(
+                    %volume, %to, %relay, %error,
+                    "cannot relay to a replica through another replica"
+                );
                 Event::Sent(volume, to, Err(Undelivered::because(error.to_string())))
             }
         },
@@ -207,8 +210,8 @@ async fn perform(inner: Arc<Inner>, command: Command) -> Event {
         Command::LetGo(volume, replica) => {
             tracing::warn!(
                 %volume, %replica,
-                "a replica has been away for so long that its base is not kept any longer: it will \
-                 get an older one that both have, or a full copy"
+                "a replica has been offline so long that its base snapshot is no longer kept: it \
+                 will resume from an older common snapshot or get a full transfer"
             );
             Event::Tick
         }

@@ -11,10 +11,10 @@ use crate::session::SessionError;
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicateError {
     /// This node may not write the volume.
-    #[error("this node does not hold volume {0}: only its master takes snapshots")]
+    #[error("this node is not the master of volume {0}: only the master takes snapshots")]
     NotMaster(VolumeId),
     /// What has to be run before a snapshot failed.
-    #[error("no snapshot of volume {volume} is taken: {why}")]
+    #[error("cannot take a snapshot of volume {volume}: {why}")]
     NotReadied {
         /// The volume.
         volume: VolumeId,
@@ -25,7 +25,7 @@ pub enum ReplicateError {
     #[error(transparent)]
     Backend(#[from] BackendError),
     /// No stream could be opened.
-    #[error("no stream to node {peer} could be opened: {source}")]
+    #[error("cannot open a stream to node {peer}: {source}")]
     Unreachable {
         /// The peer.
         peer: StoreId,
@@ -43,10 +43,10 @@ pub enum ReplicateError {
         source: SessionError,
     },
     /// Something more urgent is to be sent to the same replica.
-    #[error("volume {0}: a stream from here goes first")]
+    #[error("volume {0}: preempted by a more urgent stream from this node")]
     GaveWay(VolumeId),
     /// It took too long.
-    #[error("volume {volume}: not done within {within:?}")]
+    #[error("volume {volume}: timed out after {within:?}")]
     TooLate {
         /// The volume.
         volume: VolumeId,
@@ -60,8 +60,8 @@ pub(super) fn into_backend(error: SessionError) -> ReplicateError {
     match error {
         SessionError::Backend(error) => ReplicateError::Backend(error),
         other => ReplicateError::Backend(BackendError::io(
-            "work in",
-            "the backend",
+            "access",
+            "the storage backend",
             std::io::Error::other(other.to_string()),
         )),
     }

@@ -93,8 +93,8 @@ impl Inner {
 pub(super) async fn serve(inner: &Arc<Inner>, from: StoreId, stream: Box<dyn Stream>) {
     let mut link = Link::new(stream, inner.config.session.clone());
     let Ok(_permit) = inner.served.try_acquire() else {
-        tracing::warn!(%from, "a stream is refused: too many are being served");
-        let busy = "this node serves as many streams as it may: try again later";
+        tracing::warn!(%from, "refused a stream: too many concurrent streams");
+        let busy = "this node is serving its maximum number of streams: try again later";
         link.refuse(&SessionError::Refused { reason: Reason::Busy, text: busy.to_owned() }).await;
         return;
     };
@@ -102,8 +102,8 @@ pub(super) async fn serve(inner: &Arc<Inner>, from: StoreId, stream: Box<dyn Str
     let result = tokio::time::timeout(inner.config.limits.session, serving).await;
     match result {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::warn!(%from, %error, "a stream was not served"),
-        Err(_elapsed) => tracing::warn!(%from, "a stream took longer than any may"),
+        Ok(Err(error)) => tracing::warn!(%from, %error, "cannot serve a stream"),
+        Err(_elapsed) => tracing::warn!(%from, "a stream exceeded the time limit"),
     }
 }
 
@@ -122,7 +122,7 @@ async fn serve_link(
     let ours = inner.backend.name();
     if version != VERSION || backend != ours {
         let text = format!(
-            "this node speaks version {VERSION} and stores volumes in {ours}, not version \
+            "this node uses protocol version {VERSION} and the {ours} backend, not version \
              {version} and {}",
             backend.chars().take(32).collect::<String>()
         );
@@ -162,7 +162,7 @@ async fn serve_push(
     let note = |info: &SnapshotInfo| inner.note(volume, Some(info));
     let taken = session::take(link, &inner.backend, volume, &admit, &note, slot.cancelled()).await;
     if let Err(error) = inner.refresh(volume).await {
-        tracing::warn!(%volume, %error, "a volume's head cannot be read");
+        tracing::warn!(%volume, %error, "cannot read a volume's latest snapshot");
     }
     drop(slot);
     if taken?.is_some() {
@@ -200,7 +200,9 @@ async fn serve_follow(
     let answered = match (fetched, newest) {
         (Ok(_), Some(newest)) => {
             let head = newest.head;
-            tracing::debug!(%volume, %head, %relay, "fetched from another replica, as its master said");
+            tracing::debug!(
+                %volume, %head, %relay, "fetched from another replica at the master's request"
+            );
             link.send(&Message::Ack { guid: newest.guid, head: newest.head }).await?;
             link.close().await;
             Ok(())
@@ -224,7 +226,7 @@ async fn go_on_telling<T>(link: &mut Link<Box<dyn Stream>>, work: impl Future<Ou
             Ok(done) => return done,
             Err(_elapsed) => {
                 if let Err(error) = link.data(&Content::Plain(Bytes::new())).await {
-                    tracing::debug!(%error, "nobody waits for what is being fetched");
+                    tracing::debug!(%error, "the master is no longer waiting for this fetch");
                     return work.await;
                 }
             }

@@ -87,8 +87,8 @@ impl Inner {
         let pruned =
             blocking(&self.backend, move |backend| backend.prune(volume, &retention)).await;
         match pruned {
-            Ok(gone) => tracing::debug!(%volume, gone, "old snapshots are pruned"),
-            Err(error) => tracing::warn!(%volume, %error, "old snapshots cannot be pruned"),
+            Ok(gone) => tracing::debug!(%volume, gone, "pruned old snapshots"),
+            Err(error) => tracing::warn!(%volume, %error, "cannot prune old snapshots"),
         }
     }
 

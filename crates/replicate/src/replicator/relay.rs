@@ -41,7 +41,10 @@ impl Source for Outgoing {
         let (volume, to, inner) = (self.volume, self.to, &self.from.inner);
         let usable = inner.refusals().is_usable(inner.clock.boot(), (volume, to), base);
         if !usable {
-            tracing::warn!(%volume, %to, "changes do not fit what a replica has: it gets a whole copy");
+            tracing::warn!(
+                %volume, %to,
+                "incremental changes do not apply to a replica: falling back to a full transfer"
+            );
         }
         usable
     }

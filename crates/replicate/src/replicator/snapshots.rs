@@ -95,7 +95,7 @@ impl Inner {
         if self.fence.may_write(volume) != Some(epoch) {
             // It is on the line here, but it is sent to nobody: the next master's stream makes a
             // branch of it.
-            tracing::warn!(%volume, %epoch, "the lease ended while a snapshot was taken");
+            tracing::warn!(%volume, %epoch, "the lease ended while a snapshot was being taken");
             return Err(not_master());
         }
         Ok((taken, newest))

@@ -154,7 +154,7 @@ fn wait(clock: &dyn Clock, began: BootTime, read: u64, reading: &Reading) -> io:
     let due = began + std::time::Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX));
     loop {
         if reading.stop.is_cancelled() {
-            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it was told to stop"));
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it was cancelled"));
         }
         let left = due.saturating_since(clock.boot());
         if left.is_zero() {

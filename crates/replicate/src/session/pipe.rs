@@ -91,7 +91,7 @@ impl PipeReader {
         };
         match unpacker.decompress(&packed, len) {
             Ok(data) if data.len() == len => Ok(data.into()),
-            _ => Err(unsound("a piece does not decompress to its length")),
+            _ => Err(unsound("a block decompresses to the wrong length")),
         }
     }
 }

@@ -42,7 +42,7 @@ impl<'a> Admit<'a> {
         match self {
             Self::Push(_, _, epoch, _) if header.snapshot.head.epoch > *epoch => {
                 Err(SessionError::Protocol(format!(
-                    "a snapshot of epoch {} came in a session of epoch {epoch}",
+                    "received a snapshot of epoch {} in a session of epoch {epoch}",
                     header.snapshot.head.epoch
                 )))
             }
@@ -60,8 +60,10 @@ impl<'a> Admit<'a> {
                 Ok(place) => Ok(Some(place)),
                 Err(_taken) => Err(SessionError::Refused {
                     reason: Reason::Busy,
-                    text: "this node takes in as many large copies as it may: try again later"
-                        .to_owned(),
+                    text:
+                        "this node is receiving its maximum number of large transfers: try again \
+                         later"
+                            .to_owned(),
                 }),
             },
             _ => Ok(None),
@@ -134,7 +136,7 @@ async fn rounds<S: Stream>(
     admit.check(volume)?;
     let (held, partial) = blocking(backend, move |backend| have(backend, volume)).await?;
     let theirs: Option<flocker_base::Head> = held.iter().map(|known| known.head).max();
-    tracing::debug!(%volume, ?theirs, "telling the peer what is held here");
+    tracing::debug!(%volume, ?theirs, "sending the snapshot inventory");
     if let Err(error) = link.send(&Message::Have { held, partial }).await {
         // A giver that refuses a pull at its hello does not wait for this.
         return Err(link.reason_for(error).await);
@@ -160,7 +162,9 @@ async fn rounds<S: Stream>(
         taken(&info);
         link.send(&Message::Ack { guid: info.guid, head: info.head }).await?;
         if let Err(error) = blocking(backend, move |backend| backend.settle(volume)).await {
-            tracing::warn!(%volume, %error, "the live folder cannot follow; the snapshot is safe");
+            tracing::warn!(
+                %volume, %error, "cannot update the live directory; the snapshot is safe"
+            );
         }
         last = Some(info);
     }
@@ -237,13 +241,13 @@ async fn feed<S: Stream>(
     sender: &tokio::sync::mpsc::Sender<Piece>,
     mut left: Option<u64>,
 ) -> Result<Option<[u8; 32]>, SessionError> {
-    let doing = "taking content in";
+    let doing = "receiving data";
     loop {
         match link.next(link.config().idle, doing).await? {
             Frame::Data(content) => {
                 if let Some(left) = &mut left {
                     *left = left.checked_sub(content.len() as u64).ok_or_else(|| {
-                        SessionError::Protocol("more content came than was offered".to_owned())
+                        SessionError::Protocol("received more data than was offered".to_owned())
                     })?;
                 }
                 if sender.send(Piece::Content(content)).await.is_err() {
@@ -255,7 +259,7 @@ async fn feed<S: Stream>(
             }
             Frame::Message(Message::End { .. }) => {
                 return Err(SessionError::Protocol(
-                    "less content came than was offered".to_owned(),
+                    "received less data than was offered".to_owned(),
                 ));
             }
             Frame::Message(Message::Refused { reason, text }) => {

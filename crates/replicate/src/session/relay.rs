@@ -33,13 +33,15 @@ pub(crate) async fn relay<S: Stream>(
     let purpose = Purpose::Follow(relay);
     link.send(&Message::Hello { version: VERSION, purpose, volume, epoch, backend: backend_name })
         .await?;
-    let doing = "waiting for what another replica gives it";
+    let doing = "waiting for the peer to fetch from another replica";
     let held = loop {
         match link.next(link.config().idle, doing).await? {
             // It only says that it goes on.
             Frame::Data(content) if content.len() == 0 => {}
             Frame::Data(_) => {
-                return Err(SessionError::Protocol(format!("content came while {doing}")));
+                return Err(SessionError::Protocol(format!(
+                    "received unexpected data while {doing}"
+                )));
             }
             Frame::Message(Message::Ack { guid, .. }) => break guid,
             Frame::Message(Message::Refused { reason, text }) => {
@@ -54,7 +56,7 @@ pub(crate) async fn relay<S: Stream>(
         return Err(fenced(epoch));
     }
     let info = line.into_iter().find(|info| info.guid == held).ok_or_else(|| {
-        SessionError::Protocol("it holds a snapshot that is not on this line".to_owned())
+        SessionError::Protocol("it has a snapshot that is not in this node's history".to_owned())
     })?;
     Ok(Delivered { info, bytes: 0 })
 }

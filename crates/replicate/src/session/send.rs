@@ -88,7 +88,7 @@ pub(crate) async fn give<S: Stream>(
     right: &Right<'_>,
     source: &dyn Source,
 ) -> Result<Delivered, SessionError> {
-    let doing = "waiting for what the peer has";
+    let doing = "waiting for the peer's snapshot inventory";
     let (mut held, mut partial) = match link.message(link.config().idle, doing).await? {
         Message::Have { held, partial } => (held, partial),
         other => return Err(unexpected(&other, doing)),
@@ -190,7 +190,7 @@ async fn send_one<S: Stream>(
 ) -> Result<u64, SessionError> {
     let volume = header.snapshot.volume;
     link.send(&Message::Offer(Box::new(header.clone()))).await?;
-    let doing = "waiting for where to begin";
+    let doing = "waiting for the start offset";
     let (offset, token) = match link.message(link.config().commit, doing).await? {
         Message::Want { offset, token } if offset <= header.length => (offset, token),
         other => return Err(unexpected(&other, doing)),

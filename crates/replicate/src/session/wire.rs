@@ -81,7 +81,7 @@ impl<S: Stream> Link<S> {
 
     pub(crate) async fn send(&mut self, message: &Message) -> Result<(), SessionError> {
         let body = postcard::to_extend(message, vec![0, 0, 0, 0, MESSAGE])
-            .map_err(|error| SessionError::Protocol(format!("a message is not sent: {error}")))?;
+            .map_err(|error| SessionError::Protocol(format!("cannot send a message: {error}")))?;
         self.write(body, Bytes::new(), "sending a message").await
     }
 
@@ -94,7 +94,7 @@ impl<S: Stream> Link<S> {
         let mut head = Vec::with_capacity(9);
         head.extend_from_slice(&[0, 0, 0, 0, kind]);
         head.extend(packed.into_iter().flatten());
-        self.write(head, data.clone(), "sending content").await
+        self.write(head, data.clone(), "sending data").await
     }
 
     /// Writes a frame: its head, with room for its length, and what follows, which is not copied here.
@@ -144,10 +144,10 @@ impl<S: Stream> Link<S> {
         let most = match head[4] {
             MESSAGE => MESSAGE_MAX,
             DATA | PACKED => DATA_MAX,
-            _ => return Err(bad("a frame of an unknown kind")),
+            _ => return Err(bad("a frame has an unknown type")),
         };
         if len == 0 || len - 1 > most {
-            return Err(bad("a frame's length is beyond the limit"));
+            return Err(bad("a frame exceeds the size limit"));
         }
         // Room that nobody has to fill with zeros first.
         let mut body = BytesMut::with_capacity(len - 1);
@@ -163,7 +163,7 @@ impl<S: Stream> Link<S> {
         if head[4] == PACKED {
             let opened = body.try_get_u32_le().map_err(|_short| bad("a frame is too short"))?;
             if opened as usize > DATA_MAX {
-                return Err(bad("a frame opens to more than the limit"));
+                return Err(bad("a frame decompresses to more than the size limit"));
             }
             return Ok(Frame::Data(Content::Packed(opened, body.freeze())));
         }
@@ -185,7 +185,9 @@ impl<S: Stream> Link<S> {
                 Err(SessionError::Refused { reason, text })
             }
             Frame::Message(message) => Ok(message),
-            Frame::Data(_) => Err(SessionError::Protocol(format!("content came while {doing}"))),
+            Frame::Data(_) => {
+                Err(SessionError::Protocol(format!("received unexpected data while {doing}")))
+            }
         }
     }
 
@@ -230,5 +232,5 @@ pub(crate) fn unexpected(message: &Message, doing: &str) -> SessionError {
         Message::Ack { .. } => "ack",
         Message::Done => "done",
     };
-    SessionError::Protocol(format!("a '{name}' came while {doing}"))
+    SessionError::Protocol(format!("received an unexpected '{name}' while {doing}"))
 }

@@ -104,11 +104,15 @@ impl Drop for Look {
         // Unmounts it as well.
         let gone = self.pool.programs.zfs_when_free("destroy", &["destroy", &self.dataset]);
         if let Err(error) = gone {
-            tracing::warn!(dataset = self.dataset, %error, "a clone to look into stays until the next start");
+            tracing::warn!(
+                dataset = self.dataset, %error, "a temporary clone remains until the next start"
+            );
             return;
         }
         if let Err(error) = std::fs::remove_dir(&self.path) {
-            tracing::debug!(path = %self.path.display(), %error, "an empty folder stays");
+            tracing::debug!(
+                path = %self.path.display(), %error, "cannot remove an empty directory"
+            );
         }
     }
 }

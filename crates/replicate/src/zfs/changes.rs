@@ -23,7 +23,7 @@ impl Written {
             return Ok(written);
         }
         // What was written is accounted for as it reaches the disks, which all that use them pay for.
-        pool.programs.zpool("write out", &["sync", pool.name()])?;
+        pool.programs.zpool("flush", &["sync", pool.name()])?;
         Self::list(pool)
     }
 

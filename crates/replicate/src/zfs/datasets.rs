@@ -59,7 +59,7 @@ impl Held {
                 [full, origin, leaving, holds, encryption] => {
                     (full, origin, leaving, holds, encryption)
                 }
-                _ => return Err(format!("a line of {} columns came where 4 do", columns.len())),
+                _ => return Err(format!("expected 4 columns in a line but got {}", columns.len())),
             };
             let (dataset, snapshot) = match full.split_once('@') {
                 Some((dataset, snapshot)) => (dataset, Some(snapshot)),

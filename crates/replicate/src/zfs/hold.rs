@@ -23,7 +23,9 @@ impl Volume {
             Ok(())
         });
         if let Err(error) = held {
-            tracing::debug!(volume = %self.id, %error, "the base of a stream can be destroyed by hand");
+            tracing::debug!(
+                volume = %self.id, %error, "cannot place a hold on a stream's base snapshot"
+            );
         }
     }
 
@@ -46,7 +48,7 @@ impl Volume {
             let names = names.iter().map(String::as_str);
             let args: Vec<&str> = ["release", TAG].into_iter().chain(names).collect();
             if let Err(error) = self.zfs("release", &args) {
-                tracing::debug!(volume = %self.id, %error, "some holds are not ours");
+                tracing::debug!(volume = %self.id, %error, "cannot release some holds");
             }
         }
         if !names.is_empty() {

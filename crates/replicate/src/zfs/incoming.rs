@@ -20,7 +20,7 @@ const PIECE: usize = 256 * 1024;
 
 /// Checks what a header says by itself.
 pub(crate) fn check_header(header: &StreamHeader) -> Result<()> {
-    let form = (header.detail != FORM).then_some("its header is of another format");
+    let form = (header.detail != FORM).then_some("its header has a different format");
     match header.fault().or(form) {
         Some(why) => {
             Err(BackendError::BadStream { volume: header.snapshot.volume, why: why.to_owned() })
@@ -90,7 +90,7 @@ impl Volume {
             Ok(()) => receiving.finish(COMMIT),
             Err(Fault::Program(error)) => match receiving.finish(QUICK) {
                 Ok(_) if error.kind() == io::ErrorKind::BrokenPipe => {
-                    return Err(self.bad("it goes on beyond its end"));
+                    return Err(self.bad("it has data after its end"));
                 }
                 Ok(_) => return Err(BackendError::io("receive", target, error)),
                 refused => refused,
@@ -110,7 +110,7 @@ impl Volume {
         match ended {
             Ok(_) if self.pool.abilities.modern => Ok(()),
             // The older ZFS ends well, and has taken nothing, if someone took the dataset away.
-            Ok(_) => self.zfs("look at", &["list", "-H", "-o", "name", target]).map(drop),
+            Ok(_) => self.zfs("inspect", &["list", "-H", "-o", "name", target]).map(drop),
             // Someone ended the program.
             Err(BackendError::Io { source, .. }) if source.kind() == io::ErrorKind::Interrupted => {
                 self.cut(dataset, source)
@@ -131,7 +131,7 @@ impl Volume {
         let same = now.record.arriving.as_ref().filter(|known| known.header.is_same_stream(header));
         match same {
             Some(arriving) if held > 0 => Ok(arriving.dataset),
-            _ => Err(self.bad("it is the rest of one of which nothing is held")),
+            _ => Err(self.bad("it resumes a partial stream that this node does not have")),
         }
     }
 
@@ -158,14 +158,14 @@ impl Volume {
         let dataset = match header.base {
             Some(base) => {
                 if now.on_line(&base)?.1.head >= offered {
-                    return Err(self.bad("it builds on a snapshot that is newer than its own"));
+                    return Err(self.bad("its base snapshot is newer than its own snapshot"));
                 }
                 self.ground(&mut work, &base)?
             }
             None => now.held.unused(),
         };
         if self.full_name(dataset, &header.snapshot).len() > NAME_MAX {
-            return Err(self.bad("its numbers are larger than any that come about"));
+            return Err(self.bad("its snapshot numbers are too large"));
         }
         // Recorded first: the snapshot counts from the moment in which ZFS has it.
         let mut record = self.look(&mut work)?.record.clone();
@@ -198,7 +198,7 @@ impl Volume {
             held = keep;
         }
         if stream::read(&piece[..held]) != Some(stream::Record::End) {
-            return Err(Fault::Form("it does not end as a stream does"));
+            return Err(Fault::Form("it has no valid end record"));
         }
         receiving.write(&piece[..held]).map_err(Fault::Program)
     }
@@ -236,19 +236,21 @@ impl Volume {
         if !matches!(error, BackendError::Cut { .. })
             && let Err(error) = self.discard(dataset)
         {
-            tracing::warn!(volume = %self.id, %error, "a part of a refused stream is left behind");
+            tracing::warn!(volume = %self.id, %error, "cannot remove part of a refused stream");
         }
         // A stream with another behind its end leaves a snapshot that never counted.
-        let made = self.pool.programs.zfs("look at", &["list", "-H", "-o", "name", target]).is_ok();
+        let made = self.pool.programs.zfs("inspect", &["list", "-H", "-o", "name", target]).is_ok();
         if made && let Err(error) = self.zfs("destroy", &["destroy", target]) {
-            tracing::warn!(volume = %self.id, %error, "a refused snapshot is left behind");
+            tracing::warn!(volume = %self.id, %error, "cannot remove a refused snapshot");
         }
         // Someone wrote to the replica, which is kept aside; the next stream then goes through.
         if let (BackendError::Io { source, .. }, Some(base)) = (error, header.base)
             && source.kind() == io::ErrorKind::DirectoryNotEmpty
             && let Err(error) = self.clear_written_by_hand(work, dataset, &base)
         {
-            tracing::warn!(volume = %self.id, %error, "what was written to the replica is in the way");
+            tracing::warn!(
+                volume = %self.id, %error, "cannot clear local changes from the replica"
+            );
         }
     }
 }

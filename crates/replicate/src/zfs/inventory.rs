@@ -24,9 +24,9 @@ impl Pool {
         if let Some([(_, number)]) = self.ask_library(name, 0, property).as_deref() {
             return Ok(*number);
         }
-        let said = self.programs.zfs("look at", &["get", "-Hp", "-o", "value", property, name])?;
-        let odd = |_cause| io::Error::other(format!("odd '{property}'"));
-        said.trim().parse().map_err(|cause| BackendError::io("look at", name, odd(cause)))
+        let said = self.programs.zfs("inspect", &["get", "-Hp", "-o", "value", property, name])?;
+        let odd = |_cause| io::Error::other(format!("unexpected value for '{property}'"));
+        said.trim().parse().map_err(|cause| BackendError::io("inspect", name, odd(cause)))
     }
 
     /// The datasets of all volumes to which something was written since their newest snapshots. OpenZFS only.

@@ -16,7 +16,7 @@ pub(crate) struct Key {
 
 impl Pool {
     fn ask(&self, property: &str, of: &str) -> Result<String> {
-        let said = self.programs.zfs("look at", &["get", "-H", "-o", "value", property, of])?;
+        let said = self.programs.zfs("inspect", &["get", "-H", "-o", "value", property, of])?;
         Ok(said.trim().to_owned())
     }
 
@@ -60,8 +60,8 @@ impl Volume {
     fn unlock(&self, name: &str) -> Result<()> {
         let Some(Key { root, place }) = self.pool.load_key()? else {
             let what = format!(
-                "its content is encrypted, and this node has no file with its key: load the key with \
-                 'zfs load-key {name}', or keep the volumes in a dataset whose keylocation is a file"
+                "it is encrypted, and this node has no key file for it: load the key with 'zfs \
+                 load-key {name}', or store the volumes in a dataset whose keylocation is a file"
             );
             return Err(BackendError::Unsupported { volume: self.id, what });
         };

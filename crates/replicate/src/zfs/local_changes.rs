@@ -29,7 +29,7 @@ impl Volume {
             return Ok(false);
         }
         let name = self.dataset(dataset);
-        let said = self.zfs("look at", &["get", "-Hp", "-o", "value", "mounted,written", &name])?;
+        let said = self.zfs("inspect", &["get", "-Hp", "-o", "value", "mounted,written", &name])?;
         Ok(said.lines().eq(["no", "0"]))
     }
 
@@ -70,7 +70,8 @@ impl Volume {
         if kept.is_some() {
             tracing::warn!(
                 volume = %self.id, branch = keep.name,
-                "someone wrote to this replica: that is kept as a branch, and replaced"
+                "this replica was modified locally: saving the changes as a branch and resetting \
+                 the replica"
             );
         }
         Ok(kept.is_some())

@@ -21,7 +21,7 @@ pub(crate) const NAME_MAX: usize = 255;
 /// Checks a dataset's name as an operator gives it: `POOL/DATASET`, and deeper ones.
 pub(crate) fn check_dataset(name: &str) -> Result<(), &'static str> {
     if !name.contains('/') {
-        return Err("it names a pool: name a dataset in it, as in 'tank/flocker'");
+        return Err("it is a pool: specify a dataset in it, such as 'tank/flocker'");
     }
     if name.len() > 64 {
         return Err("it is longer than 64 characters");
@@ -33,8 +33,8 @@ pub(crate) fn check_dataset(name: &str) -> Result<(), &'static str> {
     match name.split('/').all(good) {
         true => Ok(()),
         false => {
-            Err("its parts are letters, digits, '-', '_', '.' and ':', and begin with a letter \
-                      or a digit")
+            Err("its components must contain only letters, digits, '-', '_', '.' and ':', and \
+                begin with a letter or a digit")
         }
     }
 }

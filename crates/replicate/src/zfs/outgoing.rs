@@ -46,8 +46,8 @@ impl Volume {
     ) -> Result<()> {
         let ends = self.ends(header)?;
         if ends.encrypted && !wants.raw {
-            let what = "its content is encrypted, and the other node's pool does not take it so: \
-                        upgrade that with `zpool upgrade`";
+            let what = "it is encrypted, and the other node's pool does not support that: upgrade \
+                that pool with `zpool upgrade`";
             return Err(BackendError::Unsupported { volume: self.id, what: what.to_owned() });
         }
         if let Some(base) = &header.base {
@@ -89,7 +89,10 @@ impl Volume {
         };
         if !expected {
             sending.kill();
-            tracing::info!(volume = %self.id, "a stream that was cut cannot be gone on with: it is sent anew");
+            tracing::info!(
+                volume = %self.id,
+                "cannot resume an interrupted stream: sending it from the beginning"
+            );
             return Ok(false);
         }
         let told = out.write_all(&opening);

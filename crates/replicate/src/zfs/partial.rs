@@ -50,7 +50,7 @@ impl Volume {
         }
         let name = self.dataset(dataset);
         let asked = ["get", "-H", "-o", "value", "receive_resume_token", &name];
-        let token = match self.pool.programs.zfs("look at", &asked) {
+        let token = match self.pool.programs.zfs("inspect", &asked) {
             Ok(token) => token.trim().to_owned(),
             Err(BackendError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
                 return Ok(None);
@@ -61,7 +61,8 @@ impl Volume {
             return Ok(None);
         }
         // It says what it means before it fails, as it does where the sender's snapshot is not.
-        let said = self.pool.programs.zfs_said("read the note of", &["send", "-nvt", &token])?;
+        let said =
+            self.pool.programs.zfs_said("read the resume token of", &["send", "-nvt", &token])?;
         Ok(Some(Part { bytes: bytes_in(&said).unwrap_or(0).max(1), token }))
     }
 

@@ -42,13 +42,13 @@ pub(crate) struct Abilities {
 impl Abilities {
     pub(crate) fn of(programs: &Programs, pool: &str) -> Result<Self> {
         // A pool that is not there fails here, with its name.
-        programs.zfs("look at", &["list", "-H", "-o", "name", pool])?;
-        let asked = programs.zfs("look at", &["get", "-Hp", "-o", "value", "written", pool]);
+        programs.zfs("inspect", &["list", "-H", "-o", "name", pool])?;
+        let asked = programs.zfs("inspect", &["get", "-Hp", "-o", "value", "written", pool]);
         if asked.is_err() {
             return Ok(Self::default());
         }
         let all = ["get", "-Hp", "-o", "property,value", "all", pool];
-        Ok(Self::read(&programs.zpool("look at", &all)?))
+        Ok(Self::read(&programs.zpool("inspect", &all)?))
     }
 
     /// Reads the properties of a pool of OpenZFS.

@@ -87,7 +87,11 @@ impl Programs {
         let _alone = mounts.then(|| locked(&MOUNTS));
         let output = self.start(program, doing, args)?.finish(QUICK)?;
         String::from_utf8(output).map_err(|_cause| {
-            BackendError::io(doing, target, io::Error::other("the program printed no text"))
+            BackendError::io(
+                doing,
+                target,
+                io::Error::other("the program's output is not valid text"),
+            )
         })
     }
 
@@ -246,7 +250,10 @@ impl Running {
         if self.child.kill().is_ok() {
             let deadline = self.clock.boot() + GRACE;
             if let Err(error) = self.await_end(deadline) {
-                tracing::warn!(program = self.program, target = self.target, %error, "left behind");
+                tracing::warn!(
+                    program = self.program, target = self.target, %error,
+                    "a killed program did not exit"
+                );
             }
         }
         self.ended = true;
@@ -345,7 +352,7 @@ fn poll(fds: &mut [PollFd<'_>], within: Duration) -> io::Result<()> {
         tv_nsec: i64::from(within.subsec_nanos()),
     };
     match rustix::event::poll(fds, Some(&within)) {
-        Ok(0) => Err(io::Error::new(io::ErrorKind::TimedOut, "it did not go on in time")),
+        Ok(0) => Err(io::Error::new(io::ErrorKind::TimedOut, "it timed out")),
         Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -380,7 +387,7 @@ fn refusal(program: &str, status: ExitStatus, complaint: &str) -> io::Error {
     let lines: Vec<&str> = complaint.lines().map(str::trim).filter(|l| !l.is_empty()).collect();
     let text: String = lines.join("; ").chars().take(500).collect();
     match text.is_empty() {
-        true => io::Error::new(kind, format!("{program} ended with {status} and did not say why")),
+        true => io::Error::new(kind, format!("{program} ended with {status} and no error message")),
         false => io::Error::new(kind, text),
     }
 }
@@ -407,7 +414,7 @@ mod tests {
     fn a_program_that_hangs_is_ended() {
         let began = SystemClock.boot();
         let error = running("sleep 1000").finish(Duration::from_millis(50)).expect_err("hangs");
-        assert!(error.to_string().contains("in time"), "{error}");
+        assert!(error.to_string().contains("timed out"), "{error}");
         assert!(SystemClock.boot() - began < Duration::from_secs(500));
     }
 
@@ -419,7 +426,7 @@ mod tests {
         let error = running("echo 'no dice' >&2; exit 1").finish(QUICK).expect_err("fails");
         assert!(error.to_string().contains("no dice"), "{error}");
         let error = running("exit 3").finish(QUICK).expect_err("fails");
-        assert!(error.to_string().contains("did not say why"), "{error}");
+        assert!(error.to_string().contains("no error message"), "{error}");
     }
 
     #[test]

@@ -81,7 +81,7 @@ impl Record {
         };
         match postcard::from_bytes::<Self>(&bytes) {
             Ok(record) if record.volume == volume => Ok(record),
-            Ok(record) => Err(damaged(format!("it is the record of volume {}", record.volume))),
+            Ok(record) => Err(damaged(format!("it belongs to volume {}", record.volume))),
             Err(error) => Err(damaged(format!("it cannot be decoded: {error}"))),
         }
     }
@@ -196,7 +196,7 @@ impl Record {
         let name = format!("diverged-{epoch}-{}", short_guid(&last.guid));
         tracing::warn!(
             volume = %self.volume, first = %first.head, last = %last.head, received = %header.snapshot.head,
-            branch = name, "snapshots that the master's line does not have are kept as a branch"
+            branch = name, "snapshots that are not in the master's history were saved as a branch"
         );
         let guids: Vec<Guid> = extra.iter().map(|info| info.guid).collect();
         // A live tail that was set aside on top of them belongs to the same branch.

@@ -104,8 +104,10 @@ impl Volume {
         if let Live::Writable { dataset } = now.record.live {
             let base = now.held.base_of(&self.root, dataset).map(|info| info.guid);
             if branch.snapshots.iter().any(|info| Some(info.guid) == base) {
-                let what =
-                    format!("the live folder still rests on branch '{name}': demote it first;");
+                let what = format!(
+                    "branch '{name}', which the live directory is still based on (demote the \
+                     volume first),"
+                );
                 return Err(BackendError::Unique { volume: self.id, what });
             }
         }
@@ -131,7 +133,7 @@ impl Volume {
             let (probe, changed) = self.probe(&now, dataset)?;
             self.zfs("destroy", &["destroy", &probe])?;
             if changed {
-                return Ok(Some("what was written since its newest snapshot".to_owned()));
+                return Ok(Some("data written since its latest snapshot".to_owned()));
             }
         }
         Ok(None)
@@ -156,7 +158,10 @@ impl Volume {
         {
             match gone {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    tracing::warn!(volume = %self.id, %error, "a trace of a removed volume stays");
+                    tracing::warn!(
+                        volume = %self.id, %error,
+                        "cannot remove a leftover file of a removed volume"
+                    );
                 }
                 _ => {}
             }
@@ -177,7 +182,7 @@ impl Volume {
                 .find(|(name, origin)| origin.starts_with(&within) && !name.starts_with(&within));
             let Some((clone, _)) = clone else { return Ok(()) };
             if !promoted.insert(clone.to_owned()) && promoted.len() > listing.lines().count() {
-                let error = io::Error::other(format!("{clone} still rests on it"));
+                let error = io::Error::other(format!("{clone} still depends on it"));
                 return Err(BackendError::io("destroy", &self.root, error));
             }
             self.zfs("promote", &["promote", clone])?;

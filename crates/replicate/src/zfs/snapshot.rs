@@ -82,7 +82,9 @@ impl Volume {
         record.branches.retain(|branch| branch.name != name);
         self.open_to_writers(&mut work, record, clone)?;
         if let Err(error) = self.close_to_writers(dataset) {
-            tracing::warn!(volume = %self.id, dataset, %error, "what was left stays open to writers");
+            tracing::warn!(
+                volume = %self.id, dataset, %error, "cannot make the previous dataset read-only"
+            );
         }
         tracing::info!(volume = %self.id, to = %info.head, "rolled back");
         Ok(info)

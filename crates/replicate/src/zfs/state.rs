@@ -29,14 +29,13 @@ impl PoolState {
     fn trouble(&self, pool: &str) -> Option<String> {
         if self.health != "ONLINE" {
             let health = &self.health;
-            return Some(format!(
-                "the ZFS pool {pool} is {health}: 'zpool status {pool}' says why"
-            ));
+            return Some(format!("the ZFS pool {pool} is {health}: see 'zpool status {pool}'"));
         }
         let taken = self.taken_per_cent;
         (taken > FULL_PER_CENT).then(|| {
             format!(
-                "the ZFS pool {pool} is {taken} % full and gets slow: add a disk or free some room"
+                "the ZFS pool {pool} is {taken} % full, which slows it down: add a disk or free \
+                 some space"
             )
         })
     }
@@ -60,8 +59,14 @@ impl Pool {
         }
         let name = self.name();
         let said =
-            self.programs.zpool("look at", &["list", "-H", "-o", "health,capacity", name])?;
-        let odd = || BackendError::io("look at", name, std::io::Error::other("odd 'health'"));
+            self.programs.zpool("inspect", &["list", "-H", "-o", "health,capacity", name])?;
+        let odd = || {
+            BackendError::io(
+                "inspect",
+                name,
+                std::io::Error::other("unexpected value for 'health'"),
+            )
+        };
         PoolState::read(&said).ok_or_else(odd)
     }
 

@@ -308,7 +308,7 @@ impl Volume {
     fn clear_remains(&self, number: u32, tip: &SnapshotInfo) -> Result<()> {
         self.discard(number)?;
         let asked = ["get", "-H", "-o", "source", "readonly", &self.dataset(number)];
-        if self.zfs("look at", &asked)?.trim() != "local" {
+        if self.zfs("inspect", &asked)?.trim() != "local" {
             self.zfs("roll back", &["rollback", &self.full_name(number, tip)])?;
         }
         Ok(())
@@ -324,7 +324,7 @@ impl Volume {
     /// What the live folder holds, as the storage accounts for it.
     pub(crate) fn measure(&self) -> Result<Size> {
         let path = self.path();
-        let room = rustix::fs::statvfs(&path).map_err(|e| BackendError::io("look at", path, e))?;
+        let room = rustix::fs::statvfs(&path).map_err(|e| BackendError::io("inspect", path, e))?;
         Ok(Size {
             bytes: room.f_blocks.saturating_sub(room.f_bfree).saturating_mul(room.f_frsize).max(1),
             files: room.f_files.saturating_sub(room.f_ffree).max(1),
@@ -343,7 +343,7 @@ impl Volume {
             Ok(None) => Err(BackendError::io(
                 "compare",
                 newer,
-                io::Error::other("its stream is of an unknown format"),
+                io::Error::other("its stream has an unknown format"),
             )),
             // The program says best why its stream ended.
             Err(error) => match sending.finish(QUICK) {
@@ -387,7 +387,7 @@ impl Volume {
     /// anything beyond the last that does.
     pub(crate) fn probe(&self, now: &Now, dataset: u32) -> Result<(String, bool)> {
         let probe = format!("{}@{PROBE}", self.dataset(dataset));
-        if self.pool.programs.zfs("look at", &["list", "-H", "-o", "name", &probe]).is_ok() {
+        if self.pool.programs.zfs("inspect", &["list", "-H", "-o", "name", &probe]).is_ok() {
             // One that a crash left.
             self.zfs("destroy", &["destroy", &probe])?;
         }
@@ -476,7 +476,7 @@ pub(crate) fn is_mounted(path: &Path) -> Result<bool> {
     let device = |path: &Path| match fs::metadata(path) {
         Ok(found) => Ok(Some(found.dev())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(BackendError::io("look at", path, error)),
+        Err(error) => Err(BackendError::io("inspect", path, error)),
     };
     let Some(own) = device(path)? else { return Ok(false) };
     Ok(Some(own) != device(path.parent().unwrap_or(path))?)

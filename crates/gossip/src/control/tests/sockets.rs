@@ -138,13 +138,13 @@ async fn a_request_that_breaks_the_protocol_is_refused_named_and_changes_nothing
     let _one = mesh.node(1, &echo);
     let over = u32::try_from(Kind::Membership.max_frame() + 1).expect("fits");
     for (bytes, reason) in [
-        (frame_of(1, over, &[]), "98305 bytes, where 98304 are allowed"),
-        (frame_of(2, u32::MAX, &[]), "are allowed"),
-        (frame_of(0, 1, b"x"), "0 is no kind of message"),
-        (frame_of(77, 1, b"x"), "77 is no kind of message"),
-        (frame_of(2, 10, b"short"), "cut short"),
-        (vec![2, 1], "cut short"),
-        (vec![], "ended before a kind"),
+        (frame_of(1, over, &[]), "98305 bytes exceeds the limit of 98304"),
+        (frame_of(2, u32::MAX, &[]), "exceeds the limit"),
+        (frame_of(0, 1, b"x"), "unknown message type 0"),
+        (frame_of(77, 1, b"x"), "unknown message type 77"),
+        (frame_of(2, 10, b"short"), "truncated"),
+        (vec![2, 1], "truncated"),
+        (vec![], "ended before the message type"),
     ] {
         let log = capture_log();
         let (_rogue, connection) = mesh.rogue(66).await;
@@ -266,7 +266,7 @@ async fn a_removed_node_is_dropped_refused_and_not_called() {
     assert_eq!(call, Err(WireError::Removed { to: store(66) }));
     let who = store(66).to_string();
     assert!(
-        !log.lines_with(&["WARN", "closed its connections", &who]).is_empty()
+        !log.lines_with(&["WARN", "closed the connections", &who]).is_empty()
             && !log.lines_with(&["WARN", "refused a connection", &who]).is_empty(),
         "{}",
         log.text()
@@ -386,13 +386,18 @@ async fn a_joiner_reaches_the_door_and_only_the_door() {
     assert_eq!((&answer[..32], &answer[32..]), (&secret[..], &b"please"[..]));
     let joiner = connect_to_join(mesh.at(1), pin, SOON).await.expect("connected");
     joiner.exchange(&vec![0; MAX_JOIN_REQUEST + 1], SOON).await.expect_err("too large");
-    let lines = log.lines_with(&["WARN", "a request to join came to nothing", "are allowed"]);
+    let lines = log.lines_with(&["WARN", "a join request failed", "exceeds the limit"]);
     assert_eq!(lines.len(), 1, "{}", log.text());
     let closed = mesh.node(2, &echo);
     let joiner = connect_to_join(mesh.at(2), pin, SOON).await.expect("connected");
     joiner.exchange(b"please", SOON).await.expect_err("it has no door");
     assert_eq!(closed.local(), store(2));
-    assert_eq!(log.lines_with(&["WARN", "this node admits none"]).len(), 1, "{}", log.text());
+    assert_eq!(
+        log.lines_with(&["WARN", "this node does not accept joins"]).len(),
+        1,
+        "{}",
+        log.text()
+    );
     assert_eq!(echo.calls(), 0);
     mesh.stop().await;
 }

@@ -91,7 +91,7 @@ async fn one_use_admits_one_key_and_spends_before_it_signs() {
     let thief = KeyRequest::generate(store(1)).expect("key");
     let reply = answer(&desk, message(|r| r.csr = thief.csr_der)).await;
     let Reply::Refused(reason) = reply else { panic!("one too many") };
-    assert!(reason.contains("was for 1 node(s)"), "{reason}");
+    assert!(reason.contains("was valid for 1 node(s)"), "{reason}");
     assert_eq!(desk.cluster.admitted().len(), 2);
 }
 

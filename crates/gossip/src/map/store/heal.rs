@@ -13,7 +13,7 @@ use crate::map::quarantine::ATTENDANCE;
 /// Removes damaged rows and names them. Makes up the totals of what is left, and forgets for how
 /// long this node has been in touch: what comes back must not be taken for a late-comer's.
 pub(in crate::map) fn drop_damaged(db: &Database) -> Result<Vec<String>, MapError> {
-    let healing = failed("healing the placement map");
+    let healing = failed("repairing the placement map");
     let txn = begin(db).map_err(&healing)?;
     let mut dropped = Vec::new();
     let mut totals = heal_records(&txn, &mut dropped)?;
@@ -40,7 +40,7 @@ pub(in crate::map) fn drop_damaged(db: &Database) -> Result<Vec<String>, MapErro
 }
 
 fn heal_records(txn: &WriteTransaction, dropped: &mut Vec<String>) -> Result<Totals, MapError> {
-    let healing = failed("healing the placement map");
+    let healing = failed("repairing the placement map");
     let mut totals = Totals::default();
     let mut table = txn.open_table(RECORDS).map_err(|e| healing(e.into()))?;
     let mut bad = Vec::new();
@@ -68,7 +68,7 @@ fn heal_side(
     side: Side,
     dropped: &mut Vec<String>,
 ) -> Result<(), MapError> {
-    let healing = failed("healing the placement map");
+    let healing = failed("repairing the placement map");
     let mut table = txn.open_table(side.table()).map_err(|e| healing(e.into()))?;
     let mut bad = Vec::new();
     for row in table.iter().map_err(|e| healing(e.into()))? {

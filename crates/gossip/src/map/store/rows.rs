@@ -44,7 +44,7 @@ impl Totals {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, MapError> {
         let bad = |why| damaged("its totals", why);
         if bytes.first() != Some(&TOTALS_VERSION) || bytes.len() != TOTALS_LEN + CHECKSUM_LEN {
-            return Err(bad("they are not of a version that this binary knows"));
+            return Err(bad("their version is unknown to this binary"));
         }
         let (body, sum) = bytes.split_at(TOTALS_LEN);
         if &blake3::hash(body).as_bytes()[..CHECKSUM_LEN] != sum {
@@ -84,7 +84,7 @@ pub(super) fn open<'a>(
     match row.split_first_chunk::<CHECKSUM_LEN>() {
         Some((sum, bytes)) if checksum(domain, key, bytes) == *sum => Ok((*sum, bytes)),
         Some(_) => Err("the checksum does not match"),
-        None => Err("it is cut short"),
+        None => Err("it is truncated"),
     }
 }
 

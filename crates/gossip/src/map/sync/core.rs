@@ -131,7 +131,8 @@ impl SyncCore {
             }
             Event::Pushed { from, bytes } => {
                 if let Some(from) = self.inbox.add(from, bytes) {
-                    let why = "it sends more than can be merged; the rest will be pulled";
+                    let why = "the peer sends changes faster than they can be merged; the rest \
+                        will be pulled";
                     out.push(Command::Warn {
                         from,
                         what: "a push".to_owned(),
@@ -303,7 +304,7 @@ impl SyncCore {
                 self.pulls.push((ask, pull));
             }
             Err(why) => {
-                let (from, what) = (pull.peer, "a pulled answer".to_owned());
+                let (from, what) = (pull.peer, "a pull response".to_owned());
                 out.push(Command::Warn { from, what, why: why.to_string() });
                 self.choice.failed(pull.peer, pull.difference, now);
             }
@@ -323,7 +324,7 @@ impl SyncCore {
         };
         let of_peer = self.answering.get(&from).copied().unwrap_or(0);
         if of_peer >= MAX_ANSWERS_OF_PEER || self.answering.values().sum::<usize>() >= MAX_ANSWERS {
-            let why = "this node answers enough pulls at once; ask another".to_owned();
+            let why = "this node is serving too many pulls; try another node".to_owned();
             out.push(Command::Refuse { reply, why });
             return;
         }

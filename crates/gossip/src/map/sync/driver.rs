@@ -142,7 +142,7 @@ impl MapSync {
                 self.work.spawn(async move {
                     let answer = wire.call(peer, Kind::MapPull, bytes, within).await;
                     let answer = answer.map_err(|failure| {
-                        tracing::debug!(%peer, %failure, "a pull of the map ended early");
+                        tracing::debug!(%peer, %failure, "a map pull ended early");
                         failure.to_string()
                     });
                     Ok(Event::Answered(ask, answer))
@@ -162,7 +162,9 @@ impl MapSync {
             }
             Command::Warn { from, what, why } => {
                 if let Some(unsaid) = self.refusals.allow(self.map.inner.clock.boot(), from) {
-                    tracing::warn!(%from, %why, unsaid, "refused {what} of a peer; nothing was changed");
+                    tracing::warn!(
+                        %from, %why, unsaid, "refused {what} from a peer; nothing was changed"
+                    );
                 }
             }
         }
@@ -203,21 +205,21 @@ impl Handler for PushIntake {
     }
 
     async fn on_call(&self, _from: StoreId, _payload: Bytes) -> Result<Bytes, String> {
-        Err("changes of the map are pushed without an answer".to_owned())
+        Err("map pushes are one-way messages".to_owned())
     }
 }
 
 #[async_trait]
 impl Handler for PullIntake {
     async fn on_message(&self, from: StoreId, _payload: Bytes) {
-        tracing::debug!(%from, "dropped a message: pulls of the map are calls");
+        tracing::debug!(%from, "dropped a one-way message: map pulls must be requests");
     }
 
     async fn on_call(&self, from: StoreId, payload: Bytes) -> Result<Bytes, String> {
         let (answer, answered) = oneshot::channel();
-        let gone = |_| "this node stops".to_owned();
+        let gone = |_| "this node is shutting down".to_owned();
         let asked = self.0.send(Incoming::Asked(from, payload, answer)).await;
-        asked.map_err(|_stopped| "this node stops".to_owned())?;
+        asked.map_err(|_stopped| "this node is shutting down".to_owned())?;
         answered.await.map_err(gone)?
     }
 }

@@ -63,17 +63,17 @@ pub(crate) enum WireSummary {
 /// Why a message is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Hostile {
-    #[error("the message has version {0}, this node knows version {VERSION}")]
+    #[error("the message has version {0}, but this node supports version {VERSION}")]
     Version(u8),
-    #[error("the message does not parse")]
+    #[error("the message cannot be parsed")]
     Parse,
     #[error("the message has too many parts")]
     TooMany,
-    #[error("a key in it is none")]
+    #[error("the message contains an invalid key")]
     Key,
-    #[error("{key} in it is no record: {why}")]
+    #[error("the message contains an invalid record for {key}: {why}")]
     Record { key: RecordKey, why: DecodeError },
-    #[error("the answer does not fit the question")]
+    #[error("the response does not match the request")]
     Answer,
 }
 

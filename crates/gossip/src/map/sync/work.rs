@@ -63,7 +63,7 @@ pub(crate) fn merge(map: &Map, parcels: Vec<Parcel>) -> Result<Event, MapError> 
     for Parcel { from, content } in parcels {
         let (what, opened) = match content {
             Content::Push(bytes) => ("a push", open_push(map, &bytes)),
-            Content::Pulled(sent) => ("a pulled answer", open(map, sent).map(|opened| (0, opened))),
+            Content::Pulled(sent) => ("a pull response", open(map, sent).map(|opened| (0, opened))),
         };
         match opened {
             Ok((hops, Opened { records, newer })) => {
@@ -116,7 +116,7 @@ fn open(map: &Map, mut sent: Vec<Sent>) -> Result<Opened, Hostile> {
 /// Answers a peer's question, as bytes.
 pub(crate) fn answer(map: &Map, request: Request) -> Result<Bytes, String> {
     let response = respond(map, request).map_err(|failure| {
-        tracing::error!(%failure, "could not answer a pull of the map");
+        tracing::error!(%failure, "cannot respond to a map pull");
         failure.to_string()
     })?;
     message::encode(&response).map_err(|why| why.to_string())

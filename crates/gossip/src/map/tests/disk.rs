@@ -78,7 +78,7 @@ fn a_missing_row_is_missed() {
     drop(map);
     tamper(&db, &key, Vec::clear);
     let refused = Map::open(Arc::clone(&db), store_id(1), clock()).expect_err("missing");
-    assert!(refused.to_string().contains("4 records of 5"), "{refused}");
+    assert!(refused.to_string().contains("4 of 5 records"), "{refused}");
     assert_eq!(Map::drop_damaged(&db).expect("heals"), Vec::<String>::new());
     assert_eq!(Map::open(db, store_id(1), clock()).expect("opens").view().records(), 4);
 }

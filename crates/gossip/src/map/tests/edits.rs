@@ -249,7 +249,7 @@ fn stamps_over_a_minute_ahead_are_refused_and_leave_no_mark() {
     fast.edit([Edit::PutVolume(volume(1, "pg"))]).expect("edits");
     let merged = carry(&fast, &slow);
     assert_eq!((merged.changed.len(), merged.refused.len()), (0, 1));
-    assert!(merged.refused[0].why.contains("set the clocks"), "{}", merged.refused[0].why);
+    assert!(merged.refused[0].why.contains("synchronize the clocks"), "{}", merged.refused[0].why);
     slow.edit([Edit::PutVolume(volume(2, "ok"))]).expect("its own clock is untouched");
     clock.advance(Duration::from_secs(86_400));
     assert_eq!(carry(&fast, &slow).changed.len(), 1);

@@ -98,14 +98,14 @@ impl Handler for Ear {
             Some(message) => drop(self.inbox.try_send((from, message))),
             None => {
                 if let Some(more) = self.refused.allow(self.clock.boot()) {
-                    tracing::warn!(%from, more, "a message of the watch can't be read");
+                    tracing::warn!(%from, more, "cannot read a failure detector message");
                 }
             }
         }
     }
 
     async fn on_call(&self, _from: StoreId, _payload: Bytes) -> Result<Bytes, String> {
-        Err("the watch answers no calls".to_owned())
+        Err("the failure detector accepts only one-way messages".to_owned())
     }
 }
 
@@ -138,7 +138,7 @@ impl DetectorTask {
                         Some(ended) = probes.join_next(), if !probes.is_empty() => match ended {
                             Ok((store, refused)) => Event::Probed { store, refused },
                             Err(error) => {
-                                tracing::error!("a probe's task failed: {error}");
+                                tracing::error!("a probe task failed: {error}");
                                 continue;
                             }
                         },
@@ -213,19 +213,23 @@ impl DetectorTask {
         let Some(more) = self.noted.allow(self.clock.boot()) else { return };
         match report {
             Report::Convicted { store, by, why } => {
-                tracing::info!(%store, %by, ?why, more, "the watch holds a node for dead");
+                tracing::info!(
+                    %store, %by, ?why, more, "the failure detector declared a node dead"
+                );
             }
             Report::Returned { store } => {
-                tracing::info!(%store, more, "the watch was told by a node that it lives");
+                tracing::info!(
+                    %store, more, "a node reported to the failure detector that it is alive"
+                );
             }
             Report::Unheard { store } => {
-                tracing::info!(%store, more, "this node does not hear another, and asks in vain");
+                tracing::info!(%store, more, "a node is not responding to this node's probes");
             }
             Report::Refuted { by, why } => {
                 tracing::warn!(
                     %by, ?why, more,
-                    "another node held this one for dead, and was told that it lives: look for \
-                     loss between the two, or for overload"
+                    "another node declared this node dead and was corrected: check for packet loss \
+                     between the two, or for overload"
                 );
             }
         }

@@ -87,7 +87,7 @@ fn a_file_that_is_gone_or_another_nodes_is_refused_by_name() {
     std::fs::remove_file(&path).expect("removes");
     let db = store(folder.path());
     let refused = db.open_map().expect_err("gone");
-    assert!(refused.to_string().contains("map.redb is damaged (it is gone)"), "{refused}");
+    assert!(refused.to_string().contains("map.redb is damaged (it is missing)"), "{refused}");
     assert!(refused.to_string().contains("flocker repair map"), "{refused}");
     drop(db);
     let foreign = tempfile::tempdir().expect("a folder");
@@ -150,7 +150,7 @@ fn a_damaged_store_is_never_repaired() {
     bytes.truncate(middle);
     durable::write_plain(&path, &bytes, 0o600).expect("writes");
     let refused = StateDb::open(&path, WallTime::from_millis(1), [7; 10]).expect_err("damaged");
-    assert!(refused.to_string().contains("join again as a new node"), "{refused}");
+    assert!(refused.to_string().contains("rejoin as a new node"), "{refused}");
 }
 
 #[test]

@@ -129,7 +129,7 @@ async fn a_thousand_unfinished_handshakes_from_a_proven_address_keep_no_peer_out
     // Those given up stay with quinn for a moment after their close.
     assert!(most_at_once < CONNECTIONS, "{most_at_once}");
     assert!(
-        !log.lines_with(&["WARN", "too many unfinished handshakes"]).is_empty(),
+        !log.lines_with(&["WARN", "too many incomplete handshakes"]).is_empty(),
         "{}",
         log.text()
     );

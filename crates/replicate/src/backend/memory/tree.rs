@@ -118,7 +118,7 @@ impl file_tree::Tree for Opened {
         };
         let from = usize::try_from(offset).unwrap_or(usize::MAX);
         let rest = content.get(from..).unwrap_or_default();
-        out.write_all(rest).map_err(|e| BackendError::io("pass on", "memory", e))?;
+        out.write_all(rest).map_err(|e| BackendError::io("forward", "memory", e))?;
         Ok(rest.len() as u64)
     }
 }

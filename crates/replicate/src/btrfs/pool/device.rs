@@ -42,14 +42,18 @@ impl Pool {
         }
         if !is_ours {
             if !may_format {
-                return Err(refused(device, "it does not hold this node's volumes"));
+                return Err(refused(device, "it does not contain this node's volumes"));
             }
             if let Some(why) = why_not_format(device).map_err(io)? {
                 return Err(refused(device, why));
             }
-            run("mkfs.btrfs", "btrfs-progs", "make a btrfs on", device, &|command| {
-                command.args(["--quiet", "--label", label, "--"]).arg(device)
-            })?;
+            run(
+                "mkfs.btrfs",
+                "btrfs-progs",
+                "create a btrfs file system on",
+                device,
+                &|command| command.args(["--quiet", "--label", label, "--"]).arg(device),
+            )?;
         }
         run("mount", "mount", "mount", folder, &|command| {
             command.args(["-t", "btrfs", "-o", "noatime,nodev", "--"]).args([device, folder])
@@ -90,7 +94,8 @@ fn why_not_format(device: &Path) -> io::Result<Option<&'static str>> {
             file.read_exact_at(&mut block, at)?;
             if block != [0; BLOCK] {
                 return Ok(Some(
-                    "it holds data. If nothing on it is needed, erase it with 'blkdiscard --zeroout'",
+                    "it contains data. If none of it is needed, erase it with 'blkdiscard \
+                     --zeroout'",
                 ));
             }
         }
@@ -134,11 +139,11 @@ mod tests {
             assert!(error.to_string().contains(why), "{error}");
         };
         refuses(&file, "one", true, "not a block device");
-        refuses(&device.0, "one", false, "does not hold this node's volumes");
+        refuses(&device.0, "one", false, "does not contain this node's volumes");
         for offset in [510, POOL_MIN_BYTES / 2, POOL_MIN_BYTES - 1] {
             let disk = File::options().read(true).write(true).open(&device.0).expect("open");
             disk.write_all_at(&[1], offset).expect("write");
-            refuses(&device.0, "one", true, "holds data");
+            refuses(&device.0, "one", true, "contains data");
             let mut byte = [0];
             disk.read_exact_at(&mut byte, offset).expect("read");
             assert_eq!(byte, [1], "the data is untouched");
@@ -149,7 +154,7 @@ mod tests {
         refuses(&device.0, "two", true, "in use");
         let pool = Pool::open_device(&device.0, "one", false, &at).expect("is mounted already");
         pool.unmount().expect("unmounts");
-        refuses(&device.0, "two", true, "holds data");
+        refuses(&device.0, "two", true, "contains data");
         let pool = Pool::open_device(&device.0, "one", true, &at).expect("mounts again");
         assert!(at.join("kept").exists());
         pool.unmount().expect("unmounts");

@@ -18,7 +18,9 @@ impl Way<'_, '_> {
         let (kind, device) = match new.kind {
             Kind::Symlink(_) => (FileType::Symlink, 0),
             Kind::Device { .. } if !self.superuser => {
-                tracing::warn!(path = %shown.display(), "only an agent run by root can make a device");
+                tracing::warn!(
+                    path = %shown.display(), "the agent must run as root to create a device file"
+                );
                 return Ok(());
             }
             Kind::Device { block, major, minor } => {
@@ -44,7 +46,9 @@ impl Way<'_, '_> {
         if !write_attributes(folder, name, new)
             .map_err(|e| self.failed("set the attributes of", &new.path, e))?
         {
-            tracing::warn!(path = %shown.display(), "not all of its extended attributes can be set here");
+            tracing::warn!(
+                path = %shown.display(), "cannot set some extended attributes of a file"
+            );
         }
         if kind != FileType::Symlink {
             chmodat(folder, name, Mode::from_raw_mode(new.mode), AtFlags::empty())

@@ -77,7 +77,7 @@ fn what_another_copy_has_instead_is_not_taken() {
     fs::write(live.join("data/large"), noise(2, 3 << 20)).expect("write");
     other.take(1).expect("first");
     let refused = mend(&replica, &other).expect_err("its content is another");
-    assert!(refused.to_string().contains("other content"), "{refused}");
+    assert!(refused.to_string().contains("another node does not match"), "{refused}");
     assert!(check(&replica).is_err());
 }
 

@@ -52,7 +52,7 @@ impl Schedule {
     pub(super) fn looked(&mut self, now: BootTime, result: &Result<BTreeSet<VolumeId>, String>) {
         if let Err(error) = result {
             // Each volume then says itself what is wrong with it.
-            tracing::debug!(error, "which volumes changed is not known: all are looked at");
+            tracing::debug!(error, "cannot tell which volumes changed: checking all of them");
         }
         let (began, asked) = self.looking.take().unwrap_or_default();
         for volume in asked {

@@ -234,7 +234,7 @@ async fn a_disk_that_is_really_full_on_either_side_is_told_of_and_goes_on_with_r
         let before = b.guids();
         let filler = disk.fill(500_000);
         let full = a.to(&b).await.expect_err("it does not fit").to_string();
-        assert!(full.contains("no room to"), "{full}");
+        assert!(full.contains("not enough free space to"), "{full}");
         assert_eq!(b.guids(), before, "what was acknowledged stands");
         fs::remove_file(filler).expect("remove");
         a.to(&b).await.expect("it fits now");

@@ -103,10 +103,11 @@ async fn a_refusal_is_called_one_once_whichever_way_it_came() {
     // Its relay has nothing, and says so.
     let passed_on = a.replicator.inner.relay(V, c.id, b.id).await.map(drop);
     let fetched = other_kind.replicator.fetch(V, a.id, Duration::from_secs(60)).await.map(drop);
-    for (refused, why) in [(pushed, "epoch"), (passed_on, "not held"), (fetched, "stores volumes")]
+    for (refused, why) in
+        [(pushed, "epoch"), (passed_on, "not stored"), (fetched, "backend, not version")]
     {
         let told = refused.expect_err(why).to_string();
         assert!(told.contains(why), "{told}");
-        assert_eq!(told.matches("the peer refuses").count(), 1, "{told}");
+        assert_eq!(told.matches("the peer refused").count(), 1, "{told}");
     }
 }
