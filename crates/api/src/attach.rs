@@ -89,7 +89,7 @@ impl Said {
     #[must_use]
     pub fn error_of(text: &str) -> ApiError {
         serde_json::from_str(text).unwrap_or_else(|_other| {
-            ApiError::internal("it failed, and the agent does not say why")
+            ApiError::internal("the command failed, and the agent gave no reason")
         })
     }
 }
@@ -104,10 +104,10 @@ impl From<Output> for Said {
                 Self::Ended(u8::try_from(OF_SIGNAL + signal).unwrap_or(u8::MAX))
             }
             Output::Ended(Ended::Unknown) => {
-                Self::failed(&ApiError::internal("nobody knows how the command ended"))
+                Self::failed(&ApiError::internal("the command's exit status is unknown"))
             }
             Output::Lost(why) => {
-                Self::failed(&ApiError::internal(format!("the command was lost: {why}")))
+                Self::failed(&ApiError::internal(format!("lost contact with the command: {why}")))
             }
         }
     }
@@ -167,7 +167,7 @@ mod tests {
         assert_eq!(ended(Ended::Code(3)), Said::Ended(3));
         assert_eq!(ended(Ended::Signal(9)), Said::Ended(137));
         let Said::Failed(text) = ended(Ended::Unknown) else { panic!("it is not known") };
-        assert!(Said::error_of(&text).message.contains("nobody knows"));
+        assert!(Said::error_of(&text).message.contains("exit status is unknown"));
         assert!(!Said::error_of("{").message.is_empty());
     }
 

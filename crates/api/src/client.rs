@@ -263,7 +263,7 @@ impl Client {
             }
             looked_at = unread.len();
             if unread.len() > longest {
-                return Err(self.garbled(&"a line of its answer is too long"));
+                return Err(self.garbled(&"a line of the response is too long"));
             }
             let frame = timeout_at(until, reply.response.body_mut().frame()).await.map_err(late)?;
             match frame {
@@ -317,7 +317,7 @@ impl Client {
         };
         let body = match body {
             Some(body) => serde_json::to_vec(body).map_err(|error| {
-                ApiError::internal(format!("the request has no JSON form: {error}"))
+                ApiError::internal(format!("cannot encode the request as JSON: {error}"))
             })?,
             None => Vec::new(),
         };
@@ -339,7 +339,7 @@ impl Client {
         let mut driver = JoinSet::new();
         driver.spawn(async move {
             if let Err(error) = connection.with_upgrades().await {
-                tracing::debug!(%error, "the connection to the agent broke");
+                tracing::debug!(%error, "the connection to the agent failed");
             }
         });
         let response = sender.send_request(request).await.map_err(|_broken| self.cut_off())?;
@@ -377,21 +377,22 @@ impl Client {
         match error.kind() {
             io::ErrorKind::PermissionDenied => ApiError::new(
                 ErrorCode::NotPermitted,
-                format!("can't use the agent's socket {socket}: permission denied"),
+                format!("cannot use the agent's socket {socket}: permission denied"),
             )
             .hint("run this as root or as a member of the socket's group"),
             io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => ApiError::new(
                 ErrorCode::NoAgent,
-                format!("no agent runs here: nobody answers on {socket}"),
+                format!("no agent is running: nothing is listening on {socket}"),
             )
             .hint(
-                "start one with 'flocker up', or name its socket with --socket or FLOCKER_SOCKET",
+                "start one with 'flocker up', or specify its socket with --socket or \
+                 FLOCKER_SOCKET",
             ),
             _ => ApiError::new(
                 ErrorCode::NoAgent,
-                format!("can't reach the agent on {socket}: {error}"),
+                format!("cannot reach the agent on {socket}: {error}"),
             )
-            .hint("look at the agent's log"),
+            .hint("check the agent's log"),
         }
     }
 
@@ -401,31 +402,29 @@ impl Client {
         match effect {
             Effect::Reads => ApiError::new(
                 ErrorCode::NoAgent,
-                format!("the agent on {socket} did not answer within {span}"),
+                format!("the agent on {socket} did not respond within {span}"),
             )
-            .hint("look at the agent's log, or wait longer with --timeout"),
+            .hint("check the agent's log, or increase --timeout"),
             Effect::Changes => ApiError::new(
                 ErrorCode::TimedOut,
-                format!("the agent is not done after {span} and goes on"),
+                format!("timed out after {span}; the operation continues in the agent"),
             )
-            .hint("'flocker status' shows when it is done; wait longer with --timeout"),
+            .hint("follow its progress with 'flocker status', or increase --timeout"),
         }
     }
 
     fn cut_off(&self) -> ApiError {
         ApiError::new(
             ErrorCode::NoAgent,
-            format!("the agent on {} went away in the middle of it", self.socket.display()),
+            format!("the agent on {} disconnected during the request", self.socket.display()),
         )
-        .hint("see whether it restarts with 'flocker status', and what was done")
+        .hint("run 'flocker status' to check whether it restarted and what was completed")
     }
 
     fn garbled(&self, why: &dyn std::fmt::Display) -> ApiError {
-        ApiError::internal(format!(
-            "what answers on {} can't be understood: {why}",
-            self.socket.display()
-        ))
-        .hint("compare 'flocker version' with the agent's; is it an agent's socket at all?")
+        ApiError::internal(format!("invalid response on {}: {why}", self.socket.display())).hint(
+            "check that this is an agent's socket, and compare versions with 'flocker version'",
+        )
     }
 }
 

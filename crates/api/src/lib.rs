@@ -111,7 +111,7 @@ pub trait Operations: TokenOperations + NodeOperations {
 
     /// What the same deployment would do now. It changes nothing.
     async fn plan(&self, _deployment: Deployment) -> Result<PlanReply, ApiError> {
-        Err(ApiError::internal("this agent plans nothing"))
+        Err(ApiError::internal("this agent does not support plans"))
     }
 
     /// Deploys a Compose project, or plans that. By default it is a plain deployment under the names
@@ -130,17 +130,17 @@ pub trait Operations: TokenOperations + NodeOperations {
 
     /// Takes one step of uploading a bundle.
     async fn bundle(&self, _request: BundleRequest) -> Result<BundleReply, ApiError> {
-        Err(ApiError::internal("this agent takes no files"))
+        Err(ApiError::internal("this agent does not accept files"))
     }
 
     /// The Compose projects.
     async fn projects(&self) -> Result<ProjectList, ApiError> {
-        Err(ApiError::internal("this agent has no projects"))
+        Err(ApiError::internal("this agent does not support projects"))
     }
 
     /// Removes a project's services and routes. Its volumes stay unless the request says otherwise.
     async fn down(&self, _request: DownRequest) -> Result<DeployReply, ApiError> {
-        Err(ApiError::internal("this agent has no projects"))
+        Err(ApiError::internal("this agent does not support projects"))
     }
 
     /// The services.
@@ -152,12 +152,12 @@ pub trait Operations: TokenOperations + NodeOperations {
         _request: ServiceRequest,
         _progress: mpsc::Sender<Progress>,
     ) -> Result<ServiceReply, ApiError> {
-        Err(ApiError::internal("this agent has no services"))
+        Err(ApiError::internal("this agent does not support services"))
     }
 
     /// The earlier definitions of a service.
     async fn revisions(&self, _service: Name) -> Result<RevisionList, ApiError> {
-        Err(ApiError::internal("this agent keeps no revisions"))
+        Err(ApiError::internal("this agent does not support revisions"))
     }
 
     /// Returns a service to one of them, and waits until it is healthy.
@@ -166,7 +166,7 @@ pub trait Operations: TokenOperations + NodeOperations {
         _request: RollbackRequest,
         _progress: mpsc::Sender<Progress>,
     ) -> Result<ServiceChanged, ApiError> {
-        Err(ApiError::internal("this agent keeps no revisions"))
+        Err(ApiError::internal("this agent does not support revisions"))
     }
 
     /// Gives a service's log, or runs a command beside it, on a stream of words ([`attach`]). It returns when
@@ -198,7 +198,7 @@ pub trait Operations: TokenOperations + NodeOperations {
 
     /// What a move would take. It moves nothing.
     async fn forecast(&self, _request: MoveRequest) -> Result<Forecast, ApiError> {
-        Err(ApiError::internal("this agent moves nothing"))
+        Err(ApiError::internal("this agent does not support moves"))
     }
 
     /// The same, with what would become of the open connections.
@@ -212,7 +212,7 @@ pub trait Operations: TokenOperations + NodeOperations {
         _request: PlacementRequest,
         _progress: mpsc::Sender<Progress>,
     ) -> Result<PlacementReport, ApiError> {
-        Err(ApiError::internal("this agent moves nothing"))
+        Err(ApiError::internal("this agent does not support moves"))
     }
 
     /// Writes a snapshot or a branch that this node holds into a new folder.
@@ -230,22 +230,22 @@ pub trait Operations: TokenOperations + NodeOperations {
 
     /// Lists and settles what the placement map has for people.
     async fn map(&self, _request: MapRequest) -> Result<MapReply, ApiError> {
-        Err(ApiError::internal("this agent has no placement map to look at"))
+        Err(ApiError::internal("this agent has no placement map"))
     }
 
     /// Lists, sets or removes secrets. No answer has a value in it.
     async fn secret(&self, _request: SecretRequest) -> Result<SecretReply, ApiError> {
-        Err(ApiError::internal("this agent has no secrets"))
+        Err(ApiError::internal("this agent does not support secrets"))
     }
 
     /// Switches automatic HTTPS on or off, or shows its state.
     async fn https(&self, _request: HttpsRequest) -> Result<HttpsStatus, ApiError> {
-        Err(ApiError::internal("this agent obtains no certificates"))
+        Err(ApiError::internal("this agent does not support obtaining certificates"))
     }
 
     /// Adds or removes a route.
     async fn route(&self, _request: RouteRequest) -> Result<RouteChanged, ApiError> {
-        Err(ApiError::internal("this agent has no routes"))
+        Err(ApiError::internal("this agent does not support routes"))
     }
 
     /// Does what is asked about a volume, its snapshots or its branches. Steps are told as in a move.
@@ -254,7 +254,7 @@ pub trait Operations: TokenOperations + NodeOperations {
         _request: VolumeRequest,
         _progress: mpsc::Sender<Progress>,
     ) -> Result<VolumeReply, ApiError> {
-        Err(ApiError::internal("this agent has no volumes"))
+        Err(ApiError::internal("this agent does not support volumes"))
     }
 
     /// Opens a file of a snapshot and gives its bytes piece by piece. An error after the first ends
@@ -263,7 +263,7 @@ pub trait Operations: TokenOperations + NodeOperations {
         &self,
         _request: FileRequest,
     ) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, ApiError> {
-        Err(ApiError::internal("this agent has no volumes"))
+        Err(ApiError::internal("this agent does not support volumes"))
     }
 
     /// The agent's version.

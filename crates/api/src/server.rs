@@ -107,7 +107,7 @@ pub async fn serve(
             () = shutdown.cancelled() => break,
             Some(ended) = connections.join_next(), if !connections.is_empty() => {
                 if let Err(error) = ended {
-                    tracing::error!(%error, "an API connection ended badly");
+                    tracing::error!(%error, "API connection task failed");
                 }
             }
             accepted = socket.accept(), if !full => match accepted {
@@ -116,7 +116,7 @@ pub async fn serve(
                     connections.spawn(connection(stream, router.clone(), head));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "could not accept on the API socket");
+                    tracing::warn!(%error, "cannot accept a connection on the API socket");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             },
@@ -125,7 +125,10 @@ pub async fn serve(
     drop(socket);
     state.running.close();
     if timeout(state.config.drain_deadline, state.running.wait()).await.is_err() {
-        tracing::warn!(running = state.running.len(), "stopping while API operations still run");
+        tracing::warn!(
+            running = state.running.len(),
+            "stopping while API operations are still running"
+        );
     }
     connections.shutdown().await;
 }
@@ -139,7 +142,7 @@ async fn connection(stream: UnixStream, router: Router, head_deadline: Duration)
         .with_upgrades()
         .await;
     if let Err(error) = served {
-        tracing::debug!(%error, "an API connection broke");
+        tracing::debug!(%error, "API connection failed");
     }
 }
 
@@ -319,7 +322,7 @@ async fn tell<T>(
     }
     let last = as_line(Told::Ended(ended));
     if !matches!(timeout(patience, lines.send(last)).await, Ok(Ok(()))) {
-        tracing::debug!("nobody read how an operation ended");
+        tracing::debug!("the client did not read the operation's result");
     }
 }
 
@@ -327,9 +330,7 @@ async fn no_such_call(request: Request) -> Response {
     let (method, path) = (request.method(), request.uri().path());
     let shown: String = path.chars().take(200).collect();
     answer::<Envelopeless>(Err(ApiError::not_found(format!("the API has no {method} {shown}"))
-        .hint(
-            "the command line and the agent may be of different versions: see 'flocker version'",
-        )))
+        .hint("the CLI and agent versions may differ: see 'flocker version'")))
 }
 
 impl Server {
@@ -363,22 +364,22 @@ impl Server {
         let limit = self.config.max_request_bytes;
         let announced = request.body().size_hint().lower();
         if announced > u64::try_from(limit).unwrap_or(u64::MAX) {
-            let what = format!("the request has {announced} bytes, over the limit {limit} bytes");
+            let what = format!("the request is {announced} bytes, over the limit {limit} bytes");
             return Err(ApiError::new(ErrorCode::Usage, what));
         }
         let read = axum::body::to_bytes(request.into_body(), limit);
         let bytes = timeout(self.config.body_deadline, read)
             .await
-            .map_err(|_elapsed| ApiError::new(ErrorCode::Usage, "the request came too slowly"))?
+            .map_err(|_elapsed| ApiError::new(ErrorCode::Usage, "timed out reading the request"))?
             .map_err(|error| {
                 ApiError::new(
                     ErrorCode::Usage,
-                    format!("the request could not be read (limit {limit} bytes): {error}"),
+                    format!("cannot read the request (limit {limit} bytes): {error}"),
                 )
             })?;
         serde_json::from_slice(&bytes).map_err(|error| {
-            ApiError::new(ErrorCode::Usage, format!("the request makes no sense: {error}"))
-                .hint("the command line and the agent may be of different versions: see 'flocker version'")
+            ApiError::new(ErrorCode::Usage, format!("invalid request: {error}"))
+                .hint("the CLI and agent versions may differ: see 'flocker version'")
         })
     }
 
@@ -387,15 +388,15 @@ impl Server {
         work: impl Future<Output = Result<T, ApiError>>,
     ) -> Result<T, ApiError> {
         timeout(self.config.answer_deadline, work).await.unwrap_or_else(|_elapsed| {
-            Err(ApiError::internal("the agent did not finish its answer in time"))
+            Err(ApiError::internal("the agent did not complete its response in time"))
         })
     }
 
     fn slot(&self) -> Result<tokio::sync::OwnedSemaphorePermit, ApiError> {
         Arc::clone(&self.slots).try_acquire_owned().map_err(|_full| {
             let running = self.config.max_operations;
-            ApiError::new(ErrorCode::Busy, format!("{running} operations are under way already"))
-                .hint("wait for one to end: 'flocker status' lists them")
+            ApiError::new(ErrorCode::Busy, format!("{running} operations are already in progress"))
+                .hint("wait for one to finish: 'flocker status' lists them")
         })
     }
 
@@ -412,14 +413,15 @@ impl Server {
         match timeout(self.config.answer_deadline, task).await {
             Ok(Ok(ended)) => ended,
             Ok(Err(error)) => {
-                tracing::error!(%error, "an API operation ended badly");
-                Err(ApiError::internal("the agent failed in the middle of it")
-                    .hint("its log says where; 'flocker status' shows what stands"))
+                tracing::error!(%error, "API operation failed unexpectedly");
+                Err(ApiError::internal("the agent failed during the operation")
+                    .hint("check the agent's log; 'flocker status' shows the current state"))
             }
-            Err(_elapsed) => {
-                Err(ApiError::new(ErrorCode::TimedOut, "the agent is not done yet and goes on")
-                    .hint("'flocker status' shows when it is"))
-            }
+            Err(_elapsed) => Err(ApiError::new(
+                ErrorCode::TimedOut,
+                "timed out; the operation continues in the agent",
+            )
+            .hint("follow its progress with 'flocker status'")),
         }
     }
 }
@@ -445,7 +447,7 @@ fn answer<T: Serialize + Schema>(result: Result<T, ApiError>) -> Response {
 /// gets an empty body, which it refuses.
 fn encode<T: Serialize>(document: &T) -> Vec<u8> {
     serde_json::to_vec(document).unwrap_or_else(|error| {
-        tracing::error!(%error, "a document has no JSON form");
+        tracing::error!(%error, "cannot encode a document as JSON");
         Vec::new()
     })
 }

@@ -70,7 +70,7 @@ impl Drop for ApiSocket {
         let ours = fs::symlink_metadata(&self.path)
             .is_ok_and(|found| (found.dev(), found.ino()) == self.identity);
         if ours && let Err(error) = fs::remove_file(&self.path) {
-            tracing::warn!(socket = %self.path.display(), %error, "left the API socket behind");
+            tracing::warn!(socket = %self.path.display(), %error, "cannot remove the API socket");
         }
     }
 }
@@ -99,7 +99,7 @@ fn make_folder(path: &Path) -> Result<(), ApiError> {
         .recursive(true)
         .mode(0o700)
         .create(folder)
-        .map_err(|error| failed(path, "make the folder of", &error))
+        .map_err(|error| failed(path, "create the directory of", &error))
 }
 
 fn take_lock(path: &Path) -> Result<File, ApiError> {
@@ -125,19 +125,19 @@ fn take_lock(path: &Path) -> Result<File, ApiError> {
 async fn clear_stale(path: &Path) -> Result<(), ApiError> {
     match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(failed(path, "look at", &error)),
+        Err(error) => return Err(failed(path, "inspect", &error)),
         Ok(found) if !found.file_type().is_socket() => {
             return Err(ApiError::new(
                 ErrorCode::AddressInUse,
                 format!("{} exists and is not a socket", path.display()),
             )
-            .hint("move it away or choose another place with --socket"));
+            .hint("remove it, or choose another path with --socket"));
         }
         Ok(_) => {}
     }
     match tokio::time::timeout(PROBE, UnixStream::connect(path)).await {
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            tracing::info!(socket = %path.display(), "replacing the socket of an agent that ended");
+            tracing::info!(socket = %path.display(), "replacing a stale API socket");
             fs::remove_file(path).map_err(|error| failed(path, "replace", &error))
         }
         Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -152,9 +152,12 @@ async fn clear_stale(path: &Path) -> Result<(), ApiError> {
 fn already_running(path: &Path) -> ApiError {
     ApiError::new(
         ErrorCode::AlreadyRunning,
-        format!("an agent already runs here: it answers on {}", path.display()),
+        format!("an agent is already running on {}", path.display()),
     )
-    .hint("look at it with 'flocker status', or run a second one with its own --socket, --state-dir and ports")
+    .hint(
+        "check it with 'flocker status', or run a second one with its own --socket, --state-dir \
+        and ports",
+    )
 }
 
 fn failed(path: &Path, attempt: &str, error: &io::Error) -> ApiError {
@@ -163,8 +166,8 @@ fn failed(path: &Path, attempt: &str, error: &io::Error) -> ApiError {
         io::ErrorKind::AddrInUse => ErrorCode::AddressInUse,
         _ => ErrorCode::Internal,
     };
-    ApiError::new(code, format!("can't {attempt} the API socket {}: {error}", path.display()))
-        .hint("choose another place with --socket, or make this one writable")
+    ApiError::new(code, format!("cannot {attempt} the API socket {}: {error}", path.display()))
+        .hint("choose another path with --socket, or make this one writable")
 }
 
 #[cfg(test)]

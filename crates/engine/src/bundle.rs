@@ -65,7 +65,7 @@ pub fn pack(path: &Path, ownership: Ownership, to: impl Write) -> io::Result<()>
             header.set_size(found.len());
             let mut data = File::open(path)?.take(found.len());
             archive.append_data(&mut header, name, &mut data)?;
-            let changed = || io::Error::other("it changed while it was read");
+            let changed = || io::Error::other("it changed while being read");
             if data.limit() == 0 { Ok(()) } else { Err(changed()) }
         }
     })?;
@@ -142,9 +142,9 @@ impl Limits {
         self.bytes = self.bytes.saturating_add(bytes);
         self.entries += 1;
         let what = if self.bytes > MAX_BYTES {
-            format!("it holds more than {} MiB", MAX_BYTES >> 20)
+            format!("it contains more than {} MiB", MAX_BYTES >> 20)
         } else if self.entries > MAX_ENTRIES {
-            format!("it holds more than {MAX_ENTRIES} files")
+            format!("it contains more than {MAX_ENTRIES} files")
         } else {
             return Ok(());
         };
@@ -170,7 +170,7 @@ pub fn identify(archive: impl Read) -> io::Result<BundleId> {
             && path.components().all(|part| matches!(part, Component::Normal(_)))
             && is_first == (path.components().count() == 1);
         if !is_inside || !(kind.is_file() || kind.is_dir() || (kind.is_symlink() && !is_first)) {
-            return Err(invalid("has an entry that a bundle cannot have"));
+            return Err(invalid("has an entry that is not allowed in a bundle"));
         }
         let header = entry.header();
         for number in
@@ -182,7 +182,7 @@ pub fn identify(archive: impl Read) -> io::Result<BundleId> {
             hasher.update(&(text.len() as u64).to_le_bytes()).update(&text);
         }
         if io::copy(&mut entry, &mut hasher)? != size {
-            return Err(invalid("is cut short"));
+            return Err(invalid("is truncated"));
         }
     }
     if limits.entries == 0 {
@@ -252,7 +252,7 @@ mod tests {
         let sparse = File::create(temporary.path().join("big")).expect("creates");
         sparse.set_len(MAX_BYTES + 1).expect("grows");
         let error = pack(temporary.path(), Ownership::default(), io::sink()).expect_err("refused");
-        let expected = format!("{}: it holds more than 1024 MiB", temporary.path().display());
+        let expected = format!("{}: it contains more than 1024 MiB", temporary.path().display());
         assert_eq!(error.to_string(), expected);
     }
 

@@ -108,13 +108,13 @@ fn no_docker(socket: &Path, error: &Error) -> String {
     let socket = socket.display();
     match error {
         Error::SocketNotFoundError(_) => format!(
-            "there is no Docker at {socket}: install it and start dockerd, or say where it \
-             listens with --docker"
+            "Docker not found at {socket}: install it and start dockerd, or specify its socket \
+             with --docker"
         ),
         Error::HyperLegacyError { .. } => {
-            format!("Docker at {socket} does not answer: see whether dockerd runs")
+            format!("Docker at {socket} is not responding: check that dockerd is running")
         }
-        error => format!("Docker at {socket} does not answer: {}", words(error)),
+        error => format!("Docker at {socket} is not responding: {}", words(error)),
     }
 }
 

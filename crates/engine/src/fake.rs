@@ -273,7 +273,7 @@ impl Engine for FakeEngine {
         // What the conformance suite runs.
         match command.first().map(String::as_str) {
             Some("true") => Ok(()),
-            Some("sleep") => failed(format!("it did not end within {deadline:?}")),
+            Some("sleep") => failed(format!("timed out after {deadline:?}")),
             Some("false") => failed(Ended::Code(1).to_string()),
             _ => failed("no such program".to_owned()),
         }

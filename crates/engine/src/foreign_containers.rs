@@ -74,10 +74,7 @@ pub fn hold(folder: &Path, guard: &Path, name: &str, within: Duration) -> io::Re
     }
     while !held.groups.iter().all(Cgroup::is_frozen) {
         if SystemClock.boot() >= until {
-            return Err(io::Error::new(
-                io::ErrorKind::TimedOut,
-                "a container does not stand still",
-            ));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out freezing a container"));
         }
         look_again(LOOK_EVERY);
     }

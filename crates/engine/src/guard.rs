@@ -83,7 +83,7 @@ impl GuardOptions {
         let (mut runtime_dir, mut linger, mut frozen_limit) = (None, None, None);
         let millis = |name: &OsString, value: &OsString| {
             let millis = value.to_str().and_then(|v| v.parse().ok()).map(Duration::from_millis);
-            millis.with_context(|| format!("{}: no number", name.display()))
+            millis.with_context(|| format!("{}: not a number", name.display()))
         };
         for pair in arguments.chunks(2) {
             match pair {
@@ -92,7 +92,9 @@ impl GuardOptions {
                 [name, value] if name == "--frozen-limit-ms" => {
                     frozen_limit = Some(millis(name, value)?);
                 }
-                other => bail!("'flocker {SUBCOMMAND}' is for flocker's own use, not {other:?}"),
+                other => bail!(
+                    "'flocker {SUBCOMMAND}' is for internal use: unexpected argument {other:?}"
+                ),
             }
         }
         let runtime_dir: PathBuf = runtime_dir.context("--runtime-dir is missing")?;

@@ -36,7 +36,7 @@ pub(super) const WITH_INPUT: &str = "--with-input";
 pub fn run(command: &[OsString]) -> anyhow::Result<()> {
     let with_input = command.strip_prefix(&[OsString::from(WITH_INPUT), OsString::from("--")]);
     let Some((program, arguments)) = with_input.unwrap_or(command).split_first() else {
-        bail!("'flocker {SUBCOMMAND}' is for flocker's own use: no command was given");
+        bail!("'flocker {SUBCOMMAND}' is for internal use: no command was given");
     };
     let mut control = await_word()?;
     if with_input.is_some() {
@@ -52,14 +52,15 @@ pub fn run(command: &[OsString]) -> anyhow::Result<()> {
 
 /// Makes a session, waits for the word, and gives back the socket that it came from.
 pub(super) fn await_word() -> anyhow::Result<UnixStream> {
-    let control = std::io::stdin().as_fd().try_clone_to_owned().context("cannot take stdin")?;
+    let control =
+        std::io::stdin().as_fd().try_clone_to_owned().context("cannot duplicate stdin")?;
     let mut control = UnixStream::from(control);
-    rustix::process::setsid().context("cannot make a session")?;
-    control.write_all(&[READY]).context("this is for flocker's own use")?;
+    rustix::process::setsid().context("cannot create a session")?;
+    control.write_all(&[READY]).context("this command is for internal use")?;
     let mut word = [0];
-    control.read_exact(&mut word).context("the agent went away before it said go")?;
+    control.read_exact(&mut word).context("the agent disconnected before the start signal")?;
     if word != [GO] {
-        bail!("the agent said something else than go");
+        bail!("the agent sent an invalid start signal");
     }
     let nothing = std::fs::File::open("/dev/null").context("cannot open /dev/null")?;
     rustix::stdio::dup2_stdin(&nothing).context("cannot replace stdin")?;
@@ -73,14 +74,14 @@ fn take_input(control: &UnixStream) -> anyhow::Result<()> {
     let mut word = [0];
     let flags = RecvFlags::CMSG_CLOEXEC;
     rustix::net::recvmsg(control, &mut [IoSliceMut::new(&mut word)], &mut ancillary, flags)
-        .context("the agent went away before it gave an input")?;
+        .context("the agent disconnected before passing stdin")?;
     let input = ancillary.drain().find_map(|message| match message {
         RecvAncillaryMessage::ScmRights(mut files) => files.next(),
         _ => None,
     });
-    let input = input.filter(|_| word == [INPUT]).context("the agent gave no input")?;
+    let input = input.filter(|_| word == [INPUT]).context("the agent did not pass stdin")?;
     if input.is_terminal() {
-        rustix::process::ioctl_tiocsctty(&input).context("cannot take the terminal")?;
+        rustix::process::ioctl_tiocsctty(&input).context("cannot set the controlling terminal")?;
     }
     rustix::stdio::dup2_stdin(&input).context("cannot replace stdin")
 }

@@ -59,7 +59,7 @@ pub fn make_group(root: &Path, root_member: Option<&Name>) -> io::Result<()> {
             }
             rustix::fs::syncfs(File::open(root)?)?;
         } else if !names.is_empty() {
-            return Err(io::Error::other("it holds data that belongs to none of its members"));
+            return Err(io::Error::other("it contains data that belongs to none of its members"));
         }
         fs::create_dir(root.join(PRIVATE))?;
     }

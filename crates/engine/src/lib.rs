@@ -209,7 +209,7 @@ pub struct Stats {
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     /// It runs already.
-    #[error("service {service} runs already as pid {pid}: stop it first")]
+    #[error("service {service} is already running as pid {pid}: stop it first")]
     AlreadyRuns {
         /// Which service.
         service: ServiceId,
@@ -217,13 +217,13 @@ pub enum EngineError {
         pid: u32,
     },
     /// Another call is starting it.
-    #[error("service {service} is being started already: wait for that start to end")]
+    #[error("service {service} is already starting: wait for it to finish")]
     Starting {
         /// Which service.
         service: ServiceId,
     },
     /// It does not run here.
-    #[error("service {service} does not run on this node")]
+    #[error("service {service} is not running on this node")]
     NotHere {
         /// Which service.
         service: ServiceId,
@@ -249,7 +249,7 @@ pub enum EngineError {
         log: PathBuf,
     },
     /// It ended before it was ready.
-    #[error("service {service} ended ({how}) before it was ready: see {}", log.display())]
+    #[error("service {service} exited ({how}) before it was ready: see {}", log.display())]
     Ended {
         /// Which service.
         service: ServiceId,
@@ -259,7 +259,8 @@ pub enum EngineError {
         log: PathBuf,
     },
     /// It could not be frozen or thawed in time.
-    #[error("service {service} (pid {pid}) did not {action} within {}ms: a process hangs in the kernel", within.as_millis())]
+    #[error("service {service} (pid {pid}) did not {action} within {}ms: a process is stuck in \
+        the kernel", within.as_millis())]
     Stuck {
         /// Which service.
         service: ServiceId,
@@ -271,7 +272,7 @@ pub enum EngineError {
         within: Duration,
     },
     /// It is frozen, so nothing can be run in its place.
-    #[error("service {service} is frozen at the moment")]
+    #[error("service {service} is currently frozen")]
     Frozen {
         /// Which service.
         service: ServiceId,

@@ -34,7 +34,7 @@ pub(super) fn free(
     }
     Err(io::Error::new(
         io::ErrorKind::AddrInUse,
-        format!("every port from {} to {} of {host} is taken", range.start(), range.end()),
+        format!("all ports from {} to {} on {host} are in use", range.start(), range.end()),
     ))
 }
 

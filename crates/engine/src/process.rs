@@ -161,7 +161,7 @@ impl ProcessEngine {
                 if self.inner.cgroup(&running).is_some_and(|cgroup| cgroup.is_frozen()) {
                     running.hold_for_lease();
                 }
-                tracing::info!(%service, pid, "adopted a service that an earlier agent started");
+                tracing::info!(%service, pid, "adopted a service started by a previous agent");
                 self.watch(Arc::new(running));
             }
             None => {
@@ -170,9 +170,9 @@ impl ProcessEngine {
                     cgroup.kill().ok();
                 }
                 if killed {
-                    tracing::warn!(%service, pid, "killed what was left of a service whose first process is gone");
+                    tracing::warn!(%service, pid, "killed the remaining processes of a service whose main process had exited");
                 } else {
-                    tracing::info!(%service, pid, "a recorded service is gone; nothing was touched");
+                    tracing::info!(%service, pid, "a recorded service is no longer running; no action taken");
                 }
                 self.inner.forget(service);
             }
@@ -270,7 +270,7 @@ impl Inner {
         if let Some(cgroup) = self.cgroup(running)
             && let Err(e) = cgroup.kill()
         {
-            tracing::warn!(service = %running.record.launch.service, "cannot kill its control group: {e}");
+            tracing::warn!(service = %running.record.launch.service, "cannot kill the service's control group: {e}");
         }
     }
 
@@ -285,7 +285,7 @@ impl Inner {
         }
         self.forget(exit.service);
         self.slots().remove(&exit.service);
-        tracing::info!(service = %exit.service, pid = exit.pid, how = %exit.how, asked = exit.asked, "a service ended");
+        tracing::info!(service = %exit.service, pid = exit.pid, how = %exit.how, asked = exit.asked, "service exited");
         // Who listens from after a call's return on hears of nothing that was before.
         self.exits.send(exit.clone()).ok();
         running.exit.send_replace(Some(exit));
@@ -293,7 +293,7 @@ impl Inner {
 
     fn forget(&self, service: ServiceId) {
         if let Err(e) = Record::remove(&self.config.records(), service) {
-            tracing::warn!(%service, "cannot remove the record of a service that is gone: {e}");
+            tracing::warn!(%service, "cannot remove the record of an exited service: {e}");
         }
         self.secrets.forget(service);
     }
@@ -310,7 +310,9 @@ impl Inner {
             Ok(count) => {
                 tracing::warn!(service = %launch.service, count, "killed processes that had left the service's group");
             }
-            Err(e) => tracing::warn!(service = %launch.service, "cannot look for strays: {e}"),
+            Err(e) => {
+                tracing::warn!(service = %launch.service, "cannot scan for stray processes: {e}")
+            }
         }
     }
 }
@@ -421,7 +423,7 @@ impl Engine for ProcessEngine {
         let (inner, running) = (&self.inner, self.inner.in_place_of(service)?);
         let ran = match (&running.record.launch.container, &inner.config.docker) {
             (None, _) => exec::run(inner, &running, command, deadline).await,
-            (Some(_), None) => Err("this node runs no containers".to_owned()),
+            (Some(_), None) => Err("this node does not run containers".to_owned()),
             (Some(_), Some(docker)) => {
                 let place = inner.container_place(&running);
                 exec::in_container(&docker.socket, &place, command, deadline).await
@@ -450,7 +452,7 @@ impl Engine for ProcessEngine {
 
     fn remove_logs(&self, known: &BTreeSet<ServiceId>, now: WallTime) {
         if let Err(error) = logs::remove(&self.inner, known, now) {
-            tracing::warn!("cannot remove the logs of services that are no more: {error}");
+            tracing::warn!("cannot remove the logs of deleted services: {error}");
         }
     }
 

@@ -83,8 +83,10 @@ pub(super) async fn probe(
         let connected = tokio::time::timeout(limit, TcpStream::connect(address)).await;
         let silent = |why| Unready { why, listens: false };
         let mut stream = connected
-            .map_err(|_late| silent(format!("{address} takes no connection within {limit:?}")))?
-            .map_err(|e| silent(format!("nothing listens on {address} ({e})")))?;
+            .map_err(|_late| {
+                silent(format!("{address} did not accept a connection within {limit:?}"))
+            })?
+            .map_err(|e| silent(format!("nothing is listening on {address} ({e})")))?;
         match path {
             None => Ok(()),
             Some(path) => {
@@ -93,7 +95,7 @@ pub(super) async fn probe(
         }
     };
     let late = |_late| {
-        let why = format!("{address} did not answer within {PROBE_LIMIT:?}");
+        let why = format!("{address} did not respond within {PROBE_LIMIT:?}");
         Err(Unready { why, listens: true })
     };
     tokio::time::timeout(PROBE_LIMIT, attempt).await.unwrap_or_else(late)
@@ -108,7 +110,7 @@ async fn get(stream: &mut TcpStream, address: SocketAddr, path: &str) -> Result<
     if line.starts_with(b"HTTP/1.") && matches!(line[9], b'2' | b'3') {
         return Ok(());
     }
-    Err(format!("GET {path} on {address} answered '{}'", line.escape_ascii()))
+    Err(format!("GET {path} on {address} returned '{}'", line.escape_ascii()))
 }
 
 #[cfg(test)]

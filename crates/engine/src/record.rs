@@ -69,8 +69,9 @@ impl Record {
             }
             let read = durable::read(&path, VERSION, MAX_BYTES).map_err(|e| e.to_string())?;
             if let Some((_, content)) = read {
-                let record = serde_json::from_slice(&content)
-                    .map_err(|e| format!("{} is no record of ours: {e}", path.display()))?;
+                let record = serde_json::from_slice(&content).map_err(|e| {
+                    format!("{} is not a valid service record: {e}", path.display())
+                })?;
                 records.push(record);
             }
         }

@@ -74,7 +74,7 @@ impl Secrets {
         let usable = self.folders.iter().find(|folder| match private(folder) {
             Ok(()) => true,
             Err(error) => {
-                failure = Some(format!("cannot keep secrets in {}: {error}", folder.display()));
+                failure = Some(format!("cannot store secrets in {}: {error}", folder.display()));
                 false
             }
         });
@@ -92,7 +92,8 @@ impl Secrets {
             let written = written.inspect_err(|_| drop(fs::remove_file(&fresh)));
             written.map_err(|error| match (error.kind(), file.uid.or(file.gid)) {
                 (io::ErrorKind::PermissionDenied, Some(_)) => format!(
-                    "cannot give its secret '{}' to another user: that needs an agent that runs as root",
+                    "cannot change the owner of secret '{}': that requires an agent running as \
+                     root",
                     file.target
                 ),
                 _ => refused(error),
@@ -112,7 +113,7 @@ impl Secrets {
         }
         let service = launch.service.to_string();
         let folder = self.folders.iter().map(|all| all.join(&service)).find(|one| one.is_dir());
-        let folder = folder.ok_or("its secrets went with an earlier start of it")?;
+        let folder = folder.ok_or("its secrets were removed after a previous run")?;
         let mount = |(number, file): (usize, &SecretFile)| {
             (folder.join(file_name(number, file)), file.target.clone())
         };
@@ -124,7 +125,7 @@ impl Secrets {
         let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         for folder in &self.folders {
             if let Err(error) = remove(&folder.join(service.to_string())) {
-                tracing::warn!(%service, %error, "the secrets of a service that ended are still there");
+                tracing::warn!(%service, %error, "cannot remove the secrets of an exited service");
             }
         }
     }
@@ -159,7 +160,7 @@ fn private(folder: &Path) -> io::Result<()> {
     }
     Err(io::Error::new(
         io::ErrorKind::PermissionDenied,
-        "it belongs to somebody else, or is open to others",
+        "it is owned by another user, or accessible to others",
     ))
 }
 

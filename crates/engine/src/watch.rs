@@ -235,7 +235,8 @@ impl Running {
         }
         tracing::error!(
             service = %group.service, pid = group.leader,
-            "a killed process of the service hangs in the kernel: until it goes, its volume is in use"
+            "a killed process of the service is stuck in the kernel: its volume is in use until \
+             it exits"
         );
         false
     }
@@ -301,7 +302,7 @@ pub(super) async fn until_gone(inner: Arc<Inner>, running: Arc<Running>) {
     let how = loop {
         let (shared, ended) = (Arc::clone(&inner), Arc::clone(&running));
         let gone = tokio::task::spawn_blocking(move || {
-            if let Err(e) = ended.kill("kill the rest of") {
+            if let Err(e) = ended.kill("kill the remaining processes of") {
                 tracing::warn!("{e}");
             }
             shared.kill_strays(&ended);
@@ -312,7 +313,7 @@ pub(super) async fn until_gone(inner: Arc<Inner>, running: Arc<Running>) {
         match gone.await {
             Ok(Some(how)) => break how,
             Ok(None) => {}
-            Err(e) => tracing::error!("the look for what is left of a service failed: {e}"),
+            Err(e) => tracing::error!("cannot scan for the service's remaining processes: {e}"),
         }
     };
     let launch = &running.record.launch;
@@ -341,7 +342,7 @@ async fn wait_for_exit(inner: &Inner, running: &Running) {
     let handle = match running.handle.try_clone().and_then(readable_fd) {
         Ok(handle) => Some(handle),
         Err(e) => {
-            tracing::warn!("cannot wait for a process handle, so it is looked at by and by: {e}");
+            tracing::warn!("cannot wait on a process handle, polling instead: {e}");
             None
         }
     };

@@ -39,13 +39,13 @@ pub(super) fn deployment(root: Node) -> Result<Deployment, Problem> {
     };
     let secrets = top.take("secrets").map(secrets::section).transpose()?.unwrap_or_default();
     let Some(services) = top.take("services") else {
-        return Err(Problem::new(0, "services", "the file describes no services")
-            .hint("add 'services:' with at least one"));
+        return Err(Problem::new(0, "services", "the file defines no services")
+            .hint("add 'services:' with at least one service"));
     };
     let at = services.line;
     let services = named(services, "services", service)?;
     if services.is_empty() {
-        return Err(Problem::new(at, "services", "no service is described")
+        return Err(Problem::new(at, "services", "no service is defined")
             .hint("add at least one, such as 'web:' with its 'command'"));
     }
     combine(volumes, services, secrets)
@@ -77,27 +77,25 @@ pub(super) fn combine(
         let (line, path) = &service.mount;
         if let Some(volume) = service.draft.volume.as_ref().filter(|v| !volumes.contains_key(*v)) {
             let names = volumes.keys().map(Name::as_str);
-            let what = format!("there is no volume '{volume}' in 'volumes'");
+            let what = format!("volume '{volume}' is not defined in 'volumes'");
             return Err(Problem::new(*line, path, what).hint(
                 read::did_you_mean(volume.as_str(), names)
-                    .unwrap_or_else(|| format!("add it there: 'volumes: {{{volume}: {{}}}}'")),
+                    .unwrap_or_else(|| format!("define it: 'volumes: {{{volume}: {{}}}}'")),
             ));
         }
         if let Some(volume) = &service.draft.volume
             && let Some(other) = used.insert(volume.clone(), name.clone())
         {
-            let what = format!("the volume '{volume}' is used by '{other}' as well");
-            return Err(
-                Problem::new(*line, path, what).hint("give each service a volume of its own")
-            );
+            let what = format!("volume '{volume}' is also used by '{other}'");
+            return Err(Problem::new(*line, path, what).hint("give each service its own volume"));
         }
         let declared = |secret: &SecretName| secrets.iter().any(|it| it.name == *secret);
         let mut read = service.draft.secrets.iter().map(|it| &it.secret);
         if let Some(secret) = read.find(|secret| !declared(secret)) {
             let names = secrets.iter().map(|it| it.name.as_str());
-            let what = format!("there is no secret '{secret}' in 'secrets'");
+            let what = format!("secret '{secret}' is not defined in 'secrets'");
             let hint = read::did_you_mean(secret.as_str(), names).unwrap_or_else(|| {
-                format!("add it there: 'secrets: {{{secret}: {{external: true}}}}'")
+                format!("define it: 'secrets: {{{secret}: {{external: true}}}}'")
             });
             return Err(Problem::new(
                 service.secrets_line,
@@ -123,8 +121,8 @@ pub(super) fn combine(
                 told: service.told,
             };
             if let Some(other) = routes.insert(key.clone(), route) {
-                let what = format!("the route {key} is given to '{}' as well", other.service);
-                return Err(Problem::new(line, &path, what).hint("give each route once"));
+                let what = format!("route {key} is also assigned to '{}'", other.service);
+                return Err(Problem::new(line, &path, what).hint("assign each route once"));
             }
         }
         drafts.push(service.draft);
@@ -146,14 +144,15 @@ fn check_route<'a>(
     path: &str,
 ) -> Result<(), Problem> {
     if super::route::needs_certificate(key) && certificate.is_none() {
-        let what = format!("the route {key} is within TLS, and there is no certificate for it");
-        return Err(Problem::new(line, path, what)
-            .hint("name the secret that has one: 'certificate: NAME' beside 'routes'"));
+        let what = format!("route {key} uses TLS but has no certificate");
+        return Err(
+            Problem::new(line, path, what).hint("add 'certificate: SECRET' next to 'routes'")
+        );
     }
     match super::route::contested(key, others) {
         Some(other) => {
-            let what = format!("the route {key} needs the port of {other}");
-            Err(Problem::new(line, path, what).hint("give one of them another port"))
+            let what = format!("route {key} uses the same port as {other}");
+            Err(Problem::new(line, path, what).hint("change the port of one of them"))
         }
         None => Ok(()),
     }
@@ -170,12 +169,12 @@ pub(super) fn named<T>(
         Value::Null => Vec::new(),
         Value::Map(entries) => entries,
         other => {
-            let what = format!("a mapping of names is needed, not {}", other.kind());
+            let what = format!("expected a mapping of names, not {}", other.kind());
             return Err(Problem::new(line, path, what));
         }
     };
     if entries.len() > MAX_RECORDS {
-        let what = format!("{} are too many for one file", entries.len());
+        let what = format!("too many entries for one file: {}", entries.len());
         return Err(
             Problem::new(line, path, what).hint(format!("deploy at most {MAX_RECORDS} at a time"))
         );
@@ -200,9 +199,9 @@ pub(super) fn volume(name: Name, entry: Entry, path: &str) -> Result<VolumeDraft
             Problem::new(given.line, &format!("{path}.name"), error.to_string())
         })?;
         if draft.name.as_str() != entry.key {
-            let what = "a volume has the name of its key";
+            let what = "a volume's name must match its key";
             return Err(Problem::new(given.line, &format!("{path}.name"), what)
-                .hint(format!("rename the key to '{}' and leave 'name' out", draft.name)));
+                .hint(format!("rename the key to '{}' and remove 'name'", draft.name)));
         }
     }
     let Some(flocker) = fields.take("x-flocker") else {
@@ -250,7 +249,7 @@ fn policy(fields: &mut Fields, path: &str) -> Result<PolicyDraft, Problem> {
             Some(entry) => {
                 let path = format!("{path}.size");
                 let text = read::text(&entry.value, &path)?;
-                let what = format!("'{}' is not a size here", read::shown(text));
+                let what = format!("'{}' is not a valid size", read::shown(text));
                 let wrong = |hint| Problem::new(entry.line, &path, what).hint(hint);
                 Some(policy::size(text).map_err(wrong)?)
             }
@@ -365,7 +364,7 @@ fn service_extension(
         read::choice(&entry.value, &path, &[("process", ())])?;
         if secrets.is_some() {
             let what = "a service with an 'image' is a container";
-            return Err(Problem::new(entry.line, &path, what).hint("leave one of the two out"));
+            return Err(Problem::new(entry.line, &path, what).hint("remove one of the two"));
         }
     }
     let health = match fields.take("health") {
@@ -402,8 +401,8 @@ fn health_path(entry: &Entry, path: &str) -> Result<String, Problem> {
     if good {
         Ok(text.to_owned())
     } else {
-        let what = format!("'{}' is not the path of a URL", read::shown(text));
-        Err(Problem::new(entry.line, path, what).hint("write one such as '/healthz'"))
+        let what = format!("'{}' is not a URL path", read::shown(text));
+        Err(Problem::new(entry.line, path, what).hint("use a path such as '/healthz'"))
     }
 }
 
@@ -426,8 +425,8 @@ pub(super) fn words(entry: Entry, path: &str) -> Result<Vec<String>, Problem> {
         }
     };
     if words.first().is_none_or(String::is_empty) {
-        return Err(Problem::new(line, path, "the command names no program")
-            .hint("begin it with a program, such as: command: [flocker, tally]"));
+        return Err(Problem::new(line, path, "the command is empty")
+            .hint("specify a program, such as: command: [flocker, tally]"));
     }
     Ok(words)
 }
@@ -444,7 +443,8 @@ pub(super) fn variables(entry: Entry, path: &str) -> Result<BTreeMap<String, Str
                 let below = format!("{path}.{}", read::shown(&entry.key));
                 if entry.value.value == Value::Null {
                     // Docker's Compose takes it from where it is run.
-                    let (what, name) = ("it has no value".to_owned(), read::shown(&entry.key));
+                    let (what, name) =
+                        ("the variable has no value".to_owned(), read::shown(&entry.key));
                     return Err(Problem::new(entry.line, &below, what)
                         .hint(format!("write \"{name}: ''\" or '{name}: ${{{name}}}'")));
                 }
@@ -472,15 +472,15 @@ pub(super) fn variables(entry: Entry, path: &str) -> Result<BTreeMap<String, Str
             && !name.starts_with(|first: char| first.is_ascii_digit())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         if !good {
-            let what = format!("'{}' is not the name of a variable", read::shown(&name));
+            let what = format!("'{}' is not a valid variable name", read::shown(&name));
             return Err(Problem::new(line, path, what).hint("use letters, digits and '_'"));
         }
         if RESERVED.contains(&name.as_str()) {
-            let what = format!("{name} is given by flocker itself");
-            return Err(Problem::new(line, path, what).hint("leave it out"));
+            let what = format!("{name} is set by Flocker");
+            return Err(Problem::new(line, path, what).hint("remove it"));
         }
         if found.insert(name.clone(), value).is_some() {
-            return Err(Problem::new(line, path, format!("{name} is given twice")));
+            return Err(Problem::new(line, path, format!("{name} is set twice")));
         }
     }
     Ok(found)

@@ -12,15 +12,15 @@ use super::yaml::{Entry, Node, Value};
 
 /// What only a container can have, with what a plain process has instead.
 const ONLY: [(&str, &str); 9] = [
-    ("entrypoint", "write it at the head of 'command'"),
+    ("entrypoint", "put it at the start of 'command'"),
     ("expose", "a process listens on $HOST:$PORT"),
-    ("ports", "a process listens on $HOST:$PORT; give a public name in 'x-flocker.routes'"),
+    ("ports", "a process listens on $HOST:$PORT; set a public name in 'x-flocker.routes'"),
     ("user", "processes run as the agent's user"),
-    ("working_dir", "start the command with 'env -C FOLDER'"),
-    ("mem_limit", "start the command with a 'ulimit'"),
+    ("working_dir", "start the command with 'env -C DIR'"),
+    ("mem_limit", "start the command with 'ulimit'"),
     ("cpus", "start the command with 'nice'"),
-    ("healthcheck", "give a path in 'x-flocker.health'"),
-    ("links", "a process reaches others through their routes"),
+    ("healthcheck", "set a path in 'x-flocker.health'"),
+    ("links", "a process reaches other services through their routes"),
 ];
 
 /// Compose's own defaults for a health check.
@@ -40,9 +40,10 @@ pub(super) fn read(fields: &mut Fields, path: &str) -> Result<Option<ContainerSp
     let Some(image) = fields.take("image") else {
         for (key, instead) in ONLY {
             if let Some(entry) = fields.take(key) {
-                let what = format!("'{key}' is for containers, and there is no 'image'");
+                let what =
+                    format!("'{key}' applies only to containers, and the service has no 'image'");
                 return Err(Problem::new(entry.line, &below(key), what)
-                    .hint(format!("add 'image', or leave it out: {instead}")));
+                    .hint(format!("add 'image', or remove the key: {instead}")));
             }
         }
         return Ok(None);
@@ -79,8 +80,8 @@ pub(super) fn image_name(entry: &Entry, path: &str) -> Result<String, Problem> {
     if begins && name.len() <= 512 && name.bytes().all(plain) {
         return Ok(name.to_owned());
     }
-    let what = format!("'{}' is not the name of an image", read::shown(name));
-    Err(Problem::new(entry.line, path, what).hint("write one such as 'postgres:17'"))
+    let what = format!("'{}' is not a valid image name", read::shown(name));
+    Err(Problem::new(entry.line, path, what).hint("use a name such as 'postgres:17'"))
 }
 
 /// The ports that the service listens on, from `expose` or `ports`, if there is either.
@@ -95,20 +96,21 @@ fn ports(fields: &mut Fields, path: &str) -> Result<Option<Vec<u16>>, Problem> {
             let path = format!("{path}[{index}]");
             let text = read::text(&item, &path)?;
             if text.contains(':') {
-                let what = format!("'{}' names a port of one machine", read::shown(text));
+                let what = format!("'{}' specifies a host port", read::shown(text));
                 return Err(Problem::new(item.line, &path, what).hint(
-                    "write the container's port alone; 'x-flocker.routes' gives it a public name or port",
+                    "specify only the container's port; set a public name or port in \
+                     'x-flocker.routes'",
                 ));
             }
             let number = text.strip_suffix("/tcp").unwrap_or(text).parse().ok();
             let Some(port) = number.filter(|port| *port != 0) else {
                 let what = format!("'{}' is not a TCP port", read::shown(text));
-                return Err(Problem::new(item.line, &path, what).hint("write one such as '5432'"));
+                return Err(Problem::new(item.line, &path, what).hint("use a port such as '5432'"));
             };
             if found.len() >= MOST_PORTS {
-                let what = format!("a service is reached at {MOST_PORTS} ports at most");
+                let what = format!("a service can expose at most {MOST_PORTS} ports");
                 return Err(Problem::new(item.line, &path, what)
-                    .hint("leave out what only the container itself uses"));
+                    .hint("remove ports that are used only inside the container"));
             }
             if !found.contains(&port) {
                 found.push(port);
@@ -132,8 +134,8 @@ pub(super) fn bytes(entry: &Entry, path: &str) -> Result<u64, Problem> {
     };
     let amount = digits.parse::<u64>().ok().zip(unit).and_then(|(n, unit)| n.checked_mul(unit));
     amount.filter(|bytes| (LEAST_MEMORY..1 << 50).contains(bytes)).ok_or_else(|| {
-        let what = format!("'{}' is not an amount of memory", read::shown(text));
-        Problem::new(entry.line, path, what).hint("write one such as '512m', and at least '6m'")
+        let what = format!("'{}' is not a valid memory size", read::shown(text));
+        Problem::new(entry.line, path, what).hint("use a size such as '512m', and at least '6m'")
     })
 }
 
@@ -146,8 +148,8 @@ pub(super) fn thousandths(entry: &Entry, path: &str) -> Result<u32, Problem> {
     let text = read::text(&entry.value, path)?;
     let number = text.parse::<f64>().ok().filter(|cpus| (0.01..=MOST_CPUS).contains(cpus));
     number.map(|cpus| (cpus * 1000.0).round() as u32).ok_or_else(|| {
-        let what = format!("'{}' is not a number of processors", read::shown(text));
-        Problem::new(entry.line, path, what).hint("write one such as '0.5' or '2'")
+        let what = format!("'{}' is not a valid number of CPUs", read::shown(text));
+        Problem::new(entry.line, path, what).hint("use a number such as '0.5' or '2'")
     })
 }
 
@@ -176,7 +178,7 @@ fn check(entry: Entry, path: &str) -> Result<HealthCheck, Problem> {
         _ if off => vec!["NONE".to_owned()],
         Some(entry) => test(entry, &below("test"))?,
         None => {
-            return Err(Problem::new(line, path, "the check has no 'test'")
+            return Err(Problem::new(line, path, "the health check has no 'test'")
                 .hint("add one, such as: test: [CMD, pg_isready]"));
         }
     };
@@ -205,7 +207,7 @@ fn test(entry: Entry, path: &str) -> Result<Vec<String>, Problem> {
     match words.first().map(String::as_str) {
         Some("NONE") if words.len() == 1 => Ok(words),
         Some("CMD" | "CMD-SHELL") if words.len() > 1 => Ok(words),
-        _ => Err(Problem::new(line, path, "the list does not say what kind of test it is")
+        _ => Err(Problem::new(line, path, "the list does not specify the test type")
             .hint("begin it with CMD or CMD-SHELL, such as: [CMD, pg_isready]")),
     }
 }
@@ -272,21 +274,18 @@ mod tests {
             ("command: x, healthcheck: {test: y}", "x-flocker.health"),
             ("image: '../x'", "postgres:17"),
             ("image: web, ports: ['80:8080']", "x-flocker.routes"),
-            (
-                "image: web, ports: [1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17]",
-                "at 16 ports at most",
-            ),
+            ("image: web, ports: [1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17]", "at most 16 ports"),
             ("image: web, expose: ['53/udp']", "not a TCP port"),
             ("image: web, mem_limit: much", "512m"),
             ("image: web, mem_limit: 1k", "at least '6m'"),
             ("image: web, cpus: 0", "0.5"),
-            ("image: web, links: ['db:a b']", "not the name of a host"),
+            ("image: web, links: ['db:a b']", "not a valid host name"),
             ("image: web, links: [a, 'b:a']", "two links have the name 'a'"),
             ("image: web, links: ['']", "name"),
             ("command: x, links: [db]", "through their routes"),
             ("image: web, healthcheck: {interval: 1s}", "pg_isready"),
             ("image: web, healthcheck: {test: [curl, x]}", "CMD"),
-            ("image: web, x-flocker: {engine: process}", "leave"),
+            ("image: web, x-flocker: {engine: process}", "remove"),
         ] {
             let fault = read_service(keys).expect_err(keys);
             let told = format!("{fault}; {}", fault.hint);

@@ -29,7 +29,7 @@ impl Credentials {
             let Some(entry) = fields.take(key) else { return Ok(None) };
             let path = format!("{path}.{key}");
             if !routes.iter().any(|(route, ..)| is_for(route)) {
-                return Err(Problem::new(entry.line, &path, "there is no route that it is for")
+                return Err(Problem::new(entry.line, &path, "no route uses this setting")
                     .hint(format!("add one such as '{such}' to 'routes'")));
             }
             secrets::name(read::text(&entry.value, &path)?, entry.line, &path).map(Some)
@@ -38,10 +38,11 @@ impl Credentials {
         let ssh_key = secret("ssh-key", is_ssh, "ssh://anna@")?;
         match routes.iter().find(|(route, ..)| is_ssh(route)) {
             Some((route, line, path)) if ssh_key.is_none() => {
-                let what = format!("{route} needs a key that the nodes prove themselves with");
+                let what = format!("{route} requires an SSH key for the nodes");
                 Err(Problem::new(*line, path, what).hint(
-                    "make one with 'ssh-keygen -t ed25519 -N \"\" -f mesh', give it to the mesh with 'flocker \
-                     secret set mesh-ssh < mesh', and add 'ssh-key: mesh-ssh' beside 'routes'",
+                    "create one with 'ssh-keygen -t ed25519 -N \"\" -f mesh', store it with \
+                     'flocker secret set mesh-ssh < mesh', and add 'ssh-key: mesh-ssh' next to \
+                     'routes'",
                 ))
             }
             _ => Ok(Self { certificate, ssh_key }),
@@ -70,9 +71,9 @@ pub(super) fn check_key<'a>(
         |key: &RouteKey| matches!(key, RouteKey::Said { port: other, .. } if other == port);
     match others.find(|it| is_there(&it.key) && it.certificate.as_ref() != secret) {
         Some(other) => {
-            let what = format!("the clients of port {port} would see two keys for one server");
+            let what = format!("clients of port {port} would see two different host keys");
             Err(Problem::new(line, path, what).hint(format!(
-                "name the same 'ssh-key' as for {}, or take another port, such as with 'ssh://anna@:2222'",
+                "use the same 'ssh-key' as {}, or another port, such as 'ssh://anna@:2222'",
                 other.key
             )))
         }

@@ -20,8 +20,8 @@ pub(super) fn take(
         let Some(entry) = fields.take(key) else { continue };
         let path = read::below(path, key);
         let Some(secrets) = secrets else {
-            let problem = Problem::new(entry.line, &path, "this is for containers only");
-            return Err(problem.hint("add 'image', or leave it out"));
+            let problem = Problem::new(entry.line, &path, "this key applies only to containers");
+            return Err(problem.hint("add 'image', or remove the key"));
         };
         match (key, &entry.value.value) {
             ("carry-sessions", _) => {
@@ -37,8 +37,7 @@ pub(super) fn take(
                     let path = read::below(&path, &read::shown(&user.key));
                     let file = read::text(&user.value, &path)?;
                     if secrets.iter().all(|secret| secret.target != file) {
-                        let what =
-                            format!("no secret of the service is at '{}'", read::shown(file));
+                        let what = format!("the service has no secret at '{}'", read::shown(file));
                         let hint = "list the secret in 'secrets', and write /run/secrets/NAME";
                         return Err(Problem::new(user.line, &path, what).hint(hint));
                     }

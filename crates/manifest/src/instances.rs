@@ -26,8 +26,8 @@ pub(super) fn instances(
     let path = format!("{path}.x-flocker.instances");
     let instances = number(&own, &path)?;
     if replicas.is_some_and(|replicas| replicas != instances) {
-        let what = "'deploy.replicas' gives another number";
-        return Err(Problem::new(own.line, &path, what).hint("leave one of the two out"));
+        let what = "'deploy.replicas' specifies a different number";
+        return Err(Problem::new(own.line, &path, what).hint("remove one of the two"));
     }
     Ok(Some(instances))
 }
@@ -37,7 +37,7 @@ fn number(entry: &Entry, path: &str) -> Result<u16, Problem> {
     match text.parse::<u16>() {
         Ok(number @ 1..=MAX_INSTANCES) => Ok(number),
         _ => {
-            let what = format!("'{}' is not a number of instances", read::shown(text));
+            let what = format!("'{}' is not a valid number of instances", read::shown(text));
             let hint = format!(
                 "use a whole number from 1 to {MAX_INSTANCES}; 'flocker service rm' removes a service"
             );

@@ -69,7 +69,7 @@ impl Scope<'_> {
 
 fn expand(value: &str, scope: &mut Scope<'_>, depth: usize) -> Result<String, Wrong> {
     if depth > MAX_DEPTH {
-        return Err(("defaults are nested too deep".to_owned(), "flatten them".to_owned()));
+        return Err(("defaults are nested too deeply".to_owned(), "flatten them".to_owned()));
     }
     let mut out = String::with_capacity(value.len());
     let mut rest = value;
@@ -83,7 +83,7 @@ fn expand(value: &str, scope: &mut Scope<'_>, depth: usize) -> Result<String, Wr
             let balanced = scope.unset.as_ref().and_then(|_| closing(after, true));
             let end = balanced.or_else(|| closing(after, false)).ok_or_else(|| {
                 (
-                    "'${' has no '}'".to_owned(),
+                    "'${' has no closing '}'".to_owned(),
                     "close it, or write '$$' for a dollar sign".to_owned(),
                 )
             })?;
@@ -95,7 +95,7 @@ fn expand(value: &str, scope: &mut Scope<'_>, depth: usize) -> Result<String, Wr
             let length = name_length(rest);
             if length == 0 {
                 return Err((
-                    "a '$' stands alone".to_owned(),
+                    "unescaped '$'".to_owned(),
                     "write '$$' for a dollar sign, '${NAME}' for a variable".to_owned(),
                 ));
             }
@@ -104,7 +104,10 @@ fn expand(value: &str, scope: &mut Scope<'_>, depth: usize) -> Result<String, Wr
             rest = after;
         }
         if out.len() > MAX_RESULT {
-            return Err(("too long with its variables filled in".to_owned(), String::new()));
+            return Err((
+                "the value is too long after variable substitution".to_owned(),
+                String::new(),
+            ));
         }
     }
     out.push_str(rest);
@@ -115,8 +118,9 @@ fn expand(value: &str, scope: &mut Scope<'_>, depth: usize) -> Result<String, Wr
 fn braced(inside: &str, scope: &mut Scope<'_>, depth: usize) -> Result<String, Wrong> {
     let (name, operation) = inside.split_at(name_length(inside));
     if name.is_empty() {
-        let hint = "a variable's name has letters, digits and '_' and starts with no digit";
-        return Err((format!("'${{{inside}}}' names no variable"), hint.to_owned()));
+        let hint =
+            "a variable name consists of letters, digits and '_', and cannot start with a digit";
+        return Err((format!("'${{{inside}}}' has no valid variable name"), hint.to_owned()));
     }
     let value = (scope.lookup)(name);
     let (empty_is_unset, operation) =
@@ -134,7 +138,7 @@ fn braced(inside: &str, scope: &mut Scope<'_>, depth: usize) -> Result<String, W
             if text.is_empty() { (what, hint) } else { (format!("{what}: {text}"), hint) }
         }),
         _ => Err((
-            format!("'${{{inside}}}' is not understood"),
+            format!("'${{{inside}}}' is not a valid substitution"),
             "use '${NAME}', '${NAME:-default}', '${NAME:?message}' or '${NAME:+other}'".to_owned(),
         )),
     }
@@ -210,11 +214,11 @@ mod tests {
             ("$NOPE", "NOPE is not set"),
             ("${NOPE}", "NOPE is not set"),
             ("${EMPTY:?give a host}", "EMPTY is not set: give a host"),
-            ("${HOST", "no '}'"),
-            ("$", "stands alone"),
-            ("${}", "names no variable"),
-            ("${HOST:}", "not understood"),
-            ("${HOST/a/b}", "not understood"),
+            ("${HOST", "no closing '}'"),
+            ("$", "unescaped '$'"),
+            ("${}", "no valid variable name"),
+            ("${HOST:}", "not a valid substitution"),
+            ("${HOST/a/b}", "not a valid substitution"),
         ] {
             let (what, _) = with(written).expect_err(written);
             assert!(what.contains(says), "{written}: {what}");

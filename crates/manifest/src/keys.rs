@@ -63,19 +63,19 @@ const WITHOUT_NETWORKS: (&str, &str) =
 mappings! {
     TOP = Known {
         groups: &[Group {
-            title: "The file",
+            title: "Top level",
             keys: &[
-                ("services", "the services by name: 1 to 63 letters, digits, '-', '_' and '.'"),
-                ("volumes", "the volumes that services mount, by name"),
-                ("secrets", "the secrets that services read, by name"),
-                ("name", "the project's name [the directory's]"),
+                ("services", "services, by name: 1 to 63 letters, digits, '-', '_' and '.'"),
+                ("volumes", "volumes that services mount, by name"),
+                ("secrets", "secrets that services read, by name"),
+                ("name", "project name [the directory's name]"),
                 ("version", "has no effect"),
             ],
         }],
         unsupported: &[
             WITHOUT_NETWORKS,
             ("configs", "put the file into the service's volume"),
-            ("include", "write one file"),
+            ("include", "use a single file"),
         ],
         extensions: true,
     };
@@ -84,89 +84,100 @@ mappings! {
             Group {
                 title: "A service",
                 keys: &[
-                    ("command", "the program with its arguments: a list, or a string that is split as a shell \
-                        does; of a container what its image says [needed without an image]"),
-                    ("environment", "variables, as a mapping or as a list of NAME=value; flocker itself gives \
-                        FLOCKER_VOLUME, FLOCKER_MEMBER, FLOCKER_SECRETS, and HOST and PORT, which a container may set [none]"),
-                    ("volumes", "a list of VOLUME:/path; a process has one, and finds it in $FLOCKER_VOLUME; without \
-                        one the service runs on any nodes; a container may also mount relative and absolute paths [none]"),
-                    ("stop_grace_period", "time from the request to stop to the kill, up to 1h [10s]"),
-                    ("secrets", "a list of secrets, which it reads from files in memory: a container from \
-                        /run/secrets/NAME, a process from $FLOCKER_SECRETS/NAME; see below for the long form [none]"),
-                    ("deploy", "how many of it run: see below"),
-                    ("x-flocker", "what Compose lacks: see below"),
+                    ("command", "program and arguments: a list, or a string that is split as in a \
+                        shell; a container defaults to its image's command [required without an \
+                        image]"),
+                    ("environment", "variables, as a mapping or a list of NAME=value; Flocker \
+                        sets FLOCKER_VOLUME, FLOCKER_MEMBER, FLOCKER_SECRETS, HOST and PORT; a \
+                        container may override the last two [none]"),
+                    ("volumes", "list of VOLUME:/path; a process can have one, at \
+                        $FLOCKER_VOLUME; a service without a volume runs on any node; a container \
+                        may also mount relative and absolute paths [none]"),
+                    ("stop_grace_period", "time between the stop request and the kill, up to 1h [10s]"),
+                    ("secrets", "list of secrets, provided as in-memory files: /run/secrets/NAME \
+                        for a container, $FLOCKER_SECRETS/NAME for a process; see below for the \
+                        long form [none]"),
+                    ("deploy", "number of instances: see below"),
+                    ("x-flocker", "Flocker's extensions to Compose: see below"),
                 ],
             },
             Group {
-                title: "A service that is a container",
+                title: "A container service",
                 keys: &[
-                    ("image", "its image, such as postgres:17; without one the service is a process of the \
-                        agent's user, and none of these may be there"),
-                    ("entrypoint", "what is run before the command [the image's]"),
-                    ("user", "whom it runs as: a name or number, with a group after a colon [the image's]"),
-                    ("working_dir", "the folder that it starts in [the image's]"),
-                    ("expose", "a list of the TCP ports that it is reached at: what has a usual port among them goes \
-                        there, all else to the first; '[]' if it listens nowhere [the lowest that the image exposes]"),
-                    ("ports", "a list of NODE_PORT:PORT: every node forwards that port to the container [none]"),
-                    ("mem_limit", "the most memory: bytes, or with k, m or g, at least 6m [no limit]"),
-                    ("cpus", "the most processor time, in processors, such as 0.5 [no limit]"),
-                    ("links", "a list of services, or of SERVICE:ALIAS: it reaches each by that name, at the port \
-                        that it 'exposes', wherever it runs [none]"),
-                    ("healthcheck", "a command in it that tells whether it is healthy, and so ready: see below [the \
-                        image's]"),
+                    ("image", "image, such as postgres:17; without one, the service runs as a \
+                        process of the agent's user and the other keys in this group are not \
+                        allowed"),
+                    ("entrypoint", "entrypoint, placed before the command [the image's]"),
+                    ("user", "user to run as: a name or ID, optionally followed by :GROUP [the image's]"),
+                    ("working_dir", "working directory [the image's]"),
+                    ("expose", "list of TCP ports that the service listens on: traffic goes to \
+                        its protocol's standard port if listed, otherwise to the first; '[]' for \
+                        none [the lowest that the image exposes]"),
+                    ("ports", "list of NODE_PORT:PORT: every node forwards that port to the \
+                        container [none]"),
+                    ("mem_limit", "memory limit in bytes, or with suffix k, m or g; at least 6m [no limit]"),
+                    ("cpus", "CPU limit, such as 0.5 [no limit]"),
+                    ("links", "list of SERVICE or SERVICE:ALIAS: the container reaches each by \
+                        that name, on its exposed port, wherever it runs [none]"),
+                    ("healthcheck", "command run in the container to check health and readiness: \
+                        see below [the image's]"),
                 ],
             },
         ],
         unsupported: &[
-            ("build", "build the image first, and name it in 'image'"),
-            ("env_file", "write the variables in 'environment'"),
-            ("restart", "a service is always restarted; leave it out"),
-            ("depends_on", "services start on their own; leave it out"),
+            ("build", "build the image first, and specify it in 'image'"),
+            ("env_file", "set the variables in 'environment'"),
+            ("restart", "a service is always restarted; remove the key"),
+            ("depends_on", "services start independently; remove the key"),
             WITHOUT_NETWORKS,
-            ("scale", "write how many in 'deploy: {replicas: ...}'"),
-            ("container_name", "services have the name of their key"),
+            ("scale", "set the number in 'deploy: {replicas: ...}'"),
+            ("container_name", "a service is named after its key"),
         ],
         extensions: false,
     };
     SERVICE_FLOCKER = Known::only(&[Group {
         title: "x-flocker of a service",
         keys: &[
-            ("engine", "process: says what holds anyway for a service without an image"),
-            ("health", "path of an HTTP GET that answers 2xx once the service is ready [it is when its port \
-                takes connections]"),
-            ("instances", "the same as 'deploy.replicas'; with a volume each gets one of its own, and they are \
-                called NAME-1, NAME-2 and so on"),
-            ("routes", "what it is reached by through every node: http://HOST, https://HOST, tcp://:PORT, or what clients \
-                say by their protocol: postgres://USER@, postgres:///DATABASE (mysql:// likewise), ftp://USER@, \
-                ssh://USER@, imap:// or pop3:// with DOMAIN or USER@DOMAIN, smtp://DOMAIN; with :PORT before the '/' \
-                if it is another [none]"),
-            ("proxy-protocol", "v1 or v2: connections by its routes begin with their client's address, as that version of \
-                HAProxy's PROXY protocol has it; true is v2; with HTTP headers say it [false]"),
-            ("certificate", "the secret with the certificate, its chain and its key in PEM, by which the nodes end the \
-                TLS of its routes; the service gets what is within [https: it has the certificate itself; others: no TLS]"),
+            ("engine", "process: already the default for a service without an image"),
+            ("health", "HTTP path that returns 2xx to GET once the service is ready [ready when \
+                its port accepts connections]"),
+            ("instances", "same as 'deploy.replicas'; with a volume, each instance gets its own, \
+                and they are named NAME-1, NAME-2 and so on"),
+            ("routes", "addresses that reach the service through every node: http://HOST, \
+                https://HOST, tcp://:PORT, or by login: postgres://USER@, postgres:///DATABASE \
+                (mysql:// likewise), ftp://USER@, ssh://USER@, imap:// or pop3:// with DOMAIN or \
+                USER@DOMAIN, smtp://DOMAIN; add :PORT before the '/' for a non-default port [none]"),
+            ("proxy-protocol", "v1 or v2: send the client's address to the service with that \
+                version of HAProxy's PROXY protocol; true means v2; HTTP routes use headers \
+                instead [false]"),
+            ("certificate", "secret with the PEM certificate, chain and key that nodes use to \
+                terminate TLS for the routes; the service receives plaintext [https: the service \
+                terminates TLS; others: no TLS]"),
             ("carry-sessions", "false: a move or restart ends its PostgreSQL, MariaDB and Redis sessions instead of \
                 resuming them on the new server [true]"),
-            ("password-files", "for each database user, the path of the secret with its password, such as \
-                {app: /run/secrets/app}: nodes resume that user's sessions with it [the image's usual variables]"),
+            ("password-files", "for each database user, the path of the secret with its password, \
+                such as {app: /run/secrets/app}; used to resume that user's sessions [the image's \
+                standard variables]"),
             ("drain-timeout", "how long a move waits for long requests before it holds new ones, up to 10m [30s]"),
-            ("ssh-key", "the secret with the private key (Ed25519, as ssh-keygen writes it) of its ssh routes: what clients \
-                see as the server's, and what the service's authorized_keys must have too [needed for ssh routes]"),
+            ("ssh-key", "secret with the private key (Ed25519, in ssh-keygen's format) for ssh \
+                routes; clients see it as the host key, and the service's authorized_keys must \
+                list it [required for ssh routes]"),
         ],
     }]);
     DEPLOY = Known {
         groups: &[Group {
             title: "deploy of a service",
-            keys: &[("replicas", "how many run, 1 to 1000 [as many as do; of a new service 1]")],
+            keys: &[("replicas", "number of instances, 1 to 1000 [unchanged; 1 for a new service]")],
         }],
         unsupported: &[
-            ("mode", "say in 'replicas' how many are to run"),
-            ("endpoint_mode", "requests take turns over all instances; leave it out"),
-            ("labels", "leave it out"),
-            ("placement", "instances are spread over machines, zones and regions; leave it out"),
+            ("mode", "set the number of instances in 'replicas'"),
+            ("endpoint_mode", "requests are balanced across all instances; remove the key"),
+            ("labels", "remove it"),
+            ("placement", "instances are spread across machines, zones and regions; remove the key"),
             ("resources", "use 'mem_limit' and 'cpus'"),
-            ("restart_policy", "a service is always restarted; leave it out"),
-            ("rollback_config", "deploy the former file again; leave it out"),
-            ("update_config", "instances are replaced one after the other; leave it out"),
+            ("restart_policy", "a service is always restarted; remove the key"),
+            ("rollback_config", "deploy the previous file again; remove the key"),
+            ("update_config", "instances are replaced one at a time; remove the key"),
         ],
         extensions: false,
     };
@@ -174,15 +185,16 @@ mappings! {
         groups: &[Group {
             title: "healthcheck of a container",
             keys: &[
-                ("test", "a line for a shell, or a list that begins with CMD or CMD-SHELL [needed]"),
-                ("interval", "time from one run to the next once one has passed, 100ms to 1h [30s]"),
-                ("timeout", "a run that takes longer has failed, 100ms to 1h [30s]"),
-                ("retries", "so many failures in a row make it unhealthy, up to 255 [3]"),
-                ("start_period", "it may take so long and 'retries' intervals until the first run passes, up to 1h [0s]"),
-                ("disable", "true leaves out the check that the image has [false]"),
+                ("test", "shell command, or a list that begins with CMD or CMD-SHELL [required]"),
+                ("interval", "time between checks after the first success, 100ms to 1h [30s]"),
+                ("timeout", "time after which a check fails, 100ms to 1h [30s]"),
+                ("retries", "consecutive failures that make the container unhealthy, up to 255 [3]"),
+                ("start_period", "time allowed for the first success, in addition to 'retries' \
+                    intervals, up to 1h [0s]"),
+                ("disable", "true disables the image's health check [false]"),
             ],
         }],
-        unsupported: &[("start_interval", "tests follow one another soon until one passes; leave it out")],
+        unsupported: &[("start_interval", "the check repeats quickly until it first passes; remove the key")],
         extensions: false,
     };
     MOUNT = Known {
@@ -190,44 +202,44 @@ mappings! {
             title: "volumes of a service, in the long form",
             keys: &[
                 ("type", "volume, bind or tmpfs [volume]"),
-                ("source", "the volume"),
-                ("target", "where a container sees it"),
+                ("source", "volume name"),
+                ("target", "mount path in the container"),
             ],
         }],
         unsupported: &[
-            ("read_only", "a service owns its volume; leave it out"),
-            ("volume", "leave it out"),
+            ("read_only", "a service owns its volume; remove the key"),
+            ("volume", "remove it"),
             ("bind", "only volumes can be mounted"),
             ("tmpfs", "only volumes can be mounted"),
-            ("consistency", "leave it out"),
+            ("consistency", "remove it"),
         ],
         extensions: false,
     };
     SECRET_USE = Known::only(&[Group {
         title: "secrets of a service, in the long form",
         keys: &[
-            ("source", "the secret [needed]"),
-            ("target", "the file that it is read from: a name, or in a container a path [the secret's name]"),
-            ("uid", "the number of the user who owns that file [the agent's, which for containers is 0]"),
-            ("gid", "the same of the group"),
-            ("mode", "who may read it, in octal [0444]"),
+            ("source", "secret name [required]"),
+            ("target", "file name, or a path in a container [the secret's name]"),
+            ("uid", "user ID of the file's owner [the agent's; 0 for containers]"),
+            ("gid", "group ID of the file, likewise"),
+            ("mode", "file permissions, in octal [0444]"),
         ],
     }]);
     SECRET = Known {
         groups: &[Group {
             title: "A secret",
             keys: &[
-                ("external", "true: it was set with 'flocker secret set'"),
-                ("file", "the file to take it from, as seen from this one"),
-                ("environment", "the variable to take it from"),
-                ("name", "the same as its key, if it is there at all"),
+                ("external", "true: already set with 'flocker secret set'"),
+                ("file", "file to read the value from, relative to this file"),
+                ("environment", "environment variable to read the value from"),
+                ("name", "must match the key, if present"),
             ],
         }],
         unsupported: &[
-            ("labels", "leave it out"),
-            ("driver", "flocker itself keeps secrets; leave it out"),
-            ("driver_opts", "flocker itself keeps secrets; leave it out"),
-            ("template_driver", "write the file as it is to be; leave it out"),
+            ("labels", "remove it"),
+            ("driver", "Flocker stores the secrets; remove the key"),
+            ("driver_opts", "Flocker stores the secrets; remove the key"),
+            ("template_driver", "templates are not supported; remove the key"),
         ],
         extensions: false,
     };
@@ -235,100 +247,105 @@ mappings! {
         groups: &[Group {
             title: "A volume",
             keys: &[
-                ("x-flocker", "how it is kept: see below [as is usual, or as it is]"),
-                ("name", "the same as its key, if it is there at all"),
+                ("x-flocker", "replication and snapshot settings: see below [defaults, or the \
+                    current settings]"),
+                ("name", "must match the key, if present"),
             ],
         }],
         unsupported: &[
-            ("driver", "every volume here is kept by flocker; leave it out"),
-            ("driver_opts", "give options in 'x-flocker'"),
-            ("external", "name the volume; one that exists is taken as it is"),
-            ("labels", "leave it out"),
+            ("driver", "Flocker manages every volume; remove the key"),
+            ("driver_opts", "set options in 'x-flocker'"),
+            ("external", "an existing volume of that name is reused; remove the key"),
+            ("labels", "remove it"),
         ],
         extensions: false,
     };
     VOLUME_FLOCKER = Known::only(&[Group {
         title: "x-flocker of a volume",
         keys: &[
-            ("replicas", "copies beside the master in its region, 0 to 7 [1]"),
-            ("remote-replicas", "copies in other regions, 0 to 7 [1]"),
-            ("snapshot-every", "time from one snapshot to the next if something changed, 100ms to 1d [5s]"),
-            ("lag-limit", "a copy that is further behind does not take over by itself, 100ms to 1y [1m]"),
-            ("failover", "what happens when the master is lost: auto (the best copy takes over), in-region (the \
-                best of its region) or manual (nothing until 'flocker volume promote') [auto]"),
-            ("keep-all", "snapshots: all of so long are kept [10m],"),
-            ("keep-hourly", "one an hour of so long [1day],"),
-            ("keep-daily", "one a day of so long [30days]"),
-            ("size", "the most that it may hold, such as 20GiB, where the storage can limit it; or none [none]"),
-            ("before-snapshot", "a command that is run in the service's place before each snapshot [none]"),
-            ("after-snapshot", "the same after each, whatever became of the first [none]"),
-            ("hook-timeout", "how long each of the two may take, 100ms to 10m [10s]"),
-            ("hook-failure", "when the first fails: skip the snapshot, or take a snapshot all the same [skip]"),
+            ("replicas", "replicas in the master's region, excluding the master, 0 to 7 [1]"),
+            ("remote-replicas", "replicas in other regions, 0 to 7 [1]"),
+            ("snapshot-every", "interval between snapshots while data changes, 100ms to 1d [5s]"),
+            ("lag-limit", "maximum replica lag for automatic failover, 100ms to 1y [1m]"),
+            ("failover", "action when the master is lost: auto (the best replica takes over), \
+                in-region (the best replica in its region) or manual (wait for 'flocker volume \
+                promote') [auto]"),
+            ("keep-all", "how long to keep every snapshot [10m]"),
+            ("keep-hourly", "how long to keep hourly snapshots [1day]"),
+            ("keep-daily", "how long to keep daily snapshots [30days]"),
+            ("size", "size limit, such as 20GiB, if the storage supports one; or none [none]"),
+            ("before-snapshot", "command run in the service's environment before each snapshot [none]"),
+            ("after-snapshot", "command run after each snapshot, even if before-snapshot failed [none]"),
+            ("hook-timeout", "time limit for each hook, 100ms to 10m [10s]"),
+            ("hook-failure", "if before-snapshot fails: skip (take no snapshot) or snapshot (take \
+                it anyway) [skip]"),
         ],
     }]);
     APPLICATIONS = Known::only(&[Group {
         title: "An application.yml of Flocker's first version",
         keys: &[
             ("version", "1"),
-            ("applications", "what runs, by name; its volume has the same one"),
+            ("applications", "applications, by name; a volume is named after its application"),
         ],
     }]);
     APPLICATION = Known {
         groups: &[Group {
-            title: "One application of it",
+            title: "An application",
             keys: &[
-                ("image", "its image [needed]"),
-                ("ports", "a list of the one port that it is reached at [the lowest that the image exposes]"),
-                ("volume", "its volume; without one it runs on any node [none]"),
+                ("image", "image [required]"),
+                ("ports", "list with the one port that the application listens on [the lowest \
+                    that the image exposes]"),
+                ("volume", "volume; without one, the application runs on any node [none]"),
                 ("environment", "variables, by name [none]"),
-                ("links", "a list of the others that it reaches by name [none]"),
-                ("mem_limit", "the most memory, in bytes [no limit]"),
-                ("command_line", "the program's arguments, or the program [the image's]"),
-                ("restart_policy", "it is always restarted"),
+                ("links", "list of other applications that it reaches by name [none]"),
+                ("mem_limit", "memory limit in bytes [no limit]"),
+                ("command_line", "arguments, or the program to run [the image's]"),
+                ("restart_policy", "an application is always restarted"),
             ],
         }],
-        unsupported: &[("cpu_shares", "a Compose file can limit it with 'cpus'; leave it out")],
+        unsupported: &[("cpu_shares", "use 'cpus' in a Compose file; remove the key")],
         extensions: false,
     };
     APPLICATION_PORT = Known::only(&[Group {
-        title: "ports of it",
+        title: "ports of an application",
         keys: &[
-            ("internal", "the port that it listens on [needed]"),
-            ("external", "the port at which every node leads to it [needed]"),
+            ("internal", "port that the application listens on [required]"),
+            ("external", "port that every node forwards to it [required]"),
         ],
     }]);
     APPLICATION_VOLUME = Known {
         groups: &[Group {
-            title: "volume of it",
+            title: "volume of an application",
             keys: &[
-                ("mountpoint", "where it sees the volume [needed]"),
-                ("maximum_size", "the most that it may hold, such as 10G [no limit]"),
+                ("mountpoint", "mount path in the container [required]"),
+                ("maximum_size", "size limit, such as 10G [no limit]"),
             ],
         }],
         unsupported: &[
-            ("dataset_id", "a volume has the name of its application; leave it out"),
-            ("metadata", "leave it out"),
+            ("dataset_id", "a volume is named after its application; remove the key"),
+            ("metadata", "remove it"),
         ],
         extensions: false,
     };
     APPLICATION_LINK = Known::only(&[Group {
-        title: "links of it",
+        title: "links of an application",
         keys: &[
-            ("alias", "the name that it has for the other [needed]"),
-            ("local_port", "the port at that name: the other's internal one [needed]"),
-            ("remote_port", "the other's external port [needed]"),
+            ("alias", "host name for the linked application [required]"),
+            ("local_port", "port at that name: the linked application's internal port [required]"),
+            ("remote_port", "the linked application's external port [required]"),
         ],
     }]);
     RESTART_POLICY = Known {
-        groups: &[Group { title: "restart_policy of it", keys: &[("name", "always, the only one")] }],
-        unsupported: &[("maximum_retry_count", "a service is always restarted; leave it out")],
+        groups: &[Group { title: "restart_policy of an application", keys: &[("name", "always (the only supported value)")] }],
+        unsupported: &[("maximum_retry_count", "a service is always restarted; remove the key")],
         extensions: false,
     };
     PLACES = Known::only(&[Group {
-        title: "The deployment.yml beside it",
+        title: "The accompanying deployment.yml",
         keys: &[
             ("version", "1"),
-            ("nodes", "the applications of each node, by its name or address; others are not deployed"),
+            ("nodes", "applications of each node, by node name or address; unlisted ones are not \
+                deployed"),
         ],
     }]);
 }

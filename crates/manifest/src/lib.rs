@@ -78,8 +78,9 @@ pub fn load_placed(
     let places = parse_places(&file, &bytes).map_err(ManifestError::Wrong)?;
     let is_there = |name: &Name| deployment.services.iter().any(|it| it.name == *name);
     if let Some(name) = places.keys().find(|name| !is_there(name)) {
-        let what = format!("there is no application {name} in {}", path.display());
-        let problem = error::Problem::new(0, "nodes", what).hint("add it there, or leave it out");
+        let what = format!("application {name} is not defined in {}", path.display());
+        let problem =
+            error::Problem::new(0, "nodes", what).hint("define it there, or remove it here");
         return Err(ManifestError::Wrong(problem.in_file(&file)));
     }
     deployment.services.retain(|it| places.contains_key(&it.name));

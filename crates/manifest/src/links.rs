@@ -20,7 +20,7 @@ pub(super) fn read(entry: Entry, path: &str) -> Result<BTreeMap<String, Name>, P
         if links.insert(self::alias(alias, item.line, &path)?, service).is_some() {
             let what = format!("two links have the name '{alias}'");
             return Err(Problem::new(item.line, &path, what)
-                .hint("give one of them another, such as 'db:database'"));
+                .hint("give one of them a different alias, such as 'db:database'"));
         }
     }
     Ok(links)
@@ -31,6 +31,6 @@ pub(super) fn alias(text: &str, line: usize, path: &str) -> Result<String, Probl
     if flocker_model::is_host_name(text) {
         return Ok(text.to_owned());
     }
-    let what = format!("'{}' is not the name of a host", read::shown(text));
-    Err(Problem::new(line, path, what).hint("write one such as 'database'"))
+    let what = format!("'{}' is not a valid host name", read::shown(text));
+    Err(Problem::new(line, path, what).hint("use a name such as 'database'"))
 }

@@ -146,7 +146,7 @@ fn parse_all(
 
 fn checked_name(written: &str) -> Result<Name, Problem> {
     name_of(written).ok_or_else(|| {
-        Problem::new(0, "", format!("'{}' is not a project name", read::shown(written)))
+        Problem::new(0, "", format!("'{}' is not a valid project name", read::shown(written)))
             .hint("use 1 to 63 letters, digits, '-' and '_'")
     })
 }

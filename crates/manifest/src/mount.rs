@@ -22,9 +22,9 @@ pub(super) fn mount(entry: Entry, path: &str) -> Result<(usize, String, Name, St
         value => long_mount(Node { line, value }, &path)?,
     };
     if source.starts_with(['/', '.', '~']) {
-        let what = format!("'{}' is a folder of one machine", read::shown(&source));
+        let what = format!("'{}' is a host directory", read::shown(&source));
         return Err(Problem::new(line, &path, what)
-            .hint("name a volume of the section 'volumes' instead: it follows its service"));
+            .hint("use a volume from 'volumes' instead: it follows its service"));
     }
     let name = Name::new(source).map_err(|error| Problem::new(line, &path, error.to_string()))?;
     let target = self::target(&target, line, &path)?;
@@ -41,7 +41,7 @@ pub(super) fn target(text: &str, line: usize, path: &str) -> Result<String, Prob
         return Ok(text.to_owned());
     }
     let what = format!("'{}' is not an absolute path", read::shown(text));
-    Err(Problem::new(line, path, what).hint("write one such as '/data'"))
+    Err(Problem::new(line, path, what).hint("use a path such as '/data'"))
 }
 
 fn short_mount(text: &str, line: usize, path: &str) -> Result<(String, String), Problem> {
@@ -50,10 +50,10 @@ fn short_mount(text: &str, line: usize, path: &str) -> Result<(String, String), 
         [source, target] | [source, target, "rw"] => Ok((source.to_owned(), target.to_owned())),
         [_, _, mode] => {
             let what = format!("the mode '{}' is not supported", read::shown(mode));
-            Err(Problem::new(line, path, what).hint("leave it out"))
+            Err(Problem::new(line, path, what).hint("remove it"))
         }
         _ => {
-            let what = format!("'{}' does not name a volume and a path", read::shown(text));
+            let what = format!("'{}' does not specify a volume and a path", read::shown(text));
             Err(Problem::new(line, path, what).hint("write it as: volumes: [data:/data]"))
         }
     }

@@ -94,7 +94,8 @@ impl PolicyDraft {
 pub fn check(policy: &VolumePolicy) -> Result<(), (&'static str, &'static str)> {
     if policy.lag_limit < policy.snapshot_interval {
         return Err((
-            "'lag-limit' is smaller than 'snapshot-every': no replica could ever take over by itself",
+            "'lag-limit' is smaller than 'snapshot-every': no replica could ever take over \
+             automatically",
             "make it at least twice 'snapshot-every'",
         ));
     }
@@ -102,10 +103,7 @@ pub fn check(policy: &VolumePolicy) -> Result<(), (&'static str, &'static str)> 
         return Err(("too many replicas", "at most 7 in a volume's region and 7 in others"));
     }
     if !HOOK_TIMES.contains(&super::millis(policy.hooks.timeout)) {
-        return Err((
-            "'hook-timeout' is out of range",
-            "give what is run round a snapshot from 100ms to 10m",
-        ));
+        return Err(("'hook-timeout' is out of range", "use a timeout from 100ms to 10m"));
     }
     if policy.size_limit.is_some_and(|limit| limit < MIN_SIZE) {
         return Err(("the size limit is too small", "make it at least 1MiB"));
@@ -119,7 +117,7 @@ pub fn check(policy: &VolumePolicy) -> Result<(), (&'static str, &'static str)> 
 /// # Errors
 /// What to write instead.
 pub fn size(text: &str) -> Result<u64, &'static str> {
-    const WRONG: &str = "write a size such as 10GiB or 500MiB, or none";
+    const WRONG: &str = "use a size such as 10GiB or 500MiB, or none";
     let text = text.trim();
     if text == "none" {
         return Ok(0);
@@ -144,7 +142,7 @@ pub fn size(text: &str) -> Result<u64, &'static str> {
     };
     let size = base.checked_pow(power).and_then(|unit| unit.checked_mul(number)).ok_or(WRONG)?;
     if size < MIN_SIZE {
-        Err("a size limit is at least 1MiB; 'none' takes it away")
+        Err("a size limit must be at least 1MiB; 'none' removes it")
     } else {
         Ok(size)
     }

@@ -18,9 +18,9 @@ impl Fields {
             Value::Null => Vec::new(),
             Value::Map(entries) => entries,
             other => {
-                let what = format!("a mapping is needed, not {}", other.kind());
+                let what = format!("expected a mapping, not {}", other.kind());
                 return Err(Problem::new(node.line, path, what)
-                    .hint(format!("its keys are: {}", listed(known))));
+                    .hint(format!("valid keys: {}", listed(known))));
             }
         };
         for entry in &entries {
@@ -35,9 +35,8 @@ impl Fields {
             }
             let what = format!("unknown key '{}'", shown(key));
             let suggestion = did_you_mean(key, known.names());
-            return Err(Problem::new(entry.line, &full, what).hint(
-                suggestion.unwrap_or_else(|| format!("the keys here are: {}", listed(known))),
-            ));
+            return Err(Problem::new(entry.line, &full, what)
+                .hint(suggestion.unwrap_or_else(|| format!("valid keys: {}", listed(known)))));
         }
         Ok(Self { entries })
     }
@@ -86,9 +85,9 @@ pub(super) fn shown(text: &str) -> String {
 pub(super) fn text<'a>(node: &'a Node, path: &str) -> Result<&'a str, Problem> {
     match &node.value {
         Value::Scalar(text) if !text.contains('\0') => Ok(text),
-        Value::Scalar(_) => Err(Problem::new(node.line, path, "the text has a zero byte in it")),
+        Value::Scalar(_) => Err(Problem::new(node.line, path, "the text contains a NUL byte")),
         other => {
-            Err(Problem::new(node.line, path, format!("a value is needed, not {}", other.kind())))
+            Err(Problem::new(node.line, path, format!("expected a value, not {}", other.kind())))
         }
     }
 }
@@ -104,7 +103,7 @@ pub(super) fn list(node: Node, path: &str) -> Result<Vec<Node>, Problem> {
         Value::Null => Ok(Vec::new()),
         Value::List(items) => Ok(items),
         other => {
-            Err(Problem::new(node.line, path, format!("a list is needed, not {}", other.kind()))
+            Err(Problem::new(node.line, path, format!("expected a list, not {}", other.kind()))
                 .hint("write it as '[a, b]'"))
         }
     }
@@ -115,7 +114,7 @@ pub(super) fn count(node: &Node, path: &str, most: u8) -> Result<u8, Problem> {
     let text = text(node, path)?;
     match text.parse::<u8>() {
         Ok(count) if count <= most => Ok(count),
-        _ => Err(Problem::new(node.line, path, format!("'{}' is not a number here", shown(text)))
+        _ => Err(Problem::new(node.line, path, format!("'{}' is not a valid number", shown(text)))
             .hint(format!("use a whole number from 0 to {most}"))),
     }
 }
@@ -126,13 +125,13 @@ pub(super) fn span(node: &Node, path: &str, least: u64, most: u64) -> Result<u64
     let wrong = |what: String| {
         let (least, most) = (Duration::from_millis(least), Duration::from_millis(most));
         Problem::new(node.line, path, what).hint(format!(
-            "use a time with its unit, from {} to {}",
+            "use a duration with a unit, from {} to {}",
             humantime::format_duration(least),
             humantime::format_duration(most)
         ))
     };
     let parsed = humantime::parse_duration(text)
-        .map_err(|_unparsed| wrong(format!("'{}' is not a time", shown(text))))?;
+        .map_err(|_unparsed| wrong(format!("'{}' is not a valid duration", shown(text))))?;
     let millis = super::millis(parsed);
     if (least..=most).contains(&millis) {
         Ok(millis)
@@ -152,7 +151,7 @@ pub(super) fn choice<T: Copy>(
         return Ok(*value);
     }
     let words: Vec<&str> = choices.iter().map(|(word, _)| *word).collect();
-    Err(Problem::new(node.line, path, format!("'{}' is not a choice here", shown(text))).hint(
+    Err(Problem::new(node.line, path, format!("'{}' is not a valid choice", shown(text))).hint(
         did_you_mean(text, words.iter().copied())
             .unwrap_or_else(|| format!("choose one of: {}", words.join(", "))),
     ))

@@ -36,11 +36,11 @@ pub fn parse(text: &str) -> Result<RouteKey, NoRoute> {
     let wrong = |why: &str, such: &str| NoRoute {
         text: read::shown(text),
         why: why.to_owned(),
-        hint: format!("write one such as {such}"),
+        hint: format!("use a route such as {such}"),
     };
     let usual = "'http://shop.example.com' or 'tcp://:5432'";
     let Some((scheme, rest)) = text.split_once("://") else {
-        return Err(wrong("it has to begin with a protocol and '://'", usual));
+        return Err(wrong("it must begin with a protocol and '://'", usual));
     };
     match scheme {
         "http" => host(rest).map(RouteKey::HttpHost).map_err(|why| wrong(why, usual)),
@@ -51,7 +51,7 @@ pub fn parse(text: &str) -> Result<RouteKey, NoRoute> {
             Err(_unknown) => {
                 let known: Vec<_> = Protocol::all().map(Protocol::scheme).collect();
                 let known = known.join(", ");
-                Err(wrong(&format!("the protocols are http, https, tcp, {known}"), usual))
+                Err(wrong(&format!("supported protocols are http, https, tcp, {known}"), usual))
             }
         },
     }
@@ -117,7 +117,7 @@ fn said(protocol: Protocol, text: &str) -> Result<RouteKey, &'static str> {
     };
     let domain = if domain.is_empty() { String::new() } else { host(domain)? };
     if !user.into_iter().chain((!database.is_empty()).then_some(database)).all(is_name) {
-        return Err("a name has letters, digits, '.', '_', '-' and '+', 64 at the most");
+        return Err("a name consists of at most 64 letters, digits, '.', '_', '-' and '+'");
     }
     let mail =
         matches!(protocol, Protocol::Imap | Protocol::Imaps | Protocol::Pop3 | Protocol::Pop3s);
@@ -136,7 +136,7 @@ fn said(protocol: Protocol, text: &str) -> Result<RouteKey, &'static str> {
         }
     };
     if !fits {
-        return Err("that is not what its clients say");
+        return Err("the address has the wrong form for this protocol");
     }
     let mut name = user.map(|user| format!("{user}@")).unwrap_or_default() + &domain;
     if mail {
@@ -147,7 +147,7 @@ fn said(protocol: Protocol, text: &str) -> Result<RouteKey, &'static str> {
         name = format!("{name}/{database}");
     }
     if name.len() > MOST_SAID {
-        return Err("it is longer than any address");
+        return Err("the address is too long");
     }
     Ok(RouteKey::Said { protocol, port, name })
 }
@@ -161,10 +161,10 @@ fn is_name(text: &str) -> bool {
 fn host(text: &str) -> Result<String, &'static str> {
     let host = text.strip_suffix('/').unwrap_or(text).to_ascii_lowercase();
     if host.contains('/') {
-        return Err("a path can't be routed, only a whole host");
+        return Err("only a whole host can be routed, not a path");
     }
     if host.contains(':') {
-        return Err("the port is the proxy's own, leave it out");
+        return Err("the proxy determines the port; remove it");
     }
     let label = |label: &str| {
         !label.is_empty()
@@ -181,15 +181,18 @@ fn host(text: &str) -> Result<String, &'static str> {
 }
 
 fn port(text: &str) -> Result<u16, &'static str> {
-    number(text.strip_prefix(':').ok_or("every node listens, so it has a port and no host")?)
+    number(
+        text.strip_prefix(':')
+            .ok_or("a tcp route has a port and no host, because every node listens on it")?,
+    )
 }
 
 fn number(text: &str) -> Result<u16, &'static str> {
     match text.parse() {
-        Ok(0) | Err(_) => Err("the port is a number from 1 to 65535"),
+        Ok(0) | Err(_) => Err("the port must be a number from 1 to 65535"),
         // `u16::from_str` takes a sign.
         Ok(number) if text.bytes().all(|b| b.is_ascii_digit()) => Ok(number),
-        Ok(_) => Err("the port is a number from 1 to 65535"),
+        Ok(_) => Err("the port must be a number from 1 to 65535"),
     }
 }
 
@@ -231,19 +234,19 @@ mod tests {
         let long = format!("imap://{}@{}", "a".repeat(64), "a.".repeat(110) + "a");
         for (text, said) in [
             ("shop.example.com", "begin with a protocol"),
-            ("gopher://shop", "the protocols are http, https, tcp, ftp"),
-            ("postgres://", "not what its clients say"),
-            ("postgres://db.example.com", "not what its clients say"),
-            ("postgres://an na@", "a name has letters"),
-            ("postgres:///a/b", "a name has letters"),
-            ("postgres://@", "a name has letters"),
-            ("postgres://anna@:0", "the port is a number"),
-            ("postgres://anna@:+5", "the port is a number"),
-            ("ssh://anna@/shop", "not what its clients say"),
-            ("ssh://", "not what its clients say"),
-            ("smtp://anna@example.com", "not what its clients say"),
+            ("gopher://shop", "supported protocols are http, https, tcp, ftp"),
+            ("postgres://", "wrong form for this protocol"),
+            ("postgres://db.example.com", "wrong form for this protocol"),
+            ("postgres://an na@", "a name consists of"),
+            ("postgres:///a/b", "a name consists of"),
+            ("postgres://@", "a name consists of"),
+            ("postgres://anna@:0", "the port must be a number"),
+            ("postgres://anna@:+5", "the port must be a number"),
+            ("ssh://anna@/shop", "wrong form for this protocol"),
+            ("ssh://", "wrong form for this protocol"),
+            ("smtp://anna@example.com", "wrong form for this protocol"),
             ("smtp://-x", "the host is not a DNS name"),
-            (&long, "longer than any address"),
+            (&long, "the address is too long"),
         ] {
             let wrong = parse(text).expect_err(text);
             assert!(wrong.to_string().contains(said) && wrong.hint.contains("://"), "{wrong}");

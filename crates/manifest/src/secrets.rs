@@ -53,7 +53,10 @@ impl TryFrom<String> for SecretValue {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let text = Zeroizing::new(text);
-        BASE64.decode(text.as_bytes()).map(Self::new).map_err(|_why| "a secret's value is Base64")
+        BASE64
+            .decode(text.as_bytes())
+            .map(Self::new)
+            .map_err(|_why| "a secret's value must be Base64")
     }
 }
 
@@ -93,12 +96,12 @@ pub(super) fn section(entry: Entry) -> Result<Vec<SecretDraft>, Problem> {
         Value::Null => Vec::new(),
         Value::Map(entries) => entries,
         other => {
-            let what = format!("a mapping of names is needed, not {}", other.kind());
+            let what = format!("expected a mapping of names, not {}", other.kind());
             return Err(Problem::new(entry.line, "secrets", what));
         }
     };
     if entries.len() > MAX_SECRETS {
-        let what = format!("{} are too many for one file", entries.len());
+        let what = format!("too many entries for one file: {}", entries.len());
         return Err(Problem::new(entry.line, "secrets", what)
             .hint(format!("deploy at most {MAX_SECRETS} at a time")));
     }
@@ -114,7 +117,7 @@ pub(super) fn section(entry: Entry) -> Result<Vec<SecretDraft>, Problem> {
 
 pub(super) fn name(text: &str, line: usize, path: &str) -> Result<SecretName, Problem> {
     SecretName::new(text).map_err(|error| {
-        let what = format!("'{}' is not the name of a secret", read::shown(text));
+        let what = format!("'{}' is not a valid secret name", read::shown(text));
         Problem::new(line, path, what).hint(error.to_string())
     })
 }
@@ -125,8 +128,8 @@ fn source(name: &SecretName, entry: Entry, path: &str) -> Result<SecretSource, P
     if let Some(given) = fields.take("name") {
         let path = format!("{path}.name");
         if read::text(&given.value, &path)? != name.as_str() {
-            return Err(Problem::new(given.line, &path, "a secret has the name of its key")
-                .hint("rename the key, and leave 'name' out"));
+            return Err(Problem::new(given.line, &path, "a secret's name must match its key")
+                .hint("rename the key, and remove 'name'"));
         }
     }
     let mut sources = Vec::new();
@@ -146,11 +149,10 @@ fn source(name: &SecretName, entry: Entry, path: &str) -> Result<SecretSource, P
     }
     match (sources.pop(), sources.is_empty()) {
         (Some(source), true) => Ok(source),
-        _ => Err(Problem::new(line, path, "it has to be said where the secret comes from, once")
-            .hint(
-                "write one of: external: true (it was set with 'flocker secret set'), file: PATH, \
-                   environment: VARIABLE",
-            )),
+        _ => Err(Problem::new(line, path, "a secret must have exactly one source").hint(
+            "use one of: external: true (set with 'flocker secret set'), file: PATH, \
+                 environment: VARIABLE",
+        )),
     }
 }
 
@@ -159,8 +161,8 @@ pub(super) fn uses(entry: Entry, path: &str, contained: bool) -> Result<Vec<Secr
     let line = entry.line;
     let items = read::list(entry.value, path)?;
     if items.len() > MAX_SECRETS {
-        let what = format!("a service reads at most {MAX_SECRETS} secrets");
-        return Err(Problem::new(line, path, what).hint("put several into one"));
+        let what = format!("a service can use at most {MAX_SECRETS} secrets");
+        return Err(Problem::new(line, path, what).hint("combine several into one"));
     }
     let mut uses: Vec<SecretUse> = Vec::new();
     for (index, item) in items.into_iter().enumerate() {
@@ -168,8 +170,8 @@ pub(super) fn uses(entry: Entry, path: &str, contained: bool) -> Result<Vec<Secr
         let line = item.line;
         let one = one_use(item, &path, contained)?;
         if uses.iter().any(|other| other.target == one.target) {
-            let what = format!("two secrets have the file '{}'", read::shown(&one.target));
-            return Err(Problem::new(line, &path, what).hint("give one of them another 'target'"));
+            let what = format!("two secrets use the file '{}'", read::shown(&one.target));
+            return Err(Problem::new(line, &path, what).hint("change the 'target' of one of them"));
         }
         uses.push(one);
     }
@@ -185,7 +187,9 @@ fn one_use(item: Node, path: &str, contained: bool) -> Result<SecretUse, Problem
     }
     let mut fields = Fields::open(item, path, &SECRET_USE)?;
     let Some(source) = fields.take("source") else {
-        return Err(Problem::new(line, path, "it has no 'source'").hint("name the secret there"));
+        return Err(
+            Problem::new(line, path, "'source' is missing").hint("set it to the secret's name")
+        );
     };
     let at = format!("{path}.source");
     let secret = name(read::text(&source.value, &at)?, source.line, &at)?;
@@ -200,8 +204,8 @@ fn one_use(item: Node, path: &str, contained: bool) -> Result<SecretUse, Problem
             let text = read::text(&entry.value, &path)?;
             // The last number stands for no user at all.
             text.parse().ok().filter(|id| *id != u32::MAX).ok_or_else(|| {
-                let what = format!("'{}' is not the number of a user or group", read::shown(text));
-                Problem::new(entry.line, &path, what).hint("write one such as 999")
+                let what = format!("'{}' is not a numeric user or group ID", read::shown(text));
+                Problem::new(entry.line, &path, what).hint("use an ID such as 999")
             })
         };
         fields.take(key).map(read).transpose()
@@ -225,16 +229,16 @@ fn target(text: &str, line: usize, path: &str, contained: bool) -> Result<String
     match text {
         _ if !plain => {}
         _ if !contained && text.contains('/') => {
-            let what = "a process finds its secrets in the folder $FLOCKER_SECRETS";
-            return Err(Problem::new(line, path, what).hint("write a file's name without a folder"));
+            let what = "a process reads its secrets from the directory $FLOCKER_SECRETS";
+            return Err(Problem::new(line, path, what).hint("use a file name without a directory"));
         }
         // The system's longest name.
         _ if !contained && text.len() > 255 => {}
         _ if contained && !text.starts_with('/') => return Ok(format!("{FOLDER}/{text}")),
         _ => return Ok(text.to_owned()),
     }
-    let what = format!("'{}' is not the name of a file", read::shown(text));
-    Err(Problem::new(line, path, what).hint("write one such as 'db_password'"))
+    let what = format!("'{}' is not a valid file name", read::shown(text));
+    Err(Problem::new(line, path, what).hint("use a name such as 'db_password'"))
 }
 
 fn mode(entry: &Entry, path: &str) -> Result<u32, Problem> {
@@ -243,9 +247,9 @@ fn mode(entry: &Entry, path: &str) -> Result<u32, Problem> {
     let mode = octal.and_then(|digits| u32::from_str_radix(digits, 8).ok());
     // It is read alone.
     mode.filter(|mode| mode & !0o555 == 0 && *mode != 0).ok_or_else(|| {
-        let what = format!("'{}' says nothing about who may read", read::shown(text));
+        let what = format!("'{}' is not a valid file mode", read::shown(text));
         Problem::new(entry.line, path, what)
-            .hint("write one such as 0444 or 0400, with the 0 before it")
+            .hint("use a mode such as 0444 or 0400, with the leading 0")
     })
 }
 
@@ -276,11 +280,7 @@ pub(super) fn resolve(
         };
         if value.bytes().len() > MAX_SECRET {
             let what = format!("it is larger than {MAX_SECRET} bytes");
-            return Err(wrong(
-                "file",
-                what,
-                "put what is larger into the service's volume or image",
-            ));
+            return Err(wrong("file", what, "put larger data in the service's volume or image"));
         }
         *source = SecretSource::Value(value);
     }

@@ -116,7 +116,7 @@ fn a_service_without_a_volume_runs_as_often_as_either_key_says() {
         assert_eq!((service.volume, service.instances), (None, instances), "{lines}");
     }
     let fault = of("deploy: {replicas: 5}\n    x-flocker: {instances: 4}").expect_err("refused");
-    assert!(fault.what.contains("gives another number"), "{fault}");
+    assert!(fault.what.contains("specifies a different number"), "{fault}");
 }
 
 #[test]
@@ -158,39 +158,39 @@ fn a_misspelt_key_is_named_with_the_right_one() {
 fn what_can_not_be_deployed_is_refused_with_its_place_and_a_hint() {
     for (from, to, says) in [
         ("command: [flocker, tally]", "build: .", "'build' is not supported"),
-        ("command: [flocker, tally]", "command: []", "names no program"),
+        ("command: [flocker, tally]", "command: []", "the command is empty"),
         ("command: [flocker, tally]", "command: \"a 'b\"", "not closed"),
         ("    command: [flocker, tally]\n", "", "no 'command'"),
-        ("['shop-data:/data']", "['shop-dta:/data']", "no volume 'shop-dta'"),
-        ("['shop-data:/data']", "['./data:/data']", "folder of one machine"),
+        ("['shop-data:/data']", "['shop-dta:/data']", "volume 'shop-dta' is not defined"),
+        ("['shop-data:/data']", "['./data:/data']", "is a host directory"),
         ("['shop-data:/data']", "['shop-data:data']", "not an absolute path"),
         ("['shop-data:/data']", "['shop-data:/a/../b']", "not an absolute path"),
         ("['shop-data:/data']", "['shop-data:/data:ro']", "mode 'ro'"),
         ("['shop-data:/data']", "[a:/a, b:/b]", "exactly one volume"),
-        ("1m30s\n", "1m30s\n    deploy: {replicas: 0}\n", "not a number of instances"),
-        ("1m30s\n", "1m30s\n    deploy: {replicas: 1001}\n", "not a number of instances"),
+        ("1m30s\n", "1m30s\n    deploy: {replicas: 0}\n", "not a valid number of instances"),
+        ("1m30s\n", "1m30s\n    deploy: {replicas: 1001}\n", "not a valid number of instances"),
         ("1m30s\n", "1m30s\n    deploy: {mode: global}\n", "'mode' is not supported"),
-        ("engine: process", "instances: -1", "not a number of instances"),
-        ("1m30s", "soon", "not a time"),
+        ("engine: process", "instances: -1", "not a valid number of instances"),
+        ("1m30s", "soon", "not a valid duration"),
         ("1m30s", "2days", "out of range"),
         ("500ms", "2h", "smaller than 'snapshot-every'"),
-        ("replicas: 2\n", "replicas: 200\n", "not a number"),
-        ("replicas: 2\n", "replicas: -1\n", "not a number"),
-        ("failover: manual", "failover: manul", "not a choice"),
-        ("engine: process", "engine: docker", "not a choice"),
-        ("/healthz", "healthz", "not the path of a URL"),
-        ("http://Shop.example.com/", "gopher://shop", "the protocols are http"),
+        ("replicas: 2\n", "replicas: 200\n", "not a valid number"),
+        ("replicas: 2\n", "replicas: -1\n", "not a valid number"),
+        ("failover: manual", "failover: manul", "not a valid choice"),
+        ("engine: process", "engine: docker", "not a valid choice"),
+        ("/healthz", "healthz", "not a URL path"),
+        ("http://Shop.example.com/", "gopher://shop", "supported protocols are http"),
         ("http://Shop.example.com/", "tcp://:0", "1 to 65535"),
         ("http://Shop.example.com/", "tcp://:70000", "1 to 65535"),
         ("http://Shop.example.com/", "tcp://:+80", "1 to 65535"),
         ("http://Shop.example.com/", "tcp://db:5432", "a port and no host"),
-        ("http://Shop.example.com/", "tcp://:80', 'tcp://:80", "given to 'shop' as well"),
+        ("http://Shop.example.com/", "tcp://:80', 'tcp://:80", "also assigned to 'shop'"),
         ("http://Shop.example.com/", "http://shop/a", "whole host"),
         ("http://Shop.example.com/", "http://shop:80", "port"),
         ("http://Shop.example.com/", "http://sh op", "DNS name"),
-        ("http://Shop.example.com/", "http://a', 'http://A", "given to 'shop' as well"),
-        ("GREETING: hello", "PORT: hello", "given by flocker"),
-        ("GREETING: hello", "A-B: hello", "name of a variable"),
+        ("http://Shop.example.com/", "http://a', 'http://A", "also assigned to 'shop'"),
+        ("GREETING: hello", "PORT: hello", "set by Flocker"),
+        ("GREETING: hello", "A-B: hello", "not a valid variable name"),
         ("${WHO:-world}", "${WHO}", "WHO is not set"),
         ("  shop:\n", "  Shop_1:\n", "not a name"),
         ("volumes:\n  shop-data:", "networks: {}\nvolumes:\n  shop-data:", "'networks'"),
@@ -210,7 +210,7 @@ fn a_volume_has_one_service() {
     let fault = read(text).expect_err("refused");
     assert_eq!(
         fault.to_string(),
-        "shop.yaml:3: services.b.volumes[0]: the volume 'v' is used by 'a' as well"
+        "shop.yaml:3: services.b.volumes[0]: volume 'v' is also used by 'a'"
     );
 }
 
@@ -302,24 +302,24 @@ fn secrets_have_the_forms_that_compose_has() {
 #[test]
 fn secrets_that_make_no_sense_are_refused() {
     for (from, to, says) in [
-        ("- db_password", "- db_pasword", "no secret 'db_pasword'"),
-        ("- db_password", "- db/password", "not the name of a secret"),
-        ("- db_password", "- TLS.key\n      - TLS.key", "two secrets have the file"),
-        ("/etc/tls/key", "/etc/../key", "not the name of a file"),
-        ("/etc/tls/key", "/etc/tls/", "not the name of a file"),
-        ("/etc/tls/key", "''", "not the name of a file"),
+        ("- db_password", "- db_pasword", "secret 'db_pasword' is not defined"),
+        ("- db_password", "- db/password", "not a valid secret name"),
+        ("- db_password", "- TLS.key\n      - TLS.key", "two secrets use the file"),
+        ("/etc/tls/key", "/etc/../key", "not a valid file name"),
+        ("/etc/tls/key", "/etc/tls/", "not a valid file name"),
+        ("/etc/tls/key", "''", "not a valid file name"),
         ("image: shop", "command: shop", "$FLOCKER_SECRETS"),
-        ("uid: 999", "uid: root", "not the number of a user"),
-        ("uid: 999", "uid: 4294967295", "not the number of a user"),
-        ("mode: 0400", "mode: 400", "who may read"),
-        ("mode: 0400", "mode: 0600", "who may read"),
-        ("mode: 0400", "mode: 04000", "who may read"),
-        ("source: TLS.key, target: /", "target: /", "no 'source'"),
-        ("{external: true}", "{external: false}", "where the secret comes from"),
-        ("{external: true}", "{external: true, file: a}", "where the secret comes from"),
-        ("{external: true}", "", "where the secret comes from"),
+        ("uid: 999", "uid: root", "not a numeric user"),
+        ("uid: 999", "uid: 4294967295", "not a numeric user"),
+        ("mode: 0400", "mode: 400", "not a valid file mode"),
+        ("mode: 0400", "mode: 0600", "not a valid file mode"),
+        ("mode: 0400", "mode: 04000", "not a valid file mode"),
+        ("source: TLS.key, target: /", "target: /", "'source' is missing"),
+        ("{external: true}", "{external: false}", "exactly one source"),
+        ("{external: true}", "{external: true, file: a}", "exactly one source"),
+        ("{external: true}", "", "exactly one source"),
         ("{external: true}", "{driver: x}", "'driver' is not supported"),
-        ("name: unused", "name: used", "name of its key"),
+        ("name: unused", "name: used", "must match its key"),
     ] {
         let text = READER.replacen(from, to, 1);
         assert_ne!(text, READER, "{from}");
@@ -373,9 +373,9 @@ fn a_certificate_is_for_the_https_routes_of_its_service() {
     assert_eq!(named, expected.map(|(route, name)| (route.to_owned(), name)));
     assert!(with(routes).expect("reads").routes.iter().all(|it| it.certificate.is_none()));
     for (bad, said) in [
-        ("routes: ['http://a.example'], certificate: a-tls", "no route that it is for"),
-        ("certificate: a-tls", "no route that it is for"),
-        ("routes: ['https://a.example'], certificate: 'a tls'", "not the name of a secret"),
+        ("routes: ['http://a.example'], certificate: a-tls", "no route uses this setting"),
+        ("certificate: a-tls", "no route uses this setting"),
+        ("routes: ['https://a.example'], certificate: 'a tls'", "not a valid secret name"),
     ] {
         let error = with(bad).expect_err(bad).to_string();
         assert!(error.contains(said), "{error}");
@@ -399,9 +399,9 @@ fn ssh_routes_have_a_key_and_a_port_has_one() {
     assert_eq!(named, [None, Some("mesh"), Some("mesh")]);
     with(anna, "routes: ['ssh://ben@:2222'], ssh-key: other").expect("another port");
     for (other, said) in [
-        ("routes: ['ssh://ben@'], ssh-key: other", "two keys for one server"),
-        ("routes: ['ssh://ben@']", "needs a key"),
-        ("routes: ['https://a.example'], ssh-key: mesh", "no route that it is for"),
+        ("routes: ['ssh://ben@'], ssh-key: other", "two different host keys"),
+        ("routes: ['ssh://ben@']", "requires an SSH key"),
+        ("routes: ['https://a.example'], ssh-key: mesh", "no route uses this setting"),
     ] {
         let error = with(anna, other).expect_err(other).to_string();
         assert!(error.contains(said), "{error}");

@@ -30,7 +30,7 @@ pub(super) fn applications(root: Node) -> Result<Deployment, Problem> {
     let mut top = Fields::open(root, "", &APPLICATIONS)?;
     version(&mut top)?;
     let Some(entry) = top.take("applications") else {
-        return Err(Problem::new(0, "applications", "the file describes no applications"));
+        return Err(Problem::new(0, "applications", "the file defines no applications"));
     };
     let applications = compose::named(entry, "applications", application)?;
     let reached: BTreeMap<u16, (Name, u16)> = applications
@@ -56,7 +56,7 @@ pub(super) fn places(root: Node) -> Result<BTreeMap<Name, String>, Problem> {
     let mut places = BTreeMap::new();
     let nodes = top.take("nodes").map(|entry| entry.value);
     let Some(Node { value: Value::Map(nodes), .. }) = nodes else {
-        return Err(Problem::new(0, "nodes", "the file names no nodes")
+        return Err(Problem::new(0, "nodes", "the file lists no nodes")
             .hint("write 'nodes: {10.1.0.1: [web]}'"));
     };
     for node in nodes {
@@ -66,8 +66,8 @@ pub(super) fn places(root: Node) -> Result<BTreeMap<Name, String>, Problem> {
             let name = Name::new(read::text(&item, &path)?)
                 .map_err(|error| Problem::new(item.line, &path, error.to_string()))?;
             if let Some(other) = places.insert(name, node.key.clone()) {
-                let what = format!("it is to be on {} as well", read::shown(&other));
-                return Err(Problem::new(item.line, &path, what).hint("name it on one node"));
+                let what = format!("the application is also assigned to {}", read::shown(&other));
+                return Err(Problem::new(item.line, &path, what).hint("assign it to one node"));
             }
         }
     }
@@ -102,12 +102,12 @@ impl Link {
         let problem = |what: String| Problem::new(self.line, &self.path, what);
         let Some((service, port)) = reached.get(&self.remote) else {
             let what = format!("no application has the external port {}", self.remote);
-            return Err(problem(what).hint("give the one that is meant this 'external' port"));
+            return Err(problem(what).hint("set this 'external' port on the linked application"));
         };
         if *port == self.local {
             return Ok(service.clone());
         }
-        let what = format!("{service} is reached at the port {port} that it listens on");
+        let what = format!("{service} is reachable only on its listening port {port}");
         Err(problem(what).hint(format!("write 'local_port: {port}'")))
     }
 }
@@ -180,7 +180,7 @@ fn volume(name: &Name, entry: Entry, path: &str) -> Result<(VolumeDraft, String)
     if let Some(entry) = fields.take("maximum_size") {
         let path = format!("{path}.maximum_size");
         let text = read::text(&entry.value, &path)?;
-        let what = format!("'{}' is not a size here", read::shown(text));
+        let what = format!("'{}' is not a valid size", read::shown(text));
         let wrong = |hint| Problem::new(entry.line, &path, what).hint(hint);
         volume.policy.size = Some(policy::size(text).map_err(wrong)?);
     }
@@ -199,9 +199,9 @@ fn ports(entry: Entry, path: &str) -> Result<Ports, Problem> {
     let mut items = read::list(entry.value, path)?.into_iter();
     let Some(item) = items.next() else { return Ok((None, Vec::new())) };
     if let Some(second) = items.next() {
-        let what = "a service is reached at one port, and this is a second";
+        let what = "an application can have only one port";
         return Err(Problem::new(second.line, path, what)
-            .hint("leave out what only the application itself uses"));
+            .hint("remove ports that are used only inside the application"));
     }
     let (line, path) = (item.line, format!("{path}[0]"));
     let mut fields = Fields::open(item, &path, &APPLICATION_PORT)?;
@@ -217,7 +217,7 @@ fn port(fields: &mut Fields, key: &str, line: usize, path: &str) -> Result<u16, 
     };
     number.filter(|port| *port != 0).ok_or_else(|| {
         let what = format!("'{key}' is not a TCP port");
-        Problem::new(line, path, what).hint("write one such as 5432")
+        Problem::new(line, path, what).hint("use a port such as 5432")
     })
 }
 
@@ -281,14 +281,14 @@ mod tests {
     #[test]
     fn what_was_not_meant_so_is_refused_by_name() {
         for (from, to, says) in [
-            ("\"version\": 1", "\"version\": 2", "not a choice"),
+            ("\"version\": 1", "\"version\": 2", "not a valid choice"),
             ("\"image\": \"shop\"", "\"imge\": \"shop\"", "unknown key 'imge'"),
             ("\"mem_limit\": 100000000", "\"cpu_shares\": 5", "'cpu_shares' is not supported"),
-            ("\"always\"", "\"never\"", "not a choice"),
+            ("\"always\"", "\"never\"", "not a valid choice"),
             ("\"remote_port\": 15432", "\"remote_port\": 1", "no application has"),
-            ("\"local_port\": 5432", "\"local_port\": 1", "port 5432 that it listens on"),
+            ("\"local_port\": 5432", "\"local_port\": 1", "its listening port 5432"),
             ("\"internal\": 8080", "\"internal\": 0", "not a TCP port"),
-            ("\"external\": 80}", "\"external\": 80}, {\"internal\": 1}", "a second"),
+            ("\"external\": 80}", "\"external\": 80}, {\"internal\": 1}", "only one port"),
             ("\"mountpoint\": \"/var", "\"mountpoint\": \"var", "not an absolute path"),
         ] {
             let text = SHOP.replacen(from, to, 1);
@@ -306,9 +306,9 @@ mod tests {
         let places: Vec<_> = places.iter().map(|(name, at)| format!("{name} {at}")).collect();
         assert_eq!(places, ["db 10.0.0.1", "web eu-2"]);
         for (text, says) in [
-            ("nodes: {a: [db], b: [db]}", "on a as well"),
+            ("nodes: {a: [db], b: [db]}", "also assigned to a"),
             ("nodes: {a: [d_b]}", "name"),
-            ("nodes: 7", "names no nodes"),
+            ("nodes: 7", "lists no nodes"),
             ("nods: {}", "did you mean"),
         ] {
             let fault = read(text).expect_err(says);

@@ -22,7 +22,7 @@ pub(super) fn split(line: &str) -> Result<Vec<String>, &'static str> {
             '\\' => match characters.next() {
                 Some('\n') => {}
                 Some(escaped) => word.get_or_insert_default().push(escaped),
-                None => return Err("a \\ stands at the end"),
+                None => return Err("the command ends with a \\"),
             },
             other => word.get_or_insert_default().push(other),
         }

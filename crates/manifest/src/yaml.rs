@@ -147,13 +147,13 @@ fn build(text: &str, merges: Option<HashMap<usize, Merge>>) -> Result<Node, Prob
             _ if root.is_some() => {
                 let line = span.start.line();
                 return Err(Problem::new(line, "", "a second document starts here")
-                    .hint("put each deployment in a file of its own"));
+                    .hint("put each deployment in its own file"));
             }
             event => root = Some(builder.node(event, &span, 0)?),
         }
     }
     root.ok_or_else(|| {
-        Problem::new(0, "", "the file says nothing").hint("describe at least one of 'services'")
+        Problem::new(0, "", "the file is empty").hint("define at least one service in 'services'")
     })
 }
 
@@ -172,7 +172,7 @@ impl<'text> Builder<'text> {
     }
 
     fn following(&mut self, line: usize) -> Result<(Event<'text>, Span), Problem> {
-        self.next()?.ok_or_else(|| Problem::new(line, "", "the file ends in the middle of this"))
+        self.next()?.ok_or_else(|| Problem::new(line, "", "unexpected end of file"))
     }
 
     fn node(&mut self, event: Event<'text>, span: &Span, depth: usize) -> Result<Node, Problem> {
@@ -200,7 +200,7 @@ impl<'text> Builder<'text> {
                 (self.map(line, depth)?, anchor)
             }
             Event::Alias(anchor) => return self.alias(anchor, line, depth),
-            _ => return Err(Problem::new(line, "", "this is not a value")),
+            _ => return Err(Problem::new(line, "", "expected a value")),
         };
         let node = Node { line, value };
         if anchor != 0 {
@@ -235,7 +235,7 @@ impl<'text> Builder<'text> {
             let key = self.node(event, &span, depth + 1)?;
             let at = key.line;
             let Value::Scalar(text) = key.value else {
-                let what = format!("a key has to be a word, not {}", key.value.kind());
+                let what = format!("a key must be a string, not {}", key.value.kind());
                 return Err(Problem::new(at, "", what));
             };
             let (mut event, span) = self.following(at)?;
@@ -246,7 +246,7 @@ impl<'text> Builder<'text> {
                 continue;
             }
             if let Some(first) = known.insert(text.clone(), at) {
-                let what = format!("'{text}' is given twice, first on line {first}");
+                let what = format!("'{text}' is defined twice, first on line {first}");
                 return Err(Problem::new(at, "", what).hint("keep one of the two"));
             }
             own.push(Entry { key: text, line: at, value, merge });
@@ -282,7 +282,7 @@ impl<'text> Builder<'text> {
 
     fn alias(&mut self, anchor: usize, line: usize, depth: usize) -> Result<Node, Problem> {
         let Some(target) = self.anchors.get(&anchor) else {
-            return Err(Problem::new(line, "", "this alias stands inside what it stands for"));
+            return Err(Problem::new(line, "", "this alias refers to a value that contains it"));
         };
         let (nodes, text, height) = size(target);
         if depth + height > MAX_DEPTH {
@@ -298,7 +298,8 @@ impl<'text> Builder<'text> {
         self.text = self.text.saturating_add(text);
         if self.nodes > MAX_NODES || self.text > MAX_TEXT {
             let what = format!(
-                "the file says too much: more than {MAX_NODES} values or {MAX_TEXT} bytes with its aliases expanded"
+                "the file is too large: more than {MAX_NODES} values or {MAX_TEXT} bytes with its \
+                 aliases expanded"
             );
             return Err(Problem::new(line, "", what).hint("split it"));
         }
@@ -352,8 +353,8 @@ fn check_tag(tag: Option<&Tag>, line: usize) -> Result<(), Problem> {
 
 fn not_yaml(error: &ScanError) -> Problem {
     let (line, column) = (error.marker().line(), error.marker().col() + 1);
-    Problem::new(line, "", format!("not YAML: {} (column {column})", error.info()))
-        .hint("check the indentation and the quotes round this line")
+    Problem::new(line, "", format!("invalid YAML: {} (column {column})", error.info()))
+        .hint("check the indentation and the quotes near this line")
 }
 
 #[cfg(test)]

@@ -115,7 +115,7 @@ pub enum ConfigError {
         greater: &'static str,
     },
     /// `max_header_bytes` is too small to parse anything with.
-    #[error("proxy configuration: max_header_bytes must be 8192 to 262144, it is {0}")]
+    #[error("proxy configuration: max_header_bytes must be 8192 to 262144, not {0}")]
     HeaderBytes(usize),
     /// The text is no network.
     #[error("'{0}' is not a network: write it as 10.0.0.0/8 or fd00::/8")]
@@ -203,7 +203,7 @@ impl ProxyConfig {
             return Err(ConfigError::Zero("data_ports"));
         }
         if self.data_ports.is_empty() {
-            let (lesser, greater) = ("the first of data_ports", "the last");
+            let (lesser, greater) = ("the start of data_ports", "its end");
             return Err(ConfigError::Order { lesser, greater });
         }
         if self.probe_first > self.probe_longest {

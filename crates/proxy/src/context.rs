@@ -61,7 +61,7 @@ impl LoginTable {
         let tls = match same {
             Some(former) => former.tls.clone(),
             None => certificate::for_callers(protocol, &certificates).unwrap_or_else(|error| {
-                tracing::error!(%error, %protocol, "no TLS can be offered");
+                tracing::error!(%error, %protocol, "cannot offer TLS");
                 None
             }),
         };
@@ -430,7 +430,7 @@ fn named(
                 let found = RouteEntry::anew(service, old.get(&*key));
                 named.insert(key.into_owned(), found);
             }
-            _ => tracing::warn!(host, "a route's host is no valid host name: left out"),
+            _ => tracing::warn!(host, "ignoring a route with an invalid host name"),
         }
     }
     named

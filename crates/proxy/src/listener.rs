@@ -92,13 +92,13 @@ pub(crate) async fn serve(
                             serve_client(shared, &protocols, stream, from, kind, place, shutdown)
                                 .await;
                         }
-                        Err(error) => tracing::debug!(%error, %from, "the client is lost"),
+                        Err(error) => tracing::debug!(%error, %from, "client connection lost"),
                     }
                 };
                 connections.spawn_on(serving, &runtime);
             }
             Err(error) => {
-                tracing::warn!(%error, "accepting a connection failed; pausing");
+                tracing::warn!(%error, "cannot accept a connection; pausing");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
@@ -115,7 +115,7 @@ pub(crate) async fn serve(
     }
     let is_late = tokio::time::timeout(grace, all).await.is_err();
     if is_late {
-        tracing::warn!(left = connections.len(), ?grace, "connections cut at shutdown");
+        tracing::warn!(left = connections.len(), ?grace, "connections aborted at shutdown");
         connections.shutdown().await;
     }
 }
@@ -183,14 +183,14 @@ async fn serve_client(
     shutdown: CancellationToken,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, %from, "the client went away at once");
+        tracing::debug!(%error, %from, "the client disconnected immediately");
         return;
     }
     let mut stream = stream;
     let from = match told_address(&shared, &mut stream, from, kind).await {
         Ok(from) => from,
         Err(error) => {
-            tracing::warn!(%from, %error, "a connection that should name its client was refused");
+            tracing::warn!(%from, %error, "refused a connection without a valid PROXY protocol header");
             return;
         }
     };
@@ -279,7 +279,7 @@ fn keep_alive(listener: &TcpListener) {
         .and_then(|()| sockopt::set_tcp_keepintvl(listener, GONE_ASKED_EVERY))
         .and_then(|()| sockopt::set_tcp_keepcnt(listener, GONE_AFTER_TRIES));
     if let Err(error) = set {
-        tracing::warn!(%error, "clients that are gone may not be noticed");
+        tracing::warn!(%error, "cannot enable TCP keepalive; dead clients may go undetected");
     }
 }
 
@@ -287,7 +287,7 @@ fn keep_alive(listener: &TcpListener) {
 fn turn_away(shared: &Shared, stream: &TcpStream, from: SocketAddr, kind: PortKind) {
     let told = kind == PortKind::Http && stream.try_write(FULL).is_ok();
     if let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot()) {
-        tracing::warn!(%from, told, held_back, "connection refused: as many are open as may be");
+        tracing::warn!(%from, told, held_back, "connection refused: connection limit reached");
     }
 }
 
@@ -295,6 +295,6 @@ fn note_end(ended: Result<(), tokio::task::JoinError>) {
     if let Err(error) = ended
         && error.is_panic()
     {
-        tracing::error!(%error, "serving a connection panicked");
+        tracing::error!(%error, "a connection handler panicked");
     }
 }

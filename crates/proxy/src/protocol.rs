@@ -58,7 +58,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Side<S> {
     /// Waits for more bytes. Cancel safe.
     async fn more(&mut self) -> io::Result<()> {
         if self.read.len() >= MAX_BYTES {
-            let text = format!("more than {MAX_BYTES} bytes without an end");
+            let text = format!("a message is longer than {MAX_BYTES} bytes");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         match self.io.read_buf(&mut self.read).await? {
@@ -144,9 +144,9 @@ pub(crate) async fn serve(
             | io::ErrorKind::BrokenPipe
     );
     if is_end {
-        tracing::debug!(from, %protocol, "a client went away: {error}");
+        tracing::debug!(from, %protocol, "client disconnected: {error}");
     } else if let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot()) {
-        tracing::info!(from, held_back, %protocol, "a client was not understood: {error}");
+        tracing::info!(from, held_back, %protocol, "client protocol error: {error}");
     }
 }
 
@@ -232,7 +232,7 @@ impl<'a> Client<'a> {
     /// Goes on within TLS. What the client said before, unasked, is no part of it: it might be another's.
     async fn secure(self) -> io::Result<Self> {
         if !self.side.read.is_empty() {
-            let text = "it went on without waiting for the answer to its wish for TLS";
+            let text = "the client sent data before the response to its TLS request";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         self.secure_at_once().await
@@ -242,7 +242,7 @@ impl<'a> Client<'a> {
     async fn secure_at_once(self) -> io::Result<Self> {
         let Self { shared, state, listing, origin, mut side, shutdown } = self;
         let (Either::Left(socket), Some(tls)) = (side.io, &listing.tls) else {
-            let text = "it wishes for TLS where there is none, or is some already";
+            let text = "the client requested TLS, which is unavailable or already active";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         };
         let early = side.read.split();

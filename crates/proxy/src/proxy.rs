@@ -300,7 +300,7 @@ impl Proxy {
         context.closing.cancel();
         context.tasks.close();
         if tokio::time::timeout(deadline, context.tasks.wait()).await.is_err() {
-            tracing::warn!(?deadline, "the proxy's background work did not end in time");
+            tracing::warn!(?deadline, "the proxy's background tasks did not stop in time");
         }
     }
 

@@ -87,7 +87,7 @@ pub(crate) async fn reach(
         made = exchange.run(request) => made.map(drop),
         () = broken(client) => return None,
         () = shutdown.cancelled() => return None,
-        () = tokio::time::sleep(deadline) => Err(ErrorResponse::unavailable("the peer did not answer")),
+        () = tokio::time::sleep(deadline) => Err(ErrorResponse::unavailable("the peer did not respond")),
     };
     if let Err(answer) = made {
         session.log(&answer, Some(service));

@@ -122,9 +122,9 @@ pub(crate) async fn until_cut(
 ) -> bool {
     let cut = pin!(async {
         tokio::select! {
-            () = cut.cancelled() => tracing::info!("a tunnel was cut: its service is drained"),
+            () = cut.cancelled() => tracing::info!("closed a tunnel: its service is being drained"),
             () = route.until_lost() => tracing::info!(
-                "a tunnel was cut: its node answers nobody, and its service is elsewhere"
+                "closed a tunnel: its node is not responding, and its service now runs elsewhere"
             ),
             () = shutdown.cancelled() => {}
         }
@@ -135,7 +135,7 @@ pub(crate) async fn until_cut(
         () = LazyPoll::new(cut) => return false,
     };
     let Err(error) = ended else { return true };
-    tracing::debug!(%error, "a tunnel ended");
+    tracing::debug!(%error, "tunnel ended");
     // Many clients end TLS by merely hanging up.
     error.kind() == io::ErrorKind::UnexpectedEof
 }
@@ -168,7 +168,7 @@ async fn until_quiet(
     let over = pin!(async {
         tokio::select! {
             () = talk.silent_for(idle) => {
-                io::Error::new(io::ErrorKind::TimedOut, format!("nothing came for {idle:?}"))
+                io::Error::new(io::ErrorKind::TimedOut, format!("idle for {idle:?}"))
             }
             error = talk.ended() => error,
         }

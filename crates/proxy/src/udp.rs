@@ -163,7 +163,7 @@ impl Flow {
             next = match Upstream::open(&self.shared, target, false).await {
                 Ok(upstream) => self.relay(upstream, target, first, &mut queue).await,
                 Err(error) => {
-                    tracing::debug!(%error, destination = %self.destination, "a datagram is dropped");
+                    tracing::debug!(%error, destination = %self.destination, "dropped a datagram");
                     queue.try_recv().ok()
                 }
             };

@@ -121,13 +121,12 @@ async fn attach(State(server): Shared, mut request: Request) -> Response {
         (Err(error), _) => return answer::<Envelopeless>(Err(error)),
         (Ok(_), Err(_)) => {
             let most = server.config.max_attached;
-            let text =
-                format!("{most} people and programs read logs or run commands through this agent");
-            let error = ApiError::new(ErrorCode::Busy, text).hint("end one, or ask another node");
+            let text = format!("this agent is at its limit of {most} log and exec sessions");
+            let error = ApiError::new(ErrorCode::Busy, text).hint("close one, or use another node");
             return answer::<Envelopeless>(Err(error));
         }
         (Ok(_), Ok(_)) => {
-            let text = format!("this call has to ask for an upgrade to {PROTOCOL}");
+            let text = format!("this request requires an upgrade to {PROTOCOL}");
             return answer::<Envelopeless>(Err(ApiError::new(ErrorCode::Usage, text)));
         }
     };
@@ -137,7 +136,7 @@ async fn attach(State(server): Shared, mut request: Request) -> Response {
         let attached = async {
             match upgrade.await {
                 Ok(stream) => operations.attach(body, Box::new(TokioIo::new(stream))).await,
-                Err(error) => tracing::debug!(%error, "an API connection did not become a stream"),
+                Err(error) => tracing::debug!(%error, "API connection upgrade failed"),
             }
         };
         stop.run_until_cancelled(attached).await;

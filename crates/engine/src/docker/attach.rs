@@ -49,7 +49,7 @@ pub(crate) async fn attach(
     let options = StartExecOptions { detach: false, tty, output_capacity: None };
     let started = client.start_exec(&id, Some(options)).await.map_err(|error| words(&error))?;
     let StartExecResults::Attached { output, input } = started else {
-        return Err("Docker does not pass on what it says".to_owned());
+        return Err("Docker did not attach to the command's output".to_owned());
     };
     let command = Command { client, id, place };
     if let Some(size) = order.terminal {
@@ -122,7 +122,7 @@ impl Command {
     async fn resize(&self, size: Window) {
         let options = ResizeExecOptions { height: size.rows, width: size.columns };
         if let Err(error) = self.client.resize_exec(&self.id, options).await {
-            tracing::debug!(error = words(&error), "a terminal keeps its size");
+            tracing::debug!(error = words(&error), "cannot resize the terminal");
         }
     }
 

@@ -75,7 +75,7 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
     let options = CreateContainerOptions { name: Some(order.name()), platform };
     let made = client.create_container(Some(options), body).await;
     let id =
-        made.map_err(|error| format!("Docker cannot make its container: {}", words(&error)))?.id;
+        made.map_err(|error| format!("Docker cannot create the container: {}", words(&error)))?.id;
     let check = container.spec.check.clone().or_else(|| of_image(config.healthcheck?));
     Ok(Created { id, port, stop_signal, check, working })
 }
@@ -101,7 +101,7 @@ async fn image(client: &Client, name: &str) -> Result<ImageInspect, String> {
         Error::DockerResponseServerError { status_code: 404, .. } => {
             format!("this node has no image '{name}': load or pull it here")
         }
-        error => format!("cannot look at image '{name}': {}", words(&error)),
+        error => format!("cannot inspect image '{name}': {}", words(&error)),
     })
 }
 
@@ -279,12 +279,12 @@ pub(super) async fn start(
     let pid = state.and_then(|state| u32::try_from(state.pid?).ok()).filter(|pid| *pid > 1);
     let Some(pid) = pid.filter(|pid| Stat::read(*pid).is_some()) else {
         let code = state.and_then(|state| state.exit_code).unwrap_or_default();
-        return Err(format!("its first process ended at once with code {code}: see its log"));
+        return Err(format!("its main process exited immediately with code {code}: see its log"));
     };
     if !cgroup::is_below(pid, &order.cgroup) {
         return Err(format!(
-            "Docker put it outside the control group {}, where it cannot be fenced: dockerd and \
-             the agent must run as root in the same control group namespace",
+            "Docker placed the container outside control group {}, so it cannot be fenced: \
+             dockerd and the agent must run as root in the same control group namespace",
             order.cgroup
         ));
     }

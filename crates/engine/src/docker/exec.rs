@@ -98,11 +98,11 @@ async fn run_then(
         Err(_late) => {
             let Some((client, id)) = &begun else {
                 return Err(Failure::Docker(format!(
-                    "Docker did not begin it within {deadline:?}"
+                    "Docker did not start it within {deadline:?}"
                 )));
             };
             kill_tree(client, id, place, rounds).await;
-            Err(Failure::Command(format!("it did not end within {deadline:?}")))
+            Err(Failure::Command(format!("timed out after {deadline:?}")))
         }
     }
 }
@@ -116,7 +116,7 @@ pub(super) async fn container(
     let listed = ours(client, &place.guard).await.map_err(|error| no_docker(socket, &error))?;
     let start = cgroup::start_name(&place.start);
     let container = listed.into_iter().find(|container| container.start == start);
-    Ok(container.ok_or("Docker does not list its container")?.id)
+    Ok(container.ok_or("Docker does not list the container")?.id)
 }
 
 async fn to_its_end(
@@ -137,7 +137,7 @@ async fn to_its_end(
     match ended.exit_code {
         Some(0) => Ok(()),
         Some(code) => Err(Failure::Command(format!("exit code {code}"))),
-        None => Err(Failure::Docker("Docker does not say how it ended".to_owned())),
+        None => Err(Failure::Docker("Docker reported no exit code".to_owned())),
     }
 }
 

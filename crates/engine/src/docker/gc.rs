@@ -38,12 +38,12 @@ impl Collector {
             let [mut pause, longest] = PAUSES;
             loop {
                 let tried = tokio::time::timeout(TRY_LIMIT, self.clear()).await;
-                match tried.unwrap_or_else(|_| Err("Docker does not answer in time".to_owned())) {
+                match tried.unwrap_or_else(|_| Err("Docker did not respond in time".to_owned())) {
                     Ok(()) if self.groups().is_empty() => break,
                     // Something that was killed has not quite ended.
                     Ok(()) => {}
                     Err(_) if self.groups().is_empty() => break,
-                    Err(why) => tracing::warn!("containers that have ended are left: {why}"),
+                    Err(why) => tracing::warn!("cannot remove exited containers: {why}"),
                 }
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(longest);
@@ -77,7 +77,7 @@ impl Collector {
                 continue;
             }
             match remove(&client, &container.id).await {
-                Ok(()) => tracing::debug!(start = container.start, "removed an ended container"),
+                Ok(()) => tracing::debug!(start = container.start, "removed an exited container"),
                 Err(error) => {
                     failure = Some(words(&error));
                     kept.insert(start);
@@ -106,6 +106,6 @@ async fn end_slice(group: &Cgroup) {
     ending.args(["stop", "--no-block", "--quiet", slice]).kill_on_drop(true);
     match tokio::time::timeout(SYSTEMD_LIMIT, ending.output()).await {
         Ok(Ok(done)) if done.status.success() => {}
-        told => tracing::debug!(slice, ?told, "systemd keeps a unit that nothing is in"),
+        told => tracing::debug!(slice, ?told, "cannot stop an empty systemd slice"),
     }
 }

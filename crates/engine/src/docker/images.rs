@@ -50,7 +50,7 @@ impl LocalImages {
             // The containerd image store reports none for an image whose configuration is missing.
             Ok(found) => Ok(found.architecture.filter(|it| !it.is_empty())),
             Err(Error::DockerResponseServerError { status_code: 404, .. }) => Ok(None),
-            Err(error) => Err(format!("cannot look at image '{image}': {}", words(&error))),
+            Err(error) => Err(format!("cannot inspect image '{image}': {}", words(&error))),
         }
     }
 
@@ -75,7 +75,7 @@ impl LocalImages {
         let found = match self.soon(asked).await? {
             Ok(found) => found,
             Err(Error::DockerResponseServerError { status_code: 404, .. }) => return Ok(None),
-            Err(error) => return Err(format!("cannot look at image '{image}': {}", words(&error))),
+            Err(error) => return Err(format!("cannot inspect image '{image}': {}", words(&error))),
         };
         let named = with_tag(image);
         let prefix = format!("{}@", named.rsplit_once(':').map_or(image, |(repo, _)| repo));
@@ -101,7 +101,7 @@ impl LocalImages {
 
     /// A Docker that hangs must not keep from giving the service to another node.
     async fn soon<T>(&self, asked: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-        let late = |_late| Err(format!("Docker at {} does not answer in time", self.0.display()));
+        let late = |_late| Err(format!("Docker at {} did not respond in time", self.0.display()));
         tokio::time::timeout(LOOK_DEADLINE, asked).await.unwrap_or_else(late)
     }
 

@@ -50,7 +50,7 @@ pub(super) async fn prepare(
 ) -> Result<Vec<Bind>, String> {
     let (root, mut binds) = (&order.launch.folder, Vec::new());
     for (part, target, read_only) in of_volume(&order.container) {
-        let failed = |error| format!("cannot prepare what it mounts at {target}: {error}");
+        let failed = |error| format!("cannot prepare the mount at {target}: {error}");
         let source = source(root, &part).map_err(failed)?;
         if !is_populated(order, root, &part, &source).map_err(failed)? {
             let copy = (part.initial == InitialContent::Image).then_some(target);
@@ -75,7 +75,7 @@ pub(super) fn prepared(order: &Order, root: &Path) -> io::Result<Vec<Bind>> {
     let bind = |(part, target, read_only): (VolumePart, &str, bool)| {
         let source = source(root, &part)?;
         if !is_populated(order, root, &part, &source)? {
-            return Err(io::Error::other(format!("{target} has yet to be populated")));
+            return Err(io::Error::other(format!("{target} has not been populated yet")));
         }
         Ok(Bind { source, target: target.to_owned(), read_only })
     };

@@ -27,8 +27,8 @@ pub(super) fn binds(
         };
         let within = within(folder, below, false).map_err(|error| {
             format!(
-                "its image keeps a volume of its own at {place}, and {} in its volume can't take its \
-                 place: {error}",
+                "the image declares a volume at {place}, and {} in the service's volume cannot be \
+                 mounted there: {error}",
                 below.display()
             )
         })?;
@@ -42,13 +42,13 @@ pub(super) fn within(folder: &Path, below: &Path, or_file: bool) -> io::Result<P
     let (mut at, mut is_new) = (folder.to_owned(), false);
     for part in below.components() {
         let Component::Normal(part) = part else {
-            return Err(io::Error::other("the path goes up"));
+            return Err(io::Error::other("the path leads outside the volume"));
         };
         at.push(part);
         match fs::symlink_metadata(&at) {
             Ok(found) if found.is_dir() => {}
             Ok(found) if or_file && found.is_file() && at == folder.join(below) => return Ok(at),
-            Ok(_) => return Err(io::Error::other(format!("{} is no folder", at.display()))),
+            Ok(_) => return Err(io::Error::other(format!("{} is not a directory", at.display()))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 fs::create_dir(&at)?;
                 is_new = true;

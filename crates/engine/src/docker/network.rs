@@ -99,12 +99,16 @@ pub(super) fn complete(
         Some(NetworkMode::Host | NetworkMode::None | NetworkMode::Service) => {
             return Ok(NO_ADDRESS.into());
         }
-        Some(NetworkMode::Internal) => unless_exited(remove_default_route(found))
-            .map_err(|error| format!("cannot confine it to its internal networks: {error}"))?,
+        Some(NetworkMode::Internal) => {
+            unless_exited(remove_default_route(found)).map_err(|error| {
+                format!("cannot restrict the container to its internal networks: {error}")
+            })?
+        }
         None => {}
     }
     let address = address(found).ok_or(
-        "it has no address: dockerd must have a bridge network, and not run with --bridge=none",
+        "the container has no IP address: dockerd must have a bridge network, and not run with \
+         --bridge=none",
     )?;
     if !spec.options.peers.is_empty() {
         // It runs with the names that it was created with. The agent tries again, and reports a failure.
@@ -146,8 +150,8 @@ fn configure(
     let Some(address) = address(found) else { return Ok(()) };
     let named = unless_exited(write_hosts(found, |old| hosts(old, spec, (own, address))));
     unless_exited(isolate(found))
-        .map_err(|error| format!("cannot isolate it on Docker's bridge: {error}"))?;
-    named.map_err(|error| format!("cannot update its /etc/hosts: {error}"))
+        .map_err(|error| format!("cannot isolate the container on Docker's bridge: {error}"))?;
+    named.map_err(|error| format!("cannot update the container's /etc/hosts: {error}"))
 }
 
 fn unless_exited(outcome: io::Result<()>) -> io::Result<()> {
@@ -225,7 +229,8 @@ fn isolate(found: &ContainerInspectResponse) -> io::Result<()> {
     let request = [vec![0; LINK_HEADER_BYTES], attribute(IFLA_IFNAME, b"eth0\0")].concat();
     let reply = socket_inside(found)?.request(RTM_GETLINK, 0, &request)?;
     let peer = reply.get(LINK_HEADER_BYTES..).and_then(|it| netlink::find(it, &[IFLA_LINK]));
-    let peer = peer.ok_or_else(|| io::Error::other("its interface is not a veth device"))?;
+    let peer =
+        peer.ok_or_else(|| io::Error::other("the container's interface is not a veth device"))?;
     let isolated = attribute(IFLA_PROTINFO | NESTED, &attribute(IFLA_BRPORT_ISOLATED, &[1]));
     let request = [&[AF_BRIDGE, 0, 0, 0][..], peer, &[0; 8], &isolated].concat();
     Socket::route()?.request(RTM_SETLINK, ACK, &request).map(drop)
@@ -235,7 +240,7 @@ fn isolate(found: &ContainerInspectResponse) -> io::Result<()> {
 fn remove_default_route(found: &ContainerInspectResponse) -> io::Result<()> {
     let mut socket = socket_inside(found)?;
     let gateway = endpoints(found).find_map(|it| it.gateway.as_ref()?.parse::<Ipv4Addr>().ok());
-    let gateway = gateway.ok_or_else(|| io::Error::other("it has no gateway"))?;
+    let gateway = gateway.ok_or_else(|| io::Error::other("the container has no gateway"))?;
     // `struct rtmsg`: a unicast route of the main table, with the protocol `boot` and the scope `universe`.
     let route = |bits: u8| {
         let header = [AF_INET, bits, 0, 0, 254, 3, 0, 1, 0, 0, 0, 0];

@@ -54,7 +54,7 @@ pub(super) async fn populate(
     copy: Option<&str>,
     user: &str,
 ) -> Result<(), String> {
-    let failed = |error: io::Error| format!("cannot fill {}: {error}", folder.display());
+    let failed = |error: io::Error| format!("cannot populate {}: {error}", folder.display());
     match state(folder).map_err(failed)? {
         State::Used => return Ok(()),
         State::New if copy.is_none() && user::is_root(user) => return Ok(()),
@@ -82,13 +82,13 @@ async fn have_filled(
     filling: &Path,
     user: &str,
 ) -> Result<(), String> {
-    let failed = |error| format!("Docker cannot fill its new volume: {}", words(&error));
+    let failed = |error| format!("Docker cannot populate the new volume: {}", words(&error));
     let made =
         client.create_container(None::<CreateContainerOptions>, body).await.map_err(failed)?;
     let given = user::give(client, &made.id, user, filling).await;
     // With it goes Docker's own name for the folder, not what is in it.
     remove(client, &made.id).await.map_err(failed)?;
-    given.map_err(|error| format!("cannot give its new volume to user {user}: {error}"))
+    given.map_err(|error| format!("cannot change the new volume's owner to {user}: {error}"))
 }
 
 fn state(folder: &Path) -> io::Result<State> {

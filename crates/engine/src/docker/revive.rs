@@ -32,7 +32,7 @@ pub async fn revive(socket: &Path, driver: &str) -> Result<Vec<String>, String> 
         match client.start_container(&id, None).await {
             Ok(()) => revived.push(name),
             Err(error) => {
-                tracing::info!(name, error = words(&error), "its volume is not there yet");
+                tracing::info!(name, error = words(&error), "its volume is not available yet");
             }
         }
     }

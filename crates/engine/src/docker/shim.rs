@@ -108,7 +108,7 @@ pub(crate) async fn receive(from: &mut (impl AsyncRead + Unpin)) -> io::Result<V
     if length > MAX_BYTES {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("{length} bytes are too many"),
+            format!("a message of {length} bytes is too large"),
         ));
     }
     let mut words = vec![0; length as usize];
@@ -126,9 +126,8 @@ pub fn run() -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut control = UnixStream::from_std(control)?;
-        let order = receive(&mut control).await.context("no order came")?;
-        let order: Order =
-            serde_json::from_slice(&order).context("an order that makes no sense")?;
+        let order = receive(&mut control).await.context("no request received")?;
+        let order: Order = serde_json::from_slice(&order).context("invalid request")?;
         let mut attended = match start(&order).await {
             Ok(attended) => attended,
             Err(NotRunning::Failed(reason)) => return refuse(&mut control, &reason).await,
@@ -140,7 +139,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
             }
         };
         let (address, check) = (attended.address, attended.check.clone());
-        let gone = "the agent went away before its container ran";
+        let gone = "the agent disconnected before the container started";
         report(&mut control, &Started { address, check }).await.context(gone)?;
         if order.gate.is_some() {
             // If the agent goes away now, the container ends by itself: its input does.
@@ -182,7 +181,7 @@ impl From<String> for NotRunning {
 
 async fn refuse(control: &mut UnixStream, reason: &str) -> anyhow::Result<ExitCode> {
     let told = control.write_all(&framed(&[&[launch::FAILED], reason.as_bytes()].concat())).await;
-    told.context("the agent went away")?;
+    told.context("the agent disconnected")?;
     Ok(ExitCode::FAILURE)
 }
 
@@ -205,7 +204,8 @@ struct Shim {
 }
 
 async fn start(order: &Order) -> Result<Shim, NotRunning> {
-    let asked = signal(SignalKind::terminate()).map_err(|e| format!("cannot hear signals: {e}"))?;
+    let asked = signal(SignalKind::terminate())
+        .map_err(|e| format!("cannot install signal handlers: {e}"))?;
     let client = super::connect(&order.socket).await?;
     let created = create::create(&client, order).await?;
     // Before it starts, so that not a word is lost.
@@ -278,14 +278,14 @@ async fn write_all(output: &mut Option<Output>) {
 impl Shim {
     /// Brings the volume into a container that stands by, and lets its service run.
     async fn let_go(&mut self, order: &Order, folder: &Path) -> Result<(), String> {
-        let failed = |error| format!("cannot bring {} into it: {error}", folder.display());
+        let failed = |error| format!("cannot mount {} in the container: {error}", folder.display());
         let binds = mounts::prepared(order, folder).map_err(failed)?;
         standby::mount(self.process.get_ref(), binds, &self.working).map_err(failed)?;
         let told = async {
             self.input.write_all(standby::WORD).await?;
             self.input.flush().await
         };
-        told.await.map_err(|error| format!("it does not hear that it may run: {error}"))
+        told.await.map_err(|error| format!("cannot signal the container to start: {error}"))
     }
 
     async fn until_ended(mut self) -> ExitCode {

@@ -81,7 +81,7 @@ pub(super) fn docker_targets(container: &Container) -> impl Iterator<Item = &str
 /// In words, also where there is none.
 pub(crate) fn put_gate(folder: &Path) -> Result<PathBuf, String> {
     if GATE.is_empty() {
-        return Err("there is no gate for this machine's processor".to_owned());
+        return Err("no init stub is available for this CPU architecture".to_owned());
     }
     let gate = folder.join("gate");
     // The same one for all: containers that run have the file itself.
@@ -107,7 +107,7 @@ pub(super) fn describe(
     let is_target = |path: &&str| targets.iter().any(|it| Path::new(it) == Path::new(path));
     for hidden in secrets.chain(volumes).filter(|path| !is_target(path)).chain(OF_DOCKER) {
         if let Some(volume) = targets.iter().find(|it| is_within(hidden, it)) {
-            return Err(format!("a volume that comes to {volume} later would hide {hidden}"));
+            return Err(format!("mounting a volume at {volume} later would hide {hidden}"));
         }
     }
     let own_command = body.cmd.take();
@@ -116,7 +116,7 @@ pub(super) fn describe(
     let program = body.entrypoint.take().or(image.entrypoint).unwrap_or_default();
     let command = [program, command].concat();
     if command.is_empty() {
-        return Err("neither its image nor its service says what to run".to_owned());
+        return Err("neither the image nor the service specifies a command".to_owned());
     }
     let working = body.working_dir.clone().or(image.working_dir).unwrap_or_default();
     let working =

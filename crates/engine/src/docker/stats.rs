@@ -19,10 +19,10 @@ pub(crate) async fn of(socket: &Path, place: &Place) -> Result<Stats, String> {
         let container = exec::container(&client, socket, place).await?;
         let once = StatsOptionsBuilder::default().stream(false).one_shot(true).build();
         let mut said = std::pin::pin!(client.stats(&container, Some(once)));
-        let said = said.next().await.ok_or("Docker says nothing of its container")?;
+        let said = said.next().await.ok_or("Docker returned no statistics for the container")?;
         said.map_err(|error| words(&error))
     };
-    let late = |_late| Err(format!("Docker at {} does not answer in time", socket.display()));
+    let late = |_late| Err(format!("Docker at {} did not respond in time", socket.display()));
     let said = tokio::time::timeout(ANSWER_LIMIT, asked).await.unwrap_or_else(late)?;
     Ok(read(said))
 }

@@ -67,7 +67,7 @@ impl ClientConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum GuardError {
     /// It could not be started or reached.
-    #[error("no guard at {}: {reason}; no service may run without one", dir.display())]
+    #[error("cannot reach the guard at {}: {reason}; services cannot run without it", dir.display())]
     Unreachable {
         /// Its folder.
         dir: PathBuf,
@@ -75,13 +75,13 @@ pub enum GuardError {
         reason: String,
     },
     /// It refused.
-    #[error("the guard refused: {0}")]
+    #[error("the guard refused the request: {0}")]
     Refused(String),
     /// Another agent has taken over this node. This one must stop.
-    #[error("the guard obeys a newer agent: {0}")]
+    #[error("the guard is controlled by a newer agent: {0}")]
     Superseded(String),
     /// The link is not running.
-    #[error("the link to the guard has ended")]
+    #[error("the connection to the guard is closed")]
     Closed,
 }
 
@@ -220,7 +220,7 @@ impl GuardLink {
                 _ = ping.tick() => match self.call(&Request::Ping).await {
                     Ok(_) => {}
                     Err(e @ GuardError::Superseded(_)) => return Err(self.superseded(e)),
-                    Err(e) => tracing::warn!("the guard did not answer: {e}"),
+                    Err(e) => tracing::warn!("the guard did not respond: {e}"),
                 },
             }
         }
@@ -315,11 +315,11 @@ impl GuardLink {
                 Err(why) => self.mark_down(why),
             }
         }
-        Err(self.unreachable("it failed twice in a row"))
+        Err(self.unreachable("two consecutive requests failed"))
     }
 
     fn mark_down(&mut self, why: String) {
-        tracing::error!("the guard is gone or hangs ({why}): replacing it");
+        tracing::error!("the guard has exited or is not responding ({why}): replacing it");
         self.shown.send_replace(GuardStatus::Down { why });
         self.connection = None;
     }
@@ -346,13 +346,13 @@ impl GuardLink {
             let request = Request::Protect(*wanted);
             match connection.ask(&request, self.config.call_deadline).await {
                 Ok(Reply::Refused(why)) => {
-                    tracing::warn!(service = %wanted.group.service, "not protected again: {why}");
+                    tracing::warn!(service = %wanted.group.service, "cannot re-register the service with the guard: {why}");
                 }
                 Ok(_) => {}
                 Err(why) => return Err(self.unreachable(&why)),
             }
         }
-        tracing::warn!(services = self.wanted.len(), "a guard is there again");
+        tracing::warn!(services = self.wanted.len(), "reconnected to the guard");
         self.connection = Some(connection);
         self.shown.send_replace(GuardStatus::Live);
         Ok(())
@@ -373,7 +373,7 @@ fn expect_done(reply: Reply) -> Result<(), GuardError> {
 fn unexpected(reply: &Reply) -> GuardError {
     GuardError::Refused(match reply {
         Reply::Refused(why) => why.clone(),
-        other => format!("it answered {other:?}"),
+        other => format!("unexpected response {other:?}"),
     })
 }
 

@@ -14,13 +14,13 @@ const READ_BYTES: usize = 16 << 10;
 /// Why a connection is closed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerError {
-    #[error("it went away")]
+    #[error("the peer disconnected")]
     Gone,
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("{0}")]
     Wire(#[from] WireError),
-    #[error("it does not read its answers")]
+    #[error("the peer is not reading responses")]
     Deaf,
 }
 

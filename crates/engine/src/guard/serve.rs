@@ -43,23 +43,23 @@ pub(super) fn run(options: &GuardOptions) -> anyhow::Result<()> {
         .recursive(true)
         .mode(0o700)
         .create(folder)
-        .with_context(|| format!("cannot make {}", folder.display()))?;
+        .with_context(|| format!("cannot create {}", folder.display()))?;
     let _lock = take_lock(folder)?;
     let notes = Notes::start(folder.clone()).context("cannot start a thread")?;
     stand_apart(&notes);
     let hands = Hands::new(folder);
     let mut table = restore(folder, &hands, &notes).context("cannot read /proc")?;
     table.note_frozen(|group| hands.is_frozen(group));
-    notes.say(format!("services are frozen by {}", hands.name()));
+    notes.say(format!("freezing services with {}", hands.name()));
     let listener = listen(folder)?;
     let timer = rustix::time::timerfd_create(
         TimerfdClockId::Boottime,
         TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC,
     );
-    let timer = timer.context("cannot make a timer")?;
+    let timer = timer.context("cannot create a timer")?;
     let now = SystemClock.boot();
     let mut shell = Shell {
-        boot: crate::boot_id().context("cannot read the boot's id")?,
+        boot: crate::boot_id().context("cannot read the boot ID")?,
         options: options.clone(),
         table: table.with_frozen_limit(options.frozen_limit),
         hands,
@@ -86,7 +86,7 @@ pub(super) fn run(options: &GuardOptions) -> anyhow::Result<()> {
     if outcome.is_ok() {
         store::remove(folder);
     }
-    outcome.context("the guard's loop failed")
+    outcome.context("the guard's main loop failed")
 }
 
 /// One guard a folder. The file says which process it is, for an agent that finds it hanging.
@@ -96,7 +96,7 @@ fn take_lock(folder: &Path) -> anyhow::Result<File> {
     let opened = options.write(true).create(true).truncate(false).mode(0o600).open(&path);
     let mut file = opened.with_context(|| format!("cannot open {}", path.display()))?;
     if rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-        bail!("another guard has {}", folder.display());
+        bail!("another guard holds {}", folder.display());
     }
     let pid = std::process::id();
     let start = Stat::read(pid).context("cannot read /proc/self/stat")?.start_ticks;
@@ -117,7 +117,7 @@ fn stand_apart(notes: &Notes) {
     }
     if let Err(e) = rustix::mm::mlockall(flags) {
         notes
-            .say(format!("cannot lock the memory ({e}): under memory pressure a kill may be late"));
+            .say(format!("cannot lock memory ({e}): fencing may be delayed under memory pressure"));
     }
     rustix::process::setpriority_process(None, -20).ok();
     let oom = OpenOptions::new().write(true).open("/proc/self/oom_score_adj");
@@ -134,7 +134,7 @@ fn restore(folder: &Path, hands: &Hands, notes: &Notes) -> io::Result<Table> {
         Found::Table(table) => table,
         Found::Nothing => Table::default(),
         Found::Lost(why) => {
-            notes.say(format!("{why}: everything managed is killed"));
+            notes.say(format!("{why}: killing all managed processes"));
             Table::default()
         }
     };
@@ -143,7 +143,7 @@ fn restore(folder: &Path, hands: &Hands, notes: &Notes) -> io::Result<Table> {
     let killed = mark::kill_managed(folder, |pid| hands.is_of(pid, &held, folder))?
         + hands.kill_others(&groups);
     if killed > 0 {
-        notes.say(format!("killed {killed} processes that no table held to a deadline"));
+        notes.say(format!("killed {killed} processes that had no recorded deadline"));
     }
     Ok(table)
 }
@@ -154,7 +154,8 @@ fn listen(folder: &Path) -> anyhow::Result<UnixListener> {
     fs::remove_file(&path).ok();
     let listener = UnixListener::bind(&path)
         .with_context(|| format!("cannot listen on {}", folder.join(SOCKET).display()))?;
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).context("cannot set its mode")?;
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600))
+        .context("cannot set the socket's mode")?;
     listener.set_nonblocking(true).context("cannot set up the socket")?;
     Ok(listener)
 }
@@ -247,7 +248,7 @@ impl Shell {
         while let Ok((stream, _)) = self.listener.accept() {
             let user = rustix::net::sockopt::socket_peercred(&stream).map(|c| c.uid);
             if !user.is_ok_and(|u| u == own || u.is_root()) {
-                self.notes.say("refused a connection of another user".to_owned());
+                self.notes.say("refused a connection from another user".to_owned());
                 continue;
             }
             if self.peers.len() >= MAX_PEERS {
@@ -274,14 +275,12 @@ impl Shell {
         let from = match (peer.incarnation, request) {
             (_, Request::Hello(incarnation)) => *incarnation,
             (Some(incarnation), _) => incarnation,
-            (None, _) => return Reply::Refused("say hello first".to_owned()),
+            (None, _) => return Reply::Refused("handshake required".to_owned()),
         };
         match request {
             Request::Protect(wanted) if !wanted.group.leader_stands() => {
                 let leader = wanted.group.leader;
-                return Reply::Refused(format!(
-                    "pid {leader} leads no group or is another process"
-                ));
+                return Reply::Refused(format!("pid {leader} is not a group leader or was reused"));
             }
             Request::Release(service) => self.forget_gone(|g| g.service == *service),
             _ => {}
@@ -309,8 +308,8 @@ impl Shell {
             Some(dog) => {
                 let other = dog.path().display();
                 return Reply::Refused(format!(
-                    "it feeds the watchdog {other} already: stop the agent and its services to \
-                     change that"
+                    "the guard already uses watchdog {other}: stop the agent and its services to \
+                     change it"
                 ));
             }
             None => {}
@@ -338,7 +337,7 @@ impl Shell {
 
     fn welcome(&mut self, peer: &mut Peer, incarnation: Incarnation) {
         if peer.incarnation != Some(incarnation) {
-            self.notes.say(format!("agent start {} is here", incarnation.0));
+            self.notes.say(format!("agent connected (incarnation {})", incarnation.0));
         }
         peer.incarnation = Some(incarnation);
         self.linger = self.options.linger;
@@ -385,7 +384,7 @@ impl Shell {
         if !killed.is_empty()
             && let Err(e) = mark::kill_strays(&self.options.runtime_dir, &killed, |_| false)
         {
-            self.notes.say(format!("cannot look for strays: {e}"));
+            self.notes.say(format!("cannot scan for stray processes: {e}"));
         }
         if actions.iter().any(|a| matches!(a, Action::Kill { .. })) {
             self.forget_gone(|_| true);

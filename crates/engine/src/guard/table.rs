@@ -199,7 +199,8 @@ impl Table {
                     if let Request::Hello(incarnation) = request { *incarnation } else { from };
                 if from < self.newest {
                     return Reply::Refused(format!(
-                        "a newer agent (start {}) has this node: start {} must end",
+                        "a newer agent (incarnation {}) controls this node: incarnation {} must \
+                         exit",
                         self.newest.0, from.0
                     ));
                 }
@@ -219,7 +220,7 @@ impl Table {
             Request::Release(service) => match self.of_service(*service).next() {
                 None => Reply::Done,
                 Some(held) => Reply::Refused(format!(
-                    "pid {} of it still runs, so it stays held: stop it first",
+                    "cannot release the service while pid {} is running: stop it first",
                     held.protected.group.leader
                 )),
             },
@@ -236,10 +237,15 @@ impl Table {
     fn protect(&mut self, wanted: Protected) -> Reply {
         if let Some(held) = self.held.get_mut(&wanted.group) {
             if held.phase == Phase::Killing {
-                return Reply::Refused("its deadline has passed: it is being killed".to_owned());
+                return Reply::Refused(
+                    "the service's deadline has passed: it is being killed".to_owned(),
+                );
             }
             if wanted.epoch < held.protected.epoch {
-                return Reply::Refused(format!("it is held under epoch {}", held.protected.epoch));
+                return Reply::Refused(format!(
+                    "the service is registered under epoch {}",
+                    held.protected.epoch
+                ));
             }
             let old = &mut held.protected;
             old.epoch = wanted.epoch;
@@ -248,7 +254,7 @@ impl Table {
             return Reply::Done;
         }
         if self.held.len() >= MAX_PROTECTED {
-            return Reply::Refused(format!("{MAX_PROTECTED} services are held already"));
+            return Reply::Refused(format!("the limit of {MAX_PROTECTED} services is reached"));
         }
         self.held.insert(wanted.group, Held::new(wanted, Phase::Running));
         Reply::Done

@@ -40,9 +40,9 @@ impl Watchdog {
         let device = options.write(true).custom_flags(flags).open(path)?;
         let said = match set_timeout(&device) {
             Ok(seconds) => format!("the machine resets {seconds} s after the guard stops"),
-            Err(error) => format!("how soon it resets the machine cannot be set ({error})"),
+            Err(error) => format!("its timeout cannot be set ({error})"),
         };
-        let note = format!("feeds the watchdog {}: {said}", path.display());
+        let note = format!("feeding watchdog {}: {said}", path.display());
         Ok((Self { path: path.to_owned(), device, fed: now, starved: false }, note))
     }
 
@@ -60,7 +60,8 @@ impl Watchdog {
         if killing_since.is_some_and(|since| now >= since + KILL_PATIENCE) {
             let told = std::mem::replace(&mut self.starved, true);
             return (!told).then(|| {
-                "what was killed is still there: the watchdog is not fed, the machine is to reset"
+                "killed processes have not exited: no longer feeding the watchdog, so the machine \
+                 will reset"
                     .to_owned()
             });
         }

@@ -116,17 +116,18 @@ pub enum Reply {
 pub enum WireError {
     /// Another version.
     #[error(
-        "version {0} is not spoken here, only {VERSION}: agent and guard differ, restart the agent"
+        "protocol version {0} is not supported, only {VERSION}: agent and guard differ, restart \
+         the agent"
     )]
     Version(u8),
     /// A kind that there is not.
-    #[error("kind {0} is unknown")]
+    #[error("unknown message kind {0}")]
     Kind(u8),
     /// Too short, too long, or a value that there is not.
     #[error("the message is malformed")]
     Malformed,
     /// A frame over the limit.
-    #[error("a frame of {0} bytes is over the limit")]
+    #[error("a frame of {0} bytes exceeds the limit")]
     TooLong(usize),
 }
 

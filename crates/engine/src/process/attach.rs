@@ -42,7 +42,7 @@ pub(super) async fn attach(
             engine.carry(work);
             Ok(attached)
         }
-        (Some(_), None) => Err("this node runs no containers".to_owned()),
+        (Some(_), None) => Err("this node does not run containers".to_owned()),
         (Some(_), Some(config)) => {
             let place = inner.container_place(running);
             let (attached, work) = docker::attach::attach(&config.socket, place, order).await?;
@@ -60,7 +60,7 @@ async fn beside(
     order: &Order,
 ) -> Result<(Attached, impl Future<Output = ()> + Send + use<>), String> {
     let made = order.terminal.map_or_else(pipes, terminal);
-    let (theirs, ours) = made.map_err(|e| format!("cannot make its input and output: {e}"))?;
+    let (theirs, ours) = made.map_err(|e| format!("cannot set up its input and output: {e}"))?;
     let mut beside = Beside::hold_back(inner, running, &order.command, theirs)?;
     let limit = inner.config.start_limit;
     tokio::time::timeout(limit, beside.release(inner, running))
@@ -156,7 +156,7 @@ async fn feed(
             }
             (Input::Window(size), Some(terminal)) => {
                 if let Err(error) = resize(terminal, size) {
-                    tracing::debug!(%error, "a terminal keeps its size");
+                    tracing::debug!(%error, "cannot resize the terminal");
                 }
                 continue;
             }

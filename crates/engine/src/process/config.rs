@@ -56,7 +56,7 @@ impl ProcessConfig {
     /// What does not fit, in words.
     pub fn validate(&self) -> Result<(), String> {
         if self.ports.is_empty() || *self.ports.start() == 0 {
-            return Err("the port range is empty: give one like 20000..=29999".to_owned());
+            return Err("the port range is empty: use a range such as 20000..=29999".to_owned());
         }
         for path in [&self.exe, &self.guard_dir] {
             if !path.is_absolute() {
@@ -64,7 +64,7 @@ impl ProcessConfig {
             }
         }
         if self.freeze_limit.is_zero() || self.start_limit.is_zero() {
-            return Err("freeze_limit and start_limit must be longer than zero".to_owned());
+            return Err("freeze_limit and start_limit must be greater than zero".to_owned());
         }
         Ok(())
     }

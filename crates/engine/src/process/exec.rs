@@ -44,7 +44,7 @@ pub(super) async fn run(
         Err(_late) => {
             beside.kill();
             drop(tokio::time::timeout(Duration::from_secs(1), beside.ended()).await);
-            Err(format!("it did not end within {deadline:?}"))
+            Err(format!("timed out after {deadline:?}"))
         }
     }
 }
@@ -104,7 +104,7 @@ impl Beside {
     ) -> Result<Self, String> {
         let (config, record) = (&inner.config, &running.record);
         let (control, theirs) =
-            StdStream::pair().map_err(|e| format!("cannot make a socket: {e}"))?;
+            StdStream::pair().map_err(|e| format!("cannot create a socket: {e}"))?;
         let mut command = Command::new(&config.exe);
         command.stdin(OwnedFd::from(theirs)).stdout(ends.output).stderr(ends.errors);
         command.env_clear().arg(shim::SUBCOMMAND);
@@ -135,13 +135,15 @@ impl Beside {
 
     /// Lets it run once it is where the service is.
     pub(super) async fn release(&mut self, inner: &Inner, running: &Running) -> Result<(), String> {
-        let mut control = self.control.take().ok_or("it was let go already")?;
-        let lost = |e: std::io::Error| format!("its process ended before it ran: {e}");
+        let mut control = self.control.take().ok_or("the command was already started")?;
+        let lost = |e: std::io::Error| format!("its process exited before the command ran: {e}");
         let mut word = [0];
         control.read_exact(&mut word).await.map_err(lost)?;
         self.group = ProcessGroup::led_by(running.record.launch.service, self.pid);
         if let Some(cgroup) = inner.cgroup(running) {
-            cgroup.add(self.pid).map_err(|e| format!("cannot put it beside the service: {e}"))?;
+            cgroup
+                .add(self.pid)
+                .map_err(|e| format!("cannot add it to the service's control group: {e}"))?;
         }
         control.write_all(&[shim::GO]).await.map_err(lost)?;
         if let Some(input) = self.input.take() {
@@ -180,7 +182,7 @@ fn give(control: &UnixStream, file: &OwnedFd) -> std::io::Result<()> {
     let mut ancillary = SendAncillaryBuffer::new(&mut space);
     let files = [file.as_fd()];
     if !ancillary.push(SendAncillaryMessage::ScmRights(&files)) {
-        return Err(std::io::Error::other("there is no room for a file in a message"));
+        return Err(std::io::Error::other("the message is too small to carry a file descriptor"));
     }
     let word = [IoSlice::new(&[shim::INPUT])];
     rustix::net::sendmsg(control, &word, &mut ancillary, SendFlags::NOSIGNAL)?;

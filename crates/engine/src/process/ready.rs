@@ -109,9 +109,9 @@ fn tell(running: &Running, known: &mut Health, health: Health) -> bool {
     let service = &running.record.launch.name;
     match (&*known, &health) {
         (Health::Starting(_) | Health::Good, Health::Bad(why)) => {
-            tracing::warn!(%service, why, "a container is unhealthy");
+            tracing::warn!(%service, why, "container is unhealthy");
         }
-        (Health::Bad(_), Health::Good) => tracing::info!(%service, "a container is healthy again"),
+        (Health::Bad(_), Health::Good) => tracing::info!(%service, "container is healthy again"),
         _ => {}
     }
     let is_new = *known != health;
@@ -128,10 +128,10 @@ async fn run(inner: &Inner, running: &Running, check: &HealthCheck) -> Option<Re
     match exec::check(&docker.socket, &place, &command, check.timeout, &mut said).await {
         Ok(()) => Some(Ok(())),
         Err(Failure::Command(how)) => {
-            Some(Err(format!("its health check fails ({how}){}", said.last_line())))
+            Some(Err(format!("its health check failed ({how}){}", said.last_line())))
         }
         Err(Failure::Docker(why)) => {
-            tracing::debug!(service = %running.record.launch.name, why, "a health check is not run");
+            tracing::debug!(service = %running.record.launch.name, why, "cannot run the health check");
             None
         }
     }

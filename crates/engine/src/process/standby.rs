@@ -148,7 +148,7 @@ pub(super) async fn prepare(engine: &ProcessEngine, launch: &Launch) -> Result<(
     inner.standing.change(service, number, ready);
     if let Some(unwanted) = standing {
         unwanted.held.abandon(inner, service).await;
-        return Err(failed("it was given up meanwhile".to_owned()));
+        return Err(failed("the standby container was discarded".to_owned()));
     }
     let later = Arc::clone(inner);
     engine.carry(async move {
@@ -159,10 +159,10 @@ pub(super) async fn prepare(engine: &ProcessEngine, launch: &Launch) -> Result<(
 }
 
 async fn make(inner: &Inner, wanted: &Launch, number: u64) -> Result<StandingBy, String> {
-    let docker = inner.config.docker.as_ref().ok_or("this node runs no containers")?;
+    let docker = inner.config.docker.as_ref().ok_or("this node does not run containers")?;
     let _turn = inner.standing.turns.acquire().await.map_err(|error| error.to_string())?;
     let (service, mut launch) = (wanted.service, wanted.clone());
-    let given_up = || "it was given up meanwhile".to_owned();
+    let given_up = || "the standby container was discarded".to_owned();
     if !inner.standing.change(service, number, |_| {}) {
         return Err(given_up());
     }
@@ -207,12 +207,12 @@ pub(super) async fn resume(
         let resumed = tokio::time::timeout(limit, resumed).await;
         resumed.unwrap_or_else(|_| Err(format!("it did not start within {limit:?}")))
     } else {
-        Err("it was made for another definition or epoch".to_owned())
+        Err("it was created for a different definition or epoch".to_owned())
     };
     match outcome {
         Ok(record) => Some(held.runs(engine, record)),
         Err(why) => {
-            tracing::warn!(service = %launch.name, why, "a container that stood by is of no use");
+            tracing::warn!(service = %launch.name, why, "cannot use the standby container");
             inner.forget(service);
             held.abandon(inner, service).await;
             None

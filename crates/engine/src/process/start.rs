@@ -54,7 +54,7 @@ impl Reserved {
         });
         let taken = taken.collect();
         let address = port::free(launch.host, &self.inner.config.ports, &taken, launch.service)
-            .map_err(|e| format!("no port on {}: {e}", launch.host))?;
+            .map_err(|e| format!("no port available on {}: {e}", launch.host))?;
         slots.insert(self.service, Slot::Starting(Some(address.port())));
         Ok(address)
     }
@@ -129,11 +129,11 @@ pub(super) fn fork(
 ) -> Result<HeldBack, String> {
     let (config, is_container) = (&inner.config, launch.container.is_some());
     if launch.command.is_empty() && !is_container {
-        return Err("the manifest gives no command".to_owned());
+        return Err("the manifest specifies no command".to_owned());
     }
     let folder = &launch.folder;
     if !folder.is_dir() {
-        return Err(format!("its volume's folder {} is not there", folder.display()));
+        return Err(format!("its volume directory {} does not exist", folder.display()));
     }
     let log = config.log(launch.service);
     let (journal, now) = (inner.journal(launch.service), inner.clock.wall());
@@ -141,7 +141,8 @@ pub(super) fn fork(
         .tend(config.log_limit_bytes, now)
         .map_err(|e| format!("cannot rotate {}: {e}", log.display()))?;
     let opened = || log::open(&log).map_err(|e| format!("cannot open {}: {e}", log.display()));
-    let (control, theirs) = StdStream::pair().map_err(|e| format!("cannot make a socket: {e}"))?;
+    let (control, theirs) =
+        StdStream::pair().map_err(|e| format!("cannot create a socket: {e}"))?;
     let mut command = Command::new(&config.exe);
     command.stdin(OwnedFd::from(theirs)).stdout(opened()?).stderr(opened()?);
     command.env_clear();
@@ -187,9 +188,10 @@ fn order(
     gate: Option<PathBuf>,
 ) -> Result<Vec<u8>, String> {
     let Some(container) = launch.container.clone() else { return Ok(Vec::new()) };
-    let docker = inner.config.docker.as_ref().ok_or("this node runs no containers")?;
+    let docker = inner.config.docker.as_ref().ok_or("this node does not run containers")?;
     let cgroup = inner.cgroups.as_ref().and_then(|cgroups| cgroups.of(group)).ok_or(
-        "this node cannot fence containers: that needs control groups, and an agent that runs as root",
+        "this node cannot fence containers: that requires control groups and an agent running as \
+         root",
     )?;
     let order = shim::Order {
         socket: docker.socket.clone(),
@@ -203,7 +205,8 @@ fn order(
         launch: launch.clone(),
         container,
     };
-    let order = serde_json::to_vec(&order).map_err(|e| format!("cannot write an order: {e}"))?;
+    let order =
+        serde_json::to_vec(&order).map_err(|e| format!("cannot encode the shim request: {e}"))?;
     Ok(shim::framed(&order))
 }
 
@@ -228,7 +231,7 @@ impl HeldBack {
         match reply.split_first() {
             None => Ok(record),
             Some((&launch::FAILED, text)) => Err(String::from_utf8_lossy(text).into_owned()),
-            Some(_) => Err("its launcher said something unknown".to_owned()),
+            Some(_) => Err("invalid message from the launcher".to_owned()),
         }
     }
 
@@ -266,17 +269,20 @@ impl HeldBack {
         let mut word = [0];
         self.control.read_exact(&mut word).await.map_err(lost)?;
         if word != [launch::READY] {
-            return Err(format!("{} is not this flocker", inner.config.exe.display()));
+            return Err(format!(
+                "{} is not the same flocker executable as the agent",
+                inner.config.exe.display()
+            ));
         }
         let group = ProcessGroup::led_by(launch.service, self.pid)
-            .ok_or_else(|| "its process ended before the command ran".to_owned())?;
+            .ok_or_else(|| "its process exited before the command ran".to_owned())?;
         if let Some(cgroups) = &inner.cgroups {
             let enclosed = if launch.container.is_some() {
                 cgroups.enclose_attendant(&group)
             } else {
                 cgroups.enclose(&group)
             };
-            enclosed.map_err(|e| format!("cannot put it into a control group: {e}"))?;
+            enclosed.map_err(|e| format!("cannot add it to a control group: {e}"))?;
         }
         Ok(group)
     }
@@ -310,17 +316,18 @@ impl HeldBack {
     async fn started(&mut self) -> Result<shim::Started, String> {
         let started = self.reply().await?;
         serde_json::from_slice(&started)
-            .map_err(|e| format!("its attendant said something unknown: {e}"))
+            .map_err(|e| format!("invalid message from the container's shim: {e}"))
     }
 
     /// What its attendant has to say, if all is well.
     async fn reply(&mut self) -> Result<Vec<u8>, String> {
         let reply = shim::receive(&mut self.control).await;
-        let reply = reply.map_err(|_gone| "its attendant ended: see its log".to_owned())?;
+        let reply = reply
+            .map_err(|_gone| "the container's shim exited: see the service's log".to_owned())?;
         match reply.split_first() {
             Some((&shim::STARTED, word)) => Ok(word.to_vec()),
             Some((&launch::FAILED, text)) => Err(String::from_utf8_lossy(text).into_owned()),
-            _ => Err("its attendant said something unknown".to_owned()),
+            _ => Err("invalid message from the container's shim".to_owned()),
         }
     }
 
@@ -354,7 +361,7 @@ impl HeldBack {
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn lost(error: std::io::Error) -> String {
-    format!("its process ended before the command ran: {error}")
+    format!("its process exited before the command ran: {error}")
 }
 
 /// Its image may say how it is to be tested.
@@ -370,7 +377,7 @@ async fn save(inner: &Arc<Inner>, record: Record) -> Result<Record, String> {
     let saved = tokio::task::spawn_blocking(move || record.save(&folder).map(|()| record)).await;
     match saved {
         Ok(Ok(record)) => Ok(record),
-        Ok(Err(e)) => Err(format!("cannot record it: {e}")),
-        Err(e) => Err(format!("cannot record it: {e}")),
+        Ok(Err(e)) => Err(format!("cannot save its record: {e}")),
+        Err(e) => Err(format!("cannot save its record: {e}")),
     }
 }

@@ -19,7 +19,7 @@ pub(super) async fn of(inner: &Inner, running: &Running) -> io::Result<Stats> {
             Ok(said) => return Ok(said),
             Err(why) => {
                 let service = &running.record.launch.name;
-                tracing::debug!(%service, "no figures of Docker: {why}");
+                tracing::debug!(%service, "cannot get statistics from Docker: {why}");
             }
         }
     }

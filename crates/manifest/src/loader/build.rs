@@ -43,7 +43,7 @@ pub(super) fn read(
     let dockerfile = fields.text("dockerfile_inline", log);
     let file = match (fields.text("dockerfile", log), &dockerfile) {
         (Some(_), Some(_)) => {
-            let what = "there is both a 'dockerfile' and a 'dockerfile_inline'";
+            let what = "both 'dockerfile' and 'dockerfile_inline' are set";
             log.refuse(fields.line, &fields.path, what, "remove one of them");
             None
         }
@@ -68,7 +68,7 @@ pub(super) fn read(
     ];
     fields.refuse(
         &refused,
-        "build the image with Docker, and name it in 'image' without 'build'",
+        "build the image with Docker, and specify it in 'image' without 'build'",
         log,
     );
     fields.finish(log);

@@ -55,7 +55,11 @@ fn number(fields: &mut Section, key: &'static str, radix: u32, log: &mut Log) ->
 fn origin(name: &str, definition: &Node, variables: &Variables, log: &mut Log) -> Option<Origin> {
     let (errors, path) = (log.errors(), read::below("configs", &read::shown(name)));
     let mut fields = Section::open(definition.clone(), &path, log);
-    fields.refuse(&["external", "template_driver"], "give the config in 'file' or 'content'", log);
+    fields.refuse(
+        &["external", "template_driver"],
+        "specify the config in 'file' or 'content'",
+        log,
+    );
     fields.ignore(&["name", "labels"], "a config belongs to the services that use it", log);
     let mut origins: Vec<Origin> =
         fields.text("content", log).map(Origin::Content).into_iter().collect();
@@ -64,7 +68,7 @@ fn origin(name: &str, definition: &Node, variables: &Variables, log: &mut Log) -
             log.refuse(
                 line,
                 &fields.at("file"),
-                format!("there is no file {file}"),
+                format!("file {file} does not exist"),
                 "check the path",
             );
         }
@@ -81,7 +85,7 @@ fn origin(name: &str, definition: &Node, variables: &Variables, log: &mut Log) -
     fields.finish(log);
     if origins.len() != 1 && log.errors() == errors {
         let what = "a config needs exactly one of 'file', 'content' and 'environment'";
-        log.refuse(definition.line, &path, what, "give one");
+        log.refuse(definition.line, &path, what, "specify one");
     }
     origins.pop()
 }

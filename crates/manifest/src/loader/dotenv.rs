@@ -61,7 +61,7 @@ fn expand(
     (at, name): (usize, &str),
     log: &mut Log,
 ) -> Option<String> {
-    let hint = "put the value in single quotes to keep a '$' as it is";
+    let hint = "put the value in single quotes to keep a literal '$'";
     let Ok((value, unset)) = interpolate::lenient(template, lookup) else {
         log.refuse(
             at,
@@ -72,7 +72,7 @@ fn expand(
         return None;
     };
     if !unset.is_empty() {
-        let what = "the value refers to a variable that is not set, which is read as empty";
+        let what = "the value refers to an unset variable, which is treated as empty";
         log.warn(Problem::new(at, name, what).hint(hint));
     }
     Some(value)

@@ -86,13 +86,13 @@ pub(super) fn label_files(service: &mut Section, project: &Variables, files: &mu
 /// Why a service cannot have a variable, and what to do.
 fn objection(name: &str, value: &str, is_container: bool) -> Option<(&'static str, &'static str)> {
     if name.is_empty() || name.contains(|c: char| c == '=' || c.is_whitespace() || c.is_control()) {
-        Some(("is not the name of a variable", "remove spaces and '=' from the name"))
+        Some(("is not a valid variable name", "remove spaces and '=' from the name"))
     } else if value.contains('\0') {
-        Some(("has a zero byte in its value", "remove it"))
+        Some(("has a NUL byte in its value", "remove it"))
     } else if compose::RESERVED.contains(&name)
         && !(is_container && matches!(name, "HOST" | "PORT"))
     {
-        Some(("is set by Flocker", "leave it out"))
+        Some(("is set by Flocker", "remove it"))
     } else {
         None
     }

@@ -142,7 +142,7 @@ impl<'a> Files<'a> {
     /// Interpolates and normalizes one file's tree.
     fn prepare(&mut self, tree: &mut Node, directory: &Path, variables: &Variables) -> Option<()> {
         if !matches!(tree.value, Value::Map(_)) {
-            let what = format!("a mapping is needed, not {}", tree.value.kind());
+            let what = format!("expected a mapping, not {}", tree.value.kind());
             self.log.refuse(tree.line, "", what, "begin the file with 'services:'");
             return None;
         }
@@ -175,7 +175,7 @@ impl<'a> Files<'a> {
                         *text = value;
                         for name in unset.into_iter().filter(|it| self.unset.insert(it.clone())) {
                             let what =
-                                format!("the variable {name} is not set, and is read as empty");
+                                format!("the variable {name} is not set, and is treated as empty");
                             let hint = format!("set it in .env, or write '${{{name}:-default}}'");
                             self.log.warn(Problem::new(line, path, what).hint(hint));
                         }
@@ -274,7 +274,7 @@ impl<'a> Files<'a> {
             (paths("path"), paths("env_file"), paths("project_directory"));
         fields.finish(self.log);
         let Some(first) = files.first() else {
-            self.log.refuse(line, "include", "'path' is missing", "name the file to include");
+            self.log.refuse(line, "include", "'path' is missing", "specify the file to include");
             return None;
         };
         if self.including.contains(first) || self.including.len() >= MAX_DEPTH {

@@ -54,7 +54,7 @@ fn request(mut fields: Section, is_gpu: bool, log: &mut Log) -> Json {
     let count = match fields.take("count") {
         None => Some(if ids.is_empty() { -1 } else { 0 }),
         Some(_) if !ids.is_empty() => {
-            let what = "'count' and 'device_ids' exclude each other";
+            let what = "'count' and 'device_ids' are mutually exclusive";
             log.refuse(fields.line, &fields.path, what, "remove one of the two");
             None
         }

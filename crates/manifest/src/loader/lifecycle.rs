@@ -213,11 +213,12 @@ fn share_networks(
             container.port = Some(0);
             lifecycle.depends_on.entry(owner).or_insert(Condition::Started);
         } else {
-            let hint = "name an active service with an image and a network of its own; both need exactly one instance";
+            let hint = "specify an active service with an image and its own network; both \
+                services must have exactly one instance";
             log.refuse(
                 lifecycle.at.0,
                 &lifecycle.at.1,
-                format!("it cannot use the network of '{owner}'"),
+                format!("the service cannot use the network of '{owner}'"),
                 hint,
             );
         }

@@ -132,7 +132,7 @@ fn borrowed(item: &Node, path: String, log: &mut Log) -> Option<Borrowed> {
         }
         _ => {
             let what = format!("'{}' is not a service of this project", read::shown(text));
-            log.refuse(line, &path, what, "name a service, with ':ro' after it if need be");
+            log.refuse(line, &path, what, "specify a service, optionally followed by ':ro'");
             None
         }
     }
@@ -147,7 +147,7 @@ fn source(item: &Item) -> Result<Source, (String, &'static str)> {
     if let Some(option) = item.options.iter().find(|it| !is_known(it)) {
         return Err((
             format!("the mount option '{}' is not supported", read::shown(option)),
-            "leave it out",
+            "remove it",
         ));
     }
     let path = item.anchored.as_ref().unwrap_or(&item.source);
@@ -156,7 +156,7 @@ fn source(item: &Item) -> Result<Source, (String, &'static str)> {
             if item.subpath.starts_with('/') || item.subpath.split('/').any(|it| it == "..") =>
         {
             Err((
-                "the subpath leads out of the volume".to_owned(),
+                "the subpath points outside the volume".to_owned(),
                 "write a relative path without '..'",
             ))
         }
@@ -238,7 +238,7 @@ fn long_form(mut fields: Section, log: &mut Log) -> Option<Item> {
     let mut bind = fields.section("bind", log);
     options.extend(bind.text("propagation", log).into_iter().chain(bind.text("selinux", log)));
     let must_exist = bind.flag("create_host_path", log) == Some(false);
-    bind.refuse(&["recursive"], "leave it out", log);
+    bind.refuse(&["recursive"], "remove it", log);
     bind.finish(log);
     let mut tmpfs = fields.section("tmpfs", log);
     let size =

@@ -58,9 +58,9 @@ pub(super) fn check(network: &Entry, log: &mut Log) {
         && !matches!(driver.as_str(), "bridge" | "overlay" | "default")
     {
         let what = format!("the network driver '{}' is not supported", read::shown(&driver));
-        log.refuse(line, &fields.at("driver"), what, "leave it out");
+        log.refuse(line, &fields.at("driver"), what, "remove it");
     }
-    fields.ignore(&["attachable"], "only the services of projects join a network", log);
+    fields.ignore(&["attachable"], "only the services of projects can join a network", log);
     let unused = ["driver_opts", "enable_ipv4", "enable_ipv6", "ipam", "labels"];
     fields.ignore(&unused, "a network only decides which services reach each other by name", log);
     fields.finish(log);
@@ -93,7 +93,7 @@ pub(super) fn read(
     let mut membership = Membership { line: service.line, ..Membership::default() };
     match service.located("network_mode", log).filter(|(mode, _)| !mode.is_empty()) {
         Some((_, line)) if !joined.is_empty() => {
-            let what = "'network_mode' and 'networks' exclude each other";
+            let what = "'network_mode' and 'networks' are mutually exclusive";
             log.refuse(line, &service.at("network_mode"), what, "remove one of the two");
         }
         Some((mode, line)) if mode.starts_with("service:") => {
@@ -103,7 +103,7 @@ pub(super) fn read(
                 log.refuse(
                     line,
                     &service.at("network_mode"),
-                    "it names no service",
+                    "no service is specified",
                     "write 'service:NAME'",
                 );
             }
@@ -165,7 +165,7 @@ fn joined(service: &mut Section, defined: &Node, log: &mut Log) -> BTreeMap<Stri
                 log.warn(Problem::new(line, &fields.at(key), what).hint(hint));
             }
         }
-        let hint = "addresses cannot be fixed: remove it, and use the service's name";
+        let hint = "static addresses are not supported: remove it, and use the service's name";
         fields.refuse(&["link_local_ips", "mac_address"], hint, log);
         let unused = ["driver_opts", "gw_priority", "interface_name", "priority"];
         fields.ignore(&unused, "a container has one network interface", log);
@@ -212,8 +212,10 @@ pub(super) fn endpoints(
                 let first = *owners.entry((network, alias)).or_insert(name);
                 if first != name {
                     let alias = read::shown(alias);
-                    let what =
-                        format!("several services are named '{alias}'; it leads only to '{first}'");
+                    let what = format!(
+                        "several services are named '{alias}'; the name resolves only to \
+                            '{first}'"
+                    );
                     let path = format!("services.{}", endpoints.name);
                     log.warn(Problem::new(*line, &path, what).hint("give each its own name"));
                 }

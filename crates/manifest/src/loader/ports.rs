@@ -55,7 +55,11 @@ pub(super) fn read(
             log.note(line, path, "is not published: this network mode publishes no ports");
         } else if has_extension && port.published.is_none() && port.host_ip.is_none() {
             // In the files of release 0.1 this form publishes nothing.
-            log.note(line, path, "is not published beside 'x-flocker'; write NODE_PORT:PORT");
+            log.note(
+                line,
+                path,
+                "is not published when the service has 'x-flocker'; write NODE_PORT:PORT",
+            );
         } else if let Some(new) = log.check(publish(port)).filter(|it| !published.contains(it)) {
             if let Some(address) = new.host_ip.filter(|it| !it.is_loopback()) {
                 log.note(line, path, format!("is published only on a node that has {address}"));
@@ -95,7 +99,7 @@ fn publish(port: &Port) -> Result<PublishedPort, Problem> {
     let range = port.published.clone().unwrap_or(PublishedPort::DYNAMIC);
     let is_chosen = port.published.is_none() || (count == 1 && range.len() > 1);
     if !is_chosen && range.len() != length {
-        let what = format!("{} ports of the node cannot lead to {length}", range.len());
+        let what = format!("{} node ports cannot be mapped to {length}", range.len());
         return Err(refusal(what, "give both ranges the same length"));
     }
     Ok(PublishedPort {
@@ -133,7 +137,7 @@ fn port(item: Node, path: String, only_exposed: bool, log: &mut Log) -> Option<P
     })?;
     let host_ip = Some(address).filter(|it| !it.is_empty()).map(str::parse::<IpAddr>).transpose();
     let host_ip = log.check(host_ip.map_err(|_invalid| {
-        refusal("does not begin with an IP address", "write one such as '127.0.0.1:8080:80'")
+        refusal("does not begin with an IP address", "use a mapping such as '127.0.0.1:8080:80'")
     }))?;
     let host_ip = host_ip.map(|it| it.to_canonical()).filter(|it| !it.is_unspecified());
     let targets = log.check(range(target).ok_or_else(invalid))?;
@@ -148,7 +152,7 @@ fn short_form(mut fields: Section, log: &mut Log) -> Option<String> {
     let address = fields.text("host_ip", log).map(|address| address + ":").unwrap_or_default();
     let published = fields.text("published", log).unwrap_or_default();
     let protocol = fields.text("protocol", log).unwrap_or_else(|| "tcp".to_owned());
-    fields.ignore(&["mode"], "a published port answers on every node", log);
+    fields.ignore(&["mode"], "a published port is open on every node", log);
     fields.ignore(&["name", "app_protocol"], "it only describes the port", log);
     fields.finish(log);
     Some(format!("{address}{published}:{}/{protocol}", target?))

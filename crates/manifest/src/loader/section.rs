@@ -175,7 +175,7 @@ fn entries(node: Node, path: &str) -> Result<Vec<Entry>, Problem> {
         Value::Null => Ok(Vec::new()),
         Value::Map(entries) => Ok(entries),
         other => {
-            Err(Problem::new(node.line, path, format!("a mapping is needed, not {}", other.kind()))
+            Err(Problem::new(node.line, path, format!("expected a mapping, not {}", other.kind()))
                 .hint("check the indentation, and write each entry as 'key: value'"))
         }
     }
@@ -209,7 +209,7 @@ pub(super) fn invalid(node: &Node, path: &str, kind: &str, example: &str) -> Pro
     let value =
         node.as_str().map_or_else(|| "this".to_owned(), |it| format!("'{}'", read::shown(it)));
     Problem::new(node.line, path, format!("{value} is not {kind}"))
-        .hint(format!("write one such as '{example}'"))
+        .hint(format!("use a value such as '{example}'"))
 }
 
 /// The error for a reference to a name that `defined` does not have.
@@ -220,6 +220,6 @@ pub(super) fn undefined(
     (line, path): (usize, &str),
 ) -> Problem {
     let hint = read::did_you_mean(name, defined.entries().iter().map(|entry| entry.key.as_str()));
-    Problem::new(line, path, format!("there is no {kind} '{}' in '{kind}s'", read::shown(name)))
+    Problem::new(line, path, format!("{kind} '{}' is not defined in '{kind}s'", read::shown(name)))
         .hint(hint.unwrap_or_else(|| "define it there".to_owned()))
 }

@@ -18,11 +18,11 @@ use crate::{compose, read};
 
 /// The keys that cannot be honoured, with what to do.
 const REFUSED: &[(&[&str], &str)] = &[
-    (&["cgroup_parent"], "Flocker chooses the control group: leave it out"),
-    (&["mac_address"], "addresses cannot be fixed: leave it out"),
+    (&["cgroup_parent"], "Flocker chooses the control group: remove it"),
+    (&["mac_address"], "static addresses are not supported: remove it"),
     (&["post_start", "pre_start", "pre_stop"], "run the command from the image's entrypoint"),
     (&["use_api_socket"], "mount /var/run/docker.sock in 'volumes'"),
-    (&["credential_spec"], "it applies to Windows: leave it out"),
+    (&["credential_spec"], "it applies to Windows: remove it"),
     (&["models", "provider"], "run it as a service with an 'image'"),
 ];
 
@@ -67,7 +67,7 @@ pub(super) fn read(
     } else {
         fields.refuse(
             &["networks", "network_mode", "container_name", "external_links"],
-            "add 'image', or leave it out",
+            "add 'image', or remove the key",
             log,
         );
     }
@@ -97,7 +97,7 @@ pub(super) fn read(
             _ if options == ContainerOptions::default() => {}
             _ => {
                 let what = "the service has container settings or mounts, but no 'image'";
-                log.refuse(entry.line, &path, what, "add 'image', or leave them out");
+                log.refuse(entry.line, &path, what, "add 'image', or remove them");
             }
         }
     }
@@ -239,7 +239,7 @@ fn set_once(fields: &mut Section, key: &str, synonym: Entry, log: &mut Log) {
         && (amount(own), number(own).filter(|_| amount(own).is_none()))
             != (amount(&synonym.value), number(&synonym.value).filter(|_| amount(own).is_none()))
     {
-        let what = format!("'{}' sets another value", synonym.key);
+        let what = format!("'{}' sets a different value", synonym.key);
         log.refuse(own.line, &fields.at(key), what, "remove one of the two");
     }
     fields.put(Entry { key: key.to_owned(), ..synonym });

@@ -106,7 +106,7 @@ fn attach(
                     "a volume is on one node: define a service for each instance",
                 );
             }
-            None => log.note(*line, path, "each instance gets a volume of its own"),
+            None => log.note(*line, path, "each instance gets its own volume"),
         }
     }
     let is_whole =
@@ -124,7 +124,7 @@ fn attach(
         }
         (None, None) => {
             let what =
-                "a service without 'image' has one named volume, which it shares with no other";
+                "a service without 'image' can have only one named volume, and cannot share it";
             log.refuse(*line, path, what, "add 'image', or give it such a volume");
         }
     }
@@ -217,7 +217,7 @@ impl Assigner<'_> {
                 self.log.refuse(
                     *line,
                     path,
-                    "a bind mount needs a container",
+                    "a bind mount requires a container",
                     "add 'image', or use a named volume",
                 );
             } else if let Some(part) = part {
@@ -253,7 +253,9 @@ impl Assigner<'_> {
     fn generated(&mut self, key: Name, source: VolumeSource, wanted: &Wanted) -> Option<Name> {
         if self.volumes.drafts.contains_key(&key) && self.volumes.sources.get(&key) != Some(&source)
         {
-            let what = format!("this mount would be kept as '{key}', which is another volume");
+            let what = format!(
+                "this mount would be stored as '{key}', which is the name of another volume"
+            );
             self.log.refuse(wanted.line, &wanted.path, what, "rename that volume");
             return None;
         }
@@ -275,7 +277,7 @@ impl Assigner<'_> {
                 self.log.note(
                     line,
                     path,
-                    format!("what services write below '{shown}' is not seen here"),
+                    format!("files that services write under '{shown}' are not visible here"),
                 );
             }
             self.files(draft, LocalFiles::new(Origin::Path(local.to_owned())), wanted);
@@ -300,7 +302,7 @@ impl Assigner<'_> {
             self.log.refuse(
                 wanted.line,
                 &wanted.path,
-                "a config needs a container",
+                "a config requires a container",
                 "add 'image', or use 'secrets'",
             );
         }
@@ -325,7 +327,7 @@ fn bind(
         return log.refuse(
             line,
             path,
-            "a bind mount needs a container",
+            "a bind mount requires a container",
             "add 'image', or use a named volume",
         );
     };
@@ -336,13 +338,12 @@ fn bind(
     if wanted.read_only || is_system || options.global {
         log.note(line, path, format!("'{shown}' is taken from the node that runs the service"));
     } else if has_several {
-        let what = format!("several instances would write to '{shown}', each on another node");
+        let what = format!("several instances would write to '{shown}', each on a different node");
         log.refuse(line, path, what, "use a volume, add ':ro', or run one instance");
     } else {
         options.pinned = true;
-        let what = format!(
-            "'{shown}' is a writable path of one node, so the service neither moves nor fails over"
-        );
+        let what =
+            format!("'{shown}' is a writable host path, so the service cannot move or fail over");
         log.note(line, path, what);
     }
     let mode = if wanted.read_only { "ro" } else { "rw" };

@@ -83,7 +83,7 @@ fn the_shell_wins_over_dotenv_and_that_over_the_default() {
     assert_eq!(password(load_with(&files, shell("PASSWORD", "pear"))), "pear");
     assert_eq!(password(load_with(&files, |it| it.env_files.push("b.env".into()))), "plum");
     let missing = load_with(&files, |it| it.env_files.push("c.env".into()));
-    assert_eq!(missing.expect_err("missing"), ["there is no file c.env"]);
+    assert_eq!(missing.expect_err("missing"), ["file c.env does not exist"]);
 }
 
 #[test]
@@ -377,33 +377,33 @@ fn what_cannot_be_honoured_is_refused_with_advice() {
         ("volumes: ['used:/a'], scale: 2", "shares the volume 'used'"),
         ("volumes: ['/srv:/a'], scale: 2", "several instances would write"),
         ("volumes: ['v:/a', './a:/a/']", "mounted twice"),
-        ("volumes: [{source: v, target: /a, volume: {subpath: ../b}}]", "leads out"),
+        ("volumes: [{source: v, target: /a, volume: {subpath: ../b}}]", "points outside"),
         (
             "volumes: [{type: bind, source: a, target: /a, bind: {create_host_path: false}}]",
             "does not exist",
         ),
         ("volumes_from: ['container:x']", "not a service"),
-        ("volumes: ['nope:/a']", "no volume 'nope'"),
+        ("volumes: ['nope:/a']", "volume 'nope' is not defined"),
         ("ports: ['localhost:80:80']", "IP address"),
         ("ports: ['80:65536']", "not a port"),
         ("ports: ['80-82:80-81']", "same length"),
         ("ports: ['1-5000:1-5000']", "at most 4096"),
-        ("depends_on: [c]", "no service 'c'"),
+        ("depends_on: [c]", "service 'c' is not defined"),
         ("network_mode: 'service:c'", "cannot use the network of 'c'"),
-        ("network_mode: host, networks: [default]", "exclude each other"),
+        ("network_mode: host, networks: [default]", "mutually exclusive"),
         ("networks: [outside]", "Docker's own networks"),
-        ("networks: {default: {mac_address: '2:0:0:0:0:1'}}", "cannot be fixed"),
+        ("networks: {default: {mac_address: '2:0:0:0:0:1'}}", "static addresses are not supported"),
         ("restart: sometimes", "not a restart policy"),
         ("depends_on: [a]", "cycle: a -> a"),
         ("deploy: {mode: replicated-job, replicas: 2}", "runs once"),
         ("deploy: {mode: global}, volumes: ['v:/a']", "a global service"),
-        ("mem_limit: 1g, deploy: {resources: {limits: {memory: 2g}}}", "another value"),
-        ("configs: [c]", "no config 'c'"),
+        ("mem_limit: 1g, deploy: {resources: {limits: {memory: 2g}}}", "a different value"),
+        ("configs: [c]", "config 'c' is not defined"),
         ("pid: 'service:b'", "namespace"),
         ("environment: {FLOCKER_VOLUME: a}", "set by Flocker"),
         ("x-floker: {}", "did you mean 'x-flocker'"),
-        ("env_file: nope.env", "no file nope.env"),
-        ("secrets: [nope]", "no secret 'nope'"),
+        ("env_file: nope.env", "file nope.env does not exist"),
+        ("secrets: [nope]", "secret 'nope' is not defined"),
     ] {
         let text = format!(
             "services: {{b: {{image: b, volumes: ['used:/u']}}, a: {{image: a, {keys}}}}}\n\

@@ -74,10 +74,14 @@ impl Definitions {
                 disabled.insert(entry.key.clone());
             } else if let Some(zero) = scaled_to_zero(&entry.value) {
                 let path = format!("services.{}", read::shown(&entry.key));
-                let hint = "if it is deployed already, stop it with 'flocker service stop'";
+                let hint = "if it is already deployed, stop it with 'flocker service stop'";
                 log.warn(
-                    Problem::new(zero.line, &path, "it has no instances, so it is left out")
-                        .hint(hint),
+                    Problem::new(
+                        zero.line,
+                        &path,
+                        "the service has no instances, so it is skipped",
+                    )
+                    .hint(hint),
                 );
                 disabled.insert(entry.key.clone());
             }
@@ -246,7 +250,7 @@ fn read_secrets(defined: &Definitions, log: &mut Log) -> Vec<SecretDraft> {
         fields.ignore(&["labels"], "secrets have no labels", log);
         fields.refuse(
             &["driver", "driver_opts", "template_driver"],
-            "Flocker stores the secret: leave it out",
+            "Flocker stores the secret: remove the key",
             log,
         );
         if fields.flag("external", log) == Some(true) {

@@ -30,9 +30,13 @@ pub(super) fn read(deploy: &mut Section, log: &mut Log) -> UpdatePolicy {
         let order = read::choice(&entry.value, &fields.at("order"), &ORDERS);
         policy.stop_first = log.check(order).unwrap_or_default();
     }
-    let why = "instances are replaced one at a time, each as soon as the last is ready";
+    let why = "instances are replaced one at a time, each as soon as the previous one is ready";
     fields.ignore(&["parallelism", "delay"], why, log);
-    fields.ignore(&["max_failure_ratio"], "the first new instance decides", log);
+    fields.ignore(
+        &["max_failure_ratio"],
+        "the first new instance determines whether the update continues",
+        log,
+    );
     fields.finish(log);
     deploy.ignore(&["rollback_config"], "a rollback follows 'update_config'", log);
     policy

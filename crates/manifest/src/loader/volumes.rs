@@ -12,7 +12,7 @@ use crate::project::VolumeSource;
 use crate::yaml::{Entry, Value};
 use crate::{VolumeDraft, compose, read};
 
-const REPLICATED: &str = "Flocker stores and replicates the volume: leave it out";
+const REPLICATED: &str = "Flocker stores and replicates the volume: remove the key";
 
 /// The volumes that the files define.
 #[derive(Default)]
@@ -73,7 +73,7 @@ fn source(
     let (written, line) = given.unwrap_or_else(|| (entry.key.clone(), entry.line));
     let name = name_of(&written);
     if name.is_none() {
-        let what = format!("'{}' is not a volume name", read::shown(&written));
+        let what = format!("'{}' is not a valid volume name", read::shown(&written));
         log.refuse(line, &fields.at("name"), what, "use 1 to 63 letters, digits, '-', '_' and '.'");
     }
     name.map(if is_external { VolumeSource::External } else { VolumeSource::Named })
@@ -88,8 +88,8 @@ fn driver_options(mut options: Section, log: &mut Log) -> Option<String> {
     let bound = device.clone().filter(|it| is_bind && it.starts_with('/') && !it.contains(':'));
     let has_others = !section::is_empty(&options.unread());
     if bound.is_none() && (kind.is_some() || device.is_some() || !flags.is_empty() || has_others) {
-        let hint = "leave them out to get a replicated volume; use 'tmpfs' for memory; or mount the file \
-                    system on a node and bind its absolute path";
+        let hint = "remove them to get a replicated volume; use 'tmpfs' for memory; or mount the \
+            file system on a node and bind its absolute path";
         log.refuse(line, &path, "these driver options are not supported", hint);
     }
     bound

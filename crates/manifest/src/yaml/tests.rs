@@ -45,20 +45,20 @@ fn bombs_and_nonsense_are_refused_with_a_line() {
     }
     let long = format!("a: &a '{}'\nb: [{}]", "x".repeat(100_000), "*a,".repeat(100));
     for (text, says) in [
-        (laughs.as_str(), "says too much"),
-        (&long, "says too much"),
-        (&"[".repeat(5000), "not YAML"),
-        (&"{a: ".repeat(5000), "not YAML"),
-        (&"- ".repeat(5000), "not YAML"),
-        ("a: 1\nb: 2\na: 3", "given twice, first on line 1"),
-        ("a: *nope", "not YAML"),
-        ("a: &a [*a]", "inside what it stands for"),
+        (laughs.as_str(), "is too large"),
+        (&long, "is too large"),
+        (&"[".repeat(5000), "invalid YAML"),
+        (&"{a: ".repeat(5000), "invalid YAML"),
+        (&"- ".repeat(5000), "invalid YAML"),
+        ("a: 1\nb: 2\na: 3", "defined twice, first on line 1"),
+        ("a: *nope", "invalid YAML"),
+        ("a: &a [*a]", "a value that contains it"),
         ("a: !secret x", "tag !secret"),
         ("a: 1\n---\nb: 2", "second document"),
-        ("? [a, b]\n: c", "a key has to be a word"),
-        ("a: [1", "not YAML"),
+        ("? [a, b]\n: c", "a key must be a string"),
+        ("a: [1", "invalid YAML"),
         ("<<: 3", "only mappings"),
-        ("", "says nothing"),
+        ("", "is empty"),
     ] {
         let problem = parse(text).expect_err(says);
         assert!(problem.what.contains(says), "{says}: {problem:?}");

@@ -23,7 +23,7 @@ pub(crate) struct Hello {
 /// Why there is none.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HelloError {
-    #[error("the client went away before its TLS hello was whole: {0}")]
+    #[error("the client disconnected before completing its TLS hello: {0}")]
     Gone(#[from] io::Error),
     #[error("its TLS hello is longer than {MAX_BYTES} bytes")]
     TooLong,

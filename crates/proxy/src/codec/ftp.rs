@@ -42,7 +42,7 @@ fn line(bytes: &[u8]) -> io::Result<Option<usize>> {
     match within.iter().position(|byte| *byte == b'\n') {
         Some(at) => Ok(Some(at + 1)),
         None if within.len() == MAX_LINE => {
-            let text = format!("a line of more than {MAX_LINE} bytes");
+            let text = format!("a line is longer than {MAX_LINE} bytes");
             Err(io::Error::new(io::ErrorKind::InvalidData, text))
         }
         None => Ok(None),

@@ -80,7 +80,7 @@ pub(crate) fn framed(bytes: &[u8]) -> io::Result<Option<(u8, usize)>> {
     let Some(&[low, middle, high, number]) = bytes.first_chunk() else { return Ok(None) };
     let length = 4 + u32::from_le_bytes([low, middle, high, 0]) as usize;
     if length > MAX_PACKET {
-        return Err(wrong("it speaks another protocol than MySQL's"));
+        return Err(wrong("the peer does not use the MySQL protocol"));
     }
     Ok((bytes.len() >= length).then_some((number, length)))
 }
@@ -209,21 +209,21 @@ impl Greeting {
 impl Answer {
     /// Reads what a client answers to this greeting.
     pub(crate) fn read(payload: &[u8], greeting: &Greeting) -> io::Result<Self> {
-        let cut = || wrong("its login is cut off");
+        let cut = || wrong("the login packet is truncated");
         let mut rest = payload;
         let said = match next(&mut rest) {
             Some(said) => u32::from_le_bytes(said),
             None => return Err(cut()),
         };
         if said & PROTOCOL_41 == 0 {
-            return Err(wrong("its protocol is older than that of MySQL 4.1"));
+            return Err(wrong("the client's protocol is older than MySQL 4.1"));
         }
         // Some say what they could do, whatever the server can.
         let capabilities = said & (greeting.capabilities | LONG_PASSWORD);
         let wishes: [u8; 5] = next(&mut rest).ok_or_else(cut)?;
         if matches!(wishes[4], 35 | 54..=56 | 60..=62 | 90 | 101..=151 | 159..=183) {
             // UCS-2, UTF-16 and UTF-32 are for columns.
-            return Err(wrong("it wishes for a character set that no server speaks"));
+            return Err(wrong("the client requested an unsupported character set"));
         }
         let _reserved = next::<19>(&mut rest).ok_or_else(cut)?;
         let extended = u32::from_le_bytes(next(&mut rest).ok_or_else(cut)?);

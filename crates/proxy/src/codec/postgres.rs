@@ -35,10 +35,10 @@ pub(crate) fn opening(bytes: &[u8]) -> io::Result<Option<(Opening, usize)>> {
     let Some((length, rest)) = bytes.split_first_chunk() else { return Ok(None) };
     let length = u32::from_be_bytes(*length) as usize;
     if !(8..=MAX_OPENING).contains(&length) {
-        return Err(wrong("this is no PostgreSQL client"));
+        return Err(wrong("not a PostgreSQL client"));
     }
     let Some(body) = rest.get(..length - 4) else { return Ok(None) };
-    let (code, rest) = body.split_first_chunk().ok_or_else(|| wrong("a message without a code"))?;
+    let (code, rest) = body.split_first_chunk().ok_or_else(|| wrong("the message has no code"))?;
     let found = match u32::from_be_bytes(*code) {
         TLS => Opening::Tls,
         GSS => Opening::Gss,
@@ -59,7 +59,7 @@ pub(crate) fn opening(bytes: &[u8]) -> io::Result<Option<(Opening, usize)>> {
             let database = if database.is_empty() { user } else { database };
             Opening::Start { user: user.to_owned(), database: database.to_owned() }
         }
-        _ => return Err(wrong("it speaks no version 3 of PostgreSQL's protocol")),
+        _ => return Err(wrong("the client does not use PostgreSQL protocol version 3")),
     };
     Ok(Some((found, length)))
 }

@@ -38,7 +38,7 @@ fn parse(said: &[u8]) -> io::Result<Option<(Option<SocketAddr>, usize)>> {
         }
         Err(Error::BufferTooShort) if said.len() < MAX_BYTES => Ok(None),
         Err(_) => {
-            let text = "it does not begin with a header of the PROXY protocol";
+            let text = "the connection does not begin with a PROXY protocol header";
             Err(io::Error::new(io::ErrorKind::InvalidData, text))
         }
     }
@@ -59,7 +59,7 @@ pub(crate) fn header(from: SocketAddr, to: SocketAddr, version: ProxyProtocol) -
         ProxyProtocol::V2 => header.encode_v2(&mut bytes),
     };
     if let Err(error) = written {
-        tracing::error!(?error, "a client's address can't be told");
+        tracing::error!(?error, "cannot encode the PROXY protocol header");
     }
     bytes
 }

@@ -61,7 +61,7 @@ pub(crate) async fn serve_one<S>(
         }
         Ok(Outcome::Over) => {}
         Err(late) => {
-            tracing::debug!(?late, from = session.origin.shown(), "a connection was closed");
+            tracing::debug!(?late, from = session.origin.shown(), "connection closed");
         }
     }
 }
@@ -97,11 +97,11 @@ where
         }
         (Ok(Ok(())), None) => {}
         (Ok(Err(error)), _) => {
-            tracing::debug!(%error, from = session.origin.shown(), "a connection ended badly");
+            tracing::debug!(%error, from = session.origin.shown(), "connection failed");
         }
         (Err(Check::Head), _) if !parts.read_buf.is_empty() => part(client).await,
         (Err(late), _) => {
-            tracing::debug!(?late, from = session.origin.shown(), "a connection was closed");
+            tracing::debug!(?late, from = session.origin.shown(), "connection closed");
         }
     }
 }
@@ -198,7 +198,7 @@ async fn part<S: AsyncWrite + Unpin>(mut client: S) {
         client.shutdown().await
     };
     if !matches!(tokio::time::timeout(PARTING, word).await, Ok(Ok(()))) {
-        tracing::debug!("a slow client did not take its 408");
+        tracing::debug!("cannot send 408 to a slow client");
     }
 }
 

@@ -48,7 +48,7 @@ impl ErrorResponse {
     }
 
     pub(crate) fn too_large(limit: u64) -> Self {
-        let text = format!("the request body is longer than the {limit} bytes this node allows");
+        let text = format!("the request body exceeds this node's limit of {limit} bytes");
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, text).closing()
     }
 
@@ -56,27 +56,26 @@ impl ErrorResponse {
     pub(crate) fn refused(label: &str, config: &ProxyConfig, why: Refusal) -> Self {
         match why {
             Refusal::TooMany => Self::unavailable(format!(
-                "service '{label}' is moving or away, and {} requests wait for it already, which \
-                 is the most this node holds; nothing of the request was sent; try again",
+                "service '{label}' is moving or unavailable, and this node's limit of {} waiting \
+                 requests is reached; nothing was sent to the service; try again",
                 config.max_held
             )),
             Refusal::TooManyBytes => Self::unavailable(format!(
-                "service '{label}' is moving or away, and the requests that wait for it occupy \
-                 the {} bytes this node gives them; nothing of the request was sent; try again",
+                "service '{label}' is moving or unavailable, and this node's limit of {} bytes \
+                 for waiting requests is reached; nothing was sent to the service; try again",
                 config.max_held_bytes
             )),
             Refusal::TooLong => Self::unavailable(format!(
-                "service '{label}' is moving or away: the request waited {:?}, which is as long as \
-                 this node holds one; nothing of it was sent; try again",
+                "service '{label}' is moving or unavailable: the request waited {:?}, this node's \
+                 limit; nothing was sent to the service; try again",
                 config.max_hold
             )),
             Refusal::Removed => {
                 Self::new(StatusCode::NOT_FOUND, format!("service '{label}' was removed"))
             }
-            Refusal::Stopped => Self::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                format!("service '{label}' is stopped until somebody starts it again"),
-            ),
+            Refusal::Stopped => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, format!("service '{label}' is stopped"))
+            }
         }
     }
 
@@ -85,8 +84,8 @@ impl ErrorResponse {
         Self::new(
             StatusCode::BAD_GATEWAY,
             format!(
-                "service '{label}' closed the connection without a response ({error}); it may have \
-                 acted on the request, so it was not sent again"
+                "service '{label}' closed the connection without a response ({error}); it may \
+                 have acted on the request, so the request was not retried"
             ),
         )
     }
@@ -97,8 +96,8 @@ impl ErrorResponse {
         Self::new(
             StatusCode::BAD_GATEWAY,
             format!(
-                "{node} had the request when it stopped answering, and service '{label}' runs \
-                 elsewhere by now; it may have acted on the request, so it was not sent again"
+                "{node} stopped responding during the request, and service '{label}' now runs \
+                 elsewhere; it may have acted on the request, so the request was not retried"
             ),
         )
     }
@@ -107,14 +106,14 @@ impl ErrorResponse {
     pub(crate) fn expired(label: &str, what: Expired) -> Self {
         match what {
             Expired::Body => {
-                Self::new(StatusCode::REQUEST_TIMEOUT, "the request body did not come in time")
+                Self::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body")
                     .closing()
             }
             Expired::Response => Self::new(
                 StatusCode::GATEWAY_TIMEOUT,
                 format!(
-                    "service '{label}' took the request and did not answer in time; it may have \
-                     acted on it, so it was not sent again"
+                    "service '{label}' did not respond in time; it may have acted on the request, \
+                     so the request was not retried"
                 ),
             ),
         }
@@ -122,7 +121,7 @@ impl ErrorResponse {
 
     /// The service goes on in a protocol that nobody asked for.
     pub(crate) fn switched(label: &str) -> Self {
-        let text = format!("service '{label}' switched protocols without being asked");
+        let text = format!("service '{label}' switched protocols without an upgrade request");
         Self::new(StatusCode::BAD_GATEWAY, text).closing()
     }
 

@@ -150,7 +150,7 @@ impl<'a> Exchange<'a> {
                 Ok(got) => got,
                 Err(error) if error.is_limit() => return Err(self.busy(&error)),
                 Err(error) => {
-                    tracing::debug!(service = %self.service.label(), %error, "place unreachable");
+                    tracing::debug!(service = %self.service.label(), %error, "endpoint unreachable");
                     return Ok(Attempt::Again(request, pass));
                 }
             };
@@ -160,7 +160,7 @@ impl<'a> Exchange<'a> {
                 Sent::Unsent(back, error) => {
                     request = *back;
                     if is_new || pass.route().is_lost() {
-                        tracing::debug!(service = %self.service.label(), %error, "nothing sent");
+                        tracing::debug!(service = %self.service.label(), %error, "request not sent");
                         return Ok(Attempt::Again(request, pass));
                     }
                 }
@@ -214,10 +214,11 @@ impl<'a> Exchange<'a> {
                 let label = self.service.label();
                 if let Some(port) = undeclared {
                     // This says nothing about the instance, so the gate must not hold other clients for it.
-                    let text = format!("port {port} of service '{label}' accepts no connection");
+                    let text =
+                        format!("port {port} of service '{label}' is not accepting connections");
                     return Err(ErrorResponse::new(StatusCode::BAD_GATEWAY, text));
                 }
-                tracing::debug!(service = %label, %error, "place unreachable");
+                tracing::debug!(service = %label, %error, "endpoint unreachable");
                 Ok(Attempt::Again(request, pass))
             }
         }
@@ -288,8 +289,8 @@ impl<'a> Exchange<'a> {
     fn disagreement(&self) -> ErrorResponse {
         let label = self.service.label();
         ErrorResponse::unavailable(format!(
-            "the nodes do not agree yet where service '{label}' is; nothing of the request was \
-             acted on; try again"
+            "the nodes do not yet agree on the location of service '{label}'; the request was not \
+             processed; try again"
         ))
         .handed_back()
     }
@@ -306,7 +307,7 @@ impl<'a> Exchange<'a> {
     fn replayed(&self, source: &ReplaySource) -> Result<RequestBody, ErrorResponse> {
         let limit = self.session.shared.config.max_body_bytes.unwrap_or(u64::MAX);
         let body = source.give().ok_or_else(|| {
-            ErrorResponse::unavailable("the request body can't be sent a second time; try again")
+            ErrorResponse::unavailable("the request body cannot be resent; try again")
         })?;
         Ok(RequestBody::replay(body, limit, Arc::clone(&self.session.context)))
     }
@@ -347,8 +348,8 @@ impl<'a> Exchange<'a> {
         }
         let Some(spare) = self.spare.take() else {
             return Err(ErrorResponse::unavailable(format!(
-                "the nodes do not agree yet where service '{}' is, and the request body is too \
-                 long to be sent a second time; try again",
+                "the nodes do not yet agree on the location of service '{}', and the request body \
+                 is too large to resend; try again",
                 self.service.label()
             )));
         };
@@ -416,7 +417,7 @@ impl<'a> Exchange<'a> {
             );
         }
         if fate.is_client_fault() {
-            return ErrorResponse::bad_request("the request body broke off or is malformed");
+            return ErrorResponse::bad_request("the request body is truncated or malformed");
         }
         ErrorResponse::broken(&self.service.label(), error)
     }

@@ -102,7 +102,7 @@ pub(crate) async fn serve<S>(
             biased;
             ended = &mut connection => {
                 if let Err(error) = ended {
-                    tracing::debug!(%error, from, "a connection ended badly");
+                    tracing::debug!(%error, from, "connection failed");
                 }
                 return;
             }
@@ -216,7 +216,7 @@ async fn within_deadlines(request: impl Future<Output = ()>, watch: &Watch) {
             // The next poll of the request finds what it was told.
             Check::Tell => look.set(tokio::time::sleep(Duration::from_millis(1))),
             late @ (Check::Idle | Check::Head | Check::Cut) => {
-                tracing::debug!(?late, "a request was cut");
+                tracing::debug!(?late, "request aborted");
                 return;
             }
         }

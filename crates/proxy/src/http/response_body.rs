@@ -45,15 +45,13 @@ pub(crate) struct Passed {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BrokenResponse {
     /// The connection failed.
-    #[error("the upstream broke off in the middle of its response: {0}")]
+    #[error("the upstream response was interrupted: {0}")]
     Upstream(#[from] hyper::Error),
     /// Its node answers nobody, and the service is elsewhere.
-    #[error(
-        "the node that was responding stopped answering, and the service runs elsewhere by now"
-    )]
+    #[error("the service's node stopped responding, and the service now runs elsewhere")]
     Lost,
     /// It would have taken too long.
-    #[error("the service moves or stops, and its answer was not over in time")]
+    #[error("the service is moving or stopping, and the response did not finish in time")]
     Ended,
 }
 
@@ -163,7 +161,7 @@ impl Passed {
         self.losing = None;
         self.service.count_failure();
         tracing::warn!(service = %self.service.label(), %error,
-            "a response broke off in the middle; the client's connection is closed");
+            "response interrupted; closing the client connection");
         error
     }
 }

@@ -153,18 +153,18 @@ impl Session {
         let mut hops = Vec::new();
         if let Origin::Peer(from) = &self.origin {
             hops = http_headers::parse_hops(request.headers(), most).ok_or_else(|| {
-                ErrorResponse::bad_request("the list of nodes passed is malformed")
+                ErrorResponse::bad_request("the list of forwarding nodes is malformed")
             })?;
             hops.push(*from);
             if let Some(id) = request.headers().get(SERVICE) {
                 let id = id.to_str().ok().and_then(|id| id.parse().ok());
                 let id =
-                    id.ok_or_else(|| ErrorResponse::bad_request("the service's id is malformed"))?;
+                    id.ok_or_else(|| ErrorResponse::bad_request("the service ID is malformed"))?;
                 return match self.shared.service(id) {
                     Some(service) => Ok((RouteEntry { service, counts: None }, hops)),
                     // This node's routes are behind the sender's.
                     None => Err(ErrorResponse::unavailable(format!(
-                        "this node knows no service {id} yet"
+                        "service {id} is not yet known to this node"
                     ))
                     .handed_back()),
                 };
@@ -181,7 +181,7 @@ impl Session {
     /// The service that a host belongs to.
     pub(crate) fn named(&self, host: &str) -> Result<RouteEntry, ErrorResponse> {
         let key = host_key(host).ok_or_else(|| {
-            ErrorResponse::bad_request(format!("'{}' is no valid Host", shown(host)))
+            ErrorResponse::bad_request(format!("'{}' is not a valid Host", shown(host)))
         })?;
         if self.origin.is_secure() {
             // Browsers use a connection for all names of its certificate.
@@ -189,7 +189,7 @@ impl Session {
                 Some((service, Some(_))) => Ok(service),
                 Some((_, None)) | None => Err(ErrorResponse::new(
                     StatusCode::MISDIRECTED_REQUEST,
-                    format!("this node does not end TLS for '{}'", shown(&key)),
+                    format!("this node does not terminate TLS for '{}'", shown(&key)),
                 )),
             };
         }
@@ -197,7 +197,7 @@ impl Session {
             ErrorResponse::new(
                 StatusCode::NOT_FOUND,
                 format!(
-                    "no route for host '{}' (see `flocker service ls` for the hosts there are)",
+                    "no route for host '{}' (`flocker service ls` lists the routed hosts)",
                     shown(&key)
                 ),
             )
@@ -207,7 +207,7 @@ impl Session {
     /// Refuses what this proxy does not pass on, and wraps the body with its limit.
     fn checked(&self, request: Request<Incoming>) -> Result<Request<RequestBody>, ErrorResponse> {
         if request.method() == Method::CONNECT {
-            let text = "CONNECT is not served: this is no forward proxy";
+            let text = "CONNECT is not supported: this is not a forward proxy";
             return Err(ErrorResponse::new(StatusCode::METHOD_NOT_ALLOWED, text).closing());
         }
         let limit = self.shared.config.max_body_bytes.unwrap_or(u64::MAX);
@@ -270,7 +270,7 @@ impl Session {
         let status = answer.status.as_u16();
         let (from, text) = (self.origin.shown(), &answer.text);
         if failed {
-            tracing::warn!(status, from, held_back, "request answered with an error: {text}");
+            tracing::warn!(status, from, held_back, "request failed: {text}");
         } else {
             tracing::info!(status, from, held_back, "request refused: {text}");
         }
@@ -287,9 +287,9 @@ fn host_of(request: &Request<Incoming>) -> Result<&str, ErrorResponse> {
             Ok(host) => Ok(host),
             Err(_) => Err(ErrorResponse::bad_request("the Host header is malformed")),
         },
-        (None, _) => Err(ErrorResponse::bad_request("a request needs a Host header")),
+        (None, _) => Err(ErrorResponse::bad_request("the Host header is missing")),
         (Some(_), Some(_)) => {
-            Err(ErrorResponse::bad_request("a request may have one Host header only"))
+            Err(ErrorResponse::bad_request("the request has more than one Host header"))
         }
     }
 }

@@ -39,8 +39,7 @@ impl SideChannel {
         let instance = Some(headers.get(INSTANCE)?.clone());
         let port = headers.get(PORT)?.to_str().ok().and_then(|port| port.parse().ok());
         let port = port.filter(|port| *port != 0);
-        let malformed =
-            || ErrorResponse::bad_request("the port beside a service's own is malformed");
+        let malformed = || ErrorResponse::bad_request("the side channel port is malformed");
         Some(port.ok_or_else(malformed).map(|port| Self { instance, port }))
     }
 
@@ -85,7 +84,7 @@ async fn open(
                 let stream = TcpStream::connect((address.ip(), beside.port)).await?;
                 stream.set_nodelay(true)?;
                 if !session.shared.context.files.has_room_for_upstream(&stream) {
-                    return Err(io::Error::other("this node has as many files open as it may"));
+                    return Err(io::Error::other("this node has reached its open file limit"));
                 }
                 Ok((UpstreamIo::Backend(stream), Bytes::new()))
             }
@@ -137,7 +136,7 @@ async fn ask(
         Sent::Switched(_, io, early) => Ok((io, early)),
         Sent::Response(response, _) => {
             let status = response.status();
-            Err(io::Error::other(format!("the node of the service refused it: {status}")))
+            Err(io::Error::other(format!("the service's node refused the connection: {status}")))
         }
         Sent::Unsent(_, error) | Sent::Failed(error) => Err(io::Error::other(error)),
         Sent::Expired(_) | Sent::Lost => Err(io::ErrorKind::TimedOut.into()),
@@ -165,15 +164,17 @@ pub(crate) async fn answer(
         Place::Unknown | Place::Stopped => false,
     };
     let Some(route) = routes.iter().find(is_it) else {
-        let text = format!("the instance of service '{label}' is not here any more");
+        let text = format!("the instance of service '{label}' is no longer on this node");
         return Err(ErrorResponse::unavailable(text));
     };
     if matches!(route.place(), Place::Local { .. }) && !service.is_apart() {
-        let text = format!("service '{label}' shares its address with others: it has one port");
+        let text = format!(
+            "service '{label}' has no IP address of its own, so only one port is reachable"
+        );
         return Err(ErrorResponse::new(StatusCode::FORBIDDEN, text));
     }
     let tunnel = open(session, service, route, beside, hops).await.map_err(|error| {
-        let text = format!("port {} of service '{label}' can't be reached: {error}", beside.port);
+        let text = format!("cannot reach port {} of service '{label}': {error}", beside.port);
         ErrorResponse::new(StatusCode::BAD_GATEWAY, text)
     })?;
     *locked(&session.tunnel) = Some(tunnel);

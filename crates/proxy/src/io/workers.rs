@@ -60,7 +60,7 @@ impl Workers {
     fn begin(&self) -> Vec<Worker> {
         let started = (1..seats()).map(|seat| {
             start(seat, self.closing.child_token()).inspect_err(|error| {
-                tracing::warn!(%error, "a thread for clients' connections could not be started");
+                tracing::warn!(%error, "cannot start a proxy worker thread");
             })
         });
         started.flatten().collect()

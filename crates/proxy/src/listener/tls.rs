@@ -41,7 +41,7 @@ async fn terminate(
         Err(late) => late.into(),
     };
     if let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot()) {
-        tracing::info!(from = origin.shown(), held_back, %error, "no TLS with a client");
+        tracing::info!(from = origin.shown(), held_back, %error, "TLS handshake with a client failed");
     }
 }
 
@@ -87,13 +87,13 @@ pub(crate) async fn serve_tls(
             }
         }
         Ok(Err(error)) => (error.to_string(), error.alert()),
-        Err(_late) => ("the TLS hello did not come in time".to_owned(), Vec::new()),
+        Err(_late) => ("timed out waiting for the TLS hello".to_owned(), Vec::new()),
     };
     if let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot()) {
         tracing::info!(from = origin.shown(), held_back, "TLS connection refused: {said}");
     }
     // A few bytes, which a fresh connection takes at once or never.
     if client.try_write(&alert).is_err() {
-        tracing::debug!("the client did not take its alert");
+        tracing::debug!("cannot send the TLS alert to the client");
     }
 }

@@ -37,7 +37,7 @@ pub(super) async fn serve(mut caller: Client<'_>) -> io::Result<()> {
     let is_secure = caller.listing.protocol.is_within_tls();
     if is_secure {
         if !caller.offers_tls() {
-            return Err(io::Error::other("there is no certificate for FTP within TLS"));
+            return Err(io::Error::other("no certificate for FTP over TLS"));
         }
         caller = caller.secure().await?;
     }
@@ -107,20 +107,20 @@ async fn talk(
     let why = tokio::select! {
         ended = talk.run() => match ended? {
             End::Other(user) => return Ok(Some(user)),
-            End::Drained => "the service moves or stops",
+            End::Drained => "the service is moving or stopping",
             End::Left => {
                 let Talk { caller, reached, transfers, .. } = talk;
                 drop(reached);
                 if let Err(error) = caller.side.io.shutdown().await {
-                    tracing::debug!(%error, "an FTP client has hung up first");
+                    tracing::debug!(%error, "the FTP client disconnected first");
                 }
                 transfers.finish().await;
                 return Ok(None);
             }
         },
-        () = cut.cancelled() => "the service moves or stops",
-        () = route.until_lost() => "the service's node answers nobody",
-        () = shutdown.cancelled() => "this node stops",
+        () = cut.cancelled() => "the service is moving or stopping",
+        () = route.until_lost() => "the service's node is not responding",
+        () = shutdown.cancelled() => "this node is shutting down",
     };
     tell(talk.caller, &format!("421 flocker: {why}; connect again")).await?;
     Ok(None)
@@ -218,7 +218,7 @@ impl Talk<'_, '_> {
         let orders = match met {
             Ok(()) => self.dialogue.said(self.terms, command),
             Err(error) => {
-                tracing::debug!(%error, "an FTP client can't be reached where it listens");
+                tracing::debug!(%error, "cannot connect to the FTP client's data port");
                 self.dialogue.answer("425 There is no way to where you listen.".to_owned())
             }
         };

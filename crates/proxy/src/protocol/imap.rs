@@ -127,8 +127,8 @@ async fn log_in(
     }
     let can = |what: &str| imap::lists(&greeting, what);
     if can("LOGINDISABLED") {
-        let text = "it takes no passwords without TLS: have it trust the network that its container is in \
-                    (Dovecot: login_trusted_networks)";
+        let text = "it does not accept passwords without TLS: configure it to trust its \
+            container's network (Dovecot: login_trusted_networks)";
         return Err(io::Error::other(text));
     }
     if let (Some(address), true) = (caller.address(), can("ID")) {
@@ -162,5 +162,5 @@ async fn ask(
             None => all.extend_from_slice(&said),
         }
     }
-    Err(io::Error::other("it says more and more"))
+    Err(io::Error::other("its response has too many lines"))
 }

@@ -63,7 +63,7 @@ pub(super) async fn serve(mut caller: Client<'_>, mut speech: impl LineProtocol)
             Ok(Next::End) => return Ok(()),
             Err(error) => {
                 let why = match error.kind() {
-                    io::ErrorKind::TimedOut => "nothing came for too long".to_owned(),
+                    io::ErrorKind::TimedOut => "idle timeout".to_owned(),
                     io::ErrorKind::ConnectionAborted => "this node is shutting down".to_owned(),
                     io::ErrorKind::InvalidData => error.to_string(),
                     _ => return Err(error),
@@ -148,7 +148,7 @@ pub(super) async fn enter(
             }
             Err(error) => {
                 caller.blame(&fault(&service, &error));
-                "the service's server does not answer as it should".to_owned()
+                "the service's server did not respond correctly".to_owned()
             }
         },
         Err(answer) => answer.text,
@@ -167,15 +167,15 @@ pub(super) enum Refusal {
 
 /// What a server says that should have said something else.
 pub(super) fn odd(said: &[u8]) -> io::Error {
-    io::Error::other(format!("it says '{}'", String::from_utf8_lossy(said).trim().escape_debug()))
+    io::Error::other(format!(
+        "unexpected response '{}'",
+        String::from_utf8_lossy(said).trim().escape_debug()
+    ))
 }
 
 /// What went wrong with a service's server, of the kind `Other`: no client's fault.
 pub(super) fn fault(service: &Service, error: &io::Error) -> io::Error {
-    io::Error::other(format!(
-        "the server of service '{}' fails its clients: {error}",
-        service.label()
-    ))
+    io::Error::other(format!("cannot connect clients to service '{}': {error}", service.label()))
 }
 
 /// What a user of mail may be found by: the whole address, then its domain; without one, the user alone.

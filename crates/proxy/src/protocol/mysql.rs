@@ -53,7 +53,7 @@ impl Refusal {
 
 impl From<io::Error> for Refusal {
     fn from(error: io::Error) -> Self {
-        Self::for_now(format!("the service's server does not answer as it should: {error}"))
+        Self::for_now(format!("the service's server did not respond correctly: {error}"))
     }
 }
 
@@ -102,7 +102,7 @@ async fn greeting(caller: &Client<'_>) -> Greeting {
     if known().is_empty() && !services.is_empty() {
         let asked = services.iter().take(MAX_ASKED).map(|one| Box::pin(listen(caller, one)));
         if !matches!(timeout(ASKING, select_ok(asked)).await, Ok(Ok(_))) {
-            tracing::debug!("no server behind the port could be heard before its client");
+            tracing::debug!("no MySQL server on this port sent a greeting in time");
         }
     }
     let known = known();
@@ -137,8 +137,9 @@ async fn meet(
         return Err(Refusal { code, state: "08004", text });
     }
     let greeting = Greeting::read(&said[4..]).map(Arc::new);
-    let greeting = greeting
-        .ok_or_else(|| Refusal::new(1043, "08S01", "the service's server speaks otherwise"))?;
+    let greeting = greeting.ok_or_else(|| {
+        Refusal::new(1043, "08S01", "the service's server sent an invalid MySQL greeting")
+    })?;
     service.mysql.greeting.store(Some(Arc::clone(&greeting)));
     Ok((reached, greeting))
 }
@@ -149,7 +150,7 @@ fn find(caller: &Client<'_>, login: &Login) -> Result<Arc<Service>, Refusal> {
         [&login.user, &login.database].map(|text| std::str::from_utf8(text).unwrap_or_default());
     if login.capabilities & mysql::PLUGIN_AUTH == 0 {
         let text =
-            "this client can't be asked by a server to prove who it is: it is older than MySQL 5.5";
+            "this client does not support authentication plugins: it is older than MySQL 5.5";
         return Err(Refusal::new(1251, "08004", text));
     }
     if let Some(service) = caller.listing.find(&names_of(user, database)) {
@@ -172,7 +173,8 @@ async fn introduce(caller: &Client<'_>, login: &Login) -> Result<Met, Refusal> {
     let service = find(caller, login)?;
     let (mut reached, greeting) = meet(caller, &service).await?;
     if !login.suits(&greeting) {
-        let text = "the service's server can do less than was said for it: try again, or update it";
+        let text = "the service's server lacks capabilities that were advertised: try again, or \
+            upgrade it";
         return Err(Refusal::for_now(text));
     }
     let is_within_tls = caller.origin.is_secure() && greeting.capabilities & mysql::TLS != 0;
@@ -254,7 +256,8 @@ async fn prove(caller: &mut Client<'_>, met: &mut Met, ahead: u8) -> io::Result<
                     && caller.origin.is_secure()
                     && !met.is_within_tls
                 {
-                    let text = "the server needs the password itself and has no TLS to take it by: turn its TLS on";
+                    let text = "the server needs the cleartext password but does not offer TLS: \
+                        enable TLS on the server";
                     let refusal = Refusal::new(1045, "28000", text);
                     caller.side.say(&refusal.packet(shown)).await?;
                     return Ok(false);
@@ -294,7 +297,7 @@ async fn part(mut met: Met) {
         met.reached.side.next(framed).await
     };
     if !matches!(timeout(PARTING, refused).await, Ok(Ok(_))) {
-        tracing::debug!("a server did not hear the end of a login");
+        tracing::debug!("cannot send the end of a login to the server");
     }
 }
 

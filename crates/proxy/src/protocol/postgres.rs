@@ -73,7 +73,7 @@ async fn start(mut caller: Client<'_>, user: &str, database: &str, said: &Bytes)
 /// Passes on a wish to cancel. Nobody gets an answer to one, whatever comes of it.
 async fn cancel(caller: Client<'_>, key: &[u8]) -> io::Result<()> {
     let Some(service) = caller.state.postgres.find(key) else {
-        tracing::debug!("a query is to be cancelled whose session is not known here");
+        tracing::debug!("received a cancel request for an unknown session");
         return Ok(());
     };
     if let Ok(mut reached) = caller.reach(&service).await? {

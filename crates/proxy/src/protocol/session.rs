@@ -119,7 +119,7 @@ pub(crate) async fn serve(
     shutdown: &CancellationToken,
 ) {
     let Some(service) = service else {
-        return tracing::debug!("a connection to what no service has any more");
+        return tracing::debug!("connection to a port that no service uses any more");
     };
     let called = || client.local_addr().ok().and_then(|at| service.port_for(&[at.port()]));
     let (port, introduction) = match way {
@@ -130,7 +130,7 @@ pub(crate) async fn serve(
     let client = Side { io: Either::Left(client), read: BytesMut::new() };
     let connection = Connection { shared, service, origin, port, introduction, client, shutdown };
     if let Err(error) = connection.recognize().await {
-        tracing::debug!(%error, "a connection ended");
+        tracing::debug!(%error, "connection ended");
     }
 }
 
@@ -287,14 +287,14 @@ impl Connection<'_> {
                 Err(reason) => break reason,
             }
         };
-        tracing::debug!(%reason, "a session ends");
+        tracing::debug!(%reason, "session ended");
         let has_left = reason.kind() == io::ErrorKind::UnexpectedEof && self.client.read.is_empty();
         if !has_left
             && !session.is_stateless()
             && let Some(held_back) = self.shared.log_limit.allow(self.shared.context.clock.boot())
         {
             let (service, from) = (self.service.label(), self.origin.shown());
-            tracing::info!(%service, from, held_back, %reason, "a database session was not carried");
+            tracing::info!(%service, from, held_back, %reason, "cannot resume a database session");
         }
         let farewell = session.farewell();
         let said = async {
@@ -323,13 +323,13 @@ impl Connection<'_> {
             Ok(())
         };
         until_cut(waiting, &cut, &route, self.shutdown).await;
-        if is_over { Ok(server) } else { Err(obstacle("the server did not answer")) }
+        if is_over { Ok(server) } else { Err(obstacle("the server did not respond")) }
     }
 
     /// Takes an idle session from a server that is being drained to the next one.
     async fn carry(&mut self, mut old: Backend, session: &mut dyn Resume) -> io::Result<Backend> {
-        let history =
-            history_of(&old).ok_or_else(|| obstacle("the service carries no sessions"))?;
+        let history = history_of(&old)
+            .ok_or_else(|| obstacle("session resumption is disabled for the service"))?;
         timeout(SAVE_TIMEOUT, session.save(&mut old)).await??;
         self.let_go(old).await;
         if self.client.read.is_empty() {
@@ -337,7 +337,7 @@ impl Connection<'_> {
                 more = self.client.more() => more?,
                 () = sleep(RESUME_AFTER), if !session.is_stateless() => {}
                 () = sleep(self.shared.config.idle_timeout) => return Err(io::ErrorKind::TimedOut.into()),
-                () = self.shutdown.cancelled() => return Err(obstacle("this node stops")),
+                () = self.shutdown.cancelled() => return Err(obstacle("this node is shutting down")),
             }
         }
         let mut first_attempt = None;
@@ -350,7 +350,7 @@ impl Connection<'_> {
                     let restored = timeout(self.shared.config.max_hold, session.restore(server));
                     let restored = self.shutdown.run_until_cancelled(restored).await;
                     if let Some(server) =
-                        restored.ok_or_else(|| obstacle("this node stops"))???
+                        restored.ok_or_else(|| obstacle("this node is shutting down"))???
                     {
                         return Ok(server);
                     }

@@ -36,7 +36,7 @@ const FAREWELL: Duration = Duration::from_secs(1);
 /// Listens to a client until it is logged in at its service, and carries what they say.
 pub(super) async fn serve(mut caller: Client<'_>) -> io::Result<()> {
     let Some(key) = caller.listing.ssh_key.clone() else {
-        return Err(io::Error::other("no ssh route here has a key that nodes can show"));
+        return Err(io::Error::other("no ssh route on this port has a usable host key"));
     };
     let mut client = Transport::server(key)?;
     let shutdown = caller.shutdown;
@@ -59,7 +59,7 @@ pub(super) async fn serve(mut caller: Client<'_>) -> io::Result<()> {
             };
             client.say_last(&disconnect(reason, &format!("flocker: {error}")))?;
             let told = tokio::time::timeout(FAREWELL, client.flush(&mut caller.side)).await;
-            tracing::debug!(?told, "a client was left before it had logged in");
+            tracing::debug!(?told, "disconnected an SSH client before login");
             Err(error)
         }
     }

@@ -69,16 +69,16 @@ pub enum CertificateError {
     #[error("it is longer than {MAX_PEM_BYTES} bytes")]
     TooLong,
     /// No certificate is in it.
-    #[error("there is no '-----BEGIN CERTIFICATE-----' in it")]
+    #[error("it does not contain '-----BEGIN CERTIFICATE-----'")]
     NoCertificate,
     /// No private key is in it.
-    #[error("there is no private key in it, such as '-----BEGIN PRIVATE KEY-----' begins")]
+    #[error("it contains no private key, such as a '-----BEGIN PRIVATE KEY-----' section")]
     NoKey,
     /// A part of it is no PEM.
-    #[error("it is no PEM: {0}")]
+    #[error("it is not valid PEM: {0}")]
     Malformed(String),
     /// The key is not the certificate's, or of a kind that is not known.
-    #[error("its certificate and key can't be used: {0}")]
+    #[error("its certificate and key cannot be used: {0}")]
     Unusable(#[from] rustls::Error),
 }
 
@@ -135,10 +135,10 @@ impl std::fmt::Debug for Certificate {
 /// What is wrong, without the text around it: that may be a key.
 fn shown(error: &pem::Error) -> String {
     match error {
-        pem::Error::MissingSectionEnd { .. } => "a part has no end".to_owned(),
-        pem::Error::IllegalSectionStart { .. } => "a part's first line is broken".to_owned(),
-        pem::Error::Base64Decode(_) => "a part is no base64".to_owned(),
-        _ => "a part can't be read".to_owned(),
+        pem::Error::MissingSectionEnd { .. } => "a section has no END line".to_owned(),
+        pem::Error::IllegalSectionStart { .. } => "a section's BEGIN line is malformed".to_owned(),
+        pem::Error::Base64Decode(_) => "a section is not valid base64".to_owned(),
+        _ => "a section cannot be read".to_owned(),
     }
 }
 
@@ -172,9 +172,9 @@ mod tests {
             (String::new(), "BEGIN CERTIFICATE"),
             (key.clone(), "BEGIN CERTIFICATE"),
             (certificate.clone(), "no private key"),
-            (format!("{certificate}{other}"), "can't be used"),
-            (format!("{certificate}{}", &key[..key.len() / 2]), "no end"),
-            (format!("{certificate}{}", key.replace(&secret, "!!!!")), "no base64"),
+            (format!("{certificate}{other}"), "cannot be used"),
+            (format!("{certificate}{}", &key[..key.len() / 2]), "no END line"),
+            (format!("{certificate}{}", key.replace(&secret, "!!!!")), "not valid base64"),
             ("x".repeat(MAX_PEM_BYTES + 1), "longer"),
         ];
         for (text, said) in cases {

@@ -34,7 +34,7 @@ pub(crate) const FIRST_QUESTION: Duration = Duration::from_millis(500);
 /// How often it is looked whether a client that was not listened to is needed after all.
 const LOOK: Duration = Duration::from_millis(2);
 /// Why a conversation ends.
-pub(crate) const WHY: &str = "flocker: the service moves or stops, connect again";
+pub(crate) const WHY: &str = "flocker: the service is moving or stopping, connect again";
 
 /// Who is to say something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -299,7 +299,7 @@ impl State {
 }
 
 fn over() -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionAborted, "its service is to stop")
+    io::Error::new(io::ErrorKind::ConnectionAborted, "the service is stopping")
 }
 
 #[cfg(test)]

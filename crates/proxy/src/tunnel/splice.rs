@@ -192,17 +192,21 @@ async fn give(
 
 fn pipe_or_none() -> Option<(OwnedFd, OwnedFd)> {
     // Out of file descriptors, say: copying needs none.
-    pipe().inspect_err(|error| tracing::debug!(%error, "no pipe for a flood")).ok()
+    pipe()
+        .inspect_err(
+            |error| tracing::debug!(%error, "cannot create a pipe for splice; copying instead"),
+        )
+        .ok()
 }
 
 fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
     let (out, into) = pipe_with(PipeFlags::NONBLOCK | PipeFlags::CLOEXEC)?;
     if !FdBudget::of_this_process().has_room_for_client(&into) {
-        return Err(io::Error::other("hardly another file may be open"));
+        return Err(io::Error::other("the open file limit is nearly reached"));
     }
     // Users other than root have a limit for all their pipes: a small one does as well.
     if let Err(error) = fcntl_setpipe_size(&into, PIPE_BYTES) {
-        tracing::trace!(%error, "a pipe stays small");
+        tracing::trace!(%error, "cannot enlarge a pipe");
     }
     Ok((out, into))
 }

@@ -59,7 +59,7 @@ impl Listener {
             Transmit { destination: client, ecn: None, contents, segment_size: None, src_ip };
         let send = || self.state.try_send((&self.socket).into(), &transmit);
         if let Err(error) = self.socket.async_io(Interest::WRITABLE, send).await {
-            tracing::debug!(%error, %client, "a reply is dropped");
+            tracing::debug!(%error, %client, "dropped a reply");
         }
     }
 }

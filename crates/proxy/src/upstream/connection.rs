@@ -267,7 +267,7 @@ impl UpstreamIo {
         match self {
             Self::Backend(stream) => {
                 if let Err(error) = stream.set_zero_linger() {
-                    tracing::debug!(%error, "a connection ends as if all had been said");
+                    tracing::debug!(%error, "cannot reset a connection; it will close normally");
                 }
             }
             Self::Peer(stream) => stream.abort(),

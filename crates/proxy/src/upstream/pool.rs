@@ -84,9 +84,9 @@ pub(crate) enum ConnectError {
     Backend(SocketAddr, io::Error),
     #[error("opening a stream to node {0} failed: {1}")]
     Peer(StoreId, io::Error),
-    #[error("{0} connections to it are in use, which is the most this node makes")]
+    #[error("this node's limit of {0} connections to it is reached")]
     Full(usize),
-    #[error("this node has as many files open as it may")]
+    #[error("this node has reached its open file limit")]
     NoFiles,
 }
 
@@ -481,7 +481,7 @@ async fn sweep(pool: Weak<Pool>, every: Duration) {
 }
 
 fn late(deadline: Duration) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {deadline:?}"))
+    io::Error::new(io::ErrorKind::TimedOut, format!("no response within {deadline:?}"))
 }
 
 #[cfg(test)]

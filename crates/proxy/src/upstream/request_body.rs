@@ -19,7 +19,7 @@ use crate::upstream::replay::Replay;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BodyError {
     /// It is longer than `max_body_bytes`.
-    #[error("the request body is longer than this node allows")]
+    #[error("the request body exceeds this node's size limit")]
     TooLarge,
     /// The client's connection failed, or what it sent is no body.
     #[error("reading the request body from the client failed: {0}")]

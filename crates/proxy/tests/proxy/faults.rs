@@ -97,7 +97,7 @@ async fn a_backend_that_accepts_and_says_nothing_times_out_with_504() {
     .await;
     let answer = node.client().await.post("x").await;
     assert_eq!(answer.status, StatusCode::GATEWAY_TIMEOUT);
-    assert!(answer.text.contains("did not answer in time"), "{}", answer.text);
+    assert!(answer.text.contains("did not respond in time"), "{}", answer.text);
     assert_eq!(count.load(SeqCst), 1);
     assert_eq!(node.proxy.stats(SERVICE).in_flight, 0);
 }

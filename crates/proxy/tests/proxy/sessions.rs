@@ -211,7 +211,7 @@ async fn serve_links(
 type Case = (&'static str, &'static str, &'static str, Option<&'static str>);
 
 fn is_lost(answer: &str) -> bool {
-    let signs = ["the service moves", "closed the connection", "ERROR 2006", "ERROR 2013"];
+    let signs = ["the service is moving", "closed the connection", "ERROR 2006", "ERROR 2013"];
     answer.is_empty() || signs.iter().any(|sign| answer.contains(sign))
 }
 

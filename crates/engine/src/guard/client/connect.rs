@@ -33,25 +33,25 @@ impl Connection {
         let unreachable =
             |reason: String| GuardError::Unreachable { dir: config.runtime_dir.clone(), reason };
         if !config.runtime_dir.is_absolute() {
-            return Err(unreachable("its folder must be an absolute path".to_owned()));
+            return Err(unreachable("its directory must be an absolute path".to_owned()));
         }
         let mut builder = DirBuilder::new();
         builder
             .recursive(true)
             .mode(0o700)
             .create(&config.runtime_dir)
-            .map_err(|e| unreachable(format!("cannot make its folder: {e}")))?;
+            .map_err(|e| unreachable(format!("cannot create its directory: {e}")))?;
         if let Ok(stream) = dial(&config.runtime_dir).await {
             match Self::greet(stream, config, config.call_deadline).await {
                 Ok(connection) => return Ok(connection),
                 Err(e @ (GuardError::Superseded(_) | GuardError::Refused(_))) => return Err(e),
                 Err(e) => {
-                    tracing::warn!("the guard that is there does not answer ({e}): killing it");
+                    tracing::warn!("the existing guard is not responding ({e}): killing it");
                     kill_hanging(&config.runtime_dir);
                 }
             }
         }
-        let late = || format!("it was not there {:?} after its start", config.spawn_deadline);
+        let late = || format!("it was not ready {:?} after starting", config.spawn_deadline);
         let spawned = timeout(config.spawn_deadline, Self::spawn(config)).await;
         let stream = spawned.unwrap_or_else(|_elapsed| Err(late())).map_err(unreachable)?;
         // It listens before it is ready to answer: on a busy machine that takes a while.
@@ -69,14 +69,18 @@ impl Connection {
         match connection.ask(&Request::Hello(config.incarnation), limit).await {
             Ok(Reply::Done) => {}
             Ok(Reply::Refused(why)) => return Err(GuardError::Superseded(why)),
-            Ok(other) => return Err(unreachable(format!("it answered {other:?} to a hello"))),
+            Ok(other) => {
+                return Err(unreachable(format!("unexpected response {other:?} to the handshake")));
+            }
             Err(why) => return Err(unreachable(why)),
         }
         let Some(device) = &config.watchdog else { return Ok(connection) };
         match connection.ask(&Request::Watch(device.clone()), limit).await {
             Ok(Reply::Done) => Ok(connection),
             Ok(Reply::Refused(why)) => Err(GuardError::Refused(why)),
-            Ok(other) => Err(unreachable(format!("it answered {other:?} to a watchdog"))),
+            Ok(other) => {
+                Err(unreachable(format!("unexpected response {other:?} to the watchdog request")))
+            }
             Err(why) => Err(unreachable(why)),
         }
     }
@@ -92,11 +96,14 @@ impl Connection {
                 match child.try_wait() {
                     Ok(Some(status)) => {
                         let log = config.runtime_dir.join(LOG);
-                        tracing::warn!("a guard ended at once ({status}): see {}", log.display());
+                        tracing::warn!(
+                            "the guard exited immediately ({status}): see {}",
+                            log.display()
+                        );
                         break;
                     }
                     Ok(None) => sleep(LOOK).await,
-                    Err(e) => return Err(format!("cannot look after it: {e}")),
+                    Err(e) => return Err(format!("cannot check its status: {e}")),
                 }
             }
             sleep(LOOK * 4).await;
@@ -113,13 +120,13 @@ impl Connection {
             self.stream.write_all(&request.to_frame()).await.map_err(|e| e.to_string())?;
             let length = self.stream.read_u32_le().await.map_err(|e| e.to_string())? as usize;
             if length > MAX_REPLY_BYTES {
-                return Err(format!("it sent {length} bytes at once"));
+                return Err(format!("its message of {length} bytes is too large"));
             }
             let mut payload = vec![0; length];
             self.stream.read_exact(&mut payload).await.map_err(|e| e.to_string())?;
             Reply::from_payload(&payload).map_err(|e| e.to_string())
         };
-        let silent = || Err(format!("no answer within {limit:?}"));
+        let silent = || Err(format!("no response within {limit:?}"));
         timeout(limit, exchange).await.unwrap_or_else(|_| silent())
     }
 
@@ -128,7 +135,7 @@ impl Connection {
         let mut byte = [0];
         match self.stream.read(&mut byte).await {
             Ok(0) => "it closed the connection".to_owned(),
-            Ok(_) => "it spoke unasked".to_owned(),
+            Ok(_) => "it sent an unsolicited message".to_owned(),
             Err(e) => e.to_string(),
         }
     }

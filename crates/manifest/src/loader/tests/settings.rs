@@ -23,7 +23,7 @@ fn devices_and_block_limits_go_to_docker() {
     assert_eq!(json!(service(&project, "a").engine.options().host_config), expected);
 
     let both = one("services: {a: {image: a, gpus: [{count: 1, device_ids: ['0']}]}}");
-    assert!(both.expect_err("refused").iter().any(|it| it.contains("exclude each other")));
+    assert!(both.expect_err("refused").iter().any(|it| it.contains("mutually exclusive")));
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn a_service_without_instances_is_left_out() {
     let text = "services: {a: {image: a}, b: {image: b, deploy: {replicas: 0}}}";
     let (project, _, found) = one(text).expect("loads");
     assert_eq!((project.deployment.services.len(), project.disabled_services.len()), (1, 1));
-    assert!(found[0].contains("services.b: it has no instances"), "{found:?}");
+    assert!(found[0].contains("services.b: the service has no instances"), "{found:?}");
 }
 
 #[test]

@@ -78,7 +78,7 @@ pub(crate) struct Agreed {
 pub(crate) fn offer(role: Role) -> io::Result<Vec<u8>> {
     let mut cookie = [0; 16];
     let filled = SystemRandom::new().fill(&mut cookie);
-    filled.map_err(|_error| io::Error::other("the system gives no random bytes"))?;
+    filled.map_err(|_error| io::Error::other("cannot get random bytes from the system"))?;
     let methods = METHODS.iter().filter(|(_, it)| role == Role::Server || *it != Method::Hybrid);
     let methods = methods.map(|(name, _)| *name).chain([STRICT[role as usize]]);
     let schemes: Vec<_> = match role {
@@ -115,7 +115,7 @@ impl<'a> Offer<'a> {
         let found = self.lists[list].split(',').find(|name| other.has(list, name));
         found.ok_or_else(|| {
             let theirs: String = self.lists[list].chars().take(200).collect();
-            wrong(format!("no {what} in common: it has {}", theirs.escape_debug()))
+            wrong(format!("no {what} in common: the client offers {}", theirs.escape_debug()))
         })
     }
 }
@@ -123,11 +123,11 @@ impl<'a> Offer<'a> {
 /// What follows from the two offers. `is_first` is whether these are the connection's first.
 pub(crate) fn agree(client: &Offer<'_>, server: &Offer<'_>, is_first: bool) -> io::Result<Agreed> {
     let method = client.common(server, 0, "key exchange")?;
-    let scheme = client.common(server, 1, "kind of host key")?;
+    let scheme = client.common(server, 1, "host key type")?;
     let cipher = |list| {
         let name = client.common(server, list, "cipher")?;
         let found = Cipher::ALL.iter().find(|(own, _)| *own == name);
-        found.map(|(_, cipher)| *cipher).ok_or_else(|| wrong("a cipher is not known here"))
+        found.map(|(_, cipher)| *cipher).ok_or_else(|| wrong("unsupported cipher"))
     };
     client.common(server, 6, "compression")?;
     client.common(server, 7, "compression")?;
@@ -135,9 +135,7 @@ pub(crate) fn agree(client: &Offer<'_>, server: &Offer<'_>, is_first: bool) -> i
         |list: usize| client.lists[list].split(',').next() == server.lists[list].split(',').next();
     let found = METHODS.iter().find(|(own, _)| *own == method);
     Ok(Agreed {
-        method: found
-            .map(|(_, it)| *it)
-            .ok_or_else(|| wrong("a key exchange is not known here"))?,
+        method: found.map(|(_, it)| *it).ok_or_else(|| wrong("unsupported key exchange method"))?,
         scheme: scheme.to_owned(),
         ciphers: [cipher(2)?, cipher(3)?],
         is_strict: is_first && client.has(0, STRICT[0]) && server.has(0, STRICT[1]),
@@ -160,7 +158,7 @@ impl Half {
             Method::X25519 | Method::Hybrid => &X25519,
             Method::P256 => &ECDH_P256,
         };
-        let failed = |_error| io::Error::other("no key for the exchange could be made");
+        let failed = |_error| io::Error::other("cannot generate a key for the key exchange");
         let secret = EphemeralPrivateKey::generate(algorithm, &SystemRandom::new());
         let secret = secret.map_err(failed)?;
         let public = secret.compute_public_key().map_err(failed)?.as_ref().to_vec();
@@ -193,7 +191,7 @@ pub(crate) fn answer(method: Method, theirs: &[u8]) -> io::Result<(Vec<u8>, Vec<
 }
 
 fn unusable() -> io::Error {
-    wrong("its half of the key exchange can't be used")
+    wrong("the peer's key exchange value is invalid")
 }
 
 /// Everything that both sides must have seen alike.

@@ -30,13 +30,13 @@ pub struct SshKey {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SshKeyError {
     /// It is something else, or longer than any key.
-    #[error("there is no '-----BEGIN OPENSSH PRIVATE KEY-----' in it")]
+    #[error("it does not contain '-----BEGIN OPENSSH PRIVATE KEY-----'")]
     NoKey,
     /// It needs a passphrase, which no node can type.
-    #[error("it has a passphrase: make one without, 'ssh-keygen -t ed25519 -N \"\"'")]
+    #[error("it has a passphrase: create a key without one using 'ssh-keygen -t ed25519 -N \"\"'")]
     Locked,
     /// RSA, ECDSA and the like.
-    #[error("it is of another kind than Ed25519: make one with 'ssh-keygen -t ed25519 -N \"\"'")]
+    #[error("it is not an Ed25519 key: create one with 'ssh-keygen -t ed25519 -N \"\"'")]
     OtherKind,
     /// A part is missing or wrong.
     #[error("it is damaged")]

@@ -64,10 +64,10 @@ impl Gcm {
     fn new(material: &Material) -> io::Result<Self> {
         let algorithm = if material.cipher == Cipher::Aes128 { &AES_128_GCM } else { &AES_256_GCM };
         let key = UnboundKey::new(algorithm, &material.key);
-        let key = LessSafeKey::new(key.map_err(|_error| wrong("a key has another length"))?);
+        let key = LessSafeKey::new(key.map_err(|_error| wrong("invalid key length"))?);
         let split = material.nonce.split_first_chunk::<4>();
         let split = split.and_then(|(fixed, count)| Some((*fixed, count.try_into().ok()?)));
-        let (fixed, count) = split.ok_or_else(|| wrong("a nonce has another length"))?;
+        let (fixed, count) = split.ok_or_else(|| wrong("invalid nonce length"))?;
         Ok(Self { key, fixed, count: u64::from_be_bytes(count) })
     }
 
@@ -150,7 +150,7 @@ impl Sealer {
                 let nonce = gcm.nonce();
                 let (head, body) = out[start..].split_at_mut(HEAD);
                 let sealed = gcm.key.seal_in_place_separate_tag(nonce, Aad::from(head), body);
-                let sealed = sealed.map_err(|_error| wrong("a message can't be sealed"))?;
+                let sealed = sealed.map_err(|_error| wrong("cannot encrypt a message"))?;
                 tag.copy_from_slice(sealed.as_ref());
             }
             Seal::ChaCha20(key) => key.seal_in_place(self.sequence, &mut out[start..], &mut tag),
@@ -188,7 +188,7 @@ impl Opener {
         };
         let length = u32::from_be_bytes(head) as usize;
         if !(1 + LEAST_PADDING + 1..=self.most).contains(&length) {
-            return Err(wrong("this is no SSH, or a packet is too long"));
+            return Err(wrong("not an SSH packet, or the packet is too long"));
         }
         let tag_length = if matches!(self.open, Open::Plain) { 0 } else { TAG };
         let whole = HEAD + length + tag_length;
@@ -206,16 +206,18 @@ impl Opener {
             }
             Open::ChaCha20(key) => {
                 let (sealed, tag) = packet.split_at_mut(HEAD + length);
-                let tag = (&*tag).try_into().map_err(|_error| wrong("a tag has another length"))?;
+                let tag = (&*tag)
+                    .try_into()
+                    .map_err(|_error| wrong("invalid authentication tag length"))?;
                 key.open_in_place(self.sequence, sealed, tag).map(drop)
             }
         };
-        opened.map_err(|_error| wrong("a packet was changed on its way"))?;
+        opened.map_err(|_error| wrong("a packet failed its integrity check"))?;
         self.sequence = self.sequence.wrapping_add(1);
         self.bytes += whole as u64;
         let padding = usize::from(packet[HEAD]);
         let message = length.checked_sub(1 + padding).filter(|rest| *rest > 0);
-        let message = message.ok_or_else(|| wrong("a packet without a message"))?;
+        let message = message.ok_or_else(|| wrong("a packet has no payload"))?;
         packet.advance(HEAD + 1);
         packet.truncate(message);
         Ok(Some(packet))
@@ -223,5 +225,5 @@ impl Opener {
 }
 
 fn long(material: &Material) -> io::Result<&[u8; chacha::KEY_LEN]> {
-    material.key[..].try_into().map_err(|_error| wrong("a key has another length"))
+    material.key[..].try_into().map_err(|_error| wrong("invalid key length"))
 }

@@ -60,10 +60,10 @@ pub(crate) fn schemes_of_servers() -> impl Iterator<Item = &'static str> {
 /// Checks that `signature` is of `message`, made in this way by the owner of this public key.
 pub(crate) fn check(name: &str, key: &[u8], signature: &[u8], message: &[u8]) -> io::Result<()> {
     let scheme = SCHEMES.iter().find(|scheme| scheme.name == name);
-    let scheme = scheme.ok_or_else(|| wrong("it signs in a way that is not known here"))?;
+    let scheme = scheme.ok_or_else(|| wrong("unsupported signature algorithm"))?;
     let (mut key, mut signature) = (Fields(key), Fields(signature));
     if key.bytes()? != scheme.key.as_bytes() || signature.bytes()? != name.as_bytes() {
-        return Err(wrong("its key, or its signature, is of another kind than it says"));
+        return Err(wrong("the key or signature does not match its declared type"));
     }
     let public = match scheme.kind {
         Kind::Ed25519 => [&[][..], key.bytes()?],
@@ -79,7 +79,7 @@ pub(crate) fn check(name: &str, key: &[u8], signature: &[u8], message: &[u8]) ->
     let said = signature.0;
     let (was_touched, _uses) = (signature.byte()? & 1 != 0, signature.number()?);
     if !was_touched || !signature.0.is_empty() {
-        return Err(wrong("nobody touched the device that its key is in"));
+        return Err(wrong("the security key did not confirm user presence"));
     }
     let message = [application.as_ref(), said, digest(&SHA256, message).as_ref()].concat();
     check_bare(scheme, public, signed, &message)
@@ -95,7 +95,7 @@ fn check_bare(scheme: &Scheme, key: [&[u8]; 2], signed: &[u8], message: &[u8]) -
         Kind::Ed25519 => by(&ED25519, signed),
         Kind::Ecdsa(curve, length) => {
             if first != curve.as_bytes() {
-                return Err(wrong("its key is on another curve than it says"));
+                return Err(wrong("the key does not match its declared curve"));
             }
             let mut numbers = Fields(signed);
             let both = [padded(numbers.natural()?, length)?, padded(numbers.natural()?, length)?];
@@ -117,12 +117,12 @@ fn check_bare(scheme: &Scheme, key: [&[u8]; 2], signed: &[u8], message: &[u8]) -
                 .verify(algorithm, message, &signature)
         }
     };
-    checked.map_err(|_error| wrong("its signature is not by the key that it names"))
+    checked.map_err(|_error| wrong("the signature does not match the key"))
 }
 
 /// The number with zeros before it, as long as it has to be.
 fn padded(number: &[u8], length: usize) -> io::Result<Vec<u8>> {
     let zeros = length.checked_sub(number.len());
-    let zeros = zeros.ok_or_else(|| wrong("a signature is longer than its key"))?;
+    let zeros = zeros.ok_or_else(|| wrong("the signature is longer than the key"))?;
     Ok([&vec![0; zeros], number].concat())
 }

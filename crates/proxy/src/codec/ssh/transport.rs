@@ -152,7 +152,7 @@ impl Transport {
                 return if may_be && read.len() < most {
                     Ok(false)
                 } else {
-                    Err(wrong("this is no SSH"))
+                    Err(wrong("the peer does not use the SSH protocol"))
                 };
             };
             let line = &rest[..length];
@@ -163,7 +163,7 @@ impl Transport {
             }
             // Servers may greet first.
             if self.role == Role::Server || passed > MAX_GREETING || line.starts_with(b"SSH-") {
-                return Err(wrong("it speaks no version 2 of SSH"));
+                return Err(wrong("the peer does not support SSH version 2"));
             }
         };
         read.advance(passed);
@@ -188,7 +188,7 @@ impl Transport {
             message::NEW_KEYS => {
                 let Phase::Renewing(material) = std::mem::replace(&mut self.phase, Phase::Settled)
                 else {
-                    return Err(wrong("it takes new keys that nobody agreed upon"));
+                    return Err(wrong("unexpected NEWKEYS message"));
                 };
                 self.opener.renew(&material)?;
                 if self.is_strict {
@@ -205,7 +205,7 @@ impl Transport {
                 return Ok(Some(message));
             }
             _ if self.is_open() => self.say_unknown()?,
-            _ => return Err(wrong("it speaks of other things while keys are agreed upon")),
+            _ => return Err(wrong("unexpected message during key exchange")),
         }
         Ok(None)
     }
@@ -246,10 +246,10 @@ impl Transport {
                 self.sealer.seal(&own, &mut self.out)?;
                 own
             }
-            _ => return Err(wrong("it offers keys while keys are agreed upon")),
+            _ => return Err(wrong("unexpected KEXINIT during key exchange")),
         };
         if self.session.is_some() && self.opener.most == packet::MAX_EARLY {
-            return Err(wrong("it renews its keys before it is logged in"));
+            return Err(wrong("the peer requested rekeying before authentication"));
         }
         let mut offers = [own, theirs.to_vec()];
         if self.role == Role::Server {
@@ -261,7 +261,7 @@ impl Transport {
         if is_first {
             self.is_strict = agreed.is_strict;
             if self.is_strict && self.opener.sequence != 1 {
-                return Err(wrong("something was said before its offer"));
+                return Err(wrong("strict key exchange: KEXINIT was not the first message"));
             }
         }
         let mut half = None;
@@ -279,7 +279,7 @@ impl Transport {
     fn exchange(&mut self, said: &[u8]) -> io::Result<()> {
         let phase = std::mem::replace(&mut self.phase, Phase::Settled);
         let Phase::Meeting(mut meeting) = phase else {
-            return Err(wrong("it exchanges keys without an offer"));
+            return Err(wrong("key exchange message before KEXINIT"));
         };
         if std::mem::take(&mut meeting.agreed.is_misguided) {
             self.phase = Phase::Meeting(meeting);
@@ -312,7 +312,7 @@ impl Transport {
                 signature::check(&agreed.scheme, key, signature, &hash)?;
                 (secret, hash)
             }
-            _ => return Err(wrong("it takes the other side's part")),
+            _ => return Err(wrong("key exchange message is invalid for the peer's role")),
         };
         self.renew(&agreed, &secret, &hash)
     }

@@ -49,7 +49,7 @@ pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
 impl<'a> Fields<'a> {
     pub(crate) fn take(&mut self, count: usize) -> io::Result<&'a [u8]> {
         let split = self.0.split_at_checked(count);
-        let (taken, rest) = split.ok_or_else(|| wrong("a message is shorter than it says"))?;
+        let (taken, rest) = split.ok_or_else(|| wrong("a message is truncated"))?;
         self.0 = rest;
         Ok(taken)
     }
@@ -75,7 +75,7 @@ impl<'a> Fields<'a> {
 
     /// A `string` that has to be text.
     pub(crate) fn text(&mut self) -> io::Result<&'a str> {
-        std::str::from_utf8(self.bytes()?).map_err(|_error| wrong("a text is no UTF-8"))
+        std::str::from_utf8(self.bytes()?).map_err(|_error| wrong("a string is not valid UTF-8"))
     }
 
     /// A `mpint` that is not negative, without the zeros before it.

@@ -9,7 +9,7 @@ use super::response::Extent;
 use crate::http::event_stream::EventStream;
 
 /// What is wrong with a body.
-const MALFORMED: &str = "the pieces of its response are malformed";
+const MALFORMED: &str = "the response has malformed chunked encoding";
 /// A piece's length in hexadecimal, with what may be said of it.
 const MAX_SIZE_BYTES: usize = 1024;
 /// What may follow the last piece. It is dropped.

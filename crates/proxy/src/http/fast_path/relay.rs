@@ -81,7 +81,9 @@ impl<S: Wire> Line<'_, S> {
         loop {
             match self.hear(sent).await {
                 Heard::Bytes(more) => head.extend_from_slice(&more),
-                Heard::End | Heard::Drained => return Err(broken(&"it closed the connection")),
+                Heard::End | Heard::Drained => {
+                    return Err(broken(&"the upstream closed the connection"));
+                }
                 Heard::Failed(error) => return Err(broken(&error)),
                 Heard::Gone => return Err(Trouble::Gone),
                 Heard::Lost => {
@@ -116,7 +118,7 @@ impl<S: Wire> Line<'_, S> {
                 }
             }
             if head.len() > MAX_HEAD_BYTES {
-                return Err(broken(&"the head of its response is too long"));
+                return Err(broken(&"the response headers are too long"));
             }
         }
     }
@@ -159,7 +161,8 @@ impl<S: Wire> Line<'_, S> {
                     biased;
                     passed = passing => passed,
                     () = LazyPoll::new(ended) => {
-                        Err(broken(&"the service moves or stops, and it was not over in time"))
+                        Err(broken(&"the service is moving or stopping, and the response did not \
+                            finish in time"))
                     }
                 }
             }
@@ -175,7 +178,7 @@ impl<S: Wire> Line<'_, S> {
                 // The client can't be told but by the end of its connection.
                 service.count_failure();
                 tracing::warn!(service = %service.label(), why,
-                    "a response broke off in the middle; the client's connection is closed");
+                    "response interrupted; closing the client connection");
                 Next::Over
             }
         }
@@ -227,11 +230,11 @@ impl<S: Wire> Line<'_, S> {
                     drop(sent);
                     return self.write(LAST).await.map(|()| now).map_err(|_gone| Cut::Gone);
                 }
-                Heard::End => return Err(broken(&"it ended too early")),
+                Heard::End => return Err(broken(&"the response is truncated")),
                 Heard::Failed(error) => return Err(broken(&error)),
                 Heard::Gone => return Err(Cut::Gone),
                 Heard::Lost | Heard::Expired(_) => {
-                    return Err(broken(&"its node stopped answering"));
+                    return Err(broken(&"the service's node stopped responding"));
                 }
             };
             if rest.is_over() {

@@ -61,7 +61,7 @@ pub(super) fn read(bytes: &[u8], to_head: bool) -> Result<Option<Told>, &'static
     let length = match parsed {
         Ok(Status::Complete(length)) => length,
         Ok(Status::Partial) => return Ok(None),
-        Err(_) => return Err("what it sent is no response"),
+        Err(_) => return Err("invalid HTTP response"),
     };
     let (status, version) = (head.code.unwrap_or(0), head.version.unwrap_or(0));
     let mut told = Told {
@@ -94,15 +94,15 @@ pub(super) fn read(bytes: &[u8], to_head: bool) -> Result<Option<Told>, &'static
             }
             About::TheWay => {}
             About::Length => {
-                let said = length_of(header.value).ok_or("its length is no number")?;
+                let said = length_of(header.value).ok_or("invalid Content-Length")?;
                 if announced.replace(said).is_some_and(|before| before != said) {
-                    return Err("it has two lengths");
+                    return Err("multiple Content-Length values");
                 }
             }
             About::Coding if version == 1 && is_chunks(header.value) => {
                 is_chunked = true;
             }
-            About::Coding => return Err("its transfer coding is unknown"),
+            About::Coding => return Err("unsupported Transfer-Encoding"),
             About::Connection => {
                 told.goes_on &= !has_token(header.value, "close");
                 told.goes_on |= version == 0 && has_token(header.value, "keep-alive");

@@ -77,7 +77,7 @@ impl Transfers {
         let listener = match listen(self.here, config).await {
             Ok(listener) => listener,
             Err(error) => {
-                tracing::warn!(%error, "no port for FTP's data: see 'up --ftp-ports'");
+                tracing::warn!(%error, "no FTP data port available: see 'up --ftp-ports'");
                 return "425 This node has no port left for it.".to_owned();
             }
         };
@@ -96,7 +96,9 @@ impl Transfers {
             // The server waits for this one, not for the client's TLS, which may wait for the server.
             match further.open(port).await {
                 Ok(tunnel) => carry(stream, tunnel, tls, &further, &shutdown).await,
-                Err(error) => tracing::info!(%error, "no data connection to an FTP server"),
+                Err(error) => {
+                    tracing::info!(%error, "cannot open a data connection to the FTP server")
+                }
             }
         });
         answer
@@ -158,7 +160,9 @@ async fn listen(here: SocketAddr, config: &ProxyConfig) -> io::Result<TcpListene
     let width = u32::from(last - first) + 1;
     let mut random = [0; 4];
     let source = rustls::crypto::ring::default_provider().secure_random;
-    source.fill(&mut random).map_err(|_none| io::Error::other("no random number"))?;
+    source
+        .fill(&mut random)
+        .map_err(|_none| io::Error::other("cannot generate a random number"))?;
     let begin = u32::from_ne_bytes(random) % width;
     for step in 0..width {
         let offset = u16::try_from((begin + step) % width).unwrap_or_default();
@@ -169,7 +173,7 @@ async fn listen(here: SocketAddr, config: &ProxyConfig) -> io::Result<TcpListene
             outcome => return outcome,
         }
     }
-    Err(io::Error::new(io::ErrorKind::AddrInUse, format!("ports {first} to {last} are all taken")))
+    Err(io::Error::new(io::ErrorKind::AddrInUse, format!("ports {first} to {last} are all in use")))
 }
 
 /// The address that the answer to PASV names: this node's as the client reached it, unless both have an address that
@@ -190,7 +194,7 @@ async fn accept(listener: TcpListener, client: IpAddr) -> io::Result<TcpStream> 
         if from.ip().to_canonical() == client {
             return Ok(stream);
         }
-        tracing::info!(%from, "a stranger at a port that waits for an FTP client");
+        tracing::info!(%from, "refused an FTP data connection from an unexpected address");
     }
 }
 
@@ -223,6 +227,6 @@ async fn carry(
         Ok(Err(error)) => error,
         Err(late) => late.into(),
     };
-    tracing::info!(%error, "no TLS on an FTP client's data connection");
+    tracing::info!(%error, "TLS handshake failed on an FTP data connection");
     tunnel.io.abort();
 }

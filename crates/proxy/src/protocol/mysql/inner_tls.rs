@@ -21,7 +21,10 @@ use crate::upstream::connection::UpstreamIo;
 pub(crate) async fn begin(reached: Backend) -> io::Result<Backend> {
     let Backend { side: Side { io, read }, slot, route, instance, kind } = reached;
     if !read.is_empty() {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "it went on without TLS"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the server sent data before the TLS handshake",
+        ));
     }
     let provider = Arc::new(ring::default_provider());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))

@@ -219,8 +219,9 @@ impl Mysql<'_> {
         let (login, needs_tls) = (&self.account.login, self.needs_tls());
         let (_, said) = server.side.next(framed).await?;
         let greeting = Greeting::read(&said[4..]).filter(|greeting| login.suits(greeting));
-        let greeting =
-            greeting.ok_or_else(|| obstacle("the new server's greeting does not suit it"))?;
+        let greeting = greeting.ok_or_else(|| {
+            obstacle("the new server's greeting is incompatible with the session")
+        })?;
         let mut number = 1;
         if needs_tls {
             server.side.say(&packet(number, &login.wish_for_tls())).await?;

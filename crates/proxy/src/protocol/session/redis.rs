@@ -54,7 +54,9 @@ impl Resume for Redis {
                 return Ok(None);
             }
             if resp::is_error(&reply) {
-                return Err(obstacle("the new server refused a command that set its state"));
+                return Err(obstacle(
+                    "the new server refused a command that restores the session's state",
+                ));
             }
         }
         self.0.resumed();

@@ -62,7 +62,10 @@ fn reply(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
             (Some(_), Some(b'-')) => {}
             (Some(code @ 200..600), None | Some(b' ')) => return Ok(Some((code, end))),
             _ => {
-                let text = format!("it says '{}'", String::from_utf8_lossy(line).escape_debug());
+                let text = format!(
+                    "unexpected response '{}'",
+                    String::from_utf8_lossy(line).escape_debug()
+                );
                 return Err(io::Error::other(text));
             }
         }

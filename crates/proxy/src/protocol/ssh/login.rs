@@ -70,7 +70,7 @@ impl<'a> Wish<'a> {
         let mut fields = Fields(&said[1..]);
         let (user, service, method) = (fields.text()?, fields.bytes()?, fields.text()?);
         if service != CONNECTION {
-            return Err(wrong("it wants to log in to something else than a connection"));
+            return Err(wrong("the client requested a service other than ssh-connection"));
         }
         Ok(Self { user, method, rest: fields })
     }
@@ -89,7 +89,7 @@ impl<'a, 'b> Login<'a, 'b> {
             return Ok(None);
         }
         if wish[0] != message::SERVICE_REQUEST || Fields(&wish[1..]).bytes()? != LOGIN_SERVICE {
-            return Err(wrong("it does not ask to log in"));
+            return Err(wrong("the client did not request authentication"));
         }
         self.client.say(&vec![message::SERVICE_ACCEPT].put_bytes(LOGIN_SERVICE))?;
         for _ in 0..MAX_WISHES {
@@ -105,7 +105,7 @@ impl<'a, 'b> Login<'a, 'b> {
                 (message::LOGIN_ANSWER, Other::Server(_) | Other::Nobody) => {
                     self.pass_on(Attempt::Answers, &said).await
                 }
-                _ => return Err(wrong("it speaks of other things before it is logged in")),
+                _ => return Err(wrong("unexpected message before authentication")),
             };
             let answer = match answer {
                 Answer::Own(said) => said,
@@ -120,7 +120,7 @@ impl<'a, 'b> Login<'a, 'b> {
                 (_, other) => self.other = other,
             }
         }
-        Err(wrong("it tries to log in without end"))
+        Err(wrong("too many authentication requests"))
     }
 
     /// Answers a wish to be let in.
@@ -133,7 +133,7 @@ impl<'a, 'b> Login<'a, 'b> {
                 Err(refusal) => return Ok(Answer::Own(refusal)),
             }
         } else if wish.user != self.user {
-            return Err(wrong("it changes its user"));
+            return Err(wrong("changing the user name is not allowed"));
         }
         Ok(match wish.method {
             "none" => self.pass_on(Attempt::Nothing, said).await,
@@ -194,9 +194,9 @@ impl<'a, 'b> Login<'a, 'b> {
                 let shared = &self.caller.shared;
                 if let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot()) {
                     let service = service.label();
-                    tracing::warn!(%service, %error, held_back, "a service's SSH does not answer");
+                    tracing::warn!(%service, %error, held_back, "a service's SSH server is not responding");
                 }
-                Ok(Err(refused("the service's SSH does not answer as it should")))
+                Ok(Err(refused("the service's SSH server did not respond correctly")))
             }
         }
     }
@@ -217,15 +217,15 @@ impl<'a, 'b> Login<'a, 'b> {
                     | message::LOGGED_IN
                     | message::LOGIN_GOES_ON
                     | message::DISCONNECT => return Ok(answer),
-                    _ => return Err(wrong("it answers something else")),
+                    _ => return Err(wrong("unexpected response from the server")),
                 }
             }
         };
         match answered.await {
             Ok::<BytesMut, io::Error>(answer) => Answer::Server(attempt, answer.to_vec()),
             Err(error) => {
-                tracing::debug!(%error, "a service's SSH ended a login");
-                let text = "flocker: the service's SSH ended the connection";
+                tracing::debug!(%error, "a service's SSH server disconnected during login");
+                let text = "flocker: the service's SSH server closed the connection";
                 Answer::Own(disconnect(Reason::Lost, text))
             }
         }
@@ -242,7 +242,7 @@ impl<'a, 'b> Login<'a, 'b> {
             let signed = &said[..said.len() - wish.0.len()];
             let signed = Vec::new().put_bytes(self.client.session()).put(signed);
             if let Err(error) = signature::check(scheme, shown, wish.bytes()?, &signed) {
-                tracing::debug!(%error, "a client does not prove its key");
+                tracing::debug!(%error, "the client's key signature is invalid");
                 return Ok(failed);
             }
         }
@@ -261,7 +261,7 @@ impl<'a, 'b> Login<'a, 'b> {
     async fn vouch(&mut self) -> io::Result<Answer> {
         let (Other::Server(server), Some(own)) = (&self.other, self.caller.listing.ssh_key.clone())
         else {
-            return Err(io::Error::other("there is nobody to log in to"));
+            return Err(io::Error::other("no server to log in to"));
         };
         let wish = key_wish(&self.user, true, key::KIND, own.public());
         let signed = Vec::new().put_bytes(server.transport.session()).put(&wish);
@@ -273,7 +273,8 @@ impl<'a, 'b> Login<'a, 'b> {
             && let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot())
         {
             let (user, line) = (self.user.escape_debug(), own.line());
-            let text = "a service takes a user's key, but not the nodes': its authorized_keys needs this line";
+            let text = "a service accepts a user's key but not the nodes' key: add this line to \
+                its authorized_keys";
             tracing::warn!(%user, line, held_back, "{text}");
         }
         Ok(answer)
@@ -293,7 +294,7 @@ impl Server {
         self.transport.say(&vec![message::SERVICE_REQUEST].put_bytes(LOGIN_SERVICE))?;
         match self.transport.next(&mut self.reached.side).await?[0] {
             message::SERVICE_ACCEPT => Ok(()),
-            _ => Err(wrong("it lets nobody log in")),
+            _ => Err(wrong("the server refused the authentication service")),
         }
     }
 }

@@ -47,14 +47,14 @@ pub(super) async fn run(caller: Client<'_>, client: Transport, server: Server) -
             Some(why) => why,
             None => return Ok(()),
         },
-        () = slot.asked.cancelled() => "the service moves or stops, connect again",
-        () = route.until_lost() => "the service's node answers nobody, connect again",
-        () = caller.shutdown.cancelled() => "this node stops, connect again through another",
+        () = slot.asked.cancelled() => "the service is moving or stopping, connect again",
+        () = route.until_lost() => "the service's node is not responding, connect again",
+        () = caller.shutdown.cancelled() => "this node is shutting down, connect again through another node",
     };
-    tracing::info!(why, "an SSH connection was cut");
+    tracing::info!(why, "closed an SSH connection");
     near.transport.say_last(&disconnect(Reason::Application, &format!("flocker: {why}")))?;
     let told = tokio::time::timeout(FAREWELL, near.flush()).await;
-    tracing::debug!(?told, "its client was told");
+    tracing::debug!(?told, "sent the disconnect message to the client");
     Ok(())
 }
 
@@ -92,7 +92,7 @@ where
             }
             read = far.reader.read_buf(&mut far.read), if far.may_speak(&near.transport) => {
                 match read? {
-                    0 => return Ok(Some("the service's side ended, connect again")),
+                    0 => return Ok(Some("the service closed the connection, connect again")),
                     read => activity.note_bytes(read),
                 }
                 is_active = true;
@@ -101,7 +101,7 @@ where
             wrote = far.writer.write_buf(&mut far.transport.out), if far.has_to_write() => drop(wrote?),
             () = &mut quiet => {
                 if !std::mem::take(&mut is_active) {
-                    return Ok(Some("nothing was said for too long"));
+                    return Ok(Some("idle timeout"));
                 }
                 quiet.set(tokio::time::sleep(idle));
             }
@@ -138,7 +138,7 @@ impl<S: AsyncRead + AsyncWrite> End<S> {
                 _ => self.transport.say_unknown()?,
             }
             if to.transport.load() > MAX_WAITING_EVER {
-                return Err(wrong("it goes on while the keys are to be renewed"));
+                return Err(wrong("the peer sent too much data during rekeying"));
             }
         }
         Ok(false)

@@ -195,7 +195,7 @@ async fn imap_users_log_in_to_their_own_server() {
         let (host, service) = (&nodes[0].proxy, ServiceId::from_bytes([2; 16]));
         host.hold(service);
         assert_eq!(host.drain(service, PATIENCE).await.tunnels_ended, 1);
-        client.ask("", &["* BYE flocker: the service moves"]).await;
+        client.ask("", &["* BYE flocker: the service is moving"]).await;
         assert_eq!(client.hear().await, None);
         host.release(service);
     }
@@ -216,7 +216,7 @@ async fn a_drain_says_bye_to_an_imap_client_that_waits_for_news() {
         there.hold(service);
         let drained = there.drain(service, PATIENCE).await;
         assert_eq!(drained, Drained { tunnels_ended: 1, ..Drained::default() });
-        client.ask("", &["* BYE flocker: the service moves"]).await;
+        client.ask("", &["* BYE flocker: the service is moving"]).await;
         assert_eq!(client.hear().await, None);
         eventually("it is over", || there.stats(service).tunnels == 0).await;
         there.release(service);

@@ -368,7 +368,7 @@ async fn who_is_not_known_and_what_does_not_run_is_said_in_its_own_words() {
     for (greeting, expected) in [
         (&b""[..], "#08S01flocker: "),
         (b"SSH-2.0-OpenSSH\r\n", "#08S01flocker: "),
-        (b"\x04\0\0\0abcd", "#08S01flocker: the service's server speaks otherwise"),
+        (b"\x04\0\0\0abcd", "#08S01flocker: the service's server sent an invalid MySQL greeting"),
         (b"\x0b\0\0\0\xff\x10\x04Too many", "\u{10}\u{4}#08004Too many"),
     ] {
         let backend = raw_backend(&mesh, move |_, mut stream| async move {

@@ -102,14 +102,14 @@ impl<'a> MysqlFollower<'a> {
     /// What keeps it from being carried now.
     fn pin(&self) -> Option<&'static str> {
         let transaction =
-            self.is_transaction_set_up.then_some("it has set up its next transaction");
+            self.is_transaction_set_up.then_some("it has set options for its next transaction");
         transaction.or_else(|| self.statements.obstacle())
     }
 
     /// A session that cannot be followed must end if its statements' ids have to be translated.
     const fn lost(&self) -> Step {
         if self.statements.are_renumbered {
-            Step::End("its prepared statements cannot be followed")
+            Step::End("its prepared statements cannot be tracked")
         } else {
             Step::Unfollow
         }
@@ -117,7 +117,7 @@ impl<'a> MysqlFollower<'a> {
 
     fn check_kill(&self, id: Option<u32>) -> Result<(), &'static str> {
         match id.and_then(|id| self.sessions.resolve(&id.to_le_bytes())) {
-            Some(_) => Err("its KILL names a connection of the old server"),
+            Some(_) => Err("its KILL refers to a connection on the old server"),
             None => Ok(()),
         }
     }
@@ -159,7 +159,7 @@ impl<'a> MysqlFollower<'a> {
                 || reads_sequence
                 || is(word, "found_rows") && self.is_select_lost
             {
-                return Err("it asks for a result of the old server");
+                return Err("it requested a result from the old server");
             }
             previous = word;
         }

@@ -131,7 +131,7 @@ async fn attempt(
     server: &mut Server<'_>,
     text: &[u8],
 ) -> io::Result<Result<(Vec<Row>, bool), u16>> {
-    let malformed = || obstacle("a malformed result");
+    let malformed = || obstacle("malformed result");
     let (request, mut tracker) =
         (packet(0, &[server.query_prefix, text].concat()), Mysql::default());
     tracker.hear(Speaker::Client, &request).map_err(|_lost| malformed())?;
@@ -203,7 +203,7 @@ impl State {
         match query(server, question.as_bytes()).await?.concat().as_slice() {
             [None] => Self::current(server).await,
             [Some(reason)] => Err(obstacle(reason.escape_ascii().to_string())),
-            _ => Err(obstacle("a malformed result")),
+            _ => Err(obstacle("malformed result")),
         }
     }
 
@@ -240,7 +240,7 @@ impl State {
         let mut not_settable = Vec::new();
         for row in self.variables.iter().filter(|row| fresh.variables.binary_search(row).is_err()) {
             let assignment =
-                assignment(row).ok_or_else(|| obstacle("a variable cannot be set again"))?;
+                assignment(row).ok_or_else(|| obstacle("a variable cannot be restored"))?;
             match attempt(server, format!("SET {assignment}").as_bytes()).await? {
                 Ok(_) => {}
                 Err(code) if NOT_SETTABLE.contains(&code) => not_settable.push(row),

@@ -92,20 +92,21 @@ impl Account<'_> {
     }
 
     fn password(&self) -> io::Result<&[u8]> {
-        self.password.ok_or_else(|| obstacle("the new server asks for a password"))
+        self.password.ok_or_else(|| obstacle("the new server requires a password"))
     }
 
     async fn scram(&self, server: &mut Side<UpstreamIo>) -> io::Result<()> {
         let password = self.password()?;
         let random = generate::<[u8; 18]>(&SystemRandom::new());
-        let nonce = BASE64.encode(&random.map_err(|_none| obstacle("no random number"))?.expose());
+        let nonce = BASE64
+            .encode(&random.map_err(|_none| obstacle("cannot generate a random number"))?.expose());
         let first = format!("n,,n=,r={nonce}");
         let length = wire::length(first.len());
         server.say(&message(b'p', &[SCRAM, b"\0", &length, first.as_bytes()])).await?;
 
         let said = scram_step(server, 11).await?;
         let challenge = Challenge::read(&said, &nonce)
-            .ok_or_else(|| obstacle("the server's SCRAM challenge is not acceptable"))?;
+            .ok_or_else(|| obstacle("the server's SCRAM challenge is invalid"))?;
         let salted = self.salted(password, &challenge);
         let last = format!("c=biws,r={}", challenge.nonce);
         let exchange = format!("{},{},{last}", &first[3..], challenge.text);
@@ -120,7 +121,7 @@ impl Account<'_> {
         let expected = sign(sign(&*salted, b"Server Key").as_ref(), exchange.as_bytes());
         let expected = format!("v={}", BASE64.encode(expected.as_ref()));
         if scram_step(server, 12).await? != expected.as_bytes() {
-            return Err(obstacle("the server does not know the password"));
+            return Err(obstacle("the server's SCRAM signature is invalid"));
         }
         Ok(())
     }

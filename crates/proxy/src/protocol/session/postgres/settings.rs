@@ -145,7 +145,7 @@ impl CustomSettings {
         if is_plain && has_room && name.len() <= MAX_NAME_BYTES {
             self.names.insert(name);
         } else {
-            self.obstacle = Some("its custom settings are too many, or have unusual names");
+            self.obstacle = Some("it has too many custom settings, or some with unsupported names");
         }
     }
 }

@@ -80,7 +80,7 @@ impl Reply {
             match (kind, &said[5..]) {
                 (b'D', body) => {
                     *budget = budget.checked_sub(said.len()).ok_or_else(too_large)?;
-                    rows.push(wire::columns(body).ok_or_else(|| obstacle("a malformed row"))?);
+                    rows.push(wire::columns(body).ok_or_else(|| obstacle("malformed row"))?);
                 }
                 (b't' | b'T' | b'n', _) => digest.update(&said),
                 (b'E', body) => error = Some(wire::error_code(body)),
@@ -135,11 +135,11 @@ impl State {
         let (mut custom, mut describe, mut count) = (follower.settings.clone(), Vec::new(), 0);
         for row in &objects.rows {
             let [kind, first, second, third] = &row[..] else {
-                return Err(obstacle("a malformed row"));
+                return Err(obstacle("malformed row"));
             };
             match &kind[..] {
                 b"statement" => {
-                    let types = types(third).ok_or_else(|| obstacle("a malformed row"))?;
+                    let types = types(third).ok_or_else(|| obstacle("malformed row"))?;
                     state.statements.extend(wire::parse(first, second, &types));
                     describe.extend(wire::describe(first));
                     count += 1;
@@ -191,7 +191,7 @@ impl State {
             let reply =
                 Reply::read(server, &mut budget).await?.checked("preparing its statements")?;
             if expected.is_some_and(|expected| expected != reply.descriptions) {
-                return Err(obstacle("its statements have other types on the new server"));
+                return Err(obstacle("its statements have different types on the new server"));
             }
         }
         Ok(())

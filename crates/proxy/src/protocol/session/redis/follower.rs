@@ -140,7 +140,7 @@ impl RedisFollower {
                 self.setup.clear();
             }
             Effect::Setup(setup) if self.in_multi || setup.key == Some(Vec::new()) => {
-                self.obstacle = Some("it has state that cannot be set again");
+                self.obstacle = Some("it has state that cannot be restored");
             }
             Effect::Setup(setup) => {
                 self.setup.retain(|earlier| earlier.key.is_none() || earlier.key != setup.key);
@@ -171,7 +171,7 @@ impl RedisFollower {
             Effect::None => {}
             Effect::Scan { is_first: true } => self.are_cursors_stale = false,
             Effect::Scan { .. } if self.are_cursors_stale => {
-                return Err(Step::End("it continues a SCAN of the old server"));
+                return Err(Step::End("it is continuing a SCAN from the old server"));
             }
             Effect::Scan { .. } => {}
             _ if self.pending.len() >= MAX_PENDING => return Err(Step::Unfollow),
@@ -223,10 +223,10 @@ impl Follower for RedisFollower {
         let is_answered = self.answered == self.sent && self.commands.is_between();
         match self.pending.front() {
             Some((number, Effect::Block)) if *number == self.answered => {
-                Phase::Unless(UNANSWERED, "it waits in a blocking command")
+                Phase::Unless(UNANSWERED, "it is waiting in a blocking command")
             }
             _ if !is_answered || self.in_multi => Phase::Busy,
-            _ if self.is_watching => Phase::Unless(UNANSWERED, "it watches keys"),
+            _ if self.is_watching => Phase::Unless(UNANSWERED, "it is watching keys"),
             _ => Phase::Idle,
         }
     }

@@ -7,7 +7,7 @@ use std::io;
 const MAX_BYTES: usize = 16 * 1024;
 
 fn malformed() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "not a RESP value that can be followed")
+    io::Error::new(io::ErrorKind::InvalidData, "invalid or unsupported RESP value")
 }
 
 /// The first line without its end, and its length with it.
