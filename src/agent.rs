@@ -114,7 +114,8 @@ const STOP_EACH: Duration = Duration::from_secs(3);
 /// What keeps it from starting, or what made it stop.
 pub async fn run(options: UpOptions) -> Result<()> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-    let random = StdRng::try_from_rng(&mut SysRng).context("the system gives no randomness")?;
+    let random =
+        StdRng::try_from_rng(&mut SysRng).context("cannot get random data from the system")?;
     let mut agent = Agent::start(&options, clock, random).await?;
     agent.greet(&options);
     node::systemd::notify("READY=1");
@@ -158,7 +159,7 @@ impl Agent {
         let state_dir = StateDir::open(options, &*clock, &mut random).await?;
         let storage = Storage::open(&state_dir.folder, options, state_dir.db.store_id(), &clock)?;
         let supervisor = Supervisor::new(Arc::clone(&clock), BackOff::default())
-            .map_err(|e| anyhow!("the supervisor's settings: {e}"))?;
+            .map_err(|e| anyhow!("invalid supervisor settings: {e}"))?;
         let rpc_server = Arc::new(RpcServer::new(tokio::runtime::Handle::current()));
         let leases = LeaseConfig::of(options.lease);
         let fencing = Fencing::of(&leases);
@@ -358,8 +359,8 @@ impl Agent {
         );
         if self.founded {
             text.push_str(
-                "A new cluster. To add a node, make a token here and run `up` there:\n  \
-                 flocker token create\n  flocker up --join TOKEN@HOST\n",
+                "Created a new cluster. To add a node, create a token here and run `up` on that \
+                 node:\n  flocker token create\n  flocker up --join TOKEN@HOST\n",
             );
         }
         anstream::print!("{text}");
@@ -368,24 +369,25 @@ impl Agent {
     /// Waits for a reason to stop; an error if it is not a wish.
     async fn wait(&mut self, options: &UpOptions) -> Result<End> {
         use tokio::signal::unix::{SignalKind, signal};
-        let mut int = signal(SignalKind::interrupt()).context("cannot hear signals")?;
-        let mut term = signal(SignalKind::terminate()).context("cannot hear signals")?;
+        let mut int = signal(SignalKind::interrupt()).context("cannot install a signal handler")?;
+        let mut term =
+            signal(SignalKind::terminate()).context("cannot install a signal handler")?;
         let mut guard = self.guard.status();
-        let Some(control) = &mut self.control else { bail!("the control plane does not run") };
+        let Some(control) = &mut self.control else { bail!("the control plane is not running") };
         tokio::select! {
             _ = int.recv() => tracing::info!("SIGINT: stopping"),
             _ = term.recv() => tracing::info!("SIGTERM: stopping"),
             () = evacuate::parent_gone(), if options.exit_with_parent => {
-                tracing::info!("the parent is gone: stopping");
+                tracing::info!("the parent process exited: stopping");
                 return Ok(End::ParentGone);
             }
             ended = &mut control.ended => match ended {
-                Ok(Ok(())) | Err(_) => bail!("the control plane has ended"),
+                Ok(Ok(())) | Err(_) => bail!("the control plane has stopped"),
                 Ok(Err(error)) => return Err(error),
             },
             superseded = guard.wait_for(|s| *s == GuardStatus::Superseded) => {
-                superseded.context("the guard's link has ended")?;
-                bail!("a newer agent runs on this node: this one stops");
+                superseded.context("the connection to the guard was closed")?;
+                bail!("a newer agent is running on this node: stopping");
             }
         }
         Ok(End::Told)
@@ -395,7 +397,7 @@ impl Agent {
         let _locks = evacuate::evacuate(&self.cx, hand_over).await;
         let aborted = self.supervisor.shutdown(STOP_EACH).await;
         if !aborted.is_empty() {
-            tracing::warn!(?aborted, "tasks that did not end in time");
+            tracing::warn!(?aborted, "some tasks did not stop in time");
         }
         self.cx.proxy.close(STOP_EACH).await;
         if let Some(control) = self.control.take() {
@@ -410,8 +412,8 @@ fn bind_http(address: Option<SocketAddr>) -> Result<Option<(SocketAddr, StdListe
     let listener = StdListener::bind(address).map_err(|e| {
         let taken = e.kind() == std::io::ErrorKind::AddrInUse;
         let code = if taken { ErrorCode::AddressInUse } else { ErrorCode::Internal };
-        ApiError::new(code, format!("cannot take HTTP at {address}: {e}"))
-            .hint("stop what uses it, or choose another address with --http")
+        ApiError::new(code, format!("cannot listen for HTTP on {address}: {e}"))
+            .hint("stop the process that uses it, or choose another address with --http")
     })?;
     listener.set_nonblocking(true).context("cannot use the HTTP socket")?;
     let bound = listener.local_addr().context("cannot use the HTTP socket")?;

@@ -365,9 +365,12 @@ async fn forget(cx: &Context, spec: &ServiceSpec) -> Result<Removed, ApiError> {
     let seen = view.service(&spec.id).map_or_else(|| spec.clone(), |s| s.written());
     let outcome = pending_edits::amend_service(cx, spec, Amendment::deletion(&seen)).await?;
     if let Outcome::Waits { number, why } = outcome {
-        let text = format!("service {service} stays until its volume's master removes it: {why}");
+        let text = format!(
+            "service {service} will be removed once its volume's master applies the change: {why}"
+        );
         return Err(ApiError::new(ErrorCode::TimedOut, text).hint(format!(
-            "the removal waits as edit {number}: flocker pending ls, flocker pending drop {number}"
+            "the removal is pending as edit {number}: flocker pending ls, flocker pending drop \
+             {number}"
         )));
     }
     // Whoever deploys it again here must not find it unchanged.
@@ -395,10 +398,10 @@ fn links_to(user: &ServiceSpec, service: &ServiceSpec) -> bool {
 async fn shrink(cx: &Context, member: &ServiceSpec) -> Result<String, ApiError> {
     match remove(cx, member).await {
         Ok(Removed { service, volume_kept: Some(volume), .. }) => Ok(format!(
-            "{service} is removed, and its volume {volume} stays with all its data: a larger set takes it \
-             up again, 'flocker volume rm {volume}' throws it away"
+            "{service} was removed; its volume {volume} is kept and is reused if the set grows. \
+             To delete it: flocker volume rm {volume}"
         )),
-        Ok(Removed { service, .. }) => Ok(format!("{service} is removed")),
+        Ok(Removed { service, .. }) => Ok(format!("{service} was removed")),
         Err(error) if error.code == ErrorCode::TimedOut => {
             Ok(format!("{}; {}", error.message, error.hint))
         }

@@ -131,8 +131,8 @@ impl std::error::Error for NoAdvertise {}
 impl fmt::Display for NoAdvertise {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
-            "write an address that peers reach, with the outer ports where they differ: IP, \
-             IP:CONTROL or IP:CONTROL/DATA, as in 203.0.113.5:14523/14524 or \
+            "expected an address that peers can reach, with the external ports if they differ: \
+             IP, IP:CONTROL or IP:CONTROL/DATA, such as 203.0.113.5:14523/14524 or \
              [2001:db8::5]:14523/14524",
         )
     }

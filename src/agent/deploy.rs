@@ -97,7 +97,7 @@ pub(crate) fn plan_with(
     for draft in &deployment.services {
         let mounted = |name: &Name| {
             volume_ids.get(name).copied().ok_or_else(|| {
-                bad(format!("service {} mounts volume {name}, which is nowhere", draft.name))
+                bad(format!("service {} mounts volume {name}, which does not exist", draft.name))
             })
         };
         let volume = draft.volume.as_ref().map(mounted).transpose()?;
@@ -169,11 +169,12 @@ fn plan_routes(
 ) -> Result<(), ApiError> {
     for draft in &deployment.routes {
         let service = service_ids.get(&draft.service).copied().ok_or_else(|| {
-            bad(format!("{draft} leads to service {}, which is nowhere", draft.service))
+            bad(format!("{draft} points to service {}, which does not exist", draft.service))
         })?;
         if let Some(other) = route::contested(&draft.key, existing.routes.keys()) {
-            return Err(bad(format!("the route {draft} needs the port of {other}"))
-                .hint(format!("give it another, or remove that one: flocker route rm {other}")));
+            return Err(bad(format!("the route {draft} uses the same port as {other}")).hint(
+                format!("use another port, or remove that route: flocker route rm {other}"),
+            ));
         }
         let certificate = draft.certificate.clone();
         let new = RouteSpec { key: draft.key.clone(), service, certificate, told: draft.told };
@@ -233,8 +234,8 @@ fn create_volume(
             let on = place.storage.as_ref().map_or_else(String::new, |kind| format!(" on {kind}"));
             let which = if placer.restricts(users) { "eligible " } else { "" };
             plan.shortfalls.push(format!(
-                "volume {} has {missing} fewer replicas {what} than it asks for: no other {which}node that \
-                 keeps volumes{on} is there to hold them; they are made once there is",
+                "volume {} is missing {missing} replica(s) {what}: no other {which}node that \
+                 stores volumes{on} is available. Flocker will add them when one joins",
                 draft.name
             ));
         }
@@ -269,7 +270,8 @@ fn check_volume_free(
         |it: &ServiceSpec| !is_whole(it) && it.engine.container().is_some() && it.instances == 1;
     if old.is_some_and(|s| s.volume_id() != volume && !may_change(s)) {
         return Err(bad(format!(
-            "service {} runs with another volume or none, and cannot change that",
+            "service {} is already deployed with a different volume or none, which cannot be \
+             changed",
             draft.name
         ))
         .hint(format!("remove it first: flocker service rm {}", draft.name)));
@@ -283,12 +285,14 @@ fn check_volume_free(
         return Ok(());
     };
     let mut others = existing.services.values().filter(|s| s.name != draft.name);
-    match others.find(|s| s.volume_id() == volume && (is_whole(s) || s.engine.container().is_none())) {
+    match others
+        .find(|s| s.volume_id() == volume && (is_whole(s) || s.engine.container().is_none()))
+    {
         Some(other) => Err(bad(format!(
-            "volume {mounted} belongs to service {}, and a volume is mounted in one place at a time",
+            "volume {mounted} belongs to service {} and cannot be mounted twice",
             other.name
         ))
-        .hint("give each service a volume of its own")),
+        .hint("give each service its own volume")),
         None => Ok(()),
     }
 }

@@ -89,13 +89,13 @@ pub(crate) async fn run(
         let some_closed = !locked(&cx.ingress.closed.routed).is_empty();
         tokio::select! {
             () = stop.cancelled() => break,
-            changed = map.changed() => changed.context("the map is gone")?,
+            changed = map.changed() => changed.context("the cluster map was closed")?,
             () = tokio::time::sleep(RETRY), if some_closed => {}
-            Some(ended) = serving.join_next() => ended.context("a port's listener")?,
+            Some(ended) = serving.join_next() => ended.context("a port listener failed")?,
         }
     }
     while let Some(ended) = serving.join_next().await {
-        ended.context("a port's listener")?;
+        ended.context("a port listener failed")?;
     }
     Ok(())
 }
@@ -113,9 +113,11 @@ fn wanted(view: &MapView, tls: u16) -> (BTreeMap<u16, Use>, BTreeMap<u16, &'stat
         let has = *wanted.entry(port).or_insert(what);
         if has != what {
             let why = match has {
-                Use::Tls => "the https routes have it: see 'up --https-port'",
-                Use::Service => "a tcp route has it: give the other a port of its own",
-                Use::Callers(_) => "another protocol's routes have it: give each a port of its own",
+                Use::Tls => "it is used by the https routes: see 'up --https-port'",
+                Use::Service => "it is used by a tcp route: give the other route its own port",
+                Use::Callers(_) => {
+                    "it is used by routes of another protocol: give each protocol its own port"
+                }
             };
             contested.insert(port, why);
         }

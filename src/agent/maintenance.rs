@@ -92,7 +92,7 @@ async fn clear_logs(cx: &Arc<Context>) {
     let (engine, now) = (Arc::clone(&cx.engine), cx.clock.wall());
     let cleared = tokio::task::spawn_blocking(move || engine.remove_logs(&known, now)).await;
     if let Err(error) = cleared {
-        tracing::warn!(%error, "old logs are not looked through");
+        tracing::warn!(%error, "cannot clean up old logs");
     }
 }
 
@@ -102,11 +102,11 @@ async fn look_at_disks(cx: &Arc<Context>) {
     let trouble = match tokio::task::spawn_blocking(move || backend.trouble()).await {
         Ok(Ok(trouble)) => trouble,
         Ok(Err(error)) => Some(error.to_string()),
-        Err(error) => return tracing::warn!(%error, "the disks cannot be looked at"),
+        Err(error) => return tracing::warn!(%error, "cannot check the disks"),
     };
     let before = std::mem::replace(&mut *locked(&cx.health.trouble), trouble.clone());
     if let Some(trouble) = trouble.filter(|trouble| before.as_ref() != Some(trouble)) {
-        tracing::warn!(trouble, "the storage needs someone");
+        tracing::warn!(trouble, "the storage needs attention");
     }
 }
 
@@ -169,8 +169,12 @@ async fn limit(cx: &Arc<Context>, spec: &VolumeSpec, limits: &mut Limits) {
     match told.await {
         Ok(Ok(())) => drop(limits.insert(id, (wanted, writable))),
         Ok(Err(BackendError::NoVolume(_))) => {}
-        Ok(Err(error)) => tracing::warn!(volume = %spec.name, %error, "its size is not limited"),
-        Err(error) => tracing::warn!(volume = %spec.name, %error, "its size is not limited"),
+        Ok(Err(error)) => {
+            tracing::warn!(volume = %spec.name, %error, "cannot set the volume's size limit")
+        }
+        Err(error) => {
+            tracing::warn!(volume = %spec.name, %error, "cannot set the volume's size limit")
+        }
     }
 }
 
@@ -206,7 +210,8 @@ async fn expire(cx: &Arc<Context>, spec: &VolumeSpec) {
             other => {
                 tracing::warn!(
                     volume = %spec.name, node = %cx.name_of(store), ?other,
-                    "it stays in the trash: another node's clock does not say that its time is over"
+                    "volume not purged yet: no peer has confirmed that its retention period has \
+                     expired"
                 );
                 return;
             }
@@ -224,11 +229,16 @@ async fn expire(cx: &Arc<Context>, spec: &VolumeSpec) {
     let edit = Edit::Amend(Amendment::deletion(&listed.written()));
     match tokio::task::spawn_blocking(move || map.edit([edit])).await {
         Ok(Ok(())) => {
-            let text = format!("volume {} is gone: its time in the trash is over", spec.name);
+            let text = format!(
+                "volume {} was purged from the trash: its retention period expired",
+                spec.name
+            );
             tracing::info!(volume = %spec.name, "{text}");
             cx.events.add(cx.clock.wall(), "volume.expired", spec.name.as_str(), text);
         }
-        other => tracing::warn!(volume = %spec.name, ?other, "it stays in the trash"),
+        other => {
+            tracing::warn!(volume = %spec.name, ?other, "cannot purge the volume from the trash")
+        }
     }
 }
 
@@ -248,13 +258,23 @@ async fn sweep(cx: &Arc<Context>, view: &MapView) {
             tokio::task::spawn_blocking(move || backend.destroy(id, &Destroy::Everything)).await;
         match gone {
             Ok(Ok(())) => {
-                tracing::info!(volume = %id, "its copy here is removed: it went out of the trash");
+                tracing::info!(volume = %id, "removed the local replica of a purged volume");
                 if let Err(error) = cx.promoted.clear(id) {
-                    tracing::warn!(volume = %id, %error, "a note of it stays");
+                    tracing::warn!(
+                        volume = %id,
+                        %error,
+                        "cannot remove the volume's promotion record"
+                    );
                 }
                 drop(cx.replicator.refresh(id).await);
             }
-            other => tracing::warn!(volume = %id, ?other, "its copy here cannot be removed"),
+            other => {
+                tracing::warn!(
+                    volume = %id,
+                    ?other,
+                    "cannot remove the local replica of a purged volume"
+                )
+            }
         }
     }
 }

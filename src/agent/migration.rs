@@ -128,7 +128,7 @@ async fn until_leaving(cx: &Context) -> ApiError {
     let mut passed = cx.reconciled.subscribe();
     let _told = passed.wait_for(|_| cx.shutting_down.load(Ordering::Relaxed)).await.map(drop);
     ApiError::new(ErrorCode::Busy, format!("{} is stopping", cx.name))
-        .hint("it hands its services over by itself: see flocker status")
+        .hint("its services move automatically: see flocker status")
 }
 
 /// The same for an agent that ends: on failure nothing is undone.
@@ -172,7 +172,7 @@ async fn until_cleared(cx: &Context, all: Vec<Clearing>) {
             Err(_late) => cx.engine.kill(service).await.map(drop),
         };
         if let Err(error) = ended {
-            tracing::warn!(%error, %service, "what was moved has not quite ended here");
+            tracing::warn!(%error, %service, "cannot clean up the moved service on this node");
         }
     };
     let mut each = Vec::new();
@@ -197,7 +197,7 @@ async fn prepare(
         all.iter().filter_map(|it| Some(it.engine.container()?.pinned_image())).collect();
     for image in images.clone() {
         let had = have_image(cx, plan, image, image_within);
-        steps.run("image", "seeing that the container's image is there", had).await?;
+        steps.run("image", "checking the image on the target node", had).await?;
     }
     let copied = async {
         add_replica(cx, &plan.volume, plan.target).await?;
@@ -210,7 +210,7 @@ async fn prepare(
             // What was written meanwhile.
             pre_copy(cx, &plan.volume, plan.target).await
         };
-        steps.run("prepare", "making the container there", made).await?;
+        steps.run("prepare", "creating the container on the target node", made).await?;
     }
     // What was copied may have filled its disk.
     check_can_lead(cx, plan.volume.id, plan.target).await
@@ -238,8 +238,8 @@ pub(crate) async fn add_replica(
 /// The epoch under which this node leads it.
 fn leads(cx: &Context, volume: &VolumeSpec) -> Result<Epoch, ApiError> {
     cx.holds(volume.id).ok_or_else(|| {
-        let text = format!("{} has lost the lease of {}", cx.name, volume.name);
-        ApiError::new(ErrorCode::Fenced, text).hint("see where it is: flocker status")
+        let text = format!("{} has lost the lease on {}", cx.name, volume.name);
+        ApiError::new(ErrorCode::Fenced, text).hint("find its master: flocker status")
     })
 }
 
@@ -281,8 +281,7 @@ async fn switch(
             let each = layer.iter().map(|id| connections::drain(steps, *id));
             join_all(each).await.into_iter().collect::<Result<Vec<_>, _>>()
         };
-        drained
-            .extend(steps.run("drain", "letting the requests in flight finish", draining).await?);
+        drained.extend(steps.run("drain", "waiting for in-flight requests", draining).await?);
         let stopping = async {
             let each = join_all(layer.iter().map(|id| stop(cx, *id, steps.is_leaving))).await;
             let stopped: Vec<_> =
@@ -295,9 +294,9 @@ async fn switch(
     let _others = cx.replicator.defer(plan.volume.id, LAST_DEADLINE);
     let sent = copy_while_held(cx, plan);
     steps.run("last-snapshot", "sending the last snapshot", sent).await?;
-    steps.run("release", "handing the lease over", release(cx, &plan.volume, plan.target)).await?;
+    steps.run("release", "transferring the lease", release(cx, &plan.volume, plan.target)).await?;
     let started = take_over(cx, &plan.volume, plan.target, !steps.is_leaving);
-    let epoch = steps.run("start", "starting the service there", started).await?;
+    let epoch = steps.run("start", "starting the service on the target node", started).await?;
     cx.masters.learn(plan.volume.id, epoch, plan.target);
     cx.refresh_routes();
     release_requests(cx, plan.volume.id);
@@ -372,8 +371,8 @@ async fn until_silent(cx: &Context, plan: &Move) -> ApiError {
         () = dead => {}
         () = away => {}
     }
-    ApiError::internal(format!("{} does not answer any more", cx.name_of(plan.target)))
-        .hint("see which nodes live: flocker status")
+    ApiError::internal(format!("{} stopped responding", cx.name_of(plan.target)))
+        .hint("see which nodes are up: flocker status")
 }
 
 /// Hands a volume that no service runs with to a node, which may have nothing of it yet. Once it is in hand,
@@ -390,7 +389,7 @@ pub(crate) async fn move_idle_volume(
     lock.pause_reconcile();
     cx.settled(volume.id).await;
     unused()?;
-    lock.set_step("handing it over");
+    lock.set_step("transferring the volume");
     bring_up_to_date(cx, volume, to, LAST_DEADLINE).await?;
     let led = leads(cx, volume)?;
     handover::transfer(cx, volume, led, to).await
@@ -408,8 +407,8 @@ async fn undo(cx: &Context, plan: &Move, led: Epoch, error: ApiError) -> ApiErro
     cx.refresh_routes();
     release_requests(cx, plan.volume.id);
     let state = match back {
-        Some(store) => format!("the service runs on {}", cx.name_of(store)),
-        None => "the service is not back yet: see flocker status".to_owned(),
+        Some(store) => format!("the service is running on {}", cx.name_of(store)),
+        None => "the service is not running again yet: see flocker status".to_owned(),
     };
     let hint = if error.hint.is_empty() { state } else { format!("{state}; {}", error.hint) };
     ApiError { hint, ..error }
@@ -464,7 +463,7 @@ impl Steps<'_> {
         tracing::info!(step, ?state, elapsed_ms, "move");
         let line = Progress { step: step.to_owned(), text: text.to_owned(), state, elapsed_ms };
         if let Err(error) = self.progress.try_send(line) {
-            tracing::debug!(%error, "nobody reads the progress");
+            tracing::debug!(%error, "cannot deliver a progress update");
         }
     }
 }

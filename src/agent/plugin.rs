@@ -68,8 +68,13 @@ async fn revive(socket: &Path) {
     for _ in 0..REVIVALS {
         match docker::revive::revive(socket, DRIVER).await {
             Ok(names) if names.is_empty() => {}
-            Ok(names) => tracing::info!(?names, "started containers that Docker had no volume for"),
-            Err(error) => tracing::debug!(error, "no container is looked for that lacks a volume"),
+            Ok(names) => tracing::info!(
+                ?names,
+                "started containers that had failed because their volume was unavailable"
+            ),
+            Err(error) => {
+                tracing::debug!(error, "cannot check for containers with unavailable volumes")
+            }
         }
         tokio::time::sleep(REVIVED_EVERY).await;
     }
@@ -95,7 +100,10 @@ async fn run(cx: &Arc<Context>, path: &Path, stop: &CancellationToken) {
         }
         match ApiSocket::bind(path).await {
             Ok(socket) => {
-                tracing::info!(socket = %path.display(), "Docker has volumes of the driver 'flocker'");
+                tracing::info!(
+                    socket = %path.display(),
+                    "serving the Docker volume driver 'flocker'"
+                );
                 tokio::join!(
                     forget_lost_mounts(cx),
                     serve(cx, socket, stop),
@@ -105,7 +113,7 @@ async fn run(cx: &Arc<Context>, path: &Path, stop: &CancellationToken) {
             }
             Err(error) if !told => {
                 told = true;
-                tracing::info!(%error, "this agent is not Docker's volume plugin for now");
+                tracing::info!(%error, "this agent cannot serve the Docker volume plugin for now");
             }
             Err(_) => {}
         }
@@ -122,7 +130,7 @@ async fn serve(cx: &Arc<Context>, socket: ApiSocket, stop: &CancellationToken) {
             accepted = socket.accept(), if !full => match accepted {
                 Ok(stream) => drop(connections.spawn(connection(Arc::clone(cx), stream))),
                 Err(error) => {
-                    tracing::warn!(%error, "could not accept on the plugin's socket");
+                    tracing::warn!(%error, "cannot accept a connection on the plugin socket");
                     tokio::time::sleep(LOOK_EVERY).await;
                 }
             },
@@ -142,7 +150,7 @@ async fn connection(cx: Arc<Context>, stream: UnixStream) {
         .serve_connection(TokioIo::new(stream), service)
         .await;
     if let Err(error) = served {
-        tracing::debug!(%error, "a connection of Docker's broke");
+        tracing::debug!(%error, "a connection from Docker failed");
     }
 }
 
@@ -155,12 +163,12 @@ async fn answer(cx: &Arc<Context>, request: HttpRequest<Incoming>) -> Response {
             Ok(request) => volumes::answer(cx, call, request).await,
             Err(why) => Reply::refused(why),
         },
-        Ok(Err(_)) => Reply::refused(format!("a request has at most {MAX_BYTES} bytes")),
-        Err(_late) => Reply::refused("the request came too slowly"),
+        Ok(Err(_)) => Reply::refused(format!("the request exceeds {MAX_BYTES} bytes")),
+        Err(_late) => Reply::refused("timed out reading the request"),
     };
     // It asks for each volume that it is about to make.
     if !reply.err.is_empty() && call != Call::Get {
-        tracing::info!(?call, why = reply.err, "Docker was refused something about a volume");
+        tracing::info!(?call, why = reply.err, "refused a volume request from Docker");
     }
     let body = serde_json::to_vec(&reply).unwrap_or_default();
     ([(header::CONTENT_TYPE, KIND)], body).into_response()

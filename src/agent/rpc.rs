@@ -402,13 +402,16 @@ pub struct BranchInventory {
 #[derive(Debug, thiserror::Error)]
 pub enum RpcError {
     /// It was made by a newer or a broken agent.
-    #[error("a message of version {0}, and this agent speaks version {VERSION}: upgrade flocker")]
+    #[error(
+        "received a version {0} message, but this agent supports version {VERSION}: upgrade \
+         flocker"
+    )]
     Version(u8),
     /// It has no content.
-    #[error("an empty message")]
+    #[error("empty message")]
     Empty,
     /// Its content is no message.
-    #[error("a message that cannot be read: {0}")]
+    #[error("cannot decode the message: {0}")]
     Malformed(#[from] serde_json::Error),
 }
 

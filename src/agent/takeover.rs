@@ -133,7 +133,7 @@ pub enum Obstacle {
     #[error("cannot get the votes of a majority of the voters")]
     NoQuorum,
     /// See [`NodeCondition::docker_down`].
-    #[error("has no Docker that responds")]
+    #[error("has no responding Docker daemon")]
     NoDocker,
     /// See [`VolumeCondition::missing_image`].
     #[error("{} image '{}'", if .0.fetch_failed { "cannot get" } else { "is still fetching" }, .0.name)]

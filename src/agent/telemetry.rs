@@ -67,8 +67,8 @@ async fn run(
         }
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            changed = members.changed() => changed.context("membership is gone")?,
-            changed = map.changed() => changed.context("the map is gone")?,
+            changed = members.changed() => changed.context("the membership service has stopped")?,
+            changed = map.changed() => changed.context("the cluster map was closed")?,
         }
     }
 }

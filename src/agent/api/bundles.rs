@@ -29,7 +29,7 @@ pub(super) fn check(cx: &Context, storage: &mut Storage) -> Result<(), ApiError>
     match storage.local_files().filter_map(|it| it.bundle.clone()).find(|id| !cx.bundles.has(id)) {
         Some(id) => {
             Err(ApiError::new(ErrorCode::BadManifest, format!("bundle {id} was not uploaded"))
-                .hint("send it to /v1/bundles first"))
+                .hint("upload it to /v1/bundles first"))
         }
         None => Ok(()),
     }

@@ -39,23 +39,23 @@ pub(crate) async fn handle(cx: &Context, request: MapRequest) -> Result<MapReply
             let to = Some((by, Stamp::from_u64(stamp)));
             let edit = Edit::Settle { key, field: conflict.field, to };
             cx.map.edit([edit]).map_err(|e| of_map(&e))?;
-            settled(record, format!("its {} is settled", conflict.field_name()))
+            settled(record, format!("resolved the conflict on its {}", conflict.field_name()))
         }
         MapRequest::Rename { record, name } => rename(cx, &view, record, &name).await?,
         MapRequest::Admit { record } => {
             let key = find(&view, &record)?;
             cx.map.admit_quarantined(&key).map_err(|e| of_map(&e))?;
             cx.wake.for_all();
-            settled(record, "it is in the map".to_owned())
+            settled(record, "admitted to the cluster map".to_owned())
         }
         MapRequest::Drop { record } => {
             let key = find(&view, &record)?;
             cx.map.drop_quarantined(&key).map_err(|e| of_map(&e))?;
-            settled(record, "it is deleted everywhere".to_owned())
+            settled(record, "deleted on all nodes".to_owned())
         }
         MapRequest::DropPending { number } => {
             cx.map.remove_pending(number).map_err(|e| of_map(&e))?;
-            settled(number.to_string(), "the edit is forgotten".to_owned())
+            settled(number.to_string(), "the edit was dropped".to_owned())
         }
     })
 }
@@ -85,15 +85,18 @@ async fn rename(
             pending_edits::amend_service(cx, &wanted, Amendment::to(listed, &wanted)).await?
         }
         _ => {
-            let text = format!("{record} has no name that can be changed here");
+            let text = format!("{record} cannot be renamed");
             return Err(ApiError::new(ErrorCode::Usage, text)
-                .hint("name a volume or a service, such as volume/pg"));
+                .hint("specify a volume or a service, such as volume/pg"));
         }
     };
     let text = match outcome {
-        Outcome::Made => format!("it is called {name}"),
+        Outcome::Made => format!("renamed to {name}"),
         Outcome::Waits { number, why } => {
-            format!("the change waits for the volume's master as edit {number}: {why}")
+            format!(
+                "the change is pending as edit {number} until the volume's master applies it: \
+                 {why}"
+            )
         }
     };
     Ok(settled(record, text))
@@ -109,7 +112,7 @@ pub(crate) fn attention(cx: &Context, view: &MapView) -> Vec<Attention> {
                 Attention { severity, text, command: Some(command) }
             }));
             if more > 0 {
-                let text = format!("and {more} more of that sort");
+                let text = format!("and {more} more of this kind");
                 let command = Some(list.to_owned());
                 found.push(Attention { severity: Severity::Warning, text, command });
             }
@@ -121,13 +124,13 @@ pub(crate) fn attention(cx: &Context, view: &MapView) -> Vec<Attention> {
     let field = |it: FieldConflict| {
         let values: Vec<_> =
             it.values.iter().map(|v| format!("{}: {}", v.number, v.text)).collect();
-        let what = format!("two sides wrote the {} of {}", it.field, it.record);
+        let what = format!("conflicting writes to the {} of {}", it.field, it.record);
         let text = format!("{what}: {} (the first is used)", values.join(", "));
         warning(text, format!("flocker conflict settle {} {} --to 1", it.record, it.field))
     };
     say(list.fields.into_iter().map(field).collect(), "flocker conflict ls");
     let name = |it: NameConflict| {
-        let text = format!("{} wants the name {}, which another had first", it.record, it.wanted);
+        let text = format!("{} claims the name {}, which is already in use", it.record, it.wanted);
         let renamed = !it.record.starts_with("node/");
         let rename = || format!("flocker conflict rename {} NAME", it.record);
         // A node's name stays: it is the machine's.
@@ -135,14 +138,14 @@ pub(crate) fn attention(cx: &Context, view: &MapView) -> Vec<Attention> {
     };
     say(list.names.into_iter().map(name).collect(), "flocker conflict ls");
     let unreadable = |it: UnreadableRecord| {
-        let text = format!("{} can't be read by this node's version: {}", it.record, it.why);
+        let text = format!("{} cannot be read by this node's version: {}", it.record, it.why);
         warning(text, "flocker version".to_owned())
     };
     say(list.unreadable.into_iter().map(unreadable).collect(), "flocker conflict ls");
     let late = |it: QuarantinedRecord| {
         let called = it.name.map(|name| format!(" ({name})")).unwrap_or_default();
         let text = format!(
-            "{}{called} came from {} after a long absence, and is not in the map",
+            "{}{called} came from {} after a long absence and is quarantined",
             it.record, it.from
         );
         warning(text, format!("flocker quarantine admit {}", it.record))
@@ -153,9 +156,9 @@ pub(crate) fn attention(cx: &Context, view: &MapView) -> Vec<Attention> {
     let edit = |it: PendingEdit| {
         let what = format!("edit {} of {} ({})", it.number, it.record, it.change);
         let text = match (it.refused, it.master) {
-            (Some(why), _) => format!("{what} was refused: {why}"),
-            (None, Some(master)) => format!("{what} waits for the volume's master, {master}"),
-            (None, None) => format!("{what} waits for a master of the volume"),
+            (Some(why), _) => format!("{what} was rejected: {why}"),
+            (None, Some(master)) => format!("{what} is waiting for the volume's master, {master}"),
+            (None, None) => format!("{what} is waiting for the volume to have a master"),
         };
         warning(text, format!("flocker pending drop {}", it.number))
     };
@@ -258,9 +261,9 @@ fn by_id(key: &RecordKey) -> String {
 /// The record that someone calls so.
 fn find(view: &MapView, text: &str) -> Result<RecordKey, ApiError> {
     let Some((kind, name)) = text.split_once('/') else {
-        let text = format!("'{text}' names no record");
+        let text = format!("'{text}' is not a valid record name");
         return Err(ApiError::new(ErrorCode::Usage, text)
-            .hint("name it KIND/NAME or KIND/ID as the lists do, such as volume/pg"));
+            .hint("use KIND/NAME or KIND/ID, such as volume/pg"));
     };
     let named = Name::new(name).ok();
     let by_name = match kind {
@@ -298,5 +301,5 @@ fn find(view: &MapView, text: &str) -> Result<RecordKey, ApiError> {
 
 fn unknown(record: &str) -> ApiError {
     ApiError::not_found(format!("there is no record {record}"))
-        .hint("name it as the lists do: flocker conflict ls, flocker quarantine ls")
+        .hint("use a name shown by flocker conflict ls or flocker quarantine ls")
 }

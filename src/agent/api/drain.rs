@@ -34,7 +34,7 @@ pub(super) async fn mark(
     progress: &mpsc::Sender<Progress>,
 ) -> Result<PlacementReport, ApiError> {
     if !(1..=MAX_NODES).contains(&request.nodes.len()) {
-        return Err(ApiError::new(ErrorCode::Usage, format!("name 1 to {MAX_NODES} nodes")));
+        return Err(ApiError::new(ErrorCode::Usage, format!("specify 1 to {MAX_NODES} nodes")));
     }
     let (view, mark) = (cx.map_view(), request.availability);
     let mut nodes = BTreeSet::new();
@@ -63,7 +63,7 @@ pub(super) async fn mark(
         let text =
             format!("{names} cannot be {mark}: {}", listed(report.obstacles.into_iter(), ". "));
         return Err(ApiError::new(ErrorCode::CannotPlace, text)
-            .hint("nothing was changed; make room, or move the rest with --partial"));
+            .hint("nothing was changed; add capacity, or move the rest with --partial"));
     }
     let changed: Vec<StoreId> =
         nodes.iter().copied().filter(|it| availability(&view, *it) != mark).collect();
@@ -138,10 +138,10 @@ fn preview(
         }
         match stranded(&cluster.hosts, &needs_of(&view, service), service.instances) {
             _ if service.options().global => {
-                report.notes.push(format!("{name} is global, and stays"));
+                report.notes.push(format!("{name} is a global service and does not move"));
             }
             _ if service.options().job => {
-                report.notes.push(format!("{name} is a job, and finishes first"));
+                report.notes.push(format!("{name} is a job and runs to completion first"));
             }
             Some(why) => {
                 report.obstacles.push(format!("{name} cannot move: {why}"));
@@ -198,7 +198,7 @@ impl Watch<'_> {
                 self.nodes.iter().find(|it| availability(&cx.map_view(), **it) != self.mark)
             {
                 let text = format!(
-                    "the drain has ended: {} is no longer {}",
+                    "the drain was cancelled: {} is no longer {}",
                     cx.name_of(*node),
                     self.mark
                 );
@@ -228,8 +228,14 @@ impl Watch<'_> {
                 let silent =
                     silent.iter().map(|it| format!("{} has not confirmed it", cx.name_of(*it)));
                 let text = listed(left.chain(silent).collect::<Vec<_>>().into_iter(), ". ");
-                return Err(ApiError::new(ErrorCode::TimedOut, format!("the drain is not finished: {text}"))
-                    .hint("it continues: run the command again to wait, or end it with 'flocker node undrain'"));
+                return Err(ApiError::new(
+                    ErrorCode::TimedOut,
+                    format!("the drain is not finished: {text}"),
+                )
+                .hint(
+                    "the drain continues: run the command again to wait, or cancel it with \
+                         'flocker node undrain'",
+                ));
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }

@@ -65,9 +65,9 @@ pub(crate) async fn serve(engine: &dyn Engine, mut stream: impl Duplex) {
         serde_json::from_slice::<PeerRequest>(&words.await.ok()?).ok()
     };
     let Ok(Some(request)) = tokio::time::timeout(REQUEST_WITHIN, asked).await else {
-        tracing::warn!("a peer asks for something that is no log and no command");
-        let error = ApiError::new(ErrorCode::Usage, "the request makes no sense to this node")
-            .hint("are all nodes of one version? flocker status");
+        tracing::warn!("invalid log or exec request from a peer");
+        let error = ApiError::new(ErrorCode::Usage, "this node cannot parse the request")
+            .hint("check that all nodes run the same version: flocker status");
         return drop(say(&mut stream, &Said::failed(&error)).await);
     };
     match request.to {
@@ -136,7 +136,7 @@ async fn last_place(cx: &Context, spec: &ServiceSpec) -> Result<StoreId, ApiErro
         None => String::new(),
     };
     Err(ApiError::new(ErrorCode::Fenced, format!("the service has not run anywhere yet{cause}"))
-        .hint(format!("see what it waits for: flocker service show {}", spec.name)))
+        .hint(format!("see what it is waiting for: flocker service show {}", spec.name)))
 }
 
 /// Opens a stream to a node and asks for this.
@@ -157,7 +157,7 @@ async fn ask(
     let opened = tokio::time::timeout(OPEN_WITHIN, opened).await;
     opened.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
         let text = format!("node {} cannot be reached: {error}", cx.name_of(node));
-        ApiError::internal(text).hint("see which nodes live: flocker status")
+        ApiError::internal(text).hint("see which nodes are up: flocker status")
     })
 }
 
@@ -231,7 +231,7 @@ async fn logs(
             match sent {
                 Err(error) if query.follow => {
                     if !is_lost {
-                        note(format!("nothing more comes from {}: {error}", cx.name_of(node)))
+                        note(format!("lost the log stream from {}: {error}", cx.name_of(node)))
                             .await;
                     }
                     tokio::time::sleep(AGAIN).await;
@@ -246,7 +246,7 @@ async fn logs(
                 None => (is_lost, query.tail, query.since) = (true, Some(0), None),
             },
             now = moved, if query.follow => {
-                note(format!("{} is on {} now", spec.name, cx.name_of(now))).await;
+                note(format!("{} is now on {}", spec.name, cx.name_of(now))).await;
                 (node, is_lost) = (now, false);
                 (query.tail, query.since) = (None, Some(MOVED_WITHIN));
             }
@@ -277,7 +277,7 @@ async fn log_of(
                     return Ok(true);
                 }
             }
-            Ok(None) => return Err(ApiError::internal("the node went away")),
+            Ok(None) => return Err(ApiError::internal("the connection to the node was lost")),
             Err(error) => return Err(ApiError::internal(error.to_string())),
         }
     }
@@ -293,7 +293,7 @@ async fn own_log(
     while let Some(piece) = pieces.recv().await {
         has_output = true;
         let piece =
-            piece.map_err(|e| ApiError::internal(format!("its log cannot be read: {e}")))?;
+            piece.map_err(|e| ApiError::internal(format!("cannot read the service's log: {e}")))?;
         if said.send(Said::Out(piece)).await.is_err() {
             break;
         }
@@ -310,7 +310,7 @@ async fn command(
     stream: &mut Box<dyn Duplex>,
 ) -> Result<(), ApiError> {
     if spec.stopped {
-        let text = format!("service {} is stopped, so nothing can run beside it", spec.name);
+        let text = format!("cannot run a command: service {} is stopped", spec.name);
         return Err(ApiError::new(ErrorCode::Usage, text)
             .hint(format!("start it: flocker service start {}", spec.name)));
     }
@@ -318,8 +318,11 @@ async fn command(
         (Some(node), _) => node,
         (None, Some(volume)) => lookup::master(cx, volume)?,
         (None, None) => place_of(cx, spec).ok_or_else(|| {
-            ApiError::new(ErrorCode::Fenced, format!("service {} runs nowhere", spec.name))
-                .hint(format!("see what it waits for: flocker service show {}", spec.name))
+            ApiError::new(
+                ErrorCode::Fenced,
+                format!("service {} is not running on any node", spec.name),
+            )
+            .hint(format!("see what it is waiting for: flocker service show {}", spec.name))
         })?,
     };
     if node == cx.me {
@@ -394,11 +397,11 @@ async fn begin(
     let begun = tokio::time::timeout(FROZEN_WITHIN, begun).await;
     begun.unwrap_or(Err(EngineError::Frozen { service })).map_err(|error| match error {
         EngineError::Command { command, reason, .. } => {
-            ApiError::new(ErrorCode::NotFound, format!("'{command}' cannot be run: {reason}"))
-                .hint("it needs a program that is where the service is")
+            ApiError::new(ErrorCode::NotFound, format!("cannot run '{command}': {reason}"))
+                .hint("the program must exist in the service's environment")
         }
         error => ApiError::new(ErrorCode::Fenced, error.to_string())
-            .hint("see what it is doing: flocker service ls"),
+            .hint("check the service's state: flocker service ls"),
     })
 }
 

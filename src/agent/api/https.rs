@@ -19,8 +19,8 @@ const MAX_ROOTS: usize = 16 * 1024;
 
 pub(crate) async fn handle(cx: &Context, request: HttpsRequest) -> Result<HttpsStatus, ApiError> {
     require_member(cx)?;
-    let name =
-        acme::account_secret().ok_or_else(|| ApiError::internal("no name for the account"))?;
+    let name = acme::account_secret()
+        .ok_or_else(|| ApiError::internal("invalid name for the ACME account secret"))?;
     match request {
         HttpsRequest::Status => {}
         HttpsRequest::Disable if cx.map_view().secret(&name).is_none() => {}
@@ -53,8 +53,10 @@ async fn account(cx: &Context, settings: HttpsSettings) -> Result<Account, ApiEr
     let view = cx.map_view();
     if let Some(old) = view.nodes().find(|it| !it.spec.removed && is_old_release(cx, it.spec.store))
     {
-        let text =
-            format!("node {} runs release 0.1, which cannot answer challenges", old.spec.name);
+        let text = format!(
+            "node {} runs release 0.1, which does not support ACME challenges",
+            old.spec.name
+        );
         return Err(ApiError::new(ErrorCode::NotPermitted, text).hint("upgrade it first"));
     }
     let (present, enabled) = (locked(&cx.ingress.acme).account(), cx.clock.wall());
@@ -82,10 +84,10 @@ fn check(settings: &HttpsSettings) -> Result<(), String> {
     }
     match &settings.roots {
         Some(roots) if roots.len() > MAX_ROOTS => {
-            Err(format!("the roots exceed {MAX_ROOTS} bytes"))
+            Err(format!("the root certificates exceed {MAX_ROOTS} bytes"))
         }
         Some(roots) if roots.contains("PRIVATE KEY") => {
-            Err("the roots contain a private key".into())
+            Err("the root certificates contain a private key".into())
         }
         _ => Ok(()),
     }

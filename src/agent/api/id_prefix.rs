@@ -30,8 +30,8 @@ pub(crate) fn by_id<T>(
     let mut found: Vec<(String, T)> = items.filter(|(id, _)| matches(id)).collect();
     if found.len() > 1 {
         let ids: Vec<&str> = found.iter().take(NAMED).map(|(id, _)| id.as_str()).collect();
-        let text = format!("'{shown}' names {} {what}s: {}", found.len(), ids.join(", "));
-        return Err(ApiError::new(ErrorCode::Usage, text).hint("give more digits"));
+        let text = format!("'{shown}' matches {} {what}s: {}", found.len(), ids.join(", "));
+        return Err(ApiError::new(ErrorCode::Usage, text).hint("use a longer id prefix"));
     }
     found.pop().map(|(_, item)| item).ok_or_else(none)
 }

@@ -144,7 +144,8 @@ pub(super) async fn pin(cx: &Context, deployment: &mut Deployment, is_plan: bool
         }
         if found.iter().any(|it| it.source == Some(cx.me) && it.id != pin.id) {
             warnings.insert(format!(
-                "image {image} on {} is not the one that is deployed ({}), and not newer: to deploy it, give it another tag",
+                "image {image} on {} differs from the deployed one ({}) and is not newer: to \
+                 deploy it, give it another tag",
                 cx.name,
                 pin.short_id()
             ));

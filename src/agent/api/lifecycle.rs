@@ -41,7 +41,7 @@ pub(super) fn waits_for(Dependency { service, condition }: &Dependency) -> Strin
         Condition::Healthy => "become healthy",
         Condition::Completed => "complete",
     };
-    format!("waits for {service} to {what}")
+    format!("is waiting for {service} to {what}")
 }
 
 /// Why a dependency will not be met without a person, if so.
@@ -70,7 +70,8 @@ pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
             Phase::Exited(0) => shown.state = ServiceState::Completed,
             Phase::Exited(code) => {
                 shown.state = ServiceState::Failed;
-                let text = format!("service {name} exited with code {code}, and is not restarted");
+                let text =
+                    format!("service {name} exited with code {code} and will not be restarted");
                 let command = Some(format!("flocker service logs {name}"));
                 status
                     .attention
@@ -98,7 +99,11 @@ pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
 pub(super) fn keep_running(cx: &Context, view: &MapView, new: &ServiceSpec) {
     let record = view.service(&new.id).and_then(|old| before_update(view, &old.spec, new));
     if let Some(Err(error)) = record.map(|record| cx.map.edit([Edit::PutProgress(record)])) {
-        tracing::warn!(service = %new.name, %error, "it cannot be restarted while its update waits");
+        tracing::warn!(
+            service = %new.name,
+            %error,
+            "the service cannot be restarted while its update is pending"
+        );
     }
 }
 
@@ -110,7 +115,7 @@ pub(super) async fn rerun(cx: &Context, service: &ServiceSpec) -> Result<Service
     );
     let listed = view
         .service(&service.id)
-        .ok_or_else(|| ApiError::not_found(format!("{} is gone", service.name)))?;
+        .ok_or_else(|| ApiError::not_found(format!("{} no longer exists", service.name)))?;
     pending_edits::amend_service(cx, service, Amendment::to(listed, &wanted)).await?;
     cx.until_map(|map| {
         map.service(&service.id).is_none_or(|it| it.spec.restarts == wanted.restarts)

@@ -52,14 +52,14 @@ impl NodeOperations for AgentOperations {
             return Ok(NodeRemoved { node: name, store, means: Vec::new() });
         }
         if store == cx.me {
-            let text = format!("{name} is this node, and its peers would not hear of it from here");
+            let text = format!("{name} is this node and cannot remove itself");
             return Err(ApiError::new(ErrorCode::Usage, text).hint("run this on another node"));
         }
         let outcome = removal(cx, &view, &spec);
         if !outcome.needs_force.is_empty() && !request.force {
             let text = format!("{name} was not removed: {}", outcome.needs_force.join("; "));
             return Err(ApiError::new(ErrorCode::NotPermitted, text)
-                .hint("settle that first, or add --force"));
+                .hint("resolve that first, or add --force"));
         }
         let mark = Removal { at: cx.clock.wall(), by: cx.me };
         edit(cx, vec![Edit::ChangeNode(store, NodeChange::Remove(mark))])?;
@@ -93,7 +93,7 @@ impl NodeOperations for AgentOperations {
 pub(super) fn edit(cx: &Context, edits: Vec<Edit>) -> Result<(), ApiError> {
     cx.map.edit(edits).map_err(|e| match e {
         MapError::TooManyLabels { .. } | MapError::TooLarge { .. } => {
-            ApiError::new(ErrorCode::Usage, e.to_string()).hint("take some away: 'NAME-'")
+            ApiError::new(ErrorCode::Usage, e.to_string()).hint("remove labels with 'NAME-'")
         }
         other => ApiError::internal(other.to_string()),
     })
@@ -221,8 +221,8 @@ fn outcome<'a>(
     let mut found = Outcome::default();
     if is_live {
         found.needs_force.push(format!(
-            "{name} lives (stop its agent first, which hands its services over, unless it is stolen \
-             or out of control)"
+            "{name} is still up (stop its agent first so that its services move, unless the node \
+             is stolen or compromised)"
         ));
     }
     for (volume, placement) in volumes {
@@ -235,18 +235,18 @@ fn outcome<'a>(
             let left = rests.voters.iter().filter(|voter| lives(**voter)).count();
             if left * 2 <= rests.voters.len() {
                 found.needs_force.push(format!(
-                    "volume {volume} would have {left} live voter(s) of {}, too few to have a master",
+                    "volume {volume} would have {left}/{} live voters, too few to elect a master",
                     rests.voters.len()
                 ));
             }
             found
                 .means
-                .push(format!("volume {volume} loses a voter, until another takes its place"));
+                .push(format!("volume {volume} loses a voter until another node replaces it"));
         }
         if rests.copies.contains(&store) {
             let left = rests.copies.iter().filter(|copy| lives(**copy)).count();
             found.means.push(format!(
-                "volume {volume} loses a copy: {left} live one(s) remain until another is made"
+                "volume {volume} loses a replica: {left} live replica(s) left until it is replaced"
             ));
         }
     }
@@ -299,18 +299,21 @@ mod tests {
         let found = of(&volume(1, &[1, 2, 3], &[1, 2, 3]), None, 3, &[1, 2]);
         assert!(found.needs_force.is_empty(), "{found:?}");
         assert_eq!(found.means.len(), 2);
-        assert!(found.means[1].contains("2 live one(s) remain"), "{found:?}");
+        assert!(found.means[1].contains("2 live replica(s) left"), "{found:?}");
     }
 
     #[test]
     fn a_live_node_a_master_and_a_needed_vote_need_force() {
         let spec = volume(1, &[1, 2], &[1, 2, 3]);
         let live = of(&spec, None, 3, &[1, 2, 3]);
-        assert!(live.needs_force.len() == 1 && live.needs_force[0].contains("lives"), "{live:?}");
+        assert!(
+            live.needs_force.len() == 1 && live.needs_force[0].contains("is still up"),
+            "{live:?}"
+        );
         let master = of(&spec, None, 1, &[2, 3]);
         assert!(master.needs_force[0].contains("master of volume data"), "{master:?}");
         let vote = of(&spec, None, 3, &[1]);
-        assert!(vote.needs_force[0].contains("1 live voter(s) of 3"), "{vote:?}");
+        assert!(vote.needs_force[0].contains("1/3 live voters"), "{vote:?}");
         let lone = of(&volume(1, &[1, 2], &[1]), None, 1, &[2]);
         assert_eq!(lone.needs_force.len(), 2, "master and only voter: {lone:?}");
     }

@@ -56,7 +56,7 @@ pub(super) fn require_upgraded(cx: &Context, what: &str) -> Result<(), ApiError>
     old_node(cx).map_or(Ok(()), |node| {
         Err(ApiError::new(
             ErrorCode::CannotPlace,
-            format!("node {node} has release 0.1, which ignores {what}"),
+            format!("node {node} runs release 0.1, which ignores {what}"),
         )
         .hint(format!("upgrade {node} first; 'flocker node ls' shows versions")))
     })
@@ -101,7 +101,7 @@ async fn rebalance(
         }
     }
     report.summary = match report.moves.len() {
-        0 if report.obstacles.is_empty() => "no move would place the services better".to_owned(),
+        0 if report.obstacles.is_empty() => "no move would improve the placement".to_owned(),
         count if dry_run => format!("{count} move(s) would be made; nothing was changed"),
         count => format!("{count} move(s) were made"),
     };
@@ -109,8 +109,8 @@ async fn rebalance(
     full.sort_by_key(|it| (&it.candidate.region, &it.name));
     let loads: Vec<String> =
         full.iter().map(|it| format!("{} {}", it.name, it.candidate.load)).collect();
-    report.notes.push(format!("volumes with services, as planned: {}", loads.join(", ")));
-    report.notes.push(format!("the mode under pressure is {}", mode(&cx.map_view()).1));
+    report.notes.push(format!("planned volumes with services per node: {}", loads.join(", ")));
+    report.notes.push(format!("the rebalancing mode under pressure is {}", mode(&cx.map_view()).1));
     let asked =
         full.iter().map(|it| it.store()).filter(|it| cx.is_live(*it) && !is_old_release(cx, *it));
     let reports = join_all(asked.map(|it| relief::ask(cx, it, BalanceRequest::Report))).await;
@@ -241,7 +241,7 @@ pub(super) fn explain(cx: &Context, service: &ServiceSpec) -> Vec<String> {
         let minutes = cx.clock.wall().saturating_since(last.at).as_secs() / 60;
         lines.push(format!("{} ({minutes} min ago)", last.text));
         lines.extend(
-            last.home.map(|it| format!("returns to {} when that is active", cx.name_of(it))),
+            last.home.map(|it| format!("returns to {} when that node is active", cx.name_of(it))),
         );
     }
     let needs = unit.as_ref().map_or_else(|| needs_of(&view, service), |it| cluster.needs(it));
@@ -280,7 +280,8 @@ pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
             let (what, name) =
                 (if is_replica { "a replica of service" } else { "service" }, &service.name);
             let text = format!(
-                "{what} {name} stays on {} until another node takes it: that node {refusal}",
+                "{what} {name} stays on {} until another node can take it: its current node \
+                 {refusal}",
                 host.name
             );
             warnings.push((text, format!("flocker service show {name}")));

@@ -150,7 +150,7 @@ fn check_pins(cx: &Context, deployment: &Deployment) -> Result<(), ApiError> {
         {
             let (name, there) = (&service.name, cx.name_of(master));
             let text = format!(
-                "service {name} would write to a path of {}, and its volume is on {there}",
+                "service {name} would write to a host path on {}, but its volume is on {there}",
                 cx.name
             );
             return Err(ApiError::new(ErrorCode::CannotPlace, text)
@@ -173,7 +173,7 @@ pub(super) async fn down(
         projects.into_iter().partition(|it| it.name == request.project);
     let mut record = own.into_iter().next().ok_or_else(|| {
         ApiError::not_found(format!("there is no project {}", request.project))
-            .hint("deploy it first, or name another with -p")
+            .hint("deploy it first, or specify another project with -p")
     })?;
     // What another project claims too is left to that one.
     for other in &others {

@@ -235,7 +235,7 @@ async fn add_branches(cx: &Arc<Context>, copies: &mut [CopyReport]) {
         match listed.remove(&copy.volume) {
             Some(Ok(branches)) => copy.branches = branches,
             Some(Err(error)) => {
-                tracing::warn!(volume = %copy.volume, %error, "cannot list its branches");
+                tracing::warn!(volume = %copy.volume, %error, "cannot list the volume's branches");
             }
             None => {}
         }
@@ -292,7 +292,7 @@ async fn peer_reports(cx: &Arc<Context>) -> BTreeMap<StoreId, Report> {
         match asked.join_next().await {
             None => return reports,
             Some(Ok((peer, report))) => drop(report.map(|report| reports.insert(peer, report))),
-            Some(Err(error)) => tracing::warn!(%error, "a question for a report was cut short"),
+            Some(Err(error)) => tracing::warn!(%error, "a report request was interrupted"),
         }
     }
 }
@@ -313,7 +313,11 @@ async fn report_of(cx: &Context, peer: StoreId) -> Option<Report> {
             (Ok(Reply::Report(first)), None) => whole = Some(first),
             (Ok(Reply::Report(next)), Some(report)) => add(report, next),
             (other, _) => {
-                tracing::debug!(peer = %peer.short(), ?other, "no report, or not all of it");
+                tracing::debug!(
+                    peer = %peer.short(),
+                    ?other,
+                    "missing or incomplete report from a peer"
+                );
                 break;
             }
         }

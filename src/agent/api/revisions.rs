@@ -69,7 +69,7 @@ pub(super) fn failed(view: &MapView, service: &ServiceSpec) -> Option<ApiError> 
     let has_snapshot =
         || updates::history(view, service.id).last().is_some_and(|it| it.snapshot.id().is_some());
     let next = match updates::rolled_back(view, current) {
-        None if is_paused => format!("; go back: flocker rollback {name}"),
+        None if is_paused => format!("; to roll back: flocker rollback {name}"),
         None => return None,
         Some(_) if has_snapshot() => {
             format!("; to roll its data back too: flocker rollback {name} --data")
@@ -148,7 +148,7 @@ pub(super) async fn rollback(
     record.outcome = updates::rolled_back(&view, &service)
         .map(|(update, _)| UpdateOutcome { update: update.id, failure: None });
     cx.map.edit([Edit::PutProgress(record)]).map_err(|it| of_map(&it))?;
-    let mut text = format!("service {name} is back at revision {}", revision.number);
+    let mut text = format!("service {name} was rolled back to revision {}", revision.number);
     if let Some((volume, snapshot)) = &data {
         // Neither definition may run on the other's data.
         let paused = ServiceSpec { stopped: true, ..wanted.clone() };
@@ -174,8 +174,9 @@ pub(super) async fn rollback(
 
 async fn change(cx: &Context, wanted: &ServiceSpec) -> Result<(), ApiError> {
     let (view, name) = (cx.map_view(), &wanted.name);
-    let listed =
-        view.service(&wanted.id).ok_or_else(|| ApiError::not_found(format!("{name} is gone")))?;
+    let listed = view
+        .service(&wanted.id)
+        .ok_or_else(|| ApiError::not_found(format!("{name} no longer exists")))?;
     let outcome = pending_edits::amend_service(cx, wanted, Amendment::to(listed, wanted)).await?;
     if let Some(text) = waits(outcome, &format!("service {name}")) {
         return Err(ApiError::new(ErrorCode::TimedOut, text));

@@ -38,7 +38,7 @@ const NAMED: usize = 5;
 /// Stops and starts a service that this node leads. It happens soon, in good order.
 pub(crate) fn restart(cx: &Context, service: ServiceId) -> Result<(), ApiError> {
     let volume = cx.map_view().service(&service).and_then(|s| s.spec.volume_id());
-    let volume = volume.ok_or_else(|| ApiError::not_found("the service is gone"))?;
+    let volume = volume.ok_or_else(|| ApiError::not_found("the service no longer exists"))?;
     require_master(cx, volume)?;
     cx.readiness.restart(service);
     cx.wake.for_volume(volume);
@@ -138,7 +138,7 @@ fn check_updates<'a>(
         let pending = state::updates::pending(&view, spec).filter(|it| it.update.reversible);
         if let Some(pending) = pending {
             let time = humantime::format_duration(pending.policy.monitor);
-            reasons.entry(spec.id).or_insert_with(|| format!("it has to stay healthy for {time}"));
+            reasons.entry(spec.id).or_insert_with(|| format!("must stay healthy for {time}"));
         }
     }
     Ok(())
@@ -185,7 +185,7 @@ async fn wait_until(
                 let text = if spec.stopped {
                     "is stopped"
                 } else if cx.is_active(spec) {
-                    "answers"
+                    "is ready"
                 } else {
                     "has completed"
                 };
@@ -209,10 +209,10 @@ fn late<'a>(within: Duration, left: impl Iterator<Item = (&'a Name, &'a str)> + 
     let more = left.clone().count().saturating_sub(NAMED);
     let more = if more == 0 { String::new() } else { format!("; and {more} more") };
     let within = humantime::format_duration(within);
-    let text = format!("not as it is wanted after {within}: {}{more}", named.join("; "));
+    let text = format!("not ready after {within}: {}{more}", named.join("; "));
     let name = left.map(|(name, _)| name.as_str()).next().unwrap_or("NAME");
     ApiError::new(ErrorCode::TimedOut, text).hint(format!(
-        "it is tried on; see flocker service show {name}, flocker service logs {name}"
+        "Flocker keeps trying; see flocker service show {name}, flocker service logs {name}"
     ))
 }
 
@@ -253,7 +253,7 @@ async fn reasons<'a>(
         let here = cx.holds(volume).map(|_| cx.me);
         match here.or_else(|| remote_master(cx, volume)) {
             Some(master) => at.entry(master).or_default().push(spec),
-            None => drop(reasons.insert(spec.id, "no node leads its volume yet".to_owned())),
+            None => drop(reasons.insert(spec.id, "its volume has no master yet".to_owned())),
         }
     }
     for (node, specs) in at {
@@ -300,38 +300,36 @@ fn reason_of_many(
 ) -> Option<String> {
     if wanted.stopped {
         let left = serving.saturating_add(others);
-        return (left > 0).then(|| format!("{left} instances are being stopped"));
+        return (left > 0).then(|| format!("stopping {left} instance(s)"));
     }
     let all = wanted.instances;
     if serving < all {
         let failed = unable.iter().take(NAMED).map(Name::as_str).collect::<Vec<_>>().join(", ");
-        let failed = if failed.is_empty() { failed } else { format!("; it fails on {failed}") };
-        return Some(format!("{serving} of {all} instances answer as is wanted{failed}"));
+        let failed = if failed.is_empty() { failed } else { format!("; failing on {failed}") };
+        return Some(format!("{serving}/{all} instances healthy and up to date{failed}"));
     }
-    (others > 0).then(|| format!("{others} more are being stopped"))
+    (others > 0).then(|| format!("stopping {others} other instance(s)"))
 }
 
 /// Why a service is not as it is wanted, as the node that leads its volume sees it.
 fn reason(wanted: &ServiceSpec, node: &Name, standing: Option<&ServiceReport>) -> Option<String> {
     let Some(standing) = standing.filter(|standing| standing.known) else {
-        return Some(format!("{node} has not heard of it yet"));
+        return Some(format!("{node} has not received the definition yet"));
     };
     let failure = standing.failures.first().map(|failure| failure.text.as_str());
     match standing.runs {
         None if wanted.stopped => None,
-        Some(_) if wanted.stopped => Some(format!("it is being stopped on {node}")),
-        _ if !standing.leads => Some(format!("{node} has no lease of its volume at the moment")),
-        Some(RunningReport { current: false, .. }) => {
-            Some(format!("it is to be started anew on {node}"))
-        }
+        Some(_) if wanted.stopped => Some(format!("stopping on {node}")),
+        _ if !standing.leads => Some(format!("{node} does not currently hold the volume's lease")),
+        Some(RunningReport { current: false, .. }) => Some(format!("waiting to restart on {node}")),
         Some(RunningReport { ready: true, .. }) => None,
         Some(_) => Some(match failure {
-            Some(why) => format!("it started on {node} and does not answer yet; before: {why}"),
-            None => format!("it started on {node} and does not answer yet"),
+            Some(why) => format!("started on {node}, not responding yet; last failure: {why}"),
+            None => format!("started on {node}, not responding yet"),
         }),
         None => Some(match failure {
-            Some(why) => format!("it does not run on {node}: {why}"),
-            None => format!("it is about to start on {node}"),
+            Some(why) => format!("not running on {node}: {why}"),
+            None => format!("about to start on {node}"),
         }),
     }
 }
@@ -370,16 +368,16 @@ mod tests {
             let many = ServiceSpec { volume: None, ..spec(stopped) };
             reason_of_many(&many, Count { serving, others }, &[]).unwrap_or_default()
         };
-        assert_eq!(why(false, 2, 1), "2 of 3 instances answer as is wanted");
-        assert_eq!(why(false, 3, 1), "1 more are being stopped");
+        assert_eq!(why(false, 2, 1), "2/3 instances healthy and up to date");
+        assert_eq!(why(false, 3, 1), "stopping 1 other instance(s)");
         assert_eq!(why(false, 3, 0), "");
-        assert_eq!(why(true, 1, 1), "2 instances are being stopped");
+        assert_eq!(why(true, 1, 1), "stopping 2 instance(s)");
         assert_eq!(why(true, 0, 0), "");
         let (many, failed) = (ServiceSpec { volume: None, ..spec(false) }, ["eu-1", "us-1"]);
         let failed = failed.map(|name| Name::new(name).expect("a name"));
         assert_eq!(
             reason_of_many(&many, Count { serving: 1, others: 0 }, &failed).as_deref(),
-            Some("1 of 3 instances answer as is wanted; it fails on eu-1, us-1")
+            Some("1/3 instances healthy and up to date; failing on eu-1, us-1")
         );
     }
 
@@ -403,11 +401,11 @@ mod tests {
         for (stopped, standing, says) in [
             (false, standing(true, runs(true, true), true), None),
             (false, standing(true, None, false), Some("about to start")),
-            (false, standing(true, None, true), Some("does not run on eu-1: no such program")),
-            (false, standing(true, runs(false, true), false), Some("does not answer yet")),
-            (false, standing(true, runs(true, false), false), Some("started anew")),
-            (false, standing(false, runs(true, true), false), Some("no lease")),
-            (true, standing(true, runs(true, true), false), Some("being stopped")),
+            (false, standing(true, None, true), Some("not running on eu-1: no such program")),
+            (false, standing(true, runs(false, true), false), Some("not responding yet")),
+            (false, standing(true, runs(true, false), false), Some("waiting to restart")),
+            (false, standing(false, runs(true, true), false), Some("hold the volume's lease")),
+            (true, standing(true, runs(true, true), false), Some("stopping on")),
             (true, standing(false, None, false), None),
         ] {
             let why = reason(&spec(stopped), &node, Some(&standing));
@@ -416,7 +414,7 @@ mod tests {
                 None => assert_eq!(why, None),
             }
         }
-        assert!(reason(&spec(false), &node, None).is_some_and(|why| why.contains("not heard")));
+        assert!(reason(&spec(false), &node, None).is_some_and(|why| why.contains("not received")));
     }
 
     #[test]

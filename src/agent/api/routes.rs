@@ -35,37 +35,37 @@ fn add(cx: &Context, new: RouteSpec, replace: bool) -> Result<ChangeKind, ApiErr
     let usage = |text: String, hint: &str| Err(ApiError::new(ErrorCode::Usage, text).hint(hint));
     match &new.certificate {
         Some(_) if !route::may_be_tls(key) && !route::is_ssh(key) => {
-            return usage(format!("{key} has no use for a certificate"), "leave it out");
+            return usage(format!("{key} does not use a certificate"), "omit the certificate");
         }
         Some(name) => secrets::check_stored(cx, &view, name, key)?,
         None if route::is_ssh(key) => {
-            let text = format!("{key} needs a key that the nodes prove themselves with");
-            return usage(text, "name the secret that has one: --ssh-key NAME");
+            let text = format!("{key} needs an SSH host key");
+            return usage(text, "specify the secret that contains it: --ssh-key NAME");
         }
         None if route::needs_certificate(key) => {
-            let text = format!("{key} is within TLS, and there is no certificate for it");
-            return usage(text, "name the secret that has one: --certificate NAME");
+            let text = format!("{key} uses TLS and needs a certificate");
+            return usage(text, "specify the secret that contains it: --certificate NAME");
         }
         None => {}
     }
     let others = view.routes().map(|it| &it.spec).filter(|it| it.key != *key);
     secrets::check_key(key, new.certificate.as_ref(), others)?;
     if let Some(other) = route::contested(key, view.routes().map(|it| &it.spec.key)) {
-        return Err(ApiError::new(ErrorCode::Busy, format!("{key} needs the port of {other}"))
-            .hint(format!("give it another, or remove that one: flocker route rm {other}")));
+        return Err(ApiError::new(ErrorCode::Busy, format!("{key} uses the same port as {other}"))
+            .hint(format!("use another port, or remove that route: flocker route rm {other}")));
     }
     if let Some(service) = publisher(&view, key).filter(|_| view.route(key).is_none()) {
-        let text = format!("{key} needs a port that service {} publishes", service.name);
-        return Err(ApiError::new(ErrorCode::Busy, text).hint("give the route another port"));
+        let text = format!("{key} uses a port that service {} publishes", service.name);
+        return Err(ApiError::new(ErrorCode::Busy, text).hint("use another port for the route"));
     }
     let change = match view.route(key).map(|it| &it.spec) {
         None => ChangeKind::Created,
         Some(there) if *there == new => return Ok(ChangeKind::Unchanged),
         Some(there) if there.service != new.service && !replace => {
             let of = view.service(&there.service).map(|it| it.spec.name.to_string());
-            let of = of.as_deref().unwrap_or("a service that is gone");
-            return Err(ApiError::new(ErrorCode::Busy, format!("{key} leads to {of}"))
-                .hint("have it lead elsewhere from now on with --replace"));
+            let of = of.as_deref().unwrap_or("a removed service");
+            return Err(ApiError::new(ErrorCode::Busy, format!("{key} already points to {of}"))
+                .hint("use --replace to point it to another service"));
         }
         Some(_) => ChangeKind::Changed,
     };
@@ -87,7 +87,7 @@ fn remove(cx: &Context, text: &str) -> Result<RouteChanged, ApiError> {
             Some(it) => {
                 format!("{} publishes the port: remove it from 'ports' and deploy", it.name)
             }
-            None => "see which there are: flocker route ls".to_owned(),
+            None => "list them: flocker route ls".to_owned(),
         };
         ApiError::not_found(format!("there is no route {key}")).hint(hint)
     })?;

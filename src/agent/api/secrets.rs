@@ -40,7 +40,7 @@ pub(crate) fn handle(cx: &Context, request: SecretRequest) -> Result<SecretReply
             if !users.is_empty() {
                 let text = format!("secret {name} is used by {}", users.join(", "));
                 return Err(ApiError::new(ErrorCode::Busy, text)
-                    .hint("remove these first, or deploy them without it"));
+                    .hint("remove them first, or deploy them without the secret"));
             }
             write(cx, vec![Edit::DeleteSecret(name.clone())])?;
             (name, ChangeKind::Removed)
@@ -102,7 +102,7 @@ fn set(
     }
     let sealed = key.seal(name, value.bytes(), cx.random32()).map_err(|error| {
         ApiError::new(ErrorCode::Usage, format!("secret {name}: {error}"))
-            .hint("put what is larger into the service's volume or image")
+            .hint("store larger data in the service's volume or image")
     })?;
     let change = if present.is_some() { ChangeKind::Changed } else { ChangeKind::Created };
     let spec = SecretSpec { name: name.clone(), sealed, changed: cx.clock.wall() };
@@ -147,9 +147,10 @@ pub(crate) fn deployed(
                 change
             }
             SecretSource::File(_) | SecretSource::Environment(_) => {
-                let text = format!("secret {name} comes without its value");
+                let text = format!("the request has no value for secret {name}");
                 return Err(ApiError::new(ErrorCode::Usage, text).hint(
-                    "who reads a deployment file puts the values in: 'flocker deploy' does",
+                    "the client must resolve the values in a deployment file, as 'flocker \
+                     deploy' does",
                 ));
             }
         };
@@ -218,9 +219,9 @@ pub(crate) fn check_key<'a>(
     let Some(RouteSpec { key, certificate: Some(name), .. }) = others.find(differs) else {
         return Ok(());
     };
-    let text = format!("{route}: the clients of port {port} see another key");
+    let text = format!("{route}: port {port} already uses another host key");
     Err(ApiError::new(ErrorCode::BadManifest, text).hint(format!(
-        "name the secret {name}, as {key} does, or take another port, such as with 'ssh://anna@:2222'"
+        "use the secret {name}, as {key} does, or another port, such as 'ssh://anna@:2222'"
     )))
 }
 
@@ -231,7 +232,8 @@ fn fits(name: &SecretName, value: &[u8], route: &RouteKey) -> Result<(), ApiErro
             return SshKey::from_openssh(value).map(drop).map_err(|error| {
                 let text = format!("{route}: secret {name}: {error}");
                 ApiError::new(ErrorCode::BadManifest, text).hint(
-                    "the secret is the file that 'ssh-keygen -t ed25519 -N \"\" -f FILE' writes",
+                    "the secret must be a key file as written by 'ssh-keygen -t ed25519 -N \"\" \
+                     -f FILE'",
                 )
             });
         }
@@ -240,7 +242,7 @@ fn fits(name: &SecretName, value: &[u8], route: &RouteKey) -> Result<(), ApiErro
     };
     match (certificate, route) {
         (Ok(certificate), RouteKey::TlsName(host)) if !certificate.is_for(host) => {
-            Err(no_certificate(name, route, &format!("its certificate is not for {host}")))
+            Err(no_certificate(name, route, &format!("its certificate is not valid for {host}")))
         }
         (Ok(_), _) => Ok(()),
         (Err(error), _) => Err(no_certificate(name, route, &error)),
@@ -249,5 +251,5 @@ fn fits(name: &SecretName, value: &[u8], route: &RouteKey) -> Result<(), ApiErro
 
 fn no_certificate(name: &SecretName, route: &RouteKey, why: &dyn Display) -> ApiError {
     ApiError::new(ErrorCode::BadManifest, format!("{route}: secret {name}: {why}"))
-        .hint("the secret is a text in PEM: the certificate, those above it, and the private key")
+        .hint("the secret must be PEM text: the certificate, its chain, and the private key")
 }

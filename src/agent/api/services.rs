@@ -67,8 +67,8 @@ pub(super) async fn run(
             rollout::wait_for_updates(cx, &specs, within, &progress).await?;
             let stopped = specs.iter().filter(|spec| spec.stopped).count();
             let text = match (specs.len() - stopped, stopped) {
-                (running, 0) => format!("{running} of {running} services answer"),
-                (running, stopped) => format!("{running} services answer, {stopped} are stopped"),
+                (running, 0) => format!("{running}/{running} services ready"),
+                (running, stopped) => format!("{running} service(s) ready, {stopped} stopped"),
             };
             ServiceChanged { services, text }
         }
@@ -113,7 +113,7 @@ async fn restart(
         }
     }
     rollout::wait(cx, &[spec], SETTLED_WITHIN, progress).await?;
-    let text = format!("service {name} was started anew on {}", cx.name_of(master));
+    let text = format!("service {name} was restarted on {}", cx.name_of(master));
     Ok(ServiceChanged { services: vec![name.clone()], text })
 }
 
@@ -130,19 +130,24 @@ async fn replace_all(
     let within = replacing.saturating_mul(wanted.instances.into()).min(LONGEST_WAIT);
     let name = wanted.name.clone();
     rollout::wait(cx, &[wanted], within, progress).await?;
-    let text = format!("every instance of {name} was started anew");
+    let text = format!("all instances of {name} were restarted");
     Ok(ServiceChanged { services: vec![name], text })
 }
 
 /// Has the service's definition changed, and waits until this node knows it.
 pub(super) async fn amend(cx: &Arc<Context>, wanted: &ServiceSpec) -> Result<(), ApiError> {
     let (view, name) = (cx.map_view(), &wanted.name);
-    let listed = view.service(&wanted.id).ok_or_else(|| ApiError::not_found("it is gone"))?;
+    let listed = view
+        .service(&wanted.id)
+        .ok_or_else(|| ApiError::not_found("the service no longer exists"))?;
     let outcome = pending_edits::amend_service(cx, wanted, Amendment::to(listed, wanted)).await?;
     if let Outcome::Waits { number, why } = outcome {
-        let text = format!("service {name} stays as it is until its volume's master knows: {why}");
+        let text = format!(
+            "service {name} is unchanged until its volume's master applies the change: {why}"
+        );
         return Err(ApiError::new(ErrorCode::TimedOut, text).hint(format!(
-            "the order waits as edit {number}: flocker pending ls, flocker pending drop {number}"
+            "the change is pending as edit {number}: flocker pending ls, flocker pending drop \
+             {number}"
         )));
     }
     let is_so = |it: &ServiceSpec| {
@@ -163,7 +168,7 @@ async fn set_stopped(
     let spec = find_service(cx, name)?;
     let services = vec![name.clone()];
     if spec.stopped == stopped {
-        let state = if stopped { "stopped already" } else { "not stopped" };
+        let state = if stopped { "already stopped" } else { "not stopped" };
         return Ok(ServiceChanged { services, text: format!("service {name} is {state}") });
     }
     let wanted = ServiceSpec { stopped, ..spec };
@@ -172,11 +177,11 @@ async fn set_stopped(
     let has_volume = wanted.volume.is_some();
     rollout::wait(cx, &[wanted], within, progress).await?;
     let text = if stopped && has_volume {
-        format!("service {name} is stopped; its volume is kept and replicated as ever")
+        format!("service {name} is stopped; its volume is kept and still replicated")
     } else if stopped {
         format!("service {name} is stopped")
     } else {
-        format!("service {name} answers")
+        format!("service {name} is ready")
     };
     Ok(ServiceChanged { services, text })
 }
@@ -191,9 +196,10 @@ async fn scale(
     let instances = number_of(name, instances)?;
     let size = members_of(cx, name).len();
     if size > 0 {
-        let text = format!("{name} is a set of {size}, each with a volume of its own");
+        let text = format!("{name} is a set of {size}, each with its own volume");
         return Err(ApiError::new(ErrorCode::Usage, text).hint(format!(
-            "write 'instances: {instances}' into 'x-flocker' of {name} in its file, and deploy that"
+            "set 'instances: {instances}' under 'x-flocker' of {name} in its file, and deploy \
+             again"
         )));
     }
     let spec = find_service(cx, name)?;
@@ -206,8 +212,8 @@ async fn scale(
     }
     if wanted.stopped {
         let text = format!(
-            "service {name} is stopped; once it is started, {instances} of it run: flocker service \
-             start {name}"
+            "service {name} is stopped; it will run {instances} instance(s) once started: \
+             flocker service start {name}"
         );
         return Ok(ServiceChanged { services, text });
     }
@@ -216,8 +222,8 @@ async fn scale(
     let within = once.saturating_mul(u32::from(1 + changed / AT_ONCE)).min(LONGEST_WAIT);
     rollout::wait(cx, &[wanted], within, progress).await?;
     let text = match instances {
-        1 => format!("1 instance of {name} answers"),
-        _ => format!("{instances} instances of {name} answer"),
+        1 => format!("1 instance of {name} is ready"),
+        _ => format!("{instances} instances of {name} are ready"),
     };
     Ok(ServiceChanged { services, text })
 }
@@ -225,14 +231,13 @@ async fn scale(
 fn number_of(name: &Name, instances: u32) -> Result<u16, ApiError> {
     let usage = |text: String| ApiError::new(ErrorCode::Usage, text);
     if instances == 0 {
-        return Err(usage(format!("0 instances of {name} would be none at all")).hint(format!(
-            "stop it until you start it again: flocker service stop {name}; or forget it: flocker \
-             service rm {name}"
+        return Err(usage(format!("cannot scale {name} to 0 instances")).hint(format!(
+            "stop it: flocker service stop {name}; or remove it: flocker service rm {name}"
         )));
     }
     u16::try_from(instances).ok().filter(|number| *number <= MAX_INSTANCES).ok_or_else(|| {
-        usage(format!("{instances} instances of {name} are too many"))
-            .hint(format!("at most {MAX_INSTANCES} of one service run"))
+        usage(format!("cannot scale {name} to {instances} instances"))
+            .hint(format!("a service can have at most {MAX_INSTANCES} instances"))
     })
 }
 
@@ -248,25 +253,20 @@ fn check_without_volume(service: &ServiceSpec) -> Result<(), ApiError> {
     let (text, hint) = match (&service.member, &service.volume) {
         (Some(member), _) => (
             format!(
-                "{name} is one of the set {0}, each of which has a volume of its own",
+                "{name} is a member of the set {0}, in which each member has its own volume",
                 member.set
             ),
-            format!(
-                "say how many there are in 'instances' of {0} in its file, and deploy that",
-                member.set
-            ),
+            format!("set 'instances' of {0} in its file, and deploy again", member.set),
         ),
         (None, Some(_)) => (
-            format!("service {name} has a volume, and that is used in one place at a time"),
+            format!("service {name} has a volume, which only one instance can use at a time"),
             format!(
-                "with a volume each it can run several times: remove it (flocker service rm {name}, its \
-                 volume stays), and deploy it with 'instances' in 'x-flocker'"
+                "to run several instances with a volume each, remove it (flocker service rm \
+                 {name}; its volume is kept) and deploy it with 'instances' in 'x-flocker'"
             ),
         ),
         (None, None) if service.options().global || service.options().job => (
-            format!(
-                "service {name} is a job or a global service, whose instances cannot be counted"
-            ),
+            format!("service {name} is a job or a global service and cannot be scaled"),
             "change 'deploy.mode' or 'depends_on' in its file".to_owned(),
         ),
         (None, None) => return Ok(()),
@@ -281,7 +281,7 @@ async fn details(ops: &AgentOperations, name: &Name) -> Result<ServiceDetails, A
     let mut status = status?;
     let at = status.services.iter().position(|it| it.id == spec.id);
     let service = at.map(|at| status.services.swap_remove(at));
-    let service = service.ok_or_else(|| ApiError::not_found(format!("{name} is gone")))?;
+    let service = service.ok_or_else(|| ApiError::not_found(format!("{name} no longer exists")))?;
     let running_for_ms = standings.iter().filter_map(|it| it.runs).map(|runs| runs.for_ms).min();
     let mut failures: Vec<_> = standings.into_iter().flat_map(|it| it.failures).collect();
     failures.sort_by_key(|failure| std::cmp::Reverse(failure.at));

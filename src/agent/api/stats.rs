@@ -80,7 +80,7 @@ async fn look(cx: &Arc<Context>) -> BTreeMap<ServiceId, (ServiceId, BootTime, St
         match stats {
             Ok(stats) => Some((instance.service, (of, cx.now(), stats))),
             Err(error) => {
-                tracing::debug!(service = %of, %error, "nobody knows what it takes");
+                tracing::debug!(service = %of, %error, "cannot read the service's resource usage");
                 None
             }
         }

@@ -301,12 +301,16 @@ fn attention(
     let meant: BTreeSet<_> = sources.services.iter().filter(|s| s.stopped).map(|s| s.id).collect();
     let nowhere = |s: &&ServiceStatus| s.state == ServiceState::Stopped && !meant.contains(&s.id);
     for service in services.iter().filter(nowhere) {
-        let text = format!("service {} runs nowhere{}", service.name, why(sources, service));
+        let text =
+            format!("service {} is not running on any node{}", service.name, why(sources, service));
         say(Severity::Critical, text, None);
     }
     for service in services.iter().filter(|s| s.state == ServiceState::Unhealthy) {
-        let text =
-            format!("service {} fails its health check{}", service.name, why(sources, service));
+        let text = format!(
+            "service {} is failing its health check{}",
+            service.name,
+            why(sources, service)
+        );
         say(Severity::Warning, text, Some(format!("flocker service logs {}", service.name)));
     }
     for service in services {
@@ -332,7 +336,8 @@ fn attention(
 fn about_nodes(sources: &Sources, say: &mut impl FnMut(Severity, String, Option<String>)) {
     for (store, _) in sources.reports.iter().filter(|(_, report)| report.disk_full) {
         let text = format!(
-            "the disk of node {} is full: it takes nothing over, and no changes of the map",
+            "the disk of node {} is full: it cannot take over volumes or store changes to the \
+             cluster map",
             sources.name(*store)
         );
         say(Severity::Critical, text, None);
@@ -340,8 +345,9 @@ fn about_nodes(sources: &Sources, say: &mut impl FnMut(Severity, String, Option<
     for (store, report) in &sources.reports {
         if report.condemned {
             let text = format!(
-                "node {} votes and leads no more: its state folder was restored from a backup or a snapshot, \
-                 or copied. Stop its agent, move the folder away and join again",
+                "node {} can no longer vote or be master: its state directory was restored from \
+                 a backup or a snapshot, or copied. Stop its agent, move the directory away and \
+                 join again",
                 sources.name(*store)
             );
             say(Severity::Critical, text, None);
@@ -351,7 +357,7 @@ fn about_nodes(sources: &Sources, say: &mut impl FnMut(Severity, String, Option<
         }
     }
     for node in sources.nodes.iter().filter(|n| n.liveness == Liveness::Suspected) {
-        say(Severity::Warning, format!("node {} does not answer", node.name), None);
+        say(Severity::Warning, format!("node {} is not responding", node.name), None);
     }
 }
 
@@ -381,24 +387,24 @@ fn about_volume(
         }
         VolumeState::Electing => say(
             Severity::Critical,
-            format!("volume {} has no master at the moment", volume.name),
+            format!("volume {} currently has no master", volume.name),
             Some(promotion(sources, volume).unwrap_or_else(|| "flocker status".into())),
         ),
         VolumeState::Frozen => say(
             Severity::Critical,
-            format!("volume {} stands still: its master hears too few of its voters", volume.name),
+            format!("volume {} is frozen: its master cannot reach a quorum of voters", volume.name),
             promotion(sources, volume),
         ),
         _ => {}
     }
     if let Some(why) = &volume.snapshot_error {
-        let text = format!("no snapshots of volume {} are taken: {why}", volume.name);
+        let text = format!("snapshots of volume {} are failing: {why}", volume.name);
         say(Severity::Warning, text, Some(format!("flocker volume show {}", volume.name)));
     }
     for (store, copy) in sources.copies(volume.id) {
         let Some(why) = &copy.damage else { continue };
         let node = sources.name(store);
-        let text = format!("volume {}: the copy on {node} is damaged: {why}", volume.name);
+        let text = format!("volume {}: the replica on {node} is damaged: {why}", volume.name);
         say(Severity::Warning, text, Some(format!("flocker volume scrub {}", volume.name)));
     }
     for Late { node, lag, limit, has_newest, error } in late(sources, volume) {
@@ -415,7 +421,7 @@ fn about_volume(
         say(
             Severity::Warning,
             format!(
-                "volume {}: branch {} on {} keeps writes that were not replicated",
+                "volume {}: branch {} on {} holds unreplicated writes",
                 volume.name, branch.name, branch.node
             ),
             Some(format!("flocker volume branch show {} {}", volume.name, branch.name)),
@@ -426,18 +432,22 @@ fn about_volume(
 /// What a node says of its own disks and ports.
 fn node_trouble(node: &Name, report: &Report) -> Vec<String> {
     let docker = report.docker_lost.then(|| {
-        format!("Docker on node {node} does not answer: its containers run on, and none is started there")
+        format!(
+            "Docker on node {node} is not responding: its containers keep running, but none can \
+             be started"
+        )
     });
     let storage = report.storage_trouble.iter().map(|trouble| format!("node {node}: {trouble}"));
     let storage = docker.into_iter().chain(storage);
     let ports = report.closed_ports.iter().map(|(port, why)| {
-        format!("node {node} takes no connections to port {port} for services: {why}")
+        format!("node {node} cannot accept service connections on port {port}: {why}")
     });
-    let links = report.closed_links.iter().map(|why| {
-        format!("containers on node {node} don't reach the services that they link to: {why}")
-    });
+    let links = report
+        .closed_links
+        .iter()
+        .map(|why| format!("containers on node {node} cannot reach their linked services: {why}"));
     let names = report.closed_names.iter();
-    let names = names.map(|why| format!("node {node} turns clients away from {why}"));
+    let names = names.map(|why| format!("node {node} rejects clients of {why}"));
     let acme = report.acme_failures.iter();
     let acme = acme.map(|why| format!("node {node} cannot obtain a certificate for {why}"));
     storage.chain(ports).chain(links).chain(names).chain(acme).collect()
@@ -459,7 +469,7 @@ fn kept_apart(
     (holders.len() < wanted && others > 0 && free.all(|n| n.storage.as_ref() != Some(kind))).then(
         || {
             format!(
-                "volume {} has {} of {wanted} copies: no other node keeps volumes on {kind}",
+                "volume {} has {} of {wanted} replicas: no other node stores volumes on {kind}",
                 volume.name,
                 holders.len()
             )

@@ -96,7 +96,7 @@ impl TokenOperations for AgentOperations {
         let cx = &self.cx;
         require_member(cx)?;
         if request.tokens.len() > MAX_REVOKED {
-            let text = format!("at most {MAX_REVOKED} tokens are revoked at once");
+            let text = format!("at most {MAX_REVOKED} tokens can be revoked at once");
             return Err(ApiError::new(ErrorCode::Usage, text));
         }
         let view = cx.map_view();
@@ -124,26 +124,25 @@ fn checked(request: &TokenCreate) -> Result<Option<u32>, ApiError> {
     let life = Duration::from_millis(request.valid_for_ms);
     if life.is_zero() || life > LONGEST {
         return Err(usage(
-            "a token lives for a millisecond at least and 30 days at most".to_owned(),
+            "a token's lifetime must be between 1 millisecond and 30 days".to_owned(),
         ));
     }
     if request.uses.is_some_and(|uses| !(1..=MAX_USES).contains(&uses)) {
-        return Err(usage(format!("a token is for 1 to {MAX_USES} nodes, or for any number")));
+        return Err(usage(format!("a token must allow 1 to {MAX_USES} uses, or unlimited uses")));
     }
     if let Some(note) = &request.note
         && (note.len() > MAX_NOTE_BYTES || note.chars().any(char::is_control))
     {
         return Err(usage(format!(
-            "a note has at most {MAX_NOTE_BYTES} bytes and no control characters"
+            "a note must have at most {MAX_NOTE_BYTES} bytes and no control characters"
         )));
     }
     match (&request.name, request.uses) {
         // A name can be taken once.
         (Some(_), None) => Ok(Some(1)),
-        (Some(_), Some(uses)) if uses > 1 => Err(usage(
-            "a token that gives its node a name is for one node, since no other can have the name"
-                .to_owned(),
-        )),
+        (Some(_), Some(uses)) if uses > 1 => {
+            Err(usage("a token that assigns a node name can be used only once".to_owned()))
+        }
         (_, uses) => Ok(uses),
     }
 }
@@ -223,7 +222,11 @@ pub(crate) async fn clear(
             cx.map.edit(stale.iter().copied().map(Edit::DeleteToken).collect::<Vec<_>>())?;
             for token in stale {
                 if let Err(error) = redemptions.forget(token) {
-                    tracing::warn!(%token, %error, "the count of a token that is gone stays");
+                    tracing::warn!(
+                        %token,
+                        %error,
+                        "cannot remove the use count of a deleted token"
+                    );
                 }
             }
         }

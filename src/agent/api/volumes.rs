@@ -46,8 +46,8 @@ pub(crate) async fn run(
         VolumeRequest::Set { volume, policy, dry_run } => set(cx, &volume, policy, dry_run).await?,
         VolumeRequest::Remove { volume, keep_ms, dry_run } => {
             if !TRASH.contains(&keep_ms) {
-                let text = "a volume stays in the trash from a second to ten years";
-                return Err(ApiError::new(ErrorCode::Usage, text).hint("--keep 7d is usual"));
+                let text = "the trash retention period must be between 1 second and 10 years";
+                return Err(ApiError::new(ErrorCode::Usage, text).hint("for example: --keep 7d"));
             }
             lookup::require_unambiguous_volume(cx, &volume)?;
             trash::remove(cx, &volume, Duration::from_millis(keep_ms), dry_run).await?
@@ -114,14 +114,15 @@ async fn create(
 ) -> Result<VolumeChanged, ApiError> {
     let taken = ops.cx.map_view().volume_named(&name).is_some();
     if taken {
-        let text = format!("there is a volume {name} already");
-        return Err(ApiError::new(ErrorCode::Usage, text)
-            .hint(format!("choose another name, or change it: flocker volume set {name}")));
+        let text = format!("volume {name} already exists");
+        return Err(ApiError::new(ErrorCode::Usage, text).hint(format!(
+            "choose another name, or change the existing volume: flocker volume set {name}"
+        )));
     }
     fits(&policy.onto(&VolumePolicy::for_new_volume()))?;
     let volumes = vec![VolumeDraft { name: name.clone(), policy }];
     let reply = ops.deploy(Deployment { volumes, ..Deployment::default() }).await?;
-    let text = format!("volume {name} is made");
+    let text = format!("volume {name} was created");
     Ok(VolumeChanged { warnings: reply.warnings, ..changed(&name, text) })
 }
 
@@ -139,14 +140,14 @@ async fn set(
     let wanted = VolumeSpec { policy: draft.onto(&volume.spec.policy), ..volume.spec.clone() };
     fits(&wanted.policy)?;
     if wanted == volume.spec {
-        return Ok(changed(name, format!("volume {name} is kept so already")));
+        return Ok(changed(name, format!("volume {name} already has these settings")));
     }
     let change = flocker_gossip::map::Amendment::to(&volume, &wanted).describe();
     if dry_run {
         let text = format!("volume {name} would be changed: {change}");
         return Ok(VolumeChanged { dry_run, ..changed(name, text) });
     }
-    trash::amend(cx, &volume, &wanted, format!("volume {name} is changed: {change}")).await
+    trash::amend(cx, &volume, &wanted, format!("volume {name} was changed: {change}")).await
 }
 
 async fn clone(
@@ -158,15 +159,15 @@ async fn clone(
     progress: &mpsc::Sender<Progress>,
 ) -> Result<VolumeChanged, ApiError> {
     if names.is_empty() || names.len() > MAX_CLONES {
-        let text = format!("from 1 to {MAX_CLONES} volumes can be cloned at a time");
+        let text = format!("specify 1 to {MAX_CLONES} clones");
         return Err(ApiError::new(ErrorCode::Usage, text));
     }
     let distinct: std::collections::BTreeSet<&Name> = names.iter().collect();
     let view = cx.map_view();
     let taken = names.iter().find(|name| view.volume_named(name).is_some());
     if let Some(name) = taken.or_else(|| names.first().filter(|_| distinct.len() < names.len())) {
-        let text = format!("the name {name} is taken");
-        return Err(ApiError::new(ErrorCode::Usage, text).hint("choose another"));
+        let text = format!("the name {name} is already in use");
+        return Err(ApiError::new(ErrorCode::Usage, text).hint("choose another name"));
     }
     let found = find(cx, volume, snapshot.as_deref().unwrap_or("newest")).await?;
     let policy = draft.onto(&found.volume.spec.policy);
@@ -174,9 +175,8 @@ async fn clone(
     let nodes = &found.snapshot.nodes;
     let here = nodes.contains(&cx.me).then_some(cx.me);
     let node = here.or_else(|| nodes.iter().copied().find(|node| cx.is_live(*node)));
-    let node = node.ok_or_else(|| {
-        ApiError::new(ErrorCode::CannotPlace, "no node that lives holds the snapshot")
-    })?;
+    let node =
+        node.ok_or_else(|| ApiError::new(ErrorCode::CannotPlace, "no live node has the snapshot"))?;
     let (volume, snapshot) = (found.volume.spec.id, found.snapshot.info.guid);
     let new = names.clone();
     let order = SnapshotCommand::Clone { volume, snapshot, names, policy: Box::new(policy) };
@@ -200,23 +200,24 @@ async fn restore(
     let shown = tree::shown(&path);
     let Some(info) = there else {
         let snapshot = found.snapshot.name();
-        let text = format!("snapshot {snapshot} of {name} has nothing at '{shown}'");
+        let text = format!("snapshot {snapshot} of {name} does not contain '{shown}'");
         return Err(ApiError::not_found(text)
-            .hint(format!("look where it is: flocker snapshot browse {name} {snapshot}")));
+            .hint(format!("list its files: flocker snapshot browse {name} {snapshot}")));
     };
     if dry_run {
-        let what = if info.is_folder() { "the folder" } else { "the file" };
+        let what = if info.is_folder() { "the directory" } else { "the file" };
         let text = match into {
             Some(into) => format!("{what} {shown} would be written to {}", into.display()),
             None => format!(
-                "{what} {shown} of {} would be put back; what is there now would be kept beside it",
+                "{what} {shown} from {} would be restored; the current version would be kept \
+                 next to it",
                 format_time(found.snapshot.info.taken_at)
             ),
         };
         return Ok(VolumeChanged { dry_run, ..changed(&name, text) });
     }
     if path.is_empty() {
-        let text = "a volume as a whole is not restored but taken back";
+        let text = "to restore a whole volume, roll it back";
         let snapshot = found.snapshot.name();
         return Err(ApiError::new(ErrorCode::Usage, text)
             .hint(format!("flocker snapshot rollback {name} {snapshot}")));
@@ -239,18 +240,17 @@ pub(super) async fn rollback(
     let master = master(cx, id)?;
     let name = found.snapshot.name();
     if !found.snapshot.nodes.contains(&master) {
-        let text = format!("{}, which leads {volume}, has no snapshot {name}", cx.name_of(master));
-        return Err(ApiError::new(ErrorCode::CannotPlace, text).hint(format!(
-            "make a volume of it instead: flocker volume clone {volume}@{name} NEWNAME"
-        )));
+        let text =
+            format!("{}, the master of {volume}, has no snapshot {name}", cx.name_of(master));
+        return Err(ApiError::new(ErrorCode::CannotPlace, text)
+            .hint(format!("clone it instead: flocker volume clone {volume}@{name} NEWNAME")));
     }
     if dry_run {
         let service = cx.service_of(id);
-        let stops = service.map_or_else(String::new, |s| {
-            format!("; {} would be stopped for it and started again", s.name)
-        });
+        let stops =
+            service.map_or_else(String::new, |s| format!("; {} would be restarted", s.name));
         let at = format_time(found.snapshot.info.taken_at);
-        let text = format!("volume {volume} would be taken back to {name} of {at}{stops}");
+        let text = format!("volume {volume} would be rolled back to {name} from {at}{stops}");
         let snapshot = Some(selector::id(&found.snapshot.info.guid));
         return Ok(VolumeChanged { dry_run, snapshot, ..changed(volume, text) });
     }
@@ -371,9 +371,9 @@ fn entries(cx: &Context, volume: &Name, catalog: &Catalog) -> Vec<BranchEntry> {
 /// Why a branch of this name was kept. Whoever sets one aside names it so.
 pub(crate) fn why(branch: &str) -> &'static str {
     if branch.starts_with("before-") {
-        "the state before a roll-back"
+        "the state before a rollback"
     } else if branch.starts_with("by-hand-") {
-        "what somebody wrote to a copy by hand"
+        "manual writes to a replica"
     } else {
         "writes that were not replicated when another node took over"
     }

@@ -85,7 +85,9 @@ pub(crate) async fn with_tree<T: Send + 'static>(
     let task = tokio::task::spawn_blocking(move || {
         work(&*open(&all, &runtime, volume, info.guid, &nodes)?)
     });
-    let done = task.await.map_err(|e| ApiError::internal(format!("it was cut short: {e}")))?;
+    let done = task
+        .await
+        .map_err(|e| ApiError::internal(format!("the operation was interrupted: {e}")))?;
     done.map_err(|e| of_backend(&e))
 }
 
@@ -158,7 +160,9 @@ pub(crate) async fn browse(
             Some(info) if !info.is_folder() => {
                 Ok(Listing { snapshot, folder: false, entries: vec![file_entry(info)] })
             }
-            None => Err(BackendError::NotThere { what: "file or folder", path: tree::shown(path) }),
+            None => {
+                Err(BackendError::NotThere { what: "file or directory", path: tree::shown(path) })
+            }
             Some(_) => {
                 let listed = look.list(path, after.as_ref().map(FilePath::as_bytes), most)?;
                 let entries = listed.into_iter().map(file_entry).collect();
@@ -200,7 +204,7 @@ pub(crate) async fn file(
     let info = with_tree(cx, &found, move |tree| tree.look(&there)).await?;
     if info.is_none_or(|info| info.kind != FileKind::File) {
         let text = format!("there is no file at '{}' in that snapshot", tree::shown(&path));
-        return Err(ApiError::not_found(text).hint("list the folder that it should be in"));
+        return Err(ApiError::not_found(text).hint("list its parent directory"));
     }
     let (sender, receiver) = mpsc::channel(PIECES);
     let cx = Arc::clone(cx);
@@ -209,7 +213,7 @@ pub(crate) async fn file(
         let read = with_tree(&cx, &found, move |tree| {
             let mut pieces = io::BufWriter::with_capacity(PIECE, Pieces(pieces));
             tree.read(&path, 0, &mut pieces)?;
-            io::Write::flush(&mut pieces).map_err(|e| BackendError::io("pass on", "a file", e))
+            io::Write::flush(&mut pieces).map_err(|e| BackendError::io("send", "a file", e))
         });
         if let Err(error) = read.await {
             // A reader that is gone needs no error.

@@ -105,9 +105,15 @@ pub(crate) async fn gather(
                 }
             }
             Some(Ok((node, Err(error)))) => {
-                tracing::debug!(node = %node.short(), %error, "a node does not say what it holds");
+                tracing::debug!(
+                    node = %node.short(),
+                    %error,
+                    "cannot get a node's snapshot inventory"
+                );
             }
-            Some(Err(error)) => tracing::warn!(%error, "a question for snapshots was cut short"),
+            Some(Err(error)) => {
+                tracing::warn!(%error, "a snapshot inventory request was interrupted")
+            }
         }
     }
     branches.sort_by(|a, b| (&a.1.name, a.0).cmp(&(&b.1.name, b.0)));
@@ -158,7 +164,7 @@ async fn page(
     }
     match call_peer(cx, node, &Request::Holding { volume, before }, WITHIN).await? {
         Reply::Holding(holding) => Ok(holding),
-        other => Err(ApiError::internal(format!("an answer that makes no sense: {other:?}"))),
+        other => Err(ApiError::internal(format!("unexpected response: {other:?}"))),
     }
 }
 

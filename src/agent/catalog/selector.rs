@@ -66,9 +66,8 @@ pub(crate) fn choose(
     let may_be_newer = |at| line.last().is_none_or(|last| last.info.taken_at <= at);
     let wants_newer = is_newest || moment(text, now).is_some_and(may_be_newer);
     if let Some(master) = catalog.unheard.as_ref().filter(|_| wants_newer) {
-        let text =
-            format!("{master} leads {volume} and does not say in time which snapshots it has");
-        let hint = "try again in a moment, or name a snapshot by its number: flocker snapshot ls";
+        let text = format!("{master}, the master of {volume}, did not list its snapshots in time");
+        let hint = "try again in a moment, or specify a snapshot by number: flocker snapshot ls";
         return Err(ApiError::new(ErrorCode::Busy, text).hint(format!("{hint} {volume}")));
     }
     if is_newest {
@@ -85,10 +84,10 @@ pub(crate) fn choose(
         return found.cloned().ok_or_else(|| {
             let oldest = line.first().map_or_else(
                 || "it has none yet".to_owned(),
-                |first| format!("the oldest is of {}", format_time(first.info.taken_at)),
+                |first| format!("the oldest is from {}", format_time(first.info.taken_at)),
             );
             let text =
-                format!("volume {volume} has no snapshot of {} or before", format_time(moment));
+                format!("volume {volume} has no snapshot from {} or earlier", format_time(moment));
             ApiError::not_found(format!("{text}: {oldest}")).hint(list)
         });
     }
@@ -106,9 +105,9 @@ fn branch(text: &str, volume: &Name, catalog: &Catalog) -> Result<Option<Known>,
             }
             Some(known) if known.info.guid == branch.tip.guid => known.nodes.push(*node),
             Some(_) => {
-                let text = format!("several nodes keep a branch {text} of {volume}");
+                let text = format!("several nodes have a branch {text} of {volume}");
                 return Err(ApiError::new(ErrorCode::Usage, text)
-                    .hint("name one by its id: flocker volume branch ls -o wide"));
+                    .hint("specify one by id: flocker volume branch ls -o wide"));
             }
         }
     }
@@ -122,9 +121,9 @@ fn by_id(text: &str, volume: &Name, catalog: &Catalog) -> Result<Known, ApiError
         let shown: String =
             text.chars().take(60).map(|c| if c.is_control() { '?' } else { c }).collect();
         let text = format!(
-            "'{shown}' names no snapshot and no branch of {volume}: give a time such as \
-             2026-11-27T10:15, an age such as '10m ago', an epoch with its number such as 3/17, or \
-             the first letters of an id"
+            "'{shown}' matches no snapshot or branch of {volume}: specify a time such as \
+             2026-11-27T10:15, an age such as '10m ago', an epoch and number such as 3/17, or an \
+             id prefix"
         );
         return Err(ApiError::new(ErrorCode::Usage, text));
     }
@@ -150,10 +149,14 @@ fn by_id(text: &str, volume: &Name, catalog: &Catalog) -> Result<Known, ApiError
     });
     match fits.len() {
         1 => Ok(fits.remove(0)),
-        0 => Err(ApiError::not_found(format!("no snapshot of {volume} has an id with {text}"))),
+        0 => Err(ApiError::not_found(format!(
+            "no snapshot of {volume} has an id starting with {text}"
+        ))),
         many => {
-            let text =
-                format!("{many} snapshots of {volume} have an id with {text}: give more of it");
+            let text = format!(
+                "{many} snapshots of {volume} have an id starting with {text}: use a longer \
+                     prefix"
+            );
             Err(ApiError::new(ErrorCode::Usage, text))
         }
     }

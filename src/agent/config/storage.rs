@@ -31,9 +31,9 @@ impl std::error::Error for NoStorage {}
 impl fmt::Display for NoStorage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
-            "write auto, dir, btrfs (a file system that is made in a file), btrfs:FOLDER with an \
-             absolute path on a btrfs, device:PATH with the absolute path of a blank block device, \
-             or zfs:POOL/DATASET",
+            "expected auto, dir, btrfs (a file system created in a file), btrfs:DIR with \
+             an absolute path on btrfs, device:PATH with the absolute path of a blank block \
+             device, or zfs:POOL/DATASET",
         )
     }
 }

@@ -16,23 +16,23 @@ pub(crate) enum StepError {
     Backend(#[from] BackendError),
     #[error(transparent)]
     Engine(#[from] EngineError),
-    #[error("cannot fetch a fresher snapshot: {0}")]
+    #[error("cannot fetch a newer snapshot: {0}")]
     Replicate(#[from] ReplicateError),
     #[error(transparent)]
     Promoted(#[from] PromotedError),
-    #[error("cannot write to the map: {0}")]
+    #[error("cannot write to the cluster map: {0}")]
     Map(#[from] MapError),
     #[error(transparent)]
     Lease(#[from] LeaseError),
-    #[error("a copy that is not wanted here any more is kept: {0}")]
+    #[error("a surplus replica cannot be removed yet: {0}")]
     Kept(String),
     #[error("{0}")]
     Archived(String),
-    #[error("how old its snapshots are is not known: no other node has confirmed the time")]
+    #[error("the age of its snapshots is unknown: no other node has confirmed the time")]
     TimeUnproven,
-    #[error("the volume stays here until another node has all of it: {0}")]
+    #[error("the volume stays here until another node has all its data: {0}")]
     NotGivenUp(String),
-    #[error("the lease on volume {0} ended before the step was done")]
+    #[error("the lease on volume {0} expired before the step finished")]
     LeaseEnded(VolumeId),
     #[error("cannot start the container: {0}")]
     Image(String),
@@ -42,9 +42,9 @@ pub(crate) enum StepError {
     Secrets(String),
     #[error("the deployed files are not on this node: {0}")]
     Files(String),
-    #[error("cannot make or remove an instance's folder: {0}")]
+    #[error("cannot create or remove an instance's directory: {0}")]
     Folder(#[from] std::io::Error),
-    #[error("work on the disk was cut short: {0}")]
+    #[error("a disk operation was interrupted: {0}")]
     Cut(#[from] tokio::task::JoinError),
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn of_backend(error: &BackendError) -> ApiError {
     let message = error.to_string();
     match message.split_once(": ") {
         Some((what, hint)) if code == ErrorCode::NotFound => ApiError::new(code, what).hint(hint),
-        _ => ApiError::new(code, message).hint("nothing is lost; see flocker status"),
+        _ => ApiError::new(code, message).hint("no data was lost; see flocker status"),
     }
 }
 

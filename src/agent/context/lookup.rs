@@ -19,7 +19,7 @@ pub(crate) fn require_master(cx: &Context, volume: VolumeId) -> Result<(), ApiEr
     }
     Err(ApiError::new(
         ErrorCode::Fenced,
-        format!("{} is not the master of this volume any more", cx.name),
+        format!("{} is no longer the master of this volume", cx.name),
     )
     .hint("try again in a moment"))
 }
@@ -83,7 +83,7 @@ fn unambiguous(
         return Ok(());
     }
     Err(ApiError::new(ErrorCode::Usage, format!("several projects use the name {name}"))
-        .hint(format!("name one of: {}", names.join(", "))))
+        .hint(format!("specify one of: {}", names.join(", "))))
 }
 
 pub(crate) fn find_volume(cx: &Context, name: &Name) -> Result<Arc<Listed<VolumeSpec>>, ApiError> {
@@ -101,12 +101,13 @@ pub(crate) fn find_volume(cx: &Context, name: &Name) -> Result<Arc<Listed<Volume
         if let Some(group) =
             view.projects().find_map(|it| member_of(&it.spec)).filter(|it| it != name)
         {
-            return error
-                .hint(format!("it is the directory {name} of the group {group}: name that"));
+            return error.hint(format!(
+                "it is the directory {name} of the group {group}: specify the group"
+            ));
         }
         let in_trash = trashed_volumes(&cx.map_view()).iter().any(|it| it.name == *name);
         error.hint(if in_trash {
-            format!("one of that name is in the trash: flocker volume undelete {name}")
+            format!("a volume of that name is in the trash: flocker volume undelete {name}")
         } else {
             "list them: flocker volume ls".to_owned()
         })
@@ -118,8 +119,8 @@ pub(crate) fn master(cx: &Context, volume: VolumeId) -> Result<StoreId, ApiError
         return Ok(cx.me);
     }
     remote_master(cx, volume).filter(|master| cx.is_live(*master)).ok_or_else(|| {
-        ApiError::new(ErrorCode::Fenced, "the volume has no master at the moment")
-            .hint("see what it waits for: flocker status")
+        ApiError::new(ErrorCode::Fenced, "the volume currently has no master")
+            .hint("see what it is waiting for: flocker status")
     })
 }
 
@@ -161,7 +162,9 @@ pub(crate) fn require_member(cx: &Context) -> Result<(), ApiError> {
     if !is_removed(&cx.map_view(), cx.me) {
         return Ok(());
     }
-    let text = format!("{} was removed from the cluster and changes nothing in it", cx.name);
-    Err(ApiError::new(ErrorCode::NotPermitted, text)
-        .hint("run this on another node; to use this machine again, move its state folder away and join as a new node"))
+    let text = format!("{} was removed from the cluster and cannot make changes", cx.name);
+    Err(ApiError::new(ErrorCode::NotPermitted, text).hint(
+        "run this on another node; to reuse this machine, move its state directory away and \
+             join as a new node",
+    ))
 }

@@ -69,7 +69,7 @@ pub(crate) async fn record_move(cx: &Context, volume: VolumeId, moved: LastMove)
     }
     let written = tokio::task::spawn_blocking(move || map.edit(edits)).await;
     if !matches!(written, Ok(Ok(()))) {
-        tracing::warn!(%volume, outcome = ?written, "a move was not recorded");
+        tracing::warn!(%volume, outcome = ?written, "cannot record a move");
     }
 }
 

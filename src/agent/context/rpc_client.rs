@@ -20,13 +20,15 @@ pub(crate) async fn call_peer(
 ) -> Result<Reply, ApiError> {
     let bytes = rpc::encode(request).map_err(|e| ApiError::internal(e.to_string()))?;
     let answer = cx.wire.call(to, Kind::Agent, bytes, deadline).await.map_err(|e| {
-        ApiError::internal(format!("node {} does not answer: {e}", cx.name_of(to)))
-            .hint("see which nodes live: flocker status")
+        ApiError::internal(format!("node {} is not responding: {e}", cx.name_of(to)))
+            .hint("see which nodes are up: flocker status")
     })?;
     match rpc::decode(&answer) {
         Ok(Reply::Refused(error)) => Err(error),
         Ok(reply) => Ok(reply),
-        Err(e) => Err(ApiError::internal(format!("node {} answers: {e}", cx.name_of(to)))),
+        Err(e) => {
+            Err(ApiError::internal(format!("invalid response from node {}: {e}", cx.name_of(to))))
+        }
     }
 }
 
@@ -51,8 +53,8 @@ pub(crate) fn is_unknown(error: &ApiError, request: &str) -> bool {
 }
 
 pub(crate) fn unexpected_reply(reply: &Reply) -> ApiError {
-    ApiError::internal(format!("an answer that makes no sense: {reply:?}"))
-        .hint("are all nodes of one version? flocker status")
+    ApiError::internal(format!("unexpected response: {reply:?}"))
+        .hint("check that all nodes run the same version: flocker status")
 }
 
 #[cfg(test)]
@@ -71,8 +73,8 @@ mod tests {
         let request = Request::HaveImage { volume, image: "postgres:17".to_owned() };
         let bytes = rpc::encode(&request).expect("encodes");
         let said = rpc::decode::<Older>(&bytes).expect_err("it is newer").to_string();
-        let told = ApiError::internal(format!("node b does not answer: {said}"));
+        let told = ApiError::internal(format!("node b is not responding: {said}"));
         assert!(is_unknown(&told, "HaveImage") && !is_unknown(&told, "MayLead"));
-        assert!(!is_unknown(&ApiError::internal("node b does not answer"), "HaveImage"));
+        assert!(!is_unknown(&ApiError::internal("node b is not responding"), "HaveImage"));
     }
 }

@@ -105,10 +105,10 @@ pub(crate) fn peer_can_receive(cx: &Context, volume: VolumeId, store: StoreId) -
 /// The error with which this node refuses a volume.
 pub(crate) fn refusal(cx: &Context, obstacle: &Obstacle) -> ApiError {
     let hint = match obstacle {
-        Obstacle::DiskFull => "free some space there, or name another node",
-        Obstacle::NoDocker => "start dockerd there, or name another node",
-        Obstacle::Abstaining(_) => "try again then, or name another node",
-        _ => "name another node",
+        Obstacle::DiskFull => "free some space there, or choose another node",
+        Obstacle::NoDocker => "start dockerd there, or choose another node",
+        Obstacle::Abstaining(_) => "try again later, or choose another node",
+        _ => "choose another node",
     };
     ApiError::new(ErrorCode::CannotPlace, format!("node {} {obstacle}", cx.name)).hint(hint)
 }

@@ -51,15 +51,14 @@ pub(super) fn engine(
         let planned = deployment.services.iter().find(|s| s.name == *name).map(|s| &s.engine);
         let there = || existing.services.get(name).map(|s| &s.engine);
         let (Some(service), Some(other)) = (ids.get(name), planned.or_else(there)) else {
-            let what = format!("service {} links to {name}, which is nowhere", draft.name);
+            let what = format!("service {} links to {name}, which does not exist", draft.name);
             return Err(bad(what).hint("add it to the file, or deploy it first"));
         };
         let port = other.container().and_then(|container| container.port);
         let Some(port) = port.filter(|port| *port != 0) else {
-            let what = format!("service {} links to {name}, whose port is not known", draft.name);
-            return Err(bad(what).hint(format!(
-                "{name} must be a container that says in 'expose' which port it listens on"
-            )));
+            let what = format!("service {} links to {name}, whose port is unknown", draft.name);
+            return Err(bad(what)
+                .hint(format!("{name} must be a container that declares its port in 'expose'")));
         };
         container.links.insert(alias.clone(), Link { service: *service, port });
     }
@@ -101,7 +100,7 @@ mod tests {
         alone.services.remove(0);
         assert!(run(&alone, &after(&first)).expect("plans").services.is_empty());
         let error = run(&alone, &Existing::default()).expect_err("refused").to_string();
-        assert!(error.contains("db, which is nowhere"), "{error}");
+        assert!(error.contains("db, which does not exist"), "{error}");
         let error = run(&linked(None), &Existing::default()).expect_err("refused");
         assert!(error.hint.contains("'expose'"), "{error:?}");
     }

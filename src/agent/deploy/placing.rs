@@ -173,14 +173,15 @@ impl Placer {
 fn no_place(what: &str, hosts: &[Host], needs: &Needs) -> ApiError {
     let full = || hosts.iter().filter(|it| it.obstacle.is_none() && !it.candidate.witness);
     let hint = if full().next().is_none() {
-        "see which nodes live and are no witnesses: flocker node ls"
+        "check that a node other than a witness is up: flocker node ls"
     } else if needs.rules.is_empty()
         && full().all(|it| !it.candidate.docker && it.availability.is_active())
     {
-        "its service is a container, and no node has a Docker that answers: install one, or say \
-         where it listens with flocker up --docker"
+        "the service is a container, and Docker is not responding on any node: install Docker, \
+         or specify its socket with flocker up --docker"
     } else {
-        "change 'deploy' in the file, or the nodes' labels or marks: flocker node ls -o wide"
+        "change 'deploy' in the file, or the nodes' labels or availability: flocker node ls -o \
+         wide"
     };
     let reasons =
         if hosts.is_empty() { String::new() } else { format!(": {}", refusals(hosts, needs)) };

@@ -116,7 +116,8 @@ pub fn check_version(deployment: &Deployment, old_node: Option<&Name>) -> Result
         |it: &&ServiceDraft| it.engine.container().is_some_and(|it| !it.options.is_empty());
     match (old_node, deployment.services.iter().find(has_options)) {
         (Some(node), Some(service)) => Err(bad(format!(
-            "service {} has container settings that node {node} cannot run: it has release 0.1",
+            "service {} has container settings that node {node} does not support: it runs \
+             release 0.1",
             service.name
         ))
         .hint(format!("upgrade {node} and restart its agent; 'flocker node ls' shows versions"))),
@@ -279,11 +280,11 @@ impl<'a> Resolver<'a> {
             let Some(holder) = holder.filter(|it| !self.is_own(it)) else { continue };
             let owner = self.service_owner(&holder.name);
             if owner.is_none() && self.request.adopt != Some(false) {
-                self.warnings.push(format!("{route} is taken from service {}", holder.name));
+                self.warnings.push(format!("{route} is reassigned from service {}", holder.name));
                 continue;
             }
             let of = owner.map_or_else(String::new, |project| format!(" of project {project}"));
-            return Err(bad(format!("{route} leads to service {}{of}", holder.name))
+            return Err(bad(format!("{route} already points to service {}{of}", holder.name))
                 .hint(format!("use another port or host, or free it: flocker route rm {route}")));
         }
         Ok(())

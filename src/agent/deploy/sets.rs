@@ -52,11 +52,11 @@ pub(super) fn expand(deployment: &Deployment, existing: &Existing) -> Result<Exp
         };
         if existing.services.contains_key(&draft.name) {
             let text = format!(
-                "{} runs with one volume, and each member of a set has its own",
+                "{} is deployed with a single volume, but each member of a set needs its own",
                 draft.name
             );
             return Err(bad(text).hint(format!(
-                "remove it first, its volume stays: flocker service rm {}",
+                "remove it first (its volume is kept): flocker service rm {}",
                 draft.name
             )));
         }
@@ -94,9 +94,11 @@ impl Expanded {
         let member = SetMember { set: draft.name.clone(), number };
         let other = existing.services.get(&name).filter(|s| s.member.as_ref() != Some(&member));
         if other.is_some() {
-            let text =
-                format!("{name} would be a member of {}, and is another service", draft.name);
-            return Err(bad(text).hint("give one of the two another name"));
+            let text = format!(
+                "{name} would be a member of {}, but another service has that name",
+                draft.name
+            );
+            return Err(bad(text).hint("rename one of them"));
         }
         self.claim(&name)?;
         let mut environment = draft.environment.clone();
@@ -115,8 +117,8 @@ impl Expanded {
 
     fn claim(&self, service: &Name) -> Result<(), ApiError> {
         if self.deployment.services.iter().any(|s| s.name == *service) {
-            let text = format!("{service} would be a member of a set, and a service beside it");
-            return Err(bad(text).hint("give one of the two another name"));
+            let text = format!("{service} would be both a member of a set and a separate service");
+            return Err(bad(text).hint("rename one of them"));
         }
         Ok(())
     }
@@ -134,15 +136,15 @@ impl Expanded {
         }
         for (service, number) in of_set {
             let key = key_of(&route.key, &service, number).ok_or_else(|| {
-                bad(format!("{service} cannot have a route of its own beside {route}"))
-                    .hint("use a lower port, or a shorter host")
+                bad(format!("cannot derive a route for {service} from {route}"))
+                    .hint("use a lower port or a shorter host name")
             })?;
             let other = existing.routes.get(&key).and_then(|there| {
                 existing.services.values().find(|s| s.id == there.service && s.name != service)
             });
             if let Some(other) = other {
-                let text = format!("{key} would lead to {service}, and belongs to {}", other.name);
-                return Err(bad(text).hint("a set takes as many ports in a row as it has members"));
+                let text = format!("{key} would point to {service}, but belongs to {}", other.name);
+                return Err(bad(text).hint("a set uses one consecutive port per member"));
             }
             let certificate = route.certificate.clone();
             self.add_route(RouteDraft { key, service, certificate, told: route.told })?;
@@ -153,8 +155,9 @@ impl Expanded {
     fn add_route(&mut self, route: RouteDraft) -> Result<(), ApiError> {
         let mut others = self.deployment.routes.iter();
         if let Some(other) = others.find(|r| r.key == route.key) {
-            let text = format!("{route} would lead to {} and to {}", other.service, route.service);
-            return Err(bad(text).hint("a set takes as many ports in a row as it has members"));
+            let text =
+                format!("{route} would point to both {} and {}", other.service, route.service);
+            return Err(bad(text).hint("a set uses one consecutive port per member"));
         }
         self.deployment.routes.push(route);
         Ok(())
@@ -163,8 +166,9 @@ impl Expanded {
 
 fn numbered(name: &Name, number: u16) -> Result<Name, ApiError> {
     let numbered = Name::new(format!("{name}-{number}"));
-    numbered
-        .map_err(|_too_long| bad(format!("'{name}' is too long a name for what there is more of")))
+    numbered.map_err(|_too_long| {
+        bad(format!("the name '{name}' is too long to add a member number to"))
+    })
 }
 
 /// The member's own address: its name before the host, or the port that is its number further on.

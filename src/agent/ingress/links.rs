@@ -63,10 +63,11 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
         // Containers run on while their Docker is away.
         if !taken && !wanted.is_empty() && cx.docker.answers() {
             let done = tokio::task::spawn_blocking(|| local_route::take(Link::NETWORK, Link::BITS));
-            match done.await.context("taking addresses")? {
+            match done.await.context("cannot assign the link addresses")? {
                 Ok(()) => taken = true,
                 Err(error) => {
-                    trouble = Some(format!("their addresses can't be this machine's: {error}"));
+                    trouble =
+                        Some(format!("cannot assign the link addresses to this machine: {error}"));
                 }
             }
         }
@@ -86,13 +87,13 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
         cx.ingress.closed.note_links(trouble);
         tokio::select! {
             () = stop.cancelled() => break,
-            changed = map.changed() => changed.context("the map is gone")?,
+            changed = map.changed() => changed.context("the cluster map was closed")?,
             () = tokio::time::sleep(RETRY), if open.len() < wanted.len() => {}
-            Some(ended) = serving.join_next() => ended.context("a link's listener")?,
+            Some(ended) = serving.join_next() => ended.context("a link listener failed")?,
         }
     }
     while let Some(ended) = serving.join_next().await {
-        ended.context("a link's listener")?;
+        ended.context("a link listener failed")?;
     }
     Ok(())
 }
@@ -185,7 +186,11 @@ async fn accept(
                     && told.is_none_or(|told| now - told > TELL_EVERY)
                 {
                     told = Some(now);
-                    tracing::warn!(%from, ?target, "refused a connection to a service that nothing there links to");
+                    tracing::warn!(
+                        %from,
+                        ?target,
+                        "refused a connection from a container that has no link to the service"
+                    );
                 }
                 continue;
             }
@@ -196,7 +201,7 @@ async fn accept(
                 connections.spawn(carry(Arc::clone(cx), target, client, from, stop.clone()));
             }
             Err(error) => {
-                tracing::warn!(%error, "accepting a link's connection failed; pausing");
+                tracing::warn!(%error, "cannot accept a link connection; pausing");
                 tokio::time::sleep(PAUSE).await;
             }
         }

@@ -33,7 +33,7 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
         }
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            changed = map.changed() => changed.context("the map is gone")?,
+            changed = map.changed() => changed.context("the cluster map was closed")?,
             () = tokio::time::sleep(CHECK_INTERVAL), if has_projects => {}
         }
     }
@@ -52,7 +52,7 @@ async fn update(cx: &Context, applied: &mut Applied) -> Option<String> {
         let mut outcome = Ok(());
         if known != spec.options.peers {
             let update = network::update(&cx.images.local.0, cx.me, id, &spec);
-            let late = |_late| Err("Docker does not answer".to_owned());
+            let late = |_late| Err("Docker is not responding".to_owned());
             outcome = tokio::time::timeout(UPDATE_TIMEOUT, update).await.unwrap_or_else(late);
         }
         let names = if outcome.is_ok() { spec.options.peers } else { known };

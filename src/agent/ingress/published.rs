@@ -78,13 +78,13 @@ pub(crate) async fn run(
         cx.ingress.closed.note_published(problems);
         tokio::select! {
             () = stop.cancelled() => break,
-            changed = map.changed() => changed.context("the map is gone")?,
+            changed = map.changed() => changed.context("the cluster map was closed")?,
             () = tokio::time::sleep(RETRY), if open.len() < sockets.len() => {}
-            Some(ended) = serving.join_next() => ended.context("a published port's listener")?,
+            Some(ended) = serving.join_next() => ended.context("a port listener failed")?,
         }
     }
     while let Some(ended) = serving.join_next().await {
-        ended.context("a published port's listener")?;
+        ended.context("a port listener failed")?;
     }
     Ok(())
 }
@@ -106,7 +106,7 @@ fn wanted(
             let socket = (port.transport, port.host_ip.or(all), published);
             let holder = routed(published).filter(|_| is_shared);
             if holder.is_some_and(|it| it != service.id) || wanted.sockets.contains_key(&socket) {
-                let why = format!("{} publishes it, but another service has it", service.name);
+                let why = format!("{} publishes it, but another service uses it", service.name);
                 wanted.conflicts.insert(published, why);
             } else if is_shared && (published == http.port() || Some(published) == tls) {
                 let (address, service, is_main) = (port.host_ip, service.id, main == Some(target));
@@ -164,7 +164,7 @@ async fn serve(
         Bound::Tcp(listener) => cx.proxy.serve_published(target, listener, listening, stop).await,
         Bound::Udp(socket) => {
             if let Err(error) = flows.serve(socket, Arc::new(target), &listening).await {
-                tracing::warn!(%error, "a published UDP port failed and is opened again");
+                tracing::warn!(%error, "a published UDP port failed; reopening it");
                 tokio::time::sleep(RETRY).await;
                 listening.cancel();
             }

@@ -29,7 +29,10 @@ pub(super) async fn maintain(cx: &Context, stop: &CancellationToken) {
     let checking = async {
         loop {
             let problem = install().await.err().map(|error| {
-                format!("names without 'links' need iptables with NAT on this node: {error:#}")
+                format!(
+                    "name resolution without 'links' needs iptables with NAT on this node: \
+                     {error:#}"
+                )
             });
             cx.ingress.closed.note_peers(problem);
             tokio::time::sleep(CHECK_INTERVAL).await;
@@ -78,5 +81,5 @@ async fn iptables(action: &str, arguments: &[&str]) -> anyhow::Result<Output> {
     command.args(["--wait", "--table", "nat", action]).args(arguments);
     let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
     let output = tokio::time::timeout(COMMAND_TIMEOUT, output).await;
-    output.context("iptables does not finish")?.context("cannot run iptables")
+    output.context("iptables timed out")?.context("cannot run iptables")
 }

@@ -128,7 +128,7 @@ async fn step(cx: &Context, schedule: &mut Schedule) {
 async fn obtain(cx: &Context, account: &Account, host: &str) -> Result<()> {
     let secret = acme_client::order(account, host).await?;
     Issued::parse(host, secret.as_bytes())
-        .map_err(|why| anyhow!("the authority's certificate is not usable: {why}"))?;
+        .map_err(|why| anyhow!("the certificate issued by the CA is not usable: {why}"))?;
     let name = acme::host_secret(host).context("the name is not valid")?;
     cx.map.edit(vec![put(cx, name, secret.as_bytes())?]).map_err(|error| anyhow!("{error}"))?;
     cx.refresh_routes();

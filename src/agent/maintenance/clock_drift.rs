@@ -95,8 +95,14 @@ pub(super) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<(
         if astray.is_some() != was_astray {
             was_astray = astray.is_some();
             let text = match &astray {
-                Some(why) => format!("{} leads nothing that others can lead: {why}", cx.name),
-                None => format!("the clock of {} runs as those of others do again", cx.name),
+                Some(why) => format!(
+                    "{} steps down as master wherever another node can take over: {why}",
+                    cx.name
+                ),
+                None => format!(
+                    "the clock of {} runs at the same rate as other nodes' clocks again",
+                    cx.name
+                ),
             };
             tracing::error!("{text}");
             cx.events.add(cx.clock.wall(), "node.clock", cx.name.as_str(), text);
@@ -112,7 +118,7 @@ pub(super) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<(
 fn described(millionths: i64) -> String {
     let (way, by) = if millionths > 0 { ("slow", millionths) } else { ("fast", -millionths) };
     format!(
-        "its clock runs {}.{:02} % too {way} by those of other nodes (see \
+        "its clock runs {}.{:02} % too {way} compared with other nodes (see \
          /sys/devices/system/clocksource; a virtual machine may have moved to another host)",
         by / 10_000,
         by % 10_000 / 100

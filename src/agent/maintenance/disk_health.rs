@@ -34,7 +34,7 @@ impl DiskProbe {
             Err(error) => {
                 self.failures += 1;
                 if self.failures >= MAX_FAILURES {
-                    return Some(format!("the disk below its volumes takes no writes: {error}"));
+                    return Some(format!("its volume disk is not writable: {error}"));
                 }
             }
         }
@@ -59,7 +59,7 @@ pub(super) async fn watch_disk(cx: Arc<Context>, stop: CancellationToken) -> Res
             wrote = &mut writing => wrote,
             () = tokio::time::sleep(ANSWERS_WITHIN) => {
                 let seconds = ANSWERS_WITHIN.as_secs();
-                let why = format!("the disk below its volumes has taken no write for {seconds} s");
+                let why = format!("its volume disk has not completed a write for {seconds} s");
                 note(&cx, Some(why));
                 // Another one would hang as well.
                 tokio::select! {
@@ -76,7 +76,7 @@ pub(super) async fn watch_disk(cx: Arc<Context>, stop: CancellationToken) -> Res
 }
 
 fn unseen(error: &JoinError) {
-    tracing::warn!(%error, "whether the disk takes writes is not known");
+    tracing::warn!(%error, "cannot check whether the disk is writable");
 }
 
 fn note(cx: &Context, dead: Option<String>) {
@@ -86,9 +86,9 @@ fn note(cx: &Context, dead: Option<String>) {
     let text = match dead {
         Some(why) => {
             tracing::error!("{why}");
-            format!("{} leads nothing that others can lead: {why}", cx.name)
+            format!("{} steps down as master wherever another node can take over: {why}", cx.name)
         }
-        None => format!("the disk below the volumes of {} takes writes again", cx.name),
+        None => format!("the volume disk of {} is writable again", cx.name),
     };
     cx.events.add(cx.clock.wall(), "node.disk", cx.name.as_str(), text);
     cx.wake.for_all();

@@ -127,8 +127,8 @@ async fn wind_down(cx: &Arc<Context>) {
     cx.removed.set();
     tracing::error!(
         name = %cx.name, store = %cx.me,
-        "THIS NODE WAS REMOVED FROM THE CLUSTER: it stops its services and keeps its data; to use \
-         this machine again, move its state folder away and join as a new node"
+        "THIS NODE WAS REMOVED FROM THE CLUSTER: stopping its services and keeping its data; to \
+         reuse this machine, move its state directory away and join as a new node"
     );
     let _locks = evacuate::evacuate(cx, false).await;
     for lease in cx.leases.all() {
@@ -137,12 +137,21 @@ async fn wind_down(cx: &Arc<Context>) {
             let given = cx.leases.release(lease.volume, None);
             match tokio::time::timeout(GIVE_BACK, given).await {
                 Ok(Ok(epoch)) => {
-                    tracing::info!(volume = %lease.volume, %epoch, "gave a lease back");
+                    tracing::info!(volume = %lease.volume, %epoch, "released a lease");
                 }
                 Ok(Err(error)) => {
-                    tracing::info!(volume = %lease.volume, %error, "a lease is over");
+                    tracing::info!(
+                        volume = %lease.volume,
+                        %error,
+                        "cannot release a lease; it has ended"
+                    );
                 }
-                Err(_elapsed) => tracing::info!(volume = %lease.volume, "a lease runs out"),
+                Err(_elapsed) => {
+                    tracing::info!(
+                        volume = %lease.volume,
+                        "timed out releasing a lease; it will expire"
+                    )
+                }
             }
         }
     }
@@ -154,8 +163,8 @@ pub(crate) fn annotate_status(cx: &Context, status: &mut Status) {
     status.nodes.retain(|n| n.liveness != Liveness::Removed || n.is_self);
     if is_removed(&cx.map_view(), cx.me) {
         let text = format!(
-            "this node ({}) was removed from the cluster: its services are stopped and its data is \
-             kept; to use the machine again, move its state folder away and join as a new node",
+            "this node ({}) was removed from the cluster: its services are stopped and its data \
+             is kept; to reuse the machine, move its state directory away and join as a new node",
             cx.name
         );
         status.attention.insert(0, Attention { severity: Severity::Critical, text, command: None });

@@ -22,7 +22,7 @@ pub(super) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<(
         if !edits.is_empty() && !cx.removed.is_set() {
             let map = cx.map.clone();
             if let Err(error) = tokio::task::spawn_blocking(move || map.edit(edits)).await? {
-                tracing::warn!(%error, "cannot keep a route with the service that keeps its name");
+                tracing::warn!(%error, "cannot reassign a route after a service name conflict");
             }
         }
         tokio::select! {

@@ -93,7 +93,7 @@ async fn probe_all(cx: &Context, before: &Failures) -> Failures {
         let count = before.get(&key).copied().unwrap_or(0).saturating_add(1);
         failures.insert(key, count);
         if let Some(service) = view.service(&key.0).filter(|_| count == MAX_FAILURES) {
-            let why = format!("it stopped answering on its health path: {why}");
+            let why = format!("it stopped responding on its health path: {why}");
             cx.events.failed(cx.clock.wall(), &cx.name, &service.spec, &why);
         }
     }
@@ -118,7 +118,7 @@ fn restart_unhealthy(cx: &Context, before: &Unhealthy, now: BootTime) -> Unhealt
         if now.saturating_since(since) < RESTART_AFTER {
             unhealthy.insert(key, since);
         } else if let Some(service) = view.service(&it.service) {
-            let why = format!("it has been unhealthy for {RESTART_AFTER:?}, and is restarted");
+            let why = format!("it has been unhealthy for {RESTART_AFTER:?} and is being restarted");
             cx.events.failed(cx.clock.wall(), &cx.name, &service.spec, &why);
             cx.readiness.restart(it.service);
             cx.wake.for_volume(it.volume);
@@ -147,7 +147,7 @@ mod tests {
             failures = probe_all(&node.cx, &failures).await;
             let status = node.api.status().await.expect("a status");
             assert_eq!(status.services[0].state, expected);
-            let is_told = status.attention.iter().any(|it| it.text.contains("stopped answering"));
+            let is_told = status.attention.iter().any(|it| it.text.contains("stopped responding"));
             assert_eq!(is_told, expected == hangs, "{:?}", status.attention);
         }
     }

@@ -61,8 +61,8 @@ impl WallClockCheck {
         } else if answered && !self.disputed {
             self.disputed = true;
             let text = format!(
-                "the clock of {} is ahead of all others that were asked: until they agree no snapshot \
-                 goes for its age there (have all clocks set by NTP)",
+                "the clock of {} is ahead of all peers that were checked: its snapshots will not \
+                 expire until the clocks agree (synchronize all clocks with NTP)",
                 cx.name
             );
             tracing::warn!("{text}");

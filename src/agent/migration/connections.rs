@@ -42,11 +42,7 @@ pub(super) async fn await_long_requests(
     let wait = |(id, limit): (ServiceId, Duration)| async move {
         match proxy.await_long_requests(id, limit).await {
             Err(count) if !steps.is_forced => {
-                let what = counted(
-                    count,
-                    "request, transaction or file transfer",
-                    "requests, transactions or file transfers",
-                );
+                let what = counted(count, "operation in progress", "operations in progress");
                 Err(refusal(steps.cx, id, &what, limit))
             }
             waited => Ok(waited.ok().flatten()),
@@ -78,12 +74,12 @@ pub(super) async fn drain(steps: &Steps<'_>, service: ServiceId) -> Result<Drain
 fn refusal(cx: &Context, service: ServiceId, what: &str, waited: Duration) -> ApiError {
     let (name, seconds) = (name_of(cx, service), waited.as_secs());
     ApiError::new(ErrorCode::Busy, format!("{name} is still busy after {seconds} s: {what}"))
-        .hint("try again when they have finished, or cut them with 'flocker move --force'")
+        .hint("try again when they have finished, or interrupt them with 'flocker move --force'")
 }
 
 fn listed(Unfinished { requests, responses, connections }: Unfinished) -> String {
     let kinds = [
-        (requests, "request has no response", "requests have no response"),
+        (requests, "request is waiting for a response", "requests are waiting for a response"),
         (responses, "response is being sent", "responses are being sent"),
         (
             connections,
@@ -152,9 +148,7 @@ pub(crate) fn preview(cx: &Context, volume: VolumeId) -> Vec<ConnectionGroup> {
 const fn outcome(status: ConnectionStatus) -> (ConnectionOutcome, &'static str) {
     use ConnectionOutcome::{Awaited, Carried, Ended};
     match (status.kind, status.is_busy, status.obstacle) {
-        (ConnectionKind::Other, ..) => {
-            (Ended, "encrypted, a stream, or a protocol that is not carried")
-        }
+        (ConnectionKind::Other, ..) => (Ended, "encrypted, a stream, or an unsupported protocol"),
         (_, true, None) => (Awaited, "a request or transaction is in progress; carried afterwards"),
         (_, true, Some(_)) => {
             (Awaited, "a request or transaction is in progress; ended afterwards")
@@ -163,7 +157,7 @@ const fn outcome(status: ConnectionStatus) -> (ConnectionOutcome, &'static str) 
             (Carried, "unless the server reports state such as temporary tables or locks")
         }
         (.., None) => (Carried, "its state can be restored"),
-        (.., Some(Obstacle::Disabled)) => (Ended, "the service carries no sessions"),
+        (.., Some(Obstacle::Disabled)) => (Ended, "the service does not carry sessions over"),
         (.., Some(Obstacle::Password)) => {
             (Ended, "no password is known for its user: set password-files")
         }

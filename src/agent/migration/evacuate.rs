@@ -96,7 +96,7 @@ pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) -> Vec<VolumeLo
             }
             match leaving.join_next().await {
                 Some(Ok(lock)) => locks.extend(lock),
-                Some(Err(error)) => tracing::error!(%error, "leaving was cut short"),
+                Some(Err(error)) => tracing::error!(%error, "an evacuation task was interrupted"),
                 None if !is_starting(cx) => break,
                 None => tokio::time::sleep(LOOK_EVERY).await,
             }
@@ -108,7 +108,8 @@ pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) -> Vec<VolumeLo
     };
     if !in_time {
         tracing::warn!(
-            "not everything was handed over or stopped: the guard ends it with its lease"
+            "some services were not moved or stopped: the guard will stop them when their leases \
+             expire"
         );
     }
     locks
@@ -125,11 +126,15 @@ pub(crate) async fn move_all_away(cx: &Arc<Context>) {
     let (instances, mut seen) = (locked(&cx.instances).clone(), BTreeSet::new());
     for instance in instances.into_iter().filter(|it| seen.insert(it.volume)) {
         let Some(plan) = destinations(cx, &instance).into_iter().next() else { continue };
-        let text = format!("hand {} over", plan.service.name);
+        let text = format!("evacuate {}", plan.service.name);
         let Ok(lock) = cx.locks.acquire(instance.volume, text, cx.now()) else { continue };
         let (progress, _nobody_reads) = mpsc::channel(1);
         if let Err(error) = migration::run(cx, lock, &plan, true, progress).await {
-            tracing::warn!(service = %plan.service.name, %error, "not handed over");
+            tracing::warn!(
+                service = %plan.service.name,
+                %error,
+                "cannot move the service to another node"
+            );
         }
     }
 }
@@ -139,7 +144,7 @@ async fn evacuate_one(
     instance: &Instance,
     hand_over: bool,
 ) -> Option<VolumeLock> {
-    let text = format!("leave {}", instance.service.short());
+    let text = format!("evacuate {}", instance.service.short());
     let lock = lock_volume(&cx.locks, instance.volume, &text, || cx.now()).await;
     if !runs(cx, instance).await && cx.holds(instance.volume).is_none() {
         // Whoever had it in hand has moved it.
@@ -155,15 +160,25 @@ async fn evacuate_one(
         let (progress, _nobody_reads) = mpsc::channel(1);
         let within = HANDED_OVER_WITHIN + longest_stop(cx, instance.volume, LONGEST_GRACE);
         let handed = migration::run_at_shutdown(cx, &lock, plan, progress);
-        let late = |_late| Err(ApiError::internal(format!("not within {} s", within.as_secs())));
+        let late =
+            |_late| Err(ApiError::internal(format!("timed out after {} s", within.as_secs())));
         match tokio::time::timeout(within, handed).await.unwrap_or_else(late) {
             Ok(epoch) => {
                 let to = cx.name_of(plan.target);
-                tracing::info!(service = %plan.service.name, %to, %epoch, "handed over");
+                tracing::info!(
+                    service = %plan.service.name,
+                    %to,
+                    %epoch,
+                    "moved the service to another node"
+                );
                 return Some(lock);
             }
             Err(error) => {
-                tracing::warn!(service = %plan.service.name, %error, "not handed over");
+                tracing::warn!(
+                    service = %plan.service.name,
+                    %error,
+                    "cannot move the service to another node"
+                );
             }
         }
     }
@@ -259,9 +274,18 @@ async fn save_last(cx: &Context, volume: VolumeId, plans: &[Move]) {
     match tokio::time::timeout(HANDED_OVER_WITHIN, saved).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
-            tracing::warn!(volume = %spec.name, %error, "its last changes are here alone");
+            tracing::warn!(
+                volume = %spec.name,
+                %error,
+                "the volume's latest writes were not replicated"
+            );
         }
-        Err(_late) => tracing::warn!(volume = %spec.name, "its last changes may be here alone"),
+        Err(_late) => {
+            tracing::warn!(
+                volume = %spec.name,
+                "the volume's latest writes may not have been replicated"
+            )
+        }
     }
 }
 
@@ -301,7 +325,10 @@ async fn stop(cx: &Context, instance: &Instance, lock: &VolumeLock) -> bool {
         });
         for error in join_all(stops).await.into_iter().filter_map(Result::err) {
             if !matches!(error, EngineError::NotHere { .. }) {
-                tracing::warn!(%error, "a service does not stop: the guard ends it with its lease");
+                tracing::warn!(
+                    %error,
+                    "cannot stop a service: the guard will stop it when its lease expires"
+                );
                 all_ended = false;
             }
         }

@@ -32,7 +32,12 @@ pub(super) async fn have_container(
     let request = Request::Prepare { volume: plan.volume.id, next: epoch.next() };
     if let Err(error) = call_peer(cx, plan.target, &request, within).await {
         let to = cx.name_of(plan.target);
-        tracing::info!(%error, service = %plan.service.name, %to, "no container stands by there");
+        tracing::info!(
+            %error,
+            service = %plan.service.name,
+            %to,
+            "cannot create the container on the target node in advance"
+        );
     }
     Ok(())
 }

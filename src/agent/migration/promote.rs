@@ -34,7 +34,7 @@ pub(crate) async fn run(cx: &Arc<Context>, request: PromoteRequest) -> Result<Pr
     let asked = Request::Promote(PromoteRequest { node: None, ..request });
     match call_peer(cx, store, &asked, ASKED_WITHIN).await? {
         Reply::Promoted(promoted) => Ok(promoted),
-        other => Err(ApiError::internal(format!("an answer that makes no sense: {other:?}"))),
+        other => Err(ApiError::internal(format!("unexpected response: {other:?}"))),
     }
 }
 
@@ -55,7 +55,12 @@ pub(crate) async fn here(cx: &Arc<Context>, request: PromoteRequest) -> Result<P
         None => None,
     };
     let forced = voters.is_some();
-    tracing::warn!(volume = %name, forced, gone = ?request.gone, "told to promote this copy");
+    tracing::warn!(
+        volume = %name,
+        forced,
+        gone = ?request.gone,
+        "promotion of this replica was requested"
+    );
     let outcome = Box::pin(cx.leases.promote(volume.id, voters.clone())).await;
     let epoch = outcome.map_err(|why| refused(cx, &request, &why))?;
     tell(cx, &request, epoch, forced);
@@ -78,9 +83,9 @@ pub(crate) async fn here(cx: &Arc<Context>, request: PromoteRequest) -> Result<P
 }
 
 fn tell(cx: &Context, request: &PromoteRequest, epoch: Epoch, forced: bool) {
-    let how = if forced { " by force, under voters of its own" } else { "" };
+    let how = if forced { " (forced, with a new set of voters)" } else { "" };
     let text = format!(
-        "{} leads volume {} under epoch {epoch}{how}: a person said so",
+        "{} is master of volume {} in epoch {epoch}{how}: promoted manually",
         cx.name, request.volume
     );
     cx.events.add(cx.clock.wall(), "volume.promoted", request.volume.as_str(), text);
@@ -102,14 +107,14 @@ fn has_copy(
         .collect();
     let error = ApiError::new(
         ErrorCode::CannotPlace,
-        format!("{} has no copy of volume {}", cx.name, volume.name),
+        format!("{} has no replica of volume {}", cx.name, volume.name),
     );
     Err(match with.first() {
         Some(first) => error.hint(format!(
-            "of {}, name one: --node {first}; see flocker volume ls",
+            "choose one of {}: --node {first}; see flocker volume ls",
             with.join(", ")
         )),
-        None => error.hint("no node that lives is known to have one: see flocker volume ls"),
+        None => error.hint("no live node is known to have one: see flocker volume ls"),
     })
 }
 
@@ -136,16 +141,16 @@ fn voters(
     }
     let name = &volume.name;
     let Some(first) = lost.first().map(|store| cx.name_of(*store)) else {
-        let text = format!("{} led {name} last, and all its voters live", cx.name);
-        return Err(ApiError::new(ErrorCode::Usage, text).hint("leave --force out"));
+        let text = format!("{} was the last master of {name}, and all its voters are up", cx.name);
+        return Err(ApiError::new(ErrorCode::Usage, text).hint("omit --force"));
     };
     let text = if master == cx.me {
-        format!("{gone} is no voter of {name} that does not answer")
+        format!("{gone} is not an unreachable voter of {name}")
     } else {
         format!("the last known master of {name} is {first}, not {gone}")
     };
     Err(ApiError::new(ErrorCode::Usage, text)
-        .hint(format!("make sure that {first} is off, then: --force --gone {first}")))
+        .hint(format!("make sure that {first} is powered off, then use: --force --gone {first}")))
 }
 
 /// Whose absence keeps a volume from having a master by election.
@@ -214,23 +219,23 @@ fn refused(cx: &Context, request: &PromoteRequest, why: &LeaseError) -> ApiError
         CampaignFailure::Held { holder, epoch } => {
             let holder = cx.name_of(*holder);
             let text = format!(
-                "volume {volume} was not promoted: {holder} has it under epoch {epoch}, and a voter \
-                 that answers still promises it so"
+                "volume {volume} was not promoted: {holder} holds the lease in epoch {epoch}, \
+                 and a reachable voter still honors it"
             );
             ApiError::new(ErrorCode::Fenced, text).hint(format!(
-                "if {holder} lives: flocker move; if it died just now, its lease is over in a few \
-                 seconds: try again"
+                "if {holder} is up, use flocker move; if it has just failed, try again in a few \
+                 seconds when its lease has expired"
             ))
         }
         CampaignFailure::NoQuorum { missing } => {
             let text = format!(
-                "volume {volume} was not promoted: too few voters answer; missing: {}",
+                "volume {volume} was not promoted: too few voters are responding; missing: {}",
                 named(missing)
             );
             let gone = gone(cx, volume).unwrap_or_else(|| "MASTER".to_owned());
             ApiError::new(ErrorCode::Fenced, text).hint(format!(
-                "start one of them again; if {gone} is gone for good and you accept that what only it had \
-                 stays behind: flocker volume promote {volume} --force --gone {gone}"
+                "restart one of them; if {gone} is permanently lost and you accept losing its \
+                 unreplicated writes: flocker volume promote {volume} --force --gone {gone}"
             ))
         }
         other => {

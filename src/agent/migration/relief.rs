@@ -88,7 +88,8 @@ pub(crate) async fn relieve(cx: &Arc<Context>) -> Option<String> {
     }
     let cluster = cluster(cx, |it| cx.holds(it).is_some());
     let me = cluster.host(cx.me)?;
-    let stays = |why: String| format!("{} is under {pressure}, and nothing moves: {why}", cx.name);
+    let stays =
+        |why: String| format!("{} is under {pressure}, but no service can move: {why}", cx.name);
     let mut region = cluster.hosts.iter().filter(|it| it.candidate.region == cx.region);
     if let Some(suspect) = region.find(|it| cx.is_suspected(it.store())) {
         return Some(stays(format!("{} is suspected to be down", suspect.name)));
@@ -188,7 +189,7 @@ pub(crate) fn answer(
         BalanceRequest::Report => {}
         BalanceRequest::Accept(demand) => {
             let refused =
-                |why| ApiError::new(ErrorCode::CannotPlace, format!("{} declines: {why}", cx.name));
+                |why| ApiError::new(ErrorCode::CannotPlace, format!("{} declined: {why}", cx.name));
             state.monitor.accept(demand).map_err(refused)?;
             state.accepted_from = Some(from);
         }

@@ -179,9 +179,7 @@ pub(super) async fn perform(
         loop {
             tokio::time::sleep(WATCH_EVERY).await;
             let watched = cx.moves.watch(operation, u32::MAX);
-            if let Some(outcome) =
-                watched.ok_or_else(|| ApiError::internal("the move is unknown"))?.1
-            {
+            if let Some(outcome) = watched.ok_or_else(|| ApiError::internal("no such move"))?.1 {
                 outcome?;
                 break;
             }
@@ -200,7 +198,7 @@ pub(super) async fn perform(
 
 async fn move_idle(cx: &Arc<Context>, id: VolumeId, to: StoreId) -> Result<(), ApiError> {
     let volume = cx.map_view().volume(&id).map(|it| it.spec.clone());
-    let volume = volume.ok_or_else(|| ApiError::not_found("the volume is gone"))?;
+    let volume = volume.ok_or_else(|| ApiError::not_found("the volume no longer exists"))?;
     let busy = |text: String| ApiError::new(ErrorCode::Busy, text);
     let unused = || match cx.service_of(id).is_some() || cx.instance_of(id).is_some() {
         true => Err(busy(format!("a service is using volume {}", volume.name))),
@@ -209,7 +207,7 @@ async fn move_idle(cx: &Arc<Context>, id: VolumeId, to: StoreId) -> Result<(), A
     unused()?;
     let text = format!("move {} to {}", volume.name, cx.name_of(to));
     let lock = cx.locks.acquire(id, text, cx.now());
-    let lock = lock.map_err(|other| busy(format!("{} is under way", other.text)))?;
+    let lock = lock.map_err(|other| busy(format!("{} is in progress", other.text)))?;
     migration::add_replica(cx, &volume, to).await?;
     migration::move_idle_volume(cx, &lock, (&volume, to), unused).await
 }

@@ -41,14 +41,22 @@ pub(crate) fn begin(
         let cx = &watching;
         let Some((service, why)) = until_failed(cx, volume, &before).await else { return };
         if let Err(error) = check_can_lead(cx, volume, from).await {
-            return tracing::warn!(%error, service = %service.name, "what does not start here stays here");
+            return tracing::warn!(
+                %error,
+                service = %service.name,
+                "cannot move back a service that failed to start here"
+            );
         }
-        let text = format!("{} does not start on {}: {why}", service.name, cx.name);
+        let text = format!("{} failed to start on {}: {why}", service.name, cx.name);
         let hint = format!("see why: flocker service logs {}", service.name);
         let _waits_no_longer = tell.send(ApiError::new(ErrorCode::CannotPlace, &text).hint(hint));
         cx.events.add(cx.clock.wall(), "move.undone", service.name.as_str(), text);
         if let Err(error) = give_back(cx, volume, service, from).await {
-            tracing::warn!(%error, service = %service.name, "what does not start here stays here");
+            tracing::warn!(
+                %error,
+                service = %service.name,
+                "cannot move back a service that failed to start here"
+            );
         }
     });
     told
@@ -88,7 +96,7 @@ async fn give_back(
     service: &ServiceSpec,
     to: StoreId,
 ) -> Result<(), ApiError> {
-    let text = format!("give {} back to {}", service.name, cx.name_of(to));
+    let text = format!("move {} back to {}", service.name, cx.name_of(to));
     let lock = cx.locks.acquire(volume, text, cx.now());
     let lock = lock.map_err(|other| ApiError::new(ErrorCode::Busy, other.text))?;
     lock.pause_reconcile();

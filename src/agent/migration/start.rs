@@ -23,8 +23,8 @@ pub(crate) fn start_move(
     let plan = resolve_move(cx, request)?;
     let text = format!("move {} to {}", request.service, cx.name_of(plan.target));
     let lock = cx.locks.acquire(plan.volume.id, text, cx.now()).map_err(|other| {
-        ApiError::new(ErrorCode::Busy, format!("{} is under way ({})", other.text, other.step))
-            .hint("wait for it to end: flocker status")
+        ApiError::new(ErrorCode::Busy, format!("{} is in progress ({})", other.text, other.step))
+            .hint("wait for it to finish: flocker status")
     })?;
     let cx = Arc::clone(cx);
     let moves = Arc::clone(&cx.moves);
@@ -40,9 +40,10 @@ pub(crate) fn start_move(
 /// The volume that a service goes with.
 pub(crate) fn mounted(service: &ServiceSpec) -> Result<VolumeId, ApiError> {
     service.volume_id().ok_or_else(|| {
-        let text = format!("{} has no volume: its instances are where they may be", service.name);
+        let text =
+            format!("{} has no volume: its instances are placed automatically", service.name);
         ApiError::new(ErrorCode::CannotPlace, text)
-            .hint("they leave a node whose agent is stopped, and serve elsewhere first")
+            .hint("when a node's agent stops, its instances start on other nodes first")
     })
 }
 
@@ -51,16 +52,15 @@ pub(crate) fn resolve_move(cx: &Context, request: &MoveRequest) -> Result<Move, 
     let service = find_service(cx, &request.service)?;
     let id = mounted(&service)?;
     let view = cx.map_view();
-    let volume: VolumeSpec = view
-        .volume(&id)
-        .map(|v| v.spec.clone())
-        .ok_or_else(|| ApiError::not_found(format!("the volume of {} is gone", service.name)))?;
+    let volume: VolumeSpec = view.volume(&id).map(|v| v.spec.clone()).ok_or_else(|| {
+        ApiError::not_found(format!("the volume of {} no longer exists", service.name))
+    })?;
     if cx.holds(id).is_none() {
         return Err(ApiError::new(
             ErrorCode::Fenced,
-            format!("{} does not hold volume {} at the moment", cx.name, volume.name),
+            format!("{} is not currently the master of volume {}", cx.name, volume.name),
         )
-        .hint("see where it is: flocker status"));
+        .hint("find its master: flocker status"));
     }
     check_movable(cx, id)?;
     let target = choose_target(cx, &request.to, &Unit { master: cx.me, ..unit(&view, &volume) })?;
@@ -70,7 +70,7 @@ pub(crate) fn resolve_move(cx: &Context, request: &MoveRequest) -> Result<Move, 
 /// Refuses to move a volume that is tied to this node, or whose services are not ready for it.
 fn check_movable(cx: &Context, volume: VolumeId) -> Result<(), ApiError> {
     if let Some(pinned) = cx.pinned_by(volume) {
-        let text = format!("{pinned} keeps data in a path of {}, so it cannot move", cx.name);
+        let text = format!("{pinned} stores data in a host path on {}, so it cannot move", cx.name);
         return Err(ApiError::new(ErrorCode::CannotPlace, text)
             .hint("mount a volume or a relative path instead, or add ':ro'"));
     }
@@ -111,7 +111,7 @@ pub(super) fn check_jobs(cx: &Context, volume: VolumeId) -> Result<(), ApiError>
 /// The node that is meant: of a region, the best one.
 fn choose_target(cx: &Context, to: &Destination, unit: &Unit) -> Result<StoreId, ApiError> {
     let names: Vec<_> = unit.replicas.iter().map(|s| cx.name_of(*s).to_string()).collect();
-    let holders = format!("copies are on: {}", names.join(", "));
+    let holders = format!("replicas are on: {}", names.join(", "));
     let cannot = |text: String, hint: &str| ApiError::new(ErrorCode::CannotPlace, text).hint(hint);
     let cluster = cluster(cx, |_| false);
     let name = match to {
@@ -119,7 +119,7 @@ fn choose_target(cx: &Context, to: &Destination, unit: &Unit) -> Result<StoreId,
         Destination::Region(region) => {
             let found = cluster.target(unit, |it| it.candidate.region == *region);
             return found.map(Host::store).map_err(|why| {
-                let text = format!("no other live node of region {region} can keep the volume");
+                let text = format!("no other live node in region {region} can store the volume");
                 cannot(format!("{text}: {why}"), &holders)
             });
         }
@@ -130,20 +130,22 @@ fn choose_target(cx: &Context, to: &Destination, unit: &Unit) -> Result<StoreId,
     if node == cx.me {
         let service = &unit.name;
         return Err(cannot(
-            format!("{service} is on {name} already"),
-            "name another node or region",
+            format!("{service} is already on {name}"),
+            "choose another node or region",
         ));
     }
     let Some(host) = cluster.host(node).filter(|_| cx.is_live(node)) else {
-        let hint = "wait for it, or name another: flocker status";
-        return Err(cannot(format!("node {name} does not answer"), hint));
+        let hint = "wait for it, or choose another node: flocker status";
+        return Err(cannot(format!("node {name} is not responding"), hint));
     };
     // The move asks the node itself about its health.
     let host = Host { obstacle: None, ..host.clone() };
     eligible(&host, &cluster.needs(unit), Role::Service).map(|()| node).map_err(|refusal| {
         let hint = match refusal {
-            Refusal::NoDocker => "start dockerd there, or name another node".to_owned(),
-            Refusal::Marked(_) => format!("name another node, or run: flocker node undrain {name}"),
+            Refusal::NoDocker => "start dockerd there, or choose another node".to_owned(),
+            Refusal::Marked(_) => {
+                format!("choose another node, or run: flocker node undrain {name}")
+            }
             _ => holders,
         };
         cannot(format!("node {name} {refusal}"), &hint)

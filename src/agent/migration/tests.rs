@@ -67,7 +67,7 @@ async fn a_service_that_cannot_start_on_the_target_goes_back_with_its_data() {
     assert_eq!(steps.last().map(String::as_str), Some("release"));
     assert_eq!(error.code, ErrorCode::CannotPlace, "{error}");
     assert!(error.message.contains("told to fail at Start"), "{error}");
-    assert!(error.hint.contains(&format!("runs on {}", source.cx.name)), "{}", error.hint);
+    assert!(error.hint.contains(&format!("is running on {}", source.cx.name)), "{}", error.hint);
     assert!(source.instance(&service).await.is_some_and(|it| it.epoch > before));
     assert_eq!(source.read(volume, "table"), "rows");
     assert_eq!(target.cx.holds(volume), None);

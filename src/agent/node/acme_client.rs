@@ -85,7 +85,7 @@ impl HttpClient for Https {
     ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, instant_acme::Error>> + Send>> {
         let sending = timeout(REQUEST_TIMEOUT, self.clone().send(request));
         Box::pin(async move {
-            let late = || Err(anyhow!("no answer within {REQUEST_TIMEOUT:?}"));
+            let late = || Err(anyhow!("no response within {REQUEST_TIMEOUT:?}"));
             let outcome = sending.await.unwrap_or_else(|_elapsed| late());
             outcome.map_err(|error| instant_acme::Error::Other(format!("{error:#}").into()))
         })
@@ -141,7 +141,7 @@ async fn authorize(order: &mut Order) -> Result<()> {
         let mut authorization = authorization?;
         if authorization.status == AuthorizationStatus::Pending {
             let challenge = authorization.challenge(ChallengeType::Http01);
-            challenge.context("the authority offers no HTTP challenge")?.set_ready().await?;
+            challenge.context("the CA offers no HTTP challenge")?.set_ready().await?;
         }
     }
     if order.poll_ready(&POLLING).await? == OrderStatus::Ready {
@@ -155,5 +155,5 @@ async fn authorize(order: &mut Order) -> Result<()> {
             bail!("{problem}");
         }
     }
-    bail!("the authority could not validate the name")
+    bail!("the CA could not validate the name")
 }

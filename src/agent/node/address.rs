@@ -39,8 +39,8 @@ impl Advertised {
             let follows = options.bind.is_unspecified().then_some(options.bind);
             let ip = own_address(options.bind).unwrap_or_else(|| {
                 tracing::warn!(
-                    "this machine has no route to other networks: peers elsewhere cannot reach it \
-                     unless --bind or --advertise names its address"
+                    "this machine has no route to other networks: remote peers cannot reach it \
+                     unless --bind or --advertise specifies its address"
                 );
                 loopback_of(options.bind)
             });
@@ -115,7 +115,10 @@ pub(crate) async fn follow(
         }
         let Some(moved) = following.step(own_address(bind)) else { continue };
         let Some((me, said)) = own(&membership) else { continue };
-        tracing::info!(control = %moved.control, "this node's address has changed: telling peers");
+        tracing::info!(
+            control = %moved.control,
+            "this node's address has changed: notifying peers"
+        );
         let noted = book.clone();
         let learn = move || noted.learn(me, &moved.controls(), &moved.datas());
         tokio::task::spawn_blocking(learn).await??;

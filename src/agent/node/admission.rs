@@ -93,7 +93,7 @@ impl TokenSource for MeshRecords {
         // The count here decides; what the map says of it is for people.
         let told = TokenChange::UsesLeft { left, at: self.clock.wall() };
         if let Err(error) = self.map.edit([Edit::ChangeToken(token, told)]) {
-            tracing::warn!(%token, %error, "could not tell the cluster how many uses are left");
+            tracing::warn!(%token, %error, "cannot publish the token's remaining uses");
         }
         Ok(left)
     }

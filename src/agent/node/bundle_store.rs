@@ -77,7 +77,9 @@ impl BundleStore {
         let path = self.directory.join(format!("{id}.upload"));
         let file = File::options().write(true).create(true).truncate(offset == 0).open(path)?;
         if file.metadata()?.len() != offset {
-            return Err(io::Error::other("the upload does not continue where it was"));
+            return Err(io::Error::other(
+                "the upload offset does not match the data received so far",
+            ));
         }
         file.write_all_at(data, offset)
     }
@@ -168,7 +170,7 @@ impl BundleStore {
 }
 
 fn too_large() -> io::Error {
-    io::Error::other("the archive is larger than a bundle may be")
+    io::Error::other("the archive exceeds the maximum bundle size")
 }
 
 /// Keeps a received archive durably if it is the bundle that it is said to be.

@@ -83,7 +83,7 @@ impl Certificate {
             }
             Err(error) => {
                 let why = format!("{error:#}");
-                tracing::warn!(why, "this node's certificate could not be renewed: trying again");
+                tracing::warn!(why, "cannot renew this node's certificate; will retry");
                 state.problem = Some(why);
                 false
             }
@@ -100,7 +100,7 @@ impl Certificate {
             renewed.save(&self.folder)?;
             state.identity = renewed;
             state.unshown = true;
-            tracing::info!("this node's certificate was made anew");
+            tracing::info!("this node's certificate was renewed");
         }
         if state.unshown {
             let identity = state.identity.to_quic();
@@ -114,14 +114,14 @@ impl Certificate {
     fn reread(&self, files: &OutsideFiles, state: &mut State, now: WallTime) -> Result<()> {
         let given = external_ca::read(files, state.identity.store(), now)?;
         if given.authority_cert != state.identity.authority().cert_der() {
-            bail!("the authority in {} is another one now", files.ca_cert.display());
+            bail!("the CA certificate in {} has changed", files.ca_cert.display());
         }
         let next = NodeIdentity::outside(state.identity.cluster(), state.identity.store(), given);
         if next != state.identity {
             let shown = next.to_quic();
             self.endpoints.iter().try_for_each(|endpoint| endpoint.show(&shown))?;
             state.identity = next;
-            tracing::info!("this node's certificate was taken from its file anew");
+            tracing::info!("this node's certificate was reloaded from its file");
         }
         self.tell_of_the_end(state, now)
     }
@@ -144,8 +144,8 @@ impl Certificate {
     /// # Errors
     /// Why this node has no such key, in words.
     pub(crate) fn sealing_key(&self) -> Result<SealingKey, String> {
-        let none = "the cluster's authority is outside it, so that its nodes have no key in common to \
-                    seal secrets with";
+        let none = "the cluster uses an external CA, so its nodes have no shared key to \
+             encrypt secrets with";
         match &self.files {
             Some(files) => external_ca::sealing_key(files.secrets_key.as_deref().ok_or(none)?),
             None => SealingKey::of(locked(&self.state).identity.authority()).ok_or(none.to_owned()),
@@ -210,9 +210,9 @@ fn notes(
     if left < AUTHORITY_NOTICE {
         let severity = if left < DANGER { Severity::Critical } else { Severity::Warning };
         let text = format!(
-            "the cluster's certificate authority {}: flocker can't replace it yet, so plan a new \
-             cluster before then",
-            ends(left, "no node accepts another one's new connections")
+            "the cluster's certificate authority {}: flocker cannot replace it yet, so plan a \
+             new cluster before then",
+            ends(left, "nodes refuse new connections from each other")
         );
         notes.push(note(severity, text));
     }
@@ -228,8 +228,8 @@ fn outside_note(own: &Validity, now: WallTime) -> Option<Attention> {
     }
     let severity = if left < life / 10 { Severity::Critical } else { Severity::Warning };
     let text = format!(
-        "this node's certificate {}: have its authority sign a new one (flocker identity csr) and \
-         write it over the old file",
+        "this node's certificate {}: have its CA sign a new one (flocker identity csr) and \
+         overwrite the old file",
         ends(left, "peers refuse this node's new connections")
     );
     Some(note(severity, text))
@@ -237,10 +237,10 @@ fn outside_note(own: &Validity, now: WallTime) -> Option<Attention> {
 
 fn ends(left: Duration, then: &str) -> String {
     match left.as_secs() / (24 * 3600) {
-        0 if left.is_zero() => format!("has ended ({then})"),
-        0 => format!("ends within a day ({then} then)"),
-        1 => "ends in 1 day".to_owned(),
-        days => format!("ends in {days} days"),
+        0 if left.is_zero() => format!("has expired ({then})"),
+        0 => format!("expires within a day (after that, {then})"),
+        1 => "expires in 1 day".to_owned(),
+        days => format!("expires in {days} days"),
     }
 }
 

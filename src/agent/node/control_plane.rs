@@ -112,7 +112,7 @@ pub(crate) async fn start(
         Ok(plane) => Ok((plane, ControlThread { stop, ended, thread })),
         Err(_gone) => match ended.await {
             Ok(Err(error)) => Err(error),
-            Ok(Ok(())) | Err(_) => Err(anyhow!("the control plane ended before it was up")),
+            Ok(Ok(())) | Err(_) => Err(anyhow!("the control plane stopped during startup")),
         },
     }
 }
@@ -131,7 +131,7 @@ fn introduce(state_dir: &StateDir, setup: &Setup, map: &Map) -> Result<()> {
         if edits.is_empty() {
             return Ok(());
         }
-        return map.edit(edits).context("cannot record what this node is for");
+        return map.edit(edits).context("cannot record this node's role");
     }
     map.edit(vec![Edit::PutNode(spec)]).context("cannot record this node")
 }
@@ -159,11 +159,11 @@ fn run_thread(
                 result.with_context(|| format!("the control plane's {name} failed"))
             });
             if let Err(error) = ended {
-                tracing::error!(error = format!("{error:#}"), "the control plane stops");
+                tracing::error!(error = format!("{error:#}"), "the control plane is stopping");
                 outcome = Err(error);
                 stop.cancel();
             } else if !stop.is_cancelled() {
-                outcome = Err(anyhow!("a part of the control plane ended by itself"));
+                outcome = Err(anyhow!("a control plane task exited unexpectedly"));
                 stop.cancel();
             }
         }
@@ -330,7 +330,7 @@ fn spawn_list(
             ended = follow => ended,
             () = t.cancelled() => Ok(()),
         };
-        ("list of members", ended)
+        ("member list", ended)
     });
     shown
 }
@@ -391,7 +391,7 @@ async fn announce_root(map: Map, membership: Membership, stop: CancellationToken
         membership.set_map_root(root)?;
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            changed = changes.changed() => changed.context("the map is gone")?,
+            changed = changes.changed() => changed.context("the cluster map was closed")?,
         }
     }
 }
@@ -424,7 +424,10 @@ pub(crate) fn in_use(error: flocker_quic::QuicError) -> anyhow::Error {
     let taken = matches!(error, flocker_quic::QuicError::PortTaken { .. });
     if taken {
         return ApiError::new(ErrorCode::AddressInUse, error.to_string())
-            .hint("stop what uses it, or choose others with --control-port and --data-port")
+            .hint(
+                "stop the process that uses it, or choose other ports with --control-port and \
+                 --data-port",
+            )
             .into();
     }
     error.into()

@@ -64,7 +64,9 @@ pub(crate) async fn accept(stream: &mut DataStream) -> io::Result<()> {
 pub(crate) async fn until_accepted(stream: &mut DataStream) -> io::Result<()> {
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.read_u8()).await?? {
         ACCEPTED => Ok(()),
-        other => Err(io::Error::other(format!("a detour was answered with byte {other}"))),
+        other => {
+            Err(io::Error::other(format!("unexpected response to a detour request: byte {other}")))
+        }
     }
 }
 

@@ -90,11 +90,12 @@ impl DockerStatus {
                 self.answers.send_if_modified(|old| std::mem::replace(old, there) != there);
             let socket = self.socket.display();
             if changed && there {
-                tracing::info!(%socket, "Docker is there");
+                tracing::info!(%socket, "Docker is available");
             } else if changed {
                 tracing::warn!(
                     %socket,
-                    "Docker does not answer: containers that run go on, and none is started here"
+                    "Docker is not responding: containers keep running, but none can be started \
+                     here"
                 );
             }
         }

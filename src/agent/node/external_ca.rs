@@ -24,12 +24,12 @@ pub(crate) fn read(files: &OutsideFiles, store: StoreId, now: WallTime) -> Resul
     if mode & 0o077 != 0 {
         tracing::warn!(
             file = %files.key.display(),
-            "other users may read this node's private key: close it with chmod 600"
+            "other users can read this node's private key: restrict it with chmod 600"
         );
     }
     Outside::read(&authority, &chain, &key, store, now).with_context(|| {
         format!(
-            "cannot use the certificate in {} with the authority in {}",
+            "cannot use the certificate in {} with the CA in {}",
             files.cert.display(),
             files.ca_cert.display()
         )
@@ -55,26 +55,27 @@ pub(crate) fn find(
         (None, None) => return Ok(own),
         (Some(_), None) if own.is_none() => return Ok(None),
         (Some(_), None) => bail!(
-            "this node's cluster has a certificate authority of its own, and renews by itself: \
-             leave --ca-cert, --cert and --key out, or use another --state-dir for a new node"
+            "this node's cluster has its own certificate authority and renews certificates \
+             automatically: omit --ca-cert, --cert and --key, or use another --state-dir for a \
+             new node"
         ),
         (None, Some(_)) => bail!(
-            "this node's certificate comes from an authority outside the cluster: give --ca-cert, \
-             --cert and --key again"
+            "this node's certificate was issued by an external CA: specify --ca-cert, --cert and \
+             --key again"
         ),
         (Some(given), Some(kept)) => (given, kept),
     };
     if given.authority_cert != kept.authority_cert {
         bail!(
-            "the authority in --ca-cert is not the one of this node's cluster {}: give the one that \
-             it joined under; flocker can't exchange a cluster's authority yet",
+            "the CA in --ca-cert is not the CA of this node's cluster {}: specify the one that \
+             the node joined with; flocker cannot replace a cluster's CA yet",
             kept.cluster.short()
         );
     }
     if kept.store != store {
         bail!(
-            "{} belongs to store {}, and the state beside it to store {}: they come from different \
-             nodes; put the files that belong together back",
+            "{} belongs to store {}, but the state next to it belongs to store {}: they come \
+             from different nodes; restore the matching files",
             folder.join("outside").display(),
             kept.store.short(),
             store.short()
@@ -91,7 +92,7 @@ fn content(path: &Path) -> Result<Zeroizing<Vec<u8>>> {
         .with_context(|| format!("cannot read {}", path.display()))?;
     if bytes.len() > MAX_PEM_BYTES {
         bail!(
-            "{} is larger than {MAX_PEM_BYTES} bytes: it holds no certificate and no key",
+            "{} is larger than {MAX_PEM_BYTES} bytes: it is not a certificate or key",
             path.display()
         );
     }

@@ -187,7 +187,7 @@ impl ImageStore {
                 tracing::info!(
                     image = wanted.image,
                     why,
-                    "Docker wants the layers that it has, too"
+                    "Docker rejected the partial image; fetching all layers"
                 );
                 return Box::pin(self.fetch(from, wanted, true)).await;
             }
@@ -196,10 +196,10 @@ impl ImageStore {
                 image = wanted.image,
                 here,
                 of = layers.len(),
-                "layers were here before"
+                "some layers were already present"
             );
             let here = self.local.architecture_of(&wanted.image).await.map_err(io::Error::other)?;
-            here.ok_or_else(|| io::Error::other("what came has another name"))?;
+            here.ok_or_else(|| io::Error::other("the received image has a different name"))?;
         }
         Ok(answer)
     }
@@ -242,7 +242,7 @@ where
         let piece = tokio::time::timeout(within, piece).await?.map_err(io::Error::other)?;
         let taken = taken + piece.len() as u64;
         if taken > MAX_IMAGE {
-            return Err(io::Error::other("the image is larger than any may be"));
+            return Err(io::Error::other("the image exceeds the maximum size"));
         }
         Ok((!piece.is_empty()).then_some((piece, (from, taken))))
     })

@@ -35,9 +35,9 @@ impl Schema for MapRepaired {
 pub fn map(folder: &Path) -> Result<MapRepaired, ApiError> {
     let path = folder.join("state.redb");
     if !path.exists() {
-        let text = format!("{} is no state folder: it has no state.redb", folder.display());
+        let text = format!("{} is not a state directory: it has no state.redb", folder.display());
         return Err(ApiError::new(ErrorCode::FileMissing, text)
-            .hint("name the folder of the node with --state-dir"));
+            .hint("specify the node's state directory with --state-dir"));
     }
     // The store is there, so no id is made.
     let db = StateDb::open(&path, SystemClock.wall(), [0; 10]).map_err(|e| of_store(&e))?;
@@ -49,7 +49,7 @@ pub fn map(folder: &Path) -> Result<MapRepaired, ApiError> {
 fn of_store(error: &StoreError) -> ApiError {
     match error {
         StoreError::InUse { .. } => ApiError::new(ErrorCode::AlreadyRunning, error.to_string())
-            .hint("stop the agent of this state folder first"),
+            .hint("stop the agent that uses this state directory first"),
         _ => ApiError::internal(error.to_string()),
     }
 }

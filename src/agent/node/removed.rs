@@ -24,8 +24,8 @@ impl Refused {
         if locked(&self.by).insert(by) {
             tracing::error!(
                 peer = %by,
-                "a peer refuses this node: it was removed from the cluster; move its state folder \
-                 away and join as a new node"
+                "a peer refused this node: it was removed from the cluster; move its state \
+                 directory away and join as a new node"
             );
             self.heard.notify_one();
         }

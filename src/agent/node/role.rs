@@ -40,10 +40,10 @@ pub(crate) fn change(
         names.push_str(&format!(" and {} more", held.len() - NAMED));
     }
     let text =
-        format!("{} cannot become a witness: it holds copies of volumes ({names})", listed.name);
+        format!("{} cannot become a witness: it holds replicas of volumes ({names})", listed.name);
     Err(ApiError::new(ErrorCode::Usage, text).hint(format!(
-        "start it without --witness; or have its copies made elsewhere by 'flocker node rm {}' on \
-         another node, and let it join as a new node with another --state-dir",
+        "start it without --witness; or run 'flocker node rm {}' on another node to recreate its \
+         replicas elsewhere, then join it as a new node with another --state-dir",
         listed.name
     )))
 }

@@ -21,8 +21,9 @@ pub(crate) fn of(folder: &Path, options: &UpOptions) -> Result<Vec<Seed>> {
 fn gather(folder: &Path, join: Option<&str>, told: &[String]) -> Result<Vec<Seed>> {
     let file = folder.join(FILE);
     let mut joined: Vec<String> = match durable::read(&file, VERSION, MAX_BYTES)? {
-        Some((_, bytes)) => serde_json::from_slice(&bytes)
-            .with_context(|| format!("{} is no list of seeds: move it away", file.display()))?,
+        Some((_, bytes)) => serde_json::from_slice(&bytes).with_context(|| {
+            format!("{} is not a valid seed list: move it away", file.display())
+        })?,
         None => Vec::new(),
     };
     if let Some(text) = join {

@@ -60,7 +60,7 @@ impl StateDir {
             |e| match e {
                 StoreError::InUse { .. } => {
                     let error = ApiError::new(ErrorCode::AlreadyRunning, e.to_string());
-                    anyhow::Error::from(error.hint("one agent a state folder"))
+                    anyhow::Error::from(error.hint("only one agent can use a state directory"))
                 }
                 e => e.into(),
             },
@@ -75,8 +75,8 @@ impl StateDir {
             let to: JoinString = text.parse()?;
             if to.token.ca != identity.authority().fingerprint() {
                 bail!(
-                    "this node belongs to cluster {}, and the token is of another: leave --join \
-                     out, or use another --state-dir for a new node",
+                    "this node belongs to cluster {}, but the token is for another cluster: omit \
+                     --join, or use another --state-dir for a new node",
                     identity.cluster().short()
                 );
             }
@@ -87,9 +87,9 @@ impl StateDir {
         };
         if identity.store() != db.store_id() {
             bail!(
-                "the identity in {} belongs to store {}, and the state there to store {}: they come \
-                 from different nodes. Put the files that belong together back, or move both away to \
-                 start as a new node",
+                "the identity in {} belongs to store {}, but the state there belongs to store \
+                 {}: they come from different nodes. Restore the matching files, or move both \
+                 away to start as a new node",
                 folder.display(),
                 identity.store().short(),
                 db.store_id().short()
@@ -178,7 +178,7 @@ fn settle(options: &UpOptions, kept: Option<&Settings>) -> Result<Settings> {
     ] {
         if let Some(given) = given.filter(|g| *g != kept) {
             bail!(
-                "this node's {what} is {kept}, not {given}: leave --{what} out, or use another \
+                "this node's {what} is {kept}, not {given}: omit --{what}, or use another \
                  --state-dir for another node"
             );
         }
@@ -195,8 +195,9 @@ fn read_settings(folder: &Path) -> Result<Option<Settings>> {
     let Some((_, bytes)) = durable::read(&path, SETTINGS_VERSION, MAX_SETTINGS)? else {
         return Ok(None);
     };
-    let settings = serde_json::from_slice(&bytes)
-        .with_context(|| format!("{} is no node's settings: move it away", path.display()))?;
+    let settings = serde_json::from_slice(&bytes).with_context(|| {
+        format!("{} is not a valid node settings file: move it away", path.display())
+    })?;
     Ok(Some(settings))
 }
 
@@ -207,7 +208,7 @@ fn write_settings(folder: &Path, settings: &Settings) -> Result<()> {
 
 fn make_private(folder: &Path) -> Result<()> {
     std::fs::create_dir_all(folder)
-        .with_context(|| format!("cannot make the state folder {}", folder.display()))?;
+        .with_context(|| format!("cannot create the state directory {}", folder.display()))?;
     let mode = std::fs::Permissions::from_mode(0o700);
     std::fs::set_permissions(folder, mode)
         .with_context(|| format!("cannot make {} private", folder.display()))

@@ -93,7 +93,10 @@ fn read(home: &Path) -> Result<Option<StorageChoice>> {
     if let Some((_, bytes)) = durable::read(&path, VERSION, LIMIT)? {
         let text = String::from_utf8_lossy(&bytes);
         let choice = text.parse().with_context(|| {
-            format!("{} names storage that this binary does not know: upgrade it", path.display())
+            format!(
+                "{} specifies storage that this version does not support: upgrade flocker",
+                path.display()
+            )
         })?;
         return Ok(Some(choice));
     }
@@ -105,9 +108,11 @@ fn refuse_change(kept: &StorageChoice, given: &StorageChoice, held: usize) -> Re
     if held == 0 {
         return Ok(());
     }
-    let what = format!("this node keeps {held} volumes on {kept}, and they do not move to {given}");
-    let hint = "leave --storage out; or add a node with the other storage, move the services there, \
-                and remove this one";
+    let what = format!(
+        "this node stores {held} volume(s) on {kept}, which cannot be converted to {given}"
+    );
+    let hint = "omit --storage; or add a node with the other storage, move the services there, and \
+         remove this one";
     Err(ApiError::new(ErrorCode::Usage, what).hint(hint).into())
 }
 
@@ -122,7 +127,7 @@ impl Opening<'_> {
             };
             match self.open(&choice) {
                 Ok(storage) => return Ok((choice, storage)),
-                Err(error) => tracing::info!("volumes are kept in plain folders: {error:#}"),
+                Err(error) => tracing::info!("storing volumes in plain directories: {error:#}"),
             }
         }
         Ok((StorageChoice::Dir, self.open(&StorageChoice::Dir)?))
@@ -133,7 +138,7 @@ impl Opening<'_> {
             StorageChoice::Auto | StorageChoice::Dir => {
                 let folder = self.home.join("volumes");
                 let backend = Arc::new(DirBackend::open(&folder)?);
-                let shown = format!("plain folders in {}", folder.display());
+                let shown = format!("plain directories in {}", folder.display());
                 storage(backend, folder, shown, None)
             }
             StorageChoice::Btrfs(folder) => {
@@ -188,7 +193,7 @@ impl Opening<'_> {
         let file = self.file();
         let exists = file.exists();
         if self.kept && !exists {
-            bail!("{} is gone, and this node's volumes with it: put it back", file.display());
+            bail!("{}, which holds this node's volumes, is missing: restore it", file.display());
         }
         let bytes = match self.pool_bytes {
             Some(bytes) => bytes,
@@ -197,7 +202,7 @@ impl Opening<'_> {
             None => room(self.home)? / 2,
         };
         if !exists && bytes < POOL_MIN_BYTES {
-            bail!("there is too little room for a pool in {}", self.home.display());
+            bail!("not enough free space for a pool in {}", self.home.display());
         }
         Ok(Pool::open(&file, bytes, &self.home.join("pool"))?)
     }
@@ -209,7 +214,7 @@ impl Opening<'_> {
         match &owner {
             Some(owner) if owner == self.store.as_bytes() => {}
             Some(_) => bail!(
-                "{} has volumes of another node: give each node a folder of its own",
+                "{} contains volumes of another node: give each node its own directory",
                 folder.display()
             ),
             None if self.kept => bail!(
@@ -238,6 +243,6 @@ fn storage(
 
 /// What is free on the folder's disk, in bytes.
 fn room(folder: &Path) -> Result<u64> {
-    let disk = rustix::fs::statvfs(folder).context("cannot tell how much room there is")?;
+    let disk = rustix::fs::statvfs(folder).context("cannot determine the free space")?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }

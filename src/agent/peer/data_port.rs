@@ -91,7 +91,7 @@ pub(crate) async fn run(endpoint: Endpoint, peers: Peers, port: DataPort, stop: 
                     connection
                 }
                 Some(Accepted::Joiner(_)) => {
-                    tracing::warn!("a join on the data port: refused");
+                    tracing::warn!("refused a join request on the data port");
                     continue;
                 }
                 None => return,
@@ -151,11 +151,15 @@ async fn serve_stream(connection: &Connection, mut stream: DataStream, services:
             dispatch(from, kind, stream, services).await;
         }
         Ok(Ok(Err(other))) => {
-            tracing::warn!(from = %from.short(), other, "a data stream of no known use: refused");
+            tracing::warn!(from = %from.short(), other, "refused a data stream of an unknown kind");
             stream.send.reset(CloseCode::Protocol);
         }
-        Ok(Err(error)) => tracing::debug!(from = %from.short(), %error, "an empty data stream"),
-        Err(_late) => tracing::warn!(from = %from.short(), "a data stream said nothing: closed"),
+        Ok(Err(error)) => {
+            tracing::debug!(from = %from.short(), %error, "received an empty data stream")
+        }
+        Err(_late) => {
+            tracing::warn!(from = %from.short(), "closed a data stream that sent no data")
+        }
     }
 }
 
@@ -168,7 +172,7 @@ async fn serve_detour(
 ) -> std::io::Result<()> {
     let header = Header::read(&mut stream).await?;
     if services.admission.is_removed(header.node) || services.admission.is_stranger(header.node) {
-        return Err(std::io::Error::other("its far end is not a member of the cluster"));
+        return Err(std::io::Error::other("the other end is not a member of the cluster"));
     }
     header.kind.unwrap_or(first).prepare(connection, &stream.send);
     if first == StreamKind::Detour {
@@ -193,17 +197,21 @@ async fn dispatch(from: StoreId, kind: StreamKind, mut stream: DataStream, servi
             let keep = |volume, snapshot| replicator.keep(volume, snapshot);
             let served = flocker_replicate::tree::serve(backend, keep, Box::new(stream));
             if let Err(error) = served.await {
-                tracing::debug!(from = %from.short(), %error, "a look into a snapshot broke off");
+                tracing::debug!(
+                    from = %from.short(),
+                    %error,
+                    "a remote snapshot read was interrupted"
+                );
             }
         }
         StreamKind::Bundle => {
             if let Err(error) = services.bundles.serve(&mut stream).await {
-                tracing::debug!(from = %from.short(), %error, "a bundle was not sent");
+                tracing::debug!(from = %from.short(), %error, "cannot send a bundle");
             }
         }
         StreamKind::Image => {
             if let Err(error) = services.images.serve(&mut stream).await {
-                tracing::debug!(from = %from.short(), %error, "an image was not given");
+                tracing::debug!(from = %from.short(), %error, "cannot send an image");
             }
         }
         StreamKind::Attach => exec::serve(&*services.engine, stream).await,

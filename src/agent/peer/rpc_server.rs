@@ -59,15 +59,15 @@ impl RpcServer {
 #[async_trait]
 impl Handler for RpcServer {
     async fn on_message(&self, from: StoreId, _payload: Bytes) {
-        tracing::warn!(from = %from.short(), "an agent's message that asks for no answer: ignored");
+        tracing::warn!(from = %from.short(), "ignored a one-way message from an agent");
     }
 
     async fn on_call(&self, from: StoreId, payload: Bytes) -> Result<Bytes, String> {
         let Some(cx) = self.cx.get() else {
-            return Err("this node is still starting: ask again in a moment".to_owned());
+            return Err("this node is still starting: try again in a moment".to_owned());
         };
         let request: Request = rpc::decode(&payload).map_err(|e| {
-            tracing::warn!(from = %from.short(), error = %e, "a request that cannot be read");
+            tracing::warn!(from = %from.short(), error = %e, "cannot decode a request");
             e.to_string()
         })?;
         let cx = Arc::clone(cx);
@@ -75,7 +75,7 @@ impl Handler for RpcServer {
             async move { answer(&cx, from, request).await.unwrap_or_else(Reply::Refused) },
             &self.runtime,
         );
-        let reply = working.await.map_err(|e| format!("the request was cut short: {e}"))?;
+        let reply = working.await.map_err(|e| format!("the request was interrupted: {e}"))?;
         rpc::encode(&reply).map_err(|e| e.to_string())
     }
 }
@@ -88,7 +88,7 @@ async fn forecast(cx: &Context, request: &MoveRequest) -> Result<Reply, ApiError
 async fn have_image(cx: &Arc<Context>, volume: VolumeId, image: &str) -> Result<Reply, ApiError> {
     images::have(cx, Some(volume), image).await.map(|()| Reply::Done).map_err(|why| {
         let text = format!("{} cannot run {image}: {why}", cx.name);
-        ApiError::new(ErrorCode::CannotPlace, text).hint("name another node")
+        ApiError::new(ErrorCode::CannotPlace, text).hint("choose another node")
     })
 }
 
@@ -127,7 +127,7 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
         Request::Order(order) => Ok(started(operations::start(cx, order))),
         Request::WatchOrder { operation, from } => {
             let watched = cx.snapshot_operations.watch(operation, from).ok_or_else(|| {
-                ApiError::not_found("this node knows no such operation; it may have restarted")
+                ApiError::not_found("no such operation on this node; it may have restarted")
             });
             watched.map(|(lines, outcome)| Reply::OrderProgress { lines, outcome })
         }
@@ -163,7 +163,7 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
 
 fn watch_move(cx: &Context, operation: u64, from: u32) -> Result<Reply, ApiError> {
     let watched = cx.moves.watch(operation, from);
-    let unknown = || ApiError::not_found("this node knows no such move; it may have restarted");
+    let unknown = || ApiError::not_found("no such move on this node; it may have restarted");
     watched.map(|(lines, outcome)| Reply::Progress { lines, outcome }).ok_or_else(unknown)
 }
 
@@ -175,7 +175,7 @@ fn is_past(cx: &Context, time: WallTime) -> Reply {
     if cx.clock.wall() >= time {
         return Reply::Done;
     }
-    Reply::Outdated { why: "not yet, by this clock".to_owned() }
+    Reply::Outdated { why: "this node's clock has not reached that time".to_owned() }
 }
 
 /// Claims a volume that its master releases to this node, and waits until what runs with it serves, or, on trial,
@@ -196,7 +196,8 @@ async fn take_over(
     };
     cx.elections().uninvited(volume);
     serving?.map(|epoch| Reply::Serving { epoch }).ok_or_else(|| {
-        let what = if cx.holds(volume).is_some() { "start the service" } else { "get the lease" };
+        let what =
+            if cx.holds(volume).is_some() { "start the service" } else { "acquire the lease" };
         ApiError::internal(format!("{} could not {what} within {TAKEOVER:?}", cx.name))
             .hint(format!("see the log of {}", cx.name))
     })
@@ -223,11 +224,14 @@ async fn give_up_copy(
     let spec = cx.map_view().volume(&volume).map(|listed| listed.spec.clone());
     let master = cx.masters.of(volume).map(|(_, store)| store);
     let (Some(spec), true) = (spec, master == Some(from) && from != cx.me) else {
-        return Err(ApiError::new(ErrorCode::Fenced, "the asker is not known to lead the volume"));
+        return Err(ApiError::new(
+            ErrorCode::Fenced,
+            "the requesting node is not the known master of the volume",
+        ));
     };
     // Until it is gone the copy must not be made writable.
     let Some(_exclusive) = cx.exclusive(volume) else {
-        let text = format!("{} is at work on its copy", cx.name);
+        let text = format!("the replica on {} is busy", cx.name);
         return Err(ApiError::new(ErrorCode::Busy, text));
     };
     let given_up = replica_gc::discard(cx, &spec, from, replica_gc::Why::Damaged).await;

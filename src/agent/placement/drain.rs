@@ -53,8 +53,7 @@ pub(crate) fn leftover(
         return Some("no other eligible node can hold its replica");
     }
     let is_needed = voters.len() >= MIN_VOTERS && voters.contains(&node.store());
-    (is_needed && others().count() < MIN_VOTERS)
-        .then_some("fewer than three nodes would be left to vote")
+    (is_needed && others().count() < MIN_VOTERS).then_some("fewer than three voters would remain")
 }
 
 #[cfg(test)]
@@ -81,7 +80,7 @@ mod tests {
             )
         };
         assert_eq!(left(2), Some("no other eligible node can hold its replica"));
-        assert_eq!(left(3), Some("fewer than three nodes would be left to vote"));
+        assert_eq!(left(3), Some("fewer than three voters would remain"));
         assert_eq!(left(4), None);
     }
 

@@ -157,11 +157,11 @@ pub(crate) enum Role {
 pub(crate) enum Refusal {
     #[error("{0}")]
     Obstacle(Obstacle),
-    #[error("only votes")]
+    #[error("is a witness")]
     Witness,
-    #[error("has no Docker that answers")]
+    #[error("has no responding Docker daemon")]
     NoDocker,
-    #[error("has other storage")]
+    #[error("uses a different storage backend")]
     Storage,
     #[error("does not match '{0}' (it is {1})")]
     Constraint(NodeMatch, String),

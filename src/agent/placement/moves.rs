@@ -71,7 +71,7 @@ impl Cluster {
         filter: impl Fn(&Host) -> bool,
     ) -> Result<&Host, String> {
         if unit.pinned {
-            return Err("it keeps data in a path of its node".to_owned());
+            return Err("it stores data in a host path".to_owned());
         }
         let (needs, from) = (self.needs(unit), self.host(unit.master));
         let others = || self.hosts.iter().filter(|it| it.store() != unit.master && filter(it));

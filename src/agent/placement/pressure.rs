@@ -185,7 +185,7 @@ impl Monitor {
 
     fn check_budget(&self) -> Result<(), String> {
         if self.now() < self.busy_until {
-            Err("a move is under way or settling".to_owned())
+            Err("a move is in progress or has just finished".to_owned())
         } else if self.moves.len() >= MAX_MOVES_PER_HOUR {
             Err(format!("it took part in {MAX_MOVES_PER_HOUR} moves within the hour"))
         } else {
@@ -293,8 +293,8 @@ impl Monitor {
 fn no_offer(units: usize, peers: usize) -> String {
     let [memory, cpu] = Resource::ALL.map(Resource::limit);
     match (units, peers) {
-        (0, _) => "none of its services with a volume is free to move".to_owned(),
-        (_, 0) => "no node of its region accepts a move now".to_owned(),
+        (0, _) => "none of its services with a volume can move now".to_owned(),
+        (_, 0) => "no node in its region can accept a move now".to_owned(),
         _ => format!(
             "no move of its {units} service(s) lowers the load by a tenth and leaves an eligible node \
              within {cpu}% of its CPUs and {memory}% of its memory"

@@ -36,17 +36,17 @@ const PROFILES: [(&str, (u8, u8, u64)); 3] =
 pub(super) fn read(options: &BTreeMap<String, String>) -> Result<Wanted, String> {
     if let Some(unknown) = options.keys().find(|key| !KNOWN.contains(&key.as_str())) {
         let near = did_you_mean(unknown, KNOWN.into_iter());
-        let near = near.unwrap_or_else(|| format!("there are {}", KNOWN.join(", ")));
+        let near = near.unwrap_or_else(|| format!("valid options are {}", KNOWN.join(", ")));
         return Err(format!("unknown option '{}': {near}", shown(unknown)));
     }
     let wrong = |key: &str, text: &str, instead: &str| {
-        format!("option {key}: '{}' is none: {instead}", shown(text))
+        format!("option {key}: invalid value '{}': {instead}", shown(text))
     };
     let count = |key: &str| match options.get(key) {
         None => Ok(None),
         Some(text) => match text.parse().ok().filter(|count| *count <= policy::MAX_REPLICAS) {
             Some(count) => Ok(Some(count)),
-            None => Err(wrong(key, text, "give a number from 0 to 7")),
+            None => Err(wrong(key, text, "use a number from 0 to 7")),
         },
     };
     let mut draft = PolicyDraft::default();
@@ -62,7 +62,7 @@ pub(super) fn read(options: &BTreeMap<String, String>) -> Result<Wanted, String>
     if let Some(text) = options.get("snapshot-every") {
         let span = humantime::parse_duration(text).ok().filter(|span| EVERY.contains(span));
         let span =
-            span.ok_or_else(|| wrong("snapshot-every", text, "give a time from 100ms to 1d"))?;
+            span.ok_or_else(|| wrong("snapshot-every", text, "use a duration from 100ms to 1d"))?;
         draft.snapshot_every_ms = u64::try_from(span.as_millis()).ok();
     }
     if let Some(text) = options.get("size") {
@@ -120,7 +120,7 @@ mod tests {
     fn what_is_not_known_is_refused() {
         for (key, value, says) in [
             ("replcas", "1", "did you mean 'replicas'?"),
-            ("colour", "red", "there are size, replicas"),
+            ("colour", "red", "valid options are size, replicas"),
             ("replicas", "8", "0 to 7"),
             ("remote-replicas", "-1", "0 to 7"),
             ("size", "big", "10GiB"),

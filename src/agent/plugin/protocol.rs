@@ -64,10 +64,10 @@ impl Request {
         if body.trim_ascii().is_empty() {
             return Ok(Self::default());
         }
-        let read: Self = serde_json::from_slice(body)
-            .map_err(|error| format!("the request makes no sense: {error}"))?;
+        let read: Self =
+            serde_json::from_slice(body).map_err(|error| format!("invalid request: {error}"))?;
         if read.name.len() > MAX_TEXT || read.id.len() > MAX_TEXT {
-            return Err(format!("a volume's name and a mount's id have at most {MAX_TEXT} bytes"));
+            return Err(format!("volume names and mount ids must be at most {MAX_TEXT} bytes"));
         }
         Ok(read)
     }

@@ -145,7 +145,7 @@ fn create(cx: &Context, name: Name, options: &BTreeMap<String, String>) -> Resul
     let fit = nodes.map(|node| node.candidate).filter(|it| !it.witness && it.region == *region);
     let first = fit.min_by_key(|it| (it.store != cx.me, !it.docker, it.load, it.store));
     let first = first.ok_or_else(|| {
-        format!("no node of region {region} that lives can hold a volume; see 'flocker node ls'")
+        format!("no live node in region {region} can store a volume; see 'flocker node ls'")
     })?;
     let id = VolumeId::new(cx.clock.wall(), cx.random10());
     let (master, replicas) = (first.store, vec![first.store]);
@@ -164,8 +164,8 @@ async fn mount(cx: &Arc<Context>, name: &Name, id: String) -> Result<Reply, Stri
         let volume = &found.spec;
         if let Some(service) = cx.service_of(volume.id) {
             return Err(format!(
-                "volume {name} belongs to flocker's service {0}: remove that first (flocker service rm {0}), or \
-                 mount a copy (flocker volume clone {name} NEW)",
+                "volume {name} belongs to the flocker service {0}: remove the service first \
+                 (flocker service rm {0}), or mount a clone (flocker volume clone {name} NEW)",
                 service.name
             ));
         }
@@ -174,7 +174,7 @@ async fn mount(cx: &Arc<Context>, name: &Name, id: String) -> Result<Reply, Stri
             // Its service was removed a moment ago, and has its own time to end.
             if waited >= LED_WITHIN {
                 return Err(format!(
-                    "what ran with volume {name} is still ending: try again in a moment"
+                    "the service that used volume {name} is still stopping: try again in a moment"
                 ));
             }
         } else if leads(cx, volume.id) {
@@ -200,8 +200,9 @@ async fn mount(cx: &Arc<Context>, name: &Name, id: String) -> Result<Reply, Stri
             }
         } else if waited >= LED_WITHIN {
             return Err(format!(
-                "volume {name} has no master at the moment, and Docker's volumes get another one only by hand: if \
-                 its node is gone, 'flocker volume promote {name}'; see 'flocker status'"
+                "volume {name} currently has no master, and Docker volumes only fail over \
+                 manually: if its node is lost, run 'flocker volume promote {name}'; see \
+                 'flocker status'"
             ));
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -226,7 +227,11 @@ impl Drop for Counted {
         if let Some(id) = self.id.take()
             && let Err(error) = self.cx.docker_volumes.mounts.remove(self.volume, &id)
         {
-            tracing::warn!(volume = %self.volume, %error, "a mount that is none stays counted");
+            tracing::warn!(
+                volume = %self.volume,
+                %error,
+                "cannot remove the record of a failed mount"
+            );
         }
     }
 }
@@ -268,7 +273,7 @@ async fn by_hand_alone(cx: &Context, volume: &VolumeSpec) -> Result<(), String> 
     let policy = VolumePolicy { failover: Failover::Manual, ..volume.policy.clone() };
     let wanted = VolumeSpec { policy, ..volume.clone() };
     let text = format!(
-        "volume {} fails over by hand alone from now on: containers that Docker runs use it",
+        "volume {} now uses manual failover: containers started by Docker use it",
         volume.name
     );
     let changed = trash::amend(cx, &seen, &wanted, text.clone()).await;

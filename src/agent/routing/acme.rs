@@ -50,7 +50,7 @@ impl Issued {
     pub(crate) fn parse(host: &str, secret: &[u8]) -> Result<Self, String> {
         let certificate = Certificate::from_pem(secret).map_err(|error| error.to_string())?;
         if !certificate.is_for(host) {
-            return Err(format!("it is not for {host}"));
+            return Err(format!("it is not valid for {host}"));
         }
         let (_, first) = x509_parser::pem::parse_x509_pem(secret).map_err(|it| it.to_string())?;
         let validity = first.parse_x509().map_err(|it| it.to_string())?.validity().clone();

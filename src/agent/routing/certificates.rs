@@ -62,7 +62,11 @@ impl Certificates {
             let read = same.unwrap_or_else(|| {
                 let outcome = open(name, &secret.spec.sealed, &key);
                 if let Err(why) = &outcome {
-                    tracing::warn!(secret = %name, why, "nodes can't prove themselves with a secret");
+                    tracing::warn!(
+                        secret = %name,
+                        why,
+                        "cannot use a secret as a certificate or host key"
+                    );
                 }
                 Read { sealed: secret.spec.sealed.clone(), outcome }
             });
@@ -79,7 +83,7 @@ impl Certificates {
         let trouble = |(key, name): (&RouteKey, &SecretName)| match self.0.get(name) {
             Some(Read { outcome: Ok(own), .. }) if own.suits(key) => None,
             Some(Read { outcome: Ok(_), .. }) => {
-                Some(format!("{key}: secret {name} is of another kind"))
+                Some(format!("{key}: secret {name} has the wrong type"))
             }
             Some(Read { outcome: Err(why), .. }) => Some(format!("{key}: secret {name}: {why}")),
             None => Some(format!("{key}: there is no secret {name}")),

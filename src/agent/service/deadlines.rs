@@ -65,10 +65,10 @@ impl LaunchGate for LeaseGate {
         }
         let now = self.clock.boot();
         let until = lease_end(&self.leases, launch.volume, launch.epoch, now)
-            .ok_or("this node does not hold its volume any more")?;
+            .ok_or("this node no longer holds the volume's lease")?;
         let freeze_at = until.saturating_sub(self.freeze_lead);
         if until != BootTime::NEVER && freeze_at < now + ROOM_TO_START {
-            return Err("its lease is about to end".to_owned());
+            return Err("its lease is about to expire".to_owned());
         }
         let freeze_at = if until == BootTime::NEVER { until } else { freeze_at };
         let protected = Protected { group, epoch: launch.epoch, freeze_at, deadline: until };
@@ -87,17 +87,19 @@ pub(crate) async fn engine_and_guard(
     clock: &Arc<dyn Clock>,
     fencing: Fencing,
 ) -> Result<(Arc<dyn Engine>, Guard, Admitted)> {
-    let exe = std::env::current_exe().context("cannot tell where this program is")?;
+    let exe = std::env::current_exe().context("cannot determine the path of this executable")?;
     let guard_dir = state_dir.folder.join("guard");
     let mut config = ClientConfig::new(exe.clone(), guard_dir.clone(), state_dir.db.incarnation());
     config.frozen_limit = fencing.frozen_limit;
     config.watchdog = match &options.watchdog {
-        Some(device) => Some(std::path::absolute(device).context("cannot tell where it is")?),
+        Some(device) => {
+            Some(std::path::absolute(device).context("cannot resolve the watchdog device path")?)
+        }
         None => None,
     };
     let (guard, link) = Guard::connect_or_spawn(config).await.map_err(|error| match error {
         GuardError::Refused(why) => ApiError::new(ErrorCode::Usage, why)
-            .hint("name a watchdog device that nothing else feeds, or leave --watchdog out")
+            .hint("specify a watchdog device that no other process uses, or omit --watchdog")
             .into(),
         other => anyhow::Error::from(other),
     })?;
@@ -151,11 +153,14 @@ pub(crate) async fn run(
             Ok(unmoved) => {
                 locked(&cx.admitted).retain(|service, _| !unmoved.contains(service));
                 for service in unmoved {
-                    tracing::debug!(%service, "the guard has no deadline to move for it");
+                    tracing::debug!(
+                        %service,
+                        "the guard has no deadline to extend for the service"
+                    );
                 }
             }
             // The old deadlines stand, and the guard freezes what it holds in time.
-            Err(error) => tracing::warn!(%error, "cannot move the guard's deadlines"),
+            Err(error) => tracing::warn!(%error, "cannot extend the guard's deadlines"),
         }
     }
 }

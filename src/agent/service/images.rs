@@ -115,8 +115,8 @@ async fn have_pinned(
             let found = local.identify(source).await?;
             if pin.digest.is_none() && !is_foreign && found.is_none_or(|it| it.id != pin.id) {
                 return Err(format!(
-                    "no node has image '{tag}' as it was deployed ({}), and its registry has another: \
-                     deploy again to use that",
+                    "no node has image '{tag}' as deployed ({}), and its registry has a \
+                     different one: deploy again to use that",
                     pin.short_id()
                 ));
             }
@@ -176,7 +176,7 @@ async fn from_peers(
         match Box::pin(images.fetch(*peer, &wanted, false)).await {
             Ok(Answer::Here) => {
                 let took = (cx.now() - began).as_millis();
-                let text = format!("{} got {image} from {}", cx.name, cx.name_of(*peer));
+                let text = format!("{} fetched {image} from {}", cx.name, cx.name_of(*peer));
                 tracing::info!(took_ms = took, "{text}");
                 cx.events.add(cx.clock.wall(), "image.fetched", image, text);
                 return Ok(Ok(()));
@@ -184,7 +184,12 @@ async fn from_peers(
             Ok(Answer::NotHere) => {}
             Ok(Answer::Busy) => busy = true,
             Err(error) => {
-                tracing::warn!(peer = %peer.short(), image, %error, "no image from a peer");
+                tracing::warn!(
+                    peer = %cx.name_of(*peer),
+                    image,
+                    %error,
+                    "cannot fetch an image from a peer"
+                );
             }
         }
     }
@@ -203,8 +208,8 @@ async fn pull_instead(
 ) -> Result<(), String> {
     pull(cx, image, options).await.map_err(|why| {
         let text = format!(
-            "none of {asked} other nodes gives image '{image}', and it cannot be pulled ({why}): load or \
-             pull it on any node"
+            "image '{image}' is not available from {asked} other node(s) and cannot be pulled \
+             ({why}): load or pull it on any node"
         );
         cx.events.add_news(cx.clock.wall(), "image.missing", image, text.clone());
         text
@@ -221,7 +226,7 @@ pub(crate) async fn pull(
         return Err("its pull_policy is 'never'".to_owned());
     }
     let pulled = cx.images.local.pull_for(image, options.platform.as_deref());
-    let late = |_late| Err("its registry takes too long".to_owned());
+    let late = |_late| Err("the registry timed out".to_owned());
     tokio::time::timeout(PULL_DEADLINE, pulled).await.unwrap_or_else(late)
 }
 
@@ -256,10 +261,12 @@ pub(crate) async fn await_for(
         let placement = cx.placement(spec.id);
         let has_taken_over = placement.as_ref().is_some_and(|placed| placed.holder != cx.me);
         if has_taken_over && has_failover_candidate(cx, spec, placement.as_ref()) {
-            return Err(format!("image '{image}' is not here, and another node may have it"));
+            return Err(format!("image '{image}' is not on this node; another node may have it"));
         }
         if cx.now() > late {
-            return Err(format!("image '{image}' does not come: load or pull it on any node"));
+            return Err(format!(
+                "timed out waiting for image '{image}': load or pull it on any node"
+            ));
         }
         tokio::time::sleep(COMES_EVERY).await;
     }

@@ -239,7 +239,7 @@ async fn record_exit(cx: &Context, spec: &ServiceSpec, (revision, code): (u64, i
         if update(cx, exited.clone()).await {
             let kind = if code == 0 { "service.completed" } else { "service.exited" };
             let text = format!(
-                "{} exited with code {code} on {}, and is not restarted",
+                "{} exited with code {code} on {} and will not be restarted",
                 spec.name, cx.name
             );
             return cx.events.add(cx.clock.wall(), kind, spec.name.as_str(), text);

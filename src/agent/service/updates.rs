@@ -193,7 +193,11 @@ async fn monitor(cx: Arc<Context>, (id, update): (ServiceId, u64)) {
                 (verdict, trial) = (None, None);
             }
             if let Some(Err(error)) = verdict.map(|it| conclude(&cx, id, pending.update, it)) {
-                tracing::warn!(service = %service.name, %error, "cannot record how its update ended");
+                tracing::warn!(
+                    service = %service.name,
+                    %error,
+                    "cannot record the result of the update"
+                );
             }
         }
         drop(tokio::time::timeout(PROBE_INTERVAL, noted).await);

@@ -54,7 +54,9 @@ async fn note(cx: &Arc<Context>, id: VolumeId, of: Option<Guid>) -> Result<(), A
     let noting = Arc::clone(cx);
     let noted = tokio::task::spawn_blocking(move || noting.verification.clones.note(id, of)).await;
     let noted = noted.map_err(|error| ApiError::internal(error.to_string()))?;
-    noted.map(drop).map_err(|error| ApiError::internal(format!("a clone is not noted: {error:#}")))
+    noted
+        .map(drop)
+        .map_err(|error| ApiError::internal(format!("cannot record the clone: {error:#}")))
 }
 
 /// Gives the room of clones back that an earlier agent did not get to name: nobody ever used them.
@@ -74,12 +76,12 @@ pub(crate) async fn clear_unborn(cx: &Arc<Context>) {
                     });
                 destroyed.await?;
                 drop(cx.replicator.refresh(id).await);
-                tracing::info!(volume = %id, "a clone that was being made is removed: it had no name yet");
+                tracing::info!(volume = %id, "removed an incomplete clone");
             }
             note(cx, id, None).await
         };
         if let Err(error) = cleared.await {
-            tracing::warn!(volume = %id, %error, "what is left of a clone stays");
+            tracing::warn!(volume = %id, %error, "cannot remove an incomplete clone");
         }
     }
 }

@@ -50,7 +50,7 @@ pub(crate) async fn drop_branch(
             SnapshotCommand::DropBranch { volume: spec.spec.id, branch: it.name.clone(), tip };
         operations::run_on(cx, *node, order, progress).await?;
     }
-    let text = format!("branch {branch} of {volume} is dropped on {}", nodes.join(", "));
+    let text = format!("branch {branch} of {volume} was dropped on {}", nodes.join(", "));
     Ok(VolumeChanged { warnings, ..changed(volume, text) })
 }
 
@@ -85,10 +85,10 @@ pub(crate) async fn remove_snapshot(
         }
     }
     if gone.is_empty() {
-        let text = format!("snapshot {name} of {volume} stays: {}", warnings.join("; "));
+        let text = format!("snapshot {name} of {volume} was not removed: {}", warnings.join("; "));
         return Err(ApiError::new(ErrorCode::Busy, text).hint("try again after the next snapshot"));
     }
-    let text = format!("snapshot {name} of {volume} is removed on {}", names(&gone));
+    let text = format!("snapshot {name} of {volume} was removed on {}", names(&gone));
     Ok(VolumeChanged { warnings, ..changed(volume, text) })
 }
 
@@ -104,7 +104,8 @@ fn on_the_line(
         None => Ok(known),
         Some(branch) => {
             let shown = tree::shown(branch.as_bytes());
-            let text = format!("{shown} is a branch of {volume}, which goes as a whole");
+            let text =
+                format!("{shown} is a branch of {volume} and can only be removed as a whole");
             let hint = format!("drop it: flocker volume branch drop {volume} {shown}");
             Err(ApiError::new(ErrorCode::Usage, text).hint(hint))
         }
@@ -115,7 +116,7 @@ fn on_the_line(
 fn may_stay(catalog: &Catalog, name_of: impl Fn(StoreId) -> Name) -> Vec<String> {
     let warn = |node: &StoreId| {
         let node = name_of(*node);
-        format!("{node} does not answer and may still have it: repeat this once {node} is back")
+        format!("{node} is not responding and may still have it: repeat this once {node} is back")
     };
     catalog.silent.iter().map(warn).collect()
 }
@@ -162,7 +163,7 @@ mod tests {
             Name::new(format!("eu-{}", node.as_bytes()[0])).expect("a name")
         });
         let [warning] = warnings.as_slice() else { panic!("{warnings:?}") };
-        assert!(warning.starts_with("eu-2 does not answer"), "{warning}");
+        assert!(warning.starts_with("eu-2 is not responding"), "{warning}");
     }
 
     #[test]

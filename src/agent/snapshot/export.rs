@@ -28,7 +28,10 @@ pub(crate) async fn run(
                 .hint("list them: flocker volume ls")
         })?;
     if !request.into.is_absolute() {
-        return Err(ApiError::new(ErrorCode::Usage, "the folder to export into must be absolute"));
+        return Err(ApiError::new(
+            ErrorCode::Usage,
+            "the export directory must be an absolute path",
+        ));
     }
     let backend = Arc::clone(&cx.backend);
     let ExportRequest { volume: name, branch, into } = request;
@@ -36,7 +39,7 @@ pub(crate) async fn run(
     let found =
         tokio::task::spawn_blocking(move || find(&*backend, volume, branch.as_deref(), &to))
             .await
-            .map_err(|e| ApiError::internal(format!("the export was cut short: {e}")))?;
+            .map_err(|e| ApiError::internal(format!("the export was interrupted: {e}")))?;
     let done = async {
         let (snapshot, head) = found?;
         let text = format!("writing {head} of {name} to {}", into.display());
@@ -60,23 +63,23 @@ pub(crate) async fn run(
     done.await.map_err(|error| match error {
         Failed::NoBranch(branch) => {
             ApiError::not_found(format!("volume {name} has no branch {branch} on {}", cx.name))
-                .hint("branches are on the node that status names: run this there")
+                .hint("run this on the node that has the branch: see flocker status")
         }
         Failed::Empty => {
             ApiError::not_found(format!("volume {name} has no snapshot on {}", cx.name)).hint(
-                "wait for its first snapshot, or run this on a node with a copy: flocker status",
+                "wait for its first snapshot, or run this on a node with a replica: flocker status",
             )
         }
         Failed::There(path) => {
-            ApiError::new(ErrorCode::Usage, format!("{} is there already", path.display()))
-                .hint("name a folder that does not exist")
+            ApiError::new(ErrorCode::Usage, format!("{} already exists", path.display()))
+                .hint("specify a directory that does not exist")
         }
         Failed::Backend(BackendError::NoVolume(_)) => {
-            ApiError::not_found(format!("{} holds no copy of volume {name}", cx.name))
-                .hint("run this on a node that does: flocker volume ls -o wide")
+            ApiError::not_found(format!("{} has no replica of volume {name}", cx.name))
+                .hint("run this on a node that has one: flocker volume ls -o wide")
         }
         Failed::Backend(e) => ApiError::internal(e.to_string()),
-        Failed::Cut(why) => ApiError::internal(format!("the export was cut short: {why}")),
+        Failed::Cut(why) => ApiError::internal(format!("the export was interrupted: {why}")),
     })
 }
 
@@ -138,19 +141,21 @@ pub(crate) async fn write_out(
     into: PathBuf,
 ) -> Result<VolumeChanged, ApiError> {
     if !into.is_absolute() {
-        return Err(ApiError::new(ErrorCode::Usage, "the path to write to must be absolute"));
+        return Err(ApiError::new(ErrorCode::Usage, "the destination path must be absolute"));
     }
     if into.symlink_metadata().is_ok() {
-        let text = format!("{} is there already", into.display());
-        return Err(ApiError::new(ErrorCode::Usage, text).hint("name a path that does not exist"));
+        let text = format!("{} already exists", into.display());
+        return Err(
+            ApiError::new(ErrorCode::Usage, text).hint("specify a path that does not exist")
+        );
     }
     let to = into.clone();
     let path = path.as_bytes().to_vec();
     let copied = with_tree(cx, &found, move |tree| tree::write_out(tree, &path, &to)).await?;
-    let text = format!("{} files and folders are in {}", copied.files, into.display());
+    let text = format!("wrote {} files and directories to {}", copied.files, into.display());
     let mut warnings = Vec::new();
     if copied.left_out > 0 {
-        warnings.push(format!("{} sockets or devices were left out", copied.left_out));
+        warnings.push(format!("{} sockets or devices were skipped", copied.left_out));
     }
     let snapshot = Some(found.snapshot.name());
     Ok(VolumeChanged { snapshot, warnings, ..changed(&found.volume.spec.name, text) })

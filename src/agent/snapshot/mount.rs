@@ -24,20 +24,18 @@ fn check_folder(at: &Path) -> Result<(), ApiError> {
         Err(ApiError::new(ErrorCode::Usage, text).hint(hint))
     };
     if !at.is_absolute() {
-        return refused(
-            "is not an absolute path",
-            "write it from the top, such as /mnt/old".into(),
-        );
+        return refused("is not an absolute path", "use an absolute path, such as /mnt/old".into());
     }
     match at.read_dir().map(|mut entries| entries.next().is_none()) {
         Ok(true) => Ok(()),
-        Ok(false) => {
-            refused("is not empty", "name an empty folder, so that nothing is hidden".into())
-        }
+        Ok(false) => refused(
+            "is not empty",
+            "specify an empty directory, so that the mount hides no files".into(),
+        ),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            refused("does not exist", format!("make it first: mkdir -p {}", at.display()))
+            refused("does not exist", format!("create it first: mkdir -p {}", at.display()))
         }
-        Err(error) => refused("cannot be used", format!("the system says: {error}")),
+        Err(error) => refused("cannot be used", format!("system error: {error}")),
     }
 }
 
@@ -48,7 +46,7 @@ pub(crate) async fn mount(
 ) -> Result<VolumeChanged, ApiError> {
     let (all, runtime) = (Arc::clone(cx), Handle::current());
     let task = tokio::task::spawn_blocking(move || mount_here(&all, &runtime, &found, &at));
-    task.await.map_err(|e| ApiError::internal(format!("it was cut short: {e}")))?
+    task.await.map_err(|e| ApiError::internal(format!("the operation was interrupted: {e}")))?
 }
 
 fn mount_here(
@@ -59,7 +57,7 @@ fn mount_here(
 ) -> Result<VolumeChanged, ApiError> {
     check_folder(at)?;
     // By one name only, whatever links lead to it.
-    let at = at.canonicalize().map_err(|e| of_backend(&BackendError::io("look at", at, e)))?;
+    let at = at.canonicalize().map_err(|e| of_backend(&BackendError::io("resolve", at, e)))?;
     let (spec, known) = (&found.volume.spec, found.snapshot.clone());
     let (volume, snapshot) = (spec.id, known.info.guid);
     let name = known.name();
@@ -76,16 +74,18 @@ fn mount_here(
     let source = format!("{}@{name}", spec.name);
     let mounted = Mounted::new(Box::new(opener), &at, &cx.me.to_string(), &source);
     let mut shown = locked(&cx.snapshot_mounts.0);
-    let mounted = mounted.inspect_err(|_| drop(shown.remove(&at))).map_err(|error| match error {
-        BackendError::Io { action: MOUNTING, .. } => {
-            ApiError::new(ErrorCode::Internal, error.to_string()).hint(
-                "it needs /dev/fuse (modprobe fuse) and, if the agent is not root, Debian's package \
-                 fuse3; 'flocker snapshot restore ... --to' copies files out without it",
-            )
-        }
-        error => of_backend(&error),
-    })?;
-    let text = format!("{name} of {} can be read at {}", spec.name, at.display());
+    let mounted =
+        mounted.inspect_err(|_| drop(shown.remove(&at))).map_err(|error| match error {
+            BackendError::Io { action: MOUNTING, .. } => {
+                ApiError::new(ErrorCode::Internal, error.to_string()).hint(
+                    "mounting needs /dev/fuse (modprobe fuse) and, if the agent is not root, \
+                 Debian's package fuse3; 'flocker snapshot restore ... --to' copies files out \
+                 without FUSE",
+                )
+            }
+            error => of_backend(&error),
+        })?;
+    let text = format!("{name} of {} is mounted read-only at {}", spec.name, at.display());
     shown.insert(at, MountEntry { volume: spec.name.clone(), snapshot, mounted: Some(mounted) });
     Ok(VolumeChanged { snapshot: Some(name), ..changed(&spec.name, text) })
 }
@@ -104,14 +104,14 @@ pub(crate) async fn unmount(cx: &Arc<Context>, at: PathBuf) -> Result<VolumeChan
         let at = at.display();
         let Some(MountEntry { volume, mounted: Some(mounted), .. }) = shown else {
             let text = format!("no snapshot is mounted at {at} on {}", cx.name);
-            return Err(ApiError::not_found(text).hint("'findmnt -t fuse' lists those that are"));
+            return Err(ApiError::not_found(text).hint("list mounted snapshots: findmnt -t fuse"));
         };
         if !mounted.is_over() {
             mounted.unmount().map_err(|e| {
                 ApiError::internal(format!("cannot unmount {at}: {e}")).hint(format!("umount {at}"))
             })?;
         }
-        Ok(changed(&volume, format!("nothing of {volume} is shown at {at} any more")))
+        Ok(changed(&volume, format!("unmounted the snapshot of {volume} at {at}")))
     });
-    task.await.map_err(|e| ApiError::internal(format!("it was cut short: {e}")))?
+    task.await.map_err(|e| ApiError::internal(format!("the operation was interrupted: {e}")))?
 }

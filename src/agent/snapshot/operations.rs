@@ -96,7 +96,7 @@ pub(crate) fn start(cx: &Arc<Context>, order: SnapshotCommand) -> u64 {
         match order {
             SnapshotCommand::Snapshot { volume } => snapshot(&cx, volume).await,
             SnapshotCommand::Scrub { volume } => {
-                told.step("compare", "reading all copies; the disks are not to be busy with it");
+                told.step("compare", "reading all replicas at a limited rate");
                 let spec = spec(&cx, volume)?;
                 let mut said = Box::pin(scrub::volume(&cx, &spec)).await?;
                 let text = said.remove(0);
@@ -106,7 +106,7 @@ pub(crate) fn start(cx: &Arc<Context>, order: SnapshotCommand) -> u64 {
                 Box::pin(rollback(&cx, volume, to, &told)).await
             }
             SnapshotCommand::Restore { volume, snapshot, holders, path } => {
-                told.step("restore", "copying it out of the snapshot");
+                told.step("restore", "copying files from the snapshot");
                 restore(&cx, volume, (snapshot, holders), path).await
             }
             SnapshotCommand::Clone { volume, snapshot, names, policy } => {
@@ -115,7 +115,7 @@ pub(crate) fn start(cx: &Arc<Context>, order: SnapshotCommand) -> u64 {
             SnapshotCommand::Lend { volume, to } => Box::pin(lend(&cx, volume, to, &told)).await,
             SnapshotCommand::Forget { volume, snapshot } => forget(&cx, volume, snapshot).await,
             SnapshotCommand::DropBranch { volume, branch, tip } => {
-                told.step("drop", "giving its room back");
+                told.step("drop", "freeing its space");
                 drop_branch(&cx, volume, branch, tip).await
             }
         }
@@ -142,14 +142,16 @@ impl StepReporter<'_> {
 pub(crate) fn spec(cx: &Context, volume: VolumeId) -> Result<VolumeSpec, ApiError> {
     let view = cx.map_view();
     let found = view.volume(&volume).map(|listed| listed.spec.clone());
-    found.ok_or_else(|| ApiError::not_found("the volume is gone").hint("see flocker volume ls"))
+    found.ok_or_else(|| {
+        ApiError::not_found("the volume no longer exists").hint("see flocker volume ls")
+    })
 }
 
 /// The epoch under which this node may work on the volume's live folder.
 fn leads(cx: &Context, volume: &VolumeSpec) -> Result<flocker_base::Epoch, ApiError> {
     let epoch = cx.holds(volume.id).filter(|e| cx.promoted.epoch(volume.id) == Some(*e));
     epoch.ok_or_else(|| {
-        let text = format!("{} does not lead volume {} at the moment", cx.name, volume.name);
+        let text = format!("{} is not currently the master of volume {}", cx.name, volume.name);
         ApiError::new(ErrorCode::Fenced, text).hint("try again in a moment: flocker status")
     })
 }
@@ -161,7 +163,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
 ) -> Result<T, ApiError> {
     let backend = Arc::clone(&cx.backend);
     let done = tokio::task::spawn_blocking(move || work(&*backend)).await;
-    done.map_err(|e| ApiError::internal(format!("it was cut short: {e}")))?
+    done.map_err(|e| ApiError::internal(format!("the operation was interrupted: {e}")))?
         .map_err(|e| of_backend(&e))
 }
 
@@ -174,11 +176,11 @@ async fn snapshot(cx: &Arc<Context>, volume: VolumeId) -> Result<VolumeChanged, 
     })?;
     let newest = cx.replicator.head(volume.id).map(|(head, _)| head.to_string());
     let text = match (&taken, &newest) {
-        (Some(taken), _) => format!("snapshot {} of {} is taken", taken.head, volume.name),
+        (Some(taken), _) => format!("created snapshot {} of {}", taken.head, volume.name),
         (None, Some(newest)) => {
             format!("nothing changed in {} since snapshot {newest}", volume.name)
         }
-        (None, None) => format!("volume {} is empty: there is nothing to keep", volume.name),
+        (None, None) => format!("volume {} is empty: there is nothing to snapshot", volume.name),
     };
     Ok(VolumeChanged { snapshot: newest, ..changed(&volume.name, text) })
 }
@@ -186,8 +188,8 @@ async fn snapshot(cx: &Arc<Context>, volume: VolumeId) -> Result<VolumeChanged, 
 /// Takes the volume in hand.
 fn lock_volume(cx: &Context, volume: &VolumeSpec, text: String) -> Result<VolumeLock, ApiError> {
     cx.locks.acquire(volume.id, text, cx.now()).map_err(|other| {
-        ApiError::new(ErrorCode::Busy, format!("{} is under way ({})", other.text, other.step))
-            .hint("wait for it to end: flocker status")
+        ApiError::new(ErrorCode::Busy, format!("{} is in progress ({})", other.text, other.step))
+            .hint("wait for it to finish: flocker status")
     })
 }
 
@@ -206,24 +208,24 @@ async fn lend(
     let storage = cx.members.borrow().nodes.get(&to).and_then(|it| it.facts.storage.clone());
     if storage.as_ref().is_some_and(|kind| *kind != cx.storage) {
         let text = format!(
-            "volume {} is kept on {}, and {name} keeps volumes otherwise",
+            "volume {} is stored on {}, but {name} uses a different storage backend",
             volume.name, cx.storage
         );
         return Err(ApiError::new(ErrorCode::CannotPlace, text)
             .hint("use it on a node with the same kind of storage: flocker node ls -o wide"));
     }
-    let lock = lock_volume(cx, &volume, format!("give {} to {name}", volume.name))?;
-    told.step("give", "copying the volume to where it is wanted");
+    let lock = lock_volume(cx, &volume, format!("move {} to {name}", volume.name))?;
+    told.step("give", "copying the volume to the target node");
     migration::add_replica(cx, &volume, to).await?;
     let unused = || {
-        let text = || format!("what ran with volume {} is still ending", volume.name);
+        let text = || format!("the service that used volume {} is still stopping", volume.name);
         let ends = cx.instance_of(volume.id).is_some();
         let ends =
             ends.then(|| ApiError::new(ErrorCode::Busy, text()).hint("try again in a moment"));
         ends.map_or_else(unused, Err)
     };
     migration::move_idle_volume(cx, &lock, (&volume, to), unused).await?;
-    Ok(changed(&volume.name, format!("{name} leads volume {} now", volume.name)))
+    Ok(changed(&volume.name, format!("{name} is now master of volume {}", volume.name)))
 }
 
 async fn rollback(
@@ -234,7 +236,7 @@ async fn rollback(
 ) -> Result<VolumeChanged, ApiError> {
     let volume = spec(cx, volume)?;
     leads(cx, &volume)?;
-    let lock = lock_volume(cx, &volume, format!("take {} back", volume.name))?;
+    let lock = lock_volume(cx, &volume, format!("roll back {}", volume.name))?;
     lock.pause_reconcile();
     cx.settled(volume.id).await;
     cx.refresh_instances().await;
@@ -242,7 +244,7 @@ async fn rollback(
     let service = cx.service_of(volume.id);
     // What was removed a moment ago may run on.
     if service.is_some() || cx.instance_of(volume.id).is_some() {
-        told.step("stop", "stopping the service; requests wait");
+        told.step("stop", "stopping the service; requests are held");
         lock.set_step("stopping the service");
         let stopped = services::stop_all(cx, volume.id).await;
         stopped.map_err(|e| ApiError::internal(format!("cannot stop its service: {e}")))?;
@@ -253,15 +255,19 @@ async fn rollback(
         let taken = updates::snapshot_if_due(cx, &service).await;
         taken.map_err(|error| ApiError::internal(error.to_string()))?;
     }
-    told.step("roll-back", "taking the files back");
-    lock.set_step("taking the files back");
+    told.step("roll-back", "rolling back the files");
+    lock.set_step("rolling back the files");
     let done = back(cx, &volume, to).await;
     let refreshed = cx.replicator.refresh(volume.id).await;
     // Where nobody writes to it, nothing else would tell the replicas.
     if done.is_ok()
         && let Err(error) = cx.replicator.snapshot_as_is(volume.id).await
     {
-        tracing::warn!(volume = %volume.name, %error, "its replicas hear later that it was taken back");
+        tracing::warn!(
+            volume = %volume.name,
+            %error,
+            "cannot snapshot the rolled-back volume; its replicas will be updated later"
+        );
     }
     drop(lock);
     cx.wake.for_volume(volume.id);
@@ -270,7 +276,7 @@ async fn rollback(
         told.step("start", "starting the service again");
         if cx.until_serving_here(volume.id, SERVED_WITHIN).await.is_none() {
             warnings.push(format!(
-                "{} does not answer yet: see flocker status, and the log of {}",
+                "{} is not responding yet: see flocker status and the log of {}",
                 service.name, cx.name
             ));
         }
@@ -279,8 +285,10 @@ async fn rollback(
     refreshed.map_err(|e| ApiError::internal(e.to_string()))?;
     // Another may have taken it over meanwhile, with what it was before.
     leads(cx, &volume)?;
-    let text =
-        format!("volume {} is as it was then; what it was before is branch {kept}", volume.name);
+    let text = format!(
+        "volume {} was rolled back; its previous state is kept as branch {kept}",
+        volume.name
+    );
     cx.events.add(cx.clock.wall(), "volume.rolled-back", volume.name.as_str(), text.clone());
     let snapshot = Some(head);
     Ok(VolumeChanged { snapshot, kept: Some(kept), warnings, ..changed(&volume.name, text) })
@@ -340,12 +348,15 @@ async fn restore(
     leads(cx, &volume)?;
     let kept = restored.kept.as_deref().map(tree::shown);
     let text = match &kept {
-        None => format!("{shown} is back in {}", volume.name),
-        Some(kept) => format!("{shown} is back in {}; what was there is {kept}", volume.name),
+        None => format!("{shown} was restored in {}", volume.name),
+        Some(kept) => format!(
+            "{shown} was restored in {}; the previous version is kept as {kept}",
+            volume.name
+        ),
     };
     let mut warnings = Vec::new();
     if restored.copied.left_out > 0 {
-        warnings.push(format!("{} sockets or devices were left out", restored.copied.left_out));
+        warnings.push(format!("{} sockets or devices were skipped", restored.copied.left_out));
     }
     Ok(VolumeChanged { kept, warnings, ..changed(&volume.name, text) })
 }
@@ -362,7 +373,8 @@ async fn forget(
         other => other.map_err(|e| of_backend(&e))?,
     };
     if !gone {
-        let text = format!("{} still needs it: it is the newest, or a replica's base", cx.name);
+        let text =
+            format!("{} still needs it: it is the newest snapshot or a replication base", cx.name);
         return Err(ApiError::new(ErrorCode::Busy, text).hint("try again after the next snapshot"));
     }
     Ok(changed(&volume.name, format!("removed on {}", cx.name)))
@@ -387,10 +399,12 @@ async fn drop_branch(
     })
     .await?;
     if !same {
-        let text = format!("branch {branch} has grown since you looked");
-        return Err(ApiError::new(ErrorCode::Busy, text).hint("look again, then repeat it"));
+        let text = format!("branch {branch} has changed since it was listed");
+        return Err(
+            ApiError::new(ErrorCode::Busy, text).hint("review the branch, then repeat the command")
+        );
     }
-    let text = format!("branch {branch} of {} is dropped on {}", volume.name, cx.name);
+    let text = format!("branch {branch} of {} was dropped on {}", volume.name, cx.name);
     cx.events.add(cx.clock.wall(), "branch.dropped", volume.name.as_str(), text.clone());
     Ok(changed(&volume.name, text))
 }

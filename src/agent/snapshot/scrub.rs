@@ -63,7 +63,7 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
             let Some(spec) = due(&cx, &tried) else { continue };
             tried.insert(spec.id, now);
             if let Err(error) = volume(&cx, &spec).await {
-                tracing::warn!(volume = %spec.name, %error, "its copies were not compared");
+                tracing::warn!(volume = %spec.name, %error, "cannot scrub the volume");
             }
         }
     };
@@ -119,15 +119,15 @@ fn leads(cx: &Context, volume: VolumeId) -> bool {
 pub(crate) async fn volume(cx: &Arc<Context>, spec: &VolumeSpec) -> Result<Vec<String>, ApiError> {
     let busy = |text: String| ApiError::new(ErrorCode::Busy, text).hint("try again later");
     if !leads(cx, spec.id) {
-        let text = format!("{} does not lead volume {} at the moment", cx.name, spec.name);
+        let text = format!("{} is not currently the master of volume {}", cx.name, spec.name);
         return Err(ApiError::new(ErrorCode::Fenced, text).hint("see flocker status"));
     }
     let Some(_turn) = Turn::take(cx, spec.id) else {
-        return Err(busy(format!("the copies of {} are being compared already", spec.name)));
+        return Err(busy(format!("volume {} is already being scrubbed", spec.name)));
     };
-    let (snapshot, head, nodes) = common(cx, spec).await.ok_or_else(|| {
-        busy(format!("volume {} has no snapshot yet that could be compared", spec.name))
-    })?;
+    let (snapshot, head, nodes) = common(cx, spec)
+        .await
+        .ok_or_else(|| busy(format!("volume {} has no snapshot to compare yet", spec.name)))?;
     let scrub = Scrub { cx, spec, snapshot, head };
     let looks = nodes.iter().map(|node| (*node, Vec::new())).collect();
     let found = scrub.look(looks).await;
@@ -142,7 +142,7 @@ pub(crate) async fn volume(cx: &Arc<Context>, spec: &VolumeSpec) -> Result<Vec<S
     }
     let sound = verdicts.values().filter(|verdict| **verdict == Verdict::Sound).count();
     let text = format!(
-        "{sound} of {} copies of {} are sound (compared: snapshot {head})",
+        "{sound} of {} replicas of {} are intact (compared snapshot {head})",
         replica_nodes(spec, cx.placement(spec.id).as_ref()).len(),
         spec.name
     );
@@ -203,7 +203,7 @@ impl Scrub<'_> {
         while let Some(ended) = looking.join_next().await {
             match ended {
                 Ok((node, finding)) => drop(found.insert(node, finding)),
-                Err(error) => tracing::warn!(%error, "a look at a copy was cut short"),
+                Err(error) => tracing::warn!(%error, "a replica check was interrupted"),
             }
         }
         found
@@ -230,15 +230,15 @@ impl Scrub<'_> {
             let spare = node != self.cx.me && sound.len() > 1 && sound.contains(&self.cx.me);
             let spare = spare && again.get(&node).is_some_and(|found| is_wrong(found, right));
             let how = if again.get(&node).and_then(print) == Some(right) {
-                "mended from another"
+                "repaired from another replica"
             } else if spare && self.make_anew(node).await {
-                "made anew"
+                "recreated"
             } else {
                 continue;
             };
             verdicts.insert(node, Verdict::Sound);
             let text =
-                format!("the copy of {} on {} is {how}", self.spec.name, self.cx.name_of(node));
+                format!("the replica of {} on {} was {how}", self.spec.name, self.cx.name_of(node));
             self.event("copy.mended", &text);
             said.push(text);
         }
@@ -255,7 +255,7 @@ impl Scrub<'_> {
     async fn make_anew(&self, node: StoreId) -> bool {
         let (cx, volume) = (self.cx, self.spec.id);
         // The looks took their time: whoever leads it now, or is about to, may need that copy.
-        let text = format!("make the copy of {} on {} anew", self.spec.name, cx.name_of(node));
+        let text = format!("recreate the replica of {} on {}", self.spec.name, cx.name_of(node));
         let Ok(lock) = cx.locks.acquire(volume, text, cx.now()) else { return false };
         if !leads(cx, volume) {
             return false;
@@ -263,12 +263,17 @@ impl Scrub<'_> {
         let given_up = call_peer(cx, node, &Request::GiveUpCopy { volume }, GIVE_UP_WITHIN).await;
         drop(lock);
         if !matches!(given_up, Ok(Reply::Done)) {
-            tracing::warn!(volume = %self.spec.name, node = %cx.name_of(node), ?given_up, "a damaged copy is kept");
+            tracing::warn!(
+                volume = %self.spec.name,
+                node = %cx.name_of(node),
+                ?given_up,
+                "cannot discard a damaged replica"
+            );
             return false;
         }
         let sent = Box::pin(cx.replicator.bring_up_to_date(volume, node, COPY_WITHIN)).await;
         if let Err(error) = &sent {
-            tracing::warn!(%volume, %error, "a copy is not made anew yet");
+            tracing::warn!(%volume, %error, "cannot recreate a replica yet");
             // What it acknowledged it has no more: the schedule is to find that out.
             cx.replicator.returned(node);
         }
@@ -284,10 +289,10 @@ impl Scrub<'_> {
         let (cx, volume) = (self.cx, &self.spec.name);
         let mut said = Vec::new();
         for (node, verdict) in verdicts {
-            let of = format!("the copy of {volume} on {}", cx.name_of(*node));
+            let of = format!("the replica of {volume} on {}", cx.name_of(*node));
             let (kind, text) = match (verdict, found.get(node)) {
                 (Verdict::Sound, Some(Finding::Sound { mended: 1.., .. })) => {
-                    ("copy.mended", format!("{of} had damaged files: they are written anew"))
+                    ("copy.mended", format!("{of} had damaged files, which were repaired"))
                 }
                 (Verdict::Sound, _) => continue,
                 (Verdict::Damaged(why), _) => ("copy.damaged", format!("{of} is damaged: {why}")),
@@ -307,7 +312,7 @@ impl Scrub<'_> {
     async fn note(&self, verdicts: &BTreeMap<StoreId, Verdict>) {
         let (cx, volume) = (self.cx, self.spec.id);
         if let Err(error) = self.note_unmended(verdicts).await {
-            tracing::warn!(%volume, %error, "whether a copy is still to be mended is not noted");
+            tracing::warn!(%volume, %error, "cannot record whether a replica still needs repair");
         }
         for (node, verdict) in verdicts {
             let damage = match verdict {
@@ -322,7 +327,7 @@ impl Scrub<'_> {
                 call_peer(cx, *node, &Request::NoteCheck { volume, check }, ASK_WITHIN).await
             };
             if let Err(error) = noted {
-                tracing::warn!(%volume, %error, "a node does not know what is thought of its copy");
+                tracing::warn!(%volume, %error, "cannot send the scrub result to a node");
             }
         }
     }
@@ -369,7 +374,7 @@ async fn found_by(cx: &Arc<Context>, node: StoreId, look: VerifyRequest) -> Find
         } else {
             match call_peer(cx, node, &Request::Look(look.clone()), ASK_WITHIN).await {
                 Ok(Reply::Looked(found)) => Ok(found),
-                Ok(other) => Err(format!("an answer that makes no sense: {other:?}")),
+                Ok(other) => Err(format!("unexpected response: {other:?}")),
                 Err(error) => Err(error.to_string()),
             }
         };
@@ -382,7 +387,7 @@ async fn found_by(cx: &Arc<Context>, node: StoreId, look: VerifyRequest) -> Find
             Err(_) => failures += 1,
         }
         if !leads(cx, look.volume) {
-            return Finding::Unread { why: "another node leads the volume now".to_owned() };
+            return Finding::Unread { why: "another node is now master of the volume".to_owned() };
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(longest);

@@ -19,7 +19,7 @@ pub(crate) fn unused(cx: &Context, volume: &VolumeSpec) -> Result<(), ApiError> 
     let Some(service) = cx.service_of(volume.id) else { return Ok(()) };
     let text = format!("volume {} belongs to the service {}", volume.name, service.name);
     Err(ApiError::new(ErrorCode::Busy, text)
-        .hint(format!("remove that first: flocker service rm {}", service.name)))
+        .hint(format!("remove the service first: flocker service rm {}", service.name)))
 }
 
 /// Puts a volume into the trash.
@@ -35,7 +35,7 @@ pub(crate) async fn remove(
     let since = cx.clock.wall();
     let until = since + keep;
     let text = format!(
-        "volume {name} is in the trash until {}; back: flocker volume undelete {name}",
+        "volume {name} is in the trash until {}; to restore it: flocker volume undelete {name}",
         format_time(until)
     );
     if dry_run {
@@ -57,12 +57,12 @@ pub(crate) async fn undelete(
     let volume = find_trashed(&view, which)?;
     let name = new_name.unwrap_or_else(|| volume.spec.name.clone());
     if view.volume_named(&name).is_some() {
-        let text = format!("there is another volume {name} now");
+        let text = format!("another volume named {name} already exists");
         return Err(ApiError::new(ErrorCode::Busy, text)
             .hint(format!("give it a new name: flocker volume undelete {which} --as NAME")));
     }
     let policy = VolumePolicy { trash: None, ..volume.spec.policy.clone() };
-    let text = format!("volume {name} is back");
+    let text = format!("volume {name} was restored");
     let wanted = VolumeSpec { policy, name, ..volume.spec.clone() };
     amend(cx, volume, &wanted, text).await
 }
@@ -82,13 +82,13 @@ fn find_trashed<'a>(view: &'a MapView, which: &str) -> Result<&'a Listed<VolumeS
         [] => {
             let shown: String = which.chars().filter(|c| !c.is_control()).take(70).collect();
             Err(ApiError::not_found(format!("no volume {shown} is in the trash"))
-                .hint("see what is: flocker volume ls --trash"))
+                .hint("list them: flocker volume ls --trash"))
         }
         many => {
             let ids: Vec<String> = many.iter().map(|v| v.spec.id.to_string()).collect();
-            let text = format!("{} volumes in the trash are called {which}", many.len());
+            let text = format!("{} volumes in the trash are named {which}", many.len());
             Err(ApiError::new(ErrorCode::Usage, text)
-                .hint(format!("name one by its id: {}", ids.join(", "))))
+                .hint(format!("specify one by id: {}", ids.join(", "))))
         }
     }
 }
@@ -109,7 +109,7 @@ pub(crate) async fn amend(
             Ok(changed(name, text))
         }
         Some(waits) => {
-            let text = format!("volume {name} is as it was for now");
+            let text = format!("volume {name} is unchanged for now");
             Ok(VolumeChanged { warnings: vec![waits], ..changed(name, text) })
         }
     }

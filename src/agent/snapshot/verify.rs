@@ -27,7 +27,9 @@ pub(crate) fn poll(cx: &Arc<Context>, ask: &VerifyRequest) -> Option<Finding> {
         looks.retain(|_, found| found.is_none());
     }
     if looks.len() >= MAX_VERIFICATIONS {
-        return Some(Finding::Unread { why: "too many copies are to be read there".to_owned() });
+        return Some(Finding::Unread {
+            why: "too many replica checks are running on that node".to_owned(),
+        });
     }
     looks.insert(key, None);
     drop(looks);
@@ -54,9 +56,9 @@ async fn run(cx: &Arc<Context>, ask: VerifyRequest) -> Finding {
         let (all, runtime) = (Arc::clone(cx), Handle::current());
         let good = move || browse::open(&all, &runtime, volume, snapshot, &mend_from);
         match cx.replicator.mend(volume, snapshot, good, reading.clone()).await {
-            Ok(Some(pieces)) => tracing::info!(%volume, pieces, "a damaged copy is mended"),
+            Ok(Some(pieces)) => tracing::info!(%volume, pieces, "repaired a damaged replica"),
             Ok(None) => {
-                return Finding::Damaged { why: "it cannot be mended in place".to_owned() };
+                return Finding::Damaged { why: "it cannot be repaired in place".to_owned() };
             }
             Err(error) => return finding(&error),
         }

@@ -87,7 +87,7 @@ impl DockerVolumes {
         let docker = names::to_docker(&volume.name);
         let text = format!("volume {docker} is used by a container that Docker runs on {node}");
         Err(ApiError::new(ErrorCode::Busy, text).hint(format!(
-            "stop that first: 'docker ps --filter volume={docker}' on {node} names it"
+            "stop the container first: 'docker ps --filter volume={docker}' on {node} lists it"
         )))
     }
 }

@@ -120,7 +120,8 @@ impl EventLog {
                     self.add(clock.wall(), kind, event.name.as_str(), text);
                 }
                 Err(broadcast::error::RecvError::Lagged(missed)) => {
-                    let text = format!("{missed} events of nodes came too fast and are missing");
+                    let text =
+                        format!("{missed} node events were dropped because they arrived too fast");
                     self.add(clock.wall(), "events.missed", "events", text);
                 }
                 Err(broadcast::error::RecvError::Closed) => return stop.cancelled().await,
@@ -133,15 +134,15 @@ fn of_node(event: &Event) -> (&'static str, String) {
     let Event { name, region, incarnation, .. } = event;
     let start = incarnation.0;
     match event.kind {
-        EventKind::Joined => ("node.joined", format!("{name} ({region}) is in the mesh")),
-        EventKind::Left => ("node.left", format!("{name} ({region}) stops as it was asked to")),
+        EventKind::Joined => ("node.joined", format!("{name} ({region}) joined the cluster")),
+        EventKind::Left => ("node.left", format!("{name} ({region}) is shutting down")),
         EventKind::Restarted => {
-            ("node.restarted", format!("{name} ({region}) has started again (start {start})"))
+            ("node.restarted", format!("{name} ({region}) restarted (start {start})"))
         }
         EventKind::Suspected => {
-            ("node.suspected", format!("{name} ({region}) is silent and may be dead"))
+            ("node.suspected", format!("{name} ({region}) is not responding and may be down"))
         }
-        EventKind::Returned => ("node.returned", format!("{name} ({region}) is heard again")),
+        EventKind::Returned => ("node.returned", format!("{name} ({region}) is responding again")),
     }
 }
 

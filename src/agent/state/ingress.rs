@@ -55,7 +55,7 @@ impl ClosedPorts {
     pub(crate) fn note_links(&self, trouble: Option<String>) {
         let mut noted = locked(&self.links);
         if let Some(why) = trouble.as_ref().filter(|why| noted.listeners.as_ref() != Some(*why)) {
-            tracing::warn!(why, "links between containers don't work here");
+            tracing::warn!(why, "container links are not working on this node");
         }
         noted.listeners = trouble;
     }

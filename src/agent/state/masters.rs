@@ -19,7 +19,7 @@ impl Masters {
         let mut known = locked(&self.known);
         let newest = known.get(&volume).map_or(Epoch::ZERO, |(newest, _)| *newest);
         if !epoch.is_within_reach_of(newest) {
-            tracing::warn!(%volume, %epoch, %newest, "an epoch out of all proportion: ignored");
+            tracing::warn!(%volume, %epoch, %newest, "ignored an implausibly high epoch");
             return false;
         }
         let news = newest < epoch;

@@ -44,8 +44,8 @@ impl SnapshotMounts {
     pub(crate) fn sweep(me: StoreId) {
         match tree::sweep(&me.to_string()) {
             Ok(at) if at.is_empty() => {}
-            Ok(at) => tracing::info!(?at, "mounted snapshots are taken away"),
-            Err(error) => tracing::warn!(%error, "a mounted snapshot stays"),
+            Ok(at) => tracing::info!(?at, "unmounted leftover snapshots"),
+            Err(error) => tracing::warn!(%error, "cannot unmount a leftover snapshot"),
         }
     }
 
@@ -54,14 +54,13 @@ impl SnapshotMounts {
         let mut shown = locked(&self.0);
         shown.retain(|_, it| it.lasts());
         if shown.contains_key(at) {
-            let text = format!("a snapshot is mounted at {} already", at.display());
-            return Err(ApiError::new(ErrorCode::Usage, text).hint("name another folder"));
+            let text = format!("a snapshot is already mounted at {}", at.display());
+            return Err(ApiError::new(ErrorCode::Usage, text).hint("choose another directory"));
         }
         if shown.len() >= MAX_MOUNTS {
-            let text = format!("{MAX_MOUNTS} snapshots are mounted on this node already");
-            return Err(ApiError::new(ErrorCode::Busy, text).hint(
-                "unmount one: flocker snapshot unmount FOLDER; 'findmnt -t fuse' lists them",
-            ));
+            let text = format!("{MAX_MOUNTS} snapshots are already mounted on this node");
+            return Err(ApiError::new(ErrorCode::Busy, text)
+                .hint("unmount one: flocker snapshot unmount DIR; 'findmnt -t fuse' lists them"));
         }
         shown.insert(at.to_owned(), MountEntry { volume: volume.clone(), snapshot, mounted: None });
         Ok(())
@@ -76,7 +75,7 @@ impl SnapshotMounts {
             Some((at, _)) => {
                 let at = at.display();
                 Err(ApiError::new(ErrorCode::Busy, format!("it is mounted at {at}"))
-                    .hint(format!("unmount it there first: flocker snapshot unmount {at}")))
+                    .hint(format!("unmount it first: flocker snapshot unmount {at}")))
             }
         }
     }

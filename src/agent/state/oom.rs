@@ -44,7 +44,7 @@ impl OomKills {
         let was_killed = how == Ended::Signal(SIGKILL) || how == Ended::Code(128 + SIGKILL);
         let is_recent = locked(&self.0).1.is_some_and(|at| now.saturating_since(at) <= RECENT);
         let cause = if was_killed && is_recent { " (out of memory)" } else { "" };
-        format!("it ended by itself: {how}{cause}")
+        format!("it ended unexpectedly: {how}{cause}")
     }
 }
 

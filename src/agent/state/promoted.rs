@@ -29,7 +29,7 @@ pub(crate) enum PromotedError {
         source: std::io::Error,
     },
     /// A file is none of ours.
-    #[error("{} is no note of a volume: move it away", .0.display())]
+    #[error("{} is not a valid promotion record: move it away", .0.display())]
     Foreign(PathBuf),
 }
 

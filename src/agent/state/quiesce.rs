@@ -52,7 +52,7 @@ impl Quiesce for Freezer {
             // A service that does not run does not write.
             Ok(()) | Err(EngineError::NotHere { .. }) => true,
             Err(error) => {
-                tracing::warn!(%error, "the snapshot is taken without freezing the service");
+                tracing::warn!(%error, "taking the snapshot without freezing the service");
                 self.thaw();
                 false
             }
@@ -66,7 +66,10 @@ impl Quiesce for Freezer {
             match self.engine.thaw(self.service, Hold::Snapshot) {
                 Ok(()) | Err(EngineError::NotHere { .. }) => return,
                 Err(error) => {
-                    tracing::warn!(%error, "the guard is to thaw a service after a snapshot");
+                    tracing::warn!(
+                        %error,
+                        "cannot thaw a service after a snapshot; the guard will thaw it"
+                    );
                 }
             }
         }

@@ -251,7 +251,7 @@ impl StatelessState {
         let mut told = self.told.subscribe();
         let all = told.wait_for(|told| speak.iter().all(|peer| told.get(peer) >= Some(&number)));
         if tokio::time::timeout(within, all).await.is_err() {
-            tracing::debug!("not every peer has heard that an instance ends");
+            tracing::debug!("not all peers have acknowledged that an instance is stopping");
         }
     }
 }

@@ -49,22 +49,25 @@ pub(super) async fn run(
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let listener = TcpListener::bind(address).await;
-    let listener = listener.with_context(|| format!("cannot offer metrics at {address}"))?;
+    let listener = listener.with_context(|| format!("cannot serve metrics on {address}"))?;
     let state = (cx, Arc::new(StatusCache::new(status)));
     let router = Router::new().route("/metrics", get(answer)).with_state(state);
     let (readers, mut reading) = (Arc::new(Semaphore::new(MAX_READERS)), JoinSet::new());
     loop {
-        let slot = Arc::clone(&readers).acquire_owned().await.context("no more readers")?;
+        let slot = Arc::clone(&readers)
+            .acquire_owned()
+            .await
+            .context("the metrics connection limiter was closed")?;
         let accepted = tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            accepted = listener.accept() => accepted.context("accepting a reader of metrics")?,
+            accepted = listener.accept() => accepted.context("cannot accept a metrics connection")?,
         };
         while reading.try_join_next().is_some() {}
         let router = router.clone();
         reading.spawn(async move {
             let _slot = slot;
             if tokio::time::timeout(READ_WITHIN, read(accepted.0, router)).await.is_err() {
-                tracing::debug!(from = %accepted.1, "a reader of metrics was too slow");
+                tracing::debug!(from = %accepted.1, "a metrics client timed out");
             }
         });
     }
@@ -77,7 +80,7 @@ async fn read(stream: TcpStream, router: Router) {
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router))
         .await;
     if let Err(error) = served {
-        tracing::debug!(%error, "a reader of metrics went away");
+        tracing::debug!(%error, "a metrics client disconnected");
     }
 }
 
@@ -90,7 +93,7 @@ async fn answer(State((cx, status)): State<(Arc<Context>, Arc<StatusCache>)>) ->
     match text::encode(&mut text, &registry) {
         Ok(()) => ([(CONTENT_TYPE, FORM)], text).into_response(),
         Err(error) => {
-            tracing::error!(%error, "metrics can't be written");
+            tracing::error!(%error, "cannot encode the metrics");
             StatusCode::INTERNAL_SERVER_ERROR.into_response()
         }
     }
@@ -160,29 +163,29 @@ impl Collector for Figures {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let requests =
             self.routes.iter().map(|(names, it)| (names, ConstCounter::new(it.requests)));
-        family(&mut encoder, "flocker_requests", "Requests or connections of clients", requests)?;
+        family(&mut encoder, "flocker_requests", "Client requests or connections", requests)?;
         let failed = self.routes.iter().map(|(names, it)| (names, ConstCounter::new(it.failed)));
-        family(&mut encoder, "flocker_requests_failed", "Answers of 500 and more", failed)?;
-        histogram(&mut encoder, &self.routes)?;
-        let held = self.held.iter().map(|(names, count)| (names, ConstGauge::new(*count)));
         family(
             &mut encoder,
-            "flocker_requests_held",
-            "Requests that wait for their service",
-            held,
+            "flocker_requests_failed",
+            "Responses with status 500 or higher",
+            failed,
         )?;
+        histogram(&mut encoder, &self.routes)?;
+        let held = self.held.iter().map(|(names, count)| (names, ConstGauge::new(*count)));
+        family(&mut encoder, "flocker_requests_held", "Requests waiting for their service", held)?;
         let open = self.in_flight.iter().map(|(names, count)| (names, ConstGauge::new(*count)));
-        family(&mut encoder, "flocker_requests_in_flight", "Requests and tunnels at work", open)?;
+        family(&mut encoder, "flocker_requests_in_flight", "Requests and tunnels in flight", open)?;
         let carried = self.carried.iter().map(|(names, count)| (names, ConstCounter::new(*count)));
         let help = "Client connections kept open when the service stopped here";
         family(&mut encoder, "flocker_sessions_carried", help, carried)?;
         let lags = self.lags.iter().map(|(names, lag)| (names, ConstGauge::new(*lag)));
-        let help = "Age of what the copy of a volume led here holds";
+        let help = "Replication lag of each replica of a volume whose master is this node";
         family(&mut encoder, "flocker_copy_lag_seconds", help, lags)?;
         for (name, help, count) in [
-            ("flocker_leases", "Volumes that this node leads", self.leases),
-            ("flocker_services", "Services with volumes that run here", self.services),
-            ("flocker_nodes_live", "Nodes that this one sees alive", self.nodes),
+            ("flocker_leases", "Volumes whose master is this node", self.leases),
+            ("flocker_services", "Services with volumes running on this node", self.services),
+            ("flocker_nodes_live", "Nodes that this node considers live", self.nodes),
         ] {
             let gauge = ConstGauge::new(count);
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
@@ -214,8 +217,7 @@ fn histogram(encoder: &mut DescriptorEncoder<'_>, routes: &[Labelled<RouteStats>
     if asked.peek().is_none() {
         return Ok(());
     }
-    let (name, help) =
-        ("flocker_answer_seconds", "How long requests waited for their answer to begin");
+    let (name, help) = ("flocker_answer_seconds", "Time until the first byte of the response");
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
     for (names, stats) in asked {
         let end = |end: &Option<Duration>| end.map_or(f64::INFINITY, |end| end.as_secs_f64());

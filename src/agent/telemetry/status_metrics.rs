@@ -114,10 +114,14 @@ fn space(status: &Status) -> [(&'static str, &'static str, Vec<Labelled<u64>>); 
             "Space kept free of snapshots",
             pools(|it| it.reserve_bytes),
         ),
-        ("flocker_volume_live_bytes", "Space of the current data", volumes(|it| it.live_bytes)),
+        (
+            "flocker_volume_live_bytes",
+            "Space used by the current data",
+            volumes(|it| it.live_bytes),
+        ),
         (
             "flocker_volume_snapshot_bytes",
-            "Space of the snapshots",
+            "Space used by snapshots",
             volumes(|it| it.snapshot_bytes),
         ),
     ]

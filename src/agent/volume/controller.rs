@@ -173,15 +173,25 @@ impl Controller {
                 }
             }
             Err(StepError::Kept(why)) => {
-                tracing::info!(%volume, why, again_in = ?KEPT_RETRY, "an unwanted copy is kept");
+                tracing::info!(
+                    %volume,
+                    why,
+                    again_in = ?KEPT_RETRY,
+                    "keeping a surplus replica for now"
+                );
                 self.kept.insert(volume, self.cx.now() + KEPT_RETRY);
             }
             Err(error @ StepError::TimeUnproven) => {
-                tracing::debug!(%volume, %error, "an unwanted copy is kept");
+                tracing::debug!(%volume, %error, "keeping a surplus replica for now");
                 self.kept.insert(volume, self.cx.now() + UNPROVEN_RETRY);
             }
             Err(StepError::Archived(why)) => {
-                tracing::debug!(%volume, why, again_in = ?ARCHIVE_RETRY, "an archive");
+                tracing::debug!(
+                    %volume,
+                    why,
+                    again_in = ?ARCHIVE_RETRY,
+                    "keeping a surplus replica as an archive"
+                );
                 self.kept.insert(volume, self.cx.now() + ARCHIVE_RETRY);
             }
             Err(error) => {
@@ -191,7 +201,7 @@ impl Controller {
                     self.unwritable.remove(&volume);
                 }
                 let wait = self.retries.entry(volume).or_default().fail(self.cx.now());
-                tracing::warn!(%volume, %error, again_in = ?wait, "a step failed");
+                tracing::warn!(%volume, %error, again_in = ?wait, "a reconciliation step failed");
                 for service in self.cx.active_with(volume) {
                     self.failed(service.id, &error.to_string());
                 }

@@ -13,14 +13,17 @@ use crate::agent::context::Context;
 pub(crate) fn campaign(cx: &Context, volume: &VolumeSpec, rank: u32, reason: CampaignReason) {
     let why = match reason {
         CampaignReason::Birth => "it is new",
-        CampaignReason::MasterSilent => "its master is silent",
+        CampaignReason::MasterSilent => "its master is not responding",
         CampaignReason::Released => "its master released it",
-        CampaignReason::Mine => "it was this node's before",
+        CampaignReason::Mine => "this node was its last master",
     };
     let damage = cx.verification.damage(volume.id).map_or_else(String::new, |damage| {
-        format!("; its copy is damaged ({damage}), and nobody with a sound one was faster")
+        format!("; its replica is damaged ({damage}), but no node with an intact one ran first")
     });
-    let text = format!("{} asks for {}: {why} (rank {rank}){damage}", cx.name, volume.name);
+    let text = format!(
+        "{} is a candidate for master of {}: {why} (rank {rank}){damage}",
+        cx.name, volume.name
+    );
     add(cx, "election.asked", volume.name.as_str(), text);
 }
 
@@ -46,34 +49,41 @@ fn line(cx: &Context, event: &LeaseEvent) -> Option<(&'static str, String)> {
     Some(match event {
         LeaseEvent::Won { epoch, election: Some(election), .. } => {
             let how = steps(election, |store| of(&store).to_string());
-            ("election.won", format!("{me} leads {volume} under epoch {epoch}: {how}"))
+            ("election.won", format!("{me} is master of {volume} in epoch {epoch}: {how}"))
         }
-        LeaseEvent::Won { epoch, election: None, .. } => {
-            ("lease.kept", format!("{me} leads {volume} on under epoch {epoch} after its start"))
-        }
+        LeaseEvent::Won { epoch, election: None, .. } => (
+            "lease.kept",
+            format!("{me} remains master of {volume} in epoch {epoch} after restarting"),
+        ),
         LeaseEvent::Freeze { epoch, .. } => (
             "lease.late",
             format!("{volume} is frozen: {me}'s lease of epoch {epoch} was not renewed in time"),
         ),
         LeaseEvent::Lost { epoch, superseded_by: Some(by), .. } => {
-            ("lease.lost", format!("{me} lost {volume}: epoch {by} follows its {epoch}"))
+            ("lease.lost", format!("{me} lost {volume}: epoch {by} superseded its epoch {epoch}"))
         }
         LeaseEvent::Lost { epoch, superseded_by: None, .. } => {
             ("lease.lost", format!("{me} lost {volume}: epoch {epoch} ended without a successor"))
         }
         LeaseEvent::HolderSilent { holder, epoch, .. } => (
             "promise.ended",
-            format!("{me} promises {volume} to {} no more: silent (epoch {epoch})", of(holder)),
+            format!(
+                "{me} withdrew its vote on {volume}: {} is not responding (epoch {epoch})",
+                of(holder)
+            ),
         ),
         LeaseEvent::HolderReleased { successor: Some(to), .. } => {
-            ("lease.released", format!("{volume} was released, for {}", of(to)))
+            ("lease.released", format!("{volume} was released to {}", of(to)))
         }
         LeaseEvent::HolderReleased { successor: None, .. } => {
-            ("lease.released", format!("{volume} was released, for anyone"))
+            ("lease.released", format!("{volume} was released without a successor"))
         }
         LeaseEvent::Behind { best, at, .. } => (
             "election.behind",
-            format!("{me} fetches {volume} up to {best} from {} before it leads", of(at)),
+            format!(
+                "{me} is fetching {volume} up to {best} from {} before becoming master",
+                of(at)
+            ),
         ),
         LeaseEvent::NeedsDecision { .. } => (
             "election.undecided",
@@ -81,15 +91,21 @@ fn line(cx: &Context, event: &LeaseEvent) -> Option<(&'static str, String)> {
         ),
         LeaseEvent::CampaignFailed { why: CampaignFailure::NoQuorum { missing }, .. } => {
             let missing: Vec<_> = missing.iter().map(|s| of(s).to_string()).collect();
-            let text = format!("{me} can't lead {volume}: missing voters: {}", missing.join(", "));
+            let text = format!(
+                "{me} cannot become master of {volume}: missing voters: {}",
+                missing.join(", ")
+            );
             ("election.failed", text)
         }
         LeaseEvent::CampaignFailed { why: CampaignFailure::Held { holder, epoch }, .. } => (
             "election.failed",
-            format!("{me} does not lead {volume}: {} has it under epoch {epoch}", of(holder)),
+            format!(
+                "{me} cannot become master of {volume}: {} holds the lease in epoch {epoch}",
+                of(holder)
+            ),
         ),
         LeaseEvent::CampaignFailed { why, .. } => {
-            ("election.failed", format!("{me} does not lead {volume}: {why}"))
+            ("election.failed", format!("{me} cannot become master of {volume}: {why}"))
         }
         LeaseEvent::VotersChanged { config, .. } => {
             let voters: Vec<_> = config.voters.iter().map(|s| of(s).to_string()).collect();
@@ -106,10 +122,10 @@ fn steps(election: &Election, name: impl Fn(StoreId) -> String) -> String {
     let by: Vec<_> = by.iter().map(|store| name(*store)).collect();
     let again = match lost {
         0 => String::new(),
-        lost => format!(" after {lost} lost"),
+        lost => format!(" after {lost} failed round(s)"),
     };
     format!(
-        "in {} ms{again} (asked {}, granted {}, confirmed {}), granted by {}",
+        "elected in {} ms{again} (asked {}, granted {}, confirmed {}), granted by {}",
         millis(total),
         millis(*asked),
         millis(*granted),
@@ -137,6 +153,6 @@ mod tests {
             "in 20 ms (asked 12, granted 3, confirmed 5), granted by n1, n2"
         );
         let election = Election { lost: 2, ..election };
-        assert!(steps(&election, name).contains("20 ms after 2 lost"));
+        assert!(steps(&election, name).contains("20 ms after 2 failed round(s)"));
     }
 }

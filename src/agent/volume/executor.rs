@@ -35,7 +35,11 @@ pub(crate) async fn run(
     tracing::debug!(volume = %volume.name, ?step, "step");
     match step {
         Step::Kill(reason) => {
-            tracing::warn!(volume = %volume.name, ?reason, "killing a service without a right to run");
+            tracing::warn!(
+                volume = %volume.name,
+                ?reason,
+                "killing a service that is no longer allowed to run here"
+            );
             services::kill_all(cx, volume.id).await.into_iter().collect()
         }
         Step::Stop => {
@@ -64,7 +68,7 @@ async fn take_vote(cx: &Context, volume: &VolumeSpec) -> Result<(), StepError> {
     // It goes on by itself, and the volume is not to wait for it.
     if let Ok(changed) = tokio::time::timeout(VOTE_WITHIN, change).await {
         let version = changed?.version;
-        tracing::info!(volume = %volume.name, ?version, "this node votes for it now");
+        tracing::info!(volume = %volume.name, ?version, "this node is now a voter for the volume");
     }
     Ok(())
 }
@@ -90,7 +94,7 @@ async fn keep_unreplicated(
         tracing::warn!(
             volume = %volume.name,
             branch = %branch.name,
-            "writes that were not replicated are kept as a branch"
+            "unreplicated writes were saved as a branch"
         );
     }
     cx.promoted.clear(volume.id)?;
@@ -114,7 +118,7 @@ async fn step_down(cx: &Context, volume: &VolumeSpec, epoch: Epoch) -> Result<()
     let disk_dead = cx.health.is_disk_dead();
     if !disk_dead && cx.instance_of(volume.id).is_some() {
         // It was to be ended for its disk, which answers again.
-        return Err(StepError::NotGivenUp("its service runs on".to_owned()));
+        return Err(StepError::NotGivenUp("its service is still running".to_owned()));
     }
     let wrote = !disk_dead && cx.promoted.epoch(volume.id) == Some(epoch) && {
         let (backend, id) = (Arc::clone(&cx.backend), volume.id);
@@ -125,15 +129,15 @@ async fn step_down(cx: &Context, volume: &VolumeSpec, epoch: Epoch) -> Result<()
         end_on_dead_disk(cx, volume.id).await?;
     }
     let why = if disk_dead {
-        "the disk below its volumes takes no writes"
+        "its volume disk is not writable"
     } else if service.as_ref().is_some_and(|service| !cx.docker.can_run(service)) {
-        "its Docker does not answer"
+        "Docker is not responding"
     } else if wrote {
         "it cannot start the container (see its log)"
     } else {
-        "it cannot make its copy writable (see its log)"
+        "it cannot make its replica writable (see its log)"
     };
-    let text = format!("{} gives {} up: {why}, and another may do better", cx.name, volume.name);
+    let text = format!("{} is stepping down as master of {}: {why}", cx.name, volume.name);
     tracing::error!(volume = %volume.name, %epoch, "{text}");
     cx.events.add(cx.clock.wall(), "volume.given-up", volume.name.as_str(), text);
     if !wrote {
@@ -222,7 +226,7 @@ pub(crate) async fn fetch(cx: &Context, volume: VolumeId, from: StoreId) -> Resu
     let fetched = cx.replicator.fetch(volume, from, FETCH_DEADLINE).await;
     cx.elections().fetched(volume);
     let head = fetched?;
-    tracing::info!(%volume, %head, from = %from.short(), "fetched a fresher snapshot");
+    tracing::info!(%volume, %head, from = %cx.name_of(from), "fetched a newer snapshot");
     Ok(())
 }
 

@@ -45,7 +45,7 @@ pub(crate) async fn transfer_to_any(
     mut successors: Vec<StoreId>,
 ) -> Result<StoreId, ApiError> {
     best_first(cx, volume.id, &mut successors);
-    let nobody = format!("no other node could take {} now", volume.name);
+    let nobody = format!("no other node can take over {} now", volume.name);
     let mut failed = ApiError::new(ErrorCode::Busy, nobody);
     for successor in successors {
         let ready = async {
@@ -116,7 +116,7 @@ pub(crate) async fn bring_up_to_date(
         |error| {
             let text =
                 format!("cannot copy volume {} to {}: {error}", volume.name, cx.name_of(target));
-            ApiError::internal(text).hint("it stays where it was; see the agents' logs")
+            ApiError::internal(text).hint("the volume was not moved; see the agents' logs")
         },
     )
 }
@@ -126,12 +126,15 @@ pub(crate) async fn release(
     volume: &VolumeSpec,
     to: StoreId,
 ) -> Result<(), ApiError> {
-    let text = format!("{} gives {} to {}", cx.name, volume.name, cx.name_of(to));
+    let text = format!("{} is transferring {} to {}", cx.name, volume.name, cx.name_of(to));
     cx.events.add(cx.clock.wall(), "lease.given", volume.name.as_str(), text);
     let released = cx.leases.release(volume.id, Some(to)).await;
     released.map(drop).map_err(|e| {
-        ApiError::new(ErrorCode::Fenced, format!("cannot hand {} over: {e}", volume.name))
-            .hint("see which voters live: flocker status")
+        ApiError::new(
+            ErrorCode::Fenced,
+            format!("cannot transfer the lease on {}: {e}", volume.name),
+        )
+        .hint("see which voters are up: flocker status")
     })
 }
 
@@ -146,12 +149,16 @@ pub(crate) async fn take_over(
         let Some(history) = cx.proxy.hand_over_history(volume.id) else { return };
         let request = Request::InheritHistory(volume.id, history);
         if let Err(error) = call_peer(cx, by, &request, HISTORY_DEADLINE).await {
-            tracing::info!(%error, volume = %volume.name, "its database sessions will end");
+            tracing::info!(
+                %error,
+                volume = %volume.name,
+                "cannot transfer the session history; database sessions will be closed"
+            );
         }
     };
     match tokio::join!(history, call_peer(cx, by, &request, TAKEOVER_DEADLINE)).1? {
         Reply::Serving { epoch } => Ok(epoch),
-        other => Err(ApiError::internal(format!("an answer that makes no sense: {other:?}"))),
+        other => Err(ApiError::internal(format!("unexpected response: {other:?}"))),
     }
 }
 

@@ -108,12 +108,14 @@ impl Hooks for OfVolume {
         let Some((name, hooks)) = wanted(&cx, self.volume) else { return Ok(()) };
         let Some(running) = instance(&cx, self.volume).await else { return Ok(()) };
         if locked(&self.state.left).contains(&self.volume) {
-            return Err("what was begun before this agent started is still being ended".to_owned());
+            return Err("snapshot hooks from before this agent started are still being cleaned up"
+                .to_owned());
         }
         if !cx.readiness.has(running.service, running.epoch) {
             // It may never be, and what it has written so far is worth keeping.
-            let text =
-                format!("a snapshot of {name} is taken as it is: its service does not answer yet");
+            let text = format!(
+                "taking a snapshot of {name} without hooks: its service is not responding yet"
+            );
             tell(&cx, "snapshot.not-readied", &name, text);
             return Ok(());
         }
@@ -132,12 +134,12 @@ impl Hooks for OfVolume {
         }
         if hooks.snapshot_anyway {
             let text = format!(
-                "a snapshot of {name} is taken although its service is not readied: {error}"
+                "taking a snapshot of {name} although preparing its service failed: {error}"
             );
             tell(&cx, "snapshot.not-readied", &name, text);
             return Ok(());
         }
-        let text = format!("no snapshot of {name} is taken: {error}");
+        let text = format!("skipped a snapshot of {name}: {error}");
         tell(&cx, "snapshot.skipped", &name, text);
         Err(error.to_string())
     }
@@ -173,6 +175,6 @@ async fn end(cx: &Context, state: &Arc<HookState>, volume: VolumeId) {
     let clearing = Arc::clone(state);
     let cleared = tokio::task::spawn_blocking(move || clearing.notes.clear(volume)).await;
     if !matches!(cleared, Ok(Ok(()))) {
-        tracing::warn!(%volume, ?cleared, "a note of a snapshot's commands stays");
+        tracing::warn!(%volume, ?cleared, "cannot remove the snapshot hook record");
     }
 }

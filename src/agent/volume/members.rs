@@ -94,7 +94,8 @@ async fn populate(cx: &Context, volume: &VolumeSpec, seeded: Seeded) -> Result<(
         }
         Seed::Modified if all_agree => {
             let text = format!(
-                "{member} in volume {} keeps what its services wrote: the changed local files are not applied",
+                "{member} in volume {} was modified by its services: the changed local files \
+                 were not applied",
                 volume.name
             );
             tracing::warn!("{text}");

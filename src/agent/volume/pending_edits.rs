@@ -30,7 +30,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const WAITED_MILLIS: u64 = 60_000;
 
 /// What to do after a refusal.
-const SEE_FIRST: &str = "look at what there is now with 'flocker status', then repeat it";
+const SEE_FIRST: &str = "check the current state with 'flocker status', then repeat the command";
 
 /// What became of an edit.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,7 +90,12 @@ pub(crate) async fn amend(
         Err(NotMade::Refused(why)) => Err(ApiError::new(ErrorCode::Busy, why).hint(SEE_FIRST)),
         Err(NotMade::Later(why)) => {
             let number = cx.map.add_pending(amendment).map_err(|e| of_map(&e))?;
-            tracing::info!(%volume, number, why, "an edit waits for the volume's master");
+            tracing::info!(
+                %volume,
+                number,
+                why,
+                "an edit is pending until the volume's master applies it"
+            );
             Ok(Outcome::Waits { number, why })
         }
     }
@@ -99,10 +104,10 @@ pub(crate) async fn amend(
 /// Answers a node that asks this one, as the volume's master, to make an edit.
 pub(crate) fn answer(cx: &Context, amendment: Amendment) -> Result<Reply, ApiError> {
     let Some(volume) = volume_of(cx, &amendment) else {
-        return Ok(Reply::Outdated { why: format!("{} is not known here", amendment.key()) });
+        return Ok(Reply::Outdated { why: format!("{} is unknown to this node", amendment.key()) });
     };
     if cx.holds(volume).is_none() {
-        let text = format!("{} is not the master of this volume at the moment", cx.name);
+        let text = format!("{} is not currently the master of this volume", cx.name);
         return Err(ApiError::new(ErrorCode::Fenced, text).hint("try again in a moment"));
     }
     match make(cx, amendment) {
@@ -130,7 +135,7 @@ async fn look(cx: &Context) -> Result<(), MapError> {
     let mut waits = BTreeSet::new();
     for (number, edit) in view.pending().filter(|(_, edit)| edit.refused.is_none()) {
         let Some(volume) = volume_of(cx, &edit.amendment) else {
-            cx.map.refuse_pending(number, "the record is gone".to_owned())?;
+            cx.map.refuse_pending(number, "the record no longer exists".to_owned())?;
             continue;
         };
         if waits.contains(&volume) {
@@ -140,7 +145,7 @@ async fn look(cx: &Context) -> Result<(), MapError> {
             Ok(()) => made(cx, number, edit)?,
             Err(NotMade::Later(_)) => drop(waits.insert(volume)),
             Err(NotMade::Refused(why)) => {
-                tracing::warn!(number, why, "a waiting edit was refused by the volume's master");
+                tracing::warn!(number, why, "the volume's master rejected a pending edit");
                 unless_replaced(cx.map.refuse_pending(number, why))?;
             }
         }
@@ -149,7 +154,7 @@ async fn look(cx: &Context) -> Result<(), MapError> {
 }
 
 fn made(cx: &Context, number: u64, edit: &Pending) -> Result<(), MapError> {
-    tracing::info!(number, record = %edit.amendment.key(), "a waiting edit was made");
+    tracing::info!(number, record = %edit.amendment.key(), "applied a pending edit");
     if edit.amendment.deletes()
         && let Some(service) = service_of(&edit.amendment)
     {
@@ -179,7 +184,7 @@ async fn send(cx: &Context, volume: VolumeId, amendment: &Amendment) -> Result<(
         Place::Here => make(cx, amendment.clone()),
         Place::Nowhere(why) => Err(NotMade::Later(why)),
         Place::There(master) if !cx.is_live(master) => {
-            let why = format!("its master {} does not answer", cx.name_of(master));
+            let why = format!("its master {} is not responding", cx.name_of(master));
             Err(NotMade::Later(why))
         }
         Place::There(master) => {
@@ -187,7 +192,7 @@ async fn send(cx: &Context, volume: VolumeId, amendment: &Amendment) -> Result<(
             match call_peer(cx, master, &request, EDIT_DEADLINE).await {
                 Ok(Reply::Done) => Ok(()),
                 Ok(Reply::Outdated { why }) => Err(NotMade::Refused(why)),
-                Ok(other) => Err(NotMade::Later(format!("an answer without sense: {other:?}"))),
+                Ok(other) => Err(NotMade::Later(format!("unexpected response: {other:?}"))),
                 Err(error) => Err(NotMade::Later(error.message)),
             }
         }
@@ -200,8 +205,8 @@ fn place_of(cx: &Context, volume: VolumeId) -> Place {
     }
     match master_of(cx, volume) {
         Some(master) if master != cx.me => Place::There(master),
-        Some(_) => Place::Nowhere(format!("{} has no lease of it at the moment", cx.name)),
-        None => Place::Nowhere("no master of it is known".to_owned()),
+        Some(_) => Place::Nowhere(format!("{} does not currently hold its lease", cx.name)),
+        None => Place::Nowhere("it has no known master".to_owned()),
     }
 }
 
@@ -286,8 +291,8 @@ pub(crate) fn waits(outcome: Outcome, what: &str) -> Option<String> {
     match outcome {
         Outcome::Made => None,
         Outcome::Waits { number, why } => Some(format!(
-            "{what}: the change waits for the master as edit {number}, because {why}; see \
-             'flocker pending ls'"
+            "{what}: the change is pending as edit {number}, because {why}; see 'flocker pending \
+             ls'"
         )),
     }
 }

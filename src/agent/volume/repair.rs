@@ -185,7 +185,7 @@ pub(crate) async fn apply(
     };
     match change {
         Repair::Replicas(replicas) => {
-            let text = format!("the copies of {} are now on {}", volume.name, names(&replicas));
+            let text = format!("the replicas of {} are now on {}", volume.name, names(&replicas));
             announce::publish_placement(cx, volume, epoch, move |_| replicas).await?;
             tracing::info!(volume = %volume.name, "{text}");
             cx.events.add(cx.clock.wall(), "copies.changed", volume.name.as_str(), text);

@@ -89,10 +89,10 @@ pub(crate) async fn discard(
     let backend = Arc::clone(&cx.backend);
     let line = tokio::task::spawn_blocking(move || backend.list(id)).await??;
     if cx.promoted.epoch(id).is_some() || cx.holds(id).is_some() {
-        return Err(StepError::Kept(format!("{} leads it, or did and wrote to it", cx.name)));
+        return Err(StepError::Kept(format!("{} is its master, or was and wrote to it", cx.name)));
     }
     if cx.replicator.is_read(id) {
-        return Err(StepError::Kept("someone reads one of its snapshots".to_owned()));
+        return Err(StepError::Kept("one of its snapshots is being read".to_owned()));
     }
     let newest = line.last().filter(|newest| {
         held.contains(&newest.guid)
@@ -111,14 +111,21 @@ pub(crate) async fn discard(
             match inventory::snapshots(cx, copy, id).await {
                 Ok(theirs) => elsewhere.extend(theirs.iter().map(|it| it.taken_at)),
                 Err(error) => {
-                    tracing::debug!(copy = %copy.short(), %error, "does not say what it holds");
+                    tracing::debug!(
+                        copy = %copy.short(),
+                        %error,
+                        "cannot get a replica's snapshot inventory"
+                    );
                 }
             }
         }
         if let Some(first) = alone(&line, &elsewhere, &volume.policy.keep, now) {
             return Err(match why {
                 Why::Unwanted => archive(cx, volume, newest.guid, first).await,
-                Why::Damaged => StepError::Kept(format!("no other has one like {}", first.head)),
+                Why::Damaged => StepError::Kept(format!(
+                    "no other replica has a snapshot equivalent to {}",
+                    first.head
+                )),
             });
         }
     }
@@ -126,7 +133,7 @@ pub(crate) async fn discard(
     let destroyed = tokio::task::spawn_blocking(move || backend.destroy(id, &mode)).await?;
     destroyed.map_err(|error| kept(&error))?;
     let text = format!(
-        "the copy of {} on {} is discarded: {} and others hold all of it",
+        "the replica of {} on {} was discarded: {} and others have all its data",
         volume.name,
         cx.name,
         cx.name_of(master)
@@ -150,7 +157,7 @@ async fn forget(cx: &Arc<Context>, volume: &VolumeSpec) -> Result<(), StepError>
         clearing.verification.archives.note(id, None)
     });
     if let Err(error) = forgotten.await? {
-        tracing::warn!(volume = %volume.name, %error, "what was thought of its copy is still noted");
+        tracing::warn!(volume = %volume.name, %error, "cannot clear the replica's scrub record");
     }
     Ok(())
 }
@@ -167,7 +174,8 @@ async fn archive(
         tokio::task::spawn_blocking(move || noting.verification.archives.note(id, Some(newest)))
             .await;
     let text = format!(
-        "the copy of {} on {} stays for its older snapshots: no other has one like {}",
+        "the replica of {} on {} is kept for its older snapshots: no other replica has one \
+         equivalent to {}",
         volume.name, cx.name, first.head
     );
     match noted {
@@ -175,7 +183,7 @@ async fn archive(
             cx.events.add(cx.clock.wall(), "copy.archived", volume.name.as_str(), text.clone());
         }
         Ok(Ok(false)) => {}
-        Ok(Err(error)) => return StepError::Kept(format!("{text}; that is not noted: {error:#}")),
+        Ok(Err(error)) => return StepError::Kept(format!("{text}; cannot record this: {error:#}")),
         Err(error) => return error.into(),
     }
     StepError::Archived(text)

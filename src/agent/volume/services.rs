@@ -88,13 +88,17 @@ pub(super) async fn stop(cx: &Context, service: ServiceId) -> Result<(), StepErr
             prepare_one(cx, next, (instance.volume, instance.epoch)),
         );
         if !matches!(prepared.await, Ok(Ok(()))) {
-            tracing::debug!(%service, "its next start takes its time");
+            tracing::debug!(%service, "cannot prepare the service's next start in advance");
         }
     }
     cx.proxy.hold(instance.service);
     let drained = cx.proxy.drain(instance.service, DRAIN_DEADLINE).await;
     if drained.in_flight_left > 0 {
-        tracing::warn!(service = %instance.service, left = drained.in_flight_left, "requests are cut off");
+        tracing::warn!(
+            service = %instance.service,
+            left = drained.in_flight_left,
+            "interrupting in-flight requests"
+        );
     }
     cx.readiness.forget(instance.service);
     let stopped = cx.engine.stop(instance.service, grace(cx, service)).await;

@@ -68,7 +68,7 @@ async fn a_command_ends_with_its_code_and_a_refused_one_with_a_reason() {
     assert_eq!(answers(&engine, &command(&["true"])).await, [Said::Ended(0)]);
     assert_eq!(answers(&engine, &command(&["false"])).await, [Said::Ended(1)]);
     let refused = error(&answers(&engine, &command(&["nonsense"])).await);
-    assert!(refused.message.contains("'nonsense' cannot be run"), "{refused}");
+    assert!(refused.message.contains("cannot run 'nonsense'"), "{refused}");
     engine.freeze(SERVICE, Hold::Snapshot).expect("freezes");
     let request = command(&["true"]);
     let (thawed, ()) = tokio::join!(answers(&engine, &request), async {

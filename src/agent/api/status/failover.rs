@@ -35,14 +35,14 @@ pub(super) fn can_fail_over(
     let master = master.or(placement.map(|p| p.holder)).unwrap_or(volume.birth.master);
     if volume.policy.failover == Failover::Manual {
         return by_design(format!(
-            "its policy is manual failover (unless Docker's own containers use it: flocker volume set {name} \
-             --failover auto)"
+            "its policy is manual failover (unless containers started by Docker use it: flocker \
+             volume set {name} --failover auto)"
         ));
     }
     if voters.voters.len() < 3 {
         return by_design(
-            "it has one voter: with a third node, however small, it fails over by itself (one that \
-             only votes: flocker up --witness --join ...)"
+            "it has one voter: automatic failover needs a third node, which can be a small \
+             witness (flocker up --witness --join ...)"
                 .to_owned(),
         );
     }
@@ -59,8 +59,8 @@ pub(super) fn can_fail_over(
         let absent =
             voters.members().into_iter().filter(|it| *it != master && !voting.contains(it));
         let why = format!(
-            "too few of its voters are available to elect another master: bring {} back, or remove it \
-             for good (flocker node rm)",
+            "too few of its voters are available to elect another master: bring {} back, or \
+             remove it permanently (flocker node rm)",
             listed(absent.map(|store| sources.name(store)))
         );
         return Err(Blocked { why, is_fault: true });

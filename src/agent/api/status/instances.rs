@@ -51,7 +51,7 @@ pub(super) fn status(sources: &Sources, service: &ServiceSpec) -> ServiceStatus 
 pub(super) fn too_few(service: &ServiceStatus) -> Option<String> {
     let (wanted, serving) = (service.wanted?, serving(&service.instances));
     (serving > 0 && serving < wanted)
-        .then(|| format!("service {}: {serving} of {wanted} instances serve", service.name))
+        .then(|| format!("service {}: {serving}/{wanted} instances healthy", service.name))
 }
 
 fn serving(instances: &[InstanceStatus]) -> u16 {

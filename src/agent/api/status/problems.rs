@@ -19,8 +19,8 @@ fn warning(text: String, command: Option<String>) -> Attention {
 pub(super) fn missing_nodes(sources: &Sources) -> impl Iterator<Item = Attention> {
     sources.nodes.iter().filter(|node| node.liveness == Liveness::Unknown).map(|node| {
         let text = format!(
-            "node {0} is missing: it has not been heard from since this agent started. Start it, or \
-             remove it if it is gone for good (flocker node rm {0})",
+            "node {0} is missing: it has not responded since this agent started. Start it, or \
+             remove it if it is permanently lost (flocker node rm {0})",
             node.name
         );
         warning(text, None)

@@ -29,9 +29,9 @@ pub(super) fn low_pools(sources: &Sources) -> impl Iterator<Item = Attention> {
     sources.nodes.iter().filter(|node| !node.witness).filter_map(|node| {
         let pool = sources.reports.get(&node.store)?.pool.filter(|pool| pool.is_low())?;
         let (severity, effect) = if pool.is_in_reserve() {
-            (Severity::Critical, "that is less than its reserve, and writes may fail soon")
+            (Severity::Critical, "this is below its reserve, and writes may fail soon")
         } else {
-            (Severity::Warning, "snapshots are removed early if it fills further")
+            (Severity::Warning, "snapshots will be removed early if it fills further")
         };
         let text = format!(
             "the pool of node {} has {} MiB free of {} MiB: {effect}. Grow the pool, delete data \

@@ -191,7 +191,7 @@ fn a_dead_master_is_an_election_and_a_branch_is_shown() {
     let texts: Vec<_> = status.attention.iter().map(|a| a.text.as_str()).collect();
     assert!(texts.iter().any(|t| t.contains("no master")), "{texts:?}");
     assert!(texts.iter().any(|t| t.contains("branch tail-2")), "{texts:?}");
-    assert!(texts.iter().any(|t| t.contains("eu-2 does not answer")), "{texts:?}");
+    assert!(texts.iter().any(|t| t.contains("eu-2 is not responding")), "{texts:?}");
 }
 
 #[test]
@@ -205,7 +205,7 @@ fn copies_that_no_node_can_read_say_why_they_are_missing() {
     placement.as_mut().expect("placed").replicas = vec![store(2)];
     let text = |sources: &Sources| {
         let attention = build(sources).attention;
-        attention.into_iter().map(|a| a.text).find(|text| text.contains("keeps volumes on btrfs"))
+        attention.into_iter().map(|a| a.text).find(|text| text.contains("stores volumes on btrfs"))
     };
     assert!(text(&sources).is_some());
     sources.nodes[0].storage = Some(name("btrfs"));
@@ -258,7 +258,7 @@ fn what_was_stopped_needs_nobody_and_what_stopped_does() {
     let mut sources = sources();
     sources.reports.get_mut(&store(2)).expect("it reports").instances.clear();
     let said = |sources: &Sources| {
-        build(sources).attention.iter().any(|a| a.text.contains("tally runs nowhere"))
+        build(sources).attention.iter().any(|a| a.text.contains("tally is not running on any node"))
     };
     assert!(said(&sources));
     sources.services[0].stopped = true;
@@ -275,9 +275,9 @@ fn why_a_service_does_not_run_is_told_with_its_node() {
     report.docker_lost = true;
     let said: Vec<_> = build(&sources).attention.into_iter().map(|it| it.text).collect();
     let node = sources.name(leader);
-    let why = format!("service tally runs nowhere (on {node}: nobody has its image)");
+    let why = format!("service tally is not running on any node (on {node}: nobody has its image)");
     assert!(said.contains(&why), "{said:?}");
-    let docker = format!("Docker on node {node} does not answer");
+    let docker = format!("Docker on node {node} is not responding");
     assert!(said.iter().any(|text| text.starts_with(&docker)), "{said:?}");
 }
 
@@ -287,7 +287,7 @@ fn a_service_that_fails_its_health_check_is_shown_so_though_it_runs() {
     sources.reports.get_mut(&store(2)).expect("it reports").instances[0].unhealthy = true;
     let status = build(&sources);
     assert_eq!(status.services[0].state, ServiceState::Unhealthy);
-    let said = status.attention.iter().find(|it| it.text.contains("fails its health check"));
+    let said = status.attention.iter().find(|it| it.text.contains("failing its health check"));
     assert_eq!(said.map(|it| it.severity), Some(Severity::Warning), "{:?}", status.attention);
 }
 
@@ -307,7 +307,7 @@ fn a_node_whose_store_went_back_needs_a_person() {
     let report = sources.reports.get_mut(&store(1)).expect("it reports");
     report.condemned = true;
     let status = build(&sources);
-    let said = status.attention.iter().find(|a| a.text.contains("move the folder away"));
+    let said = status.attention.iter().find(|a| a.text.contains("move the directory away"));
     assert_eq!(said.map(|a| a.severity), Some(Severity::Critical), "{:?}", status.attention);
 }
 
@@ -416,7 +416,7 @@ fn a_service_without_a_volume_shows_its_instances_and_how_many_are_missing() {
     let (runs, starts) = (ServiceState::Running, ServiceState::Starting);
     assert_eq!(shown, [("eu-1", runs), ("eu-1", starts), ("us-3", runs)]);
     assert_eq!(status.attention.len(), 1);
-    assert!(status.attention[0].text.contains("2 of 3 instances"), "{:?}", status.attention);
+    assert!(status.attention[0].text.contains("2/3 instances"), "{:?}", status.attention);
     on(&mut sources, 3, &[instance(web)]);
     let status = build(&sources);
     assert_eq!((status.services[1].state, status.attention.len()), (runs, 0));

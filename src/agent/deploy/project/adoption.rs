@@ -40,10 +40,8 @@ pub(super) fn check(
 
 /// The error for a volume that another service has mounted.
 pub(super) fn volume_in_use(volume: &Name, user: &ServiceSpec, unowned: bool) -> ApiError {
-    let text = format!(
-        "volume {volume} belongs to service {}, and a volume is mounted in one place at a time",
-        user.name
-    );
+    let text =
+        format!("volume {volume} belongs to service {} and cannot be mounted twice", user.name);
     let or = if unowned { "; --no-adopt creates a new, empty volume instead" } else { "" };
     bad(text).hint(format!("to use its data, first run 'flocker service rm {}'{or}", user.name))
 }

@@ -43,7 +43,9 @@ impl Resolver<'_> {
             for (key, endpoints) in &mut wanted {
                 let name = self.record.services.get(key);
                 let Some((name, container)) = name.and_then(|it| Some((it, container(it)?))) else {
-                    return Err(bad(format!("{key} has networks or ports, but is no container")));
+                    return Err(bad(format!(
+                        "{key} has networks or ports, but is not a container"
+                    )));
                 };
                 let before = former.get(key).map_or(&[][..], |it| &it.ports);
                 for port in endpoints.ports.iter_mut() {
@@ -76,10 +78,8 @@ impl Resolver<'_> {
         wanted.extend(former.into_iter().filter(|(key, _)| stays(key)));
         if serde_json::to_vec(&wanted).is_ok_and(|it| it.len() > MAX_ENDPOINTS_BYTES) {
             let limit = MAX_ENDPOINTS_BYTES >> 10;
-            return Err(bad(format!(
-                "the project's networks and ports take more than {limit} KiB"
-            ))
-            .hint("split the project, or publish ranges instead of single ports"));
+            return Err(bad(format!("the project's networks and ports exceed {limit} KiB"))
+                .hint("split the project, or publish ranges instead of single ports"));
         }
         self.record.endpoints = wanted;
         Ok(())
@@ -130,7 +130,7 @@ impl Resolver<'_> {
         let is_declared = |port: u16| to.port == Some(port) || to.ports.contains(&port);
         match &self.mesh.old_node {
             Some(node) if port.transport == Transport::Udp || !port.targets().all(is_declared) => {
-                Err(bad(format!("{port} cannot be published while node {node} has release 0.1"))
+                Err(bad(format!("{port} cannot be published while node {node} runs release 0.1"))
                     .hint(format!("upgrade {node} and restart its agent")))
             }
             _ => Ok(()),
@@ -141,18 +141,18 @@ impl Resolver<'_> {
     fn limit(&mut self, wanted: &mut BTreeMap<Name, Endpoints>) {
         for (key, _) in wanted.iter().filter(|(_, it)| !it.ports.is_empty()) {
             if self.sets.contains_key(key) {
-                self.warnings.push(format!("the published ports of {key} lead only to {key}-1"));
+                self.warnings.push(format!("the published ports of {key} point only to {key}-1"));
             }
         }
         let Some(node) = &self.mesh.old_node else { return };
         if wanted.len() > 1 {
             self.warnings.push(format!(
-                "services reach one another only through 'links', because node {node} has release \
-                 0.1: upgrade it and deploy again"
+                "services can reach each other only through 'links', because node {node} runs \
+                 release 0.1: upgrade it and deploy again"
             ));
         }
         if wanted.values().any(|it| !it.ports.is_empty()) {
-            self.warnings.push(format!("node {node} has release 0.1 and publishes no ports"));
+            self.warnings.push(format!("node {node} runs release 0.1 and publishes no ports"));
         }
         for endpoints in wanted.values_mut() {
             endpoints.networks.clear();
@@ -224,14 +224,17 @@ fn check_free(
 }
 
 fn taken(port: &PublishedPort, service: &Name, claim: &Claim) -> ApiError {
-    let (start, holder) = (format!("{service} cannot have {port}"), &claim.service);
+    let (start, holder) = (format!("{service} cannot publish {port}"), &claim.service);
     match &claim.owner {
-        Owner::Project(project) => {
-            bad(format!("{start}: {} leads to service {holder} of project {project}", claim.port))
-                .hint("use another port")
+        Owner::Project(project) => bad(format!(
+            "{start}: {} already points to service {holder} of project {project}",
+            claim.port
+        ))
+        .hint("use another port"),
+        Owner::Route(key) => {
+            bad(format!("{start}: the route {key} already points to service {holder}"))
+                .hint(format!("use another port, or free it: flocker route rm {key}"))
         }
-        Owner::Route(key) => bad(format!("{start}: the route {key} leads to service {holder}"))
-            .hint(format!("use another port, or free it: flocker route rm {key}")),
     }
 }
 

@@ -255,7 +255,7 @@ impl Resolver<'_> {
             }
             if let Some(pinned) = drafts().find(|it| it.engine.options().pinned) {
                 notes.push(format!(
-                    "{all} will not move or fail over, because {} writes to a path of its node",
+                    "{all} will not move or fail over, because {} writes to a host path",
                     pinned.name
                 ));
             }

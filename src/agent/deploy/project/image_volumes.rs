@@ -69,7 +69,7 @@ impl Resolver<'_> {
         } else if self.uses_foreign(draft) {
             "it uses a volume of another project"
         } else if self.mesh.old_node.is_some() && (groups::has_volume(draft) || paths.len() > 1) {
-            "a node has release 0.1"
+            "a node runs release 0.1"
         } else if old.is_some_and(|old| adoption::same_command(draft, old)) {
             // A new, empty volume would take the place of what its container has there now.
             "it runs without a volume there; it gets one when it is changed, or removed and deployed again"

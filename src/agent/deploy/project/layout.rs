@@ -34,7 +34,7 @@ impl Resolver<'_> {
         let outsiders = volume.map(|it| self.outsiders(it, deployment)).unwrap_or_default();
         if let (true, Some(key), Some(other)) = (has_members, in_root, outsiders.first()) {
             return Err(bad(format!(
-                "volume {key} would become part of a group, and service {} mounts it as it is",
+                "volume {key} would become part of a group, but service {} mounts it directly",
                 other.name
             ))
             .hint(format!("remove that service first: flocker service rm {}", other.name)));
@@ -188,7 +188,7 @@ pub(super) fn rewrite(
     if draft.engine.container().is_none() {
         let text =
             format!("service {} has no image, so it cannot be part of a volume group", draft.name);
-        return if is_alone { Ok(()) } else { Err(bad(text).hint("give it a volume of its own")) };
+        return if is_alone { Ok(()) } else { Err(bad(text).hint("give it its own volume")) };
     }
     if let Some(key) = draft.volume.take() {
         let target = std::mem::take(&mut draft.volume_path);

@@ -57,7 +57,7 @@ impl<'a> Resolver<'a> {
             if let Usage::Owned(other) = usage(name) {
                 let text = format!("projects {project} and {other} both claim {kind} {name}");
                 return Err(bad(text).hint(format!(
-                    "rename it in the file, or give up the claim: flocker down -p {project}"
+                    "rename it in the file, or release the name: flocker down -p {project}"
                 )));
             }
             return Ok(Choice { name: name.clone(), adopted: false, warning: None });

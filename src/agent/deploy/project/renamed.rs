@@ -29,7 +29,7 @@ impl Resolver<'_> {
                 return Err(bad(format!(
                     "volume {name} has the key {old} in this project, and cannot get the key {key}"
                 ))
-                .hint(format!("call it {old} in the file")));
+                .hint(format!("name it {old} in the file")));
             }
             let Some(path) = storage.local_paths.get(key) else { continue };
             let paths = || known.iter().filter_map(|(key, it)| Some((key, it.path.as_deref()?)));

@@ -119,7 +119,7 @@ fn what_belongs_to_others_is_refused_with_a_way_out() {
     let alone =
         after(&run(&database(1), &Existing::default()).expect("plans"), &Existing::default());
     let error = run(&database(2), &alone).expect_err("refused");
-    assert!(error.message.contains("runs with one volume"), "{error}");
+    assert!(error.message.contains("is deployed with a single volume"), "{error}");
     let mut web = database(1);
     web.services[0].name = name("web");
     web.routes = vec![RouteDraft {

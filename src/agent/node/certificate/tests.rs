@@ -111,14 +111,14 @@ async fn what_could_not_be_stored_is_not_shown_and_said_with_what_is_left() {
     let [note] = &certificate.attention()[..] else { panic!("one note") };
     assert_eq!(note.severity, Severity::Warning);
     assert!(
-        note.text.contains("ends in 165 days") || note.text.contains("ends in 164"),
+        note.text.contains("expires in 165 days") || note.text.contains("expires in 164"),
         "{note:?}"
     );
     mesh.clock.advance(DAY * 170);
     assert!(!certificate.look());
     let [note] = &certificate.attention()[..] else { panic!("one note") };
     assert_eq!(note.severity, Severity::Critical);
-    assert!(note.text.contains("has ended"), "{note:?}");
+    assert!(note.text.contains("has expired"), "{note:?}");
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn the_authoritys_end_is_told_of_two_years_before() {
     assert!(said(800).is_empty());
     let [note] = &said(700)[..] else { panic!("one note") };
     assert_eq!(note.severity, Severity::Warning);
-    assert!(note.text.contains("authority ends in 700 days"), "{note:?}");
+    assert!(note.text.contains("authority expires in 700 days"), "{note:?}");
     assert_eq!(said(3)[0].severity, Severity::Critical);
 }
 

@@ -112,7 +112,8 @@ fn file(header: &[u8]) -> io::Result<File<'_>> {
     let length = text(124..136)?;
     let bytes = if length.is_empty() { Ok(0) } else { u64::from_str_radix(length, 8) };
     let bytes = bytes.ok().filter(|bytes| *bytes <= MAX_FILE);
-    let bytes = bytes.ok_or_else(|| io::Error::other("a file of the image has no length"))?;
+    let bytes =
+        bytes.ok_or_else(|| io::Error::other("a file in the image has an invalid length"))?;
     Ok(File { name: text(0..100)?, bytes, is_link: matches!(header[156], b'1' | b'2') })
 }
 

@@ -52,7 +52,7 @@ fn a_drain_counts_the_reservations_of_its_earlier_moves() {
     assert_eq!(required(&mut cluster, 0), Ok(Some(store(2))));
     let full = "n2 has 3072 MiB unreserved, and 5120 MiB are needed";
     assert_eq!(required(&mut cluster, 1), Err(full.to_owned()));
-    assert_eq!(required(&mut cluster, 2), Err("it keeps data in a path of its node".to_owned()));
+    assert_eq!(required(&mut cluster, 2), Err("it stores data in a host path".to_owned()));
 }
 
 #[test]

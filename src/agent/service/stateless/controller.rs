@@ -115,7 +115,7 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
             () = stop.cancelled() => return Ok(()),
             () = cx.stateless.woken.notified() => {}
             changed = map.changed() => changed?,
-            changed = members.changed() => changed.context("membership is gone")?,
+            changed = members.changed() => changed.context("the membership service has stopped")?,
             Some(done) = state.steps.join_next() => state.finished(done?),
             Some(told) = state.telling.join_next() => state.told(told?),
             Some(ended) = state.watches.join_next() => drop(state.watched.remove(&ended?)),
@@ -323,9 +323,9 @@ impl Controller {
                 None => return,
                 Some(Act::Stop(id)) => {
                     if own.iter().any(|it| it.id == id && it.hopeless) {
-                        self.fail(spec.id, "it does not answer");
+                        self.fail(spec.id, "it is not responding");
                         if own.iter().any(|it| it.id == id && it.current) {
-                            cx.update_failures.exited(&cx.map_view(), spec, "it does not answer");
+                            cx.update_failures.exited(&cx.map_view(), spec, "it is not responding");
                         }
                     }
                     own.retain(|it| it.id != id);

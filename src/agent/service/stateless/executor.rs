@@ -116,7 +116,7 @@ pub(super) async fn stop(cx: &Context, id: ServiceId) -> Result<(), StepError> {
     if let Some(place) = own.place {
         let left = cx.proxy.left(own.service, place, DRAIN_DEADLINE).await;
         if left > 0 {
-            tracing::warn!(service = %own.service, left, "requests are cut off");
+            tracing::warn!(service = %own.service, left, "interrupting in-flight requests");
         }
     }
     end(cx, id, grace(cx, Some(own))).await
@@ -155,7 +155,7 @@ pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) {
         if tokio::time::timeout(REPLACED_WITHIN, replaced).await.is_ok() {
             return;
         }
-        tracing::warn!("instances end before others serve in their place");
+        tracing::warn!("stopping instances before their replacements are ready");
     }
     let left: Vec<ServiceId> = locked(&cx.stateless.state).own.keys().copied().collect();
     let mut ending = JoinSet::new();
@@ -164,7 +164,7 @@ pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) {
         let grace = grace(&cx, own(&cx, id)).min(LONGEST_GRACE);
         ending.spawn(async move {
             if let Err(error) = end(&cx, id, grace).await {
-                tracing::warn!(%error, "an instance does not end");
+                tracing::warn!(%error, "cannot stop an instance");
             }
         });
     }

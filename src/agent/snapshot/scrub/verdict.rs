@@ -35,11 +35,11 @@ pub(super) fn judge(found: &BTreeMap<StoreId, Finding>) -> BTreeMap<StoreId, Ver
         (Finding::Damaged { why }, _) => Verdict::Damaged(why.clone()),
         (Finding::Unread { why }, _) => Verdict::Unknown(why.clone()),
         (Finding::Sound { print, .. }, Some(right)) if print == right => Verdict::Sound,
-        (Finding::Sound { .. }, Some(_)) => {
-            Verdict::Damaged(format!("it holds something else than {most} others, which are alike"))
-        }
+        (Finding::Sound { .. }, Some(_)) => Verdict::Damaged(format!(
+            "its content differs from {most} other replicas, which match each other"
+        )),
         (Finding::Sound { .. }, None) => {
-            Verdict::Differs("the copies differ, and each can be read".to_owned())
+            Verdict::Differs("the replicas differ, but all are readable".to_owned())
         }
     };
     found.iter().map(|(store, finding)| (*store, verdict(finding))).collect()

@@ -39,14 +39,14 @@ pub(crate) struct Mounts {
 impl Mounts {
     /// Reads what an earlier agent wrote down.
     pub(crate) fn open(folder: &Path) -> Result<Self> {
-        Self::of_boot(folder, boot_id().context("cannot tell one boot from another")?)
+        Self::of_boot(folder, boot_id().context("cannot read the boot id")?)
     }
 
     fn of_boot(folder: &Path, boot: String) -> Result<Self> {
         let file = folder.join("mounts");
         let counted = match durable::read(&file, VERSION, MAX_BYTES)? {
             Some((_, bytes)) => serde_json::from_slice(&bytes).with_context(|| {
-                format!("{} is no list of Docker's mounts: move it away", file.display())
+                format!("{} is not a valid list of Docker mounts: move it away", file.display())
             })?,
             None => Counted::default(),
         };
@@ -65,7 +65,7 @@ impl Mounts {
         self.change(|volumes| {
             let mounts = volumes.entry(volume).or_default();
             if mounts.len() >= MAX_MOUNTS {
-                bail!("the volume is mounted {MAX_MOUNTS} times already");
+                bail!("the volume is already mounted {MAX_MOUNTS} times");
             }
             mounts.push(id.to_owned());
             Ok(())

@@ -27,8 +27,8 @@ pub(crate) fn of_docker(text: &str) -> Result<Name, String> {
     Name::new(name).ok().filter(|name| to_docker(name) == text).ok_or_else(|| {
         let shown: String = text.chars().filter(|c| !c.is_control()).take(80).collect();
         format!(
-            "'{shown}' is no name for a volume of flocker: use up to 63 of a-z, 0-9, '-' and '_', a letter or \
-             digit first, and no '-' before another '-' or a '_'"
+            "'{shown}' is not a valid flocker volume name: use up to 63 of a-z, 0-9, '-' and \
+             '_', a letter or digit first, and no '-' before another '-' or a '_'"
         )
     })
 }

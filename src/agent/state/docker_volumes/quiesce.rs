@@ -38,7 +38,11 @@ impl Quiesce for Users {
                 true
             }
             Err(error) => {
-                tracing::warn!(volume = %self.volume, %error, "the snapshot is taken while containers write");
+                tracing::warn!(
+                    volume = %self.volume,
+                    %error,
+                    "taking the snapshot without pausing the containers"
+                );
                 false
             }
         }

@@ -173,7 +173,12 @@ impl Controller {
                 cx.update_failures.exited(&view, &service.spec, &why);
             }
         }
-        tracing::info!(service = %exit.service, how = %exit.how, asked = exit.asked, "a service ended");
+        tracing::info!(
+            service = %exit.service,
+            how = %exit.how,
+            asked = exit.asked,
+            "a service exited"
+        );
     }
 
     /// Keeps why a service does not run as it should.

@@ -59,7 +59,7 @@ async fn a_crashed_service_is_restarted_under_the_same_lease() {
     node.engine.crash(service.id);
     assert_eq!(replacement(node, &service, &old).await.epoch, old.epoch);
     let failures = node.cx.events.failures_of(service.id);
-    assert!(failures.iter().any(|it| it.text.contains("ended by itself")), "{failures:?}");
+    assert!(failures.iter().any(|it| it.text.contains("ended unexpectedly")), "{failures:?}");
 }
 
 #[tokio::test]

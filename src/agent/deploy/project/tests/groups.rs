@@ -123,9 +123,9 @@ fn what_would_hide_or_mix_data_is_refused() {
         (
             &[("x", "'a:/a'"), ("y", "'a:/a'")],
             &[("x", "'a:/a', 'b:/b'")],
-            "service y mounts it as it is",
+            "service y mounts it directly",
         ),
-        (&[("x", "'a:/a'")], &[("x", "'b:/a'")], "cannot change that"),
+        (&[("x", "'a:/a'")], &[("x", "'b:/a'")], "cannot be changed"),
     ] {
         let mut world = World::default();
         world.up(before).expect("deploys");

@@ -40,7 +40,10 @@ fn a_port_has_one_owner() {
     });
     for request in [publishing("harbour", &[tcp(82, 1)]), routed] {
         let error = world.deploy(&request).expect_err("refused");
-        assert!(error.message.contains("80-82 leads to service db of project orchard"), "{error}");
+        assert!(
+            error.message.contains("80-82 already points to service db of project orchard"),
+            "{error}"
+        );
     }
     assert!(world.deploy(&publishing("harbour", &[tcp(90, 1), tcp(90, 2)])).is_err());
     let udp = PublishedPort { transport: Transport::Udp, ..tcp(82, 1) };

@@ -23,7 +23,7 @@ impl Controller {
         (service, id, result): (ServiceId, ServiceId, Result<(), StepError>),
     ) {
         if let Err(error) = result {
-            tracing::warn!(%service, instance = %id, %error, "a step of an instance failed");
+            tracing::warn!(%service, instance = %id, %error, "an operation on an instance failed");
             self.fail(service, &error.to_string());
         }
     }
