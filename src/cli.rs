@@ -228,7 +228,7 @@ fn built(
     runtime: std::io::Result<tokio::runtime::Runtime>,
 ) -> Result<tokio::runtime::Runtime, ApiError> {
     runtime.map_err(|error| {
-        ApiError::internal(format!("can't start: {error}"))
+        ApiError::internal(format!("cannot start: {error}"))
             .hint("check the limits on threads and open files")
     })
 }

@@ -104,12 +104,12 @@ impl Folder {
     fn new(given: Option<&Path>) -> Result<Self> {
         if let Some(path) = given {
             std::fs::create_dir_all(path)
-                .with_context(|| format!("cannot make the demo's folder {}", path.display()))?;
+                .with_context(|| format!("cannot create the demo directory {}", path.display()))?;
             let path = std::fs::canonicalize(path)
-                .with_context(|| format!("cannot use the demo's folder {}", path.display()))?;
+                .with_context(|| format!("cannot use the demo directory {}", path.display()))?;
             anyhow::ensure!(
                 std::fs::read_dir(&path)?.next().is_none(),
-                "{} is not empty: give the demo an empty folder, or one that does not exist",
+                "{} is not empty: specify an empty or new directory",
                 path.display()
             );
             return Ok(Self { path, remove: std::cell::Cell::new(false) });
@@ -118,7 +118,7 @@ impl Folder {
             format!("flocker-demo-{}-{}", std::process::id(), SystemClock.wall().as_millis());
         let path = std::env::temp_dir().join(name);
         std::fs::create_dir(&path)
-            .with_context(|| format!("cannot make the demo's folder {}", path.display()))?;
+            .with_context(|| format!("cannot create the demo directory {}", path.display()))?;
         Ok(Self { path, remove: std::cell::Cell::new(true) })
     }
 
@@ -136,7 +136,7 @@ impl Drop for Folder {
         if self.remove.get()
             && let Err(error) = std::fs::remove_dir_all(&self.path)
         {
-            tracing::warn!(folder = %self.path.display(), %error, "cannot remove the demo's folder");
+            tracing::warn!(folder = %self.path.display(), %error, "cannot remove the demo directory");
         }
     }
 }

@@ -77,14 +77,15 @@ pub fn step(step: &Progress, style: &Style) -> String {
 /// What became of a promotion.
 #[must_use]
 pub fn promoted(it: &Promoted) -> String {
-    let how = if it.forced { " by force" } else { "" };
-    let mut text = format!("{} leads {} under epoch {}{how}\n", it.node, it.volume, it.epoch);
+    let how = if it.forced { " (forced)" } else { "" };
+    let mut text =
+        format!("{} is now master of {} at epoch {}{how}\n", it.node, it.volume, it.epoch);
     if !it.voters.is_empty() {
         let voters: Vec<_> = it.voters.iter().map(flocker_base::Name::as_str).collect();
-        let _ = writeln!(text, "its voters are {} from now on", voters.join(", "));
+        let _ = writeln!(text, "the voters are now {}", voters.join(", "));
     }
     if let Some(service) = &it.serving {
-        let _ = writeln!(text, "{service} serves there");
+        let _ = writeln!(text, "{service} is running on that node");
     }
     text
 }
@@ -94,15 +95,15 @@ pub fn promoted(it: &Promoted) -> String {
 pub fn moved(report: &MoveReport) -> String {
     let ended = match report.ended {
         0 => String::new(),
-        1 => "; 1 connection was ended".to_owned(),
-        ended => format!("; {ended} connections were ended"),
+        1 => "; 1 connection was closed".to_owned(),
+        ended => format!("; {ended} connections were closed"),
     };
     let cut = match report.cut {
         0 => String::new(),
-        cut => format!(" ({cut} cut at the deadline)"),
+        cut => format!(" ({cut} aborted at the deadline)"),
     };
     format!(
-        "{} moved from {} to {} in {}, on epoch {}; requests waited for {} at most{ended}{cut}\n",
+        "{} moved from {} to {} in {} (epoch {}); requests were held for at most {}{ended}{cut}\n",
         report.service,
         report.from,
         report.to,
@@ -119,22 +120,22 @@ pub fn forecast(found: &Forecast) -> String {
     if !found.has_copy {
         let _ = writeln!(
             text,
-            "  {} has no copy of its volume: it is sent while the service runs",
+            "  {} has no replica of the volume: the data is sent while the service runs",
             found.to
         );
     }
-    let part = |span: Option<u64>| span.map_or_else(|| "an unknown time".to_owned(), values::span);
+    let part = |span: Option<u64>| span.map_or_else(|| "unknown".to_owned(), values::span);
     let _ = writeln!(
         text,
-        "  requests would wait for\n    its stop, {} at most\n    its last snapshot, about {}\n    \
-         its start, {} the last time",
+        "  requests would be held during\n    stop (at most): {}\n    final snapshot (estimate): \
+         {}\n    start (last measured): {}",
         values::span(found.stop_within_ms),
         part(found.last_snapshot_ms),
         part(found.start_ms)
     );
     if let (Some(last), Some(start)) = (found.last_snapshot_ms, found.start_ms) {
         let all = values::span(last.saturating_add(start));
-        let _ = writeln!(text, "  in all about {all}, and what it takes to stop");
+        let _ = writeln!(text, "  total: about {all}, plus the time to stop");
     }
     text
 }
@@ -145,12 +146,12 @@ pub fn move_preview(preview: &crate::api::MovePreview) -> String {
     use crate::api::ConnectionOutcome::{Awaited, Carried};
     let mut text = forecast(&preview.forecast);
     let Some(groups) = &preview.connections else { return text };
-    text += if groups.is_empty() { "  no connections are open\n" } else { "  open connections\n" };
+    text += if groups.is_empty() { "  no open connections\n" } else { "  open connections\n" };
     for group in groups {
         let outcome = match group.outcome {
-            Carried => "carried",
+            Carried => "transferred",
             Awaited => "waited for",
-            _ => "ended",
+            _ => "closed",
         };
         let (count, protocol, service, reason) =
             (group.count, &group.protocol, &group.service, &group.reason);
@@ -167,7 +168,7 @@ pub fn removed(removed: &Removed) -> String {
         let _ = write!(text, " and its route {}", values::clean(route));
     }
     if let Some(volume) = &removed.volume_kept {
-        let _ = write!(text, "; its volume {volume} stays");
+        let _ = write!(text, "; its volume {volume} was kept");
     }
     text.push('\n');
     text

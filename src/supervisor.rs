@@ -54,10 +54,10 @@ impl BackOff {
     /// What does not fit, in words.
     pub fn validate(&self) -> Result<(), String> {
         if self.first.is_zero() {
-            return Err("the first pause must be longer than zero: a task could spin".to_owned());
+            return Err("the initial restart delay must be greater than zero".to_owned());
         }
         if self.most < self.first {
-            return Err("the longest pause is shorter than the first".to_owned());
+            return Err("the maximum restart delay is shorter than the initial delay".to_owned());
         }
         Ok(())
     }
@@ -246,7 +246,7 @@ impl Keeper {
             shared.name.clone()
         };
         self.set(State::BackingOff);
-        tracing::error!(task = %name, "failed, to be started again in {next:?}: {error:#}");
+        tracing::error!(task = %name, "failed, restarting in {next:?}: {error:#}");
     }
 
     fn set(&self, state: State) {
@@ -273,7 +273,7 @@ impl Future for CatchPanic {
         polled.unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-            Poll::Ready(Err(anyhow::anyhow!("it panicked: {}", text.unwrap_or("no message"))))
+            Poll::Ready(Err(anyhow::anyhow!("task panicked: {}", text.unwrap_or("no message"))))
         })
     }
 }

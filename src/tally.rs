@@ -72,7 +72,7 @@ pub async fn run(options: TallyOptions) -> anyhow::Result<()> {
     let address = SocketAddr::new(options.host, options.port);
     let listener = TcpListener::bind(address)
         .await
-        .with_context(|| format!("cannot listen on {address}: is the port taken?"))?;
+        .with_context(|| format!("cannot listen on {address}: is the port in use?"))?;
     let serving = serve(options, listener, stop.clone());
     tokio::pin!(serving);
     tokio::select! {
@@ -107,7 +107,7 @@ pub async fn serve(
             () = stop.cancelled() => {}
         }
         tokio::time::timeout(grace, http).await.unwrap_or_else(|_| {
-            tracing::warn!("requests were cut off when the grace of {grace:?} was over");
+            tracing::warn!("requests were aborted after the grace period of {grace:?}");
             Ok(())
         })
     };
@@ -115,11 +115,11 @@ pub async fn serve(
         outcome = bounded => outcome.context("cannot serve")?,
         failure = &mut writer => {
             failure.context("the writer died")??;
-            bail!("the writer ended by itself");
+            bail!("the writer exited unexpectedly");
         }
     }
     match tokio::time::timeout(grace, writer).await {
         Ok(ended) => Ok(ended.context("the writer died")??),
-        Err(_) => bail!("the disk did not answer within {grace:?}"),
+        Err(_) => bail!("the disk did not respond within {grace:?}"),
     }
 }

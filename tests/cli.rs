@@ -278,7 +278,7 @@ async fn each_mistake_is_one_line_that_says_what_to_do() {
         (
             &["deploy", "nope.yaml"],
             11,
-            "error: there is no file nope.yaml; check the path; 'flocker help deploy' shows what goes into such a file",
+            "error: there is no file nope.yaml; check the path; 'flocker help deploy' describes the file format",
         ),
         (
             &["deploy", "misspelt.yaml"],
@@ -293,22 +293,22 @@ async fn each_mistake_is_one_line_that_says_what_to_do() {
         (
             &["service", "rm", "tally"],
             2,
-            "error: this needs a yes, and nobody is here to ask; add --yes",
+            "error: confirmation is required, but there is no terminal; add --yes",
         ),
         (
             &["up", "--control-port", "7", "--data-port", "7"],
             2,
-            "error: the control and the data port are both 7; give --control-port and --data-port different numbers",
+            "error: the control port and the data port are both 7; set --control-port and --data-port to different ports",
         ),
         (
             &["up", "--seed-file", "seeds"],
             2,
-            "error: the seed 'a b' is no address; write it as HOST, HOST:PORT or [IPV6]:PORT",
+            "error: the seed 'a b' is not a valid address; use HOST, HOST:PORT or [IPV6]:PORT",
         ),
         (
             &["up", "--join", "secret"],
             2,
-            "error: the join string has not the form TOKEN@HOST[:PORT],...; copy the whole line that 'flocker token create' printed",
+            "error: the join string is not of the form TOKEN@HOST[:PORT],...; copy the whole line that 'flocker token create' printed",
         ),
     ] {
         let (found, out, err) = ends(flocker(folder.path(), arguments)).await;
@@ -414,7 +414,7 @@ async fn a_move_is_told_step_by_step_and_ends_with_its_code() {
     assert_eq!(code, 0);
     assert_eq!(
         out,
-        "tally moved from eu-1 to eu-2 in 900 ms, on epoch 4; requests waited for 87 ms at most\n"
+        "tally moved from eu-1 to eu-2 in 900 ms (epoch 4); requests were held for at most 87 ms\n"
     );
     assert!(err.contains("10 ms  pre-copy") && err.contains("3 MiB to go"), "{err}");
     let (_, out, err) = agent.run(&["move", "tally", "--to", "eu-2", "--json"]).await;
@@ -444,7 +444,7 @@ async fn ctrl_c_leaves_the_move_running_and_says_so() {
     let pid = rustix::process::Pid::from_raw(pid).expect("a pid");
     rustix::process::kill_process(pid, rustix::process::Signal::INT).expect("is sent");
     let line = lines.next_line().await.expect("reads").expect("an error");
-    assert_eq!(line, "error: interrupted; the move goes on: watch it with 'flocker status'");
+    assert_eq!(line, "error: interrupted; the move continues: follow it with 'flocker status'");
     assert_eq!(child.wait().await.expect("ends").code(), Some(130));
     agent.stop().await;
 }

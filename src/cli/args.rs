@@ -26,8 +26,7 @@ pub(super) use nodes::{Node, NodeLabel, NodeRm, Token, TokenCreate, TokenRevoke}
 pub(super) use services::{Deploy, Service};
 pub(super) use up::{Http, LogFormat, Up};
 
-/// A masterless mesh of identical servers. Services run with their volumes, and the volumes
-/// follow them.
+/// A masterless mesh of identical servers that runs services together with their volumes.
 #[derive(Debug, Parser)]
 #[command(
     name = "flocker",
@@ -50,7 +49,7 @@ pub(super) struct Cli {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Global options")]
 pub(super) struct Global {
-    /// The agent's unix socket.
+    /// Path of the agent's Unix socket.
     #[arg(
         long,
         global = true,
@@ -65,7 +64,7 @@ pub(super) struct Global {
     /// Use this context's cluster instead of the current one.
     #[arg(long, global = true, value_name = "NAME")]
     pub(super) context: Option<String>,
-    /// How to print data: table, wide (with ids and addresses) or json.
+    /// Output format: table, wide (adds ids and addresses) or json.
     #[arg(
         short,
         long,
@@ -76,16 +75,16 @@ pub(super) struct Global {
         hide_possible_values = true
     )]
     pub(super) output: Format,
-    /// The same as `--output json`.
+    /// Same as `--output json`.
     #[arg(long, global = true)]
     pub(super) json: bool,
-    /// Print names only, and no progress.
+    /// Print only names, without progress output.
     #[arg(short, long, global = true)]
     pub(super) quiet: bool,
-    /// How long to wait for the agent, such as `30s`. What changes something goes on beyond it.
+    /// How long to wait for the agent, such as `30s`. Changes continue after the timeout.
     #[arg(long, global = true, value_parser = humantime::parse_duration, value_name = "TIME")]
     pub(super) timeout: Option<Duration>,
-    /// When to colour: auto, always or never.
+    /// When to use colour: auto, always or never.
     #[arg(
         long,
         global = true,
@@ -110,30 +109,30 @@ impl Global {
 /// How data is printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
-    /// For people.
+    /// Human-readable tables.
     #[default]
     Table,
-    /// For people, with ids and addresses.
+    /// Tables with ids and addresses.
     Wide,
-    /// For programs: one document with its schema's name.
+    /// One JSON document that includes its schema name.
     Json,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Run this machine's agent: make a cluster, join one, or come back to it.
+    /// Run this machine's agent: create, join or rejoin a cluster.
     #[command(long_about = help::UP, after_long_help = help::up())]
     Up(Box<Up>),
-    /// Show the mesh as this node sees it.
+    /// Show the mesh as seen from this node.
     #[command(long_about = help::STATUS, after_long_help = help::status())]
     Status(Status),
     /// Serve a live, read-only web page of the mesh on this machine.
     #[command(after_long_help = help::ui())]
     Ui(remote::Ui),
-    /// Make services, volumes and routes what a file says.
+    /// Create or update services, volumes and routes from a Compose file.
     #[command(long_about = help::DEPLOY, after_long_help = help::deploy())]
     Deploy(Deploy),
-    /// Return a service to an earlier definition.
+    /// Roll a service back to an earlier definition.
     #[command(long_about = help::ROLLBACK, after_long_help = help::rollback())]
     Rollback(services::Rollback),
     /// List the services of a Compose project.
@@ -145,64 +144,64 @@ pub(super) enum Command {
     /// Remove the services of a Compose project, and keep its volumes.
     #[command(long_about = help::DOWN, after_long_help = help::down())]
     Down(projects::Down),
-    /// List services, read their logs, run commands there, stop and start them.
+    /// Manage services: list, inspect, stop, start, read logs and run commands.
     #[command(subcommand, arg_required_else_help = true)]
     Service(Service),
-    /// Make, list, change, clone and remove volumes.
+    /// Create, list, change, clone and remove volumes.
     #[command(subcommand, arg_required_else_help = true)]
     Volume(Volume),
-    /// Look into a volume's past, and bring it back: files, folders or all of it.
+    /// Browse snapshots and restore files, directories or whole volumes.
     #[command(subcommand, arg_required_else_help = true)]
     Snapshot(snapshots::Snapshot),
-    /// Make services reachable under names and ports: add, list and remove routes.
+    /// Add, list and remove routes to services.
     #[command(subcommand, arg_required_else_help = true)]
     Route(routes::Route),
-    /// Obtain certificates for routes automatically: enable, disable and show.
+    /// Manage automatic HTTPS certificates for routes.
     #[command(subcommand, arg_required_else_help = true)]
     Https(https::Https),
-    /// Keep passwords and keys that services read: set, list and remove them.
+    /// Set, list and remove secrets, such as passwords and keys.
     #[command(subcommand, arg_required_else_help = true)]
     Secret(secrets::Secret),
-    /// Move a service with its volume to another node; its requests wait meanwhile.
+    /// Move a service and its volume to another node without failing requests.
     #[command(long_about = help::MOVE, after_long_help = help::relocate())]
     Move(Move),
-    /// Spread services evenly over the nodes, or set what nodes do under pressure.
+    /// Spread services evenly across nodes, or set how nodes react to pressure.
     #[command(long_about = help::REBALANCE, after_long_help = help::rebalance())]
     Rebalance(placement::Rebalance),
-    /// Show what happened in the mesh, as this node saw it.
+    /// Show the events that this node has seen.
     #[command(long_about = help::EVENTS, after_long_help = help::events())]
     Events(Events),
-    /// Ask an authority outside the cluster for this node's certificate.
+    /// Request this node's certificate from an external certificate authority.
     #[command(subcommand, arg_required_else_help = true)]
     Identity(Identity),
-    /// Let new nodes join: make, list and revoke join tokens.
+    /// Create, list and revoke join tokens.
     #[command(subcommand, arg_required_else_help = true)]
     Token(Token),
-    /// List, label, drain and remove nodes.
+    /// Add, list, label, drain and remove nodes.
     #[command(subcommand, arg_required_else_help = true)]
     Node(Node),
-    /// List and settle what two sides wrote into the placement map.
+    /// List and resolve conflicts in the placement map.
     #[command(subcommand, arg_required_else_help = true)]
     Conflict(super::commands::conflicts::Conflict),
-    /// Decide on what a node brought after a long absence.
+    /// Admit or drop records from a node that was offline for a long time.
     #[command(subcommand, arg_required_else_help = true)]
     Quarantine(super::commands::conflicts::Quarantine),
-    /// List and drop edits that wait for a volume's master.
+    /// List and drop edits queued for a volume's master.
     #[command(subcommand, arg_required_else_help = true)]
     Pending(super::commands::conflicts::Pending),
-    /// Repair what a stopped node's disk damaged.
+    /// Repair damaged state on a stopped node.
     #[command(subcommand, arg_required_else_help = true)]
     Repair(super::commands::conflicts::Repair),
-    /// Choose the cluster that commands use: add, list, use and remove contexts.
+    /// Manage contexts, which select the cluster that commands use.
     #[command(subcommand, arg_required_else_help = true)]
     Context(remote::ContextCommand),
-    /// Check the machines and the cluster, and say how to fix what is wrong.
+    /// Check the machines and the cluster, and suggest fixes.
     #[command(long_about = help::DOCTOR, after_long_help = help::doctor())]
     Doctor(remote::Doctor),
     /// Show the agent's configuration.
     #[command(subcommand, arg_required_else_help = true)]
     Config(remote::Config),
-    /// Print a script that completes commands in a shell.
+    /// Print a shell completion script.
     #[command(after_long_help = help::completion())]
     Completion {
         /// The shell.
@@ -214,7 +213,7 @@ pub(super) enum Command {
     /// Connect the standard input and output to the agent. Remote commands run this.
     #[command(hide = true)]
     DialStdio(remote::DialStdio),
-    /// See it work: three agents on this machine, a move and a failover under load.
+    /// Run a demo on this machine: three agents, a move and a failover under load.
     #[command(long_about = help::DEMO, after_long_help = help::demo())]
     Demo(Demo),
     /// Show the version of this program and of the agent.
@@ -227,7 +226,7 @@ pub(super) enum Command {
 
 #[derive(Debug, Args)]
 pub(super) struct Status {
-    /// Exit with 3 if something needs a person.
+    /// Exit with 3 if a problem needs attention.
     #[arg(long)]
     pub(super) check: bool,
     /// Show everything, even if it does not fit the terminal.
@@ -249,29 +248,29 @@ pub(super) struct Status {
 
 #[derive(Debug, Args)]
 pub(super) struct Events {
-    /// Go on and print each event as it happens, until Ctrl-C.
+    /// Print new events as they happen, until Ctrl-C.
     #[arg(short, long)]
     pub(super) follow: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Volume {
-    /// List the volumes with their copies.
+    /// List volumes and their replicas.
     #[command(visible_alias = "list", long_about = help::VOLUME_LS, after_long_help = help::volume_ls())]
     Ls(VolumeLs),
     #[command(flatten)]
     One(snapshots::Volume),
-    /// Write a volume's newest snapshot, or a branch, into a new folder.
+    /// Export a volume's newest snapshot or a branch to a new directory.
     #[command(long_about = help::VOLUME_EXPORT, after_long_help = help::volume_export())]
     Export(VolumeExport),
-    /// Make a copy of a volume its master, when no election can.
+    /// Promote a replica to master when automatic failover is not possible.
     #[command(long_about = help::VOLUME_PROMOTE, after_long_help = help::volume_promote())]
     Promote(VolumePromote),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct VolumeLs {
-    /// Those in the trash, and until when.
+    /// List the volumes in the trash and when they will be deleted.
     #[arg(long)]
     pub(super) trash: bool,
 }
@@ -281,16 +280,16 @@ pub(super) struct VolumePromote {
     /// The volume.
     #[arg(value_name = "VOLUME")]
     pub(super) volume: Name,
-    /// The node whose copy is to lead [default: the node that this command asks].
+    /// The node whose replica becomes master [default: the node that receives this command].
     #[arg(long, value_name = "NODE")]
     pub(super) node: Option<Name>,
-    /// Though too few voters answer. Until the former master hears of it there may be two.
+    /// Promote without a quorum. There may be two masters until the former one learns of it.
     #[arg(long, requires = "gone")]
     pub(super) force: bool,
-    /// The former master, by which you say that it is off for good or will not come back by itself.
+    /// The former master. Confirms that it is down and will not restart automatically.
     #[arg(long, value_name = "NODE", requires = "force")]
     pub(super) gone: Option<Name>,
-    /// Do not ask.
+    /// Do not prompt for confirmation.
     #[arg(long, short)]
     pub(super) yes: bool,
 }
@@ -300,11 +299,11 @@ pub(super) struct VolumeExport {
     /// The volume.
     #[arg(value_name = "VOLUME")]
     pub(super) volume: Name,
-    /// The branch; without it, the newest snapshot.
+    /// The branch to export [default: the newest snapshot].
     #[arg(long, value_name = "BRANCH")]
     pub(super) branch: Option<String>,
-    /// The folder to make.
-    #[arg(long, value_name = "FOLDER")]
+    /// The directory to create.
+    #[arg(long, value_name = "DIR")]
     pub(super) to: PathBuf,
 }
 
@@ -314,29 +313,30 @@ pub(super) struct Move {
     /// The service.
     #[arg(value_name = "SERVICE")]
     pub(super) service: Name,
-    /// The node that it is to go to.
+    /// The destination node.
     #[arg(long, value_name = "NODE")]
     pub(super) to: Option<Name>,
-    /// The region that it is to go to: the best node there is taken.
+    /// The destination region; its best node is chosen.
     #[arg(long, value_name = "REGION")]
     pub(super) region: Option<Name>,
-    /// Only say how long its requests would wait.
+    /// Only estimate how long requests would be held.
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Cut requests and transactions that do not finish in time.
+    /// Abort requests and transactions that do not finish in time.
     #[arg(long)]
     pub(super) force: bool,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Demo {
-    /// Exit after the show instead of going on until Ctrl-C; not 0 if something did not hold.
+    /// Exit after the demo instead of waiting for Ctrl-C; the exit code is non-zero if a check
+    /// failed.
     #[arg(long)]
     pub(super) once: bool,
-    /// The folder for everything; has to be empty [default: a temporary one, removed at the end].
-    #[arg(long, value_name = "FOLDER")]
+    /// An empty working directory [default: a temporary one, removed at the end].
+    #[arg(long, value_name = "DIR")]
     pub(super) dir: Option<PathBuf>,
-    /// Seed of all that is random in the demo.
+    /// The random seed.
     #[arg(long, value_name = "NUMBER")]
     pub(super) seed: Option<u64>,
 }

@@ -83,9 +83,9 @@ impl Context {
     /// Refuses a flag that names another machine, for a command that acts on this one.
     pub(super) fn require_local(&self) -> Result<(), ApiError> {
         if self.flags.is_remote() {
-            let text = "this command acts on the machine that it runs on";
+            let text = "this command acts only on the local machine";
             return Err(ApiError::new(ErrorCode::Usage, text)
-                .hint("run it there, without --host and --context"));
+                .hint("run it on the target machine, without --host or --context"));
         }
         Ok(())
     }
@@ -169,7 +169,7 @@ pub(super) async fn unless_interrupted<T>(
 }
 
 pub(super) const NOTHING_CHANGED: &str = "nothing was changed";
-pub(super) const MAY_GO_ON: &str = "the agent may go on with it: see 'flocker status'";
+pub(super) const MAY_GO_ON: &str = "the operation may still be running: see 'flocker status'";
 
 pub(super) async fn service(context: &Context, args: &args::Service) -> Result<(), Ended> {
     match args {
@@ -204,7 +204,7 @@ async fn remove_service(context: &Context, args: &args::services::ServiceRm) -> 
     if !args.yes {
         confirm(
             context,
-            &format!("Stop and forget the service {}? Its volume stays.", args.service),
+            &format!("Stop and remove service {}? Its volume is kept.", args.service),
         )?;
     }
     let client = context.client(CHANGING);
@@ -221,8 +221,11 @@ async fn remove_service(context: &Context, args: &args::services::ServiceRm) -> 
 /// Asks a person; without one, refuses.
 pub(super) fn confirm(context: &Context, question: &str) -> Result<(), ApiError> {
     if !io::stdin().is_terminal() {
-        return Err(ApiError::new(ErrorCode::Usage, "this needs a yes, and nobody is here to ask")
-            .hint("add --yes"));
+        return Err(ApiError::new(
+            ErrorCode::Usage,
+            "confirmation is required, but there is no terminal",
+        )
+        .hint("add --yes"));
     }
     output::note(&format!("{}{question} [y/N]", context.question_prefix()));
     let mut answer = String::new();
@@ -290,7 +293,7 @@ async fn export(context: &Context, args: &args::VolumeExport) -> Result<(), Ende
     } else if context.quiet() {
         Ok(())
     } else {
-        output::result(&format!("{} is in {}\n", exported.head, exported.into.display()))
+        output::result(&format!("exported {} to {}\n", exported.head, exported.into.display()))
     }
 }
 
@@ -300,8 +303,9 @@ async fn promote(context: &Context, args: &args::VolumePromote) -> Result<(), En
         confirm(
             context,
             &format!(
-                "{gone} is off for good, and what only it had of {volume} may stay behind as a branch on \
-             it. Until it hears of this there may be two masters. Go on?"
+                "This declares {gone} permanently down. Its unreplicated writes to {volume} may \
+                 remain there as a branch. Until it learns of the promotion, there may be two \
+                 masters. Continue?"
             ),
         )?;
     }
@@ -322,8 +326,8 @@ pub(super) async fn relocate(context: &Context, args: args::Move) -> Result<(), 
         (Some(node), _) => Destination::Node(node),
         (None, Some(region)) => Destination::Region(region),
         (None, None) => {
-            let error = ApiError::new(ErrorCode::Usage, "a move needs a destination");
-            return Err(error.hint("give --to NODE or --region REGION").into());
+            let error = ApiError::new(ErrorCode::Usage, "no destination specified");
+            return Err(error.hint("specify --to NODE or --region REGION").into());
         }
     };
     let request = MoveRequest { service: args.service, to };
@@ -353,7 +357,7 @@ pub(super) async fn relocate(context: &Context, args: args::Move) -> Result<(), 
         }
     };
     let moved =
-        unless_interrupted(moving, "the move goes on: watch it with 'flocker status'").await;
+        unless_interrupted(moving, "the move continues: follow it with 'flocker status'").await;
     if context.json()
         && let Err(error) = &moved
     {

@@ -79,7 +79,7 @@ fn read(path: &Path) -> Result<Vec<Setting>, ApiError> {
         Err(it) if it.kind() == io::ErrorKind::NotFound && path == Path::new(DEFAULT_PATH) => {}
         Err(it) => return Err(error::of_io(format!("cannot read {}: {it}", path.display()), &it)),
         Ok(length) if length as u64 > MAX_FILE => {
-            let text = format!("{} is longer than {MAX_FILE} bytes", path.display());
+            let text = format!("{} is larger than {MAX_FILE} bytes", path.display());
             return Err(ApiError::new(ErrorCode::Usage, text));
         }
         Ok(_) => {}

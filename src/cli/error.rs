@@ -14,7 +14,7 @@ use crate::manifest::ManifestError;
 pub(super) fn of_manifest(error: &ManifestError) -> ApiError {
     match error {
         ManifestError::Missing(_) => ApiError::new(ErrorCode::FileMissing, error.to_string())
-            .hint("check the path; 'flocker help deploy' shows what goes into such a file"),
+            .hint("check the path; 'flocker help deploy' describes the file format"),
         ManifestError::Unreadable { source, .. } => of_io(error.to_string(), source),
         ManifestError::Wrong(fault) => {
             ApiError::new(ErrorCode::BadManifest, fault.to_string()).hint(fault.hint.clone())
@@ -26,8 +26,10 @@ pub(super) fn of_manifest(error: &ManifestError) -> ApiError {
 pub(super) fn of_io(message: String, error: &io::Error) -> ApiError {
     let (code, hint) = match error.kind() {
         io::ErrorKind::NotFound => (ErrorCode::FileMissing, "check the path"),
-        io::ErrorKind::PermissionDenied => (ErrorCode::NotPermitted, "check who may read it"),
-        io::ErrorKind::IsADirectory => (ErrorCode::Usage, "give a file"),
+        io::ErrorKind::PermissionDenied => {
+            (ErrorCode::NotPermitted, "check the file's permissions")
+        }
+        io::ErrorKind::IsADirectory => (ErrorCode::Usage, "specify a file"),
         _ => (ErrorCode::Internal, "check the path"),
     };
     ApiError::new(code, message).hint(hint)
@@ -41,10 +43,12 @@ pub(super) fn of_any(error: &anyhow::Error) -> ApiError {
     let message = format!("{error:#}");
     let system = error.chain().find_map(|cause| cause.downcast_ref::<io::Error>());
     match system.map(io::Error::kind) {
-        Some(io::ErrorKind::AddrInUse) => ApiError::new(ErrorCode::AddressInUse, message)
-            .hint("end what uses it, or choose another with --control-port, --data-port or --http"),
+        Some(io::ErrorKind::AddrInUse) => ApiError::new(ErrorCode::AddressInUse, message).hint(
+            "stop the process that uses it, or choose another with --control-port, \
+                 --data-port or --http",
+        ),
         Some(io::ErrorKind::PermissionDenied) => ApiError::new(ErrorCode::NotPermitted, message)
-            .hint("run it as root, or choose a port above 1023 and folders of your own"),
+            .hint("run as root, or choose a port above 1023 and directories that you own"),
         _ => ApiError::internal(message),
     }
 }

@@ -31,75 +31,77 @@ pub(super) use secrets::*;
 pub(super) use services::*;
 
 pub(super) const ABOUT: &str = "\
-A masterless mesh of identical servers. Services run with their volumes, and the volumes follow \
-them: moved on demand without failing a request, taken over by themselves when a node dies.
+A masterless mesh of identical servers that runs services together with their volumes. Services \
+move on demand without failing a request, and fail over automatically when a node dies.
 
-Every node runs one agent ('flocker up'). Any node answers any command; there is no head node to \
-log in to and none to lose.";
+Every node runs one agent ('flocker up') and accepts every command; there is no head node.";
 
 pub(super) const UP: &str = "\
-Runs this machine's agent in the foreground, until it is told to stop (Ctrl-C, SIGTERM).
+Runs this machine's agent in the foreground until it is stopped (Ctrl-C, SIGTERM).
 
-The first node makes the cluster. Every other node joins with the line that 'flocker token create' \
-prints on any node. A node that has joined before needs nothing: run 'flocker up' again and it \
-comes back as itself, with the state in its state folder.
+The first node creates the cluster. Other nodes join with the command that 'flocker token create' \
+prints on any node. A node that has already joined needs no token: run 'flocker up' again and it \
+rejoins using its state directory.
 
-A second agent on one machine needs its own --state-dir, --socket, --control-port, --data-port and \
---http.";
+A second agent on the same machine needs its own --state-dir, --socket, --control-port, \
+--data-port and --http.";
 
 pub(super) const STATUS: &str = "\
-Shows the mesh as this node sees it: what needs a person and the command that settles it, the \
-nodes by region, the volumes with their copies, the services, the routes, what is under way.
+Shows the mesh as seen from this node: problems and the commands that fix them, nodes by region, \
+volumes and their replicas, services, routes and running operations.
 
-It asks the live nodes for what only they know and waits 150 ms for them, so it answers even when \
-nothing else does, and says so. What is not known is shown as '?', never as 0. Lag is measured from the newest snapshot that a copy has acknowledged as durable.
+The agent queries the live nodes and waits up to 150 ms, so the command works even if no other \
+node responds, and reports that. Unknown values are shown as '?', never as 0. Lag is measured \
+from the newest snapshot that a replica has acknowledged as durable.
 
-On a terminal that is too short for all of it, it shows a summary: problems, regions and counts.";
+If the output does not fit the terminal, a summary of problems, regions and counts is shown.";
 
 pub(super) const EVENTS: &str = "\
-Shows the newest thousand things that happened, the oldest first: nodes that joined, left because \
-they were asked to stop, started again, fell silent, came back or were removed, and the story of each \
-volume's leases: who asked for it and why, who granted it, how long each step took, what was late or \
-lost. They are what this node saw since its agent started, by its clock; another node may have seen \
-them a moment earlier or later, and each tells its own part of an election.
+Shows the last 1,000 events, oldest first: nodes that joined, shut down, restarted, stopped \
+responding, returned or were removed, and each volume's lease history: which node requested the \
+lease and why, which nodes granted it, how long each step took, and what was late or lost. These \
+are the events that this node has seen since its agent started, timed by its clock. Another node \
+may have seen them slightly earlier or later, and each node reports its own part of an election.
 
-With --follow it goes on until Ctrl-C. With --json it prints a document, and one for each batch \
-while it follows.";
+With --follow, new events are printed until Ctrl-C. With --json, the output is one document, plus \
+one for each batch of new events.";
 
 pub(super) const MOVE: &str = "\
-Moves a service with its volume: copies what is missing while the service runs, holds its \
-requests, stops it, sends the last snapshot, hands the lease over, starts it there, and lets the \
-requests go. Long requests get 30 s to finish first. PostgreSQL, MariaDB and Redis sessions continue \
-where their state can be carried; other long-lived connections end. If work does not finish in time, \
-the move is refused, unless --force cuts it (see docs/MOVES.md). If a step fails, the service stays where it was, or goes \
-back there if it fails as it starts. One that is merely slow to start stays at its new place.
+Moves a service with its volume. Flocker replicates missing data while the service runs, holds \
+new requests, stops the service, sends the final snapshot, transfers the lease, starts the \
+service on the destination and releases the requests. Running requests get 30 s to finish first. \
+PostgreSQL, MariaDB and Redis sessions continue if their state can be transferred; other \
+long-lived connections are closed. If running work does not finish in time, the move is refused, \
+unless --force aborts that work (see docs/MOVES.md). If a step fails, the service stays on the \
+original node; if it fails to start, it moves back. A service that is only slow to start stays on \
+the destination.
 
-Use it before maintenance of a node, or to bring a service close to its users. Ctrl-C ends the \
-watching, not the move.";
+Use this command before node maintenance, or to move a service closer to its users. Ctrl-C stops \
+the progress output but does not cancel the move.";
 
 pub(super) const VOLUME_LS: &str = "\
-Lists the volumes: master, epoch, copies with their lag, and whether the loss of the master would \
-be survived without a person. With -q it prints their names, one a line.";
+Lists volumes with their master, epoch, replicas and lag, and whether they can fail over \
+automatically. With -q, prints only the names, one per line.";
 
 pub(super) const VOLUME_EXPORT: &str = "\
-Writes a volume's newest snapshot into a folder that it makes, or with --branch the writes that a \
-deposed master had not replicated and that were kept. It reads what is on this node: run it where \
-'flocker status' shows the branch. Nothing in the mesh changes.";
+Exports a volume's newest snapshot to a new directory. With --branch, exports a branch instead, \
+such as the unreplicated writes of a former master. Only data on this node is read, so run the \
+command on the node where 'flocker status' shows the branch. Nothing in the mesh changes.";
 
 pub(super) const IDENTITY_CSR: &str = "\
-Makes this node's key, unless there is one, and writes a request (PKCS #10, PEM) for a certificate \
-of it. Have your authority sign it with the name as it is (a DNS name of the form \
-STORE.node.flocker, alone) and with the extended key usages serverAuth and clientAuth. The key \
+Creates this node's key if it does not exist, and writes a certificate signing request (PKCS #10, \
+PEM). Have your certificate authority sign it with the name unchanged (a single DNS name of the \
+form STORE.node.flocker) and with the extended key usages serverAuth and clientAuth. The key \
 never leaves the machine.
 
-Then start the node with 'flocker up --ca-cert CA --cert CERT --key KEY', with --join as well on every \
-node but the first. To renew, write the new certificate over the old file: the agent takes it within \
+Then start the node with 'flocker up --ca-cert CA --cert CERT --key KEY', adding --join on every \
+node except the first. To renew the certificate, overwrite the file: the agent reloads it within \
 a minute, without a restart.";
 
 pub(super) const DEMO: &str = "\
-Runs three agents on this machine as separate processes, in two regions, deploys a small stateful \
-service, drives load through all of them, moves the service under that load, kills its node, and \
-says what was measured. Needs no root and no Docker, and leaves nothing behind.";
+Runs three agents in two regions as separate processes on this machine. The demo deploys a small \
+stateful service, sends load through all nodes, moves the service under that load, kills its \
+node, and reports the measurements. It needs neither root nor Docker, and cleans up after itself.";
 
 pub(super) fn top() -> String {
     let mut codes = "  0    done\n".to_owned();
@@ -109,12 +111,12 @@ pub(super) fn top() -> String {
     format!(
         "\
 Examples:
-  See it work on this machine:
+  Try it on this machine:
     flocker demo
   Set up machines over SSH, and deploy the Compose file in this directory:
-    flocker node add root@10.0.0.1              (again for each machine)
+    flocker node add root@10.0.0.1              (repeat for each machine)
     flocker deploy
-  Make a cluster, and let a second machine join:
+  Create a cluster and join a second machine:
     flocker up                                  (first machine)
     flocker token create                        (first machine, prints the next line)
     flocker up --join flk1-...@10.0.0.1         (second machine)
@@ -122,25 +124,26 @@ Examples:
 Exit codes:
 {codes}
 Files and variables:
-  State is in /var/lib/flocker, the socket in /run/flocker/flocker.sock; for other users than root
-  in ~/.local/state/flocker and $XDG_RUNTIME_DIR. Whoever can use the socket is as good as root of
-  the cluster. FLOCKER_SOCKET, FLOCKER_STATE_DIR, FLOCKER_JOIN, FLOCKER_TOKEN, FLOCKER_SEEDS,
-  FLOCKER_LOG, FLOCKER_ASCII, FLOCKER_HOST, FLOCKER_CONTEXT and FLOCKER_CONFIG stand for the flags
-  of those names. NO_COLOR and CLICOLOR_FORCE are heeded. Contexts are kept in ~/.config/flocker."
+  State is in /var/lib/flocker and the socket is /run/flocker/flocker.sock; non-root users have
+  them in ~/.local/state/flocker and $XDG_RUNTIME_DIR. Access to the socket is equivalent to root
+  on the whole cluster. FLOCKER_SOCKET, FLOCKER_STATE_DIR, FLOCKER_JOIN, FLOCKER_TOKEN,
+  FLOCKER_SEEDS, FLOCKER_LOG, FLOCKER_ASCII, FLOCKER_HOST, FLOCKER_CONTEXT and FLOCKER_CONFIG set
+  the corresponding flags. NO_COLOR and CLICOLOR_FORCE are supported. Contexts are stored in
+  ~/.config/flocker."
     )
 }
 
 pub(super) fn up() -> String {
     page(
         &[
-            ("The first node, in region 'eu':", "flocker up --region eu"),
-            ("A node that joins:", "flocker up --region us --join flk1-...@10.0.0.1,10.0.0.2"),
+            ("Start the first node, in region 'eu':", "flocker up --region eu"),
+            ("Join another node:", "flocker up --region us --join flk1-...@10.0.0.1,10.0.0.2"),
             (
-                "A third that only votes, so that two others fail over by themselves:",
+                "Add a witness, so that two nodes can fail over automatically:",
                 "flocker up --witness --join flk1-...@10.0.0.1",
             ),
             (
-                "The same without a secret that other users see:",
+                "Join without exposing the token to other users:",
                 "FLOCKER_TOKEN=$(cat token) flocker up --join 10.0.0.1,10.0.0.2",
             ),
         ],
@@ -151,9 +154,9 @@ pub(super) fn up() -> String {
 pub(super) fn status() -> String {
     page(
         &[
-            ("Look at the mesh:", "flocker status"),
-            ("Keep one region in view:", "flocker status --watch --region eu"),
-            ("In a check that alarms:", "flocker status --check --quiet || page-someone"),
+            ("Show the mesh:", "flocker status"),
+            ("Watch one region:", "flocker status --watch --region eu"),
+            ("Use in a monitoring check:", "flocker status --check --quiet || page-someone"),
         ],
         &[Degraded, NoAgent],
     )
@@ -162,8 +165,8 @@ pub(super) fn status() -> String {
 pub(super) fn events() -> String {
     page(
         &[
-            ("What happened?", "flocker events"),
-            ("Watch, as a program:", "flocker events --follow --json"),
+            ("Show recent events:", "flocker events"),
+            ("Follow events as JSON:", "flocker events --follow --json"),
         ],
         &[NoAgent],
     )
@@ -172,12 +175,12 @@ pub(super) fn events() -> String {
 pub(super) fn relocate() -> String {
     page(
         &[
-            ("To a node:", "flocker move tally --to eu-2"),
+            ("Move to a node:", "flocker move tally --to eu-2"),
             (
-                "To the best node of a region, waiting at most a minute:",
+                "Move to the best node in a region, waiting at most a minute:",
                 "flocker move tally --region us --timeout 1m",
             ),
-            ("How long would its requests wait?", "flocker move tally --to eu-2 --dry-run"),
+            ("Estimate how long requests would be held:", "flocker move tally --to eu-2 --dry-run"),
         ],
         &[NoAgent, NotFound, Fenced, TimedOut, CannotPlace, Busy],
     )
@@ -186,31 +189,34 @@ pub(super) fn relocate() -> String {
 pub(super) fn volume_ls() -> String {
     page(
         &[
-            ("Which copies are behind?", "flocker volume ls"),
-            ("For a program:", "flocker volume ls --json"),
+            ("Check replica lag:", "flocker volume ls"),
+            ("Print as JSON:", "flocker volume ls --json"),
         ],
         &[NoAgent],
     )
 }
 
 pub(super) const VOLUME_PROMOTE: &str = "\
-Makes a node's copy of a volume its master. Flocker elects a master by itself where the volume's \
-failover policy says so, a majority of its voters answers, and a copy within its lag limit is there; \
-this is for when one of these is not so, and 'flocker status' says which.
+Promotes a node's replica to master of the volume. Flocker elects a master automatically if the \
+failover policy allows it, a majority of the voters responds, and a replica is within the lag \
+limit. Use this command when one of these conditions is not met; 'flocker status' shows which.
 
-Without --force a majority of the voters must still answer; the copy may lie behind, and what was \
-replicated elsewhere and is fresher is fetched first. With --force no majority is needed: name the \
-former master with --gone, once you are sure that it is off. It is refused while any voter that \
-answers still promises the volume to somebody. When the former master comes back it ends its service, \
-and what only it had is kept there as a branch.";
+Without --force, a majority of the voters must still respond. The replica may be behind; newer \
+data on other replicas is fetched first. With --force, no majority is needed: make sure that the \
+former master is down, then name it with --gone. The promotion is refused while any responding \
+voter still grants the lease to a node. When the former master returns, it stops its service and \
+keeps its unreplicated writes as a branch.";
 
 pub(super) fn volume_promote() -> String {
     page(
         &[
-            ("The copy that status calls too old is what there is:", "flocker volume promote data"),
-            ("The copy of another node:", "flocker volume promote data --node eu-2"),
             (
-                "The one other node of two burnt down:",
+                "Promote this node's replica although it exceeds the lag limit:",
+                "flocker volume promote data",
+            ),
+            ("Promote another node's replica:", "flocker volume promote data --node eu-2"),
+            (
+                "Recover a two-node cluster after losing the other node:",
                 "flocker volume promote data --force --gone eu-1",
             ),
         ],
@@ -222,10 +228,10 @@ pub(super) fn volume_export() -> String {
     page(
         &[
             (
-                "What did the dead node keep to itself?",
+                "Export the unreplicated writes of a failed master:",
                 "flocker volume export data --branch tail-eu-2-3 --to ./lost",
             ),
-            ("The newest snapshot here:", "flocker volume export data --to ./data"),
+            ("Export the newest snapshot on this node:", "flocker volume export data --to ./data"),
         ],
         &[NoAgent, NotFound],
     )
@@ -234,9 +240,9 @@ pub(super) fn volume_export() -> String {
 pub(super) fn identity_csr() -> String {
     page(
         &[
-            ("For a node that is to be:", "flocker identity csr --out node.csr"),
+            ("Create a request for a new node:", "flocker identity csr --out node.csr"),
             (
-                "With a key that is kept elsewhere:",
+                "Use a key stored elsewhere:",
                 "flocker identity csr --key /etc/flocker/node.key --out node.csr",
             ),
         ],
@@ -247,15 +253,18 @@ pub(super) fn identity_csr() -> String {
 pub(super) fn demo() -> String {
     page(
         &[
-            ("Watch it, then explore by hand:", "flocker demo"),
-            ("As a test:", "flocker demo --once"),
+            ("Run the demo, then explore the cluster:", "flocker demo"),
+            ("Run it as a test:", "flocker demo --once"),
         ],
         &[AddressInUse],
     )
 }
 
 pub(super) fn version() -> String {
-    page(&[("For people:", "flocker version"), ("For programs:", "flocker version --json")], &[])
+    page(
+        &[("Print as text:", "flocker version"), ("Print as JSON:", "flocker version --json")],
+        &[],
+    )
 }
 
 /// Examples, then the exit codes that matter beside 0, 1, 2 and 130.

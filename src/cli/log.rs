@@ -57,9 +57,8 @@ impl Shared {
             let Waiting { mut text, left_out, .. } = std::mem::replace(&mut *waiting, next);
             drop(waiting);
             if left_out > 0 {
-                let note = format!(
-                    "flocker: {left_out} lines of the log found no room: its disk is slow\n"
-                );
+                let note =
+                    format!("flocker: {left_out} log lines dropped: the log's disk is too slow\n");
                 text.extend_from_slice(note.as_bytes());
             }
             // What the disk does not take is lost: there is nowhere to say so.
@@ -121,11 +120,11 @@ fn start(mut out: impl Write + Send + 'static) -> io::Result<Log> {
 /// Logs to the standard error from now on.
 pub(super) fn to_stderr(filter: &str, format: LogFormat, colour: bool) -> Result<Log, ApiError> {
     let filter = EnvFilter::builder().parse(filter).map_err(|error| {
-        ApiError::new(ErrorCode::Usage, format!("the log filter is not understood: {error}"))
-            .hint("give a level such as 'info', or 'info,flocker_gossip=debug'")
+        ApiError::new(ErrorCode::Usage, format!("invalid log filter: {error}"))
+            .hint("specify a level such as 'info', or a filter such as 'info,flocker_gossip=debug'")
     })?;
     let log = start(io::stderr());
-    let log = log.map_err(|error| ApiError::internal(format!("can't start the log: {error}")))?;
+    let log = log.map_err(|error| ApiError::internal(format!("cannot start logging: {error}")))?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(colour)
@@ -136,7 +135,7 @@ pub(super) fn to_stderr(filter: &str, format: LogFormat, colour: bool) -> Result
         LogFormat::Text => builder.try_init(),
         LogFormat::Json => builder.json().try_init(),
     };
-    outcome.map_err(|error| ApiError::internal(format!("can't log: {error}")))?;
+    outcome.map_err(|error| ApiError::internal(format!("cannot set up logging: {error}")))?;
     Ok(log)
 }
 
@@ -179,7 +178,7 @@ mod tests {
         drop(log);
         assert_eq!(written.try_recv().expect("written"), b"first\n");
         let rest = String::from_utf8(written.try_recv().expect("written")).expect("text");
-        assert!(rest.starts_with("xx") && rest.contains("xy\nflocker: 1 lines of the log"));
+        assert!(rest.starts_with("xx") && rest.contains("xy\nflocker: 1 log lines dropped"));
     }
 
     #[test]

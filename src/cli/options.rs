@@ -9,9 +9,7 @@ pub use crate::demo::DemoOptions;
 pub(super) fn ports(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
     let port = |text: &str| text.parse().ok().filter(|port| *port != 0);
     let range = text.split_once('-').and_then(|(first, last)| Some(port(first)?..=port(last)?));
-    range
-        .filter(|range| !range.is_empty())
-        .ok_or("write the first port and the last, as 50000-50999")
+    range.filter(|range| !range.is_empty()).ok_or("expected a port range such as 50000-50999")
 }
 
 #[cfg(test)]

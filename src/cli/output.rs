@@ -36,8 +36,9 @@ pub(super) fn bytes(bytes: &[u8]) -> Result<(), Ended> {
 
 /// Writes a document as one line of JSON to the standard output.
 pub(super) fn document<T: Serialize + Schema>(body: T) -> Result<(), Ended> {
-    let mut text = serde_json::to_string(&Envelope::new(body))
-        .map_err(|error| ApiError::internal(format!("the answer has no JSON form: {error}")))?;
+    let mut text = serde_json::to_string(&Envelope::new(body)).map_err(|error| {
+        ApiError::internal(format!("cannot encode the result as JSON: {error}"))
+    })?;
     text.push('\n');
     result(&text)
 }
@@ -50,6 +51,6 @@ pub(super) fn note(text: &str) {
 pub(super) fn written(outcome: io::Result<()>) -> Result<(), Ended> {
     outcome.map_err(|error| match error.kind() {
         io::ErrorKind::BrokenPipe => Ended::ReaderGone,
-        _ => Ended::Failed(ApiError::internal(format!("can't write the result: {error}"))),
+        _ => Ended::Failed(ApiError::internal(format!("cannot write the result: {error}"))),
     })
 }

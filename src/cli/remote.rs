@@ -114,7 +114,7 @@ impl Nodes {
         }
         let reasons: Vec<&str> = errors.iter().map(|(_, error)| error.message.as_str()).collect();
         let name = self.context.as_deref().unwrap_or_default();
-        let text = format!("no node of context {name} answers: {}", reasons.join("; "));
+        let text = format!("no node of context {name} is responding: {}", reasons.join("; "));
         Err(ApiError::new(ErrorCode::NoAgent, text).hint("'flocker context ls' lists its nodes"))
     }
 

@@ -13,7 +13,7 @@ pub(super) fn size(text: &str) -> Result<u64, String> {
         let number: u64 = text.strip_suffix(unit)?.parse().ok()?;
         number.checked_mul(1 << shift).filter(|bytes| *bytes > 0)
     };
-    read().ok_or_else(|| "write a size with its unit, such as 512M, 200G or 4T".to_owned())
+    read().ok_or_else(|| "expected a size with a unit, such as 512M, 200G or 4T".to_owned())
 }
 
 #[cfg(test)]

@@ -21,12 +21,13 @@ const MAX_LOG: usize = 64 * 1024 * 1024;
 
 impl Stage {
     pub(super) async fn kill_host(&mut self, show: &mut Show, report: &mut Report) -> Result<()> {
-        show.step("The host dies: SIGKILL to its agent and its service");
+        show.step("Kill the master: SIGKILL to its agent and service");
         // A node that reports too late for one status says so in the next.
         let known = |s: &Status| s.services.first().is_some_and(|it| it.pid.is_some());
         let status = self.until(0, "the service's process is known", known).await?;
         let service = status.services.first().context("the service is gone")?;
-        let host = service.node.as_ref().context("the service runs nowhere")?.to_string();
+        let host =
+            service.node.as_ref().context("the service is not running on any node")?.to_string();
         let pid = service.pid.context("the service's process is not known")?;
         let index = self.nodes.iter().position(|n| n.name == host).context("an unknown host")?;
         show.command(&format!("kill -9 $(agent of {host}) {pid}"));
@@ -41,17 +42,16 @@ impl Stage {
             show.say(&format!("first success through {node} after {ms} ms"));
         }
         let witness = self.nodes.iter().position(|n| n.name != host).context("no survivor")?;
-        let status = self.until(witness, "the service runs elsewhere", |s| {
+        let status = self.until(witness, "the service runs on another node", |s| {
             running(s).is_some_and(|n| n != host)
         });
         let status = status.await?;
         let new_host = running(&status).unwrap_or_default();
         let epoch = status.volumes.first().and_then(|v| v.epoch).unwrap_or_default();
-        show.say(&format!("it runs on {new_host} under epoch {epoch}"));
+        show.say(&format!("the service runs on {new_host} at epoch {epoch}"));
         let (acknowledged, tail) = self.measure_tail(witness, killed_at).await?;
         show.say(&format!(
-            "{acknowledged} writes were acknowledged; the last {} of them, of {} ms, had not been \
-             replicated",
+            "{acknowledged} writes were acknowledged; the last {} ({} ms) had not been replicated",
             tail.lines.len(),
             millis(tail.length)
         ));
@@ -63,7 +63,10 @@ impl Stage {
         ));
         let allowed = SNAPSHOT_EVERY_MS + REPLICATION_ALLOWANCE_MS;
         show.promise(&report.promise(
-            format!("the lost tail is no longer than the snapshot interval allows ({allowed} ms)"),
+            format!(
+                "the unreplicated writes are within the limit set by the snapshot interval \
+                 ({allowed} ms)"
+            ),
             millis(tail.length) <= allowed,
         ));
         report.failover = Some(FailoverFigures {
@@ -114,7 +117,9 @@ impl Stage {
     }
 
     pub(super) async fn bring_back(&mut self, show: &mut Show, report: &mut Report) -> Result<()> {
-        show.step("The dead node returns: a replica now, its unreplicated tail a branch");
+        show.step(
+            "Restart the killed node: it becomes a replica and keeps its unreplicated writes",
+        );
         let figures = report.failover.as_mut().context("no node was killed")?;
         let index = self.nodes.iter().position(|n| n.name == figures.killed);
         let index = index.context("an unknown node was killed")?;
@@ -124,7 +129,7 @@ impl Stage {
         self.nodes[index].wait_until_up(&*self.clock).await?;
         let lost_something = !self.lost.lines.is_empty();
         let status = self
-            .until(index, "the returned node is an up-to-date replica", |s| {
+            .until(index, "the restarted node is an up-to-date replica", |s| {
                 let back =
                     s.nodes.iter().any(|n| n.name.as_str() == name && n.liveness == Liveness::Live);
                 back && s.volumes.first().is_some_and(|v| {
@@ -137,7 +142,7 @@ impl Stage {
             })
             .await?;
         let volume = status.volumes.first().context("the volume is gone")?;
-        show.promise(&report.promise(format!("{name} is a replica again, up to date"), true));
+        show.promise(&report.promise(format!("{name} is an up-to-date replica again"), true));
         let branches: Vec<String> = volume
             .branches
             .iter()
@@ -151,11 +156,11 @@ impl Stage {
         }
         let in_branch = self.lost.lines.iter().filter(|l| kept.contains(*l)).count();
         show.say(&format!(
-            "{in_branch} of the {} writes of the lost tail are in it",
+            "the branch contains {in_branch} of the {} unreplicated writes",
             self.lost.lines.len()
         ));
         let all = in_branch == self.lost.lines.len();
-        show.promise(&report.promise("every write of the lost tail is kept in a branch", all));
+        show.promise(&report.promise("every unreplicated write is kept in a branch", all));
         if let Some(figures) = report.failover.as_mut() {
             figures.branch = branches.first().cloned();
             figures.tail_in_branch = in_branch;
@@ -186,16 +191,16 @@ impl Stage {
         report: &Report,
         once: bool,
     ) -> Result<()> {
-        show.step("The mesh now");
+        show.step("Final status");
         let status = self.nodes[0].client().status().await?;
         show.command("flocker status");
         show.block(&crate::render::status(&status, show.style()));
         let broken = report.promises.iter().filter(|p| !p.held).count();
         show.line("");
         show.line(&if report.all_held() {
-            format!("All {} promises held.", report.promises.len())
+            format!("All {} checks passed.", report.promises.len())
         } else {
-            format!("{broken} of {} promises did not hold.", report.promises.len())
+            format!("{broken} of {} checks failed.", report.promises.len())
         });
         if once {
             return Ok(());
@@ -209,7 +214,7 @@ impl Stage {
         show.say(&format!("curl -H 'Host: {HOST}' http://{}/", node.target().address));
         show.say(&format!("curl -H 'Host: {HOST}' -d hello http://{}/", node.target().address));
         show.say(&format!("tail -f {}", node.log().display()));
-        show.line("Ctrl-C ends it and removes its folder.");
+        show.line("Press Ctrl-C to stop the demo and remove its directory.");
         Ok(())
     }
 }
@@ -217,7 +222,7 @@ impl Stage {
 /// SIGKILL to a service and all that it started.
 fn kill_group(pid: u32) -> Result<()> {
     let pid = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw);
-    let pid = pid.context("the service's process id is none")?;
+    let pid = pid.context("the service's process id is invalid")?;
     match rustix::process::kill_process_group(pid, rustix::process::Signal::KILL) {
         // It may have ended with its agent.
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),

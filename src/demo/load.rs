@@ -153,7 +153,7 @@ impl Client {
                 }
                 Err(_) => {
                     connection = None;
-                    self.failed(&format!("no answer within {REQUEST_DEADLINE:?}"));
+                    self.failed(&format!("no response within {REQUEST_DEADLINE:?}"));
                 }
             }
             tokio::time::sleep(PACE).await;

@@ -35,7 +35,7 @@ impl Network {
         let (_, port) = CLAIM;
         bail!(
             "ports {CONTROL_PORT}/udp, {DATA_PORT}/udp, {HTTP_PORT}/tcp and {port}/tcp are in use \
-             on all of {} to {}: stop what uses them",
+             on every address from {} to {}: stop the processes that use them",
             address(0, 0),
             address(NETWORKS - 1, 0)
         )

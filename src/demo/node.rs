@@ -70,13 +70,13 @@ impl Node {
     /// Starts the agent; it joins with `join` if it has no identity yet.
     pub(super) fn start(&mut self, join: Option<&str>) -> Result<()> {
         std::fs::create_dir_all(&self.folder)
-            .with_context(|| format!("cannot make {}", self.folder.display()))?;
+            .with_context(|| format!("cannot create {}", self.folder.display()))?;
         let log = std::fs::OpenOptions::new()
             .create(true)
             .append(true)
             .open(self.log())
             .with_context(|| format!("cannot open {}", self.log().display()))?;
-        let program = std::env::current_exe().context("cannot tell where this program is")?;
+        let program = std::env::current_exe().context("cannot find the path of this executable")?;
         let mut command = Command::new(program);
         command
             .arg("up")
@@ -94,7 +94,7 @@ impl Node {
             .arg("--exit-with-parent")
             .env_remove("FLOCKER_SOCKET")
             .stdin(Stdio::piped())
-            .stdout(log.try_clone().context("cannot use the log twice")?)
+            .stdout(log.try_clone().context("cannot duplicate the log file handle")?)
             .stderr(log)
             // Ctrl-C at the terminal is for the demo, which stops the agents in order.
             .process_group(0)
@@ -116,14 +116,16 @@ impl Node {
                 return Ok(status);
             }
             let ended = match &mut self.process {
-                Some(process) => process.try_wait().context("cannot ask for the agent's end")?,
+                Some(process) => {
+                    process.try_wait().context("cannot check whether the agent has exited")?
+                }
                 None => bail!("agent {} was not started", self.name),
             };
             if let Some(code) = ended {
-                bail!("agent {} ended with {code}:\n{}", self.name, self.end_of_log());
+                bail!("agent {} exited with {code}:\n{}", self.name, self.end_of_log());
             }
             if clock.boot() > deadline {
-                bail!("agent {} does not answer:\n{}", self.name, self.end_of_log());
+                bail!("agent {} is not responding:\n{}", self.name, self.end_of_log());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -138,11 +140,11 @@ impl Node {
     /// SIGKILL, at this instant.
     pub(super) async fn kill(&mut self, clock: &dyn Clock) -> Result<BootTime> {
         let Some(mut process) = self.process.take() else {
-            bail!("agent {} does not run", self.name)
+            bail!("agent {} is not running", self.name)
         };
         process.start_kill().context("cannot kill the agent")?;
         let at = clock.boot();
-        process.wait().await.context("cannot wait for the agent's end")?;
+        process.wait().await.context("cannot wait for the agent to exit")?;
         Ok(at)
     }
 
@@ -172,7 +174,7 @@ impl Node {
 
     async fn agent_ended(&self, mut process: Child) {
         if tokio::time::timeout(STOP_DEADLINE, process.wait()).await.is_err() {
-            tracing::warn!(node = self.name, "the agent does not end: killing it");
+            tracing::warn!(node = self.name, "the agent did not exit: killing it");
             if let Err(error) = process.kill().await {
                 tracing::warn!(node = self.name, %error, "cannot kill the agent");
             }

@@ -58,9 +58,9 @@ impl Show {
             (true, false) => ("✓", AnsiColor::Green),
             (true, true) => ("ok", AnsiColor::Green),
             (false, false) => ("✗", AnsiColor::Red),
-            (false, true) => ("BROKEN", AnsiColor::Red),
+            (false, true) => ("FAILED", AnsiColor::Red),
         };
-        let word = if promise.held { "" } else { " (did not hold)" };
+        let word = if promise.held { "" } else { " (failed)" };
         self.line(&format!(
             "   {} {}{word}",
             self.style.styled(mark, colour.on_default()),

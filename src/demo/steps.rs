@@ -68,7 +68,7 @@ impl Stage {
     }
 
     pub(super) async fn start_mesh(&mut self, show: &mut Show, report: &mut Report) -> Result<()> {
-        show.step("A mesh of three nodes in two regions");
+        show.step("Start three nodes in two regions");
         let first = &mut self.nodes[0];
         show.command(&format!("flocker up --name {} --region {}", first.name, first.region));
         first.start(None)?;
@@ -77,7 +77,7 @@ impl Stage {
             .client()
             .create_token(&TokenCreate::lasting(10 * 60 * 1_000))
             .await
-            .context("cannot make a join token")?;
+            .context("cannot create a join token")?;
         let secret = token.join.split('@').next().unwrap_or_default().to_owned();
         let seeds: Vec<String> = self.nodes.iter().map(|n| n.address.to_string()).collect();
         for at in 1..self.nodes.len() {
@@ -94,7 +94,7 @@ impl Stage {
             node.wait_until_up(&*self.clock).await?;
         }
         let status = self
-            .until(0, "all three nodes live", |s| {
+            .until(0, "all three nodes are live", |s| {
                 s.nodes.iter().filter(|n| n.liveness == Liveness::Live).count() == 3
             })
             .await?;
@@ -108,8 +108,8 @@ impl Stage {
     }
 
     pub(super) async fn deploy(&mut self, show: &mut Show, report: &mut Report) -> Result<()> {
-        show.step("A stateful service: one local replica, one remote, and a route");
-        let program = std::env::current_exe().context("cannot tell where this program is")?;
+        show.step("Deploy a stateful service with a local replica, a remote replica and a route");
+        let program = std::env::current_exe().context("cannot find the path of this executable")?;
         let text = manifest(&program);
         let file = self.folder.join("tally.yaml");
         flocker_base::durable::write_plain(&file, text.as_bytes(), 0o644)?;
@@ -142,13 +142,13 @@ impl Stage {
             let got = got.map_or_else(|e| e, |b| String::from_utf8_lossy(&b).trim().to_owned());
             show.say(&format!("through {}: {got}", node.name));
         }
-        let text = format!("the service runs on {host} and answers through all three nodes");
+        let text = format!("the service runs on {host} and responds through all three nodes");
         show.promise(&report.promise(text, answered == 3));
         Ok(())
     }
 
     pub(super) fn load(&mut self, show: &mut Show) {
-        show.step("Load through all three nodes' proxies");
+        show.step("Send load through the proxies of all three nodes");
         let targets: Vec<_> = self.nodes.iter().map(Node::target).collect();
         for target in &targets {
             show.say(&format!(
@@ -164,10 +164,10 @@ impl Stage {
         show: &mut Show,
         report: &mut Report,
     ) -> Result<()> {
-        show.step("The service moves to another node under that load");
+        show.step("Move the service to another node under load");
         tokio::time::sleep(Duration::from_secs(2)).await;
         let status = self.nodes[0].client().status().await?;
-        let from = running(&status).context("the service runs nowhere")?;
+        let from = running(&status).context("the service is not running on any node")?;
         let to = self.nodes.iter().find(|n| n.region == "eu" && n.name != from);
         let to = to.context("no second node in eu")?.name.clone();
         show.command(&format!("flocker move tally --to {to}"));
@@ -207,9 +207,9 @@ impl Stage {
             show.say(reason);
         }
         let none_failed = failed == 0 && figures.sent > 0;
-        show.promise(&report.promise("no request failed in the move", none_failed));
+        show.promise(&report.promise("no request failed during the move", none_failed));
         let short = figures.longest_wait_ms < MOVE_WAIT_LIMIT_MS;
-        show.promise(&report.promise("no request waited for a second", short));
+        show.promise(&report.promise("every request waited less than a second", short));
         report.moved = Some(figures);
         Ok(())
     }
@@ -232,18 +232,18 @@ impl Stage {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let seen = last.map_or_else(
-            || "no answer at all".to_owned(),
+            || "no response".to_owned(),
             |s| crate::render::status(&s, &crate::style::Style::default()),
         );
-        bail!("waited {} s in vain until {what}; last seen:\n{seen}", PATIENCE.as_secs())
+        bail!("timed out after {} s waiting until {what}; last seen:\n{seen}", PATIENCE.as_secs())
     }
 
     pub(super) fn running_load(&self) -> Result<&Load> {
-        self.load.as_ref().context("the load does not run")
+        self.load.as_ref().context("the load generator is not running")
     }
 
     pub(super) async fn end_load(&mut self) -> Result<BTreeMap<String, BootTime>> {
-        Ok(self.load.take().context("the load does not run")?.stop().await)
+        Ok(self.load.take().context("the load generator is not running")?.stop().await)
     }
 }
 

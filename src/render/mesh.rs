@@ -33,11 +33,11 @@ pub fn status(status: &Status, style: &Style) -> String {
 
 pub(super) fn head(status: &Status) -> String {
     let age = match status.oldest_fact_ms {
-        Some(age) => format!("no fact older than {}", span(age)),
-        None => "some facts of unknown age".to_owned(),
+        Some(age) => format!("data up to {} old", span(age)),
+        None => "some data of unknown age".to_owned(),
     };
     format!(
-        "Mesh {} as {} sees it at {}, {age}\n",
+        "Mesh {} as seen from {} at {}, {age}\n",
         status.cluster.id.short(),
         status.viewed_from,
         values::time(status.at)
@@ -46,10 +46,10 @@ pub(super) fn head(status: &Status) -> String {
 
 fn attention(text: &mut String, status: &Status, style: &Style) {
     if status.attention.is_empty() {
-        text.push_str("Nothing needs a person.\n");
+        text.push_str("No problems.\n");
         return;
     }
-    let _ = writeln!(text, "\n{}", style.heading("Needs a person"));
+    let _ = writeln!(text, "\n{}", style.heading("Problems"));
     for item in &status.attention {
         let (mark, word) = of_severity(item.severity);
         let _ = writeln!(text, "  {} {word}: {}", style.mark(mark), values::clean(&item.text));
@@ -82,7 +82,7 @@ fn node_row(node: &NodeStatus, style: &Style) -> Vec<String> {
             format!("suspected for {}", span_or_unknown(node.suspected_for_ms))
         }
         Liveness::Removed => "removed".to_owned(),
-        Liveness::Unknown => "never heard of".to_owned(),
+        Liveness::Unknown => "never seen".to_owned(),
     };
     let health = health + &values::mark(node.availability);
     let distance = if node.is_self {
@@ -104,7 +104,7 @@ fn node_row(node: &NodeStatus, style: &Style) -> Vec<String> {
         distance,
         format!("version {version}"),
         format!("http {}", or_unknown(node.http.as_ref())),
-        format!("volumes on {}{}", or_unknown(node.storage.as_ref()), pool.unwrap_or_default()),
+        format!("storage {}{}", or_unknown(node.storage.as_ref()), pool.unwrap_or_default()),
     ];
     if style.wide {
         row.push(format!("control {}", or_unknown(node.control.as_ref())));
@@ -135,7 +135,7 @@ fn volume_block(text: &mut String, volume: &VolumeStatus, style: &Style) {
         or_unknown(volume.epoch.as_ref())
     );
     if let Some(left) = volume.lease_left_ms {
-        let _ = write!(text, ", lease for {}", span(left));
+        let _ = write!(text, ", lease expires in {}", span(left));
     }
     let _ = writeln!(text, ", fails over by itself: {}", fails_over(volume));
     let voters: Vec<&str> = volume.voters.iter().map(flocker_base::Name::as_str).collect();
@@ -163,7 +163,7 @@ fn volume_block(text: &mut String, volume: &VolumeStatus, style: &Style) {
     for branch in &volume.branches {
         let _ = writeln!(
             text,
-            "      kept on {}: branch {} up to {}",
+            "      branch on {}: {} up to {}",
             branch.node,
             values::clean(&branch.name),
             or_unknown(branch.head.as_ref())
@@ -182,7 +182,7 @@ fn services(text: &mut String, status: &Status, style: &Style) {
         let mut row = vec![format!("{} {}", style.mark(mark), service.name), state.to_owned()];
         if let Some(wanted) = service.wanted {
             row.push(format!("on {}", places(&service.instances)));
-            row.push(format!("{wanted} wanted"));
+            row.push(format!("{wanted} desired"));
             table.add_row(row);
             continue;
         }
@@ -251,7 +251,7 @@ fn operations(text: &mut String, status: &Status, style: &Style) {
     if status.operations.is_empty() {
         return;
     }
-    let _ = writeln!(text, "\n{}", style.heading("Under way"));
+    let _ = writeln!(text, "\n{}", style.heading("Operations"));
     for operation in &status.operations {
         let _ = writeln!(
             text,
@@ -269,9 +269,9 @@ fn next(text: &mut String, status: &Status) {
     let line = if let Some(command) = first {
         values::clean(command)
     } else if status.nodes.len() <= 1 {
-        "flocker token create    (lets another machine join; three can lose one)".to_owned()
+        "flocker token create    (adds a machine; three nodes tolerate one failure)".to_owned()
     } else if status.services.is_empty() {
-        "flocker deploy FILE    ('flocker help deploy' shows such a file)".to_owned()
+        "flocker deploy FILE    ('flocker help deploy' shows an example)".to_owned()
     } else {
         return;
     };

@@ -11,10 +11,10 @@ use crate::style::{Mark, Style};
 #[must_use]
 pub fn tokens(list: &TokenList, style: &Style) -> String {
     if list.tokens.is_empty() {
-        return "no tokens; make one with 'flocker token create'\n".to_owned();
+        return "no tokens; create one with 'flocker token create'\n".to_owned();
     }
     let mut table = plain();
-    let mut header = vec!["TOKEN", "STATE", "EXPIRES", "USES LEFT", "FOR", "MADE", "NOTE"];
+    let mut header = vec!["TOKEN", "STATE", "EXPIRES", "USES LEFT", "FOR", "CREATED", "NOTE"];
     if style.wide {
         header.push("ID");
     }
@@ -56,7 +56,7 @@ const fn of_token(state: TokenState) -> (Mark, &'static str) {
 
 fn uses(token: &TokenStatus) -> String {
     match (token.uses, token.uses_left) {
-        (None, _) => "any number".to_owned(),
+        (None, _) => "unlimited".to_owned(),
         (Some(all), left) => format!("{} of {all}", or_unknown(left.as_ref())),
     }
 }
@@ -76,7 +76,7 @@ pub fn nodes(list: &NodeList, style: &Style) -> String {
     let mut table = plain();
     let mut header = vec!["NODE", "REGION", "STATE", "FOR", "ROUND TRIP", "VERSION"];
     if style.wide {
-        header.extend(["CONTROL", "DATA", "HTTP", "VOLUMES ON", "STARTS", "LABELS", "ID"]);
+        header.extend(["CONTROL", "DATA", "HTTP", "STORAGE", "STARTS", "LABELS", "ID"]);
     }
     table.set_header(header);
     for node in &list.nodes {
@@ -110,7 +110,7 @@ const fn of_node(state: NodeState) -> (Mark, &'static str) {
         NodeState::Suspected => (Mark::Partly, "suspected"),
         NodeState::Left => (Mark::Down, "left"),
         NodeState::Removed => (Mark::Fenced, "removed"),
-        NodeState::Unknown => (Mark::Unknown, "never heard of"),
+        NodeState::Unknown => (Mark::Unknown, "never seen"),
     }
 }
 
@@ -149,7 +149,7 @@ pub fn node(details: &NodeDetails, style: &Style) -> String {
     line("control", or_unknown(node.control.as_ref()));
     line("data", or_unknown(node.data.as_ref()));
     line("http", node.http.map_or_else(|| "none".to_owned(), |at| at.to_string()));
-    line("volumes on", or_unknown(node.storage.as_ref()));
+    line("storage", or_unknown(node.storage.as_ref()));
     line("labels", labels(node));
     if let Some(joined) = &node.joined {
         let ago = span(joined.ms_ago);
@@ -162,7 +162,7 @@ pub fn node(details: &NodeDetails, style: &Style) -> String {
         line("removed by", by.to_string());
     }
     for volume in &details.volumes {
-        let parts = [(volume.master, "master"), (volume.copy, "copy"), (volume.votes, "voter")];
+        let parts = [(volume.master, "master"), (volume.copy, "replica"), (volume.votes, "voter")];
         let roles: Vec<&str> = parts.iter().filter(|(is, _)| *is).map(|(_, word)| *word).collect();
         line("volume", format!("{}: {}", volume.volume, roles.join(", ")));
     }
@@ -174,10 +174,10 @@ pub fn node(details: &NodeDetails, style: &Style) -> String {
 pub fn removal(details: &NodeDetails) -> String {
     let node = &details.node;
     if node.state == NodeState::Removed {
-        return format!("{} was removed before\n", node.name);
+        return format!("{} has already been removed\n", node.name);
     }
     let mut text = format!(
-        "To remove node {} ({}) means:\n  it never comes back under its present state; every node \
+        "If node {} ({}) is removed:\n  it cannot rejoin with its current state; every node \
          refuses it\n",
         node.name,
         node.store.short()

@@ -27,7 +27,7 @@ pub fn service(it: &ServiceDetails, style: &Style) -> String {
     let _ = writeln!(text, "  (id {})", status.id);
     if let Some(address) = status.address {
         let (pid, epoch) = (or_unknown(status.pid.as_ref()), or_unknown(status.epoch.as_ref()));
-        let _ = writeln!(text, "  listens on {address} of its node, pid {pid}, epoch {epoch}");
+        let _ = writeln!(text, "  listening on {address} on its node, pid {pid}, epoch {epoch}");
     }
     for one in &status.instances {
         let (mark, state) = of_service(one.state);
@@ -41,19 +41,19 @@ pub fn service(it: &ServiceDetails, style: &Style) -> String {
         Some(it) => text.push_str(&volume(it)),
         None => {
             if let Some(name) = &status.volume {
-                let _ = writeln!(text, "  volume {name}: nothing is known of it");
+                let _ = writeln!(text, "  volume {name}: status unknown");
             }
         }
     }
     for line in &it.placement {
         let _ = writeln!(text, "  placement: {}", clean(line));
     }
-    text.push_str("  deployed as:\n");
+    text.push_str("  definition:\n");
     for setting in &it.definition {
         let _ = writeln!(text, "    {}: {}", clean(&setting.name), clean(&setting.value));
     }
     if !it.failures.is_empty() {
-        text.push_str("  what kept it from running, the newest first:\n");
+        text.push_str("  recent failures, newest first:\n");
     }
     for failure in &it.failures {
         text.push_str(&failed(failure));
@@ -116,11 +116,11 @@ pub fn plan(plan: &PlanReply, style: &Style) -> String {
         let _ = writeln!(text, "{kind:<6}  {record:<7}  {}", clean(&change.name));
         for field in &change.fields {
             let (name, after) = (clean(&field.field), field.after.as_deref().map(clean));
-            let after = after.unwrap_or_else(|| "nothing".to_owned());
+            let after = after.unwrap_or_else(|| "(none)".to_owned());
             let _ = match (change.change, &field.before) {
                 (ChangeKind::Created, _) => writeln!(text, "{:>17}{name}: {after}", ""),
                 (_, before) => {
-                    let before = before.as_deref().map_or_else(|| "nothing".to_owned(), clean);
+                    let before = before.as_deref().map_or_else(|| "(none)".to_owned(), clean);
                     writeln!(text, "{:>17}{name}: {before} {} {after}", "", style.arrow())
                 }
             };
@@ -129,8 +129,10 @@ pub fn plan(plan: &PlanReply, style: &Style) -> String {
     match (plan.changed(), plan.changes.len()) {
         (0, _) => text.push_str("nothing would change\n"),
         (changed, all) => {
-            let _ =
-                writeln!(text, "{changed} of {all} would be created or changed; nothing was yet");
+            let _ = writeln!(
+                text,
+                "{changed} of {all} would be created or changed; nothing has been applied"
+            );
         }
     }
     text

@@ -34,10 +34,9 @@ pub fn volume(it: &VolumeDetails, style: &Style) -> String {
     let limit = it.size_limit.map_or_else(|| "none".to_owned(), bytes);
     let failover = format!("{:?}", it.failover).to_lowercase();
     let mut text = format!(
-        "{}  (id {})\n  service {service}, master {}, size limit {limit}\n  copies \
-         wanted beside the master: {} in its region, {} in others; when it is lost: {failover}\n  a snapshot \
-         every {} if something changed; a copy may be {} behind and still take over\n  keeps all \
-         snapshots for {}, one an hour for {}, one a day for {}\n",
+        "{}  (id {})\n  service {service}, master {}, size limit {limit}\n  desired replicas: {} \
+         local, {} remote; failover: {failover}\n  snapshot every {} if data changed; lag limit \
+         for failover: {}\n  retention: all snapshots for {}, hourly for {}, daily for {}\n",
         it.name,
         it.id,
         or_unknown(it.master.as_ref()),
@@ -86,7 +85,7 @@ pub fn volume(it: &VolumeDetails, style: &Style) -> String {
 
 fn checked(it: &CopyCheck) -> String {
     match &it.damage {
-        None => format!("sound {}", time(it.at)),
+        None => format!("healthy {}", time(it.at)),
         Some(why) => format!("damaged {}\n{}", time(it.at), clean(why)),
     }
 }
@@ -96,7 +95,11 @@ fn hooks(it: &VolumeDetails) -> String {
     let mut text = String::new();
     let words = |command: &[String]| clean(&command.join(" "));
     if !it.before_snapshot.is_empty() {
-        let failed = if it.snapshot_anyway { "one is taken all the same" } else { "none is taken" };
+        let failed = if it.snapshot_anyway {
+            "the snapshot is still taken"
+        } else {
+            "the snapshot is skipped"
+        };
         let command = words(&it.before_snapshot);
         let _ = writeln!(text, "  before each snapshot: {command} (if it fails, {failed})");
     }
@@ -104,7 +107,7 @@ fn hooks(it: &VolumeDetails) -> String {
         let _ = writeln!(text, "  after each snapshot: {}", words(&it.after_snapshot));
     }
     if let Some(why) = &it.snapshot_error {
-        let _ = writeln!(text, "  no snapshots are taken: {}", clean(why));
+        let _ = writeln!(text, "  snapshots are failing: {}", clean(why));
     }
     text
 }
@@ -139,7 +142,7 @@ pub fn snapshots(list: &SnapshotList, style: &Style) -> String {
     let mut text = finish(&table, style);
     if list.more > 0 {
         let all = list.more + list.snapshots.len() as u64;
-        let _ = writeln!(text, "and {} older ones; all: --limit {all}", list.more);
+        let _ = writeln!(text, "and {} older snapshots; list them with --limit {all}", list.more);
     }
     text
 }
@@ -151,7 +154,7 @@ pub fn branches(list: &BranchList, style: &Style) -> String {
         return "no branches\n".to_owned();
     }
     let mut table = plain();
-    let mut header = vec!["VOLUME", "BRANCH", "KEPT", "SIZE", "NODES", "WHAT IT IS"];
+    let mut header = vec!["VOLUME", "BRANCH", "CREATED", "SIZE", "NODES", "DESCRIPTION"];
     if style.wide {
         header.push("ID");
     }
@@ -178,12 +181,12 @@ pub fn branches(list: &BranchList, style: &Style) -> String {
 pub fn branch(it: &BranchEntry) -> String {
     let (volume, name) = (&it.volume, clean(&it.name));
     format!(
-        "{name}  of volume {volume}\n  {}\n  kept {} on {}; {} snapshots, the newest {} of {} with {} \
-         in {} files and folders\n\nwhat differs from the volume now:  flocker volume diff {volume} {name}\n\
-         bring a file of it back:           flocker snapshot restore {volume} {name} PATH\nmake a volume \
-         of it:               flocker volume clone {volume}@{name} NEWNAME\nread all of it as a \
-         folder:        flocker snapshot mount {volume} {name} FOLDER\nneeded no more:                    \
-         flocker volume branch drop {volume} {name}\n",
+        "{name}  of volume {volume}\n  {}\n  created {} on {}; {} snapshots, the newest {} taken \
+         {} with {} in {} files and directories\n\ncompare with the volume:  flocker volume diff \
+         {volume} {name}\nrestore a file:           flocker snapshot restore {volume} {name} \
+         PATH\nclone to a new volume:    flocker volume clone {volume}@{name} NEWNAME\nmount \
+         read-only:          flocker snapshot mount {volume} {name} DIR\n\
+         delete:                   flocker volume branch drop {volume} {name}\n",
         clean(&it.why),
         time(it.kept),
         names(&it.tip.nodes),
@@ -275,7 +278,7 @@ pub fn trash(list: &[TrashStatus], style: &Style) -> String {
         return "the trash is empty\n".to_owned();
     }
     let mut table = plain();
-    table.set_header(["VOLUME", "REMOVED", "GONE FOR GOOD", "ID"]);
+    table.set_header(["VOLUME", "REMOVED", "EXPIRES", "ID"]);
     for it in list {
         let row = [it.name.to_string(), time(it.since), time(it.until), it.id.to_string()];
         table.add_row(row);

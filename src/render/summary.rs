@@ -27,9 +27,9 @@ pub fn summary(status: &Status, style: &Style, rows: usize) -> String {
     let regions = fit(&regions, free.saturating_sub(wanted).max(free / 3), "regions");
     let mut text = head(status);
     if problems.is_empty() {
-        text.push_str("Nothing needs a person.\n");
+        text.push_str("No problems.\n");
     } else {
-        let _ = writeln!(text, "\n{}", style.heading("Needs a person"));
+        let _ = writeln!(text, "\n{}", style.heading("Problems"));
         text.push_str(&fit(&problems, free - regions.lines().count(), "problems"));
     }
     let _ = write!(text, "\n{}\n{regions}{counts}", style.heading("Regions"));
@@ -90,7 +90,7 @@ fn regions(status: &Status, style: &Style) -> Vec<String> {
                 "{} {region}",
                 style.mark(if down.len() == nodes.len() { Mark::Down } else { mark })
             ),
-            format!("{} of {} nodes live", nodes.len() - down.len(), nodes.len()),
+            format!("{}/{} nodes live", nodes.len() - down.len(), nodes.len()),
             format!("masters: {}", masters.filter(|master| names.contains(master)).count()),
             down_names,
         ]);
@@ -122,7 +122,7 @@ fn counts(status: &Status, style: &Style) -> String {
     if let Some(first) = status.operations.first() {
         let more = status.operations.len() - 1;
         let more = if more > 0 { format!(", and {more} more") } else { String::new() };
-        rows.push(("Under way", values::clean(&first.text) + &more));
+        rows.push(("Operation", values::clean(&first.text) + &more));
     }
     let line =
         |(name, text): (&str, String)| format!("{} {text}\n", style.heading(&format!("{name:<9}")));

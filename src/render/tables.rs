@@ -50,7 +50,7 @@ fn instances(service: &ServiceStatus, wanted: u16, wide: bool) -> Vec<String> {
         ServiceState::Running => instance.node.to_string(),
         state => format!("{} {}", instance.node, of_service(state).1),
     };
-    let mut cells = vec![lines(&node), "none".to_owned(), format!("{wanted} wanted")];
+    let mut cells = vec![lines(&node), "none".to_owned(), format!("{wanted} desired")];
     if wide {
         cells.push(lines(&|instance| or_unknown(instance.address.as_ref())));
         cells.push(lines(&|instance| or_unknown(instance.pid.as_ref())));
@@ -62,7 +62,7 @@ fn instances(service: &ServiceStatus, wanted: u16, wide: bool) -> Vec<String> {
 #[must_use]
 pub fn stats(instances: &[InstanceStats], style: &Style) -> String {
     if instances.is_empty() {
-        return "nothing runs\n".to_owned();
+        return "no running instances\n".to_owned();
     }
     let mut table = plain();
     let right = |text: String| Cell::new(text).set_alignment(CellAlignment::Right);
@@ -91,7 +91,7 @@ pub fn volumes(volumes: &[VolumeStatus], style: &Style) -> String {
         return "no volumes; deploy some with 'flocker deploy FILE'\n".to_owned();
     }
     let mut table = plain();
-    let mut header = vec!["VOLUME", "STATE", "MASTER", "EPOCH", "COPIES", "FAILS OVER"];
+    let mut header = vec!["VOLUME", "STATE", "MASTER", "EPOCH", "REPLICAS", "FAILS OVER"];
     if style.wide {
         header.extend(["VOTERS", "BRANCHES", "ID"]);
     }

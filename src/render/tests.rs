@@ -123,26 +123,26 @@ fn mesh() -> Status {
 #[test]
 fn the_mesh_at_a_glance() {
     let expected = "\
-Mesh abababab as eu-1 sees it at 2025-06-15T15:06:40Z, no fact older than 400 ms
+Mesh abababab as seen from eu-1 at 2025-06-15T15:06:40Z, data up to 400 ms old
 
-Needs a person
+Problems
   ◐ warning: us-1 has not been heard of for 12 s
       → flocker status
 
 Region eu
-  ● eu-1  live  this node  version 0.1.0  http 127.0.0.1:8080  volumes on btrfs
-  ● eu-2  live  rtt 1 ms   version 0.1.0  http 127.0.0.2:8080  volumes on btrfs
+  ● eu-1  live  this node  version 0.1.0  http 127.0.0.1:8080  storage btrfs
+  ● eu-2  live  rtt 1 ms   version 0.1.0  http 127.0.0.2:8080  storage btrfs
 
 Region us
-  ◐ us-1  suspected for 12.3 s  rtt ?  version ?  http ?  volumes on ?
+  ◐ us-1  suspected for 12.3 s  rtt ?  version ?  http ?  storage ?
 
 Volumes
-  ● tally-data  active, master eu-1, epoch 3, lease for 2.1 s, fails over by itself: yes
+  ● tally-data  active, master eu-1, epoch 3, lease expires in 2.1 s, fails over by itself: yes
       voters eu-1 eu-2 us-1
       ● eu-1  master   snapshot 3/41
       ● eu-2  current  snapshot 3/41
       ? us-1  lag ?    snapshot ?
-      kept on eu-2: branch epoch-2-tail up to 2/33
+      branch on eu-2: epoch-2-tail up to 2/33
 
 Services
   ● tally  running  on eu-1  volume tally-data  epoch 3
@@ -150,7 +150,7 @@ Services
 Routes
   http://tally.demo  → tally  on ?
 
-Under way
+Operations
   move tally to eu-2: pre-copy, for 1 min 1 s
 
 Next: flocker status
@@ -184,7 +184,7 @@ fn nothing_known_is_shown_as_unknown_and_never_as_nought() {
     service.state = ServiceState::Unknown;
     let text = status(&mesh, &Style { wide: true, ..Style::default() });
     for line in [
-        "Mesh abababab as eu-1 sees it at ?, some facts of unknown age",
+        "Mesh abababab as seen from eu-1 at ?, some data of unknown age",
         "  ? tally-data  unknown, master ?, epoch ?, fails over by itself: no: no copy has been heard of",
         "      ? eu-1  lag ?  snapshot ?",
     ] {
@@ -220,7 +220,7 @@ fn lists_are_tables() {
     assert_eq!(
         volumes(&mesh.volumes, &Style::default()),
         "\
-VOLUME      STATE     MASTER  EPOCH  COPIES        FAILS OVER
+VOLUME      STATE     MASTER  EPOCH  REPLICAS      FAILS OVER
 tally-data  ● active  eu-1    3      eu-2 current  yes
                                      us-1 lag ?
 "
@@ -255,13 +255,13 @@ fn a_service_in_many_places_shows_each() {
     });
     mesh.routes[0].service = name("web");
     let text = status(&mesh, &Style::default());
-    assert!(text.contains("● web    running  on eu-1 (2), us-1  4 wanted"), "{text}");
+    assert!(text.contains("● web    running  on eu-1 (2), us-1  4 desired"), "{text}");
     assert!(text.contains("→ web  on eu-1 (2), us-1"), "{text}");
     assert_eq!(
         services(&mesh.services[1..], &Style::default()),
         "\
 SERVICE  STATE      NODE           VOLUME  EPOCH
-web      ● running  eu-1           none    4 wanted
+web      ● running  eu-1           none    4 desired
                     eu-1
                     eu-2 starting
                     us-1
@@ -304,12 +304,12 @@ fn what_was_done_is_said_in_a_line() {
         cut: 0,
     };
     let text =
-        "tally moved from eu-1 to eu-2 in 2.3 s, on epoch 4; requests waited for 87 ms at most";
+        "tally moved from eu-1 to eu-2 in 2.3 s (epoch 4); requests were held for at most 87 ms";
     assert_eq!(moved(&report), format!("{text}\n"));
     let report = MoveReport { ended: 2, ..report };
     let cut = moved(&MoveReport { cut: 1, ..report.clone() });
-    assert!(cut.ends_with("2 connections were ended (1 cut at the deadline)\n"), "{cut}");
-    assert_eq!(moved(&report), format!("{text}; 2 connections were ended\n"));
+    assert!(cut.ends_with("2 connections were closed (1 aborted at the deadline)\n"), "{cut}");
+    assert_eq!(moved(&report), format!("{text}; 2 connections were closed\n"));
 }
 
 #[test]
@@ -353,26 +353,26 @@ db       eu-1  123.4%  768.0 MiB  2.0 KiB/s  0 B/s
 tally    eu-2    0.5%    1.0 MiB          -      -
 ";
     assert_eq!(stats(&all, &Style::default()), expected);
-    assert_eq!(stats(&[], &Style::default()), "nothing runs\n");
+    assert_eq!(stats(&[], &Style::default()), "no running instances\n");
 }
 
 #[test]
 fn the_summary_has_problems_regions_and_counts() {
     let expected = "\
-Mesh abababab as eu-1 sees it at 2025-06-15T15:06:40Z, no fact older than 400 ms
+Mesh abababab as seen from eu-1 at 2025-06-15T15:06:40Z, data up to 400 ms old
 
-Needs a person
+Problems
   ◐ warning: us-1 has not been heard of for 12 s
       → flocker status
 
 Regions
-  ○ us  0 of 1 nodes live  masters: 0  down: us-1
-  ● eu  2 of 2 nodes live  masters: 1
+  ○ us  0/1 nodes live  masters: 0  down: us-1
+  ● eu  2/2 nodes live  masters: 1
 
 Volumes   1 active
 Services  1 running
 Routes    1
-Under way move tally to eu-2
+Operation move tally to eu-2
 
 Details: flocker status --all, --region REGION or --node NODE
 ";

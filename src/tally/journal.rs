@@ -56,7 +56,7 @@ pub enum JournalError {
         source: io::Error,
     },
     /// Another process has it.
-    #[error("{} is in use by another process: one service at a time may write a volume", path.display())]
+    #[error("{} is in use by another process: only one service can write to a volume", path.display())]
     InUse {
         /// The file.
         path: PathBuf,
@@ -100,7 +100,7 @@ impl Journal {
         let length = file.metadata().map_err(|e| failed("read", e))?.len();
         if length > totals.bytes {
             let torn = length - totals.bytes;
-            tracing::warn!(file = %path.display(), torn, "cut off a last line that was written in part and never acknowledged");
+            tracing::warn!(file = %path.display(), torn, "truncated an incomplete, unacknowledged last line");
             file.set_len(totals.bytes).map_err(|e| failed("cut", e))?;
         }
         file.sync_all().map_err(|e| failed("sync", e))?;
@@ -154,7 +154,7 @@ fn read_through(file: &File) -> io::Result<Totals> {
         let most = 1 << 24;
         let read = (&mut reader).take(most).read_until(b'\n', &mut line)? as u64;
         if read == most && !line.ends_with(b"\n") {
-            let text = "a line is longer than 16 MiB: this is not a log of ours";
+            let text = "a line is longer than 16 MiB: this is not a tally log";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         match line.strip_suffix(b"\n") {

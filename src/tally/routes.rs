@@ -40,7 +40,9 @@ async fn append(State(handle): State<Handle>, request: Request) -> Response {
     let body = match body {
         Ok(Ok(body)) => body,
         Ok(Err(refusal)) => return refusal.into_response(),
-        Err(_) => return refused(StatusCode::REQUEST_TIMEOUT, "the body took too long to arrive"),
+        Err(_) => {
+            return refused(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body");
+        }
     };
     let line = match checked(body) {
         Ok(line) => line,

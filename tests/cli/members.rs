@@ -147,7 +147,7 @@ impl Agent {
         assert!(out.contains("eu-1") && out.contains("rack=r7") && !out.contains("us-1"), "{out}");
         assert_eq!(self.run(&["node", "ls", "-q", "--all"]).await.1, "eu-1\nus-1\n");
         let (_, out, _) = self.run(&["node", "show", "eu-2"]).await;
-        assert!(out.starts_with("eu-2\n") && out.contains("pg: copy, voter"), "{out}");
+        assert!(out.starts_with("eu-2\n") && out.contains("pg: replica, voter"), "{out}");
         assert_eq!(self.run(&["node", "show", "nobody"]).await.0, 5);
         let labelled = self.run(&["node", "label", "eu-1", "a=b=c", "rack-", "empty="]).await;
         assert_eq!(labelled, (0, "eu-1: a=b=c empty=\n".to_owned(), String::new()));
@@ -159,7 +159,7 @@ async fn a_removal_asks_and_a_needed_node_needs_force() {
     let agent = Agent::start().await;
     let (code, out, err) = agent.run(&["node", "rm", "eu-2"]).await;
     assert_eq!((code, out.as_str()), (2, ""));
-    assert!(err.contains("nobody is here to ask; add --yes"), "{err}");
+    assert!(err.contains("there is no terminal; add --yes"), "{err}");
     let (code, out, err) = agent.run(&["node", "rm", "eu-2", "-y"]).await;
     assert_eq!((code, out.as_str()), (0, "removed node gone (09090909)\n"));
     assert_eq!(err, "note: volume pg loses a copy\n");
@@ -167,7 +167,7 @@ async fn a_removal_asks_and_a_needed_node_needs_force() {
     assert_eq!(code, 8);
     assert_eq!(
         err,
-        "error: busy was not removed: it is the master of volume pg; settle that first, or add --force\n"
+        "error: busy was not removed: it is the master of volume pg; resolve that first, or add --force\n"
     );
     let (code, out, _) = agent.run(&["node", "rm", "busy", "-y", "--force"]).await;
     assert_eq!((code, out.as_str()), (0, "removed node forced (09090909)\n"));
@@ -197,5 +197,5 @@ async fn what_names_no_node_or_label_is_a_mistake_and_a_token_needs_a_host() {
     command.env("FLOCKER_TOKEN", "flk1-hidden");
     let (code, _, err) = ends(command).await;
     assert_eq!(code, 2);
-    assert!(err.contains("no host to join at") && !err.contains("hidden"), "{err}");
+    assert!(err.contains("no host to join") && !err.contains("hidden"), "{err}");
 }

@@ -90,7 +90,7 @@ async fn a_destructive_question_names_the_cluster() {
     let (code, _, err) = ends(remove).await;
     assert_eq!(code, 130);
     assert!(
-        err.starts_with("On cluster prod (07070707, through ssh://a): Stop and forget"),
+        err.starts_with("On cluster prod (07070707, through ssh://a): Stop and remove"),
         "{err}"
     );
     agent.stop().await;

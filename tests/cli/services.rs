@@ -145,7 +145,7 @@ async fn a_plan_is_shown_and_its_code_says_whether_it_changes_anything() {
     let agent = with_file().await;
     let (code, out, err) = agent.run(&["deploy", "tally.yaml", "--plan"]).await;
     let text = "leave   volume   v\nchange  service  tally\n                 command: old? → run it\n\
-                1 of 2 would be created or changed; nothing was yet\n";
+                1 of 2 would be created or changed; nothing has been applied\n";
     assert_eq!((code, out.as_str(), err.as_str()), (15, text, ""));
     let (code, out, _) = agent.run(&["deploy", "tally.yaml", "--plan", "--json"]).await;
     let document: serde_json::Value = serde_json::from_str(&out).expect("one document");
@@ -222,7 +222,7 @@ async fn what_services_take_is_shown_and_who_does_not_say() {
     let table = "SERVICE  NODE    CPU   MEMORY  RECEIVED  SENT\n\
                  tally    eu-2  25.0%  1.0 MiB         -     -\n";
     assert_eq!((code, out.as_str()), (0, table));
-    assert_eq!(err, "us-1 does not say what runs there\n");
+    assert_eq!(err, "us-1 did not report its services\n");
     let (_, out, err) = agent.run(&["service", "stats", "tally", "--json"]).await;
     assert!(out.starts_with(r#"{"schema":"flocker.service-stats/1""#) && err.is_empty(), "{out}");
     agent.stop().await;
@@ -262,7 +262,7 @@ async fn a_command_gets_the_input_and_its_exit_code_is_passed_on() {
     assert_eq!(ended.stderr, b"[\"a\", \"-b\"], None\n");
     let (code, _, err) = agent.run(&["service", "exec", "tally", "--", "vanish"]).await;
     assert_eq!(code, 4);
-    assert!(err.contains("went away"), "{err}");
+    assert!(err.contains("connection to the agent was lost"), "{err}");
     assert_eq!(agent.run(&["service", "exec", "tally"]).await.0, 2, "no command");
     assert_eq!(agent.run(&["service", "exec", "web", "--", "a"]).await.0, 5);
     agent.stop().await;

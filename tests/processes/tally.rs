@@ -179,7 +179,7 @@ async fn sigterm_ends_it_with_success_and_a_taken_port_is_said() {
     let output = command.output().expect("runs");
     assert!(!output.status.success());
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(said.contains(&at.to_string()) && said.contains("taken"), "{said}");
+    assert!(said.contains(&at.to_string()) && said.contains("port in use"), "{said}");
     drop(holder);
     let mut child = start(folder.path(), at);
     is_up(at).await;

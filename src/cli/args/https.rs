@@ -17,7 +17,7 @@ pub(in crate::cli) enum Https {
     /// Stop serving and renewing these certificates.
     #[command(after_long_help = help::https_disable())]
     Disable {
-        /// Do not ask.
+        /// Do not prompt for confirmation.
         #[arg(short, long)]
         yes: bool,
     },
@@ -28,7 +28,7 @@ pub(in crate::cli) struct Enable {
     /// Agree to the terms of service of the certificate authority.
     #[arg(long, required = true)]
     agree_tos: bool,
-    /// The address that the authority may write to.
+    /// Contact email address for the certificate authority.
     #[arg(long, value_name = "ADDRESS")]
     pub(in crate::cli) email: Option<String>,
     /// The authority's ACME directory.
@@ -41,7 +41,7 @@ pub(in crate::cli) struct Enable {
     /// Verify the directory's own certificate against the roots in this PEM file, not the system's.
     #[arg(long, value_name = "FILE", requires = "directory")]
     pub(in crate::cli) roots: Option<PathBuf>,
-    /// Go on serving HTTP, instead of redirecting it to HTTPS.
+    /// Keep serving HTTP instead of redirecting to HTTPS.
     #[arg(long)]
     pub(in crate::cli) no_redirect: bool,
 }

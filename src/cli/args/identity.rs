@@ -8,17 +8,17 @@ use crate::cli::help;
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Identity {
-    /// Write a request for this node's certificate, for an authority outside the cluster to sign.
+    /// Write a certificate signing request for an external certificate authority.
     #[command(long_about = help::IDENTITY_CSR, after_long_help = help::identity_csr())]
     Csr(IdentityCsr),
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct IdentityCsr {
-    /// Where the node's state is kept [default: as for `flocker up`].
-    #[arg(long, env = "FLOCKER_STATE_DIR", hide_env_values = true, value_name = "FOLDER")]
+    /// The node's state directory [default: as for `flocker up`].
+    #[arg(long, env = "FLOCKER_STATE_DIR", hide_env_values = true, value_name = "DIR")]
     pub(in crate::cli) state_dir: Option<PathBuf>,
-    /// The private key: made if there is none [default: node.key in the state folder].
+    /// The private key, created if missing [default: node.key in the state directory].
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) key: Option<PathBuf>,
     /// Where to write the request [default: the standard output].

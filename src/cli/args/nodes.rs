@@ -16,46 +16,46 @@ const SHORTEST_LEASE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Token {
-    /// Make a join token and print the command to run on a new node.
+    /// Create a join token and print the command to run on a new node.
     #[command(long_about = help::TOKEN_CREATE, after_long_help = help::token_create())]
     Create(TokenCreate),
     /// List the join tokens.
     #[command(visible_alias = "list", long_about = help::TOKEN_LS, after_long_help = help::token_ls())]
     Ls(TokenLs),
-    /// Revoke join tokens: nobody joins with them any more.
+    /// Revoke join tokens.
     #[command(long_about = help::TOKEN_REVOKE, after_long_help = help::token_revoke())]
     Revoke(TokenRevoke),
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct TokenCreate {
-    /// How long it is good for, from `1m` to `30d`.
+    /// The token's lifetime, from `1m` to `30d`.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = token_life)]
     pub(in crate::cli) expires: Duration,
-    /// For how many nodes [default: any number]. It is then good at this node alone.
+    /// Maximum number of joins [default: unlimited]. Only this node accepts a limited token.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(in crate::cli) uses: Option<u32>,
-    /// The region that whoever joins with it takes.
+    /// The region assigned to joining nodes.
     #[arg(long, value_name = "NAME")]
     pub(in crate::cli) region: Option<Name>,
-    /// The name that the node which joins with it takes; implies `--uses 1`.
+    /// The name assigned to the joining node; implies `--uses 1`.
     #[arg(long, value_name = "NAME")]
     pub(in crate::cli) name: Option<Name>,
-    /// What it is for, to be shown in `flocker token ls`.
+    /// A description, shown in `flocker token ls`.
     #[arg(long, value_name = "TEXT")]
     pub(in crate::cli) note: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct TokenLs {
-    /// Those as well that admit nobody any more.
+    /// Include tokens that are no longer valid.
     #[arg(short, long)]
     pub(in crate::cli) all: bool,
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct TokenRevoke {
-    /// Their ids, or parts of them that no other has; or whole tokens.
+    /// Token ids, unique parts of ids, or whole tokens.
     #[arg(value_name = "ID", required = true)]
     pub(in crate::cli) tokens: Vec<String>,
 }
@@ -64,8 +64,8 @@ fn token_life(text: &str) -> Result<Duration, String> {
     let range = Duration::from_secs(60)..=Duration::from_secs(30 * 86_400);
     match humantime::parse_duration(text) {
         Ok(span) if range.contains(&span) => Ok(span),
-        Ok(_) => Err("a token lives from 1m to 30d".to_owned()),
-        Err(error) => Err(format!("{error}; give a time such as 1h")),
+        Ok(_) => Err("a token's lifetime must be between 1m and 30d".to_owned()),
+        Err(error) => Err(format!("{error}; specify a duration such as 1h")),
     }
 }
 
@@ -76,7 +76,7 @@ pub(super) fn absence(text: &str) -> Result<Duration, String> {
             Ok(()) => Ok(after),
             Err(why) => Err(why.to_owned()),
         },
-        Err(error) => Err(format!("{error}; give a time such as 7d")),
+        Err(error) => Err(format!("{error}; specify a duration such as 7d")),
     }
 }
 
@@ -101,11 +101,11 @@ fn span(text: &str, such_as: &str, least: Duration, most: Duration) -> Result<Du
     match humantime::parse_duration(text) {
         Ok(span) if (least..=most).contains(&span) => Ok(span),
         Ok(_) => Err(format!(
-            "it must be from {} to {}",
+            "must be between {} and {}",
             humantime::format_duration(least),
             humantime::format_duration(most)
         )),
-        Err(error) => Err(format!("{error}; give a time such as {such_as}")),
+        Err(error) => Err(format!("{error}; specify a duration such as {such_as}")),
     }
 }
 
@@ -117,13 +117,13 @@ pub(in crate::cli) enum Node {
     /// List the nodes.
     #[command(visible_alias = "list", long_about = help::NODE_LS, after_long_help = help::node_ls())]
     Ls(NodeLs),
-    /// Show one node: what it is, what is on it, what its removal would mean.
+    /// Show a node's details, its volumes and the consequences of removing it.
     #[command(long_about = help::NODE_SHOW, after_long_help = help::node_show())]
     Show(NodeShow),
-    /// Remove a node from the cluster, for ever.
+    /// Permanently remove a node from the cluster.
     #[command(visible_alias = "remove", long_about = help::NODE_RM, after_long_help = help::node_rm())]
     Rm(NodeRm),
-    /// Set and take away labels of a node.
+    /// Set or remove node labels.
     #[command(long_about = help::NODE_LABEL, after_long_help = help::node_label())]
     Label(NodeLabel),
     /// Move all services off nodes, and keep new ones away.
@@ -139,40 +139,40 @@ pub(in crate::cli) enum Node {
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct NodeLs {
-    /// The removed ones as well.
+    /// Include removed nodes.
     #[arg(short, long)]
     pub(in crate::cli) all: bool,
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct NodeShow {
-    /// The node's name, or its id or a part of it.
+    /// The node's name, id or partial id.
     #[arg(value_name = "NODE", value_parser = node)]
     pub(in crate::cli) node: String,
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct NodeRm {
-    /// The node's name, or its id or a part of it.
+    /// The node's name, id or partial id.
     #[arg(value_name = "NODE", value_parser = node)]
     pub(in crate::cli) node: String,
-    /// Do not ask.
+    /// Do not prompt for confirmation.
     #[arg(short, long)]
     pub(in crate::cli) yes: bool,
-    /// Even if it lives, is a master, or has a vote that is needed.
+    /// Remove the node even if it is live, is a master or is needed for a quorum.
     #[arg(long)]
     pub(in crate::cli) force: bool,
-    /// Say what it would mean, and change nothing.
+    /// Show the consequences without changing anything.
     #[arg(long)]
     pub(in crate::cli) dry_run: bool,
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct NodeLabel {
-    /// The node's name, or its id or a part of it.
+    /// The node's name, id or partial id.
     #[arg(value_name = "NODE", value_parser = node)]
     pub(in crate::cli) node: String,
-    /// A label to set, or with a '-' after its name, to take away.
+    /// A label to set, or a name followed by '-' to remove that label.
     #[arg(value_name = "NAME=VALUE|NAME-", required = true, value_parser = label)]
     pub(in crate::cli) labels: Vec<(String, Option<String>)>,
 }
@@ -189,6 +189,6 @@ fn label(text: &str) -> Result<(String, Option<String>), String> {
     match (text.split_once('='), text.strip_suffix('-')) {
         (Some((key, value)), _) if !key.is_empty() => Ok((key.to_owned(), Some(value.to_owned()))),
         (None, Some(key)) if !key.is_empty() => Ok((key.to_owned(), None)),
-        _ => Err("write NAME=VALUE to set a label, NAME- to take one away".to_owned()),
+        _ => Err("use NAME=VALUE to set a label or NAME- to remove one".to_owned()),
     }
 }

@@ -18,7 +18,7 @@ pub(in crate::cli) struct Drain {
     /// Move replicas and votes too, so that the nodes can be removed.
     #[arg(long)]
     pub(in crate::cli) for_removal: bool,
-    /// Drain although something cannot move. That keeps running where it is.
+    /// Drain even if some services cannot move; those keep running where they are.
     #[arg(long)]
     pub(in crate::cli) partial: bool,
     /// List the moves and obstacles, and change nothing.
@@ -31,7 +31,7 @@ pub(in crate::cli) struct Rebalance {
     /// List the moves, and change nothing.
     #[arg(long)]
     pub(in crate::cli) dry_run: bool,
-    /// Only set what nodes do under pressure: off, advise or auto.
+    /// Only set how nodes react to pressure: off, advise or auto.
     #[arg(long, value_enum, hide_possible_values = true, conflicts_with = "dry_run")]
     pub(in crate::cli) mode: Option<Mode>,
 }

@@ -19,7 +19,7 @@ pub(in crate::cli) struct Down {
     /// Also move the project's volumes to the trash, for a week.
     #[arg(short, long)]
     pub(in crate::cli) volumes: bool,
-    /// Do not ask before volumes are removed.
+    /// Do not prompt for confirmation before removing volumes.
     #[arg(short, long)]
     pub(in crate::cli) yes: bool,
 }

@@ -71,14 +71,14 @@ pub(in crate::cli) struct NodeAdd {
     /// The flocker binary to install [default: this one].
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) binary: Option<PathBuf>,
-    /// Further options of `flocker up`, for the node's configuration file.
+    /// Additional `flocker up` options for the node's configuration file.
     #[arg(last = true, value_name = "OPTION")]
     pub(in crate::cli) options: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Doctor {
-    /// Check only this machine, whatever the context.
+    /// Check only this machine, regardless of the context.
     #[arg(long)]
     pub(in crate::cli) local: bool,
 }
@@ -91,7 +91,7 @@ pub(in crate::cli) enum Config {
         /// The configuration file [default: /etc/flocker/flocker.conf].
         #[arg(long, env = "FLOCKER_CONFIG", hide_env_values = true, value_name = "FILE")]
         config: Option<PathBuf>,
-        /// Show this machine's options, whatever the context.
+        /// Show this machine's options, regardless of the context.
         #[arg(long)]
         local: bool,
     },
@@ -99,7 +99,7 @@ pub(in crate::cli) enum Config {
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Ui {
-    /// The port on 127.0.0.1; 0 takes a free one.
+    /// The port on 127.0.0.1; 0 picks a free port.
     #[arg(long, value_name = "PORT", default_value_t = 0)]
     pub(in crate::cli) port: u16,
 }

@@ -8,13 +8,13 @@ use crate::cli::help;
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Route {
-    /// Have a route lead to a service.
+    /// Add a route to a service.
     #[command(long_about = help::ROUTE_ADD, after_long_help = help::route_add())]
     Add(Add),
-    /// List the routes and where they lead.
+    /// List routes and their services.
     #[command(visible_alias = "list", long_about = help::ROUTE_LS, after_long_help = help::route_ls())]
     Ls,
-    /// Remove a route. Its service goes on.
+    /// Remove a route. The service keeps running.
     #[command(visible_alias = "remove", long_about = help::ROUTE_RM, after_long_help = help::route_rm())]
     Rm(Rm),
 }
@@ -24,17 +24,17 @@ pub(in crate::cli) struct Add {
     /// The route, as in a deployment file, such as `http://shop.example.com` or `postgres://anna@`.
     #[arg(value_name = "ROUTE")]
     pub(in crate::cli) route: String,
-    /// The service that it is to lead to.
+    /// The target service.
     #[arg(value_name = "SERVICE")]
     pub(in crate::cli) service: Name,
-    /// The secret with the certificate, its chain and its key, by which the nodes end its TLS; of an ssh route the one
-    /// with the key that its clients see.
+    /// The secret with the certificate, chain and key used to terminate TLS; for an ssh route, the
+    /// secret with the host key.
     #[arg(long, visible_alias = "ssh-key", value_name = "SECRET")]
     pub(in crate::cli) certificate: Option<SecretName>,
-    /// Begin its connections with the client's address, by this version of the PROXY protocol: v1 or v2.
+    /// Send the client's address to the service with this PROXY protocol version: v1 or v2.
     #[arg(long, value_name = "VERSION", num_args = 0..=1, require_equals = true, default_missing_value = "v2")]
     pub(in crate::cli) proxy_protocol: Option<ProxyProtocol>,
-    /// Take it from the service that it leads to now.
+    /// Reassign the route if it belongs to another service.
     #[arg(long)]
     pub(in crate::cli) replace: bool,
 }

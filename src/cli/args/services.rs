@@ -13,7 +13,8 @@ pub(in crate::cli) struct Deploy {
     /// The Compose file; `-` is the standard input [default: compose.yaml and its override file].
     #[arg(value_name = "FILE", conflicts_with = "files")]
     pub(in crate::cli) file: Option<PathBuf>,
-    /// A `deployment.yml` of Flocker's first version: deploys what it has on some node, and brings there what has a volume.
+    /// A Flocker 1 `deployment.yml`: deploys the applications that it assigns to a node, and moves
+    /// those with a volume to that node.
     #[arg(value_name = "PLACES")]
     pub(in crate::cli) places: Option<PathBuf>,
     /// A Compose file. Several are merged in order.
@@ -28,23 +29,24 @@ pub(in crate::cli) struct Deploy {
     /// Also deploy the services of this profile. May be repeated.
     #[arg(long = "profile", value_name = "PROFILE")]
     pub(in crate::cli) profiles: Vec<String>,
-    /// Remove the project's services that the files no longer have. Their volumes stay.
+    /// Remove the project's services that are no longer in the files. Their volumes are kept.
     #[arg(long)]
     pub(in crate::cli) remove_orphans: bool,
     /// Take over services and volumes of the same name that belong to no project.
     #[arg(long, conflicts_with = "no_adopt")]
     pub(in crate::cli) adopt: bool,
-    /// Leave them alone, and create the project's own.
+    /// Do not adopt such services and volumes; create new ones for the project.
     #[arg(long)]
     pub(in crate::cli) no_adopt: bool,
     /// Only load the files and show what they resolve to. Needs no agent.
     #[arg(long, conflicts_with_all = ["plan", "wait"])]
     pub(in crate::cli) check: bool,
-    /// Only show what would be made, changed and left alone. Exits with 15 if it is anything but the last.
+    /// Only show what would be created, changed or left unchanged. Exits with 15 if there are
+    /// changes.
     #[arg(long, conflicts_with = "wait")]
     pub(in crate::cli) plan: bool,
-    /// Wait until each service answers as the file wants it: for 5 minutes, or as `--timeout` says.
-    /// Fails if an update is rolled back.
+    /// Wait until every service is ready and up to date, for 5 minutes or `--timeout`. Fails if an
+    /// update is rolled back.
     #[arg(long)]
     pub(in crate::cli) wait: bool,
 }
@@ -57,10 +59,10 @@ pub(in crate::cli) struct Rollback {
     /// The revision's number [default: the previous revision].
     #[arg(long, value_name = "REVISION")]
     pub(in crate::cli) to: Option<u32>,
-    /// Also return its volume to the snapshot of that revision.
+    /// Also restore the volume to that revision's snapshot.
     #[arg(long)]
     pub(in crate::cli) data: bool,
-    /// Do not ask.
+    /// Do not prompt for confirmation.
     #[arg(short, long)]
     pub(in crate::cli) yes: bool,
     /// Only list the revisions.
@@ -73,31 +75,31 @@ pub(in crate::cli) enum Service {
     /// List the services.
     #[command(visible_alias = "list", long_about = help::SERVICE_LS, after_long_help = help::service_ls())]
     Ls,
-    /// Show one service: where it is, how it was deployed, why it failed.
+    /// Show a service's location, definition and recent failures.
     #[command(long_about = help::SERVICE_SHOW, after_long_help = help::service_show())]
     Show(One),
-    /// Print what a service says.
+    /// Print a service's logs.
     #[command(long_about = help::SERVICE_LOGS, after_long_help = help::service_logs())]
     Logs(Logs),
-    /// Run a command where a service runs.
+    /// Run a command in a service.
     #[command(long_about = help::SERVICE_EXEC, after_long_help = help::service_exec())]
     Exec(Exec),
-    /// Show what services take of their machines.
+    /// Show the resource usage of services.
     #[command(long_about = help::SERVICE_STATS, after_long_help = help::service_stats())]
     Stats(Stats),
-    /// Stop a service and start it again, where it is.
+    /// Restart a service on the same node.
     #[command(long_about = help::SERVICE_RESTART, after_long_help = help::service_restart())]
     Restart(One),
-    /// Stop a service until somebody starts it.
+    /// Stop a service until it is started again.
     #[command(long_about = help::SERVICE_STOP, after_long_help = help::service_stop())]
     Stop(One),
-    /// Start a service that was stopped.
+    /// Start a stopped service.
     #[command(long_about = help::SERVICE_START, after_long_help = help::service_start())]
     Start(One),
-    /// Run more or fewer instances of a service without a volume.
+    /// Set the number of instances of a service without a volume.
     #[command(long_about = help::SERVICE_SCALE, after_long_help = help::service_scale())]
     Scale(Scale),
-    /// Stop a service and forget it with its routes. Its volume stays.
+    /// Stop and remove a service and its routes. Its volume is kept.
     #[command(visible_alias = "remove", long_about = help::SERVICE_RM, after_long_help = help::service_rm())]
     Rm(ServiceRm),
 }
@@ -121,7 +123,7 @@ pub(in crate::cli) struct Scale {
     /// The service.
     #[arg(value_name = "SERVICE")]
     pub(in crate::cli) service: Name,
-    /// How many instances are to run.
+    /// The number of instances.
     #[arg(value_name = "COUNT")]
     pub(in crate::cli) count: u32,
 }
@@ -133,7 +135,7 @@ pub(in crate::cli) struct Logs {
     pub(in crate::cli) service: Name,
     #[command(flatten)]
     pub(in crate::cli) lines: LogLines,
-    /// What it said on this node [default: where it is].
+    /// Read the log on this node [default: the service's current node].
     #[arg(long, value_name = "NODE")]
     pub(in crate::cli) node: Option<Name>,
 }
@@ -144,10 +146,10 @@ pub(in crate::cli) struct LogLines {
     /// Keep printing new lines, until Ctrl-C.
     #[arg(short, long)]
     pub(in crate::cli) follow: bool,
-    /// How many of the newest lines, or `all` that are kept.
+    /// Number of lines to show from the end of the log, or `all`.
     #[arg(short = 'n', long, value_name = "LINES", default_value = "1000", value_parser = tail)]
     pub(in crate::cli) tail: Tail,
-    /// Only the lines of this time, such as `10m`.
+    /// Show only lines newer than this, such as `10m`.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub(in crate::cli) since: Option<Duration>,
 }
@@ -163,7 +165,7 @@ fn tail(text: &str) -> Result<Tail, String> {
     if text == "all" {
         return Ok(Tail::All);
     }
-    text.parse().map(Tail::Lines).map_err(|_other| "give a number of lines, or 'all'".to_owned())
+    text.parse().map(Tail::Lines).map_err(|_other| "expected a number of lines or 'all'".to_owned())
 }
 
 #[derive(Debug, Args)]
@@ -171,7 +173,7 @@ pub(in crate::cli) struct Exec {
     /// The service.
     #[arg(value_name = "SERVICE")]
     pub(in crate::cli) service: Name,
-    /// Give the command pipes even if a terminal is here.
+    /// Do not allocate a terminal; use pipes.
     #[arg(short = 'T', long)]
     pub(in crate::cli) no_tty: bool,
     /// The program and its arguments, after `--`.
@@ -184,7 +186,7 @@ pub(in crate::cli) struct ServiceRm {
     /// The service.
     #[arg(value_name = "SERVICE")]
     pub(in crate::cli) service: Name,
-    /// Do not ask.
+    /// Do not prompt for confirmation.
     #[arg(short, long)]
     pub(in crate::cli) yes: bool,
 }

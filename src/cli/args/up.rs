@@ -17,12 +17,12 @@ use crate::cli::{defaults, options, storage};
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Up {
-    /// A file with these options, one `NAME = VALUE` a line; flags take precedence [default for root
-    /// without --state-dir: /etc/flocker/flocker.conf].
+    /// A file with these options, one `NAME = VALUE` per line; flags take precedence [default for
+    /// root without --state-dir: /etc/flocker/flocker.conf].
     #[arg(long, env = "FLOCKER_CONFIG", hide_env_values = true, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Join the cluster of this token, as `flocker token create` printed it. Other users of this
-    /// machine can see it here; `--join-file` hides it.
+    /// Join a cluster with the string printed by `flocker token create`. Other users of this
+    /// machine can see it; use `--join-file` to hide it.
     #[arg(
         long,
         env = "FLOCKER_JOIN",
@@ -31,10 +31,11 @@ pub(in crate::cli) struct Up {
         conflicts_with = "join_file"
     )]
     pub(in crate::cli) join: Option<String>,
-    /// Read the same from a file; `-` is the standard input.
+    /// Read the join string from a file; `-` is standard input.
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) join_file: Option<PathBuf>,
-    /// The token alone; `--join HOSTS` or `--seeds` then says where. Better given as FLOCKER_TOKEN.
+    /// The join token without hosts; specify those with `--join HOSTS` or `--seeds`. Prefer setting
+    /// FLOCKER_TOKEN.
     #[arg(
         long,
         env = "FLOCKER_TOKEN",
@@ -43,7 +44,7 @@ pub(in crate::cli) struct Up {
         conflicts_with = "token_file"
     )]
     pub(in crate::cli) token: Option<String>,
-    /// Read the token alone from a file; `-` is the standard input.
+    /// Read the token from a file; `-` is standard input.
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) token_file: Option<PathBuf>,
     /// The node's name [default: the host name].
@@ -52,46 +53,47 @@ pub(in crate::cli) struct Up {
     /// The node's region [default: 'default'].
     #[arg(long, value_name = "NAME")]
     pub(in crate::cli) region: Option<Name>,
-    /// The node's zone within its region: nodes of one zone may fail together.
+    /// The node's zone within its region. Nodes in the same zone may fail together.
     #[arg(long, value_name = "NAME")]
     pub(in crate::cli) zone: Option<Name>,
-    /// Only vote: this node lets others fail over and forwards requests, but is given no volume and no
-    /// service. A small machine will do. Without the flag at a later start it becomes a full node.
+    /// Run as a witness, which votes in failovers and forwards requests but gets no volumes or
+    /// services. A small machine is enough. Restart without this flag to become a full node.
     #[arg(long)]
     pub(in crate::cli) witness: bool,
-    /// How long this node's leases are, from `1s` to `10m`. Shorter: its services come back sooner
-    /// elsewhere when it dies, and stop sooner when its network stalls.
+    /// This node's lease duration, from `1s` to `10m`. With a shorter lease, its services fail over
+    /// sooner when it dies, but also stop sooner when its network stalls.
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = nodes::lease)]
     pub(in crate::cli) lease: Duration,
-    /// How long a node may be away before copies of the volumes that this one leads are made again
-    /// elsewhere, from `10s` to `30d`; a tenth of it before its votes are given to others.
+    /// How long a node may be offline before its replicas of this master's volumes are recreated
+    /// elsewhere, from `10s` to `30d`. Its votes are reassigned after a tenth of this time.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = nodes::replacement)]
     pub(in crate::cli) replace_after: Duration,
-    /// The socket of the Docker that containers run on. A node without one takes other services.
+    /// The Docker daemon's socket. A node without Docker runs only non-container services.
     #[arg(long, value_name = "SOCKET", default_value = defaults::DOCKER_SOCKET)]
     pub(in crate::cli) docker: PathBuf,
-    /// Where that Docker looks for the volume plugin 'flocker', or 'none'.
+    /// The socket of the 'flocker' Docker volume plugin, or 'none'.
     #[arg(long, value_name = "SOCKET|none", default_value = "/run/docker/plugins/flocker.sock")]
     pub(in crate::cli) docker_plugin: PathBuf,
-    /// How fast snapshots may leave this node, such as `50MB/s`; `us=20MB/s` is for the nodes of
-    /// region `us` together, and `@08:00-18:00` after it limits it to these hours (UTC). May be
-    /// repeated; of several that hold the lowest counts.
+    /// Limit outgoing replication bandwidth, such as `50MB/s`. `us=20MB/s` limits the total to
+    /// region `us`, and the suffix `@08:00-18:00` applies a limit only in those hours (UTC). May be
+    /// repeated; the lowest applicable limit is used.
     #[arg(long, value_name = "LIMIT")]
     pub(in crate::cli) bandwidth: Vec<BandwidthLimit>,
-    /// A watchdog device, such as /dev/watchdog, that the guard feeds: if the guard itself hangs, or
-    /// can't end a service in time, the machine resets.
+    /// A watchdog device for the guard, such as /dev/watchdog. The machine resets if the guard
+    /// hangs or cannot stop a service in time.
     #[arg(long, value_name = "DEVICE")]
     pub(in crate::cli) watchdog: Option<PathBuf>,
-    /// How long a node may have been away before what only it still knows is put in quarantine, for
-    /// a person to decide: from `1d` to `3650d`.
+    /// How long a node may be offline before records that only it has are quarantined for review,
+    /// from `1d` to `3650d`.
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = nodes::absence)]
     pub(in crate::cli) quarantine_after: Duration,
-    /// Where all state is kept [default: /var/lib/flocker, or ~/.local/state/flocker].
-    #[arg(long, env = "FLOCKER_STATE_DIR", hide_env_values = true, value_name = "FOLDER")]
+    /// The state directory [default: /var/lib/flocker, or ~/.local/state/flocker].
+    #[arg(long, env = "FLOCKER_STATE_DIR", hide_env_values = true, value_name = "DIR")]
     pub(in crate::cli) state_dir: Option<PathBuf>,
-    /// Where volumes are: `dir` (plain folders), `btrfs:FOLDER` (on a btrfs), `btrfs` (one that is made
-    /// in a file), `device:PATH` (one that is made on a blank block device), `zfs:POOL/DATASET`, or
-    /// `auto`: btrfs for root, else folders. A node keeps what it began with.
+    /// The storage backend: `dir` (plain directories), `btrfs:DIR` (an existing btrfs), `btrfs`
+    /// (created in a pool file), `device:PATH` (btrfs created on a blank block device),
+    /// `zfs:POOL/DATASET`, or `auto` (btrfs for root, otherwise directories). A node keeps its
+    /// initial backend.
     #[arg(
         long,
         env = "FLOCKER_STORAGE",
@@ -100,11 +102,11 @@ pub(in crate::cli) struct Up {
         default_value = "auto"
     )]
     pub(in crate::cli) storage: StorageChoice,
-    /// How large that file may grow, such as `200G`; it can be given again to make it larger
-    /// [default: half of what is free].
+    /// Maximum size of the btrfs pool file, such as `200G`; can be increased later [default: half
+    /// of the free space].
     #[arg(long, value_name = "SIZE", value_parser = storage::size)]
     pub(in crate::cli) pool_size: Option<u64>,
-    /// The address that the control and data ports are bound on.
+    /// The bind address of the control and data ports.
     #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
     pub(in crate::cli) bind: IpAddr,
     /// The control port, UDP.
@@ -113,47 +115,49 @@ pub(in crate::cli) struct Up {
     /// The data port, UDP.
     #[arg(long, value_name = "PORT", default_value_t = 4524)]
     pub(in crate::cli) data_port: u16,
-    /// Where the proxy takes HTTP, or 'none' [default: [::]:80 for root, else 127.0.0.1:8080].
+    /// The proxy's HTTP listen address, or 'none' [default: [::]:80 for root, else 127.0.0.1:8080].
     #[arg(long, value_name = "IP:PORT|none", value_parser = http)]
     pub(in crate::cli) http: Option<Http>,
-    /// The port on which the proxy takes TLS for 'https://' routes, at the address of --http; opened
-    /// once there is such a route [default: 443 for root, else 8443].
+    /// The proxy's TLS port for 'https://' routes, on the address of --http; opened once such a
+    /// route exists [default: 443 for root, else 8443].
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(in crate::cli) https_port: Option<u16>,
-    /// The ports where clients of 'ftp://' routes reach this node for files and lists.
+    /// The port range for data connections of 'ftp://' routes.
     #[arg(long, value_name = "FIRST-LAST", default_value = "50000-50999", value_parser = options::ports)]
     pub(in crate::cli) ftp_ports: RangeInclusive<u16>,
-    /// Where monitoring gets figures of this node, at `/metrics`, as Prometheus reads them. Whoever reaches
-    /// it learns the names of services and volumes.
+    /// Serve Prometheus metrics on this address, at `/metrics`. Anyone who can connect sees the
+    /// names of services and volumes.
     #[arg(long, value_name = "IP:PORT")]
     pub(in crate::cli) metrics: Option<SocketAddr>,
-    /// A network of proxies in front of this node, such as `10.0.0.0/8`, which say for whom they ask by
-    /// the PROXY protocol: nothing else is taken from there. May be repeated.
+    /// A network of upstream proxies that use the PROXY protocol, such as `10.0.0.0/8`. Connections
+    /// from it must send the header. May be repeated.
     #[arg(long, value_name = "NETWORK")]
     pub(in crate::cli) proxy_protocol_from: Vec<TrustedNet>,
-    /// A network of proxies whose word on their clients is passed on: `X-Forwarded-For` and the like. Those
-    /// of others are written anew. May be repeated.
+    /// A network of proxies whose `X-Forwarded-For` and related headers are trusted. These headers
+    /// are overwritten for other clients. May be repeated.
     #[arg(long, value_name = "NETWORK")]
     pub(in crate::cli) forwarded_from: Vec<TrustedNet>,
-    /// Most connections that one address may have open to this node's services at once; 0: as many as there may be.
+    /// Maximum concurrent connections from one address to this node's services; 0 means no
+    /// per-address limit.
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     pub(in crate::cli) client_connections: usize,
-    /// Longest body of an HTTP request, such as 100M; a longer one is refused. Without it there is no limit.
+    /// Maximum size of an HTTP request body, such as 100M; larger requests are refused. Unlimited
+    /// by default.
     #[arg(long, value_name = "SIZE", value_parser = storage::size)]
     pub(in crate::cli) max_body: Option<u64>,
-    /// How long a service may take to begin its answer to an HTTP request, from `1s` to `1d`.
+    /// How long a service may take to start responding to an HTTP request, from `1s` to `1d`.
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = nodes::response)]
     pub(in crate::cli) response_timeout: Duration,
-    /// The address that peers reach this node at, if it is behind address translation; with the
-    /// outer ports where they differ from the bound ones.
+    /// The address that peers use to reach this node behind NAT. Include the external ports if they
+    /// differ from the bound ports.
     #[arg(long, value_name = "IP[:CONTROL[/DATA]]")]
     pub(in crate::cli) advertise: Option<Advertise>,
-    /// A second address, at which nodes of other regions reach this one: they try it first, nodes
-    /// of its own region after the other. Ports as for `--advertise`.
+    /// A second address, for nodes in other regions. They try it first; nodes in the same region
+    /// try it second. Ports are as for `--advertise`.
     #[arg(long, value_name = "IP[:CONTROL[/DATA]]")]
     pub(in crate::cli) public_address: Option<Advertise>,
-    /// Addresses of other nodes, separated by commas: tried at each start, and while nodes are
-    /// missing. A name may stand for several.
+    /// Comma-separated addresses of other nodes, tried at each start and while nodes are missing. A
+    /// name may resolve to several addresses.
     #[arg(
         long,
         env = "FLOCKER_SEEDS",
@@ -162,25 +166,25 @@ pub(in crate::cli) struct Up {
         value_delimiter = ','
     )]
     pub(in crate::cli) seeds: Vec<String>,
-    /// A file of addresses of other nodes, one a line; can be given several times.
+    /// A file with addresses of other nodes, one per line. May be repeated.
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) seed_file: Vec<PathBuf>,
-    /// The certificate of an authority outside the cluster that all nodes trust, as PEM. Then no
-    /// node can issue certificates: see `flocker identity csr`.
+    /// The PEM certificate of an external certificate authority that all nodes trust. Nodes then
+    /// cannot issue certificates: see `flocker identity csr`.
     #[arg(long, value_name = "FILE", requires_all = ["cert", "key"])]
     pub(in crate::cli) ca_cert: Option<PathBuf>,
-    /// This node's certificate from that authority, then those between the two. The files are read
-    /// again when they change.
+    /// This node's certificate from that authority, followed by any intermediates. The files are
+    /// reloaded when they change.
     #[arg(long, value_name = "FILE", requires_all = ["ca_cert", "key"])]
     pub(in crate::cli) cert: Option<PathBuf>,
     /// This node's private key, as PKCS #8.
     #[arg(long, value_name = "FILE", requires_all = ["ca_cert", "cert"])]
     pub(in crate::cli) key: Option<PathBuf>,
-    /// A file with a key for secrets, the same on every node: where the authority is outside, the nodes have
-    /// none in common without it.
+    /// A file with the encryption key for secrets, identical on every node. With an external
+    /// certificate authority, nodes have no shared key without it.
     #[arg(long, value_name = "FILE", requires = "ca_cert")]
     pub(in crate::cli) secrets_key: Option<PathBuf>,
-    /// What to log: a level, or a filter such as `info,flocker_gossip=debug`.
+    /// The log level, or a filter such as `info,flocker_gossip=debug`.
     #[arg(
         long,
         env = "FLOCKER_LOG",
@@ -189,10 +193,10 @@ pub(in crate::cli) struct Up {
         default_value = "info"
     )]
     pub(in crate::cli) log: String,
-    /// How to log.
+    /// The log format.
     #[arg(long, value_enum, default_value_t, value_name = "FORMAT")]
     pub(in crate::cli) log_format: LogFormat,
-    /// End when the process that started this one ends.
+    /// Exit when the parent process exits.
     #[arg(long, hide = true)]
     pub(in crate::cli) exit_with_parent: bool,
 }
@@ -209,16 +213,16 @@ fn http(text: &str) -> Result<Http, String> {
         return Ok(Http::Nowhere);
     }
     text.parse().map(Http::At).map_err(|_unparsed| {
-        "give an IP address with its port, such as 127.0.0.1:8080 or [::]:80, or 'none'".to_owned()
+        "expected an IP address and port, such as 127.0.0.1:8080 or [::]:80, or 'none'".to_owned()
     })
 }
 
 /// How the agent logs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(in crate::cli) enum LogFormat {
-    /// Lines for people.
+    /// Human-readable lines.
     #[default]
     Text,
-    /// A JSON object a line.
+    /// One JSON object per line.
     Json,
 }

@@ -19,26 +19,26 @@ use crate::render::values::{clean, time};
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Conflict {
-    /// List what two sides wrote differently, and names taken twice.
+    /// List conflicting writes and duplicate names.
     #[command(visible_alias = "list", long_about = conflicts::CONFLICT_LS, after_long_help = conflicts::conflict_ls())]
     Ls,
-    /// Settle a field on one of its values.
+    /// Resolve a conflicting field by choosing one of its values.
     #[command(long_about = conflicts::CONFLICT_SETTLE, after_long_help = conflicts::conflict_settle())]
     Settle(Settle),
-    /// Give a volume or a service whose name was taken another one.
+    /// Rename a volume or service whose name was already taken.
     #[command(long_about = conflicts::CONFLICT_RENAME, after_long_help = conflicts::conflict_rename())]
     Rename(Rename),
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Settle {
-    /// The record, as `flocker conflict ls` calls it.
+    /// The record, as shown by `flocker conflict ls`.
     #[arg(value_name = "RECORD")]
     record: String,
     /// The field.
     #[arg(value_name = "FIELD")]
     field: String,
-    /// Which of the values, counted from 1; the first is the one in use.
+    /// The value to keep, counted from 1; the first is the one in use.
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     to: u32,
 }
@@ -48,71 +48,71 @@ pub(in crate::cli) struct Rename {
     /// The record, such as `volume/pg-00000002`.
     #[arg(value_name = "RECORD")]
     record: String,
-    /// Its new name.
+    /// The new name.
     #[arg(value_name = "NAME")]
     name: Name,
 }
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Quarantine {
-    /// List the records that a node brought after a long absence.
+    /// List quarantined records from a node that was offline for a long time.
     #[command(visible_alias = "list", long_about = conflicts::QUARANTINE_LS, after_long_help = conflicts::quarantine_ls())]
     Ls,
-    /// Take a record into the map, on every node.
+    /// Admit a record into the map on all nodes.
     #[command(long_about = conflicts::QUARANTINE_ADMIT, after_long_help = conflicts::quarantine_admit())]
     Admit(Chosen),
-    /// Delete a record everywhere, on the node that brought it as well.
+    /// Delete a record on all nodes, including the node it came from.
     #[command(long_about = conflicts::QUARANTINE_DROP, after_long_help = conflicts::quarantine_drop())]
     Drop(Dropped),
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Chosen {
-    /// The record, as `flocker quarantine ls` calls it.
+    /// The record, as shown by `flocker quarantine ls`.
     #[arg(value_name = "RECORD")]
     record: String,
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Dropped {
-    /// The record, as `flocker quarantine ls` calls it.
+    /// The record, as shown by `flocker quarantine ls`.
     #[arg(value_name = "RECORD")]
     record: String,
-    /// Do not ask.
+    /// Do not prompt for confirmation.
     #[arg(short, long)]
     yes: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Pending {
-    /// List the edits that wait on this node for a volume's master, and those that it refused.
+    /// List the edits queued on this node for a volume's master, and those it refused.
     #[command(visible_alias = "list", long_about = conflicts::PENDING_LS, after_long_help = conflicts::pending_ls())]
     Ls,
-    /// Forget such an edit.
+    /// Discard a queued or refused edit.
     #[command(long_about = conflicts::PENDING_DROP, after_long_help = conflicts::pending_drop())]
     Drop(PendingDrop),
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct PendingDrop {
-    /// Its number, as `flocker pending ls` shows it.
+    /// The edit's number, as shown by `flocker pending ls`.
     #[arg(value_name = "NUMBER")]
     number: u64,
 }
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Repair {
-    /// Take what is damaged out of a stopped node's placement map.
+    /// Remove damaged records from a stopped node's placement map.
     #[command(long_about = conflicts::REPAIR_MAP, after_long_help = conflicts::repair_map())]
     Map(RepairMap),
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct RepairMap {
-    /// The node's state folder [default: /var/lib/flocker, or ~/.local/state/flocker].
-    #[arg(long, env = "FLOCKER_STATE_DIR", hide_env_values = true, value_name = "FOLDER")]
+    /// The node's state directory [default: /var/lib/flocker, or ~/.local/state/flocker].
+    #[arg(long, env = "FLOCKER_STATE_DIR", hide_env_values = true, value_name = "DIR")]
     state_dir: Option<PathBuf>,
-    /// Do not ask.
+    /// Do not prompt for confirmation.
     #[arg(short, long)]
     yes: bool,
 }
@@ -124,8 +124,8 @@ async fn ask(context: &Context, request: MapRequest, changes: bool) -> Result<Ma
 }
 
 fn nonsense() -> ApiError {
-    ApiError::internal("the agent answers something else than was asked")
-        .hint("compare 'flocker version' with the agent's")
+    ApiError::internal("unexpected response from the agent")
+        .hint("check for a version mismatch with 'flocker version'")
 }
 
 async fn conflicts(context: &Context) -> Result<ConflictList, ApiError> {
@@ -153,12 +153,15 @@ pub(in crate::cli) async fn conflict(context: &Context, command: Conflict) -> Re
             let conflict = list.fields.iter().find(|it| it.record == record && it.field == field);
             let conflict = conflict.ok_or_else(|| {
                 ApiError::not_found(format!("the field {field} of {record} is not in conflict"))
-                    .hint("list what is: flocker conflict ls")
+                    .hint("list the conflicts with 'flocker conflict ls'")
             })?;
             let value = conflict.values.iter().find(|value| value.number == to);
             let value = value.ok_or_else(|| {
                 let most = conflict.values.len();
-                ApiError::new(ErrorCode::Usage, format!("there is no value {to}, only 1 to {most}"))
+                ApiError::new(
+                    ErrorCode::Usage,
+                    format!("value {to} does not exist; choose from 1 to {most}"),
+                )
             })?;
             MapRequest::Settle { record, field, by: value.store, stamp: value.stamp }
         }
@@ -191,7 +194,7 @@ pub(in crate::cli) async fn quarantine(
             if !yes {
                 confirm(
                     context,
-                    &format!("Delete {record} everywhere, on the node that brought it too?"),
+                    &format!("Delete {record} on all nodes, including the node it came from?"),
                 )?;
             }
             MapRequest::Drop { record }
@@ -242,7 +245,8 @@ pub(in crate::cli) fn repair(context: &Context, command: Repair) -> Result<(), E
         confirm(
             context,
             &format!(
-                "Take what is damaged out of the map in {}? What no other node has is lost.",
+                "Remove the damaged records from the map in {}? Records that no other node has \
+                 will be lost.",
                 folder.display()
             ),
         )?;
@@ -256,21 +260,21 @@ pub(in crate::cli) fn repair(context: &Context, command: Repair) -> Result<(), E
             &report.dropped.iter().map(|it| format!("{it}\n")).collect::<String>(),
         );
     }
-    let mut text = format!("{} records are whole\n", report.kept);
+    let mut text = format!("{} records are intact\n", report.kept);
     for record in &report.dropped {
         let _ = writeln!(text, "dropped    {}", clean(record));
     }
     match report.unnamed {
-        Some(u64::MAX) => text.push_str("dropped    others that can't be counted\n"),
+        Some(u64::MAX) => text.push_str("dropped    an unknown number of other records\n"),
         Some(count) => {
-            let _ = writeln!(text, "dropped    {count} that can't be named");
+            let _ = writeln!(text, "dropped    {count} unidentifiable records");
         }
         None => {}
     }
     if let Some(old) = &report.old_file {
         let _ = writeln!(text, "the damaged file is kept as {}", old.display());
     }
-    text.push_str("start the agent with 'flocker up': its peers bring back what they have\n");
+    text.push_str("start the agent with 'flocker up' to restore the records that its peers have\n");
     output::result(&text)
 }
 
@@ -287,15 +291,16 @@ fn conflict_text(list: &ConflictList) -> String {
     }
     for it in &list.names {
         let record = clean(&it.record);
-        let _ = writeln!(text, "{record}  wants the name {}, which another had first", it.wanted);
+        let _ =
+            writeln!(text, "{record}  requested the name {}, which was already taken", it.wanted);
     }
     for it in &list.unreadable {
-        let _ = writeln!(text, "{}  can't be read: {}", clean(&it.record), clean(&it.why));
+        let _ = writeln!(text, "{}  cannot be read: {}", clean(&it.record), clean(&it.why));
     }
     for alarm in &list.alarms {
         let _ = writeln!(text, "{}", clean(alarm));
     }
-    if text.is_empty() { "nothing is in conflict\n".to_owned() } else { text }
+    if text.is_empty() { "no conflicts\n".to_owned() } else { text }
 }
 
 fn quarantine_text(list: &QuarantineList) -> String {
@@ -306,14 +311,14 @@ fn quarantine_text(list: &QuarantineList) -> String {
         let written = written.map_or_else(|| "?".to_owned(), time);
         let _ = writeln!(
             text,
-            "{}{}  written {written}, brought by {} at {}",
+            "{}{}  written {written}, received from {} at {}",
             clean(&it.record),
             name.unwrap_or_default(),
             it.from,
             time(it.came)
         );
     }
-    if text.is_empty() { "nothing is in quarantine on this node\n".to_owned() } else { text }
+    if text.is_empty() { "no quarantined records on this node\n".to_owned() } else { text }
 }
 
 fn pending_text(list: &PendingList) -> String {
@@ -321,13 +326,13 @@ fn pending_text(list: &PendingList) -> String {
     for it in &list.edits {
         let state = match (&it.refused, &it.master) {
             (Some(why), _) => format!("refused: {}", clean(why)),
-            (None, Some(master)) => format!("waits for {master}"),
-            (None, None) => "waits for a master".to_owned(),
+            (None, Some(master)) => format!("waiting for {master}"),
+            (None, None) => "waiting for a master".to_owned(),
         };
         let (record, change) = (clean(&it.record), clean(&it.change));
         let _ = writeln!(text, "{}  {record}  {change}  {state}", it.number);
     }
-    if text.is_empty() { "no edit waits on this node\n".to_owned() } else { text }
+    if text.is_empty() { "no pending edits on this node\n".to_owned() } else { text }
 }
 
 #[cfg(test)]

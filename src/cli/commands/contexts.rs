@@ -34,8 +34,8 @@ async fn add(ContextAdd { name, hosts }: &ContextAdd) -> Result<String, ApiError
     Contexts::update(|all| {
         for (host, cluster) in found {
             if !all.add(name, cluster, host)? {
-                let text = format!("a context lists at most {MAX_HOSTS} nodes");
-                return Err(ApiError::new(ErrorCode::Usage, text).hint("three are enough"));
+                let text = format!("a context can list at most {MAX_HOSTS} nodes");
+                return Err(ApiError::new(ErrorCode::Usage, text).hint("three nodes are enough"));
             }
         }
         let hosts: Vec<String> = all.nodes(name)?.hosts.iter().map(ToString::to_string).collect();

@@ -135,7 +135,7 @@ async fn deploy_project(
         match reply.outcome {
             ProjectOutcome::Fetching(_) if context.quiet() => {}
             ProjectOutcome::Fetching(images) => {
-                output::note(&format!("fetching {}", clean(&images.join(", "))));
+                output::note(&format!("pulling {}", clean(&images.join(", "))));
             }
             ProjectOutcome::Planned(plan) => return show_plan(context, plan),
             ProjectOutcome::Deployed(changes) => {
@@ -157,8 +157,8 @@ async fn deploy_version1(
     places: BTreeMap<Name, String>,
 ) -> Result<(), Ended> {
     if args.project_name.is_some() || args.remove_orphans || args.adopt || args.no_adopt {
-        let what = "the files of Flocker's first version belong to no project";
-        let hint = "leave out -p, --remove-orphans, --adopt and --no-adopt";
+        let what = "Flocker 1 files do not belong to a project";
+        let hint = "omit -p, --remove-orphans, --adopt and --no-adopt";
         return Err(ApiError::new(ErrorCode::Usage, what).hint(hint).into());
     }
     if args.check {

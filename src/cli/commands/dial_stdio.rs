@@ -23,14 +23,14 @@ pub(in crate::cli) fn run(context: &Context, args: &DialStdio) -> Result<(), Api
         (None, _) => (PathBuf::from(defaults::SYSTEM_SOCKET), "the agent"),
     };
     let socket = UnixStream::connect(&path).map_err(|error| {
-        let text = format!("{what} does not answer on {}: {error}", path.display());
+        let text = format!("{what} is not responding on {}: {error}", path.display());
         match error.kind() {
             io::ErrorKind::PermissionDenied if !defaults::is_root() => through_sudo(&path),
             _ => ApiError::new(ErrorCode::NoAgent, text)
-                .hint("'flocker doctor' checks the machine and says what to do"),
+                .hint("run 'flocker doctor' to diagnose the machine"),
         }
     })?;
-    relay(socket).map_err(|error| ApiError::internal(format!("the connection broke: {error}")))
+    relay(socket).map_err(|error| ApiError::internal(format!("connection lost: {error}")))
 }
 
 /// Replaces this process with the same as root. Returns only if that fails.
@@ -38,9 +38,9 @@ fn through_sudo(socket: &Path) -> ApiError {
     let program = std::env::current_exe().unwrap_or_else(|_| PathBuf::from("flocker"));
     let mut sudo = std::process::Command::new("sudo");
     sudo.args(["-n", "--"]).arg(program).args(["--json", "dial-stdio", "--socket"]).arg(socket);
-    let text = format!("this user may not use {}; sudo: {}", socket.display(), sudo.exec());
+    let text = format!("permission denied for {}; sudo: {}", socket.display(), sudo.exec());
     ApiError::new(ErrorCode::NotPermitted, text)
-        .hint("log in as root, or as a user who may run sudo without a password")
+        .hint("log in as root or as a user with passwordless sudo")
 }
 
 fn relay(socket: UnixStream) -> io::Result<()> {

@@ -104,7 +104,7 @@ async fn of_machine(session: &Session) -> Vec<Finding> {
     let words = ssh::as_root(&ssh::script(CHECK_MACHINE, &[]));
     let report = session.run(&words, Stdio::null(), MACHINE_TIMEOUT).await.and_then(|text| {
         let report = serde_json::from_str::<Envelope<Report>>(&text);
-        report.map_err(|it| ApiError::internal(format!("its report is not readable: {it}")))
+        report.map_err(|it| ApiError::internal(format!("cannot read its report: {it}")))
     });
     let mut found: Vec<Finding> = match report {
         Ok(report) => report.body.sections.into_iter().flat_map(|it| it.findings).collect(),

@@ -48,7 +48,7 @@ fn read(path: &Path) -> Result<String, ApiError> {
 
 fn text(status: &HttpsStatus) -> String {
     let Some((settings, node)) = status.settings.as_ref().zip(status.ordered_by.as_ref()) else {
-        return "Automatic HTTPS is off; 'flocker https enable' switches it on.\n".to_owned();
+        return "Automatic HTTPS is off; turn it on with 'flocker https enable'.\n".to_owned();
     };
     let directory = clean(&settings.directory);
     let mut text = format!("Automatic HTTPS is on; {node} orders certificates from {directory}\n");

@@ -43,7 +43,7 @@ pub(in crate::cli) fn csr(context: &Context, args: &IdentityCsr) -> Result<(), E
         Ok(pem) => Some(Zeroizing::new(pem)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
         Err(error) => {
-            let what = format!("can't read the key {}: {error}", key_file.display());
+            let what = format!("cannot read the key {}: {error}", key_file.display());
             return Err(error::of_io(what, &error).into());
         }
     };
@@ -51,7 +51,7 @@ pub(in crate::cli) fn csr(context: &Context, args: &IdentityCsr) -> Result<(), E
         .map_err(|error| ApiError::internal(format!("{}: {error}", key_file.display())))?;
     if key.is_none() {
         write(&key_file, made.key_pem.as_bytes())?;
-        output::note(&format!("made the key {}", key_file.display()));
+        output::note(&format!("created the key {}", key_file.display()));
     }
     if let Some(out) = &args.out {
         write(out, made.csr_pem.as_bytes())?;
@@ -85,8 +85,10 @@ fn store_of(folder: &Path) -> Result<StoreId, ApiError> {
     match StateDb::open(&folder.join("state.redb"), SystemClock.wall(), random) {
         Ok(db) => Ok(db.store_id()),
         Err(error @ StoreError::InUse { .. }) => {
-            Err(ApiError::new(ErrorCode::AlreadyRunning, error.to_string())
-                .hint("this node's cluster has an authority of its own, and needs no request"))
+            Err(ApiError::new(ErrorCode::AlreadyRunning, error.to_string()).hint(
+                "this node's cluster has its own certificate authority, so no request is \
+                     needed",
+            ))
         }
         Err(error) => Err(internal(&error)),
     }

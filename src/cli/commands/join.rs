@@ -21,9 +21,9 @@ pub(in crate::cli) fn line(
         (None, Some(token)) if !seeds.is_empty() => format!("{token}@{}", seeds.join(",")),
         (None, Some(_)) if has_joined => return Ok(None),
         (None, Some(_)) => {
-            let text = "there is a token to join with, and no host to join at";
+            let text = "a join token was given, but no host to join";
             return Err(ApiError::new(ErrorCode::Usage, text)
-                .hint("name a node with --join HOST or --seeds HOST, or take the token away"));
+                .hint("specify a node with --join HOST or --seeds HOST, or remove the token"));
         }
     };
     check(&line).map(|()| Some(line))
@@ -36,7 +36,7 @@ fn check(join: &str) -> Result<(), ApiError> {
     if good {
         return Ok(());
     }
-    Err(ApiError::new(ErrorCode::Usage, "the join string has not the form TOKEN@HOST[:PORT],...")
+    Err(ApiError::new(ErrorCode::Usage, "the join string is not of the form TOKEN@HOST[:PORT],...")
         .hint("copy the whole line that 'flocker token create' printed"))
 }
 

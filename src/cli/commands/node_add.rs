@@ -52,7 +52,8 @@ struct Cluster {
 }
 
 pub(in crate::cli) async fn run(context: &Context, args: &NodeAdd) -> Result<(), Ended> {
-    let added = unless_interrupted(Box::pin(add(context, args)), "run it again to finish").await?;
+    let added =
+        unless_interrupted(Box::pin(add(context, args)), "run the command again to finish").await?;
     if context.json() {
         return output::document(added);
     }
@@ -67,7 +68,7 @@ pub(in crate::cli) async fn run(context: &Context, args: &NodeAdd) -> Result<(),
             format!("{node} is the first node of cluster {cluster}, the current context\n")
         }
         "joined" => format!("{node} joined cluster {cluster}\n"),
-        _ => format!("{node} is a member of cluster {cluster} already\n"),
+        _ => format!("{node} is already a member of cluster {cluster}\n"),
     })
 }
 
@@ -105,8 +106,8 @@ fn settings(args: &NodeAdd) -> Result<Vec<Setting>, ApiError> {
     options.extend(args.region.iter().map(|region| format!("--region={region}")));
     let settings = config_file::settings_of(&options)?;
     if args.machine.socket().is_some() || settings.iter().any(|(name, _)| name == "join-file") {
-        let text = "'node add' chooses the agent's socket and its join file itself";
-        return Err(ApiError::new(ErrorCode::Usage, text).hint("leave them out"));
+        let text = "'node add' sets the agent's socket and join file automatically";
+        return Err(ApiError::new(ErrorCode::Usage, text).hint("omit these options"));
     }
     Ok(settings)
 }
@@ -120,8 +121,11 @@ async fn cluster(context: &Context, args: &NodeAdd) -> Result<Cluster, ApiError>
             Err(_missing) => return Ok(new(name)),
             Ok(nodes) if nodes.hosts.contains(&args.machine) => Target::Remote(nodes),
             Ok(_) => {
-                return Err(ApiError::new(ErrorCode::Usage, format!("context {name} exists"))
-                    .hint(format!("to join its cluster, replace --create with --context {name}")));
+                return Err(ApiError::new(
+                    ErrorCode::Usage,
+                    format!("context {name} already exists"),
+                )
+                .hint(format!("to join its cluster, replace --create with --context {name}")));
             }
         },
         None => context.target()?,
@@ -136,8 +140,8 @@ async fn cluster(context: &Context, args: &NodeAdd) -> Result<Cluster, ApiError>
         Ok(found) => Ok(Cluster { context: None, existing: Some((found.id, client)) }),
         Err(error) if error.code != ErrorCode::NoAgent || target == Target::Local => Err(error),
         Err(_) if contexts.contexts.is_empty() => Ok(new(DEFAULT_CONTEXT)),
-        Err(_) => Err(ApiError::new(ErrorCode::Usage, "no context is chosen")
-            .hint("name the cluster to join with --context, or a new one with --create")),
+        Err(_) => Err(ApiError::new(ErrorCode::Usage, "no context is selected")
+            .hint("specify the cluster to join with --context, or create one with --create")),
     }
 }
 
@@ -197,7 +201,7 @@ async fn check_name(client: &Client, name: Option<String>) -> Result<(), ApiErro
     match members.find(|node| Some(node.name.as_str()) == name.as_deref()) {
         None => Ok(()),
         Some(node) => {
-            let text = format!("the cluster has a node named {} already", node.name);
+            let text = format!("the cluster already has a node named {}", node.name);
             Err(ApiError::new(ErrorCode::Usage, text).hint("choose another name with --name"))
         }
     }
@@ -224,7 +228,7 @@ async fn start(
         return install::remove_join_file(session).await.map(|()| id);
     }
     let (host, why) = (session.host(), install::give_up(session).await?);
-    let text = format!("the agent on {host} did not start, and is disabled again: {why}");
+    let text = format!("the agent on {host} did not start and has been disabled: {why}");
     Err(ApiError::new(ErrorCode::NoAgent, text).hint(
         "nodes must reach each other on UDP ports 4523 and 4524; see 'journalctl -u flocker' there",
     ))

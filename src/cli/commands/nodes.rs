@@ -58,15 +58,17 @@ async fn create_token(context: &Context, args: &TokenCreate) -> Result<(), Ended
     let mut line = format!("flocker up --join {}", token.join);
     if token.needs_certificate {
         output::note(
-            "This cluster's certificates come from an authority outside: on each new node run \
-             `flocker identity csr` first, and have that authority sign what it writes.",
+            "This cluster uses an external certificate authority: on each new node, first run \
+             `flocker identity csr` and have the authority sign the request.",
         );
         line.push_str(" --ca-cert CA.pem --cert NODE.pem --key NODE.key");
     }
     output::note(&format!("Run this {nodes} within {span}; treat it as a password:"));
     output::result(&format!("{line}\n"))?;
     if token.uses.is_some() {
-        output::note("Only this node admits with it: keep its agent running until then.");
+        output::note(
+            "Only this node accepts the token: keep its agent running until the token is used.",
+        );
     }
     Ok(())
 }
@@ -87,7 +89,7 @@ async fn revoke(context: &Context, args: &TokenRevoke) -> Result<(), Ended> {
         let _ = writeln!(text, "revoked {}", id.short());
     }
     for id in &done.already {
-        let _ = writeln!(text, "{} was revoked before", id.short());
+        let _ = writeln!(text, "{} is already revoked", id.short());
     }
     output::result(&text)
 }
@@ -152,7 +154,7 @@ async fn remove(context: &Context, args: &NodeRm) -> Result<(), Ended> {
             found.removal_needs_force.join("; ")
         );
         return Err(ApiError::new(ErrorCode::NotPermitted, text)
-            .hint("settle that first, or add --force")
+            .hint("resolve that first, or add --force")
             .into());
     }
     if !args.yes {
@@ -175,13 +177,18 @@ async fn remove(context: &Context, args: &NodeRm) -> Result<(), Ended> {
 
 fn ask_for_the_name(context: &Context, found: &NodeDetails) -> Result<(), ApiError> {
     if !io::stdin().is_terminal() {
-        return Err(ApiError::new(ErrorCode::Usage, "this needs a yes, and nobody is here to ask")
-            .hint("add --yes"));
+        return Err(ApiError::new(
+            ErrorCode::Usage,
+            "confirmation is required, but there is no terminal",
+        )
+        .hint("add --yes"));
     }
     let name = &found.node.name;
     output::note(crate::render::removal(found).trim_end());
     let on = context.question_prefix();
-    output::note(&format!("{on}This can't be undone. To remove the node, type its name ({name}):"));
+    output::note(&format!(
+        "{on}This cannot be undone. To remove the node, type its name ({name}):"
+    ));
     let mut answer = String::new();
     let read = io::stdin().lock().read_line(&mut answer);
     if read.is_ok() && answer.trim() == name.as_str() {

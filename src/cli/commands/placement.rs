@@ -68,7 +68,7 @@ async fn run(
     let Some(first) = obstacles.first() else { return Ok(()) };
     let text = match obstacles.len() {
         1 => first.clone(),
-        count => format!("{count} obstacles, the first: {first}"),
+        count => format!("{count} obstacles, starting with: {first}"),
     };
     Err(ApiError::new(ErrorCode::CannotPlace, text).into())
 }

@@ -23,7 +23,7 @@ pub(in crate::cli) async fn ps(context: &Context, args: &Ps) -> Result<(), Ended
     for (key, endpoints) in &project.endpoints {
         let Some(name) = project.services.get(key) else { continue };
         let line =
-            |port: &PublishedPort| format!("{port} leads to {name}:{}\n", port.target_text());
+            |port: &PublishedPort| format!("{port} is routed to {name}:{}\n", port.target_text());
         lines.extend(endpoints.ports.iter().map(line));
     }
     if context.json() || context.quiet() || lines.is_empty() {
@@ -50,7 +50,9 @@ pub(in crate::cli) async fn logs(context: &Context, args: &ProjectLogs) -> Resul
     let keys: Vec<&str> = project.services.keys().map(Name::as_str).collect();
     if let Some(unknown) = asked.iter().find(|it| !keys.contains(&it.as_str())) {
         let text = format!("project {} has no service {}", project.name, unknown.escape_debug());
-        return Err(ApiError::not_found(text).hint(format!("it has: {}", keys.join(", "))).into());
+        return Err(ApiError::not_found(text)
+            .hint(format!("its services are: {}", keys.join(", ")))
+            .into());
     }
     project.services.retain(|key, _| asked.is_empty() || asked.iter().any(|it| it == key.as_str()));
     let services = services_of(context, &project).await?.services.into_iter();
@@ -85,10 +87,10 @@ async fn find(context: &Context, given: Option<&str>) -> Result<ProjectSpec, End
     let list = unless_interrupted(context.client(READING).projects(), NOTHING_CHANGED).await?;
     let names: Vec<&str> = list.projects.iter().map(|it| it.name.as_str()).collect();
     let hint = match names.join(", ") {
-        names if names.is_empty() => "'flocker deploy' creates one".to_owned(),
-        names => format!("name one with -p: {names}"),
+        names if names.is_empty() => "create one with 'flocker deploy'".to_owned(),
+        names => format!("specify one with -p: {names}"),
     };
     let project = list.projects.into_iter().find(|it| it.name == name);
     project
-        .ok_or_else(|| ApiError::not_found(format!("there is no project {name}")).hint(hint).into())
+        .ok_or_else(|| ApiError::not_found(format!("project {name} not found")).hint(hint).into())
 }

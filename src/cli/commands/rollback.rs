@@ -26,8 +26,8 @@ pub(in crate::cli) async fn run(context: &Context, args: &Rollback) -> Result<()
         confirm(
             context,
             &format!(
-                "Return the volume of {service} to its state before the update, also for services that \
-             share it? What was written since is kept as a branch."
+                "Restore the volume of {service} to its state before the update? This also \
+                 affects services that share it. Later writes are kept as a branch."
             ),
         )?;
     }

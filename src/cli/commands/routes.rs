@@ -24,11 +24,11 @@ pub(in crate::cli) async fn route(context: &Context, command: Route) -> Result<(
     }
     let RouteChanged { route, service, change } = done;
     let route = values::clean(&route);
-    let to = service.map_or_else(|| "a service that is gone".to_owned(), |it| it.to_string());
+    let to = service.map_or_else(|| "a removed service".to_owned(), |it| it.to_string());
     output::result(&match change {
-        ChangeKind::Created | ChangeKind::Changed => format!("{route} leads to {to}\n"),
-        ChangeKind::Unchanged => format!("{route} leads to {to} already\n"),
-        ChangeKind::Removed => format!("{route} removed; it led to {to}\n"),
+        ChangeKind::Created | ChangeKind::Changed => format!("{route} is routed to {to}\n"),
+        ChangeKind::Unchanged => format!("{route} is already routed to {to}\n"),
+        ChangeKind::Removed => format!("{route} removed; it was routed to {to}\n"),
     })
 }
 

@@ -58,20 +58,20 @@ async fn change(context: &Context, request: SecretRequest) -> Result<(), Ended> 
     }
     let SecretChanged { secret, change, services } = done;
     if change == ChangeKind::Changed && !services.is_empty() {
-        output::note(&format!("restarting what reads it: {}", services.join(", ")));
+        output::note(&format!("restarting the services that use it: {}", services.join(", ")));
     }
     let what = match change {
         ChangeKind::Created => "created",
         ChangeKind::Changed => "changed",
-        ChangeKind::Unchanged => "left as it was: the value is the same",
+        ChangeKind::Unchanged => "unchanged: the value is the same",
         ChangeKind::Removed => "removed",
     };
     output::result(&format!("secret {secret} {what}\n"))
 }
 
 fn nonsense() -> Ended {
-    ApiError::internal("the agent's answer makes no sense")
-        .hint("the command line and the agent may be of different versions: see 'flocker version'")
+    ApiError::internal("unexpected response from the agent")
+        .hint("check for a version mismatch with 'flocker version'")
         .into()
 }
 
@@ -87,7 +87,7 @@ fn value(args: &Set) -> Result<SecretValue, ApiError> {
     } else {
         manifest::read_file(&args.file).map_err(|error| match error {
             ManifestError::Missing(path) => {
-                let what = format!("there is no file {}", path.display());
+                let what = format!("file {} not found", path.display());
                 ApiError::new(ErrorCode::FileMissing, what).hint("check the path")
             }
             error => error::of_manifest(&error),
@@ -97,23 +97,23 @@ fn value(args: &Set) -> Result<SecretValue, ApiError> {
     match value.bytes().len() {
         0 => usage(
             "the secret is empty".to_owned(),
-            "give it a value, or remove it: flocker secret rm",
+            "provide a value, or remove the secret with 'flocker secret rm'",
         ),
         length if length > MAX_SECRET => usage(
             format!("the secret is larger than {MAX_SECRET} bytes"),
-            "put what is larger into the service's volume or image",
+            "store larger data in the service's volume or image",
         ),
         _ => Ok(value),
     }
 }
 
 fn unread(error: &io::Error) -> ApiError {
-    error::of_io(format!("can't read the value: {error}"), error)
+    error::of_io(format!("cannot read the value: {error}"), error)
 }
 
 /// A line that is typed without being seen.
 fn typed(name: &str) -> Result<SecretValue, ApiError> {
-    output::note(&format!("The value of {name}, which is not shown, then Enter:"));
+    output::note(&format!("Enter the value of {name} (input is hidden):"));
     let input = io::stdin();
     let before = rustix::termios::tcgetattr(&input).map_err(|error| unread(&error.into()))?;
     let mut unseen = before.clone();

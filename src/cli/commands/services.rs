@@ -57,8 +57,8 @@ pub(super) fn show_changed(context: &Context, reply: ServiceReply) -> Result<(),
 }
 
 fn nonsense() -> Ended {
-    ApiError::internal("the agent answers something else than was asked")
-        .hint("compare 'flocker version' with the agent's")
+    ApiError::internal("unexpected response from the agent")
+        .hint("check for a version mismatch with 'flocker version'")
         .into()
 }
 
@@ -101,7 +101,7 @@ pub(in crate::cli) async fn stats(context: &Context, args: &Stats) -> Result<(),
         ServiceReply::Stats(stats) if context.json() => output::document(stats),
         ServiceReply::Stats(stats) => {
             for node in &stats.silent {
-                output::note(&format!("{node} does not say what runs there"));
+                output::note(&format!("{node} did not report its services"));
             }
             output::result(&crate::render::stats(&stats.instances, &context.style()))
         }
@@ -162,13 +162,13 @@ pub(super) async fn print_log(
 }
 
 fn broken(error: &io::Error) -> ApiError {
-    ApiError::internal(format!("what the agent sends cannot be understood: {error}"))
-        .hint("compare 'flocker version' with the agent's")
+    ApiError::internal(format!("invalid response from the agent: {error}"))
+        .hint("check for a version mismatch with 'flocker version'")
 }
 
 fn gone() -> ApiError {
-    ApiError::new(ErrorCode::NoAgent, "the agent went away in the middle of it")
-        .hint("see whether it restarts with 'flocker status'")
+    ApiError::new(ErrorCode::NoAgent, "the connection to the agent was lost")
+        .hint("check with 'flocker status' whether the agent restarts")
 }
 
 /// Prints a log as it comes: as it is, fit for a terminal, or a document a line.
@@ -292,7 +292,7 @@ fn read_input() -> mpsc::Receiver<Bytes> {
         }
     });
     if let Err(error) = reading {
-        output::note(&format!("the standard input is not read: {error}"));
+        output::note(&format!("cannot read standard input: {error}"));
     }
     input
 }

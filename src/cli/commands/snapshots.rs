@@ -42,9 +42,9 @@ fn inside(path: Option<PathBuf>) -> Result<FilePath, ApiError> {
             b".." => {
                 return Err(ApiError::new(
                     ErrorCode::Usage,
-                    "a path in a volume has no '..' in it",
+                    "a path in a volume cannot contain '..'",
                 )
-                .hint("write it from the volume's top, such as etc/app.conf"));
+                .hint("use a path relative to the volume's root, such as etc/app.conf"));
             }
             part => parts.push(part),
         }
@@ -96,8 +96,8 @@ impl Doing {
 }
 
 fn nonsense() -> Ended {
-    ApiError::internal("the agent answers something else than was asked")
-        .hint("compare 'flocker version' with the agent's")
+    ApiError::internal("unexpected response from the agent")
+        .hint("check for a version mismatch with 'flocker version'")
         .into()
 }
 
@@ -133,7 +133,7 @@ async fn change_if_sure(
         else {
             return Err(nonsense());
         };
-        confirm(context, &format!("{}. Go on?", clean(&text)))?;
+        confirm(context, &format!("{}. Continue?", clean(&text)))?;
         seen = snapshot;
     }
     change(context, request(false, seen)).await
@@ -188,8 +188,13 @@ async fn clone(context: &Context, args: VolumeClone) -> Result<(), Ended> {
         None => (args.from.as_str(), None),
     };
     let volume = Name::new(volume).map_err(|error| {
-        ApiError::new(ErrorCode::Usage, error.to_string())
-            .hint("write VOLUME or VOLUME@SNAPSHOT, such as 'data@10m ago'")
+        ApiError::new(ErrorCode::Usage, error.to_string()).hint(
+            "use VOLUME or VOLUME
+
+Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
+age ('10m ago'), as listed (3/17), by a prefix of its id, or as 'newest'. Specify a branch by \
+name.SHOT, such as 'data@10m ago'",
+        )
     })?;
     let (names, policy) = (args.names, args.policy.draft(None));
     change(context, VolumeRequest::Clone { volume, snapshot, names, policy }).await
@@ -215,8 +220,8 @@ async fn branch(context: &Context, command: Branch) -> Result<(), Ended> {
     if let Some(one) = &one {
         list.branches.retain(|branch| branch.name == *one);
         if list.branches.is_empty() {
-            return Err(ApiError::not_found(format!("there is no branch {}", clean(one)))
-                .hint("list them: flocker volume branch ls")
+            return Err(ApiError::not_found(format!("branch {} not found", clean(one)))
+                .hint("list the branches with 'flocker volume branch ls'")
                 .into());
         }
     }
@@ -274,7 +279,8 @@ pub(in crate::cli) async fn snapshot(context: &Context, command: Snapshot) -> Re
         Snapshot::Restore(args) => restore(context, args).await,
         Snapshot::Mount(_) | Snapshot::Unmount(_) if context.remote().is_some() => {
             let text = "a snapshot can be mounted only on a node";
-            let hint = "run this there, or copy files here with 'flocker snapshot restore --to'";
+            let hint = "run this command on a node, or copy files here with 'flocker snapshot \
+                 restore --to'";
             Err(ApiError::new(ErrorCode::Usage, text).hint(hint).into())
         }
         Snapshot::Mount(SnapshotMount { volume, snapshot, at }) => {

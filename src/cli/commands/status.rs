@@ -29,9 +29,9 @@ pub(in crate::cli) async fn run(context: &Context, args: &args::Status) -> Resul
     let needed = status.attention.len();
     show(context, args, status, "")?;
     if args.check && needed > 0 {
-        let text = if needed == 1 { "1 thing needs" } else { &format!("{needed} things need") };
-        return Err(ApiError::new(ErrorCode::Degraded, format!("{text} a person"))
-            .hint("'flocker status' lists it at the top")
+        let text = if needed == 1 { "1 problem needs" } else { &format!("{needed} problems need") };
+        return Err(ApiError::new(ErrorCode::Degraded, format!("{text} attention"))
+            .hint("see the top of 'flocker status'")
             .into());
     }
     Ok(())

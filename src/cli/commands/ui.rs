@@ -80,7 +80,7 @@ pub(in crate::cli) async fn run(context: &Context, args: &Ui) -> Result<(), Ende
     let mut secret = [0; 24];
     rand::rngs::SysRng
         .try_fill_bytes(&mut secret)
-        .map_err(|error| ApiError::internal(format!("cannot make a token: {error}")))?;
+        .map_err(|error| ApiError::internal(format!("cannot generate a token: {error}")))?;
     let token = data_encoding::HEXLOWER.encode(&secret);
     // A browser does not send the fragment to anyone.
     let url = format!("http://127.0.0.1:{port}/#{token}");
@@ -153,7 +153,7 @@ impl Server<'_> {
                     _ => Err(ApiError::internal("the agent did not list snapshots")),
                 })
             }
-            _ => Err(ApiError::not_found("there is no such page")),
+            _ => Err(ApiError::not_found("page not found")),
         };
         if outcome.as_ref().is_err_and(|error| error.code == ErrorCode::NoAgent) {
             // Another node of the context may answer the page's next request.

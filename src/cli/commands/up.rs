@@ -30,23 +30,23 @@ pub(in crate::cli) fn allow_open_files() {
     }
     files.current = Some(wanted);
     if let Err(error) = rustix::process::setrlimit(Resource::Nofile, files) {
-        tracing::warn!(%error, "the limit of open files stays as it is");
+        tracing::warn!(%error, "cannot raise the open file limit");
     }
 }
 
 /// The options, with every default filled in.
 pub(in crate::cli) fn options(context: &Context, args: args::Up) -> Result<UpOptions, ApiError> {
     if args.control_port == args.data_port && args.control_port != 0 {
-        let what = format!("the control and the data port are both {}", args.data_port);
+        let what = format!("the control port and the data port are both {}", args.data_port);
         return Err(ApiError::new(ErrorCode::Usage, what)
-            .hint("give --control-port and --data-port different numbers"));
+            .hint("set --control-port and --data-port to different ports"));
     }
     let seeds = seeds(&args.seeds, &args.seed_file)?;
     // The agent hands paths below it to processes that work elsewhere.
     let state_dir = args.state_dir.unwrap_or_else(defaults::state_dir);
     let state_dir = std::path::absolute(&state_dir).map_err(|error| {
-        let what = format!("can't use the folder '{}': {error}", state_dir.display());
-        ApiError::new(ErrorCode::Usage, what).hint("give --state-dir a folder")
+        let what = format!("cannot use the directory '{}': {error}", state_dir.display());
+        ApiError::new(ErrorCode::Usage, what).hint("set --state-dir to a directory")
     })?;
     let has_joined = ["identity", "outside"].iter().any(|file| state_dir.join(file).exists());
     let join = secret(args.join_file.as_deref(), "the join file", args.join, has_joined)?;
@@ -59,8 +59,9 @@ pub(in crate::cli) fn options(context: &Context, args: args::Up) -> Result<UpOpt
         // The arguments require each other.
         _ => None,
     };
-    let default_name = defaults::node_name()
-        .map_err(|error| ApiError::new(ErrorCode::Usage, error.to_string()).hint("give --name"))?;
+    let default_name = defaults::node_name().map_err(|error| {
+        ApiError::new(ErrorCode::Usage, error.to_string()).hint("specify --name")
+    })?;
     Ok(UpOptions {
         join,
         name: args.name,
@@ -139,17 +140,20 @@ fn seeds(named: &[String], files: &[PathBuf]) -> Result<Vec<String>, ApiError> {
 
 fn check_seeds(seeds: &[String]) -> Result<(), ApiError> {
     if seeds.len() > MAX_SEEDS {
-        let what = format!("{} seeds are too many", seeds.len());
+        let what = format!("too many seeds: {}", seeds.len());
         return Err(ApiError::new(ErrorCode::Usage, what)
-            .hint(format!("a few are enough, {MAX_SEEDS} the most")));
+            .hint(format!("a few are enough; the maximum is {MAX_SEEDS}")));
     }
     let plain = |c: char| c.is_ascii_alphanumeric() || ".-_:[]%".contains(c);
     match seeds.iter().find(|seed| seed.is_empty() || !seed.chars().all(plain)) {
         None => Ok(()),
         Some(seed) => {
             let shown: String = seed.chars().take(80).collect();
-            Err(ApiError::new(ErrorCode::Usage, format!("the seed '{shown}' is no address"))
-                .hint("write it as HOST, HOST:PORT or [IPV6]:PORT"))
+            Err(ApiError::new(
+                ErrorCode::Usage,
+                format!("the seed '{shown}' is not a valid address"),
+            )
+            .hint("use HOST, HOST:PORT or [IPV6]:PORT"))
         }
     }
 }
@@ -162,7 +166,7 @@ fn read(path: &Path, what: &str) -> Result<String, ApiError> {
         File::open(path).and_then(|file| file.take(MAX_FILE).read_to_string(&mut text))
     };
     outcome.map(|_| text).map_err(|error| {
-        error::of_io(format!("can't read {what} {}: {error}", path.display()), &error)
+        error::of_io(format!("cannot read {what} {}: {error}", path.display()), &error)
     })
 }
 

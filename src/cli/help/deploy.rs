@@ -15,11 +15,11 @@ const INDENT: usize = 21;
 pub(in crate::cli) const PROCESS: &str = "\
 services:
   tally:
-    command: [flocker, tally]           # a program that each node has
+    command: [flocker, tally]           # a program installed on every node
     environment: {GREETING: 'hello ${WHO:-world}'}
-    volumes: ['tally-data:/data']       # the service finds it in $FLOCKER_VOLUME
+    volumes: ['tally-data:/data']       # the path is in $FLOCKER_VOLUME
     x-flocker:
-      health: /healthz                  # it listens on $HOST:$PORT
+      health: /healthz                  # the service listens on $HOST:$PORT
       routes: ['http://tally.example.com']
 volumes:
   tally-data:
@@ -31,8 +31,8 @@ pub(in crate::cli) const CONTAINERS: &str = "\
 services:
   web:
     image: nginx:1.27
-    links: [cache]                      # it reaches cache:6379
-    deploy: {replicas: 4}               # they take turns
+    links: [cache]                      # connects to cache:6379
+    deploy: {replicas: 4}               # requests are load-balanced
     x-flocker: {health: /, routes: ['http://www.example.com']}
   cache:
     image: redis:7
@@ -43,22 +43,24 @@ volumes:
 ";
 
 pub(in crate::cli) const DEPLOY: &str = "\
-Makes services, volumes and routes what a file says, and tells what was created, changed or left. \
-What the file does not name is left alone, and the same file twice changes nothing.
+Creates or updates the services, volumes and routes in a file, and reports what was created, \
+changed or left unchanged. Anything not in the file is left alone, and deploying the same file \
+again changes nothing.
 
-With --plan it changes nothing and shows what it would do, setting by setting: before and after. \
-Values of variables that look like secrets are not shown. With --wait it goes on until each service \
-of the file answers, and if that takes too long says what stands in the way.
+With --plan, changes nothing and shows the old and new value of each setting that would change. \
+Values of variables that look like secrets are hidden. With --wait, waits until every service in \
+the file is ready, and reports the cause on timeout.
 
-The file is a Compose file, with 'x-flocker' for what Compose lacks. It is loaded as Docker Compose loads it: \
-compose.yaml or docker-compose.yml with its override file unless files are named, variables from the shell and \
-from .env, profiles, 'extends' and 'include'. One run lists every problem. A key without effect gets a note; one \
-that cannot be honoured is an error, and nothing is changed. With --check the files are only loaded.
+The file is a Compose file, with Flocker's extensions under 'x-flocker'. It is loaded as in \
+Docker Compose: compose.yaml or docker-compose.yml and its override file by default, with \
+variables from the shell and .env, profiles, 'extends' and 'include'. All problems are reported \
+in one run. An ignored key produces a note; an unsupported key is an error, and nothing is \
+changed. With --check, the files are only loaded.
 
-A service with 'build' is built first, by the 'docker' command and in the Docker that it uses. That must be the \
-Docker of a node.
+A service with 'build' is built first with the 'docker' command, which must be connected to the \
+Docker daemon of a node.
 
-The application.yml of Flocker's first version is read too, with its deployment.yml as the second file.";
+Flocker 1's application.yml is also accepted, with its deployment.yml as the second file.";
 
 /// The keys that mean what they mean to Docker Compose, and those that are refused.
 const COMPOSE: &str = "\
@@ -73,9 +75,9 @@ docs/DEPLOYING.md lists every key.
 
 pub(in crate::cli) fn deploy() -> String {
     let mut text = format!(
-        "A file that works as it is:\n\n{PROCESS}\nThe same with containers, on nodes that have Docker:\n\n\
-         {CONTAINERS}\n{COMPOSE}\nWhat stands in brackets holds without the key. Times have units, such as 500ms, 10s or \
-         1m30s.\n\n"
+        "A complete example:\n\n{PROCESS}\nAn example with containers, for nodes that have \
+         Docker:\n\n{CONTAINERS}\n{COMPOSE}\nDefaults are shown in brackets. Durations need a \
+         unit, such as 500ms, 10s or 1m30s.\n\n"
     );
     for group in keys::ALL.iter().flat_map(|known| known.groups()) {
         tell(&mut text, group);
@@ -83,12 +85,15 @@ pub(in crate::cli) fn deploy() -> String {
     text.push_str(&page(
         &[
             ("Deploy the project in this directory:", "flocker deploy"),
-            ("Merge files, under a name:", "flocker deploy -f compose.yaml -f live.yaml -p shop"),
-            ("List the problems, without an agent:", "flocker deploy --check"),
+            (
+                "Merge files and set the project name:",
+                "flocker deploy -f compose.yaml -f live.yaml -p shop",
+            ),
+            ("Validate the files without an agent:", "flocker deploy --check"),
             ("Deploy a file:", "flocker deploy shop.yaml"),
-            ("What would it change?", "flocker deploy shop.yaml --plan"),
-            ("In a script, until all of it works:", "flocker deploy shop.yaml --wait --timeout 2m"),
-            ("With a variable filled in:", "VERSION=7 flocker deploy shop.yaml"),
+            ("Preview the changes:", "flocker deploy shop.yaml --plan"),
+            ("Wait until all services are ready:", "flocker deploy shop.yaml --wait --timeout 2m"),
+            ("Set a variable:", "VERSION=7 flocker deploy shop.yaml"),
         ],
         &[NoAgent, TimedOut, CannotPlace, BadManifest, FileMissing, Changes],
     ));

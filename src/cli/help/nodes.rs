@@ -4,70 +4,76 @@ use super::page;
 use crate::api::ErrorCode::{NoAgent, NotFound, NotPermitted};
 
 pub(in crate::cli) const TOKEN_CREATE: &str = "\
-Makes a join token and prints the command to run on a new node. The token pins this cluster's \
-certificate authority and carries a secret: whoever has it can join until it expires, and a node \
-of the mesh is as good as root on all of them.
+Creates a join token and prints the command to run on a new node. The token pins this cluster's \
+certificate authority and contains a secret. Anyone who has it can join until it expires, and \
+every node effectively has root access to all others.
 
-A token is good for any number of nodes and at any node, until it expires or is revoked. With --uses \
-it is for so many nodes, and then only the node that made it admits with it: nobody can count across \
-a network that is split. While that node is down, such a token waits.
+By default, any node accepts the token, any number of times, until it expires or is revoked. With \
+--uses, the number of joins is limited and only the node that created the token accepts it, \
+because uses cannot be counted across a network partition. Such a token cannot be used while that \
+node is down.
 
-With --region or --name, whoever joins takes these, and is refused if it asks for others.";
+With --region or --name, the joining node gets these values, and is refused if it requests \
+different ones.";
 
 pub(in crate::cli) const TOKEN_LS: &str = "\
-Lists the join tokens that still admit, the newest first; with --all those as well that expired, were \
-used up or revoked within the last day. Their secrets are never shown. A token that is blocked was \
-given too many wrong proofs at the node that you ask; other nodes still take it.
+Lists valid join tokens, newest first. With --all, also lists tokens that expired, were used up \
+or were revoked within the last day. Token secrets are never shown. A blocked token has had too \
+many failed authentication attempts on the queried node; other nodes still accept it.
 
-With -q it prints their ids, one a line.";
+With -q, prints only the ids, one per line.";
 
 pub(in crate::cli) const TOKEN_REVOKE: &str = "\
-Revokes join tokens, all that are named or none. Each node refuses them as soon as it hears of it, \
-which takes a second or so; a node that is cut off hears of it later. A revoked token can't be made \
-good again.
+Revokes join tokens: either all of the given tokens or none. Each node rejects them once the \
+revocation reaches it, normally within about a second, or later if the node is partitioned. A \
+revocation cannot be undone.
 
-A node that has joined with a token stays: 'flocker node show NODE' says which token a node came \
-with, and 'flocker node rm' removes it.";
+Nodes that have already joined stay in the cluster: 'flocker node show NODE' shows which token a \
+node used, and 'flocker node rm' removes the node.";
 
 pub(in crate::cli) const NODE_LS: &str = "\
-Lists the nodes by region: whether each lives, for how long, which version it runs. With -o wide its \
-addresses, its count of starts, its labels and its id; with --all the removed ones as well. With -q \
-it prints their names, one a line.";
+Lists nodes by region with their state, time in that state and version. -o wide adds addresses, \
+start count, labels and id; --all includes removed nodes. With -q, prints only the names, one per \
+line.";
 
 pub(in crate::cli) const NODE_SHOW: &str = "\
-Shows what is known of one node, how it came in, the volumes that it is master of, holds a copy of or \
-votes for, and what its removal would mean.";
+Shows the details of a node: how it joined, the volumes for which it is master, replica or voter, \
+and the consequences of removing it.";
 
 pub(in crate::cli) const NODE_RM: &str = "\
-Removes a node from the cluster, for ever. Every node that hears of it drops its connections to the \
-removed one and refuses new ones; the tokens that it made are void; its name is free. The removed \
-node stops its services and says why, but destroys nothing. It can't come back under its old state: \
-to use the machine again, move its state folder away and join it as a new node.
+Permanently removes a node from the cluster. The other nodes close their connections to it and \
+refuse new ones, the tokens that it created become invalid, and its name is released. The removed \
+node stops its services and reports why, but deletes no data. It cannot rejoin with its old \
+state: to reuse the machine, move its state directory away and join it as a new node.
 
-Use it for a node that is gone for good, or that was stolen. For one that is only down there is \
-nothing to do: it comes back by itself. Stop the agent of a live one first, which hands its services \
-over. --force removes one that lives all the same, or that is the master of a volume, or without \
-whose vote a volume has no master.
+Use this command for a node that is permanently lost or was stolen. A node that is only down \
+rejoins automatically. To remove a live node, stop its agent first, which moves its services to \
+other nodes. --force removes a node even if it is live, is the master of a volume, or has a vote \
+that a volume needs to keep a master.
 
-A node has held the authority's key, so one that was broken into may admit itself anew: see \
-docs/SECURITY.md.
+Nodes hold the certificate authority's key, so a compromised node may be able to readmit itself: \
+see docs/SECURITY.md.
 
-It asks for the node's name first, unless --yes is given.";
+Prompts for the node's name unless --yes is given.";
 
 pub(in crate::cli) const NODE_LABEL: &str = "\
-Sets labels of a node, or takes them away. Placement rules can test them, and a service moves \
-off a node that no longer meets its constraints. Edits of different labels at the same time on different nodes all count.
+Sets or removes node labels. Placement rules can match labels, and a service moves off a node \
+that no longer meets its constraints. Concurrent edits of different labels on different nodes are \
+merged.
 
-A label's name has 1 to 63 of a-z, 0-9, '-', '.' and '/'; its value at most 128 bytes. A node has at \
-most 64.";
+A label name has 1 to 63 characters from a-z, 0-9, '-', '.' and '/'; a value has at most 128 \
+bytes. A node can have up to 64 labels.";
 
 pub(in crate::cli) fn token_create() -> String {
     page(
         &[
-            ("Let a machine join within the hour:", "flocker token create"),
-            ("Only what '--join' takes, good for a day:", "flocker token create --expires 1d -q"),
+            ("Create a token valid for an hour:", "flocker token create"),
             (
-                "For exactly three machines of a new region:",
+                "Print only the value for '--join', valid for a day:",
+                "flocker token create --expires 1d -q",
+            ),
+            (
+                "Admit exactly three machines to a new region:",
                 "flocker token create --uses 3 --region us --note 'rack 7'",
             ),
         ],
@@ -78,8 +84,8 @@ pub(in crate::cli) fn token_create() -> String {
 pub(in crate::cli) fn token_ls() -> String {
     page(
         &[
-            ("Which tokens are out?", "flocker token ls"),
-            ("With those that ended lately:", "flocker token ls --all"),
+            ("List valid tokens:", "flocker token ls"),
+            ("Include recently ended tokens:", "flocker token ls --all"),
         ],
         &[NoAgent],
     )
@@ -88,8 +94,8 @@ pub(in crate::cli) fn token_ls() -> String {
 pub(in crate::cli) fn token_revoke() -> String {
     page(
         &[
-            ("Revoke one by the end of its id:", "flocker token revoke 5be1a3f9"),
-            ("Revoke all:", "flocker token revoke $(flocker token ls -q)"),
+            ("Revoke a token by the end of its id:", "flocker token revoke 5be1a3f9"),
+            ("Revoke all tokens:", "flocker token revoke $(flocker token ls -q)"),
         ],
         &[NoAgent, NotFound],
     )
@@ -98,8 +104,8 @@ pub(in crate::cli) fn token_revoke() -> String {
 pub(in crate::cli) fn node_ls() -> String {
     page(
         &[
-            ("Who is there?", "flocker node ls"),
-            ("With addresses, starts and labels:", "flocker node ls -o wide"),
+            ("List nodes:", "flocker node ls"),
+            ("Include addresses, start counts and labels:", "flocker node ls -o wide"),
         ],
         &[NoAgent],
     )
@@ -108,8 +114,8 @@ pub(in crate::cli) fn node_ls() -> String {
 pub(in crate::cli) fn node_show() -> String {
     page(
         &[
-            ("What is on a node?", "flocker node show eu-2"),
-            ("For a program:", "flocker node show eu-2 --json"),
+            ("Show a node:", "flocker node show eu-2"),
+            ("Print as JSON:", "flocker node show eu-2 --json"),
         ],
         &[NoAgent, NotFound],
     )
@@ -118,9 +124,9 @@ pub(in crate::cli) fn node_show() -> String {
 pub(in crate::cli) fn node_rm() -> String {
     page(
         &[
-            ("What would it mean?", "flocker node rm eu-2 --dry-run"),
-            ("Remove a node that is gone for good:", "flocker node rm eu-2"),
-            ("Remove one that was stolen, in a script:", "flocker node rm eu-2 --force --yes"),
+            ("Preview the consequences:", "flocker node rm eu-2 --dry-run"),
+            ("Remove a permanently lost node:", "flocker node rm eu-2"),
+            ("Remove a stolen node without prompting:", "flocker node rm eu-2 --force --yes"),
         ],
         &[NoAgent, NotFound, NotPermitted],
     )
@@ -130,7 +136,7 @@ pub(in crate::cli) fn node_label() -> String {
     page(
         &[
             ("Set two labels:", "flocker node label eu-2 rack=r7 disk=ssd"),
-            ("Take one away:", "flocker node label eu-2 rack-"),
+            ("Remove a label:", "flocker node label eu-2 rack-"),
         ],
         &[NoAgent, NotFound],
     )

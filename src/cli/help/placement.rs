@@ -4,35 +4,36 @@ use super::page;
 use crate::api::ErrorCode::{CannotPlace, NoAgent, NotFound, TimedOut};
 
 pub(in crate::cli) const NODE_DRAIN: &str = "\
-Moves every service off the nodes, and waits until they are empty (10 minutes, or --timeout). \
-Services with a volume make a planned move; others start elsewhere before they stop. The nodes keep \
-their replicas, votes and global services, and still forward requests.
+Moves all services off the nodes and waits until they are empty (10 minutes, or --timeout). \
+Services with a volume make a planned move; others start elsewhere before they stop. The nodes \
+keep their replicas, votes and global services, and still forward requests.
 
-If something has no other place, the command names it and changes nothing. Otherwise the nodes are \
-marked, and the drain continues without the command. The mark outlasts restarts, until 'flocker node \
-undrain'. See docs/PLACEMENT.md.";
+If a service cannot be placed elsewhere, the command reports it and changes nothing. Otherwise \
+the nodes are marked, and the drain continues even if the command exits. The mark persists across \
+restarts until 'flocker node undrain'. See docs/PLACEMENT.md.";
 
 pub(in crate::cli) const NODE_UNDRAIN: &str = "\
-Ends a drain or a cordon. The services that a drain for maintenance moved away return in the \
-background, unless they were moved by hand since.";
+Ends a drain or cordon. Services moved by a maintenance drain return in the background, unless \
+they have been moved manually since.";
 
 pub(in crate::cli) const NODE_CORDON: &str = "\
-Marks nodes so that they get no new service, replica or vote. What they run stays. A cordoned node \
-still takes over in a failover if no other node can. 'flocker node undrain' removes the mark.";
+Marks nodes so that they get no new services, replicas or votes. Running services stay. A \
+cordoned node still takes over in a failover if no other node can. 'flocker node undrain' removes \
+the mark.";
 
 pub(in crate::cli) const REBALANCE: &str = "\
-Moves services with volumes to the nodes that they prefer, and evens out their number among the nodes \
-of each region. Moves are made one at a time, each with its reason.
+Moves services with volumes to their preferred nodes, and spreads them evenly across the nodes of \
+each region. Moves run one at a time, and each is listed with its reason.
 
-With --mode it only sets what a node does under lasting CPU or memory pressure: nothing (off), name \
-the move that would help (advise, the default), or make that move (auto). See docs/PLACEMENT.md.";
+With --mode, only sets how a node reacts to sustained CPU or memory pressure: do nothing (off), \
+recommend a move (advise, the default), or make that move (auto). See docs/PLACEMENT.md.";
 
 pub(in crate::cli) fn node_drain() -> String {
     page(
         &[
-            ("See what would move:", "flocker node drain eu-2 --dry-run"),
-            ("Empty a node before a reboot:", "flocker node drain eu-2"),
-            ("Empty two nodes for good:", "flocker node drain eu-2 eu-3 --for-removal"),
+            ("Preview the moves:", "flocker node drain eu-2 --dry-run"),
+            ("Drain a node before a reboot:", "flocker node drain eu-2"),
+            ("Drain two nodes for removal:", "flocker node drain eu-2 eu-3 --for-removal"),
         ],
         &[NoAgent, NotFound, TimedOut, CannotPlace],
     )
@@ -50,9 +51,9 @@ pub(in crate::cli) fn node_cordon() -> String {
 pub(in crate::cli) fn rebalance() -> String {
     page(
         &[
-            ("See what would move, and the nodes' advice:", "flocker rebalance --dry-run"),
-            ("Give a new node its share:", "flocker rebalance"),
-            ("Let nodes relieve themselves:", "flocker rebalance --mode auto"),
+            ("Preview the moves and the nodes' recommendations:", "flocker rebalance --dry-run"),
+            ("Rebalance after adding a node:", "flocker rebalance"),
+            ("Move services automatically under pressure:", "flocker rebalance --mode auto"),
         ],
         &[NoAgent, TimedOut, CannotPlace],
     )

@@ -4,23 +4,27 @@ use super::page;
 use crate::api::ErrorCode::{Busy, FileMissing, NoAgent, NotFound, TimedOut};
 
 pub(in crate::cli) const PS: &str = "\
-Lists the services of a Compose project under their names in the mesh. With -q it prints the names \
-only, one a line. 'flocker service ls' lists the services of all projects.";
+Lists the services of a Compose project by their names in the mesh. With -q, prints only the \
+names, one per line. 'flocker service ls' lists the services of all projects.";
 
 pub(in crate::cli) const PROJECT_LOGS: &str = "\
-Prints the logs of a Compose project's services, each line after the name of its service. The log of \
-each comes from the node that runs it; 'flocker service logs --node' reads that of another node.";
+Prints the logs of a Compose project's services, prefixing each line with the service name. Each \
+log comes from the node that runs the service; use 'flocker service logs --node' to read another \
+node's log.";
 
 pub(in crate::cli) const DOWN: &str = "\
-Stops and removes the services of a Compose project, with their routes. Its volumes and secrets stay, \
-and the next 'flocker deploy' of the project uses them again.
+Stops and removes the services and routes of a Compose project. Its volumes and secrets are kept, \
+and the next 'flocker deploy' of the project reuses them.
 
-With --volumes the volumes go to the trash, from where 'flocker volume undelete' restores them for a \
-week.";
+With --volumes, the volumes are moved to the trash, where 'flocker volume undelete' can restore \
+them for a week.";
 
 pub(in crate::cli) fn ps() -> String {
     page(
-        &[("The project in this directory:", "flocker ps"), ("Another one:", "flocker ps -p shop")],
+        &[
+            ("List the project in this directory:", "flocker ps"),
+            ("List another project:", "flocker ps -p shop"),
+        ],
         &[NoAgent, NotFound, FileMissing],
     )
 }
@@ -28,8 +32,8 @@ pub(in crate::cli) fn ps() -> String {
 pub(in crate::cli) fn project_logs() -> String {
     page(
         &[
-            ("All services of the project here:", "flocker logs"),
-            ("Follow one:", "flocker logs -f web"),
+            ("Show the logs of the project in this directory:", "flocker logs"),
+            ("Follow one service:", "flocker logs -f web"),
         ],
         &[NoAgent, NotFound, FileMissing],
     )
@@ -39,7 +43,7 @@ pub(in crate::cli) fn down() -> String {
     page(
         &[
             ("Remove the services and keep the data:", "flocker down"),
-            ("Remove the data too, in a script:", "flocker down -p shop --volumes --yes"),
+            ("Also remove the data, without prompting:", "flocker down -p shop --volumes --yes"),
         ],
         &[NoAgent, NotFound, TimedOut, FileMissing, Busy],
     )

@@ -6,44 +6,45 @@ use crate::api::ErrorCode::{
 };
 
 pub(in crate::cli) const CONTEXT_ADD: &str = "\
-A context names a cluster and lists some of its nodes. Commands reach the first node that answers, \
-through 'ssh'. The account must be root, or be allowed to run sudo without a password.
+A context names a cluster and lists some of its nodes. Commands connect with 'ssh' to the first \
+node that responds. The account must be root or have passwordless sudo.
 
-Each node is contacted once, to check that all belong to one cluster.";
+Each node is contacted once, to check that all belong to the same cluster.";
 
 pub(in crate::cli) const NODE_ADD: &str = "\
 Sets up a machine over SSH: checks it, installs flocker and its systemd unit, and joins it to the \
-current context's cluster. With no context and no local agent, or with --create, it creates a \
-cluster and a context. A machine that is a member already is left as it is.
+current context's cluster. With --create, or if there is no context and no local agent, creates a \
+cluster and a context. A machine that is already a member is left unchanged.
 
-The account must be root, or be allowed to run sudo without a password. Docker is not installed.";
+The account must be root or have passwordless sudo. This command does not install Docker.";
 
 pub(in crate::cli) const DOCTOR: &str = "\
-Checks the cluster (links between nodes in both directions, versions, storage) and machines (agent, \
-Docker, clock, MTU, firewall), and says how to fix each finding. It changes nothing.
+Checks the cluster (connectivity in both directions, versions, storage) and its machines (agent, \
+Docker, clock, MTU, firewall), and suggests a fix for each problem. Changes nothing.
 
-With a context it checks each machine that the context lists; otherwise this one.";
+With a context, checks every machine in the context; otherwise checks this machine.";
 
 pub(in crate::cli) const CONFIG_SHOW: &str = "\
-Shows the options of 'flocker up' as the configuration file, the environment and the defaults give \
-them. Flags of a running agent are not included.
+Shows the options of 'flocker up' as set by the configuration file, the environment and the \
+defaults. Flags of a running agent are not included.
 
-The file has one 'NAME = VALUE' a line, where NAME is a flag of 'flocker up' without its dashes.";
+The file has one 'NAME = VALUE' per line, where NAME is a flag of 'flocker up' without the \
+leading dashes.";
 
 pub(in crate::cli) fn context_add() -> String {
     let example = "flocker context add prod root@10.0.0.1 root@10.0.0.2";
-    page(&[("Two nodes of one cluster:", example)], &[NoAgent, NotPermitted])
+    page(&[("Add a cluster with two nodes:", example)], &[NoAgent, NotPermitted])
 }
 
 pub(in crate::cli) fn context_ls() -> String {
-    page(&[("Which cluster do commands use?", "flocker context ls")], &[])
+    page(&[("Show the current context:", "flocker context ls")], &[])
 }
 
 pub(in crate::cli) fn context_use() -> String {
     page(
         &[
-            ("From now on:", "flocker context use prod"),
-            ("For one command:", "flocker --context staging status"),
+            ("Switch to a context:", "flocker context use prod"),
+            ("Use a context for one command:", "flocker --context staging status"),
         ],
         &[NotFound],
     )
@@ -52,8 +53,8 @@ pub(in crate::cli) fn context_use() -> String {
 pub(in crate::cli) fn context_rm() -> String {
     page(
         &[
-            ("A context:", "flocker context rm staging"),
-            ("One of its nodes:", "flocker context rm prod root@10.0.0.2"),
+            ("Remove a context:", "flocker context rm staging"),
+            ("Remove one of its nodes:", "flocker context rm prod root@10.0.0.2"),
         ],
         &[NotFound],
     )
@@ -62,9 +63,12 @@ pub(in crate::cli) fn context_rm() -> String {
 pub(in crate::cli) fn node_add() -> String {
     page(
         &[
-            ("The first node of a new cluster:", "flocker node add root@10.0.0.1 --create prod"),
-            ("Another node:", "flocker node add ubuntu@10.0.0.2 --region eu"),
-            ("One that only votes:", "flocker node add root@10.0.0.3 -- --witness"),
+            (
+                "Set up the first node of a new cluster:",
+                "flocker node add root@10.0.0.1 --create prod",
+            ),
+            ("Add another node:", "flocker node add ubuntu@10.0.0.2 --region eu"),
+            ("Add a witness:", "flocker node add root@10.0.0.3 -- --witness"),
         ],
         &[NoAgent, TimedOut, NotPermitted, FileMissing],
     )

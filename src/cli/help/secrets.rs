@@ -4,30 +4,33 @@ use super::page;
 use crate::api::ErrorCode::{Busy, FileMissing, NoAgent, NotFound, NotPermitted};
 
 pub(in crate::cli) const SECRET_SET: &str = "\
-Gives a secret its value: a password, a key, a certificate, up to 24 KiB. Every node keeps it encrypted, \
-and nothing prints it. Services that name it in 'secrets' of their deployment file read it from a file \
-in memory.
+Sets the value of a secret, such as a password, key or certificate, of up to 24 KiB. Every node \
+stores it encrypted, and no command prints it. Services that list it under 'secrets' in their \
+deployment file read it from an in-memory file.
 
-Without --file the value is what the standard input holds, byte for byte; at a keyboard it is typed \
-unseen, in one line. Services that read the secret are restarted when it gets another value.";
+Without --file, the value is read from standard input, byte for byte; on a terminal, it is read \
+as one line without echo. Services that use the secret are restarted when its value changes.";
 
 pub(in crate::cli) const SECRET_LS: &str = "\
-Lists the secrets: since when each has its value, and which services read it. Values are never shown. \
-With -q it prints their names, one a line.";
+Lists secrets, when each was last set, and the services that use it. Values are never shown. With \
+-q, prints only the names, one per line.";
 
 pub(in crate::cli) const SECRET_RM: &str = "\
-Removes a secret everywhere, at nodes that are away once they are back. One that a service reads stays: \
-deploy the service without it first.";
+Removes a secret from all nodes; offline nodes remove it when they return. A secret in use cannot \
+be removed: deploy the service without it first.";
 
 pub(in crate::cli) fn secret_set() -> String {
     page(
         &[
             ("Type a password:", "flocker secret set db_password"),
             (
-                "Make one that nobody has to know:",
+                "Generate a random password:",
                 "openssl rand -hex 24 | flocker secret set db_password",
             ),
-            ("From a file:", "flocker secret set tls_key --file /etc/ssl/private/shop.key"),
+            (
+                "Read the value from a file:",
+                "flocker secret set tls_key --file /etc/ssl/private/shop.key",
+            ),
         ],
         &[NoAgent, NotPermitted, FileMissing],
     )
@@ -35,11 +38,11 @@ pub(in crate::cli) fn secret_set() -> String {
 
 pub(in crate::cli) fn secret_ls() -> String {
     page(
-        &[("Who reads what?", "flocker secret ls"), ("For a program:", "flocker secret ls --json")],
+        &[("List secrets:", "flocker secret ls"), ("Print as JSON:", "flocker secret ls --json")],
         &[NoAgent],
     )
 }
 
 pub(in crate::cli) fn secret_rm() -> String {
-    page(&[("Remove one:", "flocker secret rm db_password")], &[NoAgent, NotFound, Busy])
+    page(&[("Remove a secret:", "flocker secret rm db_password")], &[NoAgent, NotFound, Busy])
 }

@@ -4,126 +4,137 @@ use super::page;
 use crate::api::ErrorCode::{Busy, CannotPlace, Fenced, NoAgent, NotFound};
 
 pub(in crate::cli) const VOLUME_CREATE: &str = "\
-Makes an empty volume, placed and copied as wanted. A service that is deployed later can use it: \
-name it in the deployment file. What is not said is as usual: one copy beside the master in its \
-region and one in another, a snapshot every 5 s if something changed.";
+Creates an empty volume, placed and replicated according to its policy. To use it in a service, \
+name it in the deployment file. The defaults are one replica in the master's region, one in \
+another region, and a snapshot every 5 s if data has changed.";
 
 pub(in crate::cli) const VOLUME_SHOW: &str = "\
-Shows how a volume is kept, who leads it, what runs with it, and how much room it takes on each \
-node.";
+Shows a volume's policy, master and service, and its disk usage on each node.";
 
 pub(in crate::cli) const VOLUME_SET: &str = "\
-Changes how a volume is kept while it is in use. What is not said stays. Its master makes the \
-change; if it can't be reached the change waits, and 'flocker pending ls' shows it. Copies are \
-added and given up by themselves afterwards. A later 'flocker deploy' changes only what its file \
-says.";
+Changes a volume's policy while it is in use. Unspecified settings are unchanged. The master \
+applies the change; if it is unreachable, the change is queued and shown by 'flocker pending ls'. \
+Replicas are then added or removed automatically. A later 'flocker deploy' changes only the \
+settings in its file.";
 
 pub(in crate::cli) const VOLUME_SCRUB: &str = "\
-Has each node with a copy read the same snapshot whole, and compares what they find. What is \
-damaged is mended from sound copies. It happens by itself once a week; disks are read at 32 MiB a \
-second at most, so that services do not suffer. If it takes long it goes on without you: 'flocker \
-volume show' tells what came of it.";
+Reads the same snapshot in full on every replica and compares the results. Damaged data is \
+repaired from healthy replicas. A scrub also runs automatically once a week. Reads are limited to \
+32 MiB/s to protect services. A long scrub continues in the background; 'flocker volume show' \
+shows the result.";
 
 pub(in crate::cli) const VOLUME_RESIZE: &str = "\
-Sets a volume's size limit, larger or smaller than before, or takes it away. Whether writes \
-beyond it fail depends on where volumes are kept: plain folders only record it.";
+Raises, lowers or removes a volume's size limit. Enforcement depends on the storage backend: with \
+plain directories, the limit is only recorded.";
 
 pub(in crate::cli) const VOLUME_RM: &str = "\
-Puts a volume into the trash with all its copies, snapshots and branches. Its name is free at \
-once. 'flocker volume undelete' brings it back until its time is over; then it is gone for good. \
-Refused while a service uses it. Asks first, unless --yes is given.";
+Moves a volume to the trash with all its replicas, snapshots and branches. Its name is released \
+immediately. 'flocker volume undelete' can restore it until the retention period ends; then it is \
+permanently deleted. A volume used by a service cannot be removed. Prompts for confirmation \
+unless --yes is given.";
 
 pub(in crate::cli) const VOLUME_UNDELETE: &str = "\
-Takes a volume out of the trash, as it was. If another has its name by now, give it a new one.";
+Restores a volume from the trash. If its name has been reused, specify a new one.";
 
 pub(in crate::cli) const VOLUME_CLONE: &str = "\
-Makes new volumes of a volume's newest snapshot, or of any other or of a branch named after an \
-'@'. It copies nothing on the node that holds the snapshot; the copies that the new volume's \
-policy asks for are made afterwards. Each clone is a volume of its own. What is not said of how \
-it is kept is as for the first.";
+Creates volumes from a volume's newest snapshot, or from the snapshot or branch named after '@'. \
+No data is copied on the node that holds the snapshot; the replicas required by the new volume's \
+policy are created afterwards. Each clone is an independent volume. Unspecified policy settings \
+are inherited from the source.";
 
 pub(in crate::cli) const VOLUME_DIFF: &str = "\
-Lists the files in which a branch differs from the volume's newest snapshot: '+' is in the branch \
-alone, '-' in the volume alone, '~' is another in the branch. Files are compared by size and \
-time, or by content where the storage knows it.";
+Lists the files that differ between a branch and the volume's newest snapshot: '+' is only in the \
+branch, '-' is only in the volume, and '~' is modified. Files are compared by size and time, or \
+by content if the storage backend supports it.";
 
 pub(in crate::cli) const BRANCH_LS: &str = "\
-Lists branches: states of a volume that left its main line and were kept. One called tail-... or \
-diverged-... holds writes that had not been replicated when another node took over; one called \
-before-... is what a volume was before it was taken back. A branch stays until someone drops it.";
+Lists branches: saved states of a volume that diverged from its main history. A branch named \
+tail-... or diverged-... holds writes that had not been replicated when another node took over; \
+one named before-... holds the state before a rollback. Branches are kept until you drop them.";
 
 pub(in crate::cli) const BRANCH_SHOW: &str = "\
-Shows what a branch is, where it is kept, and the commands that compare it, bring files of it \
-back, make a volume of it, or drop it.";
+Shows a branch's origin and location, and the commands to compare it, restore files from it, \
+clone it or drop it.";
 
 pub(in crate::cli) const BRANCH_DROP: &str = "\
-Drops a branch on every node that keeps it. What only it had is gone for good. Asks first, unless \
---yes is given.";
+Deletes a branch from every node that holds it. Data that exists only in the branch is \
+permanently lost. Prompts for confirmation unless --yes is given.";
 
 pub(in crate::cli) const SNAPSHOT_LS: &str = "\
-Lists the snapshots of a volume's main line, the newest first, with the nodes that hold each. A \
-snapshot is called by its time (2026-11-27T10:15, in UTC: the state at the end of that minute), \
-by its age ('10m ago'), as it is listed (3/17), by the first letters of its id, or 'newest'; a \
-branch by its name.";
+Lists the snapshots in a volume's main history, newest first, with the nodes that hold each.
+
+Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
+age ('10m ago'), as listed (3/17), by a prefix of its id, or as 'newest'. Specify a branch by \
+name.";
 
 pub(in crate::cli) const SNAPSHOT_CREATE: &str = "\
-Takes a snapshot now, if anything changed since the newest one. It is replicated and thinned out \
-like any other.";
+Takes a snapshot now, if data has changed since the last one. It is replicated and pruned like \
+any other snapshot.";
 
 pub(in crate::cli) const SNAPSHOT_RM: &str = "\
-Removes a snapshot from every node that holds it, and gives its room back. The newest one stays, \
-and so does one that a copy still needs to catch up. A node that does not answer keeps it, and is \
-named: repeat it once that node is back. Asks first, unless --yes is given. A snapshot is called \
-by its time (2026-11-27T10:15, in UTC: the state at the end of that minute), by its age ('10m \
-ago'), as it is listed (3/17), or by the first letters of its id. A branch goes with 'flocker \
+Removes a snapshot from every node that holds it, and frees its space. The newest snapshot cannot \
+be removed, nor can one that a replica needs to catch up. Nodes that do not respond keep the \
+snapshot and are listed: repeat the command when they are back. Prompts for confirmation unless \
+--yes is given.
+
+Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
+age ('10m ago'), as listed (3/17), or by a prefix of its id. To remove a branch, use 'flocker \
 volume branch drop'.";
 
 pub(in crate::cli) const SNAPSHOT_DIFF: &str = "\
-Lists the files that were added (+), removed (-) or changed (~) from one snapshot to another, \
-with their sizes. A snapshot is called by its time (2026-11-27T10:15, in UTC: the state at the \
-end of that minute), by its age ('10m ago'), as it is listed (3/17), by the first letters of its \
-id, or 'newest'; a branch by its name.";
+Lists the files added (+), removed (-) or changed (~) between two snapshots, with their sizes.
+
+Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
+age ('10m ago'), as listed (3/17), by a prefix of its id, or as 'newest'. Specify a branch by \
+name.";
 
 pub(in crate::cli) const SNAPSHOT_BROWSE: &str = "\
-Lists what a folder of a snapshot holds, or prints a file of it, from whatever node that has it. \
-Links are shown, never followed. A snapshot is called by its time (2026-11-27T10:15, in UTC: the \
-state at the end of that minute), by its age ('10m ago'), as it is listed (3/17), by the first \
-letters of its id, or 'newest'; a branch by its name.";
+Lists a directory or prints a file in a snapshot, from any node that holds it. Symbolic links are \
+shown but never followed.
+
+Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
+age ('10m ago'), as listed (3/17), by a prefix of its id, or as 'newest'. Specify a branch by \
+name.";
 
 pub(in crate::cli) const SNAPSHOT_RESTORE: &str = "\
-Puts a file or a folder of a snapshot back into the volume while its service runs. Nothing is \
-overwritten: what is there now is kept beside it, under its name with .before-... and the time. \
-With --to it is written to a new path of the agent's machine instead, and the volume is left \
-alone. A snapshot is called by its time (2026-11-27T10:15, in UTC: the state at the end of that \
-minute), by its age ('10m ago'), as it is listed (3/17), by the first letters of its id, or \
-'newest'; a branch by its name.";
+Restores a file or directory from a snapshot into the volume while its service runs. Nothing is \
+overwritten: the current version is kept next to it, with .before-... and the time added to its \
+name. With --to, writes to a new path on the agent's machine instead and leaves the volume \
+unchanged.
+
+Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
+age ('10m ago'), as listed (3/17), by a prefix of its id, or as 'newest'. Specify a branch by \
+name.";
 
 pub(in crate::cli) const SNAPSHOT_MOUNT: &str = "\
-Shows a whole snapshot or branch at an empty folder of the agent's machine, so that any program can \
-read it: nothing is copied, and nothing in it can be changed. It may be on another node. It goes with \
-'flocker snapshot unmount', and with the agent. It needs /dev/fuse; for an agent that is not root, \
-Debian's package fuse3 as well. A snapshot is called by its time (2026-11-27T10:15, in UTC: the \
-state at the end of that minute), by its age ('10m ago'), as it is listed (3/17), by the first \
-letters of its id, or 'newest'; a branch by its name.";
+Mounts a snapshot or branch read-only on an empty directory of the agent's machine. No data is \
+copied, and the snapshot may be on another node. The mount lasts until 'flocker snapshot unmount' \
+or until the agent stops. Requires /dev/fuse and, if the agent is not root, Debian's fuse3 \
+package.
+
+Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
+age ('10m ago'), as listed (3/17), by a prefix of its id, or as 'newest'. Specify a branch by \
+name.";
 
 pub(in crate::cli) const SNAPSHOT_UNMOUNT: &str = "\
-Takes away what 'flocker snapshot mount' shows at a folder. The folder stays, empty. A program that \
-still has a file of it open may read on.";
+Unmounts a snapshot mounted with 'flocker snapshot mount'. The empty directory remains. Programs \
+can continue to read files that they have open.";
 
 pub(in crate::cli) const SNAPSHOT_ROLLBACK: &str = "\
-Takes a whole volume back to a snapshot. Its service is stopped for it and started again; \
-requests wait meanwhile. What the volume was before is kept as a branch called before-... with \
-the time, so that this can be taken back as well. Asks first, unless --yes is given. A snapshot \
-is called by its time (2026-11-27T10:15, in UTC: the state at the end of that minute), by its age \
-('10m ago'), as it is listed (3/17), by the first letters of its id, or 'newest'; a branch by its \
+Rolls a whole volume back to a snapshot. Its service is stopped and restarted, and requests are \
+held in the meantime. The previous state is kept as a branch named before-... with the time, so \
+the rollback can be undone. Prompts for confirmation unless --yes is given.
+
+Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
+age ('10m ago'), as listed (3/17), by a prefix of its id, or as 'newest'. Specify a branch by \
 name.";
 
 pub(in crate::cli) fn volume_create() -> String {
     page(
         &[
-            ("A volume with room for 20 GiB:", "flocker volume create pg --size 20GiB"),
+            ("Create a volume limited to 20 GiB:", "flocker volume create pg --size 20GiB"),
             (
-                "One that stays on its node, snapshotted every minute:",
+                "Create an unreplicated volume with a snapshot every minute:",
                 "flocker volume create scratch --replicas 0 --remote-replicas 0 --snapshot-every 1m --lag-limit 5m",
             ),
         ],
@@ -132,17 +143,17 @@ pub(in crate::cli) fn volume_create() -> String {
 }
 
 pub(in crate::cli) fn volume_show() -> String {
-    page(&[("What is this volume?", "flocker volume show pg")], &[NoAgent, NotFound])
+    page(&[("Show a volume:", "flocker volume show pg")], &[NoAgent, NotFound])
 }
 
 pub(in crate::cli) fn volume_set() -> String {
     page(
         &[
             (
-                "Two copies in other regions, and daily snapshots for a year:",
+                "Keep two remote replicas, and daily snapshots for a year:",
                 "flocker volume set pg --remote-replicas 2 --keep-daily 365d",
             ),
-            ("What would that change?", "flocker volume set pg --replicas 2 --dry-run"),
+            ("Preview a change:", "flocker volume set pg --replicas 2 --dry-run"),
         ],
         &[NoAgent, NotFound, Busy],
     )
@@ -151,8 +162,8 @@ pub(in crate::cli) fn volume_set() -> String {
 pub(in crate::cli) fn volume_resize() -> String {
     page(
         &[
-            ("More room:", "flocker volume resize pg 50GiB"),
-            ("No limit:", "flocker volume resize pg none"),
+            ("Raise the limit:", "flocker volume resize pg 50GiB"),
+            ("Remove the limit:", "flocker volume resize pg none"),
         ],
         &[NoAgent, NotFound, Busy],
     )
@@ -161,8 +172,8 @@ pub(in crate::cli) fn volume_resize() -> String {
 pub(in crate::cli) fn volume_rm() -> String {
     page(
         &[
-            ("Remove a volume, asking first:", "flocker volume rm old"),
-            ("For a day only:", "flocker volume rm old --keep 1d --yes"),
+            ("Remove a volume:", "flocker volume rm old"),
+            ("Keep it in the trash for only a day:", "flocker volume rm old --keep 1d --yes"),
         ],
         &[NoAgent, NotFound, Busy],
     )
@@ -170,7 +181,7 @@ pub(in crate::cli) fn volume_rm() -> String {
 
 pub(in crate::cli) fn volume_scrub() -> String {
     page(
-        &[("A disk made errors. Is all well?", "flocker volume scrub pg")],
+        &[("Verify a volume after disk errors:", "flocker volume scrub pg")],
         &[NoAgent, NotFound, Fenced, Busy],
     )
 }
@@ -178,8 +189,8 @@ pub(in crate::cli) fn volume_scrub() -> String {
 pub(in crate::cli) fn volume_undelete() -> String {
     page(
         &[
-            ("Back under its name:", "flocker volume undelete old"),
-            ("Under another:", "flocker volume undelete old --as older"),
+            ("Restore a volume:", "flocker volume undelete old"),
+            ("Restore it under a new name:", "flocker volume undelete old --as older"),
         ],
         &[NoAgent, NotFound, Busy],
     )
@@ -188,12 +199,12 @@ pub(in crate::cli) fn volume_undelete() -> String {
 pub(in crate::cli) fn volume_clone() -> String {
     page(
         &[
-            ("A copy to try an upgrade on:", "flocker volume clone pg pg-test"),
+            ("Clone a volume to test an upgrade:", "flocker volume clone pg pg-test"),
             (
-                "Of ten minutes ago, three times:",
+                "Create three clones of the state ten minutes ago:",
                 "flocker volume clone 'pg@10m ago' a b c --remote-replicas 0",
             ),
-            ("Of a branch:", "flocker volume clone pg@tail-eu-1-3 pg-lost"),
+            ("Clone a branch:", "flocker volume clone pg@tail-eu-1-3 pg-lost"),
         ],
         &[NoAgent, NotFound, CannotPlace],
     )
@@ -201,7 +212,10 @@ pub(in crate::cli) fn volume_clone() -> String {
 
 pub(in crate::cli) fn volume_diff() -> String {
     page(
-        &[("What did the dead node keep to itself?", "flocker volume diff pg tail-eu-1-3")],
+        &[(
+            "Show the unreplicated writes of a failed master:",
+            "flocker volume diff pg tail-eu-1-3",
+        )],
         &[NoAgent, NotFound],
     )
 }
@@ -209,20 +223,20 @@ pub(in crate::cli) fn volume_diff() -> String {
 pub(in crate::cli) fn branch_ls() -> String {
     page(
         &[
-            ("What was kept?", "flocker volume branch ls"),
-            ("Of one volume, with ids:", "flocker volume branch ls pg -o wide"),
+            ("List all branches:", "flocker volume branch ls"),
+            ("List one volume's branches, with ids:", "flocker volume branch ls pg -o wide"),
         ],
         &[NoAgent, NotFound],
     )
 }
 
 pub(in crate::cli) fn branch_show() -> String {
-    page(&[("What is this?", "flocker volume branch show pg tail-eu-1-3")], &[NoAgent, NotFound])
+    page(&[("Show a branch:", "flocker volume branch show pg tail-eu-1-3")], &[NoAgent, NotFound])
 }
 
 pub(in crate::cli) fn branch_drop() -> String {
     page(
-        &[("Nothing in it is missed:", "flocker volume branch drop pg tail-eu-1-3")],
+        &[("Drop a branch:", "flocker volume branch drop pg tail-eu-1-3")],
         &[NoAgent, NotFound, Busy],
     )
 }
@@ -230,20 +244,23 @@ pub(in crate::cli) fn branch_drop() -> String {
 pub(in crate::cli) fn snapshot_ls() -> String {
     page(
         &[
-            ("How far back can I go?", "flocker snapshot ls pg --limit 1000"),
-            ("For a program:", "flocker snapshot ls pg --json"),
+            ("List snapshots:", "flocker snapshot ls pg --limit 1000"),
+            ("Print as JSON:", "flocker snapshot ls pg --json"),
         ],
         &[NoAgent, NotFound],
     )
 }
 
 pub(in crate::cli) fn snapshot_create() -> String {
-    page(&[("Before an upgrade:", "flocker snapshot create pg")], &[NoAgent, NotFound, Fenced])
+    page(
+        &[("Take a snapshot before an upgrade:", "flocker snapshot create pg")],
+        &[NoAgent, NotFound, Fenced],
+    )
 }
 
 pub(in crate::cli) fn snapshot_rm() -> String {
     page(
-        &[("One that holds what must not be kept:", "flocker snapshot rm pg 3/17")],
+        &[("Remove a snapshot that contains sensitive data:", "flocker snapshot rm pg 3/17")],
         &[NoAgent, NotFound, Busy],
     )
 }
@@ -251,8 +268,8 @@ pub(in crate::cli) fn snapshot_rm() -> String {
 pub(in crate::cli) fn snapshot_diff() -> String {
     page(
         &[
-            ("What changed in the last hour?", "flocker snapshot diff pg '1h ago'"),
-            ("Between two:", "flocker snapshot diff pg 3/17 3/20"),
+            ("Show the changes of the last hour:", "flocker snapshot diff pg '1h ago'"),
+            ("Compare two snapshots:", "flocker snapshot diff pg 3/17 3/20"),
         ],
         &[NoAgent, NotFound],
     )
@@ -262,10 +279,13 @@ pub(in crate::cli) fn snapshot_browse() -> String {
     page(
         &[
             (
-                "What was there yesterday evening?",
+                "List the files at a given time:",
                 "flocker snapshot browse site 2026-11-26T18:00 htdocs",
             ),
-            ("Read a file as it was:", "flocker snapshot browse site '1h ago' htdocs/index.html"),
+            (
+                "Print an earlier version of a file:",
+                "flocker snapshot browse site '1h ago' htdocs/index.html",
+            ),
         ],
         &[NoAgent, NotFound],
     )
@@ -274,11 +294,11 @@ pub(in crate::cli) fn snapshot_browse() -> String {
 pub(in crate::cli) fn snapshot_restore() -> String {
     page(
         &[
+            ("Restore a deleted file:", "flocker snapshot restore site '1h ago' htdocs/index.html"),
             (
-                "A file that was deleted by mistake:",
-                "flocker snapshot restore site '1h ago' htdocs/index.html",
+                "Restore a directory to another path:",
+                "flocker snapshot restore site 3/17 htdocs --to ./old",
             ),
-            ("A folder, to look at:", "flocker snapshot restore site 3/17 htdocs --to ./old"),
         ],
         &[NoAgent, NotFound, Fenced],
     )
@@ -288,11 +308,11 @@ pub(in crate::cli) fn snapshot_mount() -> String {
     page(
         &[
             (
-                "What did the dead node keep to itself?",
+                "Inspect the unreplicated writes of a failed master:",
                 "mkdir /mnt/lost && flocker snapshot mount pg tail-eu-1-3 /mnt/lost",
             ),
             (
-                "Yesterday evening, for a program:",
+                "Mount the state at a given time:",
                 "flocker snapshot mount site 2026-11-26T18:00 /mnt/old",
             ),
         ],
@@ -301,14 +321,14 @@ pub(in crate::cli) fn snapshot_mount() -> String {
 }
 
 pub(in crate::cli) fn snapshot_unmount() -> String {
-    page(&[("Seen enough:", "flocker snapshot unmount /mnt/lost")], &[NoAgent, NotFound])
+    page(&[("Unmount a snapshot:", "flocker snapshot unmount /mnt/lost")], &[NoAgent, NotFound])
 }
 
 pub(in crate::cli) fn snapshot_rollback() -> String {
     page(
         &[
-            ("The upgrade went wrong:", "flocker snapshot rollback pg '10m ago'"),
-            ("What would it do?", "flocker snapshot rollback pg 3/17 --dry-run"),
+            ("Undo a failed upgrade:", "flocker snapshot rollback pg '10m ago'"),
+            ("Preview the rollback:", "flocker snapshot rollback pg 3/17 --dry-run"),
         ],
         &[NoAgent, NotFound, Fenced, CannotPlace, Busy],
     )

@@ -68,7 +68,7 @@ impl Contexts {
         change: impl FnOnce(&mut Self) -> Result<T, ApiError>,
     ) -> Result<T, ApiError> {
         let path = path().ok_or_else(|| {
-            ApiError::new(ErrorCode::Usage, "there is no directory to keep contexts in")
+            ApiError::new(ErrorCode::Usage, "cannot determine the directory for contexts")
                 .hint("set HOME or XDG_CONFIG_HOME")
         })?;
         let failed = |it: &dyn std::fmt::Display| {
@@ -91,7 +91,7 @@ impl Contexts {
     /// The nodes of a context.
     pub(in crate::cli) fn nodes(&self, name: &str) -> Result<Nodes, ApiError> {
         let Entry { cluster, hosts } = self.contexts.get(name).cloned().ok_or_else(|| {
-            ApiError::not_found(format!("there is no context {name}"))
+            ApiError::not_found(format!("context {name} not found"))
                 .hint("'flocker context ls' lists them")
         })?;
         Ok(Nodes { context: Some(name.to_owned()), hosts, cluster: Some(cluster) })
@@ -108,7 +108,7 @@ impl Contexts {
         let entry = entry.or_insert_with(|| Entry { cluster, hosts: Vec::new() });
         if entry.cluster != cluster {
             return Err(super::other_cluster(host, cluster, entry.cluster)
-                .hint(format!("all nodes of context {name} must be in one cluster")));
+                .hint(format!("all nodes of context {name} must be in the same cluster")));
         }
         if !entry.hosts.contains(host) && entry.hosts.len() < MAX_HOSTS {
             entry.hosts.push(host.clone());
@@ -120,7 +120,7 @@ impl Contexts {
 /// Parses the name of a context that is to be created.
 pub(in crate::cli) fn new_name(text: &str) -> Result<String, String> {
     if text == LOCAL {
-        return Err(format!("'{LOCAL}' stands for the agent on this machine"));
+        return Err(format!("'{LOCAL}' is reserved for the agent on this machine"));
     }
     flocker_base::Name::new(text).map(|it| it.to_string()).map_err(|error| error.to_string())
 }

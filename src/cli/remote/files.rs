@@ -53,7 +53,7 @@ pub(in crate::cli) async fn fetch<T>(
     let outcome = crate::cli::commands::unless_interrupted(work, "nothing was written here").await;
     let remove = ssh::script(AS_AGENT, &["rm", "-rf", "--", staging]);
     if let Err(error) = session.run(&remove, Stdio::null(), STEP_TIMEOUT).await {
-        output::note(&format!("warning: {staging} is left on the node: {error}"));
+        output::note(&format!("warning: {staging} was left on the node: {error}"));
     }
     let (written, from) = (outcome?, partial.path().join(DATA));
     match rustix::fs::renameat_with(CWD, &from, CWD, to, RenameFlags::NOREPLACE) {
@@ -68,8 +68,8 @@ pub(in crate::cli) async fn fetch<T>(
 }
 
 fn exists(path: &Path) -> ApiError {
-    ApiError::new(ErrorCode::Usage, format!("{} exists already", path.display()))
-        .hint("name a path that does not exist")
+    ApiError::new(ErrorCode::Usage, format!("{} already exists", path.display()))
+        .hint("specify a path that does not exist")
 }
 
 async fn download(session: &Session, staging: &str, into: &Path) -> Result<(), ApiError> {

@@ -50,11 +50,11 @@ impl FromStr for Host {
 
     fn from_str(text: &str) -> Result<Self, String> {
         if text.len() > MAX_LEN || text.contains(char::is_control) {
-            return Err(format!("an address has at most {MAX_LEN} printable characters"));
+            return Err(format!("an address must have at most {MAX_LEN} printable characters"));
         }
         let rest = text.strip_prefix("ssh://").unwrap_or(text);
         if rest.contains("://") {
-            return Err("only SSH is supported: write ssh://[USER@]HOST[:PORT]".to_owned());
+            return Err("only SSH is supported: use ssh://[USER@]HOST[:PORT]".to_owned());
         }
         let (authority, socket) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         let (user, address) = match authority.split_once('@') {

@@ -237,7 +237,7 @@ async fn await_ready(
 }
 
 fn late(host: &Host, limit: Duration) -> ApiError {
-    let text = format!("{host} did not answer within {}", humantime::format_duration(limit));
+    let text = format!("{host} did not respond within {}", humantime::format_duration(limit));
     ApiError::new(ErrorCode::NoAgent, text).hint("check that 'ssh' can log in there")
 }
 
@@ -275,7 +275,7 @@ fn failure(host: &Host, status: Option<ExitStatus>, errors: &str) -> ApiError {
         _ if said.starts_with("sudo:") || said.contains("sudo: not found") => (
             ErrorCode::NotPermitted,
             format!("cannot become root on {host}: {said}"),
-            "log in as root, or as a user who may run sudo without a password",
+            "log in as root or as a user with passwordless sudo",
         ),
         Some(NOT_FOUND) if said.contains("flocker") => (
             ErrorCode::NoAgent,

@@ -54,13 +54,13 @@ pub(in crate::cli) fn choose(
         _ => (flags, "--host, --context and --socket"),
     };
     if choice.count() > 1 {
-        return Err(ApiError::new(ErrorCode::Usage, format!("{names} exclude each other"))
+        return Err(ApiError::new(ErrorCode::Usage, format!("{names} are mutually exclusive"))
             .hint("use only one of them"));
     }
     if let Some(text) = &choice.host {
         let host: Host = text.parse().map_err(|why| {
             ApiError::new(ErrorCode::Usage, format!("invalid host: {why}"))
-                .hint("write it as ssh://[USER@]HOST[:PORT]")
+                .hint("use ssh://[USER@]HOST[:PORT]")
         })?;
         return Ok(Target::Remote(Nodes { context: None, hosts: vec![host], cluster: None }));
     }

@@ -43,9 +43,9 @@ fn conflicts_show_every_value_and_nothing_that_a_terminal_obeys() {
     assert_eq!(lines[0], "volume/pg  lag-limit");
     assert_eq!(lines[1], "  1  60s  by eu-1 at 2023-11-14T22:13:20Z  (in use)");
     assert!(lines[2].starts_with("  2  5s") && !text.contains('\u{1b}'), "{text:?}");
-    assert_eq!(lines[3], "volume/pg-02  wants the name pg, which another had first");
-    assert_eq!(lines[4], "route/x  can't be read: new");
-    assert_eq!(conflict_text(&ConflictList::default()), "nothing is in conflict\n");
+    assert_eq!(lines[3], "volume/pg-02  requested the name pg, which was already taken");
+    assert_eq!(lines[4], "route/x  cannot be read: new");
+    assert_eq!(conflict_text(&ConflictList::default()), "no conflicts\n");
 }
 
 #[test]
@@ -77,11 +77,11 @@ fn waiting_and_refused_edits_are_told_apart() {
     ];
     assert_eq!(
         pending_text(&PendingList { edits }),
-        "1  volume/pg  lag limit to 5s  waits for eu-2\n\
-         2  volume/pg  lag limit to 5s  waits for a master\n\
+        "1  volume/pg  lag limit to 5s  waiting for eu-2\n\
+         2  volume/pg  lag limit to 5s  waiting for a master\n\
          3  volume/pg  lag limit to 5s  refused: changed\n"
     );
-    assert_eq!(pending_text(&PendingList::default()), "no edit waits on this node\n");
+    assert_eq!(pending_text(&PendingList::default()), "no pending edits on this node\n");
 }
 
 #[test]
@@ -95,6 +95,6 @@ fn the_quarantine_says_who_brought_what_when() {
     }];
     assert_eq!(
         quarantine_text(&QuarantineList { records }),
-        "volume/0193  (pg)  written ?, brought by eu-2 at 2023-11-14T22:13:20Z\n"
+        "volume/0193  (pg)  written ?, received from eu-2 at 2023-11-14T22:13:20Z\n"
     );
 }

@@ -69,7 +69,7 @@ async fn run(socket: Option<&Path>, build: &Build) -> Result<(), ApiError> {
         Ok(status) => (format!("'docker build' failed ({status})"), "see its output above"),
         Err(error) => (
             format!("cannot run 'docker': {error}"),
-            "install Docker's command line, or name an existing image in 'image' without 'build'",
+            "install the Docker CLI, or remove 'build' and set 'image' to an existing image",
         ),
     };
     let message = format!("the image {} was not built and nothing was deployed: {what}", build.tag);

@@ -81,9 +81,10 @@ async fn upload(client: &Client, id: &BundleId, archive: File) -> Result<(), Api
 fn refusal(error: &io::Error) -> ApiError {
     let hint = match error.kind() {
         io::ErrorKind::FileTooLarge => {
-            "mount less of it, or use a named volume; if it has been deployed before, move it away"
+            "mount a smaller directory or use a named volume; if it was deployed before, move it \
+             away"
         }
-        io::ErrorKind::PermissionDenied => "run this as a user who may read it",
+        io::ErrorKind::PermissionDenied => "run this command as a user with read access",
         _ => "nothing was deployed",
     };
     ApiError::new(ErrorCode::BadManifest, format!("cannot deploy the mounted files: {error}"))

@@ -61,7 +61,7 @@ pub(super) fn of_clock(before: u64, theirs: u64, after: u64) -> Finding {
 
 pub(super) fn of_machine(facts: &Facts) -> Vec<Finding> {
     let mut found = vec![match &facts.agent {
-        Ok(name) => ok("agent", format!("node {name} answers")),
+        Ok(name) => ok("agent", format!("node {name} is responding")),
         Err(error) => problem(
             "agent",
             &error.message,
@@ -69,13 +69,13 @@ pub(super) fn of_machine(facts: &Facts) -> Vec<Finding> {
         ),
     }];
     if facts.enabled == Some(false) {
-        found.push(warning("agent", "is not started at boot", "systemctl enable flocker"));
+        found.push(warning("agent", "not enabled at boot", "systemctl enable flocker"));
     }
     found.push(match &facts.docker {
         Ok(()) => ok("docker", "answers"),
         Err(why) => warning(
             "docker",
-            format!("no containers can run here: {why}"),
+            format!("containers cannot run on this machine: {why}"),
             "install Docker, then: systemctl enable --now docker",
         ),
     });
@@ -84,10 +84,10 @@ pub(super) fn of_machine(facts: &Facts) -> Vec<Finding> {
         false => warning("clock", "is not synchronised", "timedatectl set-ntp true"),
     }));
     found.extend(facts.mtu.as_ref().map(|(mtu, peer)| match *mtu >= MIN_MTU {
-        true => ok("mtu", format!("the routes to all peers carry {mtu} bytes")),
+        true => ok("mtu", format!("the MTU to all peers is at least {mtu} bytes")),
         false => problem(
             "mtu",
-            format!("the route to {peer} carries {mtu} bytes, and {MIN_MTU} are needed"),
+            format!("the MTU to {peer} is {mtu} bytes; at least {MIN_MTU} is required"),
             "ip link set INTERFACE mtu 1280, or raise the MTU of the tunnel",
         ),
     }));
@@ -128,7 +128,7 @@ fn firewall(facts: &Facts) -> Finding {
 }
 
 pub(super) fn without_cluster() -> Vec<Finding> {
-    vec![problem("nodes", "no agent of the cluster answers", "fix the problems above first")]
+    vec![problem("nodes", "no agent in the cluster is responding", "fix the problems above first")]
 }
 
 pub(super) fn of_cluster(status: &Status) -> Vec<Finding> {
@@ -148,7 +148,7 @@ pub(super) fn of_cluster(status: &Status) -> Vec<Finding> {
     let mut ports: Vec<Finding> = links.iter().map(|it| problem("ports", &it.text, open)).collect();
     for node in &nodes {
         if node.liveness != Liveness::Live {
-            let text = format!("node {} does not answer", node.name);
+            let text = format!("node {} is not responding", node.name);
             ports.push(problem("ports", text, format!("start its agent, and {open}")));
         } else if node.control.is_some_and(|at| at.ip().is_loopback()) && nodes.len() == 1 {
             let text = format!("node {} advertises a loopback address", node.name);
@@ -156,7 +156,7 @@ pub(super) fn of_cluster(status: &Status) -> Vec<Finding> {
         }
     }
     if ports.is_empty() {
-        ports.push(ok("ports", "no node reports a peer that it cannot reach"));
+        ports.push(ok("ports", "no node reports an unreachable peer"));
     }
     found.extend(ports);
     found.extend([versions(&nodes), storage(&nodes)]);
@@ -176,7 +176,7 @@ fn listed<'a>(words: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
 
 fn versions(nodes: &[&NodeStatus]) -> Finding {
     match &listed(nodes.iter().filter_map(|node| node.version.as_deref()))[..] {
-        [version] => ok("versions", format!("the nodes run {version}")),
+        [version] => ok("versions", format!("all nodes run {version}")),
         several => warning(
             "versions",
             format!("the nodes run different versions: {}", several.join(", ")),
@@ -196,14 +196,14 @@ fn storage(nodes: &[&NodeStatus]) -> Finding {
     match &listed(full().filter_map(|node| Some(node.storage.as_ref()?.as_str())))[..] {
         ["dir"] => warning(
             "storage",
-            "volumes are plain directories, whose snapshots are slow",
+            "volumes are plain directories, so snapshots are slow",
             "install btrfs-progs on a machine before adding it",
         ),
         [kind] => ok("storage", format!("volumes are on {kind}")),
         several => warning(
             "storage",
             format!(
-                "volumes replicate only within one kind of storage; found: {}",
+                "volumes replicate only between nodes with the same storage type; found: {}",
                 several.join(", ")
             ),
             "add nodes with the same 'storage' setting",

@@ -50,7 +50,7 @@ pub(super) async fn inspect(status: &Result<Status, ApiError>) -> Facts {
     Facts {
         agent: status.as_ref().map(|status| status.viewed_from.clone()).map_err(Clone::clone),
         enabled: enabled.filter(|_| has_systemd).map(|state| state == "enabled"),
-        docker: docker.unwrap_or_else(|_elapsed| Err("it does not answer".to_owned())),
+        docker: docker.unwrap_or_else(|_elapsed| Err("Docker is not responding".to_owned())),
         synchronised: synchronised.map(|answer| answer == "yes"),
         mtu: peers.filter_map(|peer| Some((mtu_to(peer.data?)?, peer.name.clone()))).min(),
         ports: own
@@ -80,7 +80,7 @@ async fn ping_docker() -> Result<(), String> {
     };
     match ping.await {
         Ok(true) => Ok(()),
-        Ok(false) => Err("it answers with an error".to_owned()),
+        Ok(false) => Err("Docker returned an error".to_owned()),
         Err(error) => Err(format!("{}: {error}", path.display())),
     }
 }

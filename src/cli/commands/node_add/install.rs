@@ -69,7 +69,7 @@ pub(super) async fn binary(session: &Session, file: Option<&Path>) -> Result<(),
         opened.map_err(|it| error::of_io(format!("cannot read {}: {it}", path.display()), &it))?;
     let words = ssh::as_root(&ssh::script(INSTALL, &[&length]));
     session.run(&words, file.into(), UPLOAD_TIMEOUT).await.map(drop).map_err(|error| {
-        error.hint("if the binary does not run there, name one that does with --binary FILE")
+        error.hint("if the binary does not run on that machine, specify another with --binary FILE")
     })
 }
 
@@ -116,5 +116,5 @@ pub(super) async fn give_up(session: &Session) -> Result<String, ApiError> {
     let log = as_root(session, GIVE_UP, &[]).await?;
     remove_join_file(session).await?;
     let error = log.lines().rev().find_map(|line| line.strip_prefix("error: "));
-    Ok(error.map_or_else(|| "it did not answer in time".to_owned(), clean))
+    Ok(error.map_or_else(|| "the agent did not respond in time".to_owned(), clean))
 }

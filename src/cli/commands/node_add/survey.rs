@@ -78,11 +78,11 @@ impl Survey {
         if self.get("state").is_some() {
             let hint =
                 "start it with 'systemctl start flocker', or upgrade it if it is release 0.1";
-            return refuse("it has the state of a node, whose agent does not answer", hint);
+            return refuse("it has the state of a node, but its agent is not responding", hint);
         }
         if let Some(file) = self.get("config") {
-            let hint = "move that file away, and give the options after '--'";
-            return refuse(&format!("{file} has settings of its own"), hint);
+            let hint = "move that file away, and pass the options after '--'";
+            return refuse(&format!("{file} has settings that would be overridden"), hint);
         }
         let own = concat!("flocker ", env!("CARGO_PKG_VERSION"));
         let arch = self.get("arch").unwrap_or("unknown");
@@ -91,17 +91,23 @@ impl Survey {
             Some(version) if version == own => false,
             Some(version) => {
                 let hint = "upgrade it, or replace it with --binary FILE";
-                return refuse(&format!("it has {version}, and this is {own}"), hint);
+                return refuse(&format!("it has {version}, but this is {own}"), hint);
             }
             None if arch == std::env::consts::ARCH => true,
             None => {
-                let hint = format!("name a flocker binary for {arch} with --binary FILE");
+                let hint = format!("specify a flocker binary for {arch} with --binary FILE");
                 return refuse("this binary is for another architecture", &hint);
             }
         };
         let missing = [
-            ("docker", "Docker is not running, so no containers will run there: install docker.io"),
-            ("btrfs", "mkfs.btrfs is missing, which btrfs storage needs: install btrfs-progs"),
+            (
+                "docker",
+                "Docker is not running, so the node cannot run containers: install docker.io",
+            ),
+            (
+                "btrfs",
+                "mkfs.btrfs is required for btrfs storage but is missing: install btrfs-progs",
+            ),
         ];
         let warnings = missing.iter().filter(|it| self.get(it.0).is_none()).map(|it| it.1);
         Ok(Plan { install_binary, warnings: warnings.collect() })

@@ -27,16 +27,16 @@ impl Access {
         let header = |name| request.headers().get(name).map(|value| value.as_bytes());
         let Some(host) = self.hosts.iter().find(|host| header(HOST) == Some(host.as_bytes()))
         else {
-            return Err((StatusCode::FORBIDDEN, "the Host header does not name this server"));
+            return Err((StatusCode::FORBIDDEN, "the Host header does not match this server"));
         };
         if header(ORIGIN).is_some_and(|origin| origin != format!("http://{host}").as_bytes()) {
-            return Err((StatusCode::FORBIDDEN, "requests from other sites are refused"));
+            return Err((StatusCode::FORBIDDEN, "cross-site requests are not allowed"));
         }
         if request.method() != Method::GET {
             return Err((StatusCode::METHOD_NOT_ALLOWED, "this page is read-only"));
         }
         if needs_token && header(AUTHORIZATION).map(blake3::hash) != Some(self.authorization) {
-            let why = "the token is wrong: open the address that 'flocker ui' printed";
+            let why = "invalid token: open the address that 'flocker ui' printed";
             return Err((StatusCode::UNAUTHORIZED, why));
         }
         Ok(())

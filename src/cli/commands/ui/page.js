@@ -90,7 +90,7 @@ function drawTimeline() {
     tick.title = `${it.name}, ${time(it.taken_unix_ms)}, on ${it.nodes.join(", ")}`;
     return tick;
   });
-  const legend = `${ticks.length} of ${ticks.length + list.more} snapshots; a short one is on one node only`;
+  const legend = `${ticks.length} of ${ticks.length + list.more} snapshots; a short tick is on one node only`;
   const ends = [time(first), legend, time(last)].map((text) => element("span", "", text));
   show("timeline", heading, element("div", "timeline", ticks), element("div", "ends muted", ends));
 }
@@ -106,13 +106,13 @@ function volumeRow(volume) {
 function draw() {
   const { status } = state;
   if (status == null) return;
-  byId("head").textContent = `Cluster ${status.cluster.id.slice(-8)} as ${status.viewed_from} sees it at ${time(status.at_unix_ms)}`;
+  byId("head").textContent = `Cluster ${status.cluster.id.slice(-8)} as seen from ${status.viewed_from} at ${time(status.at_unix_ms)}`;
   const problem = (it) => [mark(it.severity), it.text, element("code", "", it.command)];
   show(
     "problems",
     status.attention.length === 0 ? element("p", "", mark("live", "No problems")) : null,
     table("Problems", ["Severity", "Problem", "Command"], status.attention, problem, MAX_PROBLEMS),
-    table("Under way", ["Operation", "Step", "For"], status.operations, (it) => [it.text, it.step, span(it.elapsed_ms)]),
+    table("Operations", ["Operation", "Step", "Elapsed"], status.operations, (it) => [it.text, it.step, span(it.elapsed_ms)]),
   );
   drawRegions(status);
   drawTimeline();
