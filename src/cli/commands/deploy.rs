@@ -134,7 +134,7 @@ async fn deploy_project(
         match reply.outcome {
             ProjectOutcome::Fetching(_) if context.quiet() => {}
             ProjectOutcome::Fetching(images) => {
-                output::note(&format!("fetching {}", clean(&images.join(", "))));
+                output::note(&format!("pulling {}", clean(&images.join(", "))));
             }
             ProjectOutcome::Planned(plan) => return show_plan(context, plan),
             ProjectOutcome::Deployed(changes) => {
@@ -174,9 +174,9 @@ async fn deploy_version1(
 ) -> Result<(), Ended> {
     let flags = [args.remove_orphans, args.adopt, args.no_adopt, args.keep_login];
     if args.project_name.is_some() || args.clone_from.is_some() || flags.contains(&true) {
-        let what = "the files of Flocker's first version belong to no project";
+        let what = "Flocker 1 files do not belong to a project";
         let hint =
-            "leave out -p, --remove-orphans, --adopt, --no-adopt, --clone-from and --keep-login";
+            "omit -p, --remove-orphans, --adopt, --no-adopt, --clone-from and --keep-login";
         return Err(ApiError::new(ErrorCode::Usage, what).hint(hint).into());
     }
     if args.check {
