@@ -278,7 +278,7 @@ async fn each_mistake_is_one_line_that_says_what_to_do() {
         (
             &["deploy", "nope.yaml"],
             11,
-            "error: there is no file nope.yaml; check the path; 'flocker help deploy' describes the file format",
+            "error: file nope.yaml does not exist; check the path; 'flocker help deploy' describes the file format",
         ),
         (
             &["deploy", "misspelt.yaml"],
@@ -324,7 +324,7 @@ async fn without_an_agent_it_says_how_to_start_one() {
     let folder = tempfile::tempdir().expect("folder");
     let socket = folder.path().join("agent.sock");
     let line = format!(
-        "error: no agent runs here: nobody answers on {}; start one with 'flocker up', or name its socket with --socket or FLOCKER_SOCKET\n",
+        "error: no agent is running: nothing is listening on {}; start one with 'flocker up', or specify its socket with --socket or FLOCKER_SOCKET\n",
         socket.display()
     );
     for stale in [false, true] {
@@ -338,7 +338,7 @@ async fn without_an_agent_it_says_how_to_start_one() {
     }
     let (code, out, _) = ends(flocker(folder.path(), &["version"])).await;
     assert_eq!(code, 0);
-    assert!(out.contains("no agent runs here"), "{out}");
+    assert!(out.contains("no agent is running"), "{out}");
     let (code, _, err) = ends(flocker(folder.path(), &["status", "-o", "json"])).await;
     assert_eq!(code, 4);
     let error: BTreeMap<String, String> = serde_json::from_str(&err).expect("JSON");
@@ -427,7 +427,7 @@ async fn a_move_is_told_step_by_step_and_ends_with_its_code() {
     assert_eq!(agent.run(&["move", "tally", "--region", "us"]).await.0, 9);
     let (code, _, err) = agent.run(&["move", "tally", "--to", "never", "--timeout", "200ms"]).await;
     assert_eq!(code, 7);
-    assert!(err.contains("is not done after 200ms and goes on; 'flocker status'"), "{err}");
+    assert!(err.contains("timed out after 200ms; the operation continues in the agent; follow its progress with 'flocker status'"), "{err}");
     agent.stop().await;
 }
 

@@ -165,7 +165,7 @@ async fn commands_run_in_a_services_place(bench: &dyn Bench) {
     let missing = run(&["/no/such/program"], LIMIT).await;
     assert!(matches!(missing, Err(EngineError::Command { .. })), "{missing:?}");
     let late = run(&["sleep", "1000"], Duration::from_secs(5)).await.expect_err("late");
-    assert!(late.to_string().contains("did not end within 5s"), "{late}");
+    assert!(late.to_string().contains("timed out after 5s"), "{late}");
     for (words, code) in [(["true"], 0), (["false"], 1)] {
         let mut attached = engine.attach(service, &order(&words)).await.expect("runs");
         let last = attached.output.recv().await;

@@ -321,7 +321,7 @@ async fn a_process_that_is_not_the_one_named_is_refused_and_untouched() {
     let mut reused = protected(&instance, ms(0), ms(0));
     reused.group.start_ticks -= 1;
     let refused = agent.guard.protect(reused).await.expect_err("refused").to_string();
-    assert!(refused.contains("another process"), "{refused}");
+    assert!(refused.contains("was reused"), "{refused}");
     for leader in [0, 1, std::process::id(), u32::MAX] {
         let mut wrong = protected(&instance, ms(0), ms(0));
         wrong.group.leader = leader;

@@ -76,7 +76,7 @@ async fn all(fleet: &mut Fleet) -> Result<()> {
         let began = SystemClock.boot();
         tokio::time::sleep(GONE).await;
         if round == STEPS.len() {
-            let lost = |s: &Status| said(s, "Docker on node host-3 does not answer");
+            let lost = |s: &Status| said(s, "Docker on node host-3 is not responding");
             fleet.mesh.until(0, WITHIN, "the loss of a Docker is told", lost).await?;
         }
         fleet.machine(0)?.signal_docker("CONT")?;
@@ -89,10 +89,10 @@ async fn all(fleet: &mut Fleet) -> Result<()> {
     fleet.mesh.deploy_text(1, NOWHERE).await?;
     let named = |s: &Status| {
         ["nowhere", "nothing"].iter().all(|name| {
-            let begins = format!("service {name} runs nowhere (on host-");
+            let begins = format!("service {name} is not running on any node (on host-");
             s.attention.iter().any(|it| {
                 it.text.starts_with(&begins)
-                    && it.text.contains("other nodes gives image 'nowhere:1'")
+                    && it.text.contains("image 'nowhere:1' is not available from")
             })
         })
     };
@@ -119,7 +119,7 @@ async fn layers(fleet: &Fleet) -> Result<()> {
     let began = SystemClock.boot();
     for host in [0, 2] {
         let left_out =
-            |line: &str| line.contains("layers were here before") && line.contains("here=1");
+            |line: &str| line.contains("layers were already present") && line.contains("here=1");
         while !fleet.mesh.nodes()[host].log().since(Mark::START)?.lines().any(left_out) {
             ensure!(since(began) < millis(WITHIN), "{} got a layer that it had", HOSTS[host]);
             tokio::time::sleep(Duration::from_millis(200)).await;

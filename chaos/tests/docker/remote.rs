@@ -47,8 +47,10 @@ fn set_up(laptop: &Laptop) -> Result<()> {
     ensure!(laptop.json(&first)?["change"] == "created");
     laptop.refused(&add(1, "host-1", ""), "has a node named host-1")?;
     // An address that the machine does not have.
-    laptop
-        .refused(&add(1, "host-2", " --http 10.77.0.9:80"), "cannot take HTTP at 10.77.0.9:80")?;
+    laptop.refused(
+        &add(1, "host-2", " --http 10.77.0.9:80"),
+        "cannot listen for HTTP on 10.77.0.9:80",
+    )?;
     ensure!(laptop.json(&add(1, "host-2", ""))?["change"] == "joined");
     ensure!(laptop.json(&add(2, "host-3", ""))?["change"] == "joined");
     ensure!(laptop.json(&first)?["change"] == "unchanged");

@@ -112,7 +112,7 @@ async fn event(mesh: &Mesh, node: usize, kind: &str) -> Result<bool> {
 /// The replicas are in one region: one of them has it from the master, and the other from that one.
 async fn each_region_is_sent_to_once(mesh: &Mesh) -> Result<()> {
     write(mesh, 1, "one").await?;
-    let relayed = ["fetched from another replica, as its master said"];
+    let relayed = ["fetched from another replica at the master's request"];
     let looked = async {
         // A relay that had not heard of the volume yet is passed by for a while.
         for round in 0_u32.. {
@@ -166,7 +166,7 @@ fn packs(mesh: &Mesh, node: usize, volume: VolumeId) -> Result<Vec<PathBuf>> {
 async fn a_spoilt_copy_is_mended(mesh: &Mesh) -> Result<()> {
     let scrub = || change(mesh, 1, VolumeRequest::Scrub { volume: volume() });
     let sound = scrub().await?;
-    ensure!(sound.text.starts_with("3 of 3 copies"), "{sound:?}");
+    ensure!(sound.text.starts_with("3 of 3 replicas"), "{sound:?}");
     ensure!(sound.warnings.is_empty(), "{sound:?}");
     let id = mesh.status(0).await?.volumes.first().context("the volume")?.id;
     for path in packs(mesh, 2, id)? {
@@ -177,7 +177,7 @@ async fn a_spoilt_copy_is_mended(mesh: &Mesh) -> Result<()> {
         file.write_all_at(&[byte[0] ^ 0x55], 50)?;
     }
     let mended = scrub().await?;
-    ensure!(mended.text.starts_with("3 of 3 copies"), "{mended:?}");
+    ensure!(mended.text.starts_with("3 of 3 replicas"), "{mended:?}");
     ensure!(mended.warnings.iter().any(|it| it.contains("us-2 is damaged")), "{mended:?}");
     ensure!(event(mesh, 0, "copy.damaged").await? && event(mesh, 0, "copy.mended").await?);
     let details = details(mesh, 1).await?;

@@ -154,8 +154,11 @@ async fn told(mesh: &Mesh, leads: usize, epoch: Epoch) -> Result<()> {
         let mut of_kind = events.iter().filter(|event| event.kind == kind);
         of_kind.any(|event| parts.iter().all(|part| event.text.contains(part)))
     };
-    let under = format!("under epoch {epoch}:");
-    ensure!(says("election.asked", &[NODES[leads].0, "its master is silent"]), "{events:?}");
+    let under = format!("in epoch {epoch}:");
+    ensure!(
+        says("election.asked", &[NODES[leads].0, "its master is not responding"]),
+        "{events:?}"
+    );
     let steps = [under.as_str(), "asked ", "granted ", "confirmed ", "granted by "];
     ensure!(says("election.won", &steps), "{events:?}");
     Ok(())

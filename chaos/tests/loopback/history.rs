@@ -199,7 +199,7 @@ async fn the_commands_show_it(node: &Node, noon: &str, evening: &str) -> Result<
     let file = node.run(&["snapshot", "browse", VOLUME, noon, CONF]).await?;
     ensure!(file == "port = 80\n", "a file is printed as it is: {file:?}");
     let gone = node.run(&["snapshot", "browse", VOLUME, evening, CONF]).await;
-    let is_told = |error: &anyhow::Error| error.to_string().contains("has no file or folder");
+    let is_told = |error: &anyhow::Error| error.to_string().contains("has no file or directory");
     ensure!(gone.as_ref().is_err_and(is_told), "{gone:?}");
     Ok(())
 }

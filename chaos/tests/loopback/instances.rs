@@ -263,7 +263,7 @@ volumes:
         }
     }
     let reply = mesh.deploy_text(1, &text(1)).await?;
-    ensure!(reply.warnings.iter().any(|w| w.contains("data-3 stays")), "{:?}", reply.warnings);
+    ensure!(reply.warnings.iter().any(|w| w.contains("data-3 is kept")), "{:?}", reply.warnings);
     let status = mesh.until(0, PATIENCE, "one member is left", run(1)).await?;
     ensure!(status.volumes.len() == 3, "volumes went with the members");
     mesh.deploy_text(0, &text(3)).await?;

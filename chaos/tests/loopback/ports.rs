@@ -67,7 +67,7 @@ volumes:
     ensure!(found.has_copy && found.from.as_str() == host, "it would go otherwise: {found:?}");
     // On a busy machine the snapshot may take too long to be told of.
     let (began, dry_run) = (SystemClock.boot(), ["move", "tally", "--to", target, "--dry-run"]);
-    while !mesh.nodes()[2].run(&dry_run).await?.contains("in all about") {
+    while !mesh.nodes()[2].run(&dry_run).await?.contains("total: about") {
         ensure!(since(began) < millis(PATIENCE), "the pause is never added up");
     }
     ensure!(running_on(&mesh.status(2).await?) == Some(host), "a dry run has moved it");

@@ -67,7 +67,7 @@ async fn while_it_lives_and_is_master(mesh: &mut Mesh) -> Result<()> {
         bail!("a live master went without force")
     };
     let text = format!("{refused:#}");
-    ensure!(text.contains("lives") && text.contains("master of volume data"), "{text}");
+    ensure!(text.contains("is still up") && text.contains("master of volume data"), "{text}");
     let marks: Vec<_> = mesh.nodes().iter().map(|n| n.log().mark()).collect();
     let began = SystemClock.boot();
     remove(mesh, other, &master, true).await?;
@@ -81,7 +81,7 @@ async fn while_it_lives_and_is_master(mesh: &mut Mesh) -> Result<()> {
         ensure!(removed.is_some_and(|n| n.state == NodeState::Removed), "{list:?}");
         let log = mesh.nodes()[peer].log().since(marks[peer])?;
         // Whichever of the three comes first ends the connections.
-        let ways = ["dropped the connections", "closed its connections", "refused a"];
+        let ways = ["dropped the connections", "closed the connections", "refused a"];
         ensure!(ways.iter().any(|way| log.contains(way)), "{log}");
         let tokens = mesh.nodes()[peer].client().tokens().await?.tokens;
         ensure!(tokens.iter().any(|t| t.state == TokenState::Void), "{tokens:?}");
@@ -134,7 +134,7 @@ async fn is_refused_on_both_ports(mesh: &Mesh, peer: usize, removed: usize) -> R
         let reason = refusal.with_context(|| format!("{at} serves a removed node"))?.to_string();
         ensure!(reason.contains(REMOVED), "{at}: {reason}");
         let began = SystemClock.boot();
-        while !node.log().since(mark)?.contains("this node was removed") {
+        while !node.log().since(mark)?.contains("was removed from the cluster") {
             ensure!(since(began) < flocker_chaos::millis(PATIENCE), "{at}: it is not logged");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -181,7 +181,7 @@ async fn back_as_new(mesh: &mut Mesh) -> Result<()> {
     mesh.node_mut(gone)?.wait_until_up().await?;
     let log = mesh.nodes()[elsewhere].log().since(mark)?;
     ensure!(
-        log.contains("only the node that made it") && log.contains(&maker.to_string()),
+        log.contains("only the node that created it") && log.contains(&maker.to_string()),
         "{log}"
     );
     for node in 0..NODES.len() {
@@ -226,7 +226,7 @@ async fn while_it_is_down(mesh: &mut Mesh) -> Result<()> {
     mesh.node_mut(gone)?.wait_until_up().await?;
     mesh.until(gone, PATIENCE, "it heard from its peers that it was removed", says_removed).await?;
     let log = mesh.nodes()[gone].log().since(mark)?;
-    ensure!(log.contains("a peer refuses this node: it was removed from the cluster"), "{log}");
+    ensure!(log.contains("a peer refused this node: it was removed from the cluster"), "{log}");
     for peer in (0..NODES.len()).filter(|n| *n != gone) {
         let status = mesh.status(peer).await?;
         ensure!(live(&status) == 2 && status.nodes.len() == 2, "it is back: {:?}", status.nodes);

@@ -29,7 +29,7 @@ async fn all(mesh: &Mesh) -> Result<()> {
     ensure!(format!("{refused:#}").contains("no secret shop-tls"), "{refused:#}");
     set(mesh, &certificate("other.example.com", &trusted)?).await?;
     let refused = deploy(mesh).await.err().context("the certificate is another's")?;
-    ensure!(format!("{refused:#}").contains("is not for"), "{refused:#}");
+    ensure!(format!("{refused:#}").contains("is not valid for"), "{refused:#}");
 
     set(mesh, &certificate(HOST, &trusted)?).await?;
     deploy(mesh).await?;

@@ -45,7 +45,7 @@ async fn all(mesh: &mut Mesh) -> Result<()> {
     let forbids = mesh.folder().join(format!("not-on-{}", mesh.nodes()[target].http().ip()));
     File::create_new(&forbids)?;
     let failed = fails(mesh, source, target).await?;
-    ensure!(failed.message.contains("does not start on"), "{failed:?}");
+    ensure!(failed.message.contains("failed to start on"), "{failed:?}");
     ensure!(failed.message.contains("exit code 3"), "it does not say why: {failed:?}");
     let id = mesh.status(source).await?.volumes[0].id.to_string();
     let live = mesh.nodes()[source].state_dir().join("volumes/volumes").join(id).join("live");
@@ -115,7 +115,7 @@ async fn moved(
 async fn fails(mesh: &Mesh, from: usize, to: usize) -> Result<ApiError> {
     let failed =
         moved(mesh, from, to, |_| {}).await?.err().ok_or_else(|| anyhow!("it was moved"))?;
-    let back = format!("the service runs on {}", mesh.nodes()[from].name());
+    let back = format!("the service is running on {}", mesh.nodes()[from].name());
     ensure!(failed.hint.contains(&back), "{failed:?}");
     ensure!(mesh.master(from).await? == from, "another leads");
     Ok(failed)

@@ -254,25 +254,25 @@ async fn a_spoilt_replica_is_made_anew(mesh: &Mesh) -> Result<()> {
     spoil(replica, &content[BLOCK..2 * BLOCK])?;
 
     let says = |done: &VolumeChanged, what: &str| {
-        let text = format!("the copy of {VOLUME} on {} is {what}", replica.name());
+        let text = format!("the replica of {VOLUME} on {} {what}", replica.name());
         done.warnings.iter().any(|said| said.starts_with(&text))
     };
     let began = SystemClock.boot();
     let mut done = scrub(master).await?;
     // A node that has just started gives nothing up before another has confirmed its clock.
-    while !says(&done, "made anew") {
+    while !says(&done, "was recreated") {
         ensure!(since(began) < millis(PATIENCE), "it is not made anew: {done:?}");
         tokio::time::sleep(Duration::from_millis(500)).await;
         done = scrub(master).await?;
     }
-    ensure!(says(&done, "damaged") && done.warnings.len() == 2, "it alone is damaged: {done:?}");
+    ensure!(says(&done, "is damaged") && done.warnings.len() == 2, "it alone is damaged: {done:?}");
     has_told(master, "copy.damaged").await?;
     has_told(replica, "copy.discarded").await?;
     has_told(master, "copy.mended").await?;
 
     mesh.until(from, PATIENCE, "all copies are whole again", whole).await?;
     let again = scrub(master).await?;
-    ensure!(again.text.starts_with("3 of 3 copies") && again.warnings.is_empty(), "{again:?}");
+    ensure!(again.text.starts_with("3 of 3 replicas") && again.warnings.is_empty(), "{again:?}");
     let into = mesh.folder().join("made anew");
     let request = ExportRequest { volume: Name::new(VOLUME)?, branch: None, into };
     replica.client().export(&request, |_step| {}).await.context("the export")?;

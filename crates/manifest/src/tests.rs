@@ -192,7 +192,7 @@ fn what_can_not_be_deployed_is_refused_with_its_place_and_a_hint() {
         ("GREETING: hello", "PORT: hello", "set by Flocker"),
         ("GREETING: hello", "A-B: hello", "not a valid variable name"),
         ("${WHO:-world}", "${WHO}", "WHO is not set"),
-        ("  shop:\n", "  Shop_1:\n", "not a name"),
+        ("  shop:\n", "  Shop_1:\n", "not a valid name"),
         ("volumes:\n  shop-data:", "networks: {}\nvolumes:\n  shop-data:", "'networks'"),
     ] {
         let text = SHOP.replacen(from, to, 1);
@@ -200,7 +200,7 @@ fn what_can_not_be_deployed_is_refused_with_its_place_and_a_hint() {
         let fault = read(&text).expect_err(says);
         assert!(fault.to_string().contains(says), "{says}: {fault}");
         assert!(fault.line > 0 && !fault.path.is_empty(), "{says}: {fault:?}");
-        assert!(!fault.hint.is_empty() || fault.what.contains("not a name"), "{fault:?}");
+        assert!(!fault.hint.is_empty() || fault.what.contains("not a valid name"), "{fault:?}");
     }
 }
 

@@ -127,7 +127,7 @@ mod tests {
             ("snapshot-every", "soon", "100ms to 1d"),
             ("snapshot-every", "1ms", "100ms to 1d"),
             ("profile", "tin", "gold, silver or bronze"),
-            ("region", "E U", "not a name"),
+            ("region", "E U", "not a valid name"),
         ] {
             let error = of(&[(key, value)]).expect_err(key);
             assert!(error.contains(says), "{error}");

@@ -175,8 +175,7 @@ async fn deploy_version1(
     let flags = [args.remove_orphans, args.adopt, args.no_adopt, args.keep_login];
     if args.project_name.is_some() || args.clone_from.is_some() || flags.contains(&true) {
         let what = "Flocker 1 files do not belong to a project";
-        let hint =
-            "omit -p, --remove-orphans, --adopt, --no-adopt, --clone-from and --keep-login";
+        let hint = "omit -p, --remove-orphans, --adopt, --no-adopt, --clone-from and --keep-login";
         return Err(ApiError::new(ErrorCode::Usage, what).hint(hint).into());
     }
     if args.check {

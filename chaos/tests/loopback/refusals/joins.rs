@@ -24,11 +24,12 @@ pub(crate) async fn all(case: &mut Case<'_>) -> Result<()> {
 
     let mut unknown = good.clone();
     unknown.token.id = TokenId::new(SystemClock.wall(), case.random.random());
-    one(case, "a join with a token that nobody made", 1, &unknown.token, "no such token").await?;
+    one(case, "a join with a token that nobody made", 1, &unknown.token, "unknown join token")
+        .await?;
 
     let mut wrong = good.clone();
     wrong.token.secret = case.random.random();
-    one(case, "a join with a wrong secret", 1, &wrong.token, "the proof is wrong").await?;
+    one(case, "a join with a wrong secret", 1, &wrong.token, "secret does not match").await?;
 
     let short = token(case, 2, Duration::from_millis(1)).await?;
     tokio::time::sleep(Duration::from_millis(50)).await;

@@ -59,7 +59,7 @@ impl Rogue {
         case.random.fill_bytes(&mut bytes);
         bytes[0] = 200;
         let name = "random bytes in a stream on the control port";
-        let parts = ["refused a request", "200 is no kind"];
+        let parts = ["refused a request", "unknown message type 200"];
         self.refused(case, Purpose::Control, name, &bytes, &parts).await
     }
 
@@ -69,14 +69,14 @@ impl Rogue {
         };
         for length in [(64 << 10) + 2, u32::MAX] {
             let name = format!("a frame of {length} bytes on the data port");
-            let parts = ["a stream was not served", "limit"];
+            let parts = ["cannot serve a stream", "limit"];
             self.refused(case, Purpose::Data, &name, &frame(length), &parts).await?;
         }
         let name = "a message without sense on the data port";
-        let parts = ["a stream was not served", "decoded"];
+        let parts = ["cannot serve a stream", "decoded"];
         self.refused(case, Purpose::Data, name, &frame(16), &parts).await?;
         let name = "a stream of no known use on the data port";
-        let parts = ["a data stream of no known use"];
+        let parts = ["a data stream of an unknown kind"];
         self.refused(case, Purpose::Data, name, &[77; 32], &parts).await
     }
 

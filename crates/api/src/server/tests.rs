@@ -250,7 +250,7 @@ async fn wrong_requests_are_refused_by_name() {
     for (request, status, says) in [
         ("GET /nope HTTP/1.1", "404", "no GET /nope"),
         ("PUT /v1/status HTTP/1.1", "404", "no PUT /v1/status"),
-        ("DELETE /v1/services/..%2f HTTP/1.1", "400", "not a name"),
+        ("DELETE /v1/services/..%2f HTTP/1.1", "400", "not a valid name"),
         ("POST /v1/moves HTTP/1.1\r\ncontent-length: 2", "400", "missing field"),
         ("POST /v1/deploy HTTP/1.1\r\ncontent-length: 99999999", "400", "limit 1000 bytes"),
     ] {

@@ -38,7 +38,7 @@ fn an_image_is_whole_only_with_its_last_piece() {
 fn a_piece_is_refused_by_its_length() {
     let claimed = u32::try_from(MAX_PIECE + 1).expect("a length").to_le_bytes();
     let error = received(claimed.to_vec()).expect_err("too long").to_string();
-    assert!(error.contains("are allowed"), "{error}");
+    assert!(error.contains("exceeds the limit"), "{error}");
 }
 
 /// A peer's Docker may take minutes before it gives anything.

@@ -27,7 +27,7 @@ fn rules_and_reservations_are_read_and_swarms_roles_are_noted() {
 #[test]
 fn malformed_and_contradictory_rules_are_errors() {
     for (placement, expected) in [
-        ("{constraints: [node.zone = a]}", "a rule has the form"),
+        ("{constraints: [node.zone = a]}", "a rule must have the form"),
         ("{constraints: [engine.labels.os == a]}", "'engine.labels.os' is not one of"),
         ("{constraints: [node.zone == a, node.zone == b]}", "contradicts 'node.zone == b'"),
         ("{constraints: [node.zone == a], x-flocker: {prefer: [node.zone != a]}}", "contradicts"),
