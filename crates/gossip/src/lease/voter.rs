@@ -379,7 +379,11 @@ impl LeaseCore {
                 self.out.emit(released);
             }
         }
-        let after = self.volumes.get(&volume).map_or(0, |entry| entry.record_ticket);
+        // A voter that has not granted the epoch has nothing to make durable first.
+        let has_granted = |it: &VoterRecord| it.max_epoch >= epoch;
+        let entry =
+            self.volumes.get(&volume).filter(|it| it.record.as_ref().is_some_and(has_granted));
+        let after = entry.map_or(0, |entry| entry.record_ticket);
         self.out.send(from, Message::ReleaseAck(volume, epoch), after);
     }
 
