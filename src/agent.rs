@@ -30,7 +30,7 @@
 //! routing
 //! rpc config
 //! placement
-//! takeover
+//! api_token takeover
 //! ```
 
 use std::net::{SocketAddr, TcpListener as StdListener};
@@ -49,6 +49,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::net::TcpListener;
 
 mod api;
+pub(crate) mod api_token;
 mod catalog;
 pub mod config;
 mod context;
@@ -76,8 +77,9 @@ use crate::api::{ApiError, ErrorCode};
 use crate::guard::{Guard, GuardStatus};
 use crate::supervisor::{BackOff, Supervisor};
 use api::AgentOperations;
+use api::listener::Listener;
 use api::tokens::{self, TokenContext};
-use config::UpOptions;
+use config::{ApiListener, UpOptions};
 use context::Context;
 use ingress::{links, names, published};
 use maintenance::node_removal::{self, NodeRemoval};
@@ -113,10 +115,18 @@ const STOP_EACH: Duration = Duration::from_secs(3);
 /// # Errors
 /// What keeps it from starting, or what made it stop.
 pub async fn run(options: UpOptions) -> Result<()> {
+    Box::pin(run_with_api(options, None)).await
+}
+
+/// The same, and also serves the API over TLS.
+///
+/// # Errors
+/// As [`run`].
+pub async fn run_with_api(options: UpOptions, api: Option<ApiListener>) -> Result<()> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let random =
         StdRng::try_from_rng(&mut SysRng).context("cannot get random data from the system")?;
-    let mut agent = Agent::start(&options, clock, random).await?;
+    let mut agent = Agent::start(&options, api, clock, random).await?;
     agent.greet(&options);
     node::systemd::notify("READY=1");
     let why = agent.wait(&options).await;
@@ -152,10 +162,15 @@ struct Agent {
 }
 
 impl Agent {
-    async fn start(options: &UpOptions, clock: Arc<dyn Clock>, mut random: StdRng) -> Result<Self> {
+    async fn start(
+        options: &UpOptions,
+        api: Option<ApiListener>,
+        clock: Arc<dyn Clock>,
+        mut random: StdRng,
+    ) -> Result<Self> {
         // Whoever has the socket has the node: taken first, so that a second agent changes nothing.
         let socket = ApiSocket::bind(&options.socket).await?;
-        let http = bind_http(options.http)?;
+        let (http, api) = (bind_http(options.http)?, api.map(Listener::bind).transpose()?);
         let state_dir = StateDir::open(options, &*clock, &mut random).await?;
         let storage = Storage::open(&state_dir.folder, options, state_dir.db.store_id(), &clock)?;
         let supervisor = Supervisor::new(Arc::clone(&clock), BackOff::default())
@@ -209,7 +224,7 @@ impl Agent {
             agent.spawn_ingress(address, listener, options.https_port);
         }
         let authority = state_dir.identity.authority();
-        agent.spawn_api(socket, (authority.fingerprint(), authority.is_outside()), tokens);
+        agent.spawn_api((socket, api), (authority.fingerprint(), authority.is_outside()), tokens);
         telemetry::spawn(&agent.supervisor, &agent.cx, options.metrics, api::mesh_status);
         plugin::spawn(&agent.supervisor, &agent.cx);
         hooks::spawn(&agent.supervisor, &agent.cx, hook_state);
@@ -318,10 +333,18 @@ impl Agent {
         });
     }
 
-    fn spawn_api(&self, socket: ApiSocket, authority: ([u8; 32], bool), tokens: TokenContext) {
+    fn spawn_api(
+        &self,
+        (socket, tls): (ApiSocket, Option<Listener>),
+        authority: ([u8; 32], bool),
+        tokens: TokenContext,
+    ) {
         let (cx, project_edits, fetches) = (Arc::clone(&self.cx), Arc::default(), Arc::default());
         let operations =
             Arc::new(AgentOperations { cx, authority, tokens, project_edits, fetches });
+        if let Some(tls) = tls {
+            tls.spawn(&self.supervisor, Arc::clone(&operations));
+        }
         let path = socket.path().to_owned();
         let first = Arc::new(Mutex::new(Some(socket)));
         self.supervisor.spawn("api", move |stop| {

@@ -28,6 +28,7 @@ mod remote;
 mod spellings;
 pub mod storage;
 
+use crate::agent::config::ApiListener;
 use crate::api::{ApiError, ErrorCode};
 use crate::demo::DemoOptions;
 use args::{Cli, Command};
@@ -143,9 +144,11 @@ fn run(context: &Context, command: Command) -> Result<ExitCode, Ended> {
         Command::DialStdio(args) => Ok(commands::dial_stdio::run(context, &args).map(done)?),
         Command::Up(args) => {
             let _log = log::to_stderr(&args.log, args.log_format, context.style().colour)?;
+            let api = args.api_listen.zip(args.api_cert.clone());
+            let api = api.map(|(address, certificate)| ApiListener { address, certificate });
             let options = up::options(context, *args)?;
             up::allow_open_files();
-            long(runtime()?.block_on(Box::pin(crate::agent::run(options))))
+            long(runtime()?.block_on(Box::pin(crate::agent::run_with_api(options, api))))
         }
         Command::Demo(args) => demo(context, args),
         Command::Identity(args::Identity::Csr(args)) => {
@@ -194,6 +197,7 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
         Command::Route(command) => routes::route(context, command).await,
         Command::Https(command) => commands::https::run(context, command).await,
         Command::Secret(command) => secrets::secret(context, command).await,
+        Command::ApiToken(command) => commands::api_tokens::run(context, command).await,
         Command::Token(args) => nodes::token(context, &args).await,
         Command::Node(args) => nodes::node(context, &args).await,
         Command::Conflict(command) => conflicts::conflict(context, command).await,

@@ -23,6 +23,7 @@ mod https;
 mod id_prefix;
 pub(crate) mod image_pins;
 mod lifecycle;
+pub(crate) mod listener;
 mod moves;
 mod nodes;
 mod placement;

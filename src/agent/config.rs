@@ -97,6 +97,15 @@ pub struct UpOptions {
     pub style: Style,
 }
 
+/// Where the API is served over TLS.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ApiListener {
+    /// The address and port.
+    pub address: SocketAddr,
+    /// A PEM file with the certificate, its chain and its key.
+    pub certificate: PathBuf,
+}
+
 /// Where a certificate of an authority outside the cluster is kept, as PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutsideFiles {

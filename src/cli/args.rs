@@ -177,6 +177,9 @@ pub(super) enum Command {
     /// Create, list and revoke join tokens.
     #[command(subcommand, arg_required_else_help = true)]
     Token(Token),
+    /// Create, list and revoke tokens for the API's TLS listener.
+    #[command(subcommand, arg_required_else_help = true)]
+    ApiToken(remote::ApiToken),
     /// Add, list, label, drain and remove nodes.
     #[command(subcommand, arg_required_else_help = true)]
     Node(Node),

@@ -9,6 +9,7 @@ use flocker_base::Name;
 use flocker_base::sync::locked;
 use serde::{Deserialize, Serialize};
 
+pub(crate) mod api_tokens;
 pub(crate) mod config;
 pub(crate) mod conflicts;
 pub(crate) mod contexts;

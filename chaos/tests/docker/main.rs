@@ -13,5 +13,6 @@ mod plugin;
 mod project;
 mod protocols;
 mod redis;
+mod registry;
 mod remote;
 mod shop;

@@ -112,7 +112,7 @@ async fn maintain(
     ensure!(plan.matches(&format!("{name} is drained")).count() == 2, "{plan}");
     ensure!(mesh.status(other).await?.nodes.iter().all(|it| it.availability.is_active()));
     let began = SystemClock.boot();
-    mesh.nodes()[other].run(&["node", "drain", name]).await?;
+    mesh.nodes()[other].run(&["node", "drain", name, "--timeout", "60s"]).await?;
     let (took, status) = (since(began), mesh.status(node).await?);
     ensure!(is_empty(&status, name), "the drain ended early: {:?}", places(&status));
 

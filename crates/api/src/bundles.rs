@@ -10,6 +10,7 @@ pub const MAX_CHUNK: usize = 1 << 20;
 
 /// One step of an upload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum BundleRequest {
     /// Ask whether the agent has a bundle.
@@ -22,6 +23,7 @@ pub enum BundleRequest {
         offset: u64,
         /// The bytes, in Base64.
         #[serde(with = "base64")]
+        #[cfg_attr(test, schemars(with = "String"))]
         data: Vec<u8>,
     },
     /// Check an upload against its id, and keep it.
@@ -30,6 +32,7 @@ pub enum BundleRequest {
 
 /// The reply to a [`BundleRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct BundleReply {
     /// Whether the agent has the whole bundle.
     pub present: bool,

@@ -11,6 +11,7 @@ use super::Schema;
 
 /// What is asked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum MapRequest {
     /// List what needs settling.
@@ -56,6 +57,7 @@ pub enum MapRequest {
 
 /// The answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum MapReply {
     /// To [`MapRequest::Conflicts`].
@@ -74,6 +76,7 @@ impl Schema for MapReply {
 
 /// What needs settling.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ConflictList {
     /// Fields that were written on two sides.
     #[serde(default)]
@@ -95,6 +98,7 @@ impl Schema for ConflictList {
 
 /// A field with several values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FieldConflict {
     /// The record.
     pub record: String,
@@ -106,6 +110,7 @@ pub struct FieldConflict {
 
 /// One of the values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FieldValue {
     /// What to give to `--to`, counted from 1.
     pub number: u32,
@@ -124,6 +129,7 @@ pub struct FieldValue {
 
 /// A record that goes by another name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NameConflict {
     /// The record, under the name that it goes by.
     pub record: String,
@@ -133,6 +139,7 @@ pub struct NameConflict {
 
 /// A record that cannot be read here.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct UnreadableRecord {
     /// The record.
     pub record: String,
@@ -142,6 +149,7 @@ pub struct UnreadableRecord {
 
 /// What is in quarantine on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct QuarantineList {
     /// The records.
     pub records: Vec<QuarantinedRecord>,
@@ -153,6 +161,7 @@ impl Schema for QuarantineList {
 
 /// A record in quarantine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct QuarantinedRecord {
     /// The record, as the commands take it.
     pub record: String,
@@ -170,6 +179,7 @@ pub struct QuarantinedRecord {
 
 /// The edits that wait on this node, and those that were refused.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PendingList {
     /// In the order in which they were made.
     pub edits: Vec<PendingEdit>,
@@ -181,6 +191,7 @@ impl Schema for PendingList {
 
 /// An edit that waits or was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PendingEdit {
     /// Its number on this node.
     pub number: u64,
@@ -199,6 +210,7 @@ pub struct PendingEdit {
 
 /// What was done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Settled {
     /// The record; of a waiting edit, its number.
     pub record: String,

@@ -7,6 +7,7 @@ use crate::requests::Forecast;
 
 /// What becomes of a connection in a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum ConnectionOutcome {
@@ -20,6 +21,7 @@ pub enum ConnectionOutcome {
 
 /// Connections of which the same becomes, for the same reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct ConnectionGroup {
     /// The service that they lead to.
@@ -50,6 +52,7 @@ impl ConnectionGroup {
 
 /// A [`Forecast`] with the open connections.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct MovePreview {
     /// What the move would take.
     #[serde(flatten)]

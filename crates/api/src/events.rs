@@ -27,6 +27,7 @@ impl EventQuery {
 
 /// Events in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct EventList {
     /// The events.
     pub events: Vec<EventEntry>,
@@ -38,6 +39,7 @@ pub struct EventList {
 
 /// An event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct EventEntry {
     /// Its number on this node, since the agent started.
     pub sequence: u64,

@@ -12,6 +12,7 @@ use super::requests::Progress;
 
 /// Export this.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ExportRequest {
     /// The volume.
@@ -24,6 +25,7 @@ pub struct ExportRequest {
 
 /// It was exported.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Exported {
     /// The folder.
     pub into: PathBuf,
@@ -37,6 +39,7 @@ impl Schema for Exported {
 
 /// A line of the answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(tag = "event", rename_all = "kebab-case")]
 pub enum ExportEvent {
     /// A step started or ended.

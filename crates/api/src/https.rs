@@ -7,6 +7,7 @@ use super::Schema;
 
 /// What to do. Each is answered with the [`HttpsStatus`] that results.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum HttpsRequest {
     /// Change nothing.
@@ -19,6 +20,7 @@ pub enum HttpsRequest {
 
 /// How certificates are obtained.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct HttpsSettings {
     /// The URL of the authority's ACME directory.
     pub directory: String,
@@ -32,6 +34,7 @@ pub struct HttpsSettings {
 
 /// The state of automatic HTTPS.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct HttpsStatus {
     /// `None` while it is off.
     pub settings: Option<HttpsSettings>,
@@ -47,6 +50,7 @@ impl Schema for HttpsStatus {
 
 /// A host that gets a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct HttpsHost {
     /// Its name.
     pub host: String,

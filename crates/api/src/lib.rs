@@ -280,6 +280,7 @@ pub trait Schema {
 
 /// A document together with its schema's name, as it is written.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Envelope<T> {
     /// The schema's name.
     pub schema: String,

@@ -28,6 +28,7 @@ pub trait NodeOperations: Send + Sync + 'static {
 
 /// The nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeList {
     /// The node whose view this is.
     pub viewed_from: Name,
@@ -41,6 +42,7 @@ impl Schema for NodeList {
 
 /// A node as the viewing node knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeInfo {
     /// Its store: the node's identity.
     pub store: StoreId,
@@ -86,6 +88,7 @@ pub struct NodeInfo {
 
 /// How a node came in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeJoined {
     /// How long ago.
     pub ms_ago: u64,
@@ -97,6 +100,7 @@ pub struct NodeJoined {
 
 /// Whether a node is of the cluster and seems to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeState {
     /// Heard of lately.
@@ -114,6 +118,7 @@ pub enum NodeState {
 
 /// One node with what is on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeDetails {
     /// The node.
     #[serde(flatten)]
@@ -135,6 +140,7 @@ impl Schema for NodeDetails {
 
 /// What a node is to a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeVolume {
     /// The volume.
     pub volume: Name,
@@ -148,6 +154,7 @@ pub struct NodeVolume {
 
 /// Remove a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NodeRemove {
     /// Its name, or its store's id or a part of that.
@@ -159,6 +166,7 @@ pub struct NodeRemove {
 
 /// A node was removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeRemoved {
     /// Its name, free again.
     pub node: Name,
@@ -175,6 +183,7 @@ impl Schema for NodeRemoved {
 
 /// Change labels of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NodeLabel {
     /// Its name, or its store's id or a part of that.
@@ -185,6 +194,7 @@ pub struct NodeLabel {
 
 /// A node's labels after a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeLabelled {
     /// The node.
     pub node: Name,

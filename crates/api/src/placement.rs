@@ -11,6 +11,7 @@ use super::requests::Progress;
 
 /// A change of where services run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum PlacementRequest {
     /// Sets the availability of nodes. A drain waits until they are empty.
@@ -27,6 +28,7 @@ pub enum PlacementRequest {
 
 /// Sets the availability of nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct MarkRequest {
     /// Their names or ids.
@@ -46,6 +48,7 @@ pub struct MarkRequest {
 
 /// What was done, or would be.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PlacementReport {
     /// The outcome in one sentence.
     pub summary: String,
@@ -63,6 +66,7 @@ impl Schema for PlacementReport {
 
 /// A move of a volume with its services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PlannedMove {
     /// One of the volume's services, or the volume if it has none.
     pub name: Name,
@@ -78,6 +82,7 @@ pub struct PlannedMove {
 
 /// A line of the answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum PlacementEvent {
     /// Progress.

@@ -14,6 +14,7 @@ use super::services::PlanReply;
 
 /// Deploy a project, or plan its deployment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ProjectRequest {
     /// The project, with the names of its Compose file.
@@ -57,6 +58,7 @@ impl ProjectRequest {
 
 /// The project whose volumes are cloned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CloneSource {
     /// Its name.
@@ -68,6 +70,7 @@ pub struct CloneSource {
 
 /// The reply to a [`ProjectRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ProjectReply {
     /// The mesh's name of each service in the request, by its name in the file.
     pub services: BTreeMap<Name, Name>,
@@ -84,6 +87,7 @@ impl Schema for ProjectReply {
 
 /// What was done, or what would be done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ProjectOutcome {
     /// The project was deployed.
@@ -96,6 +100,7 @@ pub enum ProjectOutcome {
 
 /// The projects of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ProjectList {
     /// Ordered by name.
     pub projects: Vec<ProjectSpec>,
@@ -107,6 +112,7 @@ impl Schema for ProjectList {
 
 /// Remove a project's services and routes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DownRequest {
     /// The project.

@@ -7,6 +7,7 @@ use super::Schema;
 
 /// Have this copy lead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PromoteRequest {
     /// The volume.
@@ -20,6 +21,7 @@ pub struct PromoteRequest {
 
 /// It leads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Promoted {
     /// The volume.
     pub volume: Name,

@@ -12,6 +12,7 @@ use flocker_manifest::Deployment;
 
 /// Deploy this.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DeployRequest {
     /// What is to be.
@@ -20,6 +21,7 @@ pub struct DeployRequest {
 
 /// What a deployment did, a record a line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DeployReply {
     /// The records, in the order of the deployment.
     pub changes: Vec<Change>,
@@ -34,6 +36,7 @@ impl Schema for DeployReply {
 
 /// What happened to one record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Change {
     /// What it is.
     pub record: ChangedRecord,
@@ -45,6 +48,7 @@ pub struct Change {
 
 /// The kinds of records that a deployment changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ChangedRecord {
     /// A volume.
@@ -59,6 +63,7 @@ pub enum ChangedRecord {
 
 /// What a deployment did to a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ChangeKind {
     /// It is new.
@@ -73,6 +78,7 @@ pub enum ChangeKind {
 
 /// The services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ServiceList {
     /// Ordered by name.
     pub services: Vec<ServiceStatus>,
@@ -84,6 +90,7 @@ impl Schema for ServiceList {
 
 /// The volumes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct VolumeList {
     /// Ordered by name.
     pub volumes: Vec<VolumeStatus>,
@@ -95,6 +102,7 @@ impl Schema for VolumeList {
 
 /// A service was removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Removed {
     /// The service.
     pub service: Name,
@@ -110,6 +118,7 @@ impl Schema for Removed {
 
 /// Move a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct MoveRequest {
     /// The service.
@@ -120,6 +129,7 @@ pub struct MoveRequest {
 
 /// Where something is to go: `{"node": "eu-2"}` or `{"region": "us"}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Destination {
     /// This node.
@@ -139,6 +149,7 @@ impl std::fmt::Display for Destination {
 
 /// One line of a move's answer: steps, then one end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(tag = "event", rename_all = "kebab-case")]
 pub enum MoveEvent {
     /// A step started or ended.
@@ -155,6 +166,7 @@ impl Schema for MoveEvent {
 
 /// A step of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Progress {
     /// The step's stable name, such as `pre-copy`.
     pub step: String,
@@ -168,6 +180,7 @@ pub struct Progress {
 
 /// Where a step stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum StepState {
     /// It starts.
@@ -180,6 +193,7 @@ pub enum StepState {
 
 /// What a move would take.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Forecast {
     /// The service.
     pub service: Name,
@@ -203,6 +217,7 @@ impl Schema for Forecast {
 
 /// How a move went.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct MoveReport {
     /// The service.
     pub service: Name,
@@ -226,6 +241,7 @@ pub struct MoveReport {
 
 /// What an agent's binary is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Version {
     /// Its version.
     pub version: String,

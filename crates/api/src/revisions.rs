@@ -8,6 +8,7 @@ use super::services::FieldChange;
 
 /// Returns a service to an earlier definition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RollbackRequest {
     /// The service.
@@ -23,6 +24,7 @@ pub struct RollbackRequest {
 
 /// The earlier definitions of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RevisionList {
     /// The service.
     pub service: Name,
@@ -36,6 +38,7 @@ impl Schema for RevisionList {
 
 /// A definition that an update replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RevisionEntry {
     /// Its number.
     pub number: u32,

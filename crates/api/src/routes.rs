@@ -10,6 +10,7 @@ use super::status::RouteStatus;
 
 /// What is asked of a route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum RouteRequest {
     /// Have it lead to a service.
@@ -35,6 +36,7 @@ pub enum RouteRequest {
 
 /// What became of one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RouteChanged {
     /// As in a deployment file.
     pub route: String,

@@ -9,6 +9,7 @@ use flocker_manifest::SecretValue;
 
 /// What is asked about secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum SecretRequest {
     /// List them.
@@ -29,6 +30,7 @@ pub enum SecretRequest {
 
 /// The answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum SecretReply {
     /// To [`SecretRequest::List`].
@@ -43,6 +45,7 @@ impl Schema for SecretReply {
 
 /// The secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SecretList {
     /// Ordered by name.
     pub secrets: Vec<SecretStatus>,
@@ -54,6 +57,7 @@ impl Schema for SecretList {
 
 /// One of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SecretStatus {
     /// Its name.
     pub name: SecretName,
@@ -65,6 +69,7 @@ pub struct SecretStatus {
 
 /// What became of one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SecretChanged {
     /// Its name.
     pub secret: SecretName,

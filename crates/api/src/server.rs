@@ -24,7 +24,6 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -38,12 +37,22 @@ use super::export::{ExportEvent, ExportRequest};
 use super::promote::PromoteRequest;
 use super::requests::{DeployRequest, MoveEvent, MoveRequest, Progress};
 use super::socket::ApiSocket;
-use super::{Envelope, Operations, Schema};
+use super::{Duplex, Envelope, Operations, Schema};
 
+mod access;
 mod members;
 mod projects;
 mod services;
+mod tls;
 mod volumes;
+
+pub use access::Role;
+pub use tls::{Credentials, serve_tls};
+
+/// The API's OpenAPI description. A test generates it from the types, and fails if it differs.
+pub const OPENAPI: &str = include_str!("../openapi.json");
+/// The pause after a connection could not be accepted.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Limits of the API.
 #[derive(Clone, Debug)]
@@ -91,14 +100,7 @@ pub async fn serve(
     config: ServerConfig,
     shutdown: CancellationToken,
 ) {
-    let state = Arc::new(Server {
-        operations,
-        running: TaskTracker::new(),
-        slots: Arc::new(Semaphore::new(config.max_operations)),
-        attached: Arc::new(Semaphore::new(config.max_attached)),
-        stopping: shutdown.clone(),
-        config,
-    });
+    let state = Server::new(operations, config, shutdown.clone());
     let router = router(Arc::clone(&state));
     let mut connections = JoinSet::new();
     loop {
@@ -113,27 +115,21 @@ pub async fn serve(
             accepted = socket.accept(), if !full => match accepted {
                 Ok(stream) => {
                     let head = state.config.head_deadline;
-                    connections.spawn(connection(stream, router.clone(), head));
+                    connections.spawn(connection(Box::new(stream), router.clone(), head));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection on the API socket");
-                    tokio::time::sleep(Duration::from_millis(100)).await;
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             },
         }
     }
     drop(socket);
-    state.running.close();
-    if timeout(state.config.drain_deadline, state.running.wait()).await.is_err() {
-        tracing::warn!(
-            running = state.running.len(),
-            "stopping while API operations are still running"
-        );
-    }
+    state.finish().await;
     connections.shutdown().await;
 }
 
-async fn connection(stream: UnixStream, router: Router, head_deadline: Duration) {
+async fn connection(stream: Box<dyn Duplex>, router: Router, head_deadline: Duration) {
     let served = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(head_deadline)
@@ -172,6 +168,7 @@ fn router(server: Arc<Server>) -> Router {
         .route("/v1/events", get(events))
         .route("/v1/map", post(map))
         .route("/v1/version", get(version))
+        .route("/v1/openapi.json", get(([(header::CONTENT_TYPE, "application/json")], OPENAPI)))
         .merge(members::routes())
         .merge(projects::routes())
         .merge(services::routes())
@@ -334,6 +331,34 @@ async fn no_such_call(request: Request) -> Response {
 }
 
 impl Server {
+    fn new(
+        operations: Arc<dyn Operations>,
+        config: ServerConfig,
+        stopping: CancellationToken,
+    ) -> Arc<Self> {
+        let slots = Arc::new(Semaphore::new(config.max_operations));
+        let attached = Arc::new(Semaphore::new(config.max_attached));
+        Arc::new(Self {
+            operations,
+            running: TaskTracker::new(),
+            slots,
+            attached,
+            stopping,
+            config,
+        })
+    }
+
+    /// Lets running operations end, within the drain deadline.
+    async fn finish(&self) {
+        self.running.close();
+        if timeout(self.config.drain_deadline, self.running.wait()).await.is_err() {
+            tracing::warn!(
+                running = self.running.len(),
+                "stopping while API operations are still running"
+            );
+        }
+    }
+
     /// Runs work to its end and answers at once with a stream of lines; the last one is how it ended.
     fn told<T, Fut>(
         &self,

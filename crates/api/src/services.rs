@@ -10,6 +10,7 @@ use super::status::{ServiceStatus, VolumeStatus};
 
 /// What is asked of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum ServiceRequest {
     /// Say all that is known of it.
@@ -55,6 +56,7 @@ pub enum ServiceRequest {
 
 /// A line of the answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ServiceEvent {
     /// What is waited for.
@@ -71,6 +73,7 @@ impl Schema for ServiceEvent {
 
 /// The answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ServiceReply {
     /// To [`ServiceRequest::Show`].
@@ -83,6 +86,7 @@ pub enum ServiceReply {
 
 /// What services take of their machines.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ServiceStats {
     /// Each instance that runs, by service and node.
     pub instances: Vec<InstanceStats>,
@@ -96,6 +100,7 @@ impl Schema for ServiceStats {
 
 /// What one instance takes of its machine.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct InstanceStats {
     /// The service.
     pub service: Name,
@@ -113,6 +118,7 @@ pub struct InstanceStats {
 
 /// All that is known of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ServiceDetails {
     /// What it is doing, and where.
     pub status: ServiceStatus,
@@ -139,6 +145,7 @@ impl Schema for ServiceDetails {
 
 /// A thing that a definition says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Setting {
     /// What it is called in a deployment file.
     pub name: String,
@@ -148,6 +155,7 @@ pub struct Setting {
 
 /// Why a service did not start, or did not go on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ServiceFailure {
     /// When this was so the last time, by the clock of its node.
     #[serde(rename = "at_unix_ms")]
@@ -162,6 +170,7 @@ pub struct ServiceFailure {
 
 /// What was done with services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ServiceChanged {
     /// The services.
     pub services: Vec<Name>,
@@ -175,6 +184,7 @@ impl Schema for ServiceChanged {
 
 /// What a deployment would do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PlanReply {
     /// Each record that the deployment names, in its order.
     pub changes: Vec<PlannedChange>,
@@ -197,6 +207,7 @@ impl PlanReply {
 
 /// What a deployment would do to one record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PlannedChange {
     /// What it is.
     pub record: ChangedRecord,
@@ -210,6 +221,7 @@ pub struct PlannedChange {
 
 /// A setting before and after.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FieldChange {
     /// What it is called in a deployment file.
     pub field: String,

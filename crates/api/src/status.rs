@@ -13,6 +13,7 @@ use super::volumes::TrashStatus;
 
 /// The mesh as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Status {
     /// The node whose view this is.
     pub viewed_from: Name,
@@ -52,6 +53,7 @@ impl Schema for Status {
 
 /// The cluster as a whole.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ClusterStatus {
     /// Its id.
     pub id: ClusterId,
@@ -63,6 +65,7 @@ impl Schema for ClusterStatus {
 
 /// A node as the viewing node knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeStatus {
     /// Its store: the node's identity.
     pub store: StoreId,
@@ -102,6 +105,7 @@ pub struct NodeStatus {
 
 /// The space of a node's pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PoolStatus {
     /// Bytes in use, by volumes and by anything else in the pool.
     pub used_bytes: u64,
@@ -113,6 +117,7 @@ pub struct PoolStatus {
 
 /// The space that a volume takes on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SpaceUsed {
     /// Bytes of the current data.
     pub live_bytes: u64,
@@ -122,6 +127,7 @@ pub struct SpaceUsed {
 
 /// Whether a node is thought to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Liveness {
     /// Heard of lately.
@@ -137,6 +143,7 @@ pub enum Liveness {
 
 /// A volume as the viewing node knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct VolumeStatus {
     /// Its id.
     pub id: VolumeId,
@@ -173,6 +180,7 @@ pub struct VolumeStatus {
 
 /// What is going on with a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumeState {
     /// A master holds it.
@@ -194,6 +202,7 @@ pub enum VolumeState {
 
 /// A copy of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ReplicaStatus {
     /// The node that keeps it.
     pub node: Name,
@@ -210,6 +219,7 @@ pub struct ReplicaStatus {
 
 /// An unreplicated tail of a deposed master, kept as a read-only branch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct BranchStatus {
     /// Its name.
     pub name: String,
@@ -221,6 +231,7 @@ pub struct BranchStatus {
 
 /// A service as the viewing node knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ServiceStatus {
     /// Its id.
     pub id: ServiceId,
@@ -248,6 +259,7 @@ pub struct ServiceStatus {
 
 /// One of several instances of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct InstanceStatus {
     /// Where it is.
     pub node: Name,
@@ -261,6 +273,7 @@ pub struct InstanceStatus {
 
 /// What a service is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ServiceState {
     /// Answering.
@@ -290,6 +303,7 @@ pub enum ServiceState {
 
 /// A route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RouteStatus {
     /// As in a deployment file: `http://shop.example.com`.
     pub route: String,
@@ -301,6 +315,7 @@ pub struct RouteStatus {
 
 /// Something that needs a person.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Attention {
     /// How bad it is.
     pub severity: Severity,
@@ -312,6 +327,7 @@ pub struct Attention {
 
 /// How bad something is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
     /// Redundancy or progress suffers.
@@ -323,6 +339,7 @@ pub enum Severity {
 
 /// Something under way.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OperationStatus {
     /// Its id on the viewing node.
     pub id: String,

@@ -23,6 +23,7 @@ pub trait TokenOperations: Send + Sync + 'static {
 
 /// Make a join token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TokenCreate {
     /// How long it is to be good for.
@@ -51,6 +52,7 @@ impl TokenCreate {
 
 /// A join token. It is a secret.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenCreated {
     /// The token with addresses, as `--join` takes it.
     pub join: String,
@@ -82,6 +84,7 @@ impl std::fmt::Debug for TokenCreated {
 
 /// The tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenList {
     /// The node whose view this is: a token may be blocked there and not elsewhere.
     pub viewed_from: Name,
@@ -95,6 +98,7 @@ impl Schema for TokenList {
 
 /// A token without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenStatus {
     /// Its id.
     pub id: TokenId,
@@ -122,6 +126,7 @@ pub struct TokenStatus {
 
 /// Whether a token admits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum TokenState {
     /// It does.
@@ -143,6 +148,7 @@ pub enum TokenState {
 
 /// Revoke tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TokenRevoke {
     /// Each an id, or a beginning or an end of one that no other has.
@@ -151,6 +157,7 @@ pub struct TokenRevoke {
 
 /// Tokens were revoked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokensRevoked {
     /// Those that were not revoked before.
     pub revoked: Vec<TokenId>,

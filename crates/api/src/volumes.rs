@@ -18,6 +18,7 @@ pub use details::{CopyCheck, VolumeCopy, VolumeDetails};
 /// What is asked. A snapshot is called by its time, its epoch and sequence, the beginning of its
 /// identity, or a branch's name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum VolumeRequest {
     /// Make a volume without a service.
@@ -174,6 +175,7 @@ pub enum VolumeRequest {
 
 /// A file of a snapshot whose bytes are wanted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct FileRequest {
     /// The volume.
@@ -186,6 +188,7 @@ pub struct FileRequest {
 
 /// A path or a name in a volume: text if it is UTF-8, else its bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(untagged)]
 pub enum FilePath {
     /// UTF-8.
@@ -213,6 +216,7 @@ impl FilePath {
 
 /// A line of the answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumeEvent {
     /// A step started or ended.
@@ -229,6 +233,7 @@ impl Schema for VolumeEvent {
 
 /// The answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumeReply {
     /// To [`VolumeRequest::Show`].
@@ -247,6 +252,7 @@ pub enum VolumeReply {
 
 /// A volume's snapshots, the newest first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SnapshotList {
     /// The volume.
     pub volume: Name,
@@ -262,6 +268,7 @@ impl Schema for SnapshotList {
 
 /// One snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SnapshotEntry {
     /// Its epoch and sequence, as the commands take them.
     pub name: String,
@@ -285,6 +292,7 @@ pub struct SnapshotEntry {
 
 /// Branches.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct BranchList {
     /// By volume and name.
     pub branches: Vec<BranchEntry>,
@@ -296,6 +304,7 @@ impl Schema for BranchList {
 
 /// One branch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct BranchEntry {
     /// The volume.
     pub volume: Name,
@@ -314,6 +323,7 @@ pub struct BranchEntry {
 
 /// What differs between two snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DiffReport {
     /// The volume.
     pub volume: Name,
@@ -337,6 +347,7 @@ impl Schema for DiffReport {
 
 /// Files, folders and links, and the bytes of all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Totals {
     /// How many.
     pub files: u64,
@@ -346,6 +357,7 @@ pub struct Totals {
 
 /// One difference. What is `None` is not there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FileChange {
     /// The path.
     pub path: FilePath,
@@ -359,6 +371,7 @@ pub struct FileChange {
 
 /// What lies at a path of a snapshot: one file, or what a folder holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Listing {
     /// The snapshot.
     pub snapshot: String,
@@ -374,6 +387,7 @@ impl Schema for Listing {
 
 /// A file, folder or link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FileEntry {
     /// Its name.
     pub name: FilePath,
@@ -396,6 +410,7 @@ pub struct FileEntry {
 
 /// What a path leads to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum EntryKind {
     /// A file.
@@ -411,6 +426,7 @@ pub enum EntryKind {
 
 /// What was done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct VolumeChanged {
     /// The volume.
     pub volume: String,
@@ -436,6 +452,7 @@ impl Schema for VolumeChanged {
 
 /// A volume in the trash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TrashStatus {
     /// The name that it had.
     pub name: Name,

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// A protocol that routes go by, as URLs call it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {
     /// FTP (RFC 959), with TLS once the client asks for it.
@@ -35,6 +36,7 @@ pub enum Protocol {
 
 /// A version of the PROXY protocol, by which a proxy says in front of a connection whose it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ProxyProtocol {
     /// A line of text.

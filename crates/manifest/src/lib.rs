@@ -161,6 +161,7 @@ fn text_of(bytes: &[u8]) -> Result<&str, error::Problem> {
 /// What a deployment file asks for, checked in itself: every volume that a service mounts is
 /// there, no volume is mounted twice, no route is given twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Deployment {
     /// The volumes, by name.
@@ -176,6 +177,7 @@ pub struct Deployment {
 
 /// A volume that is to be. It has no id yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct VolumeDraft {
     /// Its name.
@@ -201,6 +203,7 @@ impl VolumeDraft {
 
 /// A service that is to be. It has no id yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ServiceDraft {
     /// Its name.
@@ -243,6 +246,7 @@ impl ServiceDraft {
 
 /// A route that is to be.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RouteDraft {
     /// What it is found by.

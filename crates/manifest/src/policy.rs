@@ -16,6 +16,7 @@ pub(super) const HOOK_TIMES: std::ops::RangeInclusive<u64> = 100..=600_000;
 
 /// Wishes for a volume's policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct PolicyDraft {
     /// Replicas beside the master in its own region.

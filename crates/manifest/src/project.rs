@@ -15,6 +15,7 @@ pub use storage::{FileMount, LocalFiles, Origin, Storage, VolumeSource, anonymou
 /// An application that is to be. Names are the Compose file's, in lower case and with `-` for what a
 /// [`Name`] cannot hold. The agent maps them to mesh-wide names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Project {
     /// Its name.

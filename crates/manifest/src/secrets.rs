@@ -25,6 +25,7 @@ const MODE: u32 = 0o444;
 
 /// A secret's value, which is never shown. In documents it is Base64.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
 pub struct SecretValue(Zeroizing<Vec<u8>>);
 
@@ -68,6 +69,7 @@ impl From<SecretValue> for String {
 
 /// A secret that a deployment names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SecretDraft {
     /// Its name.
@@ -78,6 +80,7 @@ pub struct SecretDraft {
 
 /// Where a secret's value comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum SecretSource {
     /// The cluster has it already.

@@ -11,6 +11,7 @@ use crate::ContainerOptions;
 
 /// A container as its owner wants it. What is left out is as the image says.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct ContainerSpec {
     /// The image's name, with a tag or digest if it has one.
@@ -53,6 +54,7 @@ impl ContainerSpec {
 
 /// One version of an image.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ImagePin {
     /// Docker's id of it.
@@ -87,6 +89,7 @@ impl ImagePin {
 
 /// Another service as a container reaches it, wherever either runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Link {
     /// Which.
@@ -119,6 +122,7 @@ impl Link {
 
 /// A command that is run within a container, again and again, and ends with 0 if all is well.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct HealthCheck {
     /// As Docker writes it: `CMD` and a program with its arguments, `CMD-SHELL` and a line for a

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// The settings. The default carries database sessions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct DrainOptions {
     /// Whether database sessions end instead of being carried.

@@ -143,6 +143,7 @@ impl Default for VolumePolicy {
 
 /// What happens to a volume whose master is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Failover {
     /// The best replica takes over.
@@ -325,6 +326,7 @@ pub struct VolumeMount {
 
 /// What runs a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum EngineKind {
     /// A plain process of the agent's user.
@@ -376,6 +378,7 @@ pub struct RouteSpec {
 
 /// What a route is found by.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum RouteKey {
     /// HTTP requests with this `Host` (lower case, no port).
     HttpHost(String),

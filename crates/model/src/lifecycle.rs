@@ -8,6 +8,7 @@ use crate::{LastMove, PlacementRules, Revision, ServiceSpec, Update, UpdateOutco
 /// What happens when a container exits without being asked to. One that is killed by a signal, or
 /// loses its node, is started again under every policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum RestartPolicy {
     /// It is started again.
@@ -23,6 +24,7 @@ pub enum RestartPolicy {
 
 /// Another service that a container waits for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Dependency {
     /// The service, or the set whose members are all waited for.
@@ -33,6 +35,7 @@ pub struct Dependency {
 
 /// The conditions of Compose's `depends_on`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Condition {
     /// It has been started.

@@ -15,6 +15,7 @@ use crate::options::is_default;
 
 /// One mount of a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Mount {
     /// What is mounted.
@@ -28,6 +29,7 @@ pub struct Mount {
 
 /// What a [`Mount`] shows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum MountSource {
     /// A part of the service's replicated volume.
@@ -38,6 +40,7 @@ pub enum MountSource {
 
 /// A part of a replicated volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct VolumePart {
     /// The member's entry in the volume's root. Without one, the root itself.
@@ -76,6 +79,7 @@ impl Mount {
 
 /// What a new member of a group is populated with.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum InitialContent {
     /// What the image has at the mount's target, as Docker populates a new volume.
@@ -89,6 +93,7 @@ pub enum InitialContent {
 
 /// Identifies a bundle, the archive of one deployed file or directory, by a hash of its content.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
 pub struct BundleId(String);
 

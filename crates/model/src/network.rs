@@ -16,6 +16,7 @@ const MAX_HOST_NAME: usize = 63;
 
 /// How one service is reached.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Endpoints {
     /// Its name as the Compose file writes it.
@@ -51,6 +52,7 @@ pub fn is_host_name(text: &str) -> bool {
 
 /// Consecutive ports of every node that lead to as many ports of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PublishedPort {
     /// The address to listen on; without one, all addresses of the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -133,6 +135,7 @@ fn range_text(range: &RangeInclusive<u16>) -> String {
 
 /// The transport protocol of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Transport {
     /// TCP.
@@ -152,6 +155,7 @@ impl fmt::Display for Transport {
 
 /// A container's network stack, if it is not an ordinary one on Docker's bridge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum NetworkMode {
     /// Its own, with routes only to other services and the bridge: all its networks are `internal`.

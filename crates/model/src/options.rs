@@ -77,6 +77,7 @@ pub struct UnsupportedSetting(pub String);
 
 /// Mounts, lifecycle and Docker settings of a container, and the services that it reaches by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct ContainerOptions {
     /// What it mounts from its group's volume and from the deployment.
@@ -139,6 +140,7 @@ pub struct ContainerOptions {
 
 /// When an image is pulled from a registry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum PullPolicy {
     /// If no node has it.

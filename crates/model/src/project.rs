@@ -12,6 +12,7 @@ use crate::{BundleId, Endpoints, SecretName};
 
 /// A project as the map has it. Each table leads from a name in the Compose file to the mesh's name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ProjectSpec {
     /// Its name: the record's key.
     pub name: Name,
@@ -54,6 +55,7 @@ impl ProjectSpec {
 
 /// Where a volume of a project is kept, and where it came from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ProjectVolume {
     /// Whether it is a directory of a group, named after its key.

@@ -15,6 +15,7 @@ pub const MAX_RULES: usize = 16;
 /// Compose's `deploy.placement` and the reservations of `deploy.resources`. They are stored beside a
 /// service's definition, so changing them restarts nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct PlacementRules {
     /// What a node must match to run the service or to hold a replica of its volume.
@@ -89,6 +90,7 @@ pub enum RuleError {
 
 /// A property of a node that a rule can test.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
 pub enum NodeAttribute {
     /// Its name.
@@ -134,6 +136,7 @@ impl fmt::Display for NodeAttribute {
 /// A comparison such as `node.labels.disk == ssd`. As in Docker Swarm, it ignores case, and a node
 /// without the attribute matches only `!=`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
 pub struct NodeMatch {
     /// What is compared.
@@ -199,6 +202,7 @@ stored_as_text!(NodeAttribute, NodeMatch);
 
 /// An amount of CPU and memory. Its arithmetic saturates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Resources {
     /// Thousandths of a CPU.
@@ -229,6 +233,7 @@ impl Resources {
 
 /// What a node does about lasting CPU or memory pressure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum RebalanceMode {
     /// Nothing.
@@ -252,6 +257,7 @@ impl fmt::Display for RebalanceMode {
 
 /// Whether a node takes work. Later variants take less. The stored order is fixed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Availability {
     /// It takes services, replicas and votes.

@@ -14,6 +14,7 @@ pub const SECRETS_VARIABLE: &str = "FLOCKER_SECRETS";
 
 /// A secret's name: 1 to 64 ASCII letters, digits, `.`, `_` and `-`, a letter or digit first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
 pub struct SecretName(String);
 
@@ -98,6 +99,7 @@ impl fmt::Debug for SecretSpec {
 
 /// A secret as one service reads it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SecretUse {
     /// Which.

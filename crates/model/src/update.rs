@@ -9,6 +9,7 @@ use crate::ServiceSpec;
 
 /// Compose's `deploy.update_config`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct UpdatePolicy {
     /// How long the first new instance has to stay healthy.
@@ -28,6 +29,7 @@ impl Default for UpdatePolicy {
 
 /// What follows when an update fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum FailureAction {
     /// The previous definition is restored.

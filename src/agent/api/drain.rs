@@ -24,6 +24,8 @@ use crate::api::{ApiError, ErrorCode, MarkRequest, PlacementReport, Progress, St
 
 const MAX_NODES: usize = 1000;
 const MAX_WAIT: Duration = Duration::from_secs(86_400);
+/// A node that is down for less than this may still run its instances.
+const DOWN_AFTER: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// The most entries that an error lists.
 const MAX_LISTED: usize = 20;
@@ -245,6 +247,10 @@ impl Watch<'_> {
     async fn remaining(&self) -> (Remaining, BTreeSet<StoreId>) {
         let (cx, mut all, mut silent) = (self.cx, Remaining::new(), BTreeSet::new());
         let live: Vec<StoreId> = self.nodes.iter().copied().filter(|it| cx.is_live(*it)).collect();
+        let since = |node| cx.members.borrow().nodes.get(node).map(|it| it.since);
+        let is_recent =
+            |node| since(node).is_some_and(|it| cx.now().saturating_since(it) < DOWN_AFTER);
+        silent.extend(self.nodes.iter().filter(|it| !live.contains(it) && is_recent(*it)));
         let reports =
             join_all(live.iter().map(|it| relief::ask(cx, *it, BalanceRequest::Report))).await;
         for (node, report) in live.iter().zip(reports) {

@@ -46,7 +46,10 @@ pub(super) async fn handle(
     require_member(cx)?;
     match request {
         PlacementRequest::Mark(request) => drain::mark(cx, &request, progress).await,
-        PlacementRequest::Rebalance { dry_run } => Ok(rebalance(cx, dry_run, progress).await),
+        PlacementRequest::Rebalance { dry_run } => {
+            require_upgraded(cx, "placement rules")?;
+            Ok(rebalance(cx, dry_run, progress).await)
+        }
         PlacementRequest::SetMode(new) => set_mode(cx, new),
     }
 }

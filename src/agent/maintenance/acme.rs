@@ -1,7 +1,7 @@
 //! Orders and renews certificates. The live node with the lowest name does it, so another takes over when
 //! that one is lost. During a partition each side may order: that wastes a certificate and nothing else.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,13 +79,19 @@ impl Schedule {
 
 /// The node that orders certificates, as far as this one knows.
 pub(crate) fn orderer(cx: &Context) -> Name {
+    orderers(cx).into_iter().next().unwrap_or_else(|| cx.name.clone())
+}
+
+/// The nodes that can order, by name. The second renews what the first has failed to.
+fn orderers(cx: &Context) -> Vec<Name> {
     let (members, view) = (Arc::clone(&cx.members.borrow()), cx.map_view());
     let able = members.nodes.iter().filter(|(store, member)| {
         member.liveness == Liveness::Live
             && !is_old_release(cx, **store)
             && view.node(store).is_none_or(|node| !node.spec.removed)
     });
-    able.map(|(_, member)| &member.facts.name).fold(&cx.name, Ord::min).clone()
+    let names = able.map(|(_, member)| &member.facts.name).chain([&cx.name]);
+    names.collect::<BTreeSet<_>>().into_iter().cloned().collect()
 }
 
 pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
@@ -103,13 +109,16 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()>
 
 async fn step(cx: &Context, schedule: &mut Schedule) {
     let account = locked(&cx.ingress.acme).account();
-    let Some(account) = account.filter(|_| orderer(cx) == cx.name) else {
+    let Some(account) = account else {
         *schedule = Schedule::default();
         return;
     };
+    let order = orderers(cx);
+    let [is_orderer, is_deputy] = [0, 1].map(|rank| order.get(rank) == Some(&cx.name));
     let (now, mut due) = (cx.clock.wall(), Vec::new());
     for (host, issued) in locked(&cx.ingress.acme).hosts() {
-        if issued.is_none_or(|it| it.is_due(&account.settings.directory, now)) {
+        let is_due = issued.is_none_or(|it| it.is_due(&account.settings.directory, now));
+        if is_due && (is_orderer || issued.is_some_and(|it| it.is_overdue(now)) && is_deputy) {
             due.push(host.clone());
         }
     }

@@ -158,7 +158,7 @@ async fn carry_out(
     locked(&cx.balance).monitor.finish();
     // A target that does not hear of it forgets the move in time.
     drop(ask(cx, offer.to, BalanceRequest::Finished).await);
-    moved
+    moved.map_err(|it| it.error)
 }
 
 /// Asks a node, which may be this one.

@@ -30,8 +30,8 @@ const WATCH_EVERY: Duration = Duration::from_millis(20);
 const MAX_MOVES: usize = 2;
 /// Services return to a node that has been live for this long.
 const RETURN_AFTER: Duration = Duration::from_secs(5);
-/// A service stays where it is after this many failed attempts to return.
-const MAX_RETURNS: u32 = 8;
+/// A service stays where it is after it was stopped this often in vain to return.
+const MAX_RETURNS: u32 = 3;
 /// The most entries of [`remaining`].
 const MAX_REMAINING: usize = 200;
 
@@ -114,8 +114,11 @@ fn start(cx: &Arc<Context>, due: &BTreeSet<VolumeId>, moves: &mut JoinSet<()>) {
         }
         unit.avoid = failures.get(&unit.volume).map(|it| it.targets.clone()).unwrap_or_default();
         let before = unit.clone();
-        let may_return = failures.get(&unit.volume).is_none_or(|it| it.count < MAX_RETURNS);
-        unit.home = unit.home.filter(|it| may_return && is_steady(cx, *it));
+        unit.home = unit.home.filter(|it| is_steady(cx, *it));
+        if let Some(first) = cluster.goes_first(index) {
+            note_failure(cx, &before, format!("{} moves first", first.name));
+            continue;
+        }
         match cluster.required(index) {
             Ok(None) => {}
             Ok(Some(found)) => {
@@ -124,7 +127,7 @@ fn start(cx: &Arc<Context>, due: &BTreeSet<VolumeId>, moves: &mut JoinSet<()>) {
                 moves.spawn(relocate(Arc::clone(cx), before, found.to, found.reason));
             }
             // Nothing was tried, so it is looked at again soon.
-            Err(why) => note_failure(cx, &before, why, false),
+            Err(why) => note_failure(cx, &before, why),
         }
     }
 }
@@ -134,12 +137,10 @@ fn is_steady(cx: &Context, node: StoreId) -> bool {
     since.is_some_and(|it| cx.now().saturating_since(it) >= RETURN_AFTER)
 }
 
-fn note_failure(cx: &Context, unit: &Unit, why: String, backs_off: bool) {
+fn note_failure(cx: &Context, unit: &Unit, why: String) {
     let text = format!("{} cannot move from {}: {why}", unit.name, cx.name);
     cx.events.add_news(cx.clock.wall(), "placement.blocked", unit.name.as_str(), text);
-    let mut state = locked(&cx.balance);
-    let failure = state.failures.entry(unit.volume).or_default();
-    if backs_off { failure.add(cx.now(), why) } else { failure.why = why }
+    locked(&cx.balance).failures.entry(unit.volume).or_default().why = why;
 }
 
 async fn relocate(cx: Arc<Context>, unit: Unit, to: StoreId, reason: String) {
@@ -155,13 +156,31 @@ async fn relocate(cx: Arc<Context>, unit: Unit, to: StoreId, reason: String) {
         )
         .await;
     }
-    if let Err(error) = perform(&cx, &unit, (to, &reason), home.filter(|it| *it != to), 0).await {
-        note_failure(&cx, &unit, error.message, true);
-        if error.code != ErrorCode::Busy {
-            locked(&cx.balance).failures.entry(unit.volume).or_default().targets.insert(to);
+    if let Err(failed) = perform(&cx, &unit, (to, &reason), home.filter(|it| *it != to), 0).await {
+        let text = format!("stays on {}, and does not return: {}", cx.name, failed.error.message);
+        note_failure(&cx, &unit, failed.error.message);
+        let stops = locked(&cx.balance).failures.get_mut(&unit.volume).map_or(0, |failure| {
+            failure.add(cx.now(), to, failed.has_stopped);
+            failure.stops
+        });
+        if home == Some(to) && stops >= MAX_RETURNS {
+            let last = LastMove { at: cx.clock.wall(), text, home: None, rest_minutes: 0 };
+            record_move(&cx, unit.volume, last).await;
         }
     }
     locked(&cx.balance).moving.remove(&unit.volume);
+}
+
+/// Why a move failed, and whether its service was stopped for it.
+pub(super) struct Failed {
+    pub(super) error: ApiError,
+    has_stopped: bool,
+}
+
+impl From<ApiError> for Failed {
+    fn from(error: ApiError) -> Self {
+        Self { error, has_stopped: false }
+    }
 }
 
 /// Makes a planned move that cuts no work in progress, and records why.
@@ -171,7 +190,7 @@ pub(super) async fn perform(
     (to, reason): (StoreId, &str),
     home: Option<StoreId>,
     rest_minutes: u32,
-) -> Result<(), ApiError> {
+) -> Result<(), Failed> {
     if unit.has_services {
         let request =
             MoveRequest { service: unit.name.clone(), to: Destination::Node(cx.name_of(to)) };
@@ -180,7 +199,9 @@ pub(super) async fn perform(
             tokio::time::sleep(WATCH_EVERY).await;
             let watched = cx.moves.watch(operation, u32::MAX);
             if let Some(outcome) = watched.ok_or_else(|| ApiError::internal("no such move"))?.1 {
-                outcome?;
+                let steps = cx.moves.watch(operation, 0).map(|it| it.0).unwrap_or_default();
+                let has_stopped = steps.iter().any(|it| it.step == "stop");
+                outcome.map_err(|error| Failed { error, has_stopped })?;
                 break;
             }
         }

@@ -55,7 +55,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_replica_that_the_map_does_not_list_yet_keeps_a_node_from_becoming_a_witness() {
-        let cluster = TestCluster::start(1).await;
+        let cluster = TestCluster::with_containers(1).await;
         cluster
             .deploy("services: {db: {image: db, volumes: ['data:/data']}}\nvolumes: {data: }")
             .await;

@@ -112,6 +112,19 @@ impl Cluster {
         Relocation { unit: index, from, to, has_replica: unit.replicas.contains(&to), reason }
     }
 
+    /// The member of a unit's set that must leave another node before this one moves. So the masters
+    /// move one member at a time, and each sees where the last went.
+    pub(crate) fn goes_first(&self, index: usize) -> Option<&Unit> {
+        let unit = &self.units[index];
+        let leaves = |it: &Unit| {
+            let host = self.host(it.master).filter(|host| host.obstacle.is_none());
+            host.is_some_and(|host| must_leave(host, &it.rules).is_some())
+                && self.target(it, |_| true).is_ok()
+        };
+        let mut members = self.units.iter().filter(|it| it.set.is_some() && it.set == unit.set);
+        members.find(|it| it.volume < unit.volume && it.master != unit.master && leaves(it))
+    }
+
     /// The move that a unit makes without being asked, if any. An error says why one that must move
     /// cannot; it then stays where it is.
     pub(crate) fn required(&mut self, index: usize) -> Result<Option<Relocation>, String> {

@@ -328,10 +328,13 @@ impl Mesh {
             Some(Availability::Retired) => votes(s) && volume.replicas.contains(&s),
             Some(_) => votes(s),
         };
-        let open = nodes.iter().filter(|n| n.store == volume.master || may_vote(n.store));
-        let open: Vec<Candidate> = open.cloned().collect();
-        let wanted =
-            choose_voters(&copies, &open, volume.voters).filter(|it| it.len() >= MIN_VOTERS);
+        let among = |may_vote: &dyn Fn(StoreId) -> bool| {
+            let open = nodes.iter().filter(|n| n.store == volume.master || may_vote(n.store));
+            let open: Vec<Candidate> = open.cloned().collect();
+            choose_voters(&copies, &open, volume.voters).filter(|it| it.len() >= MIN_VOTERS)
+        };
+        let stays = |s| may_vote(s) || limits.marks.get(&s) != Some(&Availability::Retired);
+        let wanted = among(&may_vote).or_else(|| among(&stays));
         let wanted = wanted.or_else(|| choose_voters(&copies, &nodes, volume.voters))?;
         if wanted[..] == *volume.voters {
             return None;

@@ -67,6 +67,11 @@ impl Issued {
         let lifetime = self.not_after.saturating_since(self.not_before);
         self.directory != directory || self.not_after.saturating_since(now) <= lifetime / 3
     }
+
+    /// Whether half of the time for its renewal has passed.
+    pub(crate) fn is_overdue(&self, now: WallTime) -> bool {
+        self.not_after.saturating_since(now) <= self.not_after.saturating_since(self.not_before) / 6
+    }
 }
 
 /// The secret of the account.
@@ -194,6 +199,7 @@ mod tests {
         let day = |day: u64| WallTime::from_millis(day * 86_400_000);
         assert!(!issued.is_due("https://ca", day(69)));
         assert!(issued.is_due("https://ca", day(70)) && issued.is_due("https://other", day(11)));
+        assert!(!issued.is_overdue(day(84)) && issued.is_overdue(day(85)));
         assert!(Issued::parse("b.example", secret.as_bytes()).is_err());
     }
 }

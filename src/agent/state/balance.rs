@@ -7,9 +7,10 @@ use flocker_base::{BootTime, StoreId, VolumeId};
 
 use crate::agent::placement::pressure::Monitor;
 
-const FIRST_RETRY: Duration = Duration::from_secs(1);
-/// A failed move may have paused its service, so it is repeated ever more rarely.
-const MAX_RETRY: Duration = Duration::from_secs(300);
+/// The first and the longest delay after an attempt that did not disturb the service.
+const RETRY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
+/// The same after one that stopped it in vain.
+const RETRY_AFTER_STOP: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(6 * 3600)];
 
 #[derive(Debug, Default)]
 pub(crate) struct BalanceState {
@@ -30,12 +31,54 @@ pub(crate) struct MoveFailure {
     pub(crate) retry_at: BootTime,
     /// The targets that have failed.
     pub(crate) targets: BTreeSet<StoreId>,
-    pub(crate) count: u32,
+    attempts: u32,
+    /// How many of the attempts stopped the service.
+    pub(crate) stops: u32,
 }
 
 impl MoveFailure {
-    pub(crate) fn add(&mut self, now: BootTime, why: String) {
-        self.retry_at = now + FIRST_RETRY.saturating_mul(1 << self.count.min(16)).min(MAX_RETRY);
-        (self.why, self.count) = (why, self.count.saturating_add(1));
+    pub(crate) fn add(&mut self, now: BootTime, target: StoreId, has_stopped: bool) {
+        // Once all targets have failed, each gets another turn.
+        if !self.targets.insert(target) {
+            self.targets = [target].into();
+        }
+        let (count, factor, [first, longest]) = if has_stopped {
+            (&mut self.stops, 4_u32, RETRY_AFTER_STOP)
+        } else {
+            (&mut self.attempts, 2, RETRY)
+        };
+        self.retry_at = now + first.saturating_mul(factor.saturating_pow(*count)).min(longest);
+        *count = count.saturating_add(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODES: [StoreId; 2] = [StoreId::from_bytes([1; 16]), StoreId::from_bytes([2; 16])];
+
+    #[test]
+    fn only_attempts_that_stop_the_service_become_rare() {
+        let delays = |has_stopped| {
+            let mut failure = MoveFailure::default();
+            [(); 9].map(|()| {
+                failure.add(BootTime::ZERO, NODES[0], has_stopped);
+                (failure.retry_at - BootTime::ZERO).as_secs()
+            })
+        };
+        assert_eq!(delays(false), [1, 2, 4, 8, 8, 8, 8, 8, 8]);
+        assert_eq!(delays(true), [2, 8, 32, 128, 512, 2048, 8192, 21_600, 21_600]);
+    }
+
+    #[test]
+    fn targets_that_have_all_failed_take_turns() {
+        let mut failure = MoveFailure::default();
+        let tried = [(); 6].map(|()| {
+            let next = NODES.iter().position(|it| !failure.targets.contains(it)).unwrap_or(0);
+            failure.add(BootTime::ZERO, NODES[next], false);
+            next
+        });
+        assert_eq!(tried, [0, 1, 0, 1, 0, 1]);
     }
 }

@@ -103,3 +103,25 @@ pub(in crate::cli) struct Ui {
     #[arg(long, value_name = "PORT", default_value_t = 0)]
     pub(in crate::cli) port: u16,
 }
+
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum ApiToken {
+    /// Create a token and print it. It cannot be shown again.
+    #[command(after_long_help = help::api_token_create())]
+    Create {
+        /// Its name.
+        name: Name,
+        /// Allow changes, which is equivalent to root on every node. The default is read-only.
+        #[arg(long)]
+        admin: bool,
+    },
+    /// List the tokens.
+    #[command(visible_alias = "list", after_long_help = help::api_token_ls())]
+    Ls,
+    /// Revoke a token.
+    #[command(after_long_help = help::api_token_revoke())]
+    Revoke {
+        /// Its name.
+        name: Name,
+    },
+}

@@ -129,6 +129,12 @@ pub(in crate::cli) struct Up {
     /// names of services and volumes.
     #[arg(long, value_name = "IP:PORT")]
     pub(in crate::cli) metrics: Option<SocketAddr>,
+    /// Also serve the API over TLS at this address, to holders of a token from `flocker api-token`.
+    #[arg(long, value_name = "IP:PORT", requires = "api_cert")]
+    pub(in crate::cli) api_listen: Option<SocketAddr>,
+    /// A PEM file with that listener's certificate, chain and key. It is read again when it changes.
+    #[arg(long, value_name = "FILE", requires = "api_listen")]
+    pub(in crate::cli) api_cert: Option<PathBuf>,
     /// A network of upstream proxies that use the PROXY protocol, such as `10.0.0.0/8`. Connections
     /// from it must send the header. May be repeated.
     #[arg(long, value_name = "NETWORK")]

@@ -26,6 +26,8 @@ use survey::Survey;
 const DEFAULT_CONTEXT: &str = "default";
 /// How long the join token is valid. It is revoked as soon as it has served.
 const TOKEN_LIFE_MS: u64 = 10 * 60 * 1000;
+/// Time for the new agent to start, as in its systemd unit.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// The pause between two attempts to reach the new agent.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -181,7 +183,7 @@ async fn set_up(
     };
     step(if token.is_some() { "joining the cluster" } else { "creating the cluster" });
     let join = token.as_ref().map(|token| token.join.as_str());
-    let started = start(session, &settings, join, context.timeout().unwrap_or(CHANGING)).await;
+    let started = start(session, &settings, join, context.timeout().unwrap_or(START_TIMEOUT)).await;
     if let Some((client, id)) = inviter.zip(token.and_then(|token| token.id)) {
         // If this fails, the token expires soon.
         drop(client.revoke_tokens(&TokenRevoke { tokens: vec![id.to_string()] }).await);

@@ -95,3 +95,15 @@ pub(in crate::cli) fn completion() -> String {
 pub(in crate::cli) fn ui() -> String {
     page(&[("For another cluster:", "flocker --context prod ui")], &[NoAgent, AddressInUse])
 }
+
+pub(in crate::cli) fn api_token_create() -> String {
+    page(&[("For a dashboard:", "flocker api-token create dashboard")], &[NoAgent])
+}
+
+pub(in crate::cli) fn api_token_ls() -> String {
+    page(&[("Names and roles:", "flocker api-token ls")], &[NoAgent])
+}
+
+pub(in crate::cli) fn api_token_revoke() -> String {
+    page(&[("On all nodes:", "flocker api-token revoke dashboard")], &[NoAgent, NotFound])
+}

@@ -41,7 +41,10 @@ impl Laptop {
             output(script.arg(fixture("remote/machine.sh")).arg(disk).arg(laptop.home()))?;
         }
         let image = fleet::image("busybox")?.display().to_string();
-        laptop.machines[0].docker(&["load", "--input", &image])?;
+        // A command builds on whichever node responds first.
+        for machine in &laptop.machines {
+            machine.docker(&["load", "--input", &image])?;
+        }
         Ok(laptop)
     }
 

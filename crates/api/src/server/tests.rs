@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use flocker_base::{ClusterId, Epoch, WallTime};
 use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
 
 use super::*;
 use crate::client::Client;
@@ -120,6 +121,8 @@ impl Operations for Fake {
 }
 
 mod members;
+mod openapi;
+mod tls;
 
 struct Running {
     folder: tempfile::TempDir,

@@ -15,7 +15,8 @@ use bytes::Bytes;
 use hyper::body::Frame;
 use tokio::sync::mpsc;
 
-use super::{Envelopeless, Server, Shared, Told, answer, line};
+use super::{Envelopeless, Role, Server, Shared, Told, answer, line};
+use crate::error::{ApiError, ErrorCode};
 use crate::volumes::{FileRequest, VolumeEvent, VolumeRequest};
 
 pub(super) fn routes() -> Router<Arc<Server>> {
@@ -23,10 +24,21 @@ pub(super) fn routes() -> Router<Arc<Server>> {
 }
 
 async fn volume(State(server): Shared, request: Request) -> Response {
+    let is_remote = request.extensions().get::<Role>().is_some();
     let body: VolumeRequest = match server.body(request).await {
         Ok(body) => body,
         Err(error) => return answer::<Envelopeless>(Err(error)),
     };
+    let uses_path = matches!(
+        body,
+        VolumeRequest::Mount { .. }
+            | VolumeRequest::Unmount { .. }
+            | VolumeRequest::Restore { into: Some(_), .. }
+    );
+    if is_remote && uses_path {
+        let text = "a request that names a path of the node is not served over TLS";
+        return answer::<Envelopeless>(Err(ApiError::new(ErrorCode::NotPermitted, text)));
+    }
     let operations = Arc::clone(&server.operations);
     let work = move |progress| async move { operations.volume(body, progress).await };
     server.told(work, |told| match told {

@@ -8,6 +8,7 @@ use crate::{Schema, SpaceUsed};
 
 /// All that is known of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct VolumeDetails {
     /// Its name.
     pub name: Name,
@@ -63,6 +64,7 @@ impl Schema for VolumeDetails {
 
 /// What one node has of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct VolumeCopy {
     /// The node.
     pub node: Name,
@@ -84,6 +86,7 @@ pub struct VolumeCopy {
 
 /// What a copy was found to be when it was last read whole.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct CopyCheck {
     /// When that was, by the clock of the volume's master.
     #[serde(rename = "at_unix_ms")]

@@ -15,6 +15,7 @@ const MAX_KEY: usize = 48;
 
 /// What a project mounts besides plain named volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Storage {
     /// Its volumes that are not plain ones, by key.
@@ -40,6 +41,7 @@ impl Storage {
 
 /// What a volume stands for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumeSource {
     /// The mesh's volume of this name, which is created if need be.
@@ -54,6 +56,7 @@ pub enum VolumeSource {
 
 /// Files that a container may only read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct FileMount {
     /// The service.
@@ -66,6 +69,7 @@ pub struct FileMount {
 
 /// A file or directory of the machine where `deploy` runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct LocalFiles {
     /// Where it comes from.
@@ -80,6 +84,7 @@ pub struct LocalFiles {
 
 /// Where [`LocalFiles`] come from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Origin {
     /// This absolute path.

@@ -104,3 +104,15 @@ proptest! {
         prop_assert_eq!(cluster.level(), []);
     }
 }
+
+#[test]
+fn members_of_a_set_leave_drained_nodes_one_after_another() {
+    let set = Name::new("db").ok();
+    let member = |number, master| Unit { set: set.clone(), ..unit(number, &[master]) };
+    let hosts = vec![drained(1), drained(2), host(3, "eu"), host(4, "eu")];
+    let mut cluster = Cluster { hosts, units: vec![member(0, 1), member(1, 2), unit(2, &[2])] };
+    assert_eq!([0, 1, 2].map(|it| cluster.goes_first(it).is_some()), [false, true, false]);
+    let first = required(&mut cluster, 0);
+    assert!(cluster.goes_first(1).is_none());
+    assert_ne!(required(&mut cluster, 1), first);
+}

@@ -299,8 +299,14 @@ fn a_node_that_the_map_does_not_know_yet_keeps_its_copy_and_vote() {
 
 /// Every change until the volume is at rest, if nodes 1 to `count` are live and `retired` is drained for removal.
 fn retire(count: u8, retired: u8) -> Vec<Repair> {
+    retire_beside(count, retired, Availability::Active)
+}
+
+/// The same if the last node has this mark.
+fn retire_beside(count: u8, retired: u8, last: Availability) -> Vec<Repair> {
     let nodes: Vec<Node> = (1..=count).map(|n| live(n, "eu")).collect();
     let mut hosts: Vec<Host> = (1..=count).map(|n| host(n, "eu")).collect();
+    hosts[usize::from(count) - 1].availability = last;
     hosts[usize::from(retired) - 1].availability = Availability::Retired;
     let (mesh, limits) = (Mesh::new(nodes, GRACE), Limits::new(&hosts, PlacementRules::default()));
     let (policy, mut changes) = (VolumePolicy::default(), Vec::new());
@@ -334,5 +340,6 @@ fn a_node_that_is_drained_for_removal_loses_its_replica_and_vote_after_they_are_
     let voters = |list| Repair::Voters(stores(list).into_iter().collect());
     assert_eq!(retire(4, 2), [replicas(&[1, 2, 3]), replicas(&[1, 3]), voters(&[1, 3, 4])]);
     assert_eq!(retire(4, 3), [voters(&[1, 2, 4])]);
+    assert_eq!(retire_beside(4, 3, Availability::Cordoned), [voters(&[1, 2, 4])]);
     assert_eq!(retire(3, 3), [], "the third vote has no other place");
 }

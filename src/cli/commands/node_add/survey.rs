@@ -20,7 +20,9 @@ echo "version=$(flocker --version 2>/dev/null)"
 [ -d /run/systemd/system ] && echo systemd=yes
 [ -S "$2" ] && echo docker=yes
 command -v mkfs.btrfs >/dev/null && echo btrfs=yes
-[ -e "$1/identity" ] || [ -e "$1/outside" ] && echo state=yes
+for state in "$1" "$(sed -n 's/^state-dir = //p' "$3" 2>/dev/null)"; do
+  [ -n "$state" ] && { [ -e "$state/identity" ] || [ -e "$state/outside" ]; } && echo state=yes
+done
 [ "$(head -n 1 "$3" 2>/dev/null)" != "$4" ] && grep -qs '^[[:space:]]*[a-z]' "$3" && echo "config=$3"
 grep -qs '^FLOCKER_[A-Z_]*=.*[[:alnum:]]' /etc/default/flocker && echo config=/etc/default/flocker
 exit 0
@@ -76,8 +78,7 @@ impl Survey {
             return refuse("it does not run Linux with systemd", hint);
         }
         if self.get("state").is_some() {
-            let hint =
-                "start it with 'systemctl start flocker', or upgrade it if it is release 0.1";
+            let hint = "start it with 'systemctl enable --now flocker', or upgrade it if it is release 0.1";
             return refuse("it has the state of a node, but its agent is not responding", hint);
         }
         if let Some(file) = self.get("config") {

@@ -1,0 +1,98 @@
+//! An application from a registry that demands a password, and clones of it.
+//!
+//! Docker accepts a registry without TLS on loopback only, so each machine runs one, on the same files.
+
+use std::process::Stdio;
+
+use anyhow::{Context, Result, ensure};
+use flocker_base::{Clock as _, SystemClock};
+use flocker_chaos::harness::fleet::{self, Fleet};
+use flocker_chaos::harness::mesh::since;
+use flocker_chaos::say;
+use tokio::process::Command;
+
+use crate::project::{HOSTS, Project, eventually, fixture, output};
+
+const IMAGE: &str = "localhost:5000/app:1";
+/// `deployer:secret` and `deployer:wrong`, as `docker login` stores them.
+const LOGINS: [&str; 2] = ["ZGVwbG95ZXI6c2VjcmV0", "ZGVwbG95ZXI6d3Jvbmc="];
+
+#[test]
+fn a_private_image_is_pulled_with_the_users_login_and_its_project_is_cloned() {
+    fleet::run(&HOSTS, &["busybox"], all).expect("it holds");
+}
+
+async fn all(fleet: &mut Fleet) -> Result<()> {
+    let project = Project::copy_of(fleet, &fixture("private")).await?;
+    let mut registries = Vec::new();
+    for host in 0..HOSTS.len() {
+        let launcher = fleet.machine(host)?.launcher();
+        let mut command = Command::new(&launcher[0]);
+        command.args(&launcher[1..]).args(["env", "--chdir"]).arg(&project.directory);
+        command.args(["docker-registry", "serve", "registry.yml"]).kill_on_drop(true);
+        registries.push(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
+    }
+    let digest = push(fleet, &project).await?;
+    log_in(&project, LOGINS[1])?;
+    let refused = deploy(&project, IMAGE, &[]).await.err().context("a wrong password works")?;
+    ensure!(format!("{refused:#}").contains("unauthorized"), "{refused:#}");
+    log_in(&project, LOGINS[0])?;
+    deploy(&project, IMAGE, &[]).await?;
+    ensure!(project.flocker(&["secret", "ls", "--quiet"]).await?.is_empty(), "a login is stored");
+    project.move_on("web").await.context("the image comes from a peer")?;
+    clones(&project).await.context("clones")?;
+    // Each node pulls an image that is named by its digest.
+    deploy(&project, &digest, &["--keep-login"]).await?;
+    for host in 0..HOSTS.len() {
+        let inspect = || async { fleet.machine(host)?.docker(&["image", "inspect", &digest]) };
+        eventually("every node has pulled with the stored login", inspect).await?;
+    }
+    Ok(())
+}
+
+fn log_in(project: &Project, login: &str) -> Result<()> {
+    let config = serde_json::json!({"auths": {"localhost:5000": {"auth": login}}});
+    project.write("config.json", &config.to_string())
+}
+
+/// Returns the image's name by digest. No machine keeps it under either name.
+async fn push(fleet: &Fleet, project: &Project) -> Result<String> {
+    let (machine, config) = (fleet.machine(0)?, project.directory.display().to_string());
+    log_in(project, LOGINS[0])?;
+    machine.docker(&["tag", "busybox:debian", IMAGE])?;
+    let push = || async { machine.docker(&["--config", &config, "push", IMAGE]) };
+    eventually("the registry accepts the image", push).await?;
+    let digest = machine.docker(&["inspect", "--format={{index .RepoDigests 0}}", IMAGE])?;
+    machine.docker(&["rmi", IMAGE])?;
+    Ok(digest.trim().to_owned())
+}
+
+async fn deploy(project: &Project, image: &str, options: &[&str]) -> Result<()> {
+    let mut command = project.command(&["deploy", "--wait", "--timeout", "120s"]);
+    command.args(options).env("IMAGE", image).env("DOCKER_CONFIG", &project.directory);
+    output(&mut command).await.map(drop)
+}
+
+async fn clones(project: &Project) -> Result<()> {
+    const READ: &str = "cat /data/file /notes/note";
+    project.exec("web", "echo source >/data/file; echo second >>/notes/note").await?;
+    project.replicate("web").await?;
+    let copies = [1, 2, 3].map(|number| {
+        let mut copy = project.clone();
+        copy.name = format!("copy{number}");
+        copy
+    });
+    let began = SystemClock.boot();
+    for copy in &copies {
+        deploy(copy, IMAGE, &["-p", &copy.name, "--clone-from", "private"]).await?;
+    }
+    say(&format!("clones: three copies ran after {} ms", since(began)));
+    for copy in &copies {
+        copy.expect("web", READ, "source\nfirst\nsecond\n").await?;
+        copy.exec("web", "echo copy >/data/file").await?;
+    }
+    copies[0].replicate("web").await?;
+    copies[0].move_on("web").await?;
+    copies[0].expect("web", "cat /data/file", "copy\n").await?;
+    project.expect("web", READ, "source\nfirst\nsecond\n").await
+}

@@ -1,0 +1,165 @@
+//! Generates `openapi.json` from the API's types. With `FLOCKER_UPDATE=1` the test rewrites it.
+
+use std::collections::BTreeSet;
+
+use schemars::generate::SchemaSettings;
+use schemars::{JsonSchema, SchemaGenerator};
+use serde_json::{Value, json};
+
+use super::super::access::required;
+use super::super::{OPENAPI, Role};
+use crate::*;
+
+type Generate = fn(&mut SchemaGenerator) -> Value;
+
+enum Reply {
+    Json(Generate),
+    /// A document on each line; the last is the outcome.
+    Lines(Generate),
+    Raw(&'static str),
+    Upgrade,
+}
+
+fn request<T: JsonSchema>(generator: &mut SchemaGenerator) -> Value {
+    generator.subschema_for::<T>().into()
+}
+
+fn reply<T: JsonSchema + Schema>(generator: &mut SchemaGenerator) -> Value {
+    let envelope = json!({"properties": {"schema": {"const": T::SCHEMA}}, "required": ["schema"]});
+    json!({"allOf": [envelope, generator.subschema_for::<T>()]})
+}
+
+#[rustfmt::skip]
+const CALLS: &[(&str, &str, &str, Option<Generate>, Reply)] = &[
+    ("GET", "/v1/status", "The cluster as this node sees it", None, Reply::Json(reply::<Status>)),
+    ("GET", "/v1/cluster", "The id of the cluster", None, Reply::Json(reply::<ClusterStatus>)),
+    ("GET", "/v1/version", "The version of the agent", None, Reply::Json(reply::<Version>)),
+    ("GET", "/v1/openapi.json", "This description", None, Reply::Raw("application/json")),
+    ("GET", "/v1/events", "The events that this node has seen", None, Reply::Json(reply::<EventList>)),
+    ("GET", "/v1/services", "List services", None, Reply::Json(reply::<ServiceList>)),
+    ("GET", "/v1/volumes", "List volumes", None, Reply::Json(reply::<VolumeList>)),
+    ("GET", "/v1/nodes", "List nodes", None, Reply::Json(reply::<NodeList>)),
+    ("GET", "/v1/nodes/by/{node}", "Show a node", None, Reply::Json(reply::<NodeDetails>)),
+    ("GET", "/v1/projects", "List Compose projects", None, Reply::Json(reply::<ProjectList>)),
+    ("POST", "/v1/forecasts", "Estimate a move", Some(request::<MoveRequest>), Reply::Json(reply::<MovePreview>)),
+    ("GET", "/v1/tokens", "List join tokens", None, Reply::Json(reply::<TokenList>)),
+    ("POST", "/v1/tokens", "Create a join token", Some(request::<TokenCreate>), Reply::Json(reply::<TokenCreated>)),
+    ("POST", "/v1/tokens/revoke", "Revoke join tokens", Some(request::<TokenRevoke>), Reply::Json(reply::<TokensRevoked>)),
+    ("POST", "/v1/nodes/remove", "Remove a node", Some(request::<NodeRemove>), Reply::Json(reply::<NodeRemoved>)),
+    ("POST", "/v1/nodes/label", "Label a node", Some(request::<NodeLabel>), Reply::Json(reply::<NodeLabelled>)),
+    ("POST", "/v1/placement", "Cordon, drain or rebalance", Some(request::<PlacementRequest>), Reply::Lines(reply::<PlacementEvent>)),
+    ("POST", "/v1/projects", "Deploy or plan a Compose project", Some(request::<ProjectRequest>), Reply::Json(reply::<ProjectReply>)),
+    ("POST", "/v1/projects/down", "Remove a Compose project", Some(request::<DownRequest>), Reply::Json(reply::<DeployReply>)),
+    ("POST", "/v1/bundles", "Upload a project's files", Some(request::<BundleRequest>), Reply::Json(reply::<BundleReply>)),
+    ("POST", "/v1/deploy", "Deploy services outside a project", Some(request::<DeployRequest>), Reply::Json(reply::<DeployReply>)),
+    ("POST", "/v1/plan", "Plan such a deployment", Some(request::<DeployRequest>), Reply::Json(reply::<PlanReply>)),
+    ("POST", "/v1/services", "Show, stop, start or scale a service", Some(request::<ServiceRequest>), Reply::Lines(reply::<ServiceEvent>)),
+    ("DELETE", "/v1/services/{name}", "Remove a service", None, Reply::Json(reply::<Removed>)),
+    ("POST", "/v1/revisions", "List a service's revisions", Some(request::<Name>), Reply::Json(reply::<RevisionList>)),
+    ("POST", "/v1/rollbacks", "Roll a service back", Some(request::<RollbackRequest>), Reply::Lines(reply::<ServiceEvent>)),
+    ("POST", "/v1/attach", "Read a log or run a command", Some(request::<AttachRequest>), Reply::Upgrade),
+    ("POST", "/v1/secrets", "List, set or remove secrets", Some(request::<SecretRequest>), Reply::Json(reply::<SecretReply>)),
+    ("POST", "/v1/https", "Manage automatic HTTPS", Some(request::<HttpsRequest>), Reply::Json(reply::<HttpsStatus>)),
+    ("POST", "/v1/routes", "Add or remove a route", Some(request::<RouteRequest>), Reply::Json(reply::<RouteChanged>)),
+    ("POST", "/v1/moves", "Move a service", Some(request::<MoveRequest>), Reply::Lines(reply::<MoveEvent>)),
+    ("POST", "/v1/moves/forced", "Move a service, cutting unfinished work", Some(request::<MoveRequest>), Reply::Lines(reply::<MoveEvent>)),
+    ("POST", "/v1/promotions", "Promote a replica", Some(request::<PromoteRequest>), Reply::Json(reply::<Promoted>)),
+    ("POST", "/v1/map", "List and resolve conflicts", Some(request::<MapRequest>), Reply::Json(reply::<MapReply>)),
+    ("POST", "/v1/volumes", "Manage volumes, snapshots and branches", Some(request::<VolumeRequest>), Reply::Lines(reply::<VolumeEvent>)),
+    ("POST", "/v1/files", "Read a file of a snapshot", Some(request::<FileRequest>), Reply::Raw("application/octet-stream")),
+    ("POST", "/v1/exports", "Export a snapshot to a directory of the node", Some(request::<ExportRequest>), Reply::Lines(reply::<ExportEvent>)),
+];
+
+fn operation(
+    generator: &mut SchemaGenerator,
+    (method, path, summary, body, response): &(&str, &str, &str, Option<Generate>, Reply),
+) -> Value {
+    let mut content = |kind: &str, schema: &Generate| json!({kind: {"schema": schema(generator)}});
+    let (status, success) = match response {
+        Reply::Json(it) => {
+            ("200", json!({"description": "Success", "content": content("application/json", it)}))
+        }
+        Reply::Lines(it) => {
+            let description = "A document on each line: progress, then success or failure";
+            (
+                "200",
+                json!({"description": description, "content": content("application/x-ndjson", it)}),
+            )
+        }
+        Reply::Raw(kind) => ("200", json!({"description": "Success", "content": {*kind: {}}})),
+        Reply::Upgrade => {
+            ("101", json!({"description": format!("Upgraded to {}", attach::PROTOCOL)}))
+        }
+    };
+    let error = content("application/json", &(reply::<ApiError> as Generate));
+    let access = match required(method, path) {
+        Some(Role::Read) => "Over TLS it needs a read or an admin token.",
+        Some(Role::Admin) => "Over TLS it needs an admin token.",
+        None => "Only on the unix socket.",
+    };
+    let id = path.replace("/v1/", "_").replace(['/', '.'], "_").replace(['{', '}'], "");
+    let mut operation = json!({
+        "operationId": method.to_lowercase() + &id,
+        "summary": summary,
+        "description": access,
+        "responses": {status: success, "default": {"description": "An error", "content": error}},
+    });
+    if let Some(body) = body {
+        operation["requestBody"] =
+            json!({"required": true, "content": content("application/json", body)});
+    }
+    if let Some((_, name)) = path.trim_end_matches('}').split_once('{') {
+        let schema = json!({"type": "string"});
+        operation["parameters"] =
+            json!([{"name": name, "in": "path", "required": true, "schema": schema}]);
+    }
+    if *path == "/v1/events" {
+        let query = serde_json::to_value(EventQuery::default()).expect("a query");
+        let parameter = |name| json!({"name": name, "in": "query", "schema": {"type": "integer"}});
+        operation["parameters"] =
+            query.as_object().expect("fields").keys().map(parameter).collect();
+    }
+    operation
+}
+
+#[test]
+fn the_description_is_that_of_the_types() {
+    let settings = SchemaSettings::draft2020_12()
+        .with(|it| it.definitions_path = "/components/schemas".into());
+    let (mut generator, mut paths) = (settings.into_generator(), json!({}));
+    for call in CALLS {
+        paths[call.1][call.0.to_lowercase()] = operation(&mut generator, call);
+    }
+    let document = json!({
+        "openapi": "3.1.0",
+        "info": {"title": "Flocker", "version": env!("CARGO_PKG_VERSION")},
+        "security": [{"token": []}],
+        "paths": paths,
+        "components": {
+            "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
+            "schemas": generator.take_definitions(true),
+        },
+    });
+    let text = format!("{document:#}\n");
+    if std::env::var_os("FLOCKER_UPDATE").is_some() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/openapi.json");
+        flocker_base::durable::write_plain(path.as_ref(), text.as_bytes(), 0o644).expect("writes");
+    }
+    assert!(text == OPENAPI, "openapi.json is outdated: run this test with FLOCKER_UPDATE=1");
+}
+
+#[test]
+fn every_route_is_described_and_only_exports_have_no_role() {
+    let sources = [
+        include_str!("../../server.rs"),
+        include_str!("../members.rs"),
+        include_str!("../projects.rs"),
+        include_str!("../services.rs"),
+        include_str!("../volumes.rs"),
+    ];
+    let routes = sources.iter().flat_map(|it| it.split(".route(\"").skip(1));
+    let routes: BTreeSet<&str> = routes.filter_map(|it| it.split('"').next()).collect();
+    assert_eq!(routes, CALLS.iter().map(|it| it.1).collect());
+    let local = CALLS.iter().filter(|it| required(it.0, it.1).is_none());
+    assert_eq!(local.map(|it| it.1).collect::<Vec<_>>(), ["/v1/exports"]);
+}
