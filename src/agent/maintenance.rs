@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) mod acme;
 mod clock_drift;
 mod disk_health;
+mod event_history;
 pub(crate) mod node_removal;
 mod reachability;
 mod route_conflicts;
@@ -54,6 +55,8 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
     let [pool, sizes] = [0; 2].map(|_| Arc::clone(cx));
     supervisor.spawn("pool", move |stop| space::watch_pool(Arc::clone(&pool), stop));
     supervisor.spawn("sizes", move |stop| space::measure_volumes(Arc::clone(&sizes), stop));
+    let events = Arc::clone(cx);
+    supervisor.spawn("event history", move |stop| event_history::run(Arc::clone(&events), stop));
     let certificates = Arc::clone(cx);
     supervisor.spawn("acme", move |stop| acme::run(Arc::clone(&certificates), stop));
     supervisor.spawn("clock", move |stop| clock_drift::watch(Arc::clone(&clock), stop));

@@ -82,7 +82,7 @@ pub(crate) async fn build_context<G>(
         certificate: Arc::new(Certificate::of(state_dir, options, endpoints, Arc::clone(&clock))),
         started: clock.boot(),
         clock,
-        events: EventLog::default(),
+        events: EventLog::open(state_dir.folder.join("events.json")),
         map: plane.map.clone(),
         leases: plane.leases.clone(),
         members: plane.members.clone(),

@@ -41,7 +41,7 @@ pub struct EventList {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct EventEntry {
-    /// Its number on this node, since the agent started.
+    /// Its number on this node.
     pub sequence: u64,
     /// When this node saw it, by its clock.
     pub at: WallTime,

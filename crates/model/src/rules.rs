@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use flocker_base::{StoreId, WallTime};
+use flocker_base::{Name, StoreId, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::options::is_default;
@@ -24,6 +24,12 @@ pub struct PlacementRules {
     /// Nodes that match more of these come first.
     #[serde(skip_serializing_if = "is_default")]
     pub prefer: Vec<NodeMatch>,
+    /// The services with volumes whose nodes it prefers.
+    #[serde(skip_serializing_if = "is_default")]
+    pub near: Vec<Name>,
+    /// The services with volumes whose nodes it avoids.
+    #[serde(skip_serializing_if = "is_default")]
+    pub apart: Vec<Name>,
     /// Instances are spread evenly over the values of these attributes, the first before the others.
     #[serde(skip_serializing_if = "is_default")]
     pub spread: Vec<NodeAttribute>,
@@ -45,13 +51,30 @@ impl PlacementRules {
         is_default(self)
     }
 
+    /// Turns `near` and `apart` into preferences for the nodes that those services are on now.
+    #[must_use]
+    pub fn located(mut self, nodes_of: impl Fn(&Name) -> Vec<StoreId>) -> Self {
+        for (services, operator) in [(&mut self.near, "=="), (&mut self.apart, "!=")] {
+            let nodes = std::mem::take(services).into_iter().flat_map(|it| nodes_of(&it));
+            self.prefer
+                .extend(nodes.filter_map(|it| format!("node.id {operator} {it}").parse().ok()));
+        }
+        self
+    }
+
     /// Checks the limits, and that the constraints do not exclude each other.
     ///
     /// # Errors
     /// The first problem.
     pub fn check(&self) -> Result<(), RuleError> {
-        if self.constraints.len().max(self.prefer.len()).max(self.spread.len()) > MAX_RULES {
+        let (near, apart) = (&self.near, &self.apart);
+        let lists =
+            [self.constraints.len(), self.prefer.len(), self.spread.len(), near.len(), apart.len()];
+        if lists.iter().any(|it| *it > MAX_RULES) {
             return Err(RuleError::TooMany);
+        }
+        if let Some(both) = near.iter().find(|it| apart.contains(it)) {
+            return Err(RuleError::Contradiction(format!("near {both}"), format!("apart {both}")));
         }
         for (index, first) in self.constraints.iter().enumerate() {
             let mut later = self.constraints.iter().skip(index + 1).chain(&self.prefer);

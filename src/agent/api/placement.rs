@@ -149,7 +149,11 @@ pub(super) fn placer(
         !changed.contains(unit(service)) && !group.any(|it| changed.contains(unit(it)))
     };
     let masters = view.placements().map(|it| (it.volume, it.holder)).collect();
-    Ok(Placer { hosts: hosts(cx, counts), rules: rules.clone(), changed, masters })
+    let related = rules.iter().flat_map(|(name, it)| {
+        it.near.iter().chain(&it.apart).flat_map(move |other| [name, other])
+    });
+    let nodes = related.map(|it| (it.clone(), placement::nodes_of(&view, it))).collect();
+    Ok(Placer { hosts: hosts(cx, counts), rules: rules.clone(), changed, masters, nodes })
 }
 
 /// A service whose rules a deployment changes.
@@ -223,6 +227,8 @@ fn describe(rules: &PlacementRules) -> Vec<String> {
     let lines = rules.constraints.iter().map(|it| format!("requires {it}"));
     lines
         .chain(rules.prefer.iter().map(|it| format!("prefers {it}")))
+        .chain(rules.near.iter().map(|it| format!("near {it}")))
+        .chain(rules.apart.iter().map(|it| format!("apart from {it}")))
         .chain(rules.spread.iter().map(|it| format!("spreads over {it}")))
         .chain(rules.max_per_node.map(|it| format!("at most {it} per node")))
         .chain(

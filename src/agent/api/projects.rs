@@ -8,7 +8,7 @@ use flocker_base::Name;
 use flocker_gossip::map::{Edit, MapView};
 use flocker_gossip::model::{ProjectSpec, PullPolicy, ServiceSpec};
 
-use super::placement::{self, Rules};
+use super::placement;
 use super::project_images::inspect;
 use super::{
     AgentOperations, apply, bundles, existing, forget, image_pins, lifecycle, project_clones,
@@ -17,6 +17,7 @@ use super::{
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{remote_master, require_member};
 use crate::agent::context::nodes::old_node;
+use crate::agent::deploy::project::rules::rules;
 use crate::agent::deploy::project::{self, ImageVolumes, Mesh, Resolved, cloning, endpoints, unit};
 use crate::agent::routing::networks::Networks;
 use crate::agent::snapshot::trash;
@@ -55,7 +56,11 @@ pub(super) async fn deploy(
         registry_logins::check(&request.logins)?;
         let trial =
             project::resolve(&trial, &mesh, &inspect(cx, &request.project.deployment).await)?;
-        services::plan(cx, &trial.deployment, &rules(&request, &trial.record))?;
+        services::plan(
+            cx,
+            &trial.deployment,
+            &rules(&request.project, &trial.record, &trial.deployment)?,
+        )?;
         bundles::check(cx, &mut request.project.storage)?;
         failed = match ops.fetches.fetch(cx, &request).await {
             Ok(failed) => failed,
@@ -109,7 +114,7 @@ async fn deploy_with(
     let mut networks = endpoints::network_changes(&mesh, &record);
     let mut services = record.services.clone();
     services.retain(|_, name| deployment.services.iter().any(|it| it.name == *name));
-    let rules = rules(request, &record);
+    let rules = rules(&request.project, &record, &deployment)?;
     if request.plan {
         let mut reply = services::plan(cx, &deployment, &rules)?;
         for change in reply.changes.iter_mut().filter(|it| it.record == ChangedRecord::Service) {
@@ -150,12 +155,6 @@ async fn deploy_with(
         remove_services(cx, record, &orphans, &mut reply).await?;
     }
     Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Deployed(reply) })
-}
-
-/// The project's placement rules, by the mesh's names.
-fn rules(request: &ProjectRequest, record: &ProjectSpec) -> Rules {
-    let all = request.project.placement.iter().filter(|(_, it)| !it.is_empty());
-    all.filter_map(|(key, it)| Some((record.services.get(key)?.clone(), it.clone()))).collect()
 }
 
 /// A service is pinned to the node that deploys it, where its path is. Its volume must be there first.

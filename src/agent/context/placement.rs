@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flocker_base::{StoreId, VolumeId};
+use flocker_base::{Name, StoreId, VolumeId};
 use flocker_gossip::map::{Edit, MapView};
 use flocker_gossip::model::{
     Availability, LastMove, PlacementRules, RebalanceMode, Resources, ServiceProgress, ServiceSpec,
@@ -13,6 +13,7 @@ use flocker_gossip::model::{
 use super::Context;
 use super::nodes::nodes;
 use super::takeover::node_obstacle;
+use crate::agent::deploy::project;
 use crate::agent::placement::allocate::Candidate;
 use crate::agent::placement::eligibility::{Host, Needs, combined, failover_order};
 use crate::agent::placement::instances::{self, Site};
@@ -26,7 +27,7 @@ pub(crate) fn rules_of<'a>(view: &'a MapView, service: &ServiceSpec) -> Option<&
 
 pub(crate) fn needs_of(view: &MapView, service: &ServiceSpec) -> Needs {
     let rules = rules_of(view, service).cloned().unwrap_or_default();
-    Needs::new(rules, service.engine.container().is_some())
+    Needs::new(rules.located(|it| nodes_of(view, it)), service.engine.container().is_some())
 }
 
 /// The rules of all services of a volume. A stopped service reserves nothing.
@@ -35,6 +36,13 @@ pub(crate) fn volume_rules(view: &MapView, volume: VolumeId) -> PlacementRules {
     let services = || view.services_with(volume).map(|it| &it.spec);
     let reserves = combined(services().filter(|it| !it.stopped).filter_map(rules)).reserves;
     PlacementRules { reserves, ..combined(services().filter_map(rules)) }
+        .located(|it| nodes_of(view, it))
+}
+
+/// The masters of a service with a volume, or of the members of a set.
+pub(crate) fn nodes_of(view: &MapView, name: &Name) -> Vec<StoreId> {
+    let services = view.services().filter(|it| project::unit(it) == name);
+    services.filter_map(|it| master_of(view, it.volume_id()?)).collect()
 }
 
 /// The services that have rules, by id.

@@ -27,6 +27,8 @@ pub(crate) struct Placer {
     /// The services that are new, or whose rules or number of instances change.
     pub(crate) changed: BTreeSet<Name>,
     pub(crate) masters: BTreeMap<VolumeId, StoreId>,
+    /// The masters of the services that have or are named in a `near` or `apart` rule.
+    pub(crate) nodes: BTreeMap<Name, Vec<StoreId>>,
 }
 
 /// The services of a volume, each with the name that its rules are under.
@@ -42,7 +44,14 @@ impl Placer {
     }
 
     fn needs(&self, users: &Users<'_>) -> Needs {
-        let rules = combined(users.iter().filter_map(|(name, _)| self.rules.get(*name)));
+        let mut rules = combined(users.iter().filter_map(|(name, _)| self.rules.get(*name)));
+        // Whichever of two services is placed second honours their rule.
+        let names_user = |list: &[Name]| users.iter().any(|(name, _)| list.contains(name));
+        for (other, theirs) in &self.rules {
+            rules.near.extend(names_user(&theirs.near).then(|| other.clone()));
+            rules.apart.extend(names_user(&theirs.apart).then(|| other.clone()));
+        }
+        let rules = rules.located(|it| self.nodes.get(it).cloned().unwrap_or_default());
         Needs::new(rules, users.iter().any(|(_, it)| it.engine.container().is_some()))
     }
 
@@ -93,6 +102,9 @@ impl Placer {
             allocate_among(policy, &Vec::from_iter(&holders), &voters, |it| leaders.contains(&it));
         let found = found.ok_or_else(|| no_place(&format!("volume {volume}"), possible, &needs))?;
         self.reserve(found.birth.master, &needs, 1);
+        for (name, _) in users {
+            self.nodes.entry((*name).clone()).or_default().push(found.birth.master);
+        }
         Ok(found)
     }
 

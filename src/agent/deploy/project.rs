@@ -18,6 +18,7 @@ mod image_volumes;
 mod layout;
 mod names;
 mod renamed;
+pub(crate) mod rules;
 
 pub use image_volumes::ImageVolumes;
 

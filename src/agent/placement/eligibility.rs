@@ -135,6 +135,8 @@ pub(crate) fn combined<'a>(all: impl IntoIterator<Item = &'a PlacementRules>) ->
     all.into_iter().fold(PlacementRules::default(), |mut sum, rules| {
         sum.constraints.extend_from_slice(&rules.constraints);
         sum.prefer.extend_from_slice(&rules.prefer);
+        sum.near.extend_from_slice(&rules.near);
+        sum.apart.extend_from_slice(&rules.apart);
         sum.spread.extend_from_slice(&rules.spread);
         sum.max_per_node = sum.max_per_node.into_iter().chain(rules.max_per_node).min();
         sum.rebalance = sum.rebalance.into_iter().chain(rules.rebalance).min();

@@ -1,12 +1,16 @@
-//! The event log: a numbered ring buffer in memory. It is for operators only, and a restart empties
-//! it.
+//! The event log: a numbered ring buffer that is saved from time to time. It is for operators only, so a
+//! file that cannot be read or written never stops the agent.
 
 use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, BufReader, Read as _};
+use std::path::PathBuf;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use flocker_base::sync::locked;
-use flocker_base::{Clock, Name, ServiceId, WallTime};
+use flocker_base::{Clock, Name, ServiceId, WallTime, durable};
 use flocker_gossip::membership::{Event, EventKind};
 use flocker_gossip::model::ServiceSpec;
 use tokio::sync::{broadcast, watch};
@@ -21,27 +25,55 @@ use failures::Failures;
 /// The most events that are kept; the oldest give way.
 const MAX_EVENTS: usize = 1000;
 
+/// The largest file that is read, in bytes.
+const MAX_FILE: u64 = 16 << 20;
+
 /// The longest that a caller may wait for the next event.
 const LONGEST_WAIT: Duration = Duration::from_secs(20);
 
 /// The newest events.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct EventLog {
     ring: Mutex<VecDeque<EventEntry>>,
     /// The number of the newest event.
     newest: watch::Sender<u64>,
     /// Those of services that failed, beside all others, which may be many.
     failures: Mutex<Failures>,
-}
-
-impl Default for EventLog {
-    fn default() -> Self {
-        let newest = watch::Sender::new(0);
-        Self { ring: Mutex::default(), newest, failures: Mutex::default() }
-    }
+    file: Option<PathBuf>,
+    /// The number of the newest event in the file.
+    saved: AtomicU64,
+    /// The same when the agent started.
+    loaded: u64,
 }
 
 impl EventLog {
+    /// The log in this file, or an empty one.
+    pub(crate) fn open(file: PathBuf) -> Self {
+        let read = File::open(&file).map(|it| BufReader::new(it.take(MAX_FILE))).ok();
+        let ring: Option<VecDeque<EventEntry>> =
+            read.and_then(|it| serde_json::from_reader(it).ok());
+        let ring = ring.unwrap_or_default();
+        let loaded = ring.back().map_or(0, |it| it.sequence);
+        let (newest, saved) = (watch::Sender::new(loaded), loaded.into());
+        let (ring, file) = (ring.into(), Some(file));
+        Self { ring, newest, failures: Mutex::default(), file, saved, loaded }
+    }
+
+    pub(crate) fn is_unsaved(&self) -> bool {
+        *self.newest.borrow() != self.saved.load(Relaxed)
+    }
+
+    /// Writes the file. It blocks.
+    pub(crate) fn save(&self) {
+        let Some(file) = &self.file else { return };
+        let ring = locked(&self.ring).clone();
+        let text = serde_json::to_vec(&ring).map_err(io::Error::from);
+        match text.map(|it| durable::write_plain(file, &it, 0o600)) {
+            Ok(Ok(())) => self.saved.store(ring.back().map_or(0, |it| it.sequence), Relaxed),
+            outcome => tracing::debug!(?outcome, "cannot save the events"),
+        }
+    }
+
     /// Adds an event: what kind it is, whom it is about, and a line for people.
     pub(crate) fn add(&self, at: WallTime, kind: &str, subject: &str, text: String) {
         let mut ring = locked(&self.ring);
@@ -58,7 +90,8 @@ impl EventLog {
     /// Adds an event, unless the newest about its subject says the same.
     pub(crate) fn add_news(&self, at: WallTime, kind: &str, subject: &str, text: String) {
         let told = |ring: &VecDeque<EventEntry>| {
-            ring.iter().rev().find(|e| e.subject == subject).is_some_and(|e| e.text == text)
+            let newest = ring.iter().rev().find(|e| e.subject == subject);
+            newest.is_some_and(|e| e.text == text && e.sequence > self.loaded)
         };
         if !told(&locked(&self.ring)) {
             self.add(at, kind, subject, text);
@@ -85,7 +118,7 @@ impl EventLog {
     /// The events after this number; with none, those that come within the wait.
     pub(crate) async fn after(&self, sequence: u64, wait: Duration) -> EventList {
         let mut newest = self.newest.subscribe();
-        // A number from before a restart is larger than any here: it means all there are.
+        // A number from before a crash can be larger than any here: it means all there are.
         let after = if sequence > *newest.borrow() { 0 } else { sequence };
         if !wait.is_zero() {
             let news = newest.wait_for(|newest| *newest > after);
@@ -176,6 +209,24 @@ mod tests {
         log.add(AT, "node.joined", "b", "b joined".to_owned());
         log.add_news(AT, "election.asked", "data", "a asks".to_owned());
         assert_eq!(log.after(newest, Duration::ZERO).await.events.len(), 2, "said once");
+    }
+
+    #[tokio::test]
+    async fn events_survive_a_restart_and_a_damaged_file_is_ignored() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = directory.path().join("events.json");
+        durable::write_plain(&file, b"[{", 0o600).expect("writes");
+        for count in 1..=2 {
+            let log = EventLog::open(file.clone());
+            log.add_news(AT, "image.missing", "a", "again".to_owned());
+            assert!(log.is_unsaved());
+            log.save();
+            let all = log.after(0, Duration::ZERO).await;
+            assert_eq!(
+                (all.events.len() as u64, all.newest, log.is_unsaved()),
+                (count, count, false)
+            );
+        }
     }
 
     #[tokio::test(start_paused = true)]

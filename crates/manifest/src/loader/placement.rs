@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use flocker_base::Name;
 use flocker_model::{PlacementRules, RebalanceMode, Resources, RuleError};
 
 use super::diagnostics::Log;
@@ -60,6 +61,11 @@ pub(super) fn read(
     for (item, path) in own.items("prefer", log) {
         rules.prefer.extend(log.check(rule(&item, &path)));
     }
+    for (key, services) in [("near", &mut rules.near), ("apart", &mut rules.apart)] {
+        for (item, path) in own.items(key, log) {
+            services.extend(log.check(service(&item, &path)));
+        }
+    }
     if let Some(entry) = own.take("rebalance") {
         rules.rebalance = log.check(read::choice(&entry.value, &own.at("rebalance"), &MODES));
     }
@@ -75,6 +81,11 @@ fn rule<T: FromStr<Err = RuleError>>(node: &Node, path: &str) -> Result<T, Probl
     read::text(node, path)?.parse().map_err(|error: RuleError| {
         Problem::new(node.line, path, error.to_string()).hint("see docs/PLACEMENT.md")
     })
+}
+
+fn service(node: &Node, path: &str) -> Result<Name, Problem> {
+    let name = read::text(node, path)?.to_ascii_lowercase().replace(['_', '.'], "-");
+    Name::new(name).map_err(|error| Problem::new(node.line, path, error.to_string()))
 }
 
 fn reserves(reservations: &mut Section, log: &mut Log) -> Resources {

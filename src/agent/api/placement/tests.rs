@@ -171,3 +171,42 @@ async fn a_node_under_pressure_advises_a_move_and_in_auto_mode_makes_it() {
         "{lines:?}"
     );
 }
+
+#[tokio::test]
+async fn services_are_placed_near_and_apart_and_instances_follow_a_move() {
+    let file = |rule: &str| {
+        format!(
+            "services:
+  a: {{image: db, volumes: ['a:/data'], deploy: {{placement: {{x-flocker: {{near: [db]}}}}}}}}
+  db: {{image: db, expose: [1], volumes: ['db:/data']}}
+  web: {{image: web, expose: [1], deploy: {{placement: {{x-flocker: {{near: [db]}}}}}}}}
+  z: {{image: db, volumes: ['z:/data'], deploy: {{placement: {{x-flocker: {rule}}}}}}}
+volumes: {{a: , db: , z: }}
+"
+        )
+    };
+    let cluster = TestCluster::with_containers(3).await;
+    for (rule, cause) in [
+        ("{near: [web]}", "web is not a deployed service with a volume"),
+        ("{apart: [typo]}", "typo is not a deployed service"),
+        ("{near: [z]}", "name each other"),
+    ] {
+        let error = cluster.try_up(&file(rule)).await.expect_err(rule);
+        assert!(error.message.contains(cause), "{error}");
+    }
+    cluster.up(&file("{apart: [db]}")).await;
+    let on = async |service| cluster.running(service).await.0.cx.name.clone();
+    let (first, other) = (on("db").await, on("z").await);
+    assert!(on("a").await == first && other != first);
+    until_on(&cluster, "web", first.as_str()).await;
+
+    cluster.master_of(cluster.nodes[0].volume("db").id).await;
+    let request = MoveRequest { service: name("db"), to: Destination::Node(other.clone()) };
+    cluster.nodes[0].api.move_service(request, mpsc::channel(1).0).await.expect("moves");
+    until_on(&cluster, "web", other.as_str()).await;
+    cluster.converge().await;
+    let plan = ask(&cluster, PlacementRequest::Rebalance { dry_run: true }).await.expect("a plan");
+    let target = |service| plan.moves.iter().find(|it| it.name == name(service)).map(|it| &it.to);
+    assert_eq!(target("a"), Some(&other));
+    assert!(target("z").is_some_and(|it| *it != other), "{plan:?}");
+}

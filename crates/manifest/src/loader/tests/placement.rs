@@ -31,6 +31,7 @@ fn malformed_and_contradictory_rules_are_errors() {
         ("{constraints: [engine.labels.os == a]}", "'engine.labels.os' is not one of"),
         ("{constraints: [node.zone == a, node.zone == b]}", "contradicts 'node.zone == b'"),
         ("{constraints: [node.zone == a], x-flocker: {prefer: [node.zone != a]}}", "contradicts"),
+        ("{x-flocker: {near: [My_db], apart: [my-db]}}", "contradicts 'apart my-db'"),
         ("{preferences: [{pack: node.zone}]}", "'spread' is missing"),
         ("{max_replicas_per_node: -1}", "is not a number up to 1000"),
         ("{constraint: []}", "did you mean 'constraints'"),

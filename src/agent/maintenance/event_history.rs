@@ -1,0 +1,108 @@
+//! Adds the map's changes to the event log, so that every node has the deployments and moves of the whole
+//! cluster, and saves the log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use flocker_base::{Name, StoreId};
+use flocker_gossip::map::MapView;
+use tokio_util::sync::CancellationToken;
+
+use crate::agent::context::Context;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A crash loses the events of at most so many polls.
+const POLLS_PER_SAVE: u32 = 10;
+
+pub(super) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
+    let (mut before, mut polls) = (cx.map_view(), 0_u32);
+    while !stop.is_cancelled() {
+        stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await;
+        let now = cx.map_view();
+        if !Arc::ptr_eq(&before, &now) {
+            for (kind, subject, text) in changes(&before, &now, |it| cx.name_of(it)) {
+                cx.events.add(cx.clock.wall(), kind, subject.as_str(), text);
+            }
+        }
+        (before, polls) = (now, polls.wrapping_add(1));
+        if (polls % POLLS_PER_SAVE == 0 || stop.is_cancelled()) && cx.events.is_unsaved() {
+            let cx = Arc::clone(&cx);
+            tokio::task::spawn_blocking(move || cx.events.save()).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The kind, the subject and the text of each event between two states of the map.
+fn changes(
+    before: &MapView,
+    now: &MapView,
+    name_of: impl Fn(StoreId) -> Name,
+) -> Vec<(&'static str, Name, String)> {
+    let mut events = Vec::new();
+    let mut add = |kind, name: &Name, text| events.push((kind, name.clone(), text));
+    for new in now.services() {
+        let (kind, what) = match before.service(&new.id) {
+            None => ("service.deployed", "deployed".to_owned()),
+            Some(old) if Arc::ptr_eq(old, new) || old.spec == new.spec => continue,
+            Some(old) if old.stopped != new.stopped && new.stopped => {
+                ("service.stopped", "stopped".to_owned())
+            }
+            Some(old) if old.stopped != new.stopped => ("service.started", "started".to_owned()),
+            Some(old) if old.instances != new.instances => {
+                ("service.scaled", format!("scaled from {} to {}", old.instances, new.instances))
+            }
+            Some(_) => ("service.updated", "updated".to_owned()),
+        };
+        add(kind, &new.name, format!("service {} was {what}", new.name));
+    }
+    for old in before.services().filter(|it| now.service(&it.id).is_none()) {
+        add("service.removed", &old.name, format!("service {} was removed", old.name));
+    }
+    for new in now.placements() {
+        let old = before.placement(&new.volume).filter(|it| it.holder != new.holder);
+        if let Some((old, volume)) = old.zip(now.volume(&new.volume)) {
+            let (name, from, to) = (&volume.name, name_of(old.holder), name_of(new.holder));
+            add(
+                "volume.master-changed",
+                name,
+                format!("the master of {name} changed from {from} to {to}"),
+            );
+        }
+    }
+    events
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::wiring::testing::{DATABASE, TestCluster, name};
+    use crate::api::{Destination, MoveRequest, Operations as _};
+
+    #[tokio::test]
+    async fn a_node_sees_the_deployments_and_moves_of_the_others() {
+        let cluster = TestCluster::start(3).await;
+        let (api, cx) = (&cluster.nodes[0].api, &cluster.nodes[2].cx);
+        let mut before = cx.map_view();
+        let mut kinds = || {
+            let old = std::mem::replace(&mut before, cx.map_view());
+            changes(&old, &before, |it| cx.name_of(it)).iter().map(|it| it.0).collect::<Vec<_>>()
+        };
+        cluster.deploy(DATABASE).await;
+        let volume = cluster.nodes[0].volume("data").id;
+        let first = cluster.master_of(volume).await.cx.me;
+        assert_eq!(kinds(), ["service.deployed"]);
+        let other = cluster.nodes.iter().find(|it| it.cx.me != first).expect("another node");
+        let to = Destination::Node(other.cx.name.clone());
+        let progress = tokio::sync::mpsc::channel(1).0;
+        api.move_service(MoveRequest { service: name("db"), to }, progress).await.expect("moves");
+        cluster.master_of(volume).await;
+        assert_eq!(kinds(), ["volume.master-changed"]);
+        cluster.deploy(&DATABASE.replace("[serve]", "[serve, more]")).await;
+        assert_eq!(kinds(), ["service.updated"]);
+        api.remove_service(name("db")).await.expect("removes");
+        cluster.converge().await;
+        assert_eq!(kinds(), ["service.removed"]);
+    }
+}
