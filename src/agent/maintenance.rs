@@ -173,10 +173,10 @@ async fn limit(cx: &Arc<Context>, spec: &VolumeSpec, limits: &mut Limits) {
         Ok(Ok(())) => drop(limits.insert(id, (wanted, writable))),
         Ok(Err(BackendError::NoVolume(_))) => {}
         Ok(Err(error)) => {
-            tracing::warn!(volume = %spec.name, %error, "cannot set the volume's size limit")
+            tracing::warn!(volume = %spec.name, %error, "cannot set the volume's size limit");
         }
         Err(error) => {
-            tracing::warn!(volume = %spec.name, %error, "cannot set the volume's size limit")
+            tracing::warn!(volume = %spec.name, %error, "cannot set the volume's size limit");
         }
     }
 }
@@ -240,7 +240,7 @@ async fn expire(cx: &Arc<Context>, spec: &VolumeSpec) {
             cx.events.add(cx.clock.wall(), "volume.expired", spec.name.as_str(), text);
         }
         other => {
-            tracing::warn!(volume = %spec.name, ?other, "cannot purge the volume from the trash")
+            tracing::warn!(volume = %spec.name, ?other, "cannot purge the volume from the trash");
         }
     }
 }
@@ -276,7 +276,7 @@ async fn sweep(cx: &Arc<Context>, view: &MapView) {
                     volume = %id,
                     ?other,
                     "cannot remove the local replica of a purged volume"
-                )
+                );
             }
         }
     }

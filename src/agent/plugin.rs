@@ -73,7 +73,7 @@ async fn revive(socket: &Path) {
                 "started containers that had failed because their volume was unavailable"
             ),
             Err(error) => {
-                tracing::debug!(error, "cannot check for containers with unavailable volumes")
+                tracing::debug!(error, "cannot check for containers with unavailable volumes");
             }
         }
         tokio::time::sleep(REVIVED_EVERY).await;

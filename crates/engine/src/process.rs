@@ -311,7 +311,7 @@ impl Inner {
                 tracing::warn!(service = %launch.service, count, "killed processes that had left the service's group");
             }
             Err(e) => {
-                tracing::warn!(service = %launch.service, "cannot scan for stray processes: {e}")
+                tracing::warn!(service = %launch.service, "cannot scan for stray processes: {e}");
             }
         }
     }

@@ -112,7 +112,7 @@ pub(crate) async fn gather(
                 );
             }
             Some(Err(error)) => {
-                tracing::warn!(%error, "a snapshot inventory request was interrupted")
+                tracing::warn!(%error, "a snapshot inventory request was interrupted");
             }
         }
     }

@@ -150,7 +150,7 @@ async fn wind_down(cx: &Arc<Context>) {
                     tracing::info!(
                         volume = %lease.volume,
                         "timed out releasing a lease; it will expire"
-                    )
+                    );
                 }
             }
         }

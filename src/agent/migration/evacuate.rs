@@ -284,7 +284,7 @@ async fn save_last(cx: &Context, volume: VolumeId, plans: &[Move]) {
             tracing::warn!(
                 volume = %spec.name,
                 "the volume's latest writes may not have been replicated"
-            )
+            );
         }
     }
 }

@@ -155,10 +155,10 @@ async fn serve_stream(connection: &Connection, mut stream: DataStream, services:
             stream.send.reset(CloseCode::Protocol);
         }
         Ok(Err(error)) => {
-            tracing::debug!(from = %from.short(), %error, "received an empty data stream")
+            tracing::debug!(from = %from.short(), %error, "received an empty data stream");
         }
         Err(_late) => {
-            tracing::warn!(from = %from.short(), "closed a data stream that sent no data")
+            tracing::warn!(from = %from.short(), "closed a data stream that sent no data");
         }
     }
 }

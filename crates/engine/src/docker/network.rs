@@ -102,7 +102,7 @@ pub(super) fn complete(
         Some(NetworkMode::Internal) => {
             unless_exited(remove_default_route(found)).map_err(|error| {
                 format!("cannot restrict the container to its internal networks: {error}")
-            })?
+            })?;
         }
         None => {}
     }

@@ -97,7 +97,7 @@ impl Transfers {
             match further.open(port).await {
                 Ok(tunnel) => carry(stream, tunnel, tls, &further, &shutdown).await,
                 Err(error) => {
-                    tracing::info!(%error, "cannot open a data connection to the FTP server")
+                    tracing::info!(%error, "cannot open a data connection to the FTP server");
                 }
             }
         });
