@@ -22,6 +22,7 @@ pub mod record;
 
 mod candidate;
 mod driver;
+mod expiry;
 mod fencing;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;

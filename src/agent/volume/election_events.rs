@@ -150,7 +150,7 @@ mod tests {
         let name = |store: StoreId| format!("n{}", store.as_bytes()[0]);
         assert_eq!(
             steps(&election, name),
-            "in 20 ms (asked 12, granted 3, confirmed 5), granted by n1, n2"
+            "elected in 20 ms (asked 12, granted 3, confirmed 5), granted by n1, n2"
         );
         let election = Election { lost: 2, ..election };
         assert!(steps(&election, name).contains("20 ms after 2 failed round(s)"));
