@@ -2,8 +2,6 @@
 //!
 //! Docker accepts a registry without TLS on loopback only, so each machine runs one, on the same files.
 
-use std::process::Stdio;
-
 use anyhow::{Context, Result, ensure};
 use flocker_base::{Clock as _, SystemClock};
 use flocker_chaos::harness::fleet::{self, Fleet};
@@ -24,13 +22,14 @@ fn a_private_image_is_pulled_with_the_users_login_and_its_project_is_cloned() {
 
 async fn all(fleet: &mut Fleet) -> Result<()> {
     let project = Project::copy_of(fleet, &fixture("private")).await?;
-    let mut registries = Vec::new();
+    fleet.load(&["busybox"])?;
     for host in 0..HOSTS.len() {
         let launcher = fleet.machine(host)?.launcher();
         let mut command = Command::new(&launcher[0]);
         command.args(&launcher[1..]).args(["env", "--chdir"]).arg(&project.directory);
-        command.args(["docker-registry", "serve", "registry.yml"]).kill_on_drop(true);
-        registries.push(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
+        // In the background, so that it ends with its machine.
+        output(command.args(["sh", "-c", "docker-registry serve registry.yml >/dev/null 2>&1 &"]))
+            .await?;
     }
     let digest = push(fleet, &project).await?;
     log_in(&project, LOGINS[1])?;
