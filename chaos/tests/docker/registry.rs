@@ -33,8 +33,10 @@ async fn all(fleet: &mut Fleet) -> Result<()> {
     }
     let digest = push(fleet, &project).await?;
     log_in(&project, LOGINS[1])?;
-    let refused = deploy(&project, IMAGE, &[]).await.err().context("a wrong password works")?;
-    ensure!(format!("{refused:#}").contains("unauthorized"), "{refused:#}");
+    let mut wrong = project.command(&["deploy"]);
+    wrong.env("IMAGE", IMAGE).env("DOCKER_CONFIG", &project.directory);
+    let (_, warnings) = output(&mut wrong).await?;
+    ensure!(warnings.contains("unauthorized"), "{warnings}");
     log_in(&project, LOGINS[0])?;
     deploy(&project, IMAGE, &[]).await?;
     ensure!(project.flocker(&["secret", "ls", "--quiet"]).await?.is_empty(), "a login is stored");

@@ -33,6 +33,7 @@ pub(super) const SECOND: Micros = 1_000 * MILLISECOND;
 
 /// What a user or a master changes.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a simulation has few of them at a time")]
 pub(super) enum Change {
     Edit(Edit),
     Place(Placement),
