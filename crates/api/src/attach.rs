@@ -26,28 +26,28 @@ pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-/// What to attach to.
+/// A request to attach to a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AttachRequest {
     /// The service.
     pub service: Name,
-    /// The node whose log is wanted; without one, where the service is.
+    /// The node to read the log from. Defaults to the node that runs the service.
     #[serde(default)]
     pub node: Option<Name>,
-    /// What of it.
+    /// The stream to attach to.
     pub to: AttachTo,
 }
 
-/// What of a service is attached to.
+/// The stream of a service to attach to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum AttachTo {
-    /// Its log.
+    /// The service's log.
     Log(LogQuery),
-    /// A command in its place. What is said to it are words of the kind [`flocker_model::exec::Input`].
+    /// A command run inside the service. Input is sent as [`flocker_model::exec::Input`] messages.
     Command(Order),
 }
 
@@ -60,7 +60,7 @@ pub struct PeerRequest {
     /// What an instance of it had as its id there, if it has no volume and none runs.
     #[serde(default)]
     pub instance: Option<ServiceId>,
-    /// What of it.
+    /// The stream to attach to.
     pub to: AttachTo,
 }
 

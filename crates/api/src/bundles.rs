@@ -13,20 +13,20 @@ pub const MAX_CHUNK: usize = 1 << 20;
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum BundleRequest {
-    /// Ask whether the agent has a bundle.
+    /// Check whether the agent has a bundle.
     Find(BundleId),
-    /// Add to an upload. Offset 0 begins it.
+    /// Append data to an upload. Offset 0 starts a new upload.
     Append {
         /// The bundle.
         id: BundleId,
-        /// Where these bytes belong in its archive.
+        /// The offset of the data in the bundle's archive.
         offset: u64,
         /// The bytes, in Base64.
         #[serde(with = "base64")]
         #[cfg_attr(test, schemars(with = "String"))]
         data: Vec<u8>,
     },
-    /// Check an upload against its id, and keep it.
+    /// Verify an upload against its id and store it.
     Commit(BundleId),
 }
 

@@ -9,64 +9,64 @@ use serde::{Deserialize, Serialize};
 
 use super::Schema;
 
-/// What is asked.
+/// A request to inspect or resolve conflicts in the placement map.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum MapRequest {
-    /// List what needs settling.
+    /// List unresolved conflicts.
     Conflicts,
-    /// Settle a field on one of its values.
+    /// Resolve a field conflict by choosing one of its values.
     Settle {
         /// The record.
         record: String,
         /// The field, as listed.
         field: String,
-        /// Who wrote the value.
+        /// The store that wrote the value.
         by: StoreId,
-        /// The value's stamp, as listed.
+        /// The value's timestamp, as listed.
         stamp: u64,
     },
-    /// Give a volume, a service or a node's record another name.
+    /// Rename a volume, service or node record.
     Rename {
         /// The record.
         record: String,
-        /// The name.
+        /// The new name.
         name: Name,
     },
-    /// List what is in quarantine on this node.
+    /// List the records quarantined on this node.
     Quarantine,
-    /// Take a record out of quarantine into the map.
+    /// Release a record from quarantine into the placement map.
     Admit {
         /// The record.
         record: String,
     },
-    /// Delete a record in quarantine everywhere.
+    /// Delete a quarantined record from all nodes.
     Drop {
         /// The record.
         record: String,
     },
-    /// List the edits that wait on this node.
+    /// List the pending edits on this node.
     Pending,
-    /// Forget such an edit.
+    /// Discard a pending edit.
     DropPending {
-        /// Its number.
+        /// The edit's number.
         number: u64,
     },
 }
 
-/// The answer.
+/// The response to a [`MapRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum MapReply {
-    /// To [`MapRequest::Conflicts`].
+    /// The response to [`MapRequest::Conflicts`].
     Conflicts(ConflictList),
-    /// To [`MapRequest::Quarantine`].
+    /// The response to [`MapRequest::Quarantine`].
     Quarantine(QuarantineList),
-    /// To [`MapRequest::Pending`].
+    /// The response to [`MapRequest::Pending`].
     Pending(PendingList),
-    /// To the others.
+    /// The response to all other requests.
     Settled(Settled),
 }
 
@@ -74,20 +74,20 @@ impl Schema for MapReply {
     const SCHEMA: &'static str = "flocker.map/1";
 }
 
-/// What needs settling.
+/// Unresolved conflicts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ConflictList {
-    /// Fields that were written on two sides.
+    /// Fields with conflicting concurrent writes.
     #[serde(default)]
     pub fields: Vec<FieldConflict>,
-    /// Records that go by another name because theirs was taken.
+    /// Records that use a different name because theirs was already taken.
     #[serde(default)]
     pub names: Vec<NameConflict>,
     /// Records that this node's version cannot read.
     #[serde(default)]
     pub unreadable: Vec<UnreadableRecord>,
-    /// Stores whose id is in use twice, a sentence each.
+    /// One message for each duplicate store id.
     #[serde(default)]
     pub alarms: Vec<String>,
 }
@@ -96,7 +96,7 @@ impl Schema for ConflictList {
     const SCHEMA: &'static str = "flocker.conflicts/1";
 }
 
-/// A field with several values.
+/// A field with conflicting values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FieldConflict {
@@ -104,50 +104,50 @@ pub struct FieldConflict {
     pub record: String,
     /// The field.
     pub field: String,
-    /// Its values; the first is the one that is used.
+    /// The conflicting values. The first is in effect.
     pub values: Vec<FieldValue>,
 }
 
-/// One of the values.
+/// One value of a conflicting field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FieldValue {
-    /// What to give to `--to`, counted from 1.
+    /// The number to pass to `--to`, starting at 1.
     pub number: u32,
-    /// The value; a secret is not shown.
+    /// The value. Secrets are redacted.
     pub text: String,
     /// The node that wrote it.
     pub node: Name,
-    /// Its store.
+    /// The store that wrote the value.
     pub store: StoreId,
-    /// When, by that node's clock.
+    /// When the value was written, by that node's clock.
     #[serde(rename = "at_unix_ms")]
     pub at: WallTime,
-    /// Its stamp.
+    /// The value's timestamp.
     pub stamp: u64,
 }
 
-/// A record that goes by another name.
+/// A record that uses a different name because of a name conflict.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NameConflict {
-    /// The record, under the name that it goes by.
+    /// The record, under its current name.
     pub record: String,
-    /// The name that it was given.
+    /// The requested name.
     pub wanted: Name,
 }
 
-/// A record that cannot be read here.
+/// A record that this node cannot read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct UnreadableRecord {
     /// The record.
     pub record: String,
-    /// Why.
+    /// The reason.
     pub why: String,
 }
 
-/// What is in quarantine on this node.
+/// The records quarantined on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct QuarantineList {
@@ -163,25 +163,25 @@ impl Schema for QuarantineList {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct QuarantinedRecord {
-    /// The record, as the commands take it.
+    /// The record, in the form that commands accept.
     pub record: String,
-    /// The name that it wants.
+    /// The requested name.
     pub name: Option<String>,
-    /// The node that brought it first.
+    /// The node it was first received from.
     pub from: Name,
-    /// When it came.
+    /// When it was received.
     #[serde(rename = "came_unix_ms")]
     pub came: WallTime,
-    /// When it was last written; of a placement that is not known.
+    /// When it was last written. Unknown for placement records.
     #[serde(rename = "written_unix_ms")]
     pub written: Option<WallTime>,
 }
 
-/// The edits that wait on this node, and those that were refused.
+/// The pending and rejected edits on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PendingList {
-    /// In the order in which they were made.
+    /// The edits, oldest first.
     pub edits: Vec<PendingEdit>,
 }
 
@@ -189,7 +189,7 @@ impl Schema for PendingList {
     const SCHEMA: &'static str = "flocker.pending/1";
 }
 
-/// An edit that waits or was refused.
+/// A pending or rejected edit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PendingEdit {
@@ -197,24 +197,24 @@ pub struct PendingEdit {
     pub number: u64,
     /// The record that it changes.
     pub record: String,
-    /// What it does, for people.
+    /// A human-readable description of the change.
     pub change: String,
-    /// The node whose master it waits for, if one is known.
+    /// The master node that the edit is waiting for, if known.
     pub master: Option<Name>,
-    /// When it was made.
+    /// When the edit was made.
     #[serde(rename = "made_unix_ms")]
     pub made: WallTime,
-    /// Why the master refused it; nothing while it waits.
+    /// Why the master rejected the edit. `None` while it is pending.
     pub refused: Option<String>,
 }
 
-/// What was done.
+/// The result of a change to the placement map.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Settled {
-    /// The record; of a waiting edit, its number.
+    /// The record, or the number of a pending edit.
     pub record: String,
-    /// What was done, in a sentence.
+    /// A one-sentence summary of the result.
     pub text: String,
 }
 

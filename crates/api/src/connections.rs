@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::Schema;
 use crate::requests::Forecast;
 
-/// What becomes of a connection in a move.
+/// What happens to a connection during a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
@@ -19,20 +19,20 @@ pub enum ConnectionOutcome {
     Ended,
 }
 
-/// Connections of which the same becomes, for the same reason.
+/// Connections that have the same outcome for the same reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct ConnectionGroup {
-    /// The service that they lead to.
+    /// The destination service.
     pub service: String,
     /// `postgres`, `mysql`, `redis`, `http` or `other`.
     pub protocol: String,
-    /// How many there are.
+    /// The number of connections.
     pub count: usize,
-    /// What becomes of them.
+    /// What happens to the connections.
     pub outcome: ConnectionOutcome,
-    /// Why.
+    /// The reason.
     pub reason: String,
 }
 

@@ -5,16 +5,16 @@
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 
-/// Why a request was not carried out.
+/// The error returned by a failed request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[error("{message}")]
 pub struct ApiError {
-    /// What kind of error it is, for programs.
+    /// The machine-readable error code.
     pub code: ErrorCode,
-    /// What was attempted and why it failed, in one sentence without its full stop.
+    /// What was attempted and why it failed, as one sentence without a trailing period.
     pub message: String,
-    /// What the reader can do about it; empty if nothing is known to help.
+    /// A suggested remedy. Empty if there is none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub hint: String,
 }
@@ -43,42 +43,42 @@ impl ApiError {
     }
 }
 
-/// The kinds of errors, each with an exit code of its own.
+/// The error category. Each has its own exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ErrorCode {
-    /// The request or the command line has a form that makes no sense.
+    /// The request or command line is invalid.
     Usage,
-    /// The cluster works, but something needs a person.
+    /// The cluster is running but requires operator attention.
     Degraded,
-    /// No agent answers on the socket.
+    /// No agent is responding on the socket.
     NoAgent,
-    /// The service, volume or node named does not exist.
+    /// The specified service, volume or node does not exist.
     NotFound,
-    /// A lease or epoch forbids it: another node is or may be master.
+    /// A lease or epoch prevents the operation: another node is or may be master.
     Fenced,
-    /// The deadline passed; the operation goes on in the agent.
+    /// The request timed out. The operation continues in the agent.
     TimedOut,
-    /// The caller may not do this.
+    /// The caller does not have permission.
     NotPermitted,
-    /// No node fits.
+    /// No suitable node is available.
     CannotPlace,
     /// The caller pressed Ctrl-C.
     Interrupted,
-    /// The deployment file does not say something that can be deployed.
+    /// The deployment file is invalid.
     BadManifest,
     /// A file named on the command line does not exist.
     FileMissing,
     /// An address or port is already in use.
     AddressInUse,
-    /// An agent already runs here.
+    /// An agent is already running here.
     AlreadyRunning,
-    /// Another operation on the same thing is under way.
+    /// Another operation on the same object is in progress.
     Busy,
-    /// A plan that would change something. No failure, but an exit code of its own.
+    /// The plan contains changes. This is not a failure, but has its own exit code.
     Changes,
-    /// Anything else. Also what an older binary makes of a code it does not know.
+    /// Any other error. Older binaries also map unknown codes to this one.
     #[serde(other)]
     Internal,
 }

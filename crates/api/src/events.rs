@@ -31,9 +31,9 @@ impl EventQuery {
 pub struct EventList {
     /// The events.
     pub events: Vec<EventEntry>,
-    /// The number of the newest that the node has: what to ask for next.
+    /// The sequence number of the node's newest event. Use it in the next request.
     pub newest: u64,
-    /// How many of those asked for the node no longer has.
+    /// The number of requested events that the node no longer retains.
     pub missed: u64,
 }
 
@@ -41,15 +41,15 @@ pub struct EventList {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct EventEntry {
-    /// Its number on this node.
+    /// The event's sequence number on this node.
     pub sequence: u64,
-    /// When this node saw it, by its clock.
+    /// When this node observed the event, by its own clock.
     pub at: WallTime,
-    /// What kind it is, such as `node.suspected`. Others may come.
+    /// The event type, such as `node.suspected`. More types may be added.
     pub kind: String,
-    /// What it is about: a node's name.
+    /// The subject of the event: a node name.
     pub subject: String,
-    /// It, for people.
+    /// A human-readable description.
     pub text: String,
 }
 

@@ -10,26 +10,26 @@ use super::Schema;
 use super::error::ApiError;
 use super::requests::Progress;
 
-/// Export this.
+/// A request to export a snapshot to a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ExportRequest {
     /// The volume.
     pub volume: Name,
-    /// The branch; the newest snapshot of the main line if not given.
+    /// The branch to export. Defaults to the newest snapshot of the main history.
     pub branch: Option<String>,
-    /// The folder to write, absolute, on the agent's machine. It must not exist.
+    /// The absolute path of the output directory on the agent's host. It must not exist.
     pub into: PathBuf,
 }
 
-/// It was exported.
+/// The result of an export.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Exported {
-    /// The folder.
+    /// The output directory.
     pub into: PathBuf,
-    /// The snapshot that is in it.
+    /// The exported snapshot.
     pub head: Head,
 }
 
@@ -37,16 +37,16 @@ impl Schema for Exported {
     const SCHEMA: &'static str = "flocker.exported/1";
 }
 
-/// A line of the answer.
+/// One line of the streamed response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(tag = "event", rename_all = "kebab-case")]
 pub enum ExportEvent {
     /// A step started or ended.
     Step(Progress),
-    /// The last line: all of it is in the folder.
+    /// The final line: the export is complete.
     Done(Exported),
-    /// The last line: there is no such folder.
+    /// The final line: the export failed and the directory was not created.
     Failed(ApiError),
 }
 

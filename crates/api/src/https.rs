@@ -5,14 +5,15 @@ use serde::{Deserialize, Serialize};
 
 use super::Schema;
 
-/// What to do. Each is answered with the [`HttpsStatus`] that results.
+/// An automatic HTTPS operation. Each returns the resulting [`HttpsStatus`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum HttpsRequest {
-    /// Change nothing.
+    /// Return the current status.
     Status,
-    /// Register an account, which agrees to the authority's terms of service, and order certificates.
+    /// Register an account, accepting the certificate authority's terms of service, and order
+    /// certificates.
     Enable(HttpsSettings),
     /// Stop serving and renewing the certificates.
     Disable,
@@ -22,11 +23,11 @@ pub enum HttpsRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct HttpsSettings {
-    /// The URL of the authority's ACME directory.
+    /// The URL of the certificate authority's ACME directory.
     pub directory: String,
-    /// The address that the authority may write to.
+    /// The contact email address given to the certificate authority.
     pub email: Option<String>,
-    /// The roots, as PEM, that the directory's own certificate is checked against, if not the system's.
+    /// PEM root certificates for verifying the ACME server. Defaults to the system roots.
     pub roots: Option<String>,
     /// Whether HTTP is redirected to HTTPS once a host has its certificate.
     pub redirect: bool,
@@ -36,11 +37,11 @@ pub struct HttpsSettings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct HttpsStatus {
-    /// `None` while it is off.
+    /// The settings. `None` if automatic HTTPS is disabled.
     pub settings: Option<HttpsSettings>,
-    /// The node that orders certificates now.
+    /// The node currently responsible for ordering certificates.
     pub ordered_by: Option<Name>,
-    /// The hosts that get one, ordered by name.
+    /// The hosts with managed certificates, ordered by name.
     pub hosts: Vec<HttpsHost>,
 }
 
@@ -48,13 +49,13 @@ impl Schema for HttpsStatus {
     const SCHEMA: &'static str = "flocker.https/1";
 }
 
-/// A host that gets a certificate.
+/// A host with a managed certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct HttpsHost {
-    /// Its name.
+    /// The host name.
     pub host: String,
-    /// When its certificate expires; `None` while it has none.
+    /// When the certificate expires. `None` if the host has no certificate yet.
     #[serde(rename = "expires_unix_ms")]
     pub expires: Option<WallTime>,
 }

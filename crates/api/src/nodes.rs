@@ -30,9 +30,9 @@ pub trait NodeOperations: Send + Sync + 'static {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeList {
-    /// The node whose view this is.
+    /// The node that reported this information.
     pub viewed_from: Name,
-    /// By region and name.
+    /// The nodes, ordered by region and name.
     pub nodes: Vec<NodeInfo>,
 }
 
@@ -40,96 +40,96 @@ impl Schema for NodeList {
     const SCHEMA: &'static str = "flocker.nodes/1";
 }
 
-/// A node as the viewing node knows it.
+/// A node as seen by the reporting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeInfo {
-    /// Its store: the node's identity.
+    /// The store id, which identifies the node.
     pub store: StoreId,
     /// Its name.
     pub name: Name,
     /// Its region.
     pub region: Name,
-    /// Whether it only votes.
+    /// Whether the node is a witness, which only votes.
     #[serde(default)]
     pub witness: bool,
     /// Whether it is cordoned or drained.
     #[serde(default, skip_serializing_if = "crate::Availability::is_active")]
     pub availability: crate::Availability,
-    /// Whether it is of the cluster and seems to live.
+    /// The node's membership and liveness state.
     pub state: NodeState,
-    /// For how long it has been so, as far as the viewing node knows.
+    /// How long the node has been in this state, as seen by the reporting node.
     pub state_for_ms: Option<u64>,
-    /// The version of its binary.
+    /// The node's Flocker version.
     pub version: Option<String>,
-    /// How often its store was started.
+    /// The number of times the node's store has been started.
     pub incarnation: Option<u64>,
-    /// Where its control port is reached.
+    /// The address of the control port.
     pub control: Option<SocketAddr>,
-    /// Where its data port is reached.
+    /// The address of the data port.
     pub data: Option<SocketAddr>,
-    /// Where its proxy takes HTTP.
+    /// The HTTP address of the proxy.
     pub http: Option<SocketAddr>,
-    /// The kind of storage that its volumes are on.
+    /// The storage backend for the node's volumes.
     #[serde(default)]
     pub storage: Option<Name>,
-    /// Whether it is the viewing node.
+    /// Whether this is the reporting node.
     pub is_self: bool,
-    /// Round trip from the viewing node.
+    /// The round-trip time from the reporting node.
     pub rtt_ms: Option<u64>,
-    /// What people say of it.
+    /// User-defined labels.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// How it came in, if that was noted.
+    /// How the node joined, if recorded.
     pub joined: Option<NodeJoined>,
     /// The node that removed it, if it was removed.
     pub removed_by: Option<Name>,
 }
 
-/// How a node came in.
+/// How a node joined the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeJoined {
-    /// How long ago.
+    /// The time since the node joined.
     pub ms_ago: u64,
     /// The node that admitted it.
     pub by: Name,
-    /// The token that it came with.
+    /// The join token that it used.
     pub token: TokenId,
 }
 
-/// Whether a node is of the cluster and seems to live.
+/// The node's membership and liveness state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeState {
-    /// Heard of lately.
+    /// Seen recently.
     Live,
-    /// Not heard of lately.
+    /// Not seen recently.
     Suspected,
-    /// Said that it would stop.
+    /// Announced that it was shutting down.
     Left,
     /// Removed from the cluster.
     Removed,
-    /// In the map, but never heard of by the viewing node.
+    /// In the placement map, but never seen by the reporting node.
     #[serde(other)]
     Unknown,
 }
 
-/// One node with what is on it.
+/// A node and its volumes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeDetails {
     /// The node.
     #[serde(flatten)]
     pub node: NodeInfo,
-    /// The volumes that it is master of, has a copy of, or votes for.
+    /// The volumes for which the node is master, holds a replica or votes.
     #[serde(default)]
     pub volumes: Vec<NodeVolume>,
-    /// Why its removal needs `force`, a sentence each; empty if it does not.
+    /// The reasons why removing the node requires `force`. Empty if it does not.
     #[serde(default)]
     pub removal_needs_force: Vec<String>,
-    /// What else its removal means, a sentence each.
+    /// Other consequences of removing the node, one sentence each.
     #[serde(default)]
     pub removal_means: Vec<String>,
 }
@@ -138,7 +138,7 @@ impl Schema for NodeDetails {
     const SCHEMA: &'static str = "flocker.node/1";
 }
 
-/// What a node is to a volume.
+/// A node's roles for a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeVolume {
@@ -146,9 +146,9 @@ pub struct NodeVolume {
     pub volume: Name,
     /// Whether the node is its master.
     pub master: bool,
-    /// Whether the node holds a copy of it.
+    /// Whether the node holds a replica of the volume.
     pub copy: bool,
-    /// Whether the node votes for it.
+    /// Whether the node is a voter for the volume.
     pub votes: bool,
 }
 
@@ -157,22 +157,22 @@ pub struct NodeVolume {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NodeRemove {
-    /// Its name, or its store's id or a part of that.
+    /// The node's name, or its full or partial store id.
     pub node: String,
-    /// Even if it lives, is a master, or has a vote that is needed.
+    /// Remove the node even if it is live, is a master or is a required voter.
     #[serde(default)]
     pub force: bool,
 }
 
-/// A node was removed.
+/// The result of removing a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeRemoved {
-    /// Its name, free again.
+    /// The node's name, which can now be reused.
     pub node: Name,
-    /// Its store, which never joins again.
+    /// The node's store id, which can never rejoin.
     pub store: StoreId,
-    /// What that means, a sentence each.
+    /// The consequences of the removal, one sentence each.
     #[serde(default)]
     pub means: Vec<String>,
 }
@@ -181,14 +181,14 @@ impl Schema for NodeRemoved {
     const SCHEMA: &'static str = "flocker.node-removed/1";
 }
 
-/// Change labels of a node.
+/// Change a node's labels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NodeLabel {
-    /// Its name, or its store's id or a part of that.
+    /// The node's name, or its full or partial store id.
     pub node: String,
-    /// The labels to set, and those to take away (`null`).
+    /// The labels to set. A `null` value removes the label.
     pub labels: BTreeMap<String, Option<String>>,
 }
 

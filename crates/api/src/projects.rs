@@ -17,16 +17,16 @@ use super::services::PlanReply;
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ProjectRequest {
-    /// The project, with the names of its Compose file.
+    /// The project, using the names in its Compose file.
     pub project: Project,
-    /// Report what would change, and change nothing.
+    /// Report the changes without applying them.
     #[serde(default)]
     pub plan: bool,
-    /// Remove the project's services that the file no longer has.
+    /// Remove the project's services that are no longer in the file.
     #[serde(default)]
     pub remove_orphans: bool,
-    /// Whether to take over records of the same name that belong to no project. Without a value they
-    /// are adopted unless they seem to be another application's.
+    /// Whether to adopt records with the same name that belong to no project. By default they are
+    /// adopted unless they appear to belong to another application.
     #[serde(default)]
     pub adopt: Option<bool>,
     /// Start on clones of another project's volumes.
@@ -35,7 +35,8 @@ pub struct ProjectRequest {
     /// The user's login for each registry, as JSON: `username` and `password`, or `identitytoken`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub logins: BTreeMap<String, SecretValue>,
-    /// Store these logins as secrets of the cluster. Otherwise they serve this deployment's pulls only.
+    /// Store these logins as cluster secrets. Otherwise they are used only for this deployment's
+    /// pulls.
     #[serde(default)]
     pub keep_logins: bool,
 }
@@ -63,7 +64,7 @@ impl ProjectRequest {
 pub struct CloneSource {
     /// Its name.
     pub project: Name,
-    /// A time or an age, which selects a snapshot of each volume. Without it, the newest.
+    /// A time or age that selects a snapshot of each volume. Defaults to the newest snapshot.
     #[serde(default)]
     pub at: Option<String>,
 }
@@ -72,12 +73,12 @@ pub struct CloneSource {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ProjectReply {
-    /// The mesh's name of each service in the request, by its name in the file.
+    /// The cluster-wide name of each service in the request, keyed by its name in the file.
     pub services: BTreeMap<Name, Name>,
-    /// Which services move together, and which cannot move, a sentence each.
+    /// Notes on which services move together and which cannot move, one sentence each.
     #[serde(default)]
     pub notes: Vec<String>,
-    /// The changes, under the mesh's names.
+    /// The changes, using cluster-wide names.
     pub outcome: ProjectOutcome,
 }
 
@@ -94,11 +95,12 @@ pub enum ProjectOutcome {
     Deployed(DeployReply),
     /// The request asked for a plan.
     Planned(PlanReply),
-    /// Nothing was changed yet, because these images are still being fetched. Send the request again.
+    /// Nothing was changed yet, because these images are still being fetched. Send the request
+    /// again.
     Fetching(Vec<String>),
 }
 
-/// The projects of the mesh.
+/// The projects in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ProjectList {

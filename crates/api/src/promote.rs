@@ -5,36 +5,36 @@ use serde::{Deserialize, Serialize};
 
 use super::Schema;
 
-/// Have this copy lead.
+/// A request to promote a replica to master.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PromoteRequest {
     /// The volume.
     pub volume: Name,
-    /// The node whose copy is to lead; the one that is asked if not given.
+    /// The node whose replica is promoted. Defaults to the node that receives the request.
     pub node: Option<Name>,
-    /// The former master, which the caller says is off for good. Then no quorum of the voters is
-    /// needed: force.
+    /// The former master, which the caller confirms is permanently down. Setting this forces the
+    /// promotion without a quorum of voters.
     pub gone: Option<Name>,
 }
 
-/// It leads.
+/// The result of a promotion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Promoted {
     /// The volume.
     pub volume: Name,
-    /// Its master now.
+    /// The new master.
     pub node: Name,
-    /// The epoch that it holds it under.
+    /// The epoch of the new master's lease.
     pub epoch: Epoch,
-    /// Whether it was by force.
+    /// Whether the promotion was forced.
     pub forced: bool,
-    /// The voters from now on, if it was.
+    /// The new voters, if the promotion was forced.
     #[serde(default)]
     pub voters: Vec<Name>,
-    /// What runs with the volume, if it serves already.
+    /// The service that uses the volume, if it is already serving.
     #[serde(default)]
     pub serving: Option<Name>,
 }

@@ -6,18 +6,18 @@ use serde::{Deserialize, Serialize};
 use super::Schema;
 use super::services::FieldChange;
 
-/// Returns a service to an earlier definition.
+/// Roll a service back to an earlier definition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RollbackRequest {
     /// The service.
     pub service: Name,
-    /// The revision's number. By default the newest that differs from the current definition, or
-    /// with `data` the newest of all.
+    /// The revision number. Defaults to the newest revision that differs from the current
+    /// definition or, with `data`, to the newest revision.
     #[serde(default)]
     pub to: Option<u32>,
-    /// Whether the volume returns to that revision's snapshot too.
+    /// Whether to also roll the volume back to that revision's snapshot.
     #[serde(default)]
     pub data: bool,
 }
@@ -28,7 +28,7 @@ pub struct RollbackRequest {
 pub struct RevisionList {
     /// The service.
     pub service: Name,
-    /// The newest first.
+    /// The revisions, newest first.
     pub revisions: Vec<RevisionEntry>,
 }
 
@@ -40,12 +40,12 @@ impl Schema for RevisionList {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RevisionEntry {
-    /// Its number.
+    /// The revision number.
     pub number: u32,
     /// When it was replaced.
     #[serde(rename = "replaced_unix_ms")]
     pub replaced: WallTime,
-    /// The name of the snapshot that was taken then, if it is still kept.
+    /// The name of the snapshot taken at that time, if it is still retained.
     pub snapshot: Option<String>,
     /// What a rollback to it would change.
     pub changes: Vec<FieldChange>,

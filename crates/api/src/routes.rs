@@ -8,41 +8,41 @@ use super::Schema;
 use super::requests::ChangeKind;
 use super::status::RouteStatus;
 
-/// What is asked of a route.
+/// An operation on a route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum RouteRequest {
-    /// Have it lead to a service.
+    /// Add a route to a service.
     Add {
-        /// As in a deployment file: `http://shop.example.com`.
+        /// The route in deployment file syntax, such as `http://shop.example.com`.
         route: String,
         /// The service.
         service: Name,
-        /// The secret with the certificate by which the nodes end its TLS.
+        /// The secret containing the certificate that nodes use to terminate TLS.
         certificate: Option<SecretName>,
-        /// How the service is told whose connection each is, if it is.
+        /// The PROXY protocol version used to pass client addresses to the service, if any.
         #[serde(default)]
         told: Option<ProxyProtocol>,
-        /// Whether it may have led to another service.
+        /// Whether to replace an existing route to another service.
         replace: bool,
     },
-    /// Have it lead nowhere.
+    /// Remove a route.
     Remove {
-        /// As above.
+        /// The route in deployment file syntax.
         route: String,
     },
 }
 
-/// What became of one.
+/// The result of a route operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RouteChanged {
-    /// As in a deployment file.
+    /// The route in deployment file syntax.
     pub route: String,
-    /// The service that it leads to, or led to if that was there.
+    /// The route's current or former target service, if there is one.
     pub service: Option<Name>,
-    /// What was done.
+    /// The kind of change.
     pub change: ChangeKind,
 }
 

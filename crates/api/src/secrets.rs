@@ -7,35 +7,35 @@ use super::Schema;
 use super::requests::ChangeKind;
 use flocker_manifest::SecretValue;
 
-/// What is asked about secrets.
+/// An operation on secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum SecretRequest {
-    /// List them.
+    /// List the secrets.
     List,
-    /// Give one a value.
+    /// Set a secret's value.
     Set {
         /// Its name.
         name: SecretName,
         /// The value.
         value: SecretValue,
     },
-    /// Remove one that nobody reads.
+    /// Remove an unused secret.
     Remove {
         /// Its name.
         name: SecretName,
     },
 }
 
-/// The answer.
+/// The response to a [`SecretRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum SecretReply {
-    /// To [`SecretRequest::List`].
+    /// The response to [`SecretRequest::List`].
     Secrets(SecretList),
-    /// To the others.
+    /// The response to all other requests.
     Changed(SecretChanged),
 }
 
@@ -55,27 +55,27 @@ impl Schema for SecretList {
     const SCHEMA: &'static str = "flocker.secrets/1";
 }
 
-/// One of them.
+/// The status of a secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SecretStatus {
     /// Its name.
     pub name: SecretName,
-    /// How long it has had its value.
+    /// The time since the value last changed.
     pub changed_ms_ago: u64,
-    /// The services that read it, or have routes whose certificate it is.
+    /// The services that read the secret or whose routes use it as a certificate.
     pub services: Vec<String>,
 }
 
-/// What became of one.
+/// The result of a secret operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SecretChanged {
     /// Its name.
     pub secret: SecretName,
-    /// What was done.
+    /// The kind of change.
     pub change: ChangeKind,
-    /// The services that read it. They are restarted if it has another value now.
+    /// The services that read the secret. They are restarted if its value changed.
     pub services: Vec<String>,
 }
 

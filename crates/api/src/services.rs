@@ -8,62 +8,63 @@ use super::error::ApiError;
 use super::requests::{ChangeKind, ChangedRecord, Progress};
 use super::status::{ServiceStatus, VolumeStatus};
 
-/// What is asked of a service.
+/// An operation on services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum ServiceRequest {
-    /// Say all that is known of it.
+    /// Show a service's details.
     Show {
         /// The service.
         service: Name,
     },
-    /// Stop and start it where it is.
+    /// Restart a service in place.
     Restart {
         /// The service.
         service: Name,
     },
-    /// Stop it until somebody starts it.
+    /// Stop a service until it is explicitly started.
     Stop {
         /// The service.
         service: Name,
     },
-    /// Start it again.
+    /// Start a stopped service.
     Start {
         /// The service.
         service: Name,
     },
-    /// Run so many instances of one without a volume.
+    /// Set the number of instances of a stateless service.
     Scale {
         /// The service.
         service: Name,
-        /// How many.
+        /// The number of instances.
         instances: u32,
     },
-    /// Say what these take of their machines, or all if none is named.
+    /// Report the resource usage of the given services, or of all services if none is given.
     Stats {
         /// The services.
         services: Vec<Name>,
     },
-    /// Wait until these are as they are wanted: the answer to a deployment comes before that.
+    /// Wait until the services reach their desired state. A deployment request returns before they
+    /// do.
     Await {
         /// The services.
         services: Vec<Name>,
-        /// For so long at most.
+        /// The maximum time to wait.
         within_ms: u64,
     },
 }
 
-/// A line of the answer.
+/// One line of the streamed response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ServiceEvent {
-    /// What is waited for.
+    /// The condition being waited for.
     Step(Progress),
-    /// The last line.
+    /// The final line: the operation succeeded.
     Done(ServiceReply),
-    /// The last line: it was not done, or not yet.
+    /// The final line: the operation failed or has not finished yet.
     Failed(ApiError),
 }
 
@@ -71,26 +72,26 @@ impl Schema for ServiceEvent {
     const SCHEMA: &'static str = "flocker.service-event/1";
 }
 
-/// The answer.
+/// The response to a [`ServiceRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ServiceReply {
-    /// To [`ServiceRequest::Show`].
+    /// The response to [`ServiceRequest::Show`].
     Details(Box<ServiceDetails>),
-    /// To [`ServiceRequest::Stats`].
+    /// The response to [`ServiceRequest::Stats`].
     Stats(ServiceStats),
-    /// To the others.
+    /// The response to all other requests.
     Changed(ServiceChanged),
 }
 
-/// What services take of their machines.
+/// The resource usage of services.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ServiceStats {
-    /// Each instance that runs, by service and node.
+    /// The running instances, ordered by service and node.
     pub instances: Vec<InstanceStats>,
-    /// Nodes that live and did not say.
+    /// Live nodes that did not respond.
     pub silent: Vec<Name>,
 }
 
@@ -98,43 +99,44 @@ impl Schema for ServiceStats {
     const SCHEMA: &'static str = "flocker.service-stats/1";
 }
 
-/// What one instance takes of its machine.
+/// The resource usage of one instance.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct InstanceStats {
     /// The service.
     pub service: Name,
-    /// Where it runs.
+    /// The node that runs the instance.
     pub node: Name,
-    /// Processor time while it was looked at, in thousandths of one core's.
+    /// CPU usage during the sampling interval, in thousandths of a core.
     pub cpu_milli: u64,
     /// Memory, in bytes.
     pub memory_bytes: u64,
-    /// What came by its own network in a second; nothing if it uses its node's.
+    /// Network bytes received per second. `None` if the instance uses the host network.
     pub received_bytes_per_s: Option<u64>,
-    /// What went by it.
+    /// Network bytes sent per second.
     pub sent_bytes_per_s: Option<u64>,
 }
 
-/// All that is known of a service.
+/// The details of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ServiceDetails {
-    /// What it is doing, and where.
+    /// The service's state and location.
     pub status: ServiceStatus,
-    /// Whether it is to run nowhere until somebody starts it.
+    /// Whether the service is stopped until it is explicitly started.
     pub stopped: bool,
-    /// For how long it has been running, if it runs and its node says so.
+    /// The uptime, if the service is running and its node reports it.
     pub running_for_ms: Option<u64>,
-    /// What it was deployed as, in the words of deployment files.
+    /// The deployed definition, in deployment file terms.
     pub definition: Vec<Setting>,
-    /// The addresses that lead to it.
+    /// The routes to the service.
     pub routes: Vec<String>,
     /// Its volume.
     pub volume: Option<VolumeStatus>,
-    /// Why it did not run lately, the newest first.
+    /// Recent failures, newest first.
     pub failures: Vec<ServiceFailure>,
-    /// Its placement rules, its latest move, and the nodes that cannot take it, a sentence each.
+    /// The service's placement rules, its latest move and the nodes that cannot run it, one
+    /// sentence each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub placement: Vec<String>,
 }
@@ -143,38 +145,38 @@ impl Schema for ServiceDetails {
     const SCHEMA: &'static str = "flocker.service/1";
 }
 
-/// A thing that a definition says.
+/// One setting of a service definition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Setting {
-    /// What it is called in a deployment file.
+    /// The setting's name in a deployment file.
     pub name: String,
-    /// What it says. Values that look like secrets are left out.
+    /// The value. Values that look like secrets are omitted.
     pub value: String,
 }
 
-/// Why a service did not start, or did not go on.
+/// A failure of a service to start or keep running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ServiceFailure {
-    /// When this was so the last time, by the clock of its node.
+    /// The time of the latest occurrence, by the clock of the node where it occurred.
     #[serde(rename = "at_unix_ms")]
     pub at: WallTime,
-    /// That node.
+    /// The node where the failure occurred.
     pub node: Name,
-    /// How often it was so, one after the other.
+    /// The number of consecutive occurrences.
     pub times: u32,
-    /// What happened.
+    /// A description of the failure.
     pub text: String,
 }
 
-/// What was done with services.
+/// The result of a service operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ServiceChanged {
     /// The services.
     pub services: Vec<Name>,
-    /// What was done, in a sentence.
+    /// A one-sentence summary of the result.
     pub text: String,
 }
 
@@ -182,13 +184,13 @@ impl Schema for ServiceChanged {
     const SCHEMA: &'static str = "flocker.service-changed/1";
 }
 
-/// What a deployment would do.
+/// The changes that a deployment would make.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PlanReply {
-    /// Each record that the deployment names, in its order.
+    /// One entry for each record in the deployment, in the same order.
     pub changes: Vec<PlannedChange>,
-    /// What would be done otherwise than asked, a sentence each.
+    /// Ways in which the result would differ from the request, one sentence each.
     #[serde(default)]
     pub warnings: Vec<String>,
 }
@@ -205,28 +207,28 @@ impl PlanReply {
     }
 }
 
-/// What a deployment would do to one record.
+/// The planned change to one record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PlannedChange {
-    /// What it is.
+    /// The record type.
     pub record: ChangedRecord,
-    /// Its name; of a route, its address.
+    /// The record's name, or the address for a route.
     pub name: String,
-    /// What would happen to it.
+    /// The kind of change.
     pub change: ChangeKind,
-    /// What would be another than before.
+    /// The fields that would change.
     pub fields: Vec<FieldChange>,
 }
 
-/// A setting before and after.
+/// The old and new values of a setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FieldChange {
-    /// What it is called in a deployment file.
+    /// The setting's name in a deployment file.
     pub field: String,
-    /// What it says now, if anything.
+    /// The current value, if any.
     pub before: Option<String>,
-    /// What it would say.
+    /// The new value.
     pub after: Option<String>,
 }

@@ -11,20 +11,20 @@ use serde::{Deserialize, Serialize};
 use super::Schema;
 use super::volumes::TrashStatus;
 
-/// The mesh as one node sees it.
+/// The cluster as seen by one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Status {
-    /// The node whose view this is.
+    /// The node that reported this information.
     pub viewed_from: Name,
-    /// When the view was taken, by that node's wall clock.
+    /// When the status was collected, by that node's wall clock.
     #[serde(rename = "at_unix_ms")]
     pub at: WallTime,
-    /// The age of the oldest fact in it; `None` if some fact has no known age.
+    /// The age of the oldest information in the status. `None` if any age is unknown.
     pub oldest_fact_ms: Option<u64>,
     /// The cluster.
     pub cluster: ClusterStatus,
-    /// What needs a person, the worst first.
+    /// Problems that require operator attention, most severe first.
     #[serde(default)]
     pub attention: Vec<Attention>,
     /// The nodes.
@@ -39,10 +39,10 @@ pub struct Status {
     /// The routes.
     #[serde(default)]
     pub routes: Vec<RouteStatus>,
-    /// What lies in the trash.
+    /// The volumes in the trash.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trash: Vec<TrashStatus>,
-    /// What is under way on this node.
+    /// The operations in progress on this node.
     #[serde(default)]
     pub operations: Vec<OperationStatus>,
 }
@@ -63,47 +63,47 @@ impl Schema for ClusterStatus {
     const SCHEMA: &'static str = "flocker.cluster/1";
 }
 
-/// A node as the viewing node knows it.
+/// A node as seen by the reporting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeStatus {
-    /// Its store: the node's identity.
+    /// The store id, which identifies the node.
     pub store: StoreId,
     /// Its name.
     pub name: Name,
     /// Its region.
     pub region: Name,
-    /// Whether it only votes.
+    /// Whether the node is a witness, which only votes.
     #[serde(default)]
     pub witness: bool,
     /// Whether it is cordoned or drained.
     #[serde(default, skip_serializing_if = "crate::Availability::is_active")]
     pub availability: crate::Availability,
-    /// Whether it is thought to live.
+    /// Whether the node is considered live.
     pub liveness: Liveness,
-    /// For how long it has been suspected; `None` while it lives or if that is not known.
+    /// How long the node has been suspected. `None` if it is live or the duration is unknown.
     pub suspected_for_ms: Option<u64>,
-    /// Where its control port is reached.
+    /// The address of the control port.
     pub control: Option<SocketAddr>,
-    /// Where its data port is reached.
+    /// The address of the data port.
     pub data: Option<SocketAddr>,
-    /// Where its proxy takes HTTP.
+    /// The HTTP address of the proxy.
     pub http: Option<SocketAddr>,
-    /// The version of its binary.
+    /// The node's Flocker version.
     pub version: Option<String>,
-    /// The kind of storage that its volumes are on.
+    /// The storage backend for the node's volumes.
     #[serde(default)]
     pub storage: Option<Name>,
-    /// The space of the pool that holds its volumes.
+    /// Space usage of the pool that holds the node's volumes.
     #[serde(default)]
     pub pool: Option<PoolStatus>,
-    /// Whether it is the viewing node.
+    /// Whether this is the reporting node.
     pub is_self: bool,
-    /// Round trip from the viewing node.
+    /// The round-trip time from the reporting node.
     pub rtt_ms: Option<u64>,
 }
 
-/// The space of a node's pool.
+/// Space usage of a node's storage pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PoolStatus {
@@ -111,37 +111,37 @@ pub struct PoolStatus {
     pub used_bytes: u64,
     /// Bytes that can still be written.
     pub free_bytes: u64,
-    /// Free bytes that snapshots must leave to services.
+    /// Free bytes reserved for services, which snapshots may not use.
     pub reserve_bytes: u64,
 }
 
-/// The space that a volume takes on one node.
+/// The space that a volume uses on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SpaceUsed {
     /// Bytes of the current data.
     pub live_bytes: u64,
-    /// Bytes that snapshots and branches take in addition.
+    /// Additional bytes used by snapshots and branches.
     pub snapshot_bytes: u64,
 }
 
-/// Whether a node is thought to live.
+/// Whether the node is considered live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Liveness {
-    /// Heard of lately.
+    /// Seen recently.
     Live,
-    /// Not heard of lately.
+    /// Not seen recently.
     Suspected,
     /// Removed from the cluster.
     Removed,
-    /// In the map, but never heard of by the viewing node.
+    /// In the placement map, but never seen by the reporting node.
     #[serde(other)]
     Unknown,
 }
 
-/// A volume as the viewing node knows it.
+/// A volume as seen by the reporting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct VolumeStatus {
@@ -153,83 +153,83 @@ pub struct VolumeStatus {
     pub master: Option<Name>,
     /// The newest epoch known.
     pub epoch: Option<Epoch>,
-    /// What is going on with it.
+    /// The volume's state.
     pub state: VolumeState,
-    /// What is left of the master's lease; known on the master alone.
+    /// The time remaining on the master's lease. Reported only by the master.
     pub lease_left_ms: Option<u64>,
-    /// How often it is to be snapshotted, as the node that answers knows it.
+    /// The configured snapshot interval, as known to the reporting node.
     #[serde(default)]
     pub snapshot_every_ms: u64,
-    /// The nodes that vote.
+    /// The voting nodes.
     #[serde(default)]
     pub voters: Vec<Name>,
-    /// The copies, the master's first.
+    /// The replicas, starting with the master's.
     #[serde(default)]
     pub replicas: Vec<ReplicaStatus>,
-    /// Unreplicated tails that were kept.
+    /// Branches that preserve unreplicated writes.
     #[serde(default)]
     pub branches: Vec<BranchStatus>,
-    /// Whether the loss of its master now would be survived without a person.
+    /// Whether the volume would fail over automatically if its master were lost now.
     pub can_fail_over: bool,
-    /// If not, why not.
+    /// The reason why the volume cannot fail over, if any.
     pub why_not: Option<String>,
-    /// Why no snapshots of it are taken, if so.
+    /// The reason why snapshots are not being taken, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_error: Option<String>,
 }
 
-/// What is going on with a volume.
+/// The state of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumeState {
-    /// A master holds it.
+    /// The volume has a master.
     Active,
-    /// Its master is late renewing the lease and has frozen what writes.
+    /// The master is late renewing its lease and has frozen the volume's writers.
     Frozen,
-    /// Being handed over.
+    /// The volume is moving to another node.
     Moving,
-    /// No master; an election is on.
+    /// The volume has no master, and an election is in progress.
     Electing,
-    /// No master until a person decides.
+    /// The volume has no master until an operator intervenes.
     NeedsDecision,
     /// In the trash.
     Deleted,
-    /// Not known here.
+    /// Unknown to the reporting node.
     #[serde(other)]
     Unknown,
 }
 
-/// A copy of a volume.
+/// A replica of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ReplicaStatus {
-    /// The node that keeps it.
+    /// The node that holds the replica.
     pub node: Name,
-    /// Its newest snapshot that is durable there.
+    /// The newest snapshot stored durably on that node.
     pub head: Option<Head>,
-    /// How far it is behind the master, from the newest snapshot acknowledged as durable.
+    /// The replication lag, measured from the newest snapshot acknowledged as durable.
     pub lag_ms: Option<u64>,
-    /// Whether it has acknowledged the newest snapshot that there is.
+    /// Whether the replica has acknowledged the newest snapshot.
     pub acked: bool,
-    /// The space that it took when it was last measured.
+    /// The space used at the last measurement.
     #[serde(default)]
     pub space: Option<SpaceUsed>,
 }
 
-/// An unreplicated tail of a deposed master, kept as a read-only branch.
+/// The unreplicated writes of a former master, kept as a read-only branch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct BranchStatus {
     /// Its name.
     pub name: String,
-    /// The node that keeps it.
+    /// The node that holds the branch.
     pub node: Name,
     /// Its newest snapshot.
     pub head: Option<Head>,
 }
 
-/// A service as the viewing node knows it.
+/// A service as seen by the reporting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ServiceStatus {
@@ -239,20 +239,20 @@ pub struct ServiceStatus {
     pub name: Name,
     /// Its volume, if it has one.
     pub volume: Option<Name>,
-    /// Where it is. One without a volume may be in many places: see `instances`.
+    /// The node that runs the service. A stateless service may run on several: see `instances`.
     pub node: Option<Name>,
-    /// What it is doing.
+    /// The service's state.
     pub state: ServiceState,
-    /// Where it listens, on its node.
+    /// The listening address on its node.
     pub address: Option<SocketAddr>,
-    /// Its process; known on its node alone.
+    /// The process id. Reported only by the service's own node.
     pub pid: Option<u32>,
     /// The epoch that it runs under.
     pub epoch: Option<Epoch>,
-    /// How many instances there are to be, if it has no volume.
+    /// The desired number of instances of a stateless service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wanted: Option<u16>,
-    /// Those that there are, if it has no volume.
+    /// The current instances of a stateless service.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub instances: Vec<InstanceStatus>,
 }
@@ -261,32 +261,32 @@ pub struct ServiceStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct InstanceStatus {
-    /// Where it is.
+    /// The node that runs the instance.
     pub node: Name,
-    /// What it is doing. One that is held is being stopped.
+    /// The instance's state. A held instance is being stopped.
     pub state: ServiceState,
-    /// Where it listens, on its node.
+    /// The listening address on its node.
     pub address: Option<SocketAddr>,
-    /// Its process.
+    /// The process id.
     pub pid: Option<u32>,
 }
 
-/// What a service is doing.
+/// The state of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ServiceState {
-    /// Answering.
+    /// Running and ready.
     Running,
     /// Started, not ready yet.
     Starting,
-    /// It served, and fails its health check now.
+    /// Previously ready, but now failing its health check.
     Unhealthy,
-    /// Stopped in the middle of what it did: its lease is late.
+    /// Paused because the lease renewal is overdue.
     Frozen,
-    /// Its requests are held.
+    /// Requests to the service are being held.
     Held,
-    /// On its way to another node.
+    /// Moving to another node.
     Moving,
     /// Not running.
     Stopped,
@@ -296,7 +296,7 @@ pub enum ServiceState {
     Completed,
     /// Exited with another code, and is not restarted.
     Failed,
-    /// Not known here.
+    /// Unknown to the reporting node.
     #[serde(other)]
     Unknown,
 }
@@ -305,48 +305,48 @@ pub enum ServiceState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RouteStatus {
-    /// As in a deployment file: `http://shop.example.com`.
+    /// The route in deployment file syntax, such as `http://shop.example.com`.
     pub route: String,
-    /// The service that answers.
+    /// The target service.
     pub service: Name,
-    /// Where that is.
+    /// The node that runs the service.
     pub node: Option<Name>,
 }
 
-/// Something that needs a person.
+/// A problem that requires operator attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Attention {
-    /// How bad it is.
+    /// The severity.
     pub severity: Severity,
-    /// What is the matter, in one sentence.
+    /// A one-sentence description of the problem.
     pub text: String,
-    /// The command that settles it.
+    /// The command that resolves the problem.
     pub command: Option<String>,
 }
 
-/// How bad something is.
+/// The severity of a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
-    /// Redundancy or progress suffers.
+    /// Redundancy is reduced or progress is impaired.
     Warning,
     /// Something is down or at risk.
     #[serde(other)]
     Critical,
 }
 
-/// Something under way.
+/// An operation in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OperationStatus {
-    /// Its id on the viewing node.
+    /// The operation's id on the reporting node.
     pub id: String,
-    /// What it is, with its subject: `move tally to eu-2`.
+    /// The operation and its subject, such as `move tally to eu-2`.
     pub text: String,
-    /// The step that it is at.
+    /// The current step.
     pub step: String,
-    /// How long it has been going on.
+    /// The elapsed time.
     pub elapsed_ms: u64,
 }

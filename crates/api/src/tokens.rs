@@ -21,23 +21,23 @@ pub trait TokenOperations: Send + Sync + 'static {
     async fn revoke_tokens(&self, request: TokenRevoke) -> Result<TokensRevoked, ApiError>;
 }
 
-/// Make a join token.
+/// Create a join token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TokenCreate {
-    /// How long it is to be good for.
+    /// How long the token is valid.
     pub valid_for_ms: u64,
-    /// For how many nodes; any number if not said.
+    /// The maximum number of nodes that can join with the token. Unlimited by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uses: Option<u32>,
-    /// The region that whoever joins with it takes.
+    /// The region assigned to nodes that join with the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<Name>,
-    /// The name that whoever joins with it takes. It is then for one node.
+    /// The name assigned to the joining node. Setting it limits the token to one node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<Name>,
-    /// What it is for, for people.
+    /// A note on the token's purpose.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }
@@ -54,17 +54,19 @@ impl TokenCreate {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenCreated {
-    /// The token with addresses, as `--join` takes it.
+    /// The token and addresses, in the form that `--join` accepts.
     pub join: String,
-    /// How long it is good for.
+    /// How long the token is valid.
     pub valid_for_ms: u64,
     /// Its id.
     #[serde(default)]
     pub id: Option<TokenId>,
-    /// For how many nodes, if that is limited. Then it is good at the node that made it alone.
+    /// The maximum number of uses, if limited. A limited token is valid only on the node that
+    /// created it.
     #[serde(default)]
     pub uses: Option<u32>,
-    /// Whether a newcomer needs a certificate beside it: the cluster's authority is outside.
+    /// Whether a joining node also needs a certificate, because the cluster uses an external
+    /// certificate authority.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_certificate: bool,
 }
@@ -86,9 +88,9 @@ impl std::fmt::Debug for TokenCreated {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenList {
-    /// The node whose view this is: a token may be blocked there and not elsewhere.
+    /// The node that reported this list. A token may be blocked on this node but not on others.
     pub viewed_from: Name,
-    /// The newest first.
+    /// The tokens, newest first.
     pub tokens: Vec<TokenStatus>,
 }
 
@@ -102,46 +104,47 @@ impl Schema for TokenList {
 pub struct TokenStatus {
     /// Its id.
     pub id: TokenId,
-    /// Whether it still admits.
+    /// The token's state.
     pub state: TokenState,
-    /// How long ago it was made.
+    /// The time since the token was created.
     pub made_ms_ago: u64,
-    /// The node that made it.
+    /// The node that created the token.
     pub made_by: Option<Name>,
-    /// How long it is still good for, if nothing else ends it; `None` once it expired.
+    /// The time until the token expires, unless it is invalidated earlier. `None` once it has
+    /// expired.
     pub expires_in_ms: Option<u64>,
-    /// How long ago it ended, if it did.
+    /// The time since the token became invalid, if it has.
     pub ended_ms_ago: Option<u64>,
-    /// For how many nodes, if that is limited.
+    /// The maximum number of uses, if limited.
     pub uses: Option<u32>,
-    /// How many of them are left, as the node that made it last said.
+    /// The remaining uses, as last reported by the node that created the token.
     pub uses_left: Option<u32>,
-    /// The region that whoever joins with it takes.
+    /// The region assigned to nodes that join with the token.
     pub region: Option<Name>,
-    /// The name that whoever joins with it takes.
+    /// The name assigned to the node that joins with the token.
     pub name: Option<Name>,
-    /// What it is for.
+    /// A note on the token's purpose.
     pub note: Option<String>,
 }
 
-/// Whether a token admits.
+/// The state of a join token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum TokenState {
-    /// It does.
+    /// The token is valid.
     Live,
-    /// Not at the viewing node: too many wrong proofs were given there.
+    /// The token is blocked on the reporting node after too many failed authentication attempts.
     BlockedHere,
-    /// Its time is over.
+    /// The token has expired.
     Expired,
-    /// As many nodes joined with it as might.
+    /// The token has reached its maximum number of uses.
     UsedUp,
-    /// Someone revoked it.
+    /// The token was revoked.
     Revoked,
-    /// The node that made it was removed.
+    /// The node that created the token was removed.
     Void,
-    /// Not known here.
+    /// Unknown to the reporting node.
     #[serde(other)]
     Unknown,
 }
@@ -151,17 +154,17 @@ pub enum TokenState {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TokenRevoke {
-    /// Each an id, or a beginning or an end of one that no other has.
+    /// The tokens, each given as an id or a unique prefix or suffix of one.
     pub tokens: Vec<String>,
 }
 
-/// Tokens were revoked.
+/// The result of revoking tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokensRevoked {
-    /// Those that were not revoked before.
+    /// The tokens revoked by this request.
     pub revoked: Vec<TokenId>,
-    /// Those that were.
+    /// The tokens that were already revoked.
     pub already: Vec<TokenId>,
 }
 

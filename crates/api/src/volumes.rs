@@ -15,84 +15,84 @@ mod details;
 
 pub use details::{CopyCheck, VolumeCopy, VolumeDetails};
 
-/// What is asked. A snapshot is called by its time, its epoch and sequence, the beginning of its
-/// identity, or a branch's name.
+/// An operation on volumes. A snapshot is specified by its time, its epoch and sequence number, a
+/// prefix of its id, or a branch name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum VolumeRequest {
-    /// Make a volume without a service.
+    /// Create a volume without a service.
     Create {
         /// The volume.
         volume: Name,
-        /// What is wanted of how it is kept.
+        /// The requested volume policy.
         policy: PolicyDraft,
     },
-    /// Say all that is known of one.
+    /// Show a volume's details.
     Show {
         /// The volume.
         volume: Name,
     },
-    /// Compare its copies, and mend what is damaged.
+    /// Compare a volume's replicas and repair any damage.
     Scrub {
         /// The volume.
         volume: Name,
     },
-    /// Change how one is kept.
+    /// Change a volume's policy.
     Set {
         /// The volume.
         volume: Name,
-        /// What is wanted of how it is kept.
+        /// The requested volume policy.
         policy: PolicyDraft,
-        /// Only say what would be done.
+        /// Report the changes without applying them.
         dry_run: bool,
     },
-    /// Put one into the trash for so long.
+    /// Move a volume to the trash.
     Remove {
         /// The volume.
         volume: Name,
-        /// How long it stays there.
+        /// How long the volume is retained in the trash.
         keep_ms: u64,
-        /// Only say what would be done.
+        /// Report the changes without applying them.
         dry_run: bool,
     },
-    /// Take one out of the trash, by its name or a part of its id, under another name if given.
+    /// Restore a volume from the trash by name or partial id, optionally under a new name.
     Undelete {
         /// The volume.
         volume: String,
         /// Its new name.
         name: Option<Name>,
     },
-    /// Make new volumes of a snapshot, the newest if none is given.
+    /// Create new volumes from a snapshot, by default the newest.
     Clone {
         /// The volume.
         volume: Name,
         /// The snapshot.
         snapshot: Option<String>,
-        /// Their names.
+        /// The names of the new volumes.
         names: Vec<Name>,
-        /// What is wanted of how it is kept.
+        /// The requested volume policy.
         policy: PolicyDraft,
     },
-    /// List the branches of one volume, or of all.
+    /// List the branches of one volume or of all volumes.
     Branches {
         /// The volume.
         volume: Option<Name>,
     },
-    /// Drop a branch.
+    /// Delete a branch.
     DropBranch {
         /// The volume.
         volume: Name,
         /// The branch.
         branch: String,
-        /// Only say what would be done.
+        /// Report the changes without applying them.
         dry_run: bool,
     },
-    /// List the newest so many snapshots of the main line.
+    /// List the newest snapshots of the main history.
     Snapshots {
         /// The volume.
         volume: Name,
-        /// How many at most.
+        /// The maximum number of snapshots to return.
         most: u32,
     },
     /// Take a snapshot now.
@@ -106,10 +106,10 @@ pub enum VolumeRequest {
         volume: Name,
         /// The snapshot.
         snapshot: String,
-        /// Only say what would be done.
+        /// Report the changes without applying them.
         dry_run: bool,
     },
-    /// Compare two snapshots; the second is the newest if none is given.
+    /// Compare two snapshots. The second defaults to the newest.
     Diff {
         /// The volume.
         volume: Name,
@@ -117,10 +117,10 @@ pub enum VolumeRequest {
         from: String,
         /// The second snapshot.
         to: Option<String>,
-        /// How many at most.
+        /// The maximum number of differences to return.
         most: u32,
     },
-    /// List a folder of a snapshot, from after this name on.
+    /// List a directory in a snapshot.
     Browse {
         /// The volume.
         volume: Name,
@@ -128,13 +128,12 @@ pub enum VolumeRequest {
         snapshot: String,
         /// The path in the volume.
         path: FilePath,
-        /// The last name that the asker has.
+        /// List only the entries after this name, for pagination.
         after: Option<FilePath>,
-        /// How many at most.
+        /// The maximum number of entries to return.
         most: u32,
     },
-    /// Put a file or folder back into the live volume, or write it to a new path on the agent's
-    /// machine.
+    /// Restore a file or directory to the live volume, or to a new path on the agent's host.
     Restore {
         /// The volume.
         volume: Name,
@@ -142,38 +141,37 @@ pub enum VolumeRequest {
         snapshot: String,
         /// The path in the volume.
         path: FilePath,
-        /// The new path, absolute.
+        /// The absolute destination path.
         into: Option<PathBuf>,
-        /// Only say what would be done.
+        /// Report the changes without applying them.
         dry_run: bool,
     },
-    /// Show a snapshot as a folder of the agent's machine, read-only, until it is unmounted or the
-    /// agent ends.
+    /// Mount a snapshot read-only on the agent's host until it is unmounted or the agent exits.
     Mount {
         /// The volume.
         volume: Name,
         /// The snapshot.
         snapshot: String,
-        /// The folder: absolute, there, and empty.
+        /// The mount point: the absolute path of an existing, empty directory.
         at: PathBuf,
     },
-    /// Take away what is mounted at a folder.
+    /// Unmount a snapshot.
     Unmount {
-        /// The folder.
+        /// The mount point.
         at: PathBuf,
     },
-    /// Take a volume back to a snapshot.
+    /// Roll a volume back to a snapshot.
     Rollback {
         /// The volume.
         volume: Name,
         /// The snapshot.
         snapshot: String,
-        /// Only say what would be done.
+        /// Report the changes without applying them.
         dry_run: bool,
     },
 }
 
-/// A file of a snapshot whose bytes are wanted.
+/// A request to read a file from a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
@@ -186,14 +184,14 @@ pub struct FileRequest {
     pub path: FilePath,
 }
 
-/// A path or a name in a volume: text if it is UTF-8, else its bytes.
+/// A path or file name in a volume: a string if it is valid UTF-8, otherwise raw bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(untagged)]
 pub enum FilePath {
-    /// UTF-8.
+    /// A UTF-8 string.
     Text(String),
-    /// Anything else.
+    /// Raw bytes that are not valid UTF-8.
     Bytes(Vec<u8>),
 }
 
@@ -214,16 +212,16 @@ impl FilePath {
     }
 }
 
-/// A line of the answer.
+/// One line of the streamed response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumeEvent {
     /// A step started or ended.
     Step(Progress),
-    /// The last line.
+    /// The final line: the operation succeeded.
     Done(VolumeReply),
-    /// The last line: it was not done.
+    /// The final line: the operation failed.
     Failed(ApiError),
 }
 
@@ -231,26 +229,26 @@ impl Schema for VolumeEvent {
     const SCHEMA: &'static str = "flocker.volume-event/1";
 }
 
-/// The answer.
+/// The response to a [`VolumeRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumeReply {
-    /// To [`VolumeRequest::Show`].
+    /// The response to [`VolumeRequest::Show`].
     Details(Box<VolumeDetails>),
-    /// To [`VolumeRequest::Snapshots`].
+    /// The response to [`VolumeRequest::Snapshots`].
     Snapshots(SnapshotList),
-    /// To [`VolumeRequest::Branches`].
+    /// The response to [`VolumeRequest::Branches`].
     Branches(BranchList),
-    /// To [`VolumeRequest::Diff`].
+    /// The response to [`VolumeRequest::Diff`].
     Diff(DiffReport),
-    /// To [`VolumeRequest::Browse`].
+    /// The response to [`VolumeRequest::Browse`].
     Listing(Listing),
-    /// To the others.
+    /// The response to all other requests.
     Changed(VolumeChanged),
 }
 
-/// A volume's snapshots, the newest first.
+/// A volume's snapshots, newest first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SnapshotList {
@@ -258,7 +256,7 @@ pub struct SnapshotList {
     pub volume: Name,
     /// The snapshots.
     pub snapshots: Vec<SnapshotEntry>,
-    /// How many older ones there are.
+    /// The number of older snapshots not listed.
     pub more: u64,
 }
 
@@ -270,22 +268,22 @@ impl Schema for SnapshotList {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SnapshotEntry {
-    /// Its epoch and sequence, as the commands take them.
+    /// The epoch and sequence number, in the form that commands accept.
     pub name: String,
-    /// The same as numbers.
+    /// The epoch and sequence number as numeric fields.
     pub head: Head,
-    /// Its identity on every node, in hexadecimal.
+    /// The snapshot's cluster-wide id, in hexadecimal.
     pub id: String,
     /// When it was taken.
     #[serde(rename = "taken_unix_ms")]
     pub taken: WallTime,
-    /// Size of its files.
+    /// The total size of its files.
     pub bytes: u64,
-    /// How many files, folders and links it holds.
+    /// The number of files, directories and links.
     pub files: u64,
     /// The nodes that hold it.
     pub nodes: Vec<Name>,
-    /// Its names as the snapshot before an update. The commands take these too.
+    /// The labels that mark it as a pre-update snapshot. Commands also accept these as names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub labels: Vec<String>,
 }
@@ -294,7 +292,7 @@ pub struct SnapshotEntry {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct BranchList {
-    /// By volume and name.
+    /// The branches, ordered by volume and name.
     pub branches: Vec<BranchEntry>,
 }
 
@@ -310,18 +308,18 @@ pub struct BranchEntry {
     pub volume: Name,
     /// Its name.
     pub name: String,
-    /// Why it was kept, for people.
+    /// A human-readable reason why the branch was kept.
     pub why: String,
-    /// When it was set aside.
+    /// When the branch was created.
     #[serde(rename = "kept_unix_ms")]
     pub kept: WallTime,
     /// Its newest snapshot.
     pub tip: SnapshotEntry,
-    /// How many snapshots it holds.
+    /// The number of snapshots in the branch.
     pub snapshots: u64,
 }
 
-/// What differs between two snapshots.
+/// The differences between two snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DiffReport {
@@ -331,13 +329,13 @@ pub struct DiffReport {
     pub from: String,
     /// The second snapshot.
     pub to: String,
-    /// The first so many differences, by path.
+    /// The differences, ordered by path, up to the requested limit.
     pub changes: Vec<FileChange>,
-    /// What only the second has.
+    /// Totals for entries only in the second snapshot.
     pub added: Totals,
-    /// What only the first has.
+    /// Totals for entries only in the first snapshot.
     pub removed: Totals,
-    /// What is another in the second, with its size there.
+    /// Totals for modified entries, using their sizes in the second snapshot.
     pub changed: Totals,
 }
 
@@ -345,23 +343,23 @@ impl Schema for DiffReport {
     const SCHEMA: &'static str = "flocker.diff/1";
 }
 
-/// Files, folders and links, and the bytes of all.
+/// The number and total size of files, directories and links.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Totals {
-    /// How many.
+    /// The number of entries.
     pub files: u64,
-    /// Their bytes.
+    /// The total size in bytes.
     pub bytes: u64,
 }
 
-/// One difference. What is `None` is not there.
+/// One difference. A size of `None` means that the path does not exist in that snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FileChange {
     /// The path.
     pub path: FilePath,
-    /// Whether it is a folder.
+    /// Whether the path is a directory.
     pub folder: bool,
     /// Its size in the first snapshot.
     pub old_bytes: Option<u64>,
@@ -369,15 +367,15 @@ pub struct FileChange {
     pub new_bytes: Option<u64>,
 }
 
-/// What lies at a path of a snapshot: one file, or what a folder holds.
+/// The listing of a path in a snapshot: a single file or the contents of a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Listing {
     /// The snapshot.
     pub snapshot: String,
-    /// Whether the path is a folder's. If not, there is one entry: itself.
+    /// Whether the path is a directory. If not, the only entry is the path itself.
     pub folder: bool,
-    /// The entries, by name. None if nothing follows.
+    /// The entries, ordered by name. Empty if there are no more.
     pub entries: Vec<FileEntry>,
 }
 
@@ -385,63 +383,63 @@ impl Schema for Listing {
     const SCHEMA: &'static str = "flocker.files/1";
 }
 
-/// A file, folder or link.
+/// A file, directory or link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FileEntry {
     /// Its name.
     pub name: FilePath,
-    /// What it is.
+    /// The entry type.
     pub kind: EntryKind,
-    /// Where a symbolic link leads.
+    /// The target of a symbolic link.
     pub target: Option<FilePath>,
     /// Its size.
     pub bytes: u64,
-    /// Its rights.
+    /// The permission bits.
     pub mode: u32,
     /// Its owner.
     pub uid: u32,
     /// Its group.
     pub gid: u32,
-    /// When it last changed.
+    /// The modification time.
     #[serde(rename = "modified_unix_ms")]
     pub modified: WallTime,
 }
 
-/// What a path leads to.
+/// The type of a directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum EntryKind {
     /// A file.
     File,
-    /// A folder.
+    /// A directory.
     Folder,
     /// A symbolic link.
     Link,
-    /// A fifo, a socket or a device.
+    /// A FIFO, socket or device.
     #[serde(other)]
     Other,
 }
 
-/// What was done.
+/// The result of a volume operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct VolumeChanged {
     /// The volume.
     pub volume: String,
-    /// What was done, or would be, in a sentence.
+    /// A one-sentence summary of the result or, in a dry run, of the plan.
     pub text: String,
-    /// The snapshot that was made or gone back to.
+    /// The snapshot that was created or rolled back to.
     #[serde(default)]
     pub snapshot: Option<String>,
-    /// Where that is kept which was there before: a branch, or a path in the volume.
+    /// Where the previous data is preserved: a branch or a path in the volume.
     #[serde(default)]
     pub kept: Option<String>,
-    /// What to know besides, a sentence each.
+    /// Warnings, one sentence each.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// Whether nothing was changed because only the plan was asked for.
+    /// Whether this was a dry run, which changes nothing.
     #[serde(default)]
     pub dry_run: bool,
 }
@@ -454,19 +452,19 @@ impl Schema for VolumeChanged {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TrashStatus {
-    /// The name that it had.
+    /// The volume's name before it was removed.
     pub name: Name,
     /// Its id.
     pub id: VolumeId,
-    /// Since when it is there.
+    /// When the volume was moved to the trash.
     #[serde(rename = "since_unix_ms")]
     pub since: WallTime,
-    /// When it goes for good.
+    /// When the volume will be permanently deleted.
     #[serde(rename = "until_unix_ms")]
     pub until: WallTime,
 }
 
-/// What lies in the trash.
+/// The volumes in the trash.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrashList {
     /// By name.

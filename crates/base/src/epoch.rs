@@ -6,17 +6,17 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A term of mastership over one volume. At most one store ever holds one epoch.
+/// A master's term for one volume. An epoch is only ever held by one store.
 ///
-/// The generation rises only by a forced promotion; the counter with each election.
+/// The generation increases only with a forced promotion. The counter increases with each election.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Epoch {
-    /// Raised by a forced promotion alone.
+    /// Incremented only by a forced promotion.
     pub generation: u32,
-    /// Raised by each election.
+    /// Incremented by each election.
     pub counter: u64,
 }
 
@@ -66,7 +66,7 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// A snapshot's place in its volume's history. It goes on counting across epochs.
+/// A snapshot's sequence number in its volume's history. It keeps increasing across epochs.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -74,8 +74,8 @@ impl fmt::Display for Epoch {
 #[serde(transparent)]
 pub struct SnapshotSeq(pub u64);
 
-/// How fresh a copy of a volume is: the epoch and sequence of its newest snapshot. The default
-/// is the head of an empty volume and older than any other.
+/// A replica's position: the epoch and sequence number of its newest snapshot. The default is the
+/// head of an empty volume, which is older than any other.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

@@ -5,41 +5,41 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A protocol that routes go by, as URLs call it.
+/// A protocol supported by routes, named by its URL scheme.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {
-    /// FTP (RFC 959), with TLS once the client asks for it.
+    /// FTP (RFC 959), with explicit TLS at the client's request.
     Ftp,
-    /// FTP within TLS.
+    /// FTP over implicit TLS.
     Ftps,
-    /// IMAP (RFC 9051), with TLS once the client asks for it.
+    /// IMAP (RFC 9051), with STARTTLS at the client's request.
     Imap,
-    /// IMAP within TLS.
+    /// IMAP over implicit TLS.
     Imaps,
-    /// MySQL's and MariaDB's.
+    /// The MySQL and MariaDB protocol.
     Mysql,
-    /// POP3 (RFC 1939), with TLS once the client asks for it.
+    /// POP3 (RFC 1939), with STLS at the client's request.
     Pop3,
-    /// POP3 within TLS.
+    /// POP3 over implicit TLS.
     Pop3s,
-    /// PostgreSQL's, version 3.
+    /// The PostgreSQL protocol, version 3.
     Postgres,
-    /// SMTP (RFC 5321), with TLS once the client asks for it.
+    /// SMTP (RFC 5321), with STARTTLS at the client's request.
     Smtp,
-    /// SMTP within TLS.
+    /// SMTP over implicit TLS.
     Smtps,
     /// SSH (RFC 4253).
     Ssh,
 }
 
-/// A version of the PROXY protocol, by which a proxy says in front of a connection whose it is.
+/// A version of the PROXY protocol, which sends the client's address at the start of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ProxyProtocol {
-    /// A line of text.
+    /// A text header.
     V1,
     /// A binary header.
     V2,

@@ -158,31 +158,31 @@ fn text_of(bytes: &[u8]) -> Result<&str, error::Problem> {
     Ok(text.strip_prefix('\u{feff}').unwrap_or(text))
 }
 
-/// What a deployment file asks for, checked in itself: every volume that a service mounts is
-/// there, no volume is mounted twice, no route is given twice.
+/// The validated contents of a deployment file: every mounted volume is defined, no volume is
+/// mounted twice and no route is duplicated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Deployment {
-    /// The volumes, by name.
+    /// The volumes, ordered by name.
     pub volumes: Vec<VolumeDraft>,
-    /// The services, by name.
+    /// The services, ordered by name.
     pub services: Vec<ServiceDraft>,
-    /// The routes, by address.
+    /// The routes, ordered by address.
     pub routes: Vec<RouteDraft>,
     /// The secrets that the services read.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<SecretDraft>,
 }
 
-/// A volume that is to be. It has no id yet.
+/// A volume to deploy. It has no id yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct VolumeDraft {
     /// Its name.
     pub name: Name,
-    /// How it is to be kept.
+    /// The requested volume policy.
     #[serde(default)]
     pub policy: PolicyDraft,
 }
@@ -201,34 +201,34 @@ impl VolumeDraft {
     }
 }
 
-/// A service that is to be. It has no id yet.
+/// A service to deploy. It has no id yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ServiceDraft {
     /// Its name.
     pub name: Name,
-    /// A program and its arguments; empty if the image has them.
+    /// The program and its arguments. Empty to use the image's default.
     pub command: Vec<String>,
     /// Environment variables.
     pub environment: BTreeMap<String, String>,
-    /// The volume that it runs with; without one it runs anywhere, as often as asked.
+    /// The service's volume. A service without one can run any number of instances on any node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<Name>,
-    /// Where a container sees that volume.
+    /// The volume's mount path in the container.
     #[serde(default)]
     pub volume_path: String,
-    /// Path of the HTTP GET that answers 2xx once it is ready.
+    /// The path of an HTTP GET request that returns 2xx once the service is ready.
     pub health_path: Option<String>,
-    /// Time between the request to stop and the kill.
+    /// The time allowed for a graceful stop before the service is killed.
     pub stop_grace_ms: u64,
-    /// What runs it.
+    /// The engine that runs the service.
     pub engine: EngineKind,
-    /// How many are to run; nothing leaves the number as it is, which is one for a new service. With a volume
-    /// each gets one of its own.
+    /// The number of instances. `None` keeps the current number, which is 1 for a new service. If
+    /// the service has a volume, each instance gets its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instances: Option<u16>,
-    /// The services that it reaches, by the names that it has for them.
+    /// The linked services, keyed by alias.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub links: BTreeMap<String, Name>,
     /// The secrets that it reads.
@@ -237,26 +237,27 @@ pub struct ServiceDraft {
 }
 
 impl ServiceDraft {
-    /// Time between the request to stop and the kill.
+    /// The time allowed for a graceful stop before the service is killed.
     #[must_use]
     pub const fn stop_grace(&self) -> Duration {
         Duration::from_millis(self.stop_grace_ms)
     }
 }
 
-/// A route that is to be.
+/// A route to deploy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RouteDraft {
-    /// What it is found by.
+    /// The key that the route matches on.
     pub key: RouteKey,
-    /// The service that answers.
+    /// The target service.
     pub service: Name,
-    /// The secret with the certificate by which the nodes end its TLS. Without it the service does.
+    /// The secret containing the certificate that nodes use to terminate TLS. Without it, the
+    /// service terminates TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<SecretName>,
-    /// How the service is told whose connection each is, if it is.
+    /// The PROXY protocol version used to pass client addresses to the service, if any.
     #[serde(default)]
     pub told: Option<ProxyProtocol>,
 }

@@ -14,39 +14,39 @@ pub const MIN_SIZE: u64 = 1024 * 1024;
 /// How long what is run round a snapshot may take, in milliseconds.
 pub(super) const HOOK_TIMES: std::ops::RangeInclusive<u64> = 100..=600_000;
 
-/// Wishes for a volume's policy.
+/// The requested settings of a volume's policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct PolicyDraft {
-    /// Replicas beside the master in its own region.
+    /// The desired number of replicas in the master's region, excluding the master.
     pub replicas: Option<u8>,
-    /// Replicas in other regions.
+    /// The desired number of replicas in other regions.
     pub remote_replicas: Option<u8>,
-    /// Time from one snapshot to the next, if something changed.
+    /// The snapshot interval. A snapshot is taken only if data has changed.
     pub snapshot_every_ms: Option<u64>,
-    /// How far behind a replica may be and still take over by itself.
+    /// The maximum lag at which a replica is eligible for automatic failover.
     pub lag_limit_ms: Option<u64>,
     /// What happens when the master is lost.
     pub failover: Option<Failover>,
     /// How long all snapshots are kept.
     pub keep_all_ms: Option<u64>,
-    /// How long one snapshot an hour is kept.
+    /// How long hourly snapshots are kept.
     pub keep_hourly_ms: Option<u64>,
-    /// How long one snapshot a day is kept.
+    /// How long daily snapshots are kept.
     pub keep_daily_ms: Option<u64>,
     /// The size limit in bytes; 0 for none.
     pub size: Option<u64>,
-    /// What is run before each snapshot, in the service's place; empty for nothing.
+    /// The hook command run inside the service before each snapshot. Empty for none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub before_snapshot: Option<Vec<String>>,
-    /// What is run after each; empty for nothing.
+    /// The hook command run after each snapshot. Empty for none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after_snapshot: Option<Vec<String>>,
-    /// How long each of the two may take.
+    /// The timeout for each hook.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hook_timeout_ms: Option<u64>,
-    /// Whether a snapshot is taken although what is run before it failed.
+    /// Whether a snapshot is taken even if the `before_snapshot` hook fails.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot_anyway: Option<bool>,
 }

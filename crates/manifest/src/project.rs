@@ -12,15 +12,15 @@ mod storage;
 
 pub use storage::{FileMount, LocalFiles, Origin, Storage, VolumeSource, anonymous_key, key};
 
-/// An application that is to be. Names are the Compose file's, in lower case and with `-` for what a
-/// [`Name`] cannot hold. The agent maps them to mesh-wide names.
+/// An application to deploy. Names come from the Compose file, lowercased and with `-` replacing
+/// characters not allowed in a [`Name`]. The agent maps them to cluster-wide names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Project {
     /// Its name.
     pub name: Name,
-    /// Whether the user gave that name, and not the directory.
+    /// Whether the name was set explicitly rather than derived from the directory.
     pub explicit_name: bool,
     /// The services of the active profiles, with their volumes, routes and secrets.
     pub deployment: Deployment,
@@ -30,7 +30,7 @@ pub struct Project {
     /// The networks and published ports of each container.
     #[serde(default)]
     pub endpoints: BTreeMap<Name, Endpoints>,
-    /// The services of other profiles. They are neither deployed nor orphans.
+    /// The services of inactive profiles. They are neither deployed nor treated as orphans.
     #[serde(default)]
     pub disabled_services: Vec<Name>,
     /// How each service is updated.

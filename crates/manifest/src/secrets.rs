@@ -23,7 +23,7 @@ const FOLDER: &str = "/run/secrets";
 /// Everybody in the container may read them, as in Compose.
 const MODE: u32 = 0o444;
 
-/// A secret's value, which is never shown. In documents it is Base64.
+/// A secret's value, which is never displayed. It is serialized as Base64.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
@@ -67,7 +67,7 @@ impl From<SecretValue> for String {
     }
 }
 
-/// A secret that a deployment names.
+/// A secret referenced by a deployment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
@@ -83,13 +83,13 @@ pub struct SecretDraft {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum SecretSource {
-    /// The cluster has it already.
+    /// The secret already exists in the cluster.
     External,
-    /// A file beside the deployment file.
+    /// A file relative to the deployment file.
     File(PathBuf),
-    /// A variable of whoever deploys.
+    /// An environment variable of the deploying client.
     Environment(String),
-    /// Here it is.
+    /// An inline value.
     Value(SecretValue),
 }
 

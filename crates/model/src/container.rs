@@ -9,37 +9,39 @@ use serde::{Deserialize, Serialize};
 
 use crate::ContainerOptions;
 
-/// A container as its owner wants it. What is left out is as the image says.
+/// The desired configuration of a container. Omitted settings default to those of the image.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct ContainerSpec {
     /// The image's name, with a tag or digest if it has one.
     pub image: String,
-    /// What is run before the command.
+    /// The entrypoint, to which the command is appended.
     pub entrypoint: Option<Vec<String>>,
-    /// Whom it runs as: a name or number, with a group after a colon if need be.
+    /// The user to run as: a name or UID, optionally followed by a colon and a group.
     pub user: Option<String>,
-    /// Where its first process starts.
+    /// The working directory of the main process.
     pub working_dir: Option<String>,
-    /// The port that it listens on; without one, the lowest TCP port that the image exposes.
+    /// The port that the container listens on. Defaults to the lowest TCP port that the image
+    /// exposes.
     pub port: Option<u16>,
-    /// All ports that it listens on, if there are several. Protocols find their own among them.
+    /// All ports that the container listens on, if there are several. A protocol route uses its
+    /// protocol's port if it is listed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<u16>,
-    /// The most memory that it may use, in bytes.
+    /// The memory limit, in bytes.
     pub memory: Option<u64>,
-    /// The most processor time that it may use, in thousandths of one processor.
+    /// The CPU limit, in thousandths of a CPU.
     pub cpus: Option<u32>,
-    /// How to find out whether it is healthy.
+    /// The health check.
     pub check: Option<HealthCheck>,
-    /// The services that it reaches by a name of its own for them.
+    /// The linked services, keyed by alias.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub links: BTreeMap<String, Link>,
     /// Its Docker settings and peers.
     #[serde(skip_serializing_if = "ContainerOptions::is_empty")]
     pub options: ContainerOptions,
-    /// Which image its name stood for when it was deployed.
+    /// The image that the name resolved to at deployment.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pin: Option<ImagePin>,
 }
@@ -57,15 +59,15 @@ impl ContainerSpec {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ImagePin {
-    /// Docker's id of it.
+    /// The Docker image id.
     pub id: String,
-    /// Its architecture. A node with another runs what the tag stands for there.
+    /// The image's architecture. A node with a different architecture resolves the tag itself.
     pub architecture: String,
-    /// The reference by which its registry has it, if it came from one.
+    /// The image's registry reference, if it came from a registry.
     pub digest: Option<String>,
-    /// When the newest image under its tag on any node was created, in Unix milliseconds.
+    /// The creation time of the newest image with this tag on any node, in Unix milliseconds.
     pub created: u64,
-    /// The node that had it under its tag.
+    /// The node that had the image under this tag.
     pub source: Option<StoreId>,
 }
 
@@ -87,12 +89,12 @@ impl ImagePin {
     }
 }
 
-/// Another service as a container reaches it, wherever either runs.
+/// A link from a container to another service, regardless of where either runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Link {
-    /// Which.
+    /// The linked service.
     pub service: ServiceId,
     /// The port that it listens on.
     pub port: u16,
@@ -120,20 +122,20 @@ impl Link {
     }
 }
 
-/// A command that is run within a container, again and again, and ends with 0 if all is well.
+/// A command that runs periodically in a container and exits with 0 if the container is healthy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct HealthCheck {
-    /// As Docker writes it: `CMD` and a program with its arguments, `CMD-SHELL` and a line for a
-    /// shell, or `NONE` to leave out what the image has.
+    /// The test in Docker's format: `CMD` with a program and its arguments, `CMD-SHELL` with a
+    /// shell command, or `NONE` to disable the image's health check.
     pub test: Vec<String>,
-    /// Time from one run to the next, once one has passed.
+    /// The time between checks after the first success.
     pub interval: Duration,
-    /// A run that takes longer has failed.
+    /// The time after which a check is considered failed.
     pub timeout: Duration,
-    /// Failures in a row that make it unhealthy.
+    /// The number of consecutive failures after which the container is unhealthy.
     pub retries: u32,
-    /// It may take so long, and `retries` intervals more, until one passes.
+    /// The startup grace period. A check must pass within this time plus `retries` intervals.
     pub start_period: Duration,
 }

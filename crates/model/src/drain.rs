@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The settings. The default carries database sessions.
+/// Connection draining settings. By default, database sessions are preserved across a move.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct DrainOptions {
-    /// Whether database sessions end instead of being carried.
+    /// Whether database sessions are closed instead of preserved.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ends_sessions: bool,
-    /// For each database user, the path in the container of the secret with its password.
+    /// For each database user, the container path of the secret that holds its password.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub password_files: BTreeMap<String, String>,
-    /// How long a move waits for long requests, if not [`Self::DEFAULT_TIMEOUT`].
+    /// How long a move waits for long-running requests. Defaults to [`Self::DEFAULT_TIMEOUT`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// What is to be run.
+/// A command to run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Order {
     /// The program and its arguments.
     pub command: Vec<String>,
-    /// The size of its terminal; without one it has pipes.
+    /// The terminal size. Without it, the command uses pipes instead of a terminal.
     pub terminal: Option<Window>,
 }
 
@@ -73,15 +73,15 @@ impl fmt::Display for Ended {
     }
 }
 
-/// What of a service's output is wanted.
+/// Selects the log output to return.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct LogQuery {
-    /// Only so many of the newest lines.
+    /// Return only this many of the newest lines.
     pub tail: Option<u64>,
-    /// Only what was written in this time, as far as that is known.
+    /// Return only output written within this duration before now, as far as write times are known.
     pub since: Option<Duration>,
-    /// Go on with what is written from now on.
+    /// Keep streaming new output.
     pub follow: bool,
 }

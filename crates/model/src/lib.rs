@@ -141,17 +141,17 @@ impl Default for VolumePolicy {
     }
 }
 
-/// What happens to a volume whose master is lost.
+/// The failover policy of a volume whose master is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Failover {
-    /// The best replica takes over.
+    /// The best replica is promoted automatically.
     Auto,
-    /// Nothing until a person promotes a replica.
+    /// No failover occurs until an operator promotes a replica.
     Manual,
     // Last: records on disks have the numbers of those before.
-    /// The best replica of the master's own region takes over, and none of another.
+    /// The best replica in the master's region is promoted. Replicas in other regions are not.
     InRegion,
 }
 
@@ -324,12 +324,12 @@ pub struct VolumeMount {
     pub path: String,
 }
 
-/// What runs a service.
+/// The engine that runs the service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum EngineKind {
-    /// A plain process of the agent's user.
+    /// A plain process that runs as the agent's user.
     Process,
     /// A container.
     Container(Box<ContainerSpec>),
@@ -376,24 +376,26 @@ pub struct RouteSpec {
     pub told: Option<ProxyProtocol>,
 }
 
-/// What a route is found by.
+/// The key that a route matches on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum RouteKey {
     /// HTTP requests with this `Host` (lower case, no port).
     HttpHost(String),
-    /// Connections to this port of any node.
+    /// Connections to this port on any node.
     TcpPort(u16),
-    /// TLS connections that ask for this name (lower case).
+    /// TLS connections with this server name (SNI, lower case).
     TlsName(String),
-    /// Connections to this port of any node whose clients say this by the protocol.
+    /// Connections to this port on any node, matched by the name that the client sends in the
+    /// protocol.
     Said {
-        /// What is spoken there.
+        /// The protocol used on the port.
         protocol: Protocol,
-        /// The port. It has one protocol.
+        /// The port. Each port serves one protocol.
         port: u16,
-        /// Whom the client wants, as in the route's URL without the port: `anna@` a user, `/shop` a
-        /// database, `anna@/shop` a user's way to one, `example.com` all mailboxes of a domain.
+        /// The name to match, as in the route's URL without the port: `anna@` for a user, `/shop`
+        /// for a database, `anna@/shop` for a user and database, or `example.com` for all mailboxes
+        /// in a domain.
         name: String,
     },
 }

@@ -5,20 +5,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::{LastMove, PlacementRules, Revision, ServiceSpec, Update, UpdateOutcome, UpdatePolicy};
 
-/// What happens when a container exits without being asked to. One that is killed by a signal, or
-/// loses its node, is started again under every policy.
+/// What happens when a container exits on its own. A container that is killed by a signal or loses
+/// its node is restarted under every policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum RestartPolicy {
-    /// It is started again.
+    /// The container is always restarted.
     #[default]
     Always,
-    /// The file names no policy. Exit code 0 completes a container that has never listened on its port.
+    /// No policy is specified. A container that exits with code 0 and has never listened on its
+    /// port is considered completed.
     Unset,
-    /// Exit code 0 completes it. After any other it is started again, at most this often.
+    /// Exit code 0 completes the container. Otherwise it is restarted, up to this many times.
     OnFailure(Option<u32>),
-    /// It is not started again until the next deployment.
+    /// The container is not restarted until the next deployment.
     Never,
 }
 
@@ -27,9 +28,9 @@ pub enum RestartPolicy {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Dependency {
-    /// The service, or the set whose members are all waited for.
+    /// The service to wait for, or a set to wait for all of its members.
     pub service: Name,
-    /// What it has to reach.
+    /// The condition that the service must meet.
     pub condition: Condition,
 }
 

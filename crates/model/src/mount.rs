@@ -22,19 +22,19 @@ pub struct Mount {
     pub source: MountSource,
     /// The absolute path in the container.
     pub target: String,
-    /// Whether the container may only read it.
+    /// Whether the mount is read-only.
     #[serde(default, skip_serializing_if = "is_default")]
     pub read_only: bool,
 }
 
-/// What a [`Mount`] shows.
+/// The source of a [`Mount`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum MountSource {
     /// A part of the service's replicated volume.
     Volume(VolumePart),
-    /// A file or directory that came with the deployment. It is always read-only.
+    /// A file or directory uploaded with the deployment. It is always read-only.
     Files(BundleId),
 }
 
@@ -43,13 +43,13 @@ pub enum MountSource {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct VolumePart {
-    /// The member's entry in the volume's root. Without one, the root itself.
+    /// The member's entry in the volume's root. Defaults to the root itself.
     #[serde(skip_serializing_if = "is_default")]
     pub member: Option<Name>,
-    /// A relative path inside the member; empty for all of it.
+    /// A relative path inside the member. Empty for the whole member.
     #[serde(skip_serializing_if = "is_default")]
     pub subpath: String,
-    /// What the member holds when it is first mounted.
+    /// The member's content when it is first mounted.
     #[serde(skip_serializing_if = "is_default")]
     pub initial: InitialContent,
 }
@@ -77,15 +77,15 @@ impl Mount {
     }
 }
 
-/// What a new member of a group is populated with.
+/// The initial content of a new member of a volume group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum InitialContent {
-    /// What the image has at the mount's target, as Docker populates a new volume.
+    /// The image's content at the mount target, as when Docker populates a new volume.
     #[default]
     Image,
-    /// Nothing.
+    /// No content.
     Empty,
     /// The file or directory in this bundle.
     Bundle(BundleId),

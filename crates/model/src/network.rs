@@ -14,18 +14,18 @@ pub const MAX_PUBLISHED_PORTS: usize = 4096;
 /// The longest host name of a container.
 const MAX_HOST_NAME: usize = 63;
 
-/// How one service is reached.
+/// The network endpoints of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Endpoints {
-    /// Its name as the Compose file writes it.
+    /// The service's name as written in the Compose file.
     pub name: String,
-    /// Its networks, with its aliases in each. Network names are mesh-wide: `shop_default`, or the plain
-    /// name of an external network.
+    /// The service's networks, with its aliases in each. Network names are cluster-wide:
+    /// `shop_default`, or the plain name of an external network.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub networks: BTreeMap<String, BTreeSet<String>>,
-    /// The aliases that only this service uses, each with the name that it stands for.
+    /// The aliases used only by this service, each mapped to its target name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub links: BTreeMap<String, String>,
     /// The ports that every node publishes for it.
@@ -50,16 +50,16 @@ pub fn is_host_name(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
 }
 
-/// Consecutive ports of every node that lead to as many ports of a service.
+/// A range of ports on every node, forwarded to an equally sized range of a service's ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PublishedPort {
-    /// The address to listen on; without one, all addresses of the node.
+    /// The address to listen on. Defaults to all addresses of the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_ip: Option<IpAddr>,
     /// The node's first port.
     pub published: u16,
-    /// In a request: the first port may be any from `published` to this one, and the agent chooses it.
+    /// In a request, lets the agent choose the first port between `published` and this value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub choose_up_to: Option<u16>,
     /// The container's first port.
@@ -153,18 +153,20 @@ impl fmt::Display for Transport {
     }
 }
 
-/// A container's network stack, if it is not an ordinary one on Docker's bridge.
+/// A container's network mode, if it does not use ordinary Docker bridge networking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum NetworkMode {
-    /// Its own, with routes only to other services and the bridge: all its networks are `internal`.
+    /// A private network stack with routes only to other services and the bridge. Used when all of
+    /// the container's networks are `internal`.
     Internal,
-    /// The node's.
+    /// The node's network stack.
     Host,
-    /// Its own, with loopback only.
+    /// A private network stack with loopback only.
     None,
-    /// That of another service of its group: see [`crate::ContainerOptions::network_of`].
+    /// The network stack of another service in the same group. See
+    /// [`crate::ContainerOptions::network_of`].
     Service,
 }
 

@@ -80,26 +80,27 @@ pub struct UnsupportedSetting(pub String);
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct ContainerOptions {
-    /// What it mounts from its group's volume and from the deployment.
+    /// The mounts from the group's volume and from the deployment.
     #[serde(skip_serializing_if = "is_default")]
     pub mounts: Vec<Mount>,
-    /// Set if its group began as a plain volume: data that is still in the volume's root, as after a
-    /// rollback, belongs to this member.
+    /// Set if the group was originally a plain volume. Data still in the volume's root, for example
+    /// after a rollback, belongs to this member.
     #[serde(skip_serializing_if = "is_default")]
     pub root_member: Option<Name>,
     /// Whether its group's snapshot hooks run in this container.
     #[serde(skip_serializing_if = "is_default")]
     pub runs_hooks: bool,
-    /// Whether it keeps data in a path of its node, and so can neither move nor fail over.
+    /// Whether the container stores data in a host path, and so cannot move or fail over.
     #[serde(skip_serializing_if = "is_default")]
     pub pinned: bool,
-    /// What happens when it exits by itself.
+    /// The restart policy.
     #[serde(skip_serializing_if = "is_default")]
     pub restart: RestartPolicy,
-    /// Whether it is a job: it is done when it has exited, not when it is ready.
+    /// Whether the container is a job, which is complete when it exits rather than when it is
+    /// ready.
     #[serde(skip_serializing_if = "is_default")]
     pub job: bool,
-    /// What the first start of each revision waits for.
+    /// The dependencies to wait for before the first start of each revision.
     #[serde(skip_serializing_if = "is_default")]
     pub depends_on: Vec<Dependency>,
     /// Whether one instance runs on every node that has Docker.
@@ -108,7 +109,7 @@ pub struct ContainerOptions {
     /// The service whose network stack it uses.
     #[serde(skip_serializing_if = "is_default")]
     pub network_of: Option<Name>,
-    /// For one start only, never in the map: the id of that service.
+    /// The id of the `network_of` service. Set for one start and never stored in the placement map.
     #[serde(skip_serializing_if = "is_default")]
     pub network_of_id: Option<ServiceId>,
     /// The platform of its image, such as `linux/amd64`.
@@ -117,23 +118,24 @@ pub struct ContainerOptions {
     /// When its image is pulled from a registry.
     #[serde(skip_serializing_if = "is_default")]
     pub pull_policy: PullPolicy,
-    /// For one start only, never in the map: after so many seconds it counts as ready without listening.
+    /// The number of seconds after which the container is considered ready even if it is not
+    /// listening. Set for one start and never stored in the placement map.
     #[serde(skip_serializing_if = "is_default")]
     pub listen_within: Option<u32>,
-    /// Fields of the Docker Engine API's `ContainerConfig`, by their names there (`Hostname`).
+    /// Fields of the Docker Engine API's `ContainerConfig`, by API name (such as `Hostname`).
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub config: BTreeMap<String, serde_json::Value>,
-    /// Fields of the Docker Engine API's `HostConfig`, by their names there (`ShmSize`).
+    /// Fields of the Docker Engine API's `HostConfig`, by API name (such as `ShmSize`).
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub host_config: BTreeMap<String, serde_json::Value>,
-    /// Its network stack, if that is not an ordinary one.
+    /// The network mode, if it is not the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub network_mode: Option<crate::NetworkMode>,
-    /// The services that it reaches on any port, by host name. The agent adds those of its networks when
-    /// it starts the container.
+    /// The services that it reaches on any port, by host name. The agent adds those of its networks
+    /// when it starts the container.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub peers: BTreeMap<String, ServiceId>,
-    /// What a move does with its connections.
+    /// How connections are handled during a move.
     #[serde(skip_serializing_if = "crate::DrainOptions::is_empty")]
     pub drain: crate::DrainOptions,
 }
@@ -143,12 +145,12 @@ pub struct ContainerOptions {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum PullPolicy {
-    /// If no node has it.
+    /// Pull only if no node has the image.
     #[default]
     Missing,
-    /// At every deployment.
+    /// Pull at every deployment.
     Always,
-    /// Never.
+    /// Never pull.
     Never,
 }
 

@@ -10,20 +10,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::{BundleId, Endpoints, SecretName};
 
-/// A project as the map has it. Each table leads from a name in the Compose file to the mesh's name.
+/// A project as stored in the placement map. Each table maps names in the Compose file to
+/// cluster-wide names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ProjectSpec {
     /// Its name: the record's key.
     pub name: Name,
-    /// Its services. Of a set, this is the set's name.
+    /// The project's services. For a set, the value is the set's name.
     pub services: BTreeMap<Name, Name>,
     /// The networks and published ports of its containers, by their names in the file.
     #[serde(default)]
     pub endpoints: BTreeMap<Name, Endpoints>,
-    /// Its volumes. The members of a group lead to the same volume.
+    /// The project's volumes. Members of a group map to the same volume.
     pub volumes: BTreeMap<Name, Name>,
-    /// More about those of its volumes that are not plain ones.
+    /// Details of the volumes other than plain named volumes.
     #[serde(default)]
     pub volume_details: BTreeMap<Name, ProjectVolume>,
     /// For each service, the `VOLUME` paths of its image that are kept.
@@ -31,7 +32,7 @@ pub struct ProjectSpec {
     pub image_volumes: BTreeMap<Name, Vec<String>>,
     /// Its secrets.
     pub secrets: BTreeMap<SecretName, SecretName>,
-    /// The project that it is a clone of.
+    /// The project that this one was cloned from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cloned_from: Option<Name>,
 }
@@ -53,18 +54,18 @@ impl ProjectSpec {
     }
 }
 
-/// Where a volume of a project is kept, and where it came from.
+/// The location and origin of a project's volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ProjectVolume {
-    /// Whether it is a directory of a group, named after its key.
+    /// Whether it is a directory in a volume group, named after its key.
     pub is_member: bool,
-    /// Whether it was the whole volume before that became a group.
+    /// Whether it was the whole volume before the volume became a group.
     pub was_root: bool,
     /// The local files that were last deployed for it.
     pub seed: Option<BundleId>,
-    /// The relative path that it stands for.
+    /// The relative path that the volume represents.
     pub path: Option<String>,
     /// The name by which other projects refer to it.
     pub name: Option<Name>,

@@ -12,31 +12,31 @@ use crate::{LabelKey, MAX_LABEL_VALUE};
 /// The most constraints, preferences or spread attributes of one service.
 pub const MAX_RULES: usize = 16;
 
-/// Compose's `deploy.placement` and the reservations of `deploy.resources`. They are stored beside a
-/// service's definition, so changing them restarts nothing.
+/// Compose's `deploy.placement` and the reservations of `deploy.resources`. They are stored
+/// separately from the service's definition, so changing them does not restart it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct PlacementRules {
-    /// What a node must match to run the service or to hold a replica of its volume.
+    /// The constraints that a node must match to run the service or hold a replica of its volume.
     #[serde(skip_serializing_if = "is_default")]
     pub constraints: Vec<NodeMatch>,
-    /// Nodes that match more of these come first.
+    /// Nodes that match more of these are preferred.
     #[serde(skip_serializing_if = "is_default")]
     pub prefer: Vec<NodeMatch>,
-    /// The services with volumes whose nodes it prefers.
+    /// The stateful services whose nodes are preferred.
     #[serde(skip_serializing_if = "is_default")]
     pub near: Vec<Name>,
-    /// The services with volumes whose nodes it avoids.
+    /// The stateful services whose nodes are avoided.
     #[serde(skip_serializing_if = "is_default")]
     pub apart: Vec<Name>,
-    /// Instances are spread evenly over the values of these attributes, the first before the others.
+    /// Instances are spread evenly over the values of these attributes, in order of precedence.
     #[serde(skip_serializing_if = "is_default")]
     pub spread: Vec<NodeAttribute>,
-    /// The most instances on one node.
+    /// The maximum number of instances per node.
     #[serde(skip_serializing_if = "is_default")]
     pub max_per_node: Option<u16>,
-    /// What each instance reserves of its node.
+    /// The resources that each instance reserves on its node.
     #[serde(skip_serializing_if = "is_default")]
     pub reserves: Resources,
     /// Overrides the cluster's mode, unless that is [`RebalanceMode::Off`].
@@ -254,17 +254,17 @@ impl Resources {
     }
 }
 
-/// What a node does about lasting CPU or memory pressure.
+/// How a node responds to sustained CPU or memory pressure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum RebalanceMode {
-    /// Nothing.
+    /// Take no action.
     Off,
-    /// It names the move that would help.
+    /// Recommend a move that would relieve the pressure.
     #[default]
     Advise,
-    /// It makes that move.
+    /// Perform the recommended move automatically.
     Auto,
 }
 
@@ -278,19 +278,19 @@ impl fmt::Display for RebalanceMode {
     }
 }
 
-/// Whether a node takes work. Later variants take less. The stored order is fixed.
+/// Whether a node accepts work. Later variants accept less. The stored order is fixed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Availability {
-    /// It takes services, replicas and votes.
+    /// The node accepts services, replicas and voter roles.
     #[default]
     Active,
-    /// It keeps what it has, and gets nothing new unless no other node can take over.
+    /// The node keeps its current work and gets no new work unless no other node can take over.
     Cordoned,
-    /// Its services move away too. Its replicas and votes stay.
+    /// The node is cordoned and its services are moved away. It keeps its replicas and voter roles.
     Drained,
-    /// Its replicas and votes move away too.
+    /// The node is drained, and its replicas and voter roles are also moved away.
     Retired,
 }
 

@@ -12,7 +12,8 @@ pub const MAX_SECRET: usize = 24 * 1024;
 /// The variable that names the directory with a process's secrets.
 pub const SECRETS_VARIABLE: &str = "FLOCKER_SECRETS";
 
-/// A secret's name: 1 to 64 ASCII letters, digits, `.`, `_` and `-`, a letter or digit first.
+/// A secret's name: 1 to 64 ASCII letters, digits, `.`, `_` and `-`, starting with a letter or
+/// digit.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
@@ -97,21 +98,21 @@ impl fmt::Debug for SecretSpec {
     }
 }
 
-/// A secret as one service reads it.
+/// A service's use of a secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SecretUse {
-    /// Which.
+    /// The secret's name.
     pub secret: SecretName,
-    /// The file that it reads: in a container an absolute path, of a process a name in the folder
-    /// `$FLOCKER_SECRETS`.
+    /// The file that holds the secret: an absolute path for a container, or a file name in the
+    /// directory `$FLOCKER_SECRETS` for a process.
     pub target: String,
-    /// The file's owner; without one the agent's user.
+    /// The file's owner. Defaults to the agent's user.
     pub uid: Option<u32>,
-    /// The file's group; without one the agent's.
+    /// The file's group. Defaults to the agent's group.
     pub gid: Option<u32>,
-    /// Who may read it, as `chmod` has it.
+    /// The file's permission bits, as for `chmod`.
     pub mode: u32,
 }
 

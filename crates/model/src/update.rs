@@ -14,9 +14,9 @@ use crate::ServiceSpec;
 pub struct UpdatePolicy {
     /// How long the first new instance has to stay healthy.
     pub monitor: Duration,
-    /// What happens if it does not.
+    /// The action taken if the instance does not stay healthy.
     pub failure_action: FailureAction,
-    /// Whether an old instance without a volume is stopped before its replacement starts.
+    /// Whether an old stateless instance is stopped before its replacement starts.
     pub stop_first: bool,
 }
 
@@ -27,16 +27,16 @@ impl Default for UpdatePolicy {
     }
 }
 
-/// What follows when an update fails.
+/// The action taken when an update fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum FailureAction {
     /// The previous definition is restored.
     Rollback,
-    /// The new definition stays, and so do the remaining old instances.
+    /// The new definition and the remaining old instances are kept.
     Pause,
-    /// Nothing: old instances are replaced as soon as new ones are ready.
+    /// The update continues: old instances are replaced as soon as new ones are ready.
     Continue,
 }
 

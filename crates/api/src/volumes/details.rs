@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Schema, SpaceUsed};
 
-/// All that is known of a volume.
+/// The details of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct VolumeDetails {
@@ -14,47 +14,47 @@ pub struct VolumeDetails {
     pub name: Name,
     /// Its id.
     pub id: VolumeId,
-    /// The service that runs with it.
+    /// The service that uses the volume.
     pub service: Option<Name>,
     /// Its master, if one is known.
     pub master: Option<Name>,
-    /// Replicas wanted beside the master in its region.
+    /// The desired number of replicas in the master's region, excluding the master.
     pub replicas: u8,
-    /// Replicas wanted in other regions.
+    /// The desired number of replicas in other regions.
     pub remote_replicas: u8,
-    /// Time from one snapshot to the next, if something changed.
+    /// The snapshot interval. A snapshot is taken only if data has changed.
     pub snapshot_every_ms: u64,
-    /// How far behind a replica may be and still take over by itself.
+    /// The maximum lag at which a replica is eligible for automatic failover.
     pub lag_limit_ms: u64,
     /// What happens when the master is lost.
     pub failover: Failover,
     /// How long all snapshots are kept.
     pub keep_all_ms: u64,
-    /// How long one snapshot an hour is kept.
+    /// How long hourly snapshots are kept.
     pub keep_hourly_ms: u64,
-    /// How long one snapshot a day is kept.
+    /// How long daily snapshots are kept.
     pub keep_daily_ms: u64,
     /// Its size limit in bytes, if it has one.
     pub size_limit: Option<u64>,
-    /// What is run before each snapshot, in the service's place.
+    /// The hook command run inside the service before each snapshot.
     #[serde(default)]
     pub before_snapshot: Vec<String>,
-    /// What is run after each.
+    /// The hook command run after each snapshot.
     #[serde(default)]
     pub after_snapshot: Vec<String>,
-    /// How long each of the two may take.
+    /// The timeout for each hook.
     #[serde(default)]
     pub hook_timeout_ms: u64,
-    /// Whether a snapshot is taken although what is run before it failed.
+    /// Whether a snapshot is taken even if the `before_snapshot` hook fails.
     #[serde(default)]
     pub snapshot_anyway: bool,
-    /// Why no snapshots are taken, if so.
+    /// The reason why snapshots are not being taken, if any.
     #[serde(default)]
     pub snapshot_error: Option<String>,
-    /// What files can have that its storage does not replicate.
+    /// The file features that the storage backend does not replicate.
     #[serde(default)]
     pub not_replicated: Vec<String>,
-    /// Each node that has something of it.
+    /// The nodes that hold data for the volume.
     pub copies: Vec<VolumeCopy>,
 }
 
@@ -62,7 +62,7 @@ impl Schema for VolumeDetails {
     const SCHEMA: &'static str = "flocker.volume/1";
 }
 
-/// What one node has of a volume.
+/// A volume's replica on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct VolumeCopy {
@@ -70,29 +70,29 @@ pub struct VolumeCopy {
     pub node: Name,
     /// Size of the files in its newest snapshot.
     pub bytes: u64,
-    /// A rough size of its snapshots, whose meaning depends on the backend. Prefer `space`.
+    /// The approximate size of the snapshots. Its meaning depends on the backend; prefer `space`.
     pub stored_bytes: u64,
-    /// The space that it took when it was last measured.
+    /// The space used at the last measurement.
     #[serde(default)]
     pub space: Option<SpaceUsed>,
-    /// How many it holds, those of branches included.
+    /// The number of snapshots, including those in branches.
     pub snapshots: u64,
     /// Its branches.
     pub branches: Vec<String>,
-    /// What it was found to be when it was last read whole.
+    /// The result of the last full verification.
     #[serde(default)]
     pub check: Option<CopyCheck>,
 }
 
-/// What a copy was found to be when it was last read whole.
+/// The result of a replica's last full verification.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct CopyCheck {
-    /// When that was, by the clock of the volume's master.
+    /// When the replica was verified, by the clock of the volume's master.
     #[serde(rename = "at_unix_ms")]
     pub at: WallTime,
-    /// The snapshot that was compared with those of the other copies.
+    /// The snapshot that was compared across replicas.
     pub snapshot: Head,
-    /// What is wrong with it, if anything is.
+    /// The damage found, if any.
     pub damage: Option<String>,
 }

@@ -13,18 +13,19 @@ use serde::{Deserialize, Serialize};
 /// The longest generated key. It leaves room for a project's name and the number of a set's member.
 const MAX_KEY: usize = 48;
 
-/// What a project mounts besides plain named volumes.
+/// A project's mounts other than plain named volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Storage {
-    /// Its volumes that are not plain ones, by key.
+    /// The volumes other than plain named volumes, by key.
     pub volumes: BTreeMap<Name, VolumeSource>,
     /// The path of each [`VolumeSource::Local`], relative to the project's directory.
     pub local_paths: BTreeMap<Name, String>,
     /// Read-only relative bind mounts, and configs.
     pub files: Vec<FileMount>,
-    /// For each service, those whose images' volumes it mounts too, and whether read-only.
+    /// For each service, the services whose image volumes it also mounts, each with a read-only
+    /// flag.
     pub volumes_from: BTreeMap<Name, Vec<(Name, bool)>>,
 }
 
@@ -39,22 +40,22 @@ impl Storage {
     }
 }
 
-/// What a volume stands for.
+/// The source of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumeSource {
-    /// The mesh's volume of this name, which is created if need be.
+    /// The cluster volume with this name, which is created if necessary.
     Named(Name),
-    /// The mesh's volume of this name, which must exist.
+    /// The cluster volume with this name, which must exist.
     External(Name),
-    /// A path in one container.
+    /// An anonymous volume at a path in one container.
     Anonymous,
-    /// A writable relative path, which it is populated from.
+    /// A writable relative path from which the volume is populated.
     Local(LocalFiles),
 }
 
-/// Files that a container may only read.
+/// Files mounted read-only in a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
@@ -67,14 +68,14 @@ pub struct FileMount {
     pub files: LocalFiles,
 }
 
-/// A file or directory of the machine where `deploy` runs.
+/// A file or directory on the host where `deploy` runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct LocalFiles {
-    /// Where it comes from.
+    /// The source of the files.
     pub origin: Origin,
-    /// The owner, group and mode that a config asks for.
+    /// The owner, group and mode specified by a config.
     #[serde(default)]
     pub ownership: [Option<u32>; 3],
     /// Its bundle, once it is packed. A volume whose path does not exist has none.
@@ -82,14 +83,14 @@ pub struct LocalFiles {
     pub bundle: Option<BundleId>,
 }
 
-/// Where [`LocalFiles`] come from.
+/// The source of [`LocalFiles`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Origin {
-    /// This absolute path.
+    /// An absolute path.
     Path(PathBuf),
-    /// A config's `content` or `environment`. It is sent in its bundle only.
+    /// A config's `content` or `environment`. It is sent only in its bundle.
     Content(#[serde(skip)] String),
 }
 
