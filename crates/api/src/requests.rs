@@ -10,22 +10,22 @@ use super::error::ApiError;
 use super::status::{ServiceStatus, VolumeStatus};
 use flocker_manifest::Deployment;
 
-/// Deploy this.
+/// A request to deploy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DeployRequest {
-    /// What is to be.
+    /// The desired state.
     pub deployment: Deployment,
 }
 
-/// What a deployment did, a record a line.
+/// The result of a deployment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DeployReply {
     /// The records, in the order of the deployment.
     pub changes: Vec<Change>,
-    /// What was done otherwise than asked, a sentence each.
+    /// Warnings, one sentence each.
     #[serde(default)]
     pub warnings: Vec<String>,
 }
@@ -38,7 +38,7 @@ impl Schema for DeployReply {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Change {
-    /// What it is.
+    /// The kind of record.
     pub record: ChangedRecord,
     /// Its name; of a route, its address.
     pub name: String,
@@ -170,7 +170,7 @@ impl Schema for MoveEvent {
 pub struct Progress {
     /// The step's stable name, such as `pre-copy`.
     pub step: String,
-    /// What happens in it, for people.
+    /// A description of the step.
     pub text: String,
     /// Whether it starts or has ended.
     pub state: StepState,
@@ -191,7 +191,7 @@ pub enum StepState {
     Failed,
 }
 
-/// What a move would take.
+/// An estimate of a move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Forecast {
@@ -201,11 +201,11 @@ pub struct Forecast {
     pub from: Name,
     /// The node that it would go to.
     pub to: Name,
-    /// Whether there is a copy of its volume, or all of it has to be sent first, while it runs.
+    /// Whether the target has a replica. If not, the volume is copied while the service runs.
     pub has_copy: bool,
-    /// How long the last snapshot takes, which requests wait for; unknown if the copy is far behind.
+    /// How long the last snapshot takes, which requests wait for; unknown if the replica is far behind.
     pub last_snapshot_ms: Option<u64>,
-    /// How long it took to answer when it was started last, if its node knows.
+    /// How long its last start took, if known.
     pub start_ms: Option<u64>,
     /// The longest that it may take to stop.
     pub stop_within_ms: u64,
@@ -215,7 +215,7 @@ impl Schema for Forecast {
     const SCHEMA: &'static str = "flocker.forecast/1";
 }
 
-/// How a move went.
+/// The result of a move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct MoveReport {
@@ -231,7 +231,7 @@ pub struct MoveReport {
     pub pause_ms: u64,
     /// How long the whole move took.
     pub elapsed_ms: u64,
-    /// How many connections, and answers that took too long, were ended for it.
+    /// The number of connections and overlong responses that the move ended.
     #[serde(default)]
     pub ended: usize,
     /// Of these, how many had come to no end by the deadline, and were cut.
@@ -239,7 +239,7 @@ pub struct MoveReport {
     pub cut: usize,
 }
 
-/// What an agent's binary is.
+/// The agent's version and build.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Version {

@@ -3,28 +3,24 @@
 //! It must never cut short what changes something: such calls run to their end on the server's
 //! own task set, whether or not their caller still listens.
 
-use std::convert::Infallible;
 use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
-use bytes::Bytes;
 use flocker_base::Name;
-use hyper::body::{Body as _, Frame};
+use http_body_util::BodyExt as _;
+use hyper::body::Body as _;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -35,24 +31,28 @@ use super::error::{ApiError, ErrorCode};
 use super::events::EventQuery;
 use super::export::{ExportEvent, ExportRequest};
 use super::promote::PromoteRequest;
-use super::requests::{DeployRequest, MoveEvent, MoveRequest, Progress};
+use super::requests::{DeployRequest, MoveEvent, MoveRequest};
 use super::socket::ApiSocket;
 use super::{Duplex, Envelope, Operations, Schema};
 
 mod access;
 mod members;
+mod progress;
 mod projects;
 mod services;
 mod tls;
 mod volumes;
 
 pub use access::Role;
+use progress::{Told, line};
 pub use tls::{Credentials, serve_tls};
 
 /// The API's OpenAPI description. A test generates it from the types, and fails if it differs.
 pub const OPENAPI: &str = include_str!("../openapi.json");
 /// The pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long the body of a refused request is still read.
+const LINGER: Duration = Duration::from_secs(2);
 
 /// Limits of the API.
 #[derive(Clone, Debug)]
@@ -282,52 +282,12 @@ async fn moves<const FORCED: bool>(State(server): Shared, request: Request) -> R
     })
 }
 
-/// What is told of work while it goes on.
-enum Told<T> {
-    /// A step.
-    Step(Progress),
-    /// The last thing: how it ended.
-    Ended(Result<T, ApiError>),
-}
-
-fn line<T: Serialize + Schema>(event: T) -> Bytes {
-    let mut text = encode(&Envelope::new(event));
-    text.push(b'\n');
-    text.into()
-}
-
-/// Passes on what work says for as long as someone reads it.
-async fn tell<T>(
-    mut work: Pin<Box<impl Future<Output = Result<T, ApiError>>>>,
-    mut steps: mpsc::Receiver<Progress>,
-    lines: mpsc::Sender<Bytes>,
-    patience: Duration,
-    as_line: fn(Told<T>) -> Bytes,
-) {
-    let ended = loop {
-        tokio::select! {
-            biased;
-            Some(step) = steps.recv() => {
-                // A reader that is gone or slow loses lines; the work does not wait for it.
-                let _lost = lines.try_send(as_line(Told::Step(step)));
-            }
-            ended = &mut work => break ended,
-        }
-    };
-    while let Ok(step) = steps.try_recv() {
-        let _lost = lines.try_send(as_line(Told::Step(step)));
-    }
-    let last = as_line(Told::Ended(ended));
-    if !matches!(timeout(patience, lines.send(last)).await, Ok(Ok(()))) {
-        tracing::debug!("the client did not read the operation's result");
-    }
-}
-
-async fn no_such_call(request: Request) -> Response {
-    let (method, path) = (request.method(), request.uri().path());
-    let shown: String = path.chars().take(200).collect();
-    answer::<Envelopeless>(Err(ApiError::not_found(format!("the API has no {method} {shown}"))
-        .hint("the CLI and agent versions may differ: see 'flocker version'")))
+async fn no_such_call(State(server): Shared, request: Request) -> Response {
+    let shown: String = request.uri().path().chars().take(200).collect();
+    let error = ApiError::not_found(format!("the API has no {} {shown}", request.method()))
+        .hint("the CLI and agent versions may differ: see 'flocker version'");
+    server.discard(request);
+    answer::<Envelopeless>(Err(error))
 }
 
 impl Server {
@@ -359,29 +319,12 @@ impl Server {
         }
     }
 
-    /// Runs work to its end and answers at once with a stream of lines; the last one is how it ended.
-    fn told<T, Fut>(
-        &self,
-        work: impl FnOnce(mpsc::Sender<Progress>) -> Fut + Send + 'static,
-        as_line: fn(Told<T>) -> Bytes,
-    ) -> Response
-    where
-        T: Send + 'static,
-        Fut: Future<Output = Result<T, ApiError>> + Send + 'static,
-    {
-        let slot = match self.slot() {
-            Ok(slot) => slot,
-            Err(error) => return answer::<Envelopeless>(Err(error)),
-        };
-        let (lines, reader) = mpsc::channel(self.config.progress_queue);
-        let (queue, patience) = (self.config.progress_queue, self.config.body_deadline);
-        self.running.spawn(async move {
-            let _slot = slot;
-            let (progress, steps) = mpsc::channel(queue);
-            tell(Box::pin(work(progress)), steps, lines, patience, as_line).await;
-        });
-        let kind = HeaderValue::from_static("application/x-ndjson");
-        ([(header::CONTENT_TYPE, kind)], Body::new(Lines(reader))).into_response()
+    /// Reads and drops the body of a refused request. If the connection closed at once, a client that is still
+    /// sending would get a broken pipe in place of the response.
+    fn discard(&self, request: Request) {
+        let mut body = request.into_body();
+        let reading = async move { while let Some(Ok(_)) = body.frame().await {} };
+        self.running.spawn(timeout(LINGER, reading));
     }
 
     /// Reads a request's body within its limits.
@@ -390,6 +333,7 @@ impl Server {
         let announced = request.body().size_hint().lower();
         if announced > u64::try_from(limit).unwrap_or(u64::MAX) {
             let what = format!("the request is {announced} bytes, over the limit {limit} bytes");
+            self.discard(request);
             return Err(ApiError::new(ErrorCode::Usage, what));
         }
         let read = axum::body::to_bytes(request.into_body(), limit);
@@ -475,21 +419,6 @@ fn encode<T: Serialize>(document: &T) -> Vec<u8> {
         tracing::error!(%error, "cannot encode a document as JSON");
         Vec::new()
     })
-}
-
-/// A response body of lines as they come.
-struct Lines(mpsc::Receiver<Bytes>);
-
-impl hyper::body::Body for Lines {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        self.0.poll_recv(cx).map(|line| line.map(|line| Ok(Frame::data(line))))
-    }
 }
 
 #[cfg(test)]

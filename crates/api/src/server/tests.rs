@@ -7,8 +7,11 @@ use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
+use tokio::sync::mpsc;
+
 use super::*;
 use crate::client::Client;
+use crate::requests::Progress;
 use crate::{
     ClusterStatus, DeployReply, EventList, EventQuery, ExportRequest, Exported, MoveReport,
     PromoteRequest, Promoted, Removed, ServiceList, Status, StepState, Version, VolumeList,
@@ -277,6 +280,29 @@ async fn wrong_requests_are_refused_by_name() {
     let mut reply = String::new();
     stream.read_to_string(&mut reply).await.expect("reads");
     assert!(reply.contains("unknown field `forcibly`"), "{reply}");
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn a_client_can_finish_sending_a_request_that_is_refused() {
+    let config = ServerConfig { max_request_bytes: 1000, ..ServerConfig::default() };
+    let running = Running::start(Fake::default(), config).await;
+    // More than the socket's buffers hold.
+    let body = vec![b' '; 1 << 20];
+    for (path, status) in [("absent", b"HTTP/1.1 404"), ("deploy", b"HTTP/1.1 400")] {
+        for connection in ["keep-alive", "close"] {
+            let (mut stream, mut reply) = (running.raw().await, [0; 12]);
+            let head = format!(
+                "POST /v1/{path} HTTP/1.1\r\nhost: x\r\nconnection: {connection}\r\n\
+                 content-length: {}\r\n\r\n",
+                body.len()
+            );
+            stream.write_all(head.as_bytes()).await.expect("writes");
+            stream.read_exact(&mut reply).await.expect("reads");
+            assert_eq!(&reply, status);
+            stream.write_all(&body).await.expect("the connection is still open");
+        }
+    }
     running.stop().await;
 }
 

@@ -37,7 +37,8 @@ pub async fn serve_tls(
     shutdown: CancellationToken,
 ) {
     let state = Server::new(operations, config, shutdown.clone());
-    let guard = middleware::from_fn_with_state(Arc::clone(&credentials), authorize);
+    let guard =
+        middleware::from_fn_with_state((Arc::clone(&state), Arc::clone(&credentials)), authorize);
     let (router, mut connections) = (router(Arc::clone(&state)).layer(guard), JoinSet::new());
     let head = state.config.head_deadline;
     loop {
@@ -69,7 +70,7 @@ pub async fn serve_tls(
 }
 
 async fn authorize(
-    State(credentials): State<Arc<dyn Credentials>>,
+    State((server, credentials)): State<(Arc<Server>, Arc<dyn Credentials>)>,
     mut request: Request,
     next: Next,
 ) -> Response {
@@ -85,6 +86,7 @@ async fn authorize(
         let headers = response.headers_mut();
         headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+        server.discard(request);
         return response;
     };
     let route = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
@@ -96,5 +98,6 @@ async fn authorize(
         Some(_) => "this call needs an admin token",
         None => "this call is not served over TLS",
     };
+    server.discard(request);
     answer::<Envelopeless>(Err(ApiError::new(ErrorCode::NotPermitted, text)))
 }
