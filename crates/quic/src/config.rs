@@ -264,7 +264,9 @@ impl EndpointConfig {
             }))
             .send_window(self.send_window.into())
             .initial_rtt(Duration::from_millis(100))
-            .congestion_controller_factory(Arc::new(congestion))
+            .congestion_controller_factory(Arc::new(crate::congestion::Factory(Arc::new(
+                congestion,
+            ))))
             .initial_mtu(self.initial_mtu)
             .mtu_discovery_config(Some(mtu))
             .datagram_receive_buffer_size(None)

@@ -17,7 +17,7 @@
 //! connection tls socket
 //! config runtime
 //! error identity batch
-//! frame handshakes probe refusals
+//! congestion frame handshakes probe refusals
 //! ```
 //!
 //! Invariants:
@@ -32,7 +32,8 @@
 //!   owns what.
 
 pub mod config;
-pub mod connection;
+pub mod congestion;
+mod connection;
 pub mod endpoint;
 pub mod error;
 pub mod frame;
