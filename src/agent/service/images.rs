@@ -332,7 +332,12 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
 async fn look(cx: Arc<Context>, volume: Option<VolumeId>, image: String) -> (String, Duration) {
     let began = cx.now();
     let had = have(&cx, volume, &image).await;
-    if cx.images.note(&image, had.is_ok()) {
+    // A peer has it and is sending it to others: it is on its way.
+    let is_queued = had.as_ref().is_err_and(|why| why.starts_with(BUSY));
+    if is_queued {
+        locked(&cx.images.at_hand).remove(&image);
+        locked(&cx.images.unavailable).remove(&image);
+    } else if cx.images.note(&image, had.is_ok()) {
         // Services that run as they were go on until it is here.
         cx.wake.for_all();
     }
@@ -342,11 +347,11 @@ async fn look(cx: Arc<Context>, volume: Option<VolumeId>, image: String) -> (Str
             tracing::warn!("a service could not be started here: {why}");
             for service in waiting_for(&cx, &image) {
                 cx.events.failed(cx.clock.wall(), &cx.name, &service, &why);
-                if !why.starts_with(BUSY) {
+                if !is_queued {
                     cx.update_failures.did_not_start(&cx.map_view(), &service, &why);
                 }
             }
-            pause_after(cx.now() - began)
+            if is_queued { LOOK_EVERY } else { pause_after(cx.now() - began) }
         }
     };
     (image, pause)
