@@ -24,6 +24,7 @@ mod help;
 mod log;
 pub mod options;
 mod output;
+mod progress;
 mod remote;
 mod spellings;
 pub mod storage;

@@ -37,6 +37,7 @@ pub(crate) mod up;
 use super::args::{self, Format, Global};
 use super::defaults;
 use super::output::{self, Ended};
+use super::progress::Bar;
 use super::remote::contexts::Contexts;
 use super::remote::target::{self, Choice, Target};
 use super::remote::{self, Remote};
@@ -130,6 +131,22 @@ impl Context {
 
     pub(super) const fn quiet(&self) -> bool {
         self.global.quiet
+    }
+
+    /// It must be dropped before a result is printed.
+    pub(super) fn bar(&self) -> Bar {
+        Bar::new(!self.json() && !self.quiet())
+    }
+
+    /// Prints each step of an operation, and keeps the latest in a bar.
+    pub(super) fn steps(&self) -> impl Fn(&Progress) {
+        let bar = self.bar();
+        move |step| {
+            if !self.json() && !self.quiet() {
+                output::note(&crate::render::step(step, &self.style));
+                bar.show(&step.text);
+            }
+        }
     }
 
     pub(super) fn socket(&self) -> std::path::PathBuf {
@@ -343,12 +360,12 @@ pub(super) async fn relocate(context: &Context, args: args::Move) -> Result<(), 
     }
     let client = context.client(MOVING);
     let mut reader = Ok(());
-    let on_step = |step: &Progress| {
-        if context.json() && reader.is_ok() {
-            reader = output::document(MoveEvent::Step(step.clone()));
-        } else if !context.json() && !context.quiet() {
-            output::note(&crate::render::step(step, &context.style));
+    let (show, outcome) = (context.steps(), &mut reader);
+    let on_step = move |step: &Progress| {
+        if context.json() && outcome.is_ok() {
+            *outcome = output::document(MoveEvent::Step(step.clone()));
         }
+        show(step);
     };
     let moving = async {
         if args.force {

@@ -45,7 +45,7 @@ pub(super) fn document<T: Serialize + Schema>(body: T) -> Result<(), Ended> {
 
 /// Writes a line of progress or of an error. Nobody who reads it is no reason to stop.
 pub(super) fn note(text: &str) {
-    let _unread = writeln!(io::stderr().lock(), "{text}");
+    super::progress::above(|| drop(writeln!(io::stderr().lock(), "{text}")));
 }
 
 pub(super) fn written(outcome: io::Result<()>) -> Result<(), Ended> {

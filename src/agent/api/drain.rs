@@ -194,7 +194,7 @@ struct Watch<'a> {
 impl Watch<'_> {
     /// Waits until only what is `stuck` remains.
     async fn until_empty(&self, stuck: &Stuck, within: Duration) -> Result<(), ApiError> {
-        let (cx, mut before) = (self.cx, Remaining::new());
+        let (cx, mut before, mut done) = (self.cx, Remaining::new(), 0);
         loop {
             if let Some(node) =
                 self.nodes.iter().find(|it| availability(&cx.map_view(), **it) != self.mark)
@@ -209,16 +209,20 @@ impl Watch<'_> {
             let (mut now, silent) = self.remaining().await;
             now.retain(|(name, _, kind), _| !stuck.contains(&(name.clone(), !kind.is_empty())));
             // A node that did not answer may still have what it had.
+            let total =
+                done + before.len() + now.keys().filter(|it| !before.contains_key(it)).count();
             before.retain(|key, _| {
                 let stays = now.contains_key(key) || silent.contains(&key.1);
                 if !stays {
-                    self.tell(key, "has left", StepState::Done, None);
+                    done += 1;
+                    self.tell(StepState::Done, &self.line(key, "has left", None), (done, total));
                 }
                 stays
             });
             for (key, why) in &now {
                 if before.insert(key.clone(), why.clone()).flatten() != *why && why.is_some() {
-                    self.tell(key, "is still on", StepState::Failed, why.as_deref());
+                    let text = self.line(key, "is still on", why.as_deref());
+                    self.tell(StepState::Failed, &text, (done, total));
                 }
             }
             if before.is_empty() && silent.is_empty() {
@@ -296,8 +300,9 @@ impl Watch<'_> {
         format!("{kind}{name} {verb} {}{why}", self.cx.name_of(*node))
     }
 
-    fn tell(&self, key: &(Name, StoreId, &str), verb: &str, state: StepState, why: Option<&str>) {
-        let (text, elapsed_ms) = (self.line(key, verb, why), millis(self.cx.now() - self.began));
+    fn tell(&self, state: StepState, text: &str, (done, total): (usize, usize)) {
+        let (text, elapsed_ms) =
+            (format!("{text} ({done}/{total})"), millis(self.cx.now() - self.began));
         drop(self.progress.try_send(Progress {
             step: "drain".to_owned(),
             text,

@@ -10,7 +10,7 @@ use crate::cli::help;
 
 fn clone_source(text: &str) -> Result<crate::api::CloneSource, String> {
     let (project, at) = text.split_once('@').map_or((text, None), |(it, at)| (it, Some(at)));
-    let project = Name::new(project.to_ascii_lowercase().replace('_', "-"));
+    let project = Name::new(project.to_ascii_lowercase().replace(['_', '.'], "-"));
     let project = project.map_err(|error| error.to_string())?;
     Ok(crate::api::CloneSource { project, at: at.map(str::to_owned) })
 }
@@ -45,8 +45,8 @@ pub(in crate::cli) struct Deploy {
     /// Do not adopt such services and volumes; create new ones for the project.
     #[arg(long)]
     pub(in crate::cli) no_adopt: bool,
-    /// Start on clones of another project's volumes, as they are now or were at TIME, such as `1h`. That
-    /// project keeps its routes and ports.
+    /// Start on clones of another project's volumes: of their newest snapshots, or of those at TIME, such as
+    /// `1h ago`. That project keeps its routes and ports.
     #[arg(long, value_name = "PROJECT[@TIME]", value_parser = clone_source, conflicts_with = "adopt")]
     pub(in crate::cli) clone_from: Option<crate::api::CloneSource>,
     /// Store your Docker logins for these images as secrets of the cluster, so that any node can pull later.

@@ -106,7 +106,7 @@ async fn deploy_project(
         );
     }
     let client = context.client(CHANGING);
-    let sent = files::send(&mut project.storage, (!args.plan).then_some(&client));
+    let sent = files::send(&mut project.storage, (!args.plan).then_some(&client), context.bar());
     unless_interrupted(sent, NOTHING_CHANGED).await?;
     for image in &builds {
         let id =
@@ -126,8 +126,14 @@ async fn deploy_project(
     let (limit, interrupted) =
         if args.plan { (READING, NOTHING_CHANGED) } else { (CHANGING, MAY_GO_ON) };
     let client = context.client(limit);
+    let mut pulling = Vec::new();
     loop {
+        let bar = context.bar();
+        if !pulling.is_empty() {
+            bar.show(&format!("waiting for {} image(s)", pulling.len()));
+        }
         let reply = unless_interrupted(client.deploy_project(&request), interrupted).await?;
+        drop(bar);
         for note in reply.notes.iter().filter(|_| !context.quiet()) {
             output::note(&format!("note: {}", clean(note)));
         }
@@ -135,6 +141,7 @@ async fn deploy_project(
             ProjectOutcome::Fetching(_) if context.quiet() => {}
             ProjectOutcome::Fetching(images) => {
                 output::note(&format!("pulling {}", clean(&images.join(", "))));
+                pulling = images;
             }
             ProjectOutcome::Planned(plan) => return show_plan(context, plan),
             ProjectOutcome::Deployed(changes) => {

@@ -5,9 +5,7 @@ use std::time::Duration;
 use flocker_base::clock::millis;
 
 use super::{Context, MAY_GO_ON, unless_interrupted};
-use crate::api::{
-    ApiError, Availability, ErrorCode, MarkRequest, PlacementRequest, Progress, RebalanceMode,
-};
+use crate::api::{ApiError, Availability, ErrorCode, MarkRequest, PlacementRequest, RebalanceMode};
 use crate::cli::args::placement::{Drain, Mode, Nodes, Rebalance};
 use crate::cli::output::{self, Ended};
 
@@ -52,13 +50,8 @@ async fn run(
     request: &PlacementRequest,
     timeout: Duration,
 ) -> Result<(), Ended> {
-    let on_step = |step: &Progress| {
-        if !context.json() && !context.quiet() {
-            output::note(&crate::render::step(step, &context.style()));
-        }
-    };
     let client = context.client(timeout);
-    let report = unless_interrupted(client.placement(request, on_step), MAY_GO_ON).await?;
+    let report = unless_interrupted(client.placement(request, context.steps()), MAY_GO_ON).await?;
     let obstacles = report.obstacles.clone();
     if context.json() {
         output::document(report)?;

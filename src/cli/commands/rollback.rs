@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::services::{show_changed, show_step};
+use super::services::show_changed;
 use super::{Context, MAY_GO_ON, NOTHING_CHANGED, READING, confirm, unless_interrupted};
 use crate::api::RollbackRequest;
 use crate::cli::args::services::Rollback;
@@ -33,6 +33,6 @@ pub(in crate::cli) async fn run(context: &Context, args: &Rollback) -> Result<()
     }
     let (client, request) =
         (context.client(TIMEOUT), RollbackRequest { service, to: args.to, data: args.data });
-    let asking = client.rollback(&request, |step| show_step(context, step));
+    let asking = client.rollback(&request, context.steps());
     show_changed(context, unless_interrupted(asking, MAY_GO_ON).await?)
 }

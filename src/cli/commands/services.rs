@@ -15,7 +15,7 @@ use super::{Context, MAY_GO_ON, NOTHING_CHANGED, READING, unless_interrupted};
 use crate::api::attach::{Said, hear, say};
 use crate::api::client::Client;
 use crate::api::{
-    ApiError, AttachRequest, AttachTo, ErrorCode, Progress, Schema, ServiceReply, ServiceRequest,
+    ApiError, AttachRequest, AttachTo, ErrorCode, Schema, ServiceReply, ServiceRequest,
 };
 use crate::cli::args::services::{Exec, LogLines, Logs, One, Scale, Stats, Tail};
 use crate::cli::output::{self, Ended};
@@ -35,14 +35,8 @@ pub(super) async fn change(
     client: &Client,
     request: ServiceRequest,
 ) -> Result<(), Ended> {
-    let asking = client.service(&request, |step| show_step(context, step));
+    let asking = client.service(&request, context.steps());
     show_changed(context, unless_interrupted(asking, MAY_GO_ON).await?)
-}
-
-pub(super) fn show_step(context: &Context, step: &Progress) {
-    if !context.json() && !context.quiet() {
-        output::note(&crate::render::step(step, &context.style()));
-    }
 }
 
 pub(super) fn show_changed(context: &Context, reply: ServiceReply) -> Result<(), Ended> {

@@ -79,13 +79,15 @@ impl Doing {
         asking: impl Future<Output = T>,
     ) -> T {
         let mut asking = std::pin::pin!(asking);
-        let mut said = String::new();
+        let (mut said, bar) = (String::new(), context.bar());
         loop {
             tokio::select! {
                 reply = &mut asking => return reply,
                 () = tokio::time::sleep(SILENT) => {
                     let now = locked(&self.0).clone();
-                    if now != said && !context.quiet() && !context.json() {
+                    if bar.is_drawn() {
+                        bar.show(&now);
+                    } else if now != said && !context.quiet() && !context.json() {
                         output::note(&format!("{now} ..."));
                         said = now;
                     }

@@ -8,11 +8,16 @@ use flocker_model::BundleId;
 use crate::api::bundles::MAX_CHUNK;
 use crate::api::client::Client;
 use crate::api::{ApiError, BundleRequest, ErrorCode};
+use crate::cli::progress::Bar;
 use crate::engine::bundle::{self, Ownership};
 use crate::manifest::project::{LocalFiles, Origin, Storage, VolumeSource};
 
 /// Gives each of the project's local files its bundle id. With a client, the agent gets the bundles.
-pub(super) async fn send(storage: &mut Storage, client: Option<&Client>) -> Result<(), ApiError> {
+pub(super) async fn send(
+    storage: &mut Storage,
+    client: Option<&Client>,
+    bar: Bar,
+) -> Result<(), ApiError> {
     let volumes =
         storage.volumes.values().filter(|it| matches!(it, VolumeSource::Local(_))).count();
     let mut packed: Vec<LocalFiles> = Vec::new();
@@ -33,7 +38,7 @@ pub(super) async fn send(storage: &mut Storage, client: Option<&Client>) -> Resu
             .flatten();
         let (id, archive) = done.map_err(|error| refusal(&error))?;
         if let Some(client) = client {
-            upload(client, &id, archive).await?;
+            upload(client, &id, archive, &bar).await?;
         }
         files.bundle = Some(id);
         packed.push(files.clone());
@@ -59,12 +64,13 @@ fn pack(files: &LocalFiles) -> io::Result<(BundleId, File)> {
     Ok((id, archive))
 }
 
-async fn upload(client: &Client, id: &BundleId, archive: File) -> Result<(), ApiError> {
+async fn upload(client: &Client, id: &BundleId, archive: File, bar: &Bar) -> Result<(), ApiError> {
     if client.bundle(&BundleRequest::Find(id.clone())).await?.present {
         return Ok(());
     }
-    let mut offset = 0;
+    let (mut offset, total) = (0, archive.metadata().map_err(|error| refusal(&error))?.len());
     loop {
+        bar.show_bytes("sending mounted files", offset, total);
         let mut data = Vec::new();
         let read = (&archive)
             .take(MAX_CHUNK as u64)
