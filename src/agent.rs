@@ -211,6 +211,9 @@ impl Agent {
             }
         };
         rpc_server.ready(Arc::clone(&cx));
+        if state_dir.founded {
+            migration::relief::enable(&cx);
+        }
         let Storage { shown, pool, .. } = storage;
         let (control, founded, address) = (Some(control), state_dir.founded, advertised.control);
         let agent = Self { cx, guard, address, supervisor, control, founded, storage: shown, pool };

@@ -306,6 +306,8 @@ impl Context {
         let mut acme = locked(&self.ingress.acme);
         acme.refresh(&view, || self.certificate.sealing_key());
         let acme_hosts = acme.apply(&mut table);
+        let elsewhere = view.nodes().filter(|it| it.region != self.region).map(|it| it.store);
+        self.proxy.set_distant(elsewhere.chain(table.silent.iter().copied()));
         self.proxy.set_routes(&table);
         self.proxy.set_acme_hosts(acme_hosts);
     }

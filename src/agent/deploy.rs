@@ -73,10 +73,13 @@ pub(crate) fn plan_with(
     let mut leaders = leaders(existing);
     let mut volume_ids: BTreeMap<&Name, VolumeId> =
         existing.volumes.iter().map(|(name, v)| (name, v.id)).collect();
-    for draft in &deployment.volumes {
-        let users = deployment.services.iter().filter(|s| s.volume.as_ref() == Some(&draft.name));
-        let users: Vec<_> =
-            users.map(|s| (members.get(&s.name).map_or(&s.name, |it| &it.set), s)).collect();
+    let mut volumes: Vec<_> = deployment.volumes.iter().map(|it| (it, Vec::new())).collect();
+    for (draft, users) in &mut volumes {
+        let all = deployment.services.iter().filter(|s| s.volume.as_ref() == Some(&draft.name));
+        users.extend(all.map(|s| (members.get(&s.name).map_or(&s.name, |it| &it.set), s)));
+    }
+    volumes.sort_by_key(|(_, users)| placer.follows(users));
+    for (draft, users) in volumes {
         let change = match existing.volumes.get(&draft.name) {
             Some(old) => {
                 plan.shortfalls.extend(placer.check_volume(old.id, &users)?);

@@ -23,6 +23,7 @@ pub(crate) mod promote;
 pub(crate) mod relief;
 pub(crate) mod relocate;
 pub(crate) mod rollback;
+pub(crate) mod shedding;
 pub(crate) mod start;
 
 use crate::agent::config::LONGEST_GRACE;

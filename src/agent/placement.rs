@@ -9,4 +9,5 @@ pub(crate) mod moves;
 pub(crate) mod pressure;
 pub(crate) mod relays;
 pub mod repair;
+pub(crate) mod shedding;
 pub mod voters;

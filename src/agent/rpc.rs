@@ -21,7 +21,7 @@ use crate::api::{
     Progress, PromoteRequest, Promoted, VolumeChanged,
 };
 
-pub use balance::{BalanceReport, BalanceRequest, Headroom};
+pub use balance::{BalanceReport, BalanceRequest, Headroom, Utilization};
 pub use report::{CopyReport, InstanceReport, ReplicaReport, Report, TakeoverReport};
 pub use service_report::{RunningReport, ServiceReport};
 

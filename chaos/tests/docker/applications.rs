@@ -115,6 +115,12 @@ async fn move_under_load<A: Application>(
         let database = project.host_of(DATABASE).await?;
         let to = (0..HOSTS.len()).find(|host| ![web, database].contains(host));
         project.move_to(DATABASE, to.context("no host is left")?).await?;
+        // A benchmark goes on, three moves a round, so that the database is on each host in turn.
+        let rounds =
+            std::env::var("FLOCKER_MOVE_ROUNDS").map_or(Ok(0), |it| it.parse::<usize>())?;
+        for _ in 0..rounds * HOSTS.len() {
+            project.move_on(DATABASE).await?;
+        }
         moving.set(false);
         Ok(())
     };

@@ -30,6 +30,10 @@ pub struct PlacementRules {
     /// The stateful services whose nodes are avoided.
     #[serde(skip_serializing_if = "is_default")]
     pub apart: Vec<Name>,
+    /// It prefers the region that most of these services are in, and among equals that of the first. `deploy` sets
+    /// this to services of the project that have volumes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub region_of: Vec<Name>,
     /// Instances are spread evenly over the values of these attributes, in order of precedence.
     #[serde(skip_serializing_if = "is_default")]
     pub spread: Vec<NodeAttribute>,
@@ -51,9 +55,18 @@ impl PlacementRules {
         is_default(self)
     }
 
-    /// Turns `near` and `apart` into preferences for the nodes that those services are on now.
+    /// Turns `near`, `apart` and `region_of` into preferences for where those services are now.
     #[must_use]
-    pub fn located(mut self, nodes_of: impl Fn(&Name) -> Vec<StoreId>) -> Self {
+    pub fn located(
+        mut self,
+        nodes_of: impl Fn(&Name) -> Vec<StoreId>,
+        region_of: impl Fn(StoreId) -> Option<Name>,
+    ) -> Self {
+        let regions: Vec<Name> =
+            self.region_of.iter().flat_map(&nodes_of).filter_map(region_of).collect();
+        let count = |region: &&Name| regions.iter().filter(|it| it == region).count();
+        let most = regions.iter().rev().max_by_key(count);
+        self.prefer.extend(most.and_then(|it| format!("node.region == {it}").parse().ok()));
         for (services, operator) in [(&mut self.near, "=="), (&mut self.apart, "!=")] {
             let nodes = std::mem::take(services).into_iter().flat_map(|it| nodes_of(&it));
             self.prefer
@@ -70,7 +83,7 @@ impl PlacementRules {
         let (near, apart) = (&self.near, &self.apart);
         let lists =
             [self.constraints.len(), self.prefer.len(), self.spread.len(), near.len(), apart.len()];
-        if lists.iter().any(|it| *it > MAX_RULES) {
+        if lists.iter().chain([&self.region_of.len()]).any(|it| *it > MAX_RULES) {
             return Err(RuleError::TooMany);
         }
         if let Some(both) = near.iter().find(|it| apart.contains(it)) {

@@ -116,6 +116,7 @@ pub(crate) struct Shared {
     pub(crate) tls_port: OnceLock<u16>,
     pub(crate) default_routes: ArcSwap<Vec<DefaultRoute>>,
     pub(crate) acme_hosts: ArcSwap<HashMap<String, AcmeHost>>,
+    pub(crate) distant: ArcSwap<HashSet<StoreId>>,
     table: ArcSwap<Table>,
     /// Changes to the table and to gates happen one at a time.
     changing: Mutex<HashMap<StoreId, Arc<Pool>>>,
@@ -187,6 +188,7 @@ impl Shared {
             tls_port: OnceLock::new(),
             default_routes: ArcSwap::default(),
             acme_hosts: ArcSwap::default(),
+            distant: ArcSwap::default(),
             table: ArcSwap::from_pointee(Table::default()),
             changing: Mutex::new(HashMap::new()),
         }
@@ -362,14 +364,17 @@ impl Shared {
         shared: bool,
     ) -> Option<Arc<Balancer>> {
         let known = service.gate.places().filter(|known| known.are_shared() == shared);
-        if known.as_ref().is_some_and(|known| known.are(places)) {
+        let all_distant = self.distant.load();
+        let nodes = places.iter().filter_map(|place| place.node());
+        let distant = nodes.filter(|node| shared && all_distant.contains(node)).collect();
+        if known.as_ref().is_some_and(|known| known.are(places) && *known.distant() == distant) {
             return known;
         }
         let way = |place: &Place| {
             let known = known.as_ref().and_then(|known| known.to(*place)).map(Arc::clone);
             known.or_else(|| self.route(peers, *place))
         };
-        Balancer::new(places.iter().filter_map(way).collect(), shared)
+        Balancer::new(places.iter().filter_map(way).collect(), shared, distant)
     }
 
     fn route(&self, peers: &mut HashMap<StoreId, Arc<Pool>>, place: Place) -> Option<Arc<Route>> {

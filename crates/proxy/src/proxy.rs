@@ -95,6 +95,12 @@ impl Proxy {
         self.listen(listener, PortKind::Published(service, port), listening, shutdown).await;
     }
 
+    /// Names the nodes whose instances of a stateless service get a request only if no other instance takes it.
+    /// It takes effect with the next [`Self::set_routes`].
+    pub fn set_distant(&self, nodes: impl IntoIterator<Item = StoreId>) {
+        self.shared.distant.store(Arc::new(nodes.into_iter().collect()));
+    }
+
     /// Replaces the default routes of the HTTP and TLS listeners.
     pub fn set_default_routes(&self, routes: Vec<DefaultRoute>) {
         self.shared.default_routes.store(Arc::new(routes));

@@ -65,6 +65,13 @@ pub(super) fn require_upgraded(cx: &Context, what: &str) -> Result<(), ApiError>
     })
 }
 
+/// Whether services can run in several regions, and every node honours a preference for one.
+pub(super) fn has_regions(cx: &Context) -> bool {
+    let view = cx.map_view();
+    let full = view.nodes().filter(|it| !it.removed && !it.witness);
+    full.map(|it| &it.region).collect::<BTreeSet<_>>().len() > 1 && require_upgraded(cx, "").is_ok()
+}
+
 fn set_mode(cx: &Context, new: RebalanceMode) -> Result<PlacementReport, ApiError> {
     let counter = mode(&cx.map_view()).0.saturating_add(1);
     edit(cx, vec![Edit::ChangeNode(cx.me, NodeChange::Rebalance(counter, new))])?;
@@ -85,7 +92,8 @@ async fn rebalance(
 ) -> PlacementReport {
     let (began, mut cluster) = (cx.now(), cluster(cx, |_| true));
     let (moves, mut report) = (cluster.level(), PlacementReport::default());
-    for planned in moves.into_iter().map(|it| shown(cx, &cluster, it)) {
+    let total = moves.len();
+    for (done, planned) in (1..).zip(moves.into_iter().map(|it| shown(cx, &cluster, it))) {
         if dry_run {
             report.moves.push(planned);
             continue;
@@ -93,7 +101,8 @@ async fn rebalance(
         let PlannedMove { name, from, to, reason, .. } = &planned;
         let request = MoveRequest { service: name.clone(), to: Destination::Node(to.clone()) };
         let moved = move_service(cx, request, (false, Some(reason)), &mpsc::channel(1).0).await;
-        let (text, elapsed_ms) = (format!("{name} from {from} to {to}"), millis(cx.now() - began));
+        let (text, elapsed_ms) =
+            (format!("{name} from {from} to {to} ({done}/{total})"), millis(cx.now() - began));
         let state = if moved.is_ok() { StepState::Done } else { StepState::Failed };
         drop(progress.try_send(Progress { step: "move".to_owned(), text, state, elapsed_ms }));
         match moved {
@@ -150,7 +159,7 @@ pub(super) fn placer(
     };
     let masters = view.placements().map(|it| (it.volume, it.holder)).collect();
     let related = rules.iter().flat_map(|(name, it)| {
-        it.near.iter().chain(&it.apart).flat_map(move |other| [name, other])
+        it.near.iter().chain(&it.apart).chain(&it.region_of).flat_map(move |other| [name, other])
     });
     let nodes = related.map(|it| (it.clone(), placement::nodes_of(&view, it))).collect();
     Ok(Placer { hosts: hosts(cx, counts), rules: rules.clone(), changed, masters, nodes })
@@ -229,6 +238,7 @@ fn describe(rules: &PlacementRules) -> Vec<String> {
         .chain(rules.prefer.iter().map(|it| format!("prefers {it}")))
         .chain(rules.near.iter().map(|it| format!("near {it}")))
         .chain(rules.apart.iter().map(|it| format!("apart from {it}")))
+        .chain((!rules.region_of.is_empty()).then(|| "prefers its project's region".to_owned()))
         .chain(rules.spread.iter().map(|it| format!("spreads over {it}")))
         .chain(rules.max_per_node.map(|it| format!("at most {it} per node")))
         .chain(

@@ -16,7 +16,7 @@ use crate::manifest::PolicyDraft;
 
 /// A volume to create, and the snapshot that it starts from.
 pub(super) struct VolumeClone {
-    name: Name,
+    pub(super) name: Name,
     original: Name,
     snapshot: String,
     taken_at: WallTime,

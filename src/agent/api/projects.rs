@@ -17,7 +17,7 @@ use super::{
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{remote_master, require_member};
 use crate::agent::context::nodes::old_node;
-use crate::agent::deploy::project::rules::rules;
+use crate::agent::deploy::project::rules::{prefer_one_region, rules};
 use crate::agent::deploy::project::{self, ImageVolumes, Mesh, Resolved, cloning, endpoints, unit};
 use crate::agent::routing::networks::Networks;
 use crate::agent::snapshot::trash;
@@ -114,7 +114,10 @@ async fn deploy_with(
     let mut networks = endpoints::network_changes(&mesh, &record);
     let mut services = record.services.clone();
     services.retain(|_, name| deployment.services.iter().any(|it| it.name == *name));
-    let rules = rules(&request.project, &record, &deployment)?;
+    let mut rules = rules(&request.project, &record, &deployment)?;
+    if placement::has_regions(cx) {
+        prefer_one_region(&mut rules, &deployment);
+    }
     if request.plan {
         let mut reply = services::plan(cx, &deployment, &rules)?;
         for change in reply.changes.iter_mut().filter(|it| it.record == ChangedRecord::Service) {
@@ -133,6 +136,7 @@ async fn deploy_with(
         }));
         return Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Planned(reply) });
     }
+    let cloned: Vec<String> = clones.iter().map(|it| it.name.to_string()).collect();
     if !clones.is_empty() {
         // The record comes first, so that an interrupted deployment can be repeated.
         write(cx, &record).await?;
@@ -147,6 +151,11 @@ async fn deploy_with(
     for change in reply.changes.iter_mut().filter(|it| it.record == ChangedRecord::Service) {
         if networks.contains_key(&change.name) {
             change.change = ChangeKind::Changed;
+        }
+    }
+    for change in reply.changes.iter_mut().filter(|it| it.record == ChangedRecord::Volume) {
+        if cloned.contains(&change.name) {
+            change.change = ChangeKind::Created;
         }
     }
     reply.changes.extend(ports.into_iter().map(made));

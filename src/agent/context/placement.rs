@@ -27,7 +27,7 @@ pub(crate) fn rules_of<'a>(view: &'a MapView, service: &ServiceSpec) -> Option<&
 
 pub(crate) fn needs_of(view: &MapView, service: &ServiceSpec) -> Needs {
     let rules = rules_of(view, service).cloned().unwrap_or_default();
-    Needs::new(rules.located(|it| nodes_of(view, it)), service.engine.container().is_some())
+    Needs::new(located(view, rules), service.engine.container().is_some())
 }
 
 /// The rules of all services of a volume. A stopped service reserves nothing.
@@ -35,12 +35,19 @@ pub(crate) fn volume_rules(view: &MapView, volume: VolumeId) -> PlacementRules {
     let rules = |it: &ServiceSpec| rules_of(view, it);
     let services = || view.services_with(volume).map(|it| &it.spec);
     let reserves = combined(services().filter(|it| !it.stopped).filter_map(rules)).reserves;
-    PlacementRules { reserves, ..combined(services().filter_map(rules)) }
-        .located(|it| nodes_of(view, it))
+    located(view, PlacementRules { reserves, ..combined(services().filter_map(rules)) })
+}
+
+/// See [`PlacementRules::located`].
+pub(crate) fn located(view: &MapView, rules: PlacementRules) -> PlacementRules {
+    rules.located(|it| nodes_of(view, it), |it| Some(view.node(&it)?.region.clone()))
 }
 
 /// The masters of a service with a volume, or of the members of a set.
 pub(crate) fn nodes_of(view: &MapView, name: &Name) -> Vec<StoreId> {
+    if let Some(service) = view.service_named(name).filter(|it| it.member.is_none()) {
+        return Vec::from_iter(service.volume_id().and_then(|it| master_of(view, it)));
+    }
     let services = view.services().filter(|it| project::unit(it) == name);
     services.filter_map(|it| master_of(view, it.volume_id()?)).collect()
 }

@@ -27,7 +27,7 @@ pub(crate) struct Placer {
     /// The services that are new, or whose rules or number of instances change.
     pub(crate) changed: BTreeSet<Name>,
     pub(crate) masters: BTreeMap<VolumeId, StoreId>,
-    /// The masters of the services that have or are named in a `near` or `apart` rule.
+    /// The masters of the services that have or are named in a rule about other services.
     pub(crate) nodes: BTreeMap<Name, Vec<StoreId>>,
 }
 
@@ -51,8 +51,18 @@ impl Placer {
             rules.near.extend(names_user(&theirs.near).then(|| other.clone()));
             rules.apart.extend(names_user(&theirs.apart).then(|| other.clone()));
         }
-        let rules = rules.located(|it| self.nodes.get(it).cloned().unwrap_or_default());
+        let host = |store| self.hosts.iter().find(|it| it.store() == store);
+        let rules = rules.located(
+            |it| self.nodes.get(it).cloned().unwrap_or_default(),
+            |it| Some(host(it)?.candidate.region.clone()),
+        );
         Needs::new(rules, users.iter().any(|(_, it)| it.engine.container().is_some()))
+    }
+
+    /// Whether the volume follows its project's region. The others are placed first, since they choose it.
+    pub(super) fn follows(&self, users: &Users<'_>) -> bool {
+        let mut rules = users.iter().filter_map(|(name, _)| self.rules.get(*name));
+        rules.any(|it| !it.region_of.is_empty())
     }
 
     /// Whether a constraint or a mark keeps the volume's replicas from some node.

@@ -145,14 +145,18 @@ pub(crate) fn preview(cx: &Context, volume: VolumeId) -> Vec<ConnectionGroup> {
     groups
 }
 
+pub(super) fn would_end(group: &ConnectionGroup) -> bool {
+    group.outcome == ConnectionOutcome::Ended || group.reason == ENDED_AFTERWARDS
+}
+
+const ENDED_AFTERWARDS: &str = "a request or transaction is in progress; ended afterwards";
+
 const fn outcome(status: ConnectionStatus) -> (ConnectionOutcome, &'static str) {
     use ConnectionOutcome::{Awaited, Carried, Ended};
     match (status.kind, status.is_busy, status.obstacle) {
         (ConnectionKind::Other, ..) => (Ended, "encrypted, a stream, or an unsupported protocol"),
         (_, true, None) => (Awaited, "a request or transaction is in progress; carried afterwards"),
-        (_, true, Some(_)) => {
-            (Awaited, "a request or transaction is in progress; ended afterwards")
-        }
+        (_, true, Some(_)) => (Awaited, ENDED_AFTERWARDS),
         (ConnectionKind::Postgres | ConnectionKind::Mysql, _, None) => {
             (Carried, "unless the server reports state such as temporary tables or locks")
         }

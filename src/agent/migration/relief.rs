@@ -8,19 +8,20 @@ use std::time::Duration;
 
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, ServiceId, StoreId, VolumeId};
-use flocker_gossip::model::{Availability, RebalanceMode, Resources};
+use flocker_gossip::map::{Edit, NodeChange};
+use flocker_gossip::model::{Availability, RebalanceMode};
 use futures_util::future::{OptionFuture, join_all};
 use tokio_util::sync::CancellationToken;
 
-use super::relocate;
+use super::{connections, relocate, shedding};
 use crate::agent::context::Context;
 use crate::agent::context::nodes::is_old_release;
 use crate::agent::context::placement::{availability, cluster, last_move, mode};
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
-use crate::agent::node::usage::UsageReader;
+use crate::agent::node::usage::{self, UsageReader};
 use crate::agent::placement::eligibility::Host;
 use crate::agent::placement::moves::{Cluster, Unit};
-use crate::agent::placement::pressure::{Headroom, Offer, is_resting, next_rest};
+use crate::agent::placement::pressure::{Headroom, Offer, Utilization, is_resting, next_rest};
 use crate::agent::rpc::{BalanceReport, BalanceRequest, Reply, Request};
 use crate::agent::state::updates;
 use crate::api::{ApiError, ErrorCode};
@@ -32,17 +33,19 @@ const MAX_ASKED: usize = 8;
 /// While the pressure lasts, an event repeats the advice this often.
 const REMIND_EVERY: Duration = Duration::from_secs(3600);
 
-/// The CPU time of each service at the previous sample.
-type CpuTimes = BTreeMap<ServiceId, (BootTime, Duration)>;
+/// The CPU time and the disk bytes of each service at the previous sample.
+type Counters = BTreeMap<ServiceId, (BootTime, Duration, u64)>;
 
 pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
     let watching = async {
-        let (mut reader, mut times, mut reminded) = (UsageReader::default(), CpuTimes::new(), None);
+        let (mut reader, mut times, mut reminded) = (UsageReader::default(), Counters::new(), None);
         loop {
             if let Some(mut sample) = reader.sample(cx.now()) {
                 let wants_details = locked(&cx.balance).monitor.wants_details();
                 if wants_details && mode(&cx.map_view()).1 != RebalanceMode::Off {
-                    sample.volumes = volume_use(&cx, &mut times).await;
+                    sample.volumes =
+                        volume_use(&cx, &mut times, (sample.used.io_milli, reader.disk_bytes))
+                            .await;
                 } else {
                     times.clear();
                 }
@@ -55,6 +58,7 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
                 }
                 locked(&cx.balance).advice = advice;
             }
+            Box::pin(shedding::step(&cx, &shedding::disks(&cx), cx.now())).await;
             tokio::time::sleep(SAMPLE_EVERY).await;
         }
     };
@@ -62,19 +66,36 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
     Ok(())
 }
 
-/// What the services of each volume have used since the previous call.
-async fn volume_use(cx: &Context, times: &mut CpuTimes) -> BTreeMap<VolumeId, Resources> {
+/// Sets the mode of a new cluster. Without this, as in an upgraded one, it is `advise`.
+pub(crate) fn enable(cx: &Context) {
+    let change = NodeChange::Rebalance(0, RebalanceMode::Auto);
+    if let Err(error) = cx.map.edit([Edit::ChangeNode(cx.me, change)]) {
+        tracing::warn!(%error, "cannot set the rebalancing mode");
+    }
+}
+
+/// What the services of each volume have used since the previous call. The disk's busy time is shared out by
+/// bytes, so that replication and other programs keep their part.
+async fn volume_use(
+    cx: &Context,
+    times: &mut Counters,
+    (disk_busy, disk_bytes): (u64, u64),
+) -> BTreeMap<VolumeId, Utilization> {
     let (before, instances) = (std::mem::take(times), locked(&cx.instances).clone());
-    let mut all: BTreeMap<VolumeId, Resources> = BTreeMap::new();
-    for instance in instances {
+    let pids: Vec<u32> = instances.iter().map(|it| it.pid).collect();
+    let bytes = tokio::task::spawn_blocking(move || usage::disk_bytes(&pids)).await;
+    let mut all: BTreeMap<VolumeId, Utilization> = BTreeMap::new();
+    for (instance, bytes) in instances.iter().zip(bytes.unwrap_or_default()) {
         let Ok(stats) = cx.engine.stats(instance.service).await else { continue };
-        times.insert(instance.service, (cx.now(), stats.cpu));
-        let Some((then, cpu)) = before.get(&instance.service) else { continue };
+        times.insert(instance.service, (cx.now(), stats.cpu, bytes));
+        let Some((then, cpu, bytes_before)) = before.get(&instance.service) else { continue };
         let span = cx.now().saturating_since(*then).as_millis().max(1);
         let cpu_milli =
             u64::try_from(stats.cpu.saturating_sub(*cpu).as_micros() / span).unwrap_or(0);
+        let own_bytes = bytes.saturating_sub(*bytes_before).min(disk_bytes);
+        let io_milli = disk_busy.saturating_mul(own_bytes) / disk_bytes.max(1);
         let sum = all.entry(instance.volume).or_default();
-        *sum = sum.plus(Resources { cpu_milli, memory: stats.memory });
+        *sum = sum.plus(Utilization { cpu_milli, memory: stats.memory, io_milli });
     }
     all
 }
@@ -95,7 +116,16 @@ pub(crate) async fn relieve(cx: &Arc<Context>) -> Option<String> {
         return Some(stays(format!("{} is suspected to be down", suspect.name)));
     }
     let (peers, now) = (headrooms(cx, &cluster).await, cx.clock.wall());
-    let mode_of = |unit: &Unit| unit.rules.rebalance.unwrap_or(mode);
+    let ended = |unit: &Unit| -> usize {
+        let groups = connections::preview(cx, unit.volume).into_iter();
+        groups.filter(connections::would_end).map(|it| it.count).sum()
+    };
+    // Only a service's own mode allows a move that ends connections.
+    let mode_of = |unit: &Unit| match unit.rules.rebalance {
+        Some(own) => own,
+        None if mode == RebalanceMode::Auto && ended(unit) > 0 => RebalanceMode::Advise,
+        None => mode,
+    };
     let offer = |least: RebalanceMode| {
         monitor.offer((&cluster, me), &peers, |unit| {
             let is_updating =
@@ -110,8 +140,12 @@ pub(crate) async fn relieve(cx: &Arc<Context>) -> Option<String> {
     };
     let (unit, to) = (&cluster.units[offer.unit], cx.name_of(offer.to));
     if mode_of(unit) != RebalanceMode::Auto {
+        let cost = match ended(unit) {
+            0 => String::new(),
+            count => format!(" but end {count} connection(s)"),
+        };
         return Some(format!(
-            "'flocker move {} --to {to}' would help: {}",
+            "'flocker move {} --to {to}' would help{cost}: {}",
             unit.name, offer.reason
         ));
     }

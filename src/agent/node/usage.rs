@@ -1,16 +1,24 @@
-//! Reads this machine's CPU and memory use, and the kernel's pressure stall information.
+//! Reads this machine's CPU, memory and disk use, and the kernel's pressure stall information.
+
+use std::collections::BTreeMap;
 
 use flocker_base::BootTime;
-use flocker_gossip::model::Resources;
+use flocker_base::clock::millis;
+use rustix::thread::{CpuSet, sched_getaffinity};
 
 use super::capacity::{memory, read};
-use crate::agent::placement::pressure::Sample;
+use crate::agent::placement::pressure::{Sample, Utilization};
 
-/// Remembers the previous CPU counters.
+/// Remembers the previous counters.
 #[derive(Debug, Default)]
 pub(crate) struct UsageReader {
-    before: Option<Ticks>,
+    before: Option<(BootTime, Ticks, Disks)>,
+    /// The bytes that the busiest disk read and wrote between the last two samples.
+    pub(crate) disk_bytes: u64,
 }
+
+/// For each disk, the milliseconds for which it was busy since boot, and the bytes that it read and wrote.
+type Disks = BTreeMap<String, (u64, u64)>;
 
 /// CPU time since boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,29 +31,99 @@ struct Ticks {
 impl UsageReader {
     /// The use since the previous call. `None` on the first call, and without `/proc`.
     pub(crate) fn sample(&mut self, at: BootTime) -> Option<Sample> {
-        let now = ticks(&read("/proc/stat")?)?;
-        let before = self.before.replace(now)?;
+        let allowed = sched_getaffinity(None).ok();
+        let is_allowed = |cpu| allowed.is_none_or(|it| cpu < CpuSet::MAX_CPU && it.is_set(cpu));
+        let now = ticks(&read("/proc/stat")?, is_allowed)?;
+        let disks = disks(&read("/proc/diskstats").unwrap_or_default());
+        let (then, before, disks_before) = self.before.replace((at, now, disks.clone()))?;
+        let changes = disks.iter().filter_map(|(name, now)| {
+            let before = disks_before.get(name)?;
+            Some((now.0.saturating_sub(before.0), now.1.saturating_sub(before.1)))
+        });
+        let (busy_ms, bytes) = changes.max().unwrap_or_default();
+        let io_milli =
+            busy_ms.saturating_mul(1000).checked_div(millis(at.saturating_since(then)))?;
+        self.disk_bytes = bytes;
         let (total, available) = memory(&read("/proc/meminfo")?)?;
         let busy = now.busy.saturating_sub(before.busy).saturating_mul(now.cpus * 1000);
         let cpu_milli = busy.checked_div(now.total.saturating_sub(before.total))?;
         Some(Sample {
             at,
-            capacity: Resources { cpu_milli: now.cpus * 1000, memory: total },
-            used: Resources { cpu_milli, memory: total.saturating_sub(available) },
+            capacity: Utilization { cpu_milli: now.cpus * 1000, memory: total, io_milli: 1000 },
+            used: Utilization {
+                cpu_milli,
+                memory: total.saturating_sub(available),
+                io_milli: io_milli.min(1000),
+            },
             cpu_stall: read("/proc/pressure/cpu").and_then(|it| stall(&it, "some")),
             memory_stall: read("/proc/pressure/memory").and_then(|it| stall(&it, "full")),
+            io_stall: read("/proc/pressure/io").and_then(|it| stall(&it, "full")),
             ..Sample::default()
         })
     }
 }
 
-fn ticks(stat: &str) -> Option<Ticks> {
-    // User, nice, system, idle, iowait, irq, softirq, steal. The guests' time is part of the first two.
-    let fields = stat.lines().next()?.strip_prefix("cpu ")?.split_whitespace().take(8);
-    let fields: Vec<u64> = fields.map(|it| it.parse().ok()).collect::<Option<_>>()?;
-    let (total, idle) = (fields.iter().sum::<u64>(), fields.get(3..5)?.iter().sum::<u64>());
-    let cpus = stat.lines().skip(1).filter(|it| it.starts_with("cpu")).count();
-    Some(Ticks { cpus: u64::try_from(cpus).ok()?, busy: total - idle, total })
+/// Counts only the CPUs that this process may run on.
+fn ticks(stat: &str, is_allowed: impl Fn(usize) -> bool) -> Option<Ticks> {
+    let mut sum = Ticks { cpus: 0, busy: 0, total: 0 };
+    for (cpu, fields) in stat.lines().filter_map(|it| it.strip_prefix("cpu")?.split_once(' ')) {
+        if cpu.parse().is_ok_and(&is_allowed) {
+            // User, nice, system, idle, iowait, irq, softirq, steal. The guests' time is part of the first two.
+            let fields = fields.split_whitespace().take(8).map(|it| it.parse().ok());
+            let fields: Vec<u64> = fields.collect::<Option<_>>()?;
+            let (total, idle) = (fields.iter().sum::<u64>(), fields.get(3..5)?.iter().sum::<u64>());
+            sum = Ticks {
+                cpus: sum.cpus + 1,
+                busy: sum.busy + total - idle,
+                total: sum.total + total,
+            };
+        }
+    }
+    Some(sum)
+}
+
+/// Leaves out the devices that are backed by a file or by memory.
+fn disks(stats: &str) -> Disks {
+    let disk = |line: &str| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let (name, number) = (*fields.get(2)?, |at: usize| fields.get(at)?.parse::<u64>().ok());
+        let is_virtual = ["loop", "ram", "zram"].iter().any(|it| name.starts_with(it));
+        let bytes = number(5)?.saturating_add(number(9)?).saturating_mul(512);
+        (!is_virtual).then_some((name.to_owned(), (number(12)?, bytes)))
+    };
+    stats.lines().filter_map(disk).collect()
+}
+
+/// The bytes that each of these processes and its descendants have read from disks and written to them. Blocks.
+pub(crate) fn disk_bytes(roots: &[u32]) -> Vec<u64> {
+    let mut children: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    for pid in entries.filter_map(|it| it.file_name().to_str()?.parse::<u32>().ok()) {
+        if let Some(parent) = read(&format!("/proc/{pid}/stat")).and_then(|it| parent(&it)) {
+            children.entry(parent).or_default().push(pid);
+        }
+    }
+    let of_tree = |root: &u32| {
+        let (mut left, mut sum) = (vec![*root], 0_u64);
+        while let Some(pid) = left.pop() {
+            left.extend(children.remove(&pid).unwrap_or_default());
+            // It includes the children that the process has waited for.
+            sum = sum
+                .saturating_add(read(&format!("/proc/{pid}/io")).map_or(0, |it| transferred(&it)));
+        }
+        sum
+    };
+    roots.iter().map(of_tree).collect()
+}
+
+fn parent(stat: &str) -> Option<u32> {
+    stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
+}
+
+fn transferred(io: &str) -> u64 {
+    let pairs = io.lines().filter_map(|it| it.split_once(": "));
+    let counts = pairs.filter(|(name, _)| matches!(*name, "read_bytes" | "write_bytes"));
+    counts.filter_map(|(_, it)| it.parse().ok()).fold(0, u64::saturating_add)
 }
 
 /// The average of the last minute, in whole per cent.
@@ -61,11 +139,23 @@ mod tests {
 
     #[test]
     fn counters_and_stalls_are_read() {
-        let stat = "cpu  10 1 5 80 4 0 0 2 7 0\ncpu0 1\ncpu1 1\nintr 9\n";
-        assert_eq!(ticks(stat), Some(Ticks { cpus: 2, busy: 18, total: 102 }));
+        let stat =
+            "cpu  11 1 5 89 4 0 0 2 7 0\ncpu0 10 1 5 80 4 0 0 2 7 0\ncpu1 1 0 0 9 0\nintr 9\n";
+        assert_eq!(ticks(stat, |_| true), Some(Ticks { cpus: 2, busy: 19, total: 112 }));
+        assert_eq!(ticks(stat, |cpu| cpu == 1), Some(Ticks { cpus: 1, busy: 1, total: 10 }));
         let pressure =
             "some avg10=9.00 avg60=31.70 avg300=1.00 total=5\nfull avg10=0.00 avg60=2.10\n";
         assert_eq!((stall(pressure, "some"), stall(pressure, "full")), (Some(31), Some(2)));
-        assert_eq!((ticks("cpu  1 2"), stall("some avg60=x", "some")), (None, None));
+        assert_eq!((ticks("cpu0 1 2", |_| true), stall("some avg60=x", "some")), (None, None));
+    }
+
+    #[test]
+    fn disks_and_processes_are_read() {
+        let stats =
+            "7 0 loop0 1 0 8 1 1 0 8 1 0 9 9\n254 0 vda 1 0 2 1 1 0 6 1 0 70 9 0 0\n8 0 sda 1\n";
+        assert_eq!(disks(stats), [("vda".to_owned(), (70, 4096))].into());
+        assert_eq!(parent("12 (a) b (c)) S 7 12 12"), Some(7));
+        let io = "rchar: 9\nread_bytes: 10\nwrite_bytes: 20\ncancelled_write_bytes: 5\n";
+        assert_eq!(transferred(io), 30);
     }
 }

@@ -137,6 +137,7 @@ pub(crate) fn combined<'a>(all: impl IntoIterator<Item = &'a PlacementRules>) ->
         sum.prefer.extend_from_slice(&rules.prefer);
         sum.near.extend_from_slice(&rules.near);
         sum.apart.extend_from_slice(&rules.apart);
+        sum.region_of.extend_from_slice(&rules.region_of);
         sum.spread.extend_from_slice(&rules.spread);
         sum.max_per_node = sum.max_per_node.into_iter().chain(rules.max_per_node).min();
         sum.rebalance = sum.rebalance.into_iter().chain(rules.rebalance).min();

@@ -155,8 +155,21 @@ impl Cluster {
         let mut free: BTreeSet<usize> = (0..self.units.len()).collect();
         free.retain(|it| is_free(&self.units[*it]) && is_up(&self.units[*it]));
         let mut moves = Vec::new();
-        for index in free.clone() {
-            if let Some((to, reason)) = self.better_node(&self.units[index]) {
+        let follows =
+            |cluster: &Self, index: usize| !cluster.units[index].rules.region_of.is_empty();
+        let mut order: Vec<usize> = free.iter().copied().collect();
+        order.sort_by_key(|it| follows(self, *it));
+        let mut has_left = BTreeSet::new();
+        for index in order {
+            let unit = &self.units[index];
+            // Its preference still names the region that the other is leaving.
+            if unit.rules.region_of.iter().any(|it| has_left.contains(it)) {
+                continue;
+            }
+            if let Some((to, reason)) = self.better_node(unit) {
+                if !follows(self, index) {
+                    has_left.insert(unit.set.as_ref().unwrap_or(&unit.name).clone());
+                }
                 free.remove(&index);
                 moves.push(self.relocate(index, to, reason));
             }

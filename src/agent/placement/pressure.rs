@@ -1,4 +1,4 @@
-//! Decides whether a node is under lasting CPU or memory pressure, which move would relieve it, and
+//! Decides whether a node is under lasting CPU, memory or I/O pressure, which move would relieve it, and
 //! whether it accepts such a move from another node. Pure; a node's time is that of its latest sample.
 //!
 //! There is no leader: the source offers a move, and the target judges it by its own samples.
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use flocker_base::{BootTime, StoreId, VolumeId, WallTime};
-use flocker_gossip::model::{LastMove, Resources};
+use flocker_gossip::model::LastMove;
 use serde::{Deserialize, Serialize};
 
 use super::eligibility::{Host, Role, eligible, score};
@@ -15,7 +15,7 @@ use super::moves::{Cluster, Unit};
 
 const MINUTE: Duration = Duration::from_secs(60);
 /// Pressure counts once it has lasted this long.
-const LASTING: Duration = MINUTE.saturating_mul(3);
+pub(crate) const LASTING: Duration = MINUTE.saturating_mul(3);
 /// Peaks are those of this span.
 const WINDOW: Duration = MINUTE.saturating_mul(15);
 /// A node accepts nothing for this long after its agent starts.
@@ -23,7 +23,7 @@ const WARM_UP: Duration = MINUTE.saturating_mul(5);
 /// A node takes part in no move for this long after one.
 const SETTLE: Duration = MINUTE.saturating_mul(2);
 /// An accepted move whose end is not reported is forgotten after this long.
-const MOVE_TIMEOUT: Duration = MINUTE.saturating_mul(30);
+pub(crate) const MOVE_TIMEOUT: Duration = MINUTE.saturating_mul(30);
 const HOUR: Duration = MINUTE.saturating_mul(60);
 /// Counts the moves from a node and those to it.
 const MAX_MOVES_PER_HOUR: usize = 6;
@@ -32,35 +32,68 @@ const MIN_REST_MINUTES: u32 = 60;
 /// The longest rest, and the one after a move by hand.
 pub(crate) const MAX_REST_MINUTES: u32 = 24 * 60;
 
+/// An amount of each resource.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Utilization {
+    /// Thousandths of a CPU.
+    pub cpu_milli: u64,
+    /// Bytes of memory.
+    pub memory: u64,
+    /// Thousandths of the time for which a disk is busy.
+    pub io_milli: u64,
+}
+
+impl Utilization {
+    fn zip(self, other: Self, combine: fn(u64, u64) -> u64) -> Self {
+        Self {
+            cpu_milli: combine(self.cpu_milli, other.cpu_milli),
+            memory: combine(self.memory, other.memory),
+            io_milli: combine(self.io_milli, other.io_milli),
+        }
+    }
+
+    pub(crate) fn plus(self, other: Self) -> Self {
+        self.zip(other, u64::saturating_add)
+    }
+
+    fn minus(self, other: Self) -> Self {
+        self.zip(other, u64::saturating_sub)
+    }
+}
+
 /// What a node can be short of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Resource {
     Cpu,
     Memory,
+    Io,
 }
 
 impl Resource {
-    const ALL: [Self; 2] = [Self::Memory, Self::Cpu];
+    const ALL: [Self; 3] = [Self::Memory, Self::Cpu, Self::Io];
 
     const fn name(self) -> &'static str {
         match self {
             Self::Cpu => "CPU",
             Self::Memory => "memory",
+            Self::Io => "I/O",
         }
     }
 
     /// The share that a target may use after a move, in per cent.
     const fn limit(self) -> u64 {
         match self {
-            Self::Cpu => 70,
+            Self::Cpu | Self::Io => 70,
             Self::Memory => 80,
         }
     }
 
-    fn percent(self, used: Resources, capacity: Resources) -> u64 {
+    fn percent(self, used: Utilization, capacity: Utilization) -> u64 {
         let (used, capacity) = match self {
             Self::Cpu => (used.cpu_milli, capacity.cpu_milli),
             Self::Memory => (used.memory, capacity.memory),
+            Self::Io => (used.io_milli, 1000),
         };
         used.saturating_mul(100).div_ceil(capacity.max(1))
     }
@@ -70,14 +103,16 @@ impl Resource {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sample {
     pub(crate) at: BootTime,
-    pub(crate) capacity: Resources,
-    pub(crate) used: Resources,
+    pub(crate) capacity: Utilization,
+    pub(crate) used: Utilization,
     /// The share of the last minute in which some task waited for a CPU, in per cent, if the kernel says.
     pub(crate) cpu_stall: Option<u64>,
     /// The same for all tasks waiting for memory.
     pub(crate) memory_stall: Option<u64>,
+    /// The same for all tasks waiting for a disk.
+    pub(crate) io_stall: Option<u64>,
     /// What the services of each volume use. Needed only while [`Monitor::wants_details`].
-    pub(crate) volumes: BTreeMap<VolumeId, Resources>,
+    pub(crate) volumes: BTreeMap<VolumeId, Utilization>,
 }
 
 impl Sample {
@@ -89,6 +124,7 @@ impl Sample {
         match (resource, self.cpu_stall) {
             (Resource::Cpu, Some(stall)) => is_busy && stall > 20 / divisor,
             (Resource::Cpu, None) => used > if is_hot { 75 } else { 85 },
+            (Resource::Io, _) => is_busy && self.io_stall.is_some_and(|it| it > 10 / divisor),
             (Resource::Memory, _) => {
                 let stalls = self.memory_stall.is_some_and(|it| it > 2 / divisor);
                 (is_busy && stalls) || used > if is_hot { 85 } else { 90 }
@@ -101,17 +137,17 @@ impl Sample {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Headroom {
     /// Its CPUs and memory.
-    pub capacity: Resources,
+    pub capacity: Utilization,
     /// Its highest recent use.
-    pub peak: Resources,
+    pub peak: Utilization,
 }
 
 impl Headroom {
-    fn after(self, resource: Resource, demand: Resources) -> u64 {
+    fn after(self, resource: Resource, demand: Utilization) -> u64 {
         resource.percent(self.peak.plus(demand), self.capacity)
     }
 
-    fn fits(self, demand: Resources) -> bool {
+    fn fits(self, demand: Utilization) -> bool {
         Resource::ALL.into_iter().all(|it| self.after(it, demand) <= it.limit())
     }
 }
@@ -122,7 +158,7 @@ pub(crate) struct Offer {
     pub(crate) unit: usize,
     pub(crate) to: StoreId,
     /// What the unit is expected to use at its peak.
-    pub(crate) demand: Resources,
+    pub(crate) demand: Utilization,
     pub(crate) reason: String,
 }
 
@@ -136,11 +172,11 @@ pub(crate) struct Monitor {
     busy_until: BootTime,
     moves: VecDeque<BootTime>,
     /// The peak that the last accepted move is expected to cause, and until when that counts.
-    expected: (Resources, BootTime),
+    expected: (Utilization, BootTime),
 }
 
-fn highest(all: impl Iterator<Item = Resources>) -> Resources {
-    all.fold(Resources::default(), |a, b| a.plus(b.minus(a)))
+fn highest(all: impl Iterator<Item = Utilization>) -> Utilization {
+    all.fold(Utilization::default(), |a, b| a.zip(b, u64::max))
 }
 
 impl Monitor {
@@ -177,7 +213,11 @@ impl Monitor {
     /// The pressure in figures, while the node is hot.
     pub(crate) fn describe(&self) -> Option<String> {
         let ((resource, _), sample) = (self.over.filter(|_| self.is_hot())?, self.samples.back()?);
-        let stall = if resource == Resource::Cpu { sample.cpu_stall } else { sample.memory_stall };
+        let stall = match resource {
+            Resource::Cpu => sample.cpu_stall,
+            Resource::Memory => sample.memory_stall,
+            Resource::Io => sample.io_stall,
+        };
         let stall = stall.map(|it| format!(", stalled {it}% of the time")).unwrap_or_default();
         let used = resource.percent(sample.used, sample.capacity);
         Some(format!("{} pressure ({used}% used{stall})", resource.name()))
@@ -204,11 +244,13 @@ impl Monitor {
     }
 
     /// Accepts a move and reserves room for it. No other is accepted until after [`Self::finish`].
-    pub(crate) fn accept(&mut self, demand: Resources) -> Result<(), String> {
+    pub(crate) fn accept(&mut self, demand: Utilization) -> Result<(), String> {
         let room = self.headroom()?;
         if !room.fits(demand) {
-            let [memory, cpu] = Resource::ALL.map(|it| room.after(it, demand));
-            return Err(format!("it would use {cpu}% of its CPUs and {memory}% of its memory"));
+            let [memory, cpu, io] = Resource::ALL.map(|it| room.after(it, demand));
+            return Err(format!(
+                "it would use {cpu}% of its CPUs, {memory}% of its memory and {io}% of its disk's time"
+            ));
         }
         self.expected = (room.peak.plus(demand), self.now() + MOVE_TIMEOUT);
         self.begin();
@@ -228,10 +270,10 @@ impl Monitor {
     }
 
     /// A unit's peak. Its CPU use is scaled up by the stalls, since it takes more once it can.
-    fn demand(&self, volume: VolumeId) -> Resources {
+    fn demand(&self, volume: VolumeId) -> Utilization {
         highest(self.samples.iter().filter_map(|sample| {
             let (used, scale) = (sample.volumes.get(&volume)?, 100 + sample.cpu_stall.unwrap_or(0));
-            Some(Resources { cpu_milli: used.cpu_milli.saturating_mul(scale) / 100, ..*used })
+            Some(Utilization { cpu_milli: used.cpu_milli.saturating_mul(scale) / 100, ..*used })
         }))
     }
 
@@ -291,13 +333,13 @@ impl Monitor {
 }
 
 fn no_offer(units: usize, peers: usize) -> String {
-    let [memory, cpu] = Resource::ALL.map(Resource::limit);
+    let [memory, cpu, io] = Resource::ALL.map(Resource::limit);
     match (units, peers) {
         (0, _) => "none of its services with a volume can move now".to_owned(),
         (_, 0) => "no node in its region can accept a move now".to_owned(),
         _ => format!(
             "no move of its {units} service(s) lowers the load by a tenth and leaves an eligible node \
-             within {cpu}% of its CPUs and {memory}% of its memory"
+             within {cpu}% of its CPUs, {memory}% of its memory and {io}% of its disk's time"
         ),
     }
 }

@@ -78,6 +78,8 @@ pub(crate) struct Limits {
     marks: BTreeMap<StoreId, Availability>,
     /// How many preferences each node misses, if any.
     unmet: BTreeMap<StoreId, usize>,
+    /// The node that gets the next replica, if it can.
+    favoured: Option<StoreId>,
 }
 
 impl Limits {
@@ -92,6 +94,12 @@ impl Limits {
             limits.unmet.extend(Some((store, host.unmet(&needs.rules))).filter(|it| it.1 > 0));
         }
         limits
+    }
+
+    /// Has the replica on `from` replaced by one on `to`.
+    pub(crate) fn replace(&mut self, from: StoreId, to: StoreId) {
+        self.leaving.insert(from);
+        self.favoured = Some(to);
     }
 }
 
@@ -282,7 +290,8 @@ impl Mesh {
             .filter(|n| !n.witness && Some(&n.storage) == storage)
             .filter(|n| !volume.replicas.contains(&n.store) && !limits.closed.contains(&n.store))
             .min_by_key(|n| {
-                (in_region(n), in_zone(n, &holders), limits.unmet.get(&n.store), n.load, n.store)
+                let place = (limits.favoured != Some(n.store), in_region(n), in_zone(n, &holders));
+                (place, limits.unmet.get(&n.store), n.load, n.store)
             })
             .map(|n| n.store)
     }

@@ -1,10 +1,10 @@
 //! The messages of drains and of rebalancing under pressure.
 
 use flocker_base::Name;
-use flocker_gossip::model::{Availability, Resources};
+use flocker_gossip::model::Availability;
 use serde::{Deserialize, Serialize};
 
-pub use crate::agent::placement::pressure::Headroom;
+pub use crate::agent::placement::pressure::{Headroom, Utilization};
 
 /// Each is answered with a [`BalanceReport`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,7 +12,7 @@ pub enum BalanceRequest {
     /// Changes nothing.
     Report,
     /// Accept a service that uses this much.
-    Accept(Resources),
+    Accept(Utilization),
     /// The move that you accepted has ended.
     Finished,
 }

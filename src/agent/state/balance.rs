@@ -22,6 +22,18 @@ pub(crate) struct BalanceState {
     pub(crate) accepted_from: Option<StoreId>,
     /// The latest decision about this node's pressure.
     pub(crate) advice: Option<String>,
+    /// The nodes whose disks are nearly full, and from when this node may act on that.
+    pub(crate) full_disks: BTreeMap<StoreId, BootTime>,
+    pub(crate) replacement: Option<Replacement>,
+}
+
+/// A replica of one of this node's volumes that is moving off a nearly full disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Replacement {
+    pub(crate) volume: VolumeId,
+    pub(crate) from: StoreId,
+    pub(crate) to: StoreId,
+    pub(crate) began: BootTime,
 }
 
 /// Why a volume that should move has not.

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, Epoch, StoreId, VolumeId};
 use flocker_gossip::lease::{Stamp, exceeds_lag_limit};
 use flocker_gossip::model::{Failover, Placement, PlacementRules, PlacementState, VolumeSpec};
@@ -18,6 +19,7 @@ use crate::agent::context::placement::{attributes, volume_rules};
 use crate::agent::context::takeover::peer_can_take_over;
 use crate::agent::placement::eligibility::Host;
 use crate::agent::placement::repair::{Due, Kept, Limits, Mesh, Repair};
+use crate::agent::state::balance::Replacement;
 use crate::agent::takeover::{Freshness, Occasion};
 
 /// Time between two looks at the mesh. Its nodes are gone through for each volume.
@@ -34,6 +36,7 @@ pub(crate) struct RepairPlanner {
     mesh: Option<Mesh>,
     /// The labels and marks of its nodes, and a count of their changes.
     hosts: (Vec<Host>, u64),
+    replacement: Option<Replacement>,
     next: BootTime,
     wanted: HashMap<VolumeId, (Repair, BootTime)>,
     /// What each volume was as it should be with: as long as all of it is the same, so is the answer.
@@ -67,7 +70,9 @@ impl RepairPlanner {
         let (view, nodes) = (cx.map_view(), nodes(cx));
         let hosts: Vec<Host> =
             nodes.iter().filter_map(|it| attributes(cx, &view, it.candidate.store)).collect();
-        let is_relabelled = hosts != self.hosts.0;
+        let replacement = locked(&cx.balance).replacement;
+        let is_relabelled = hosts != self.hosts.0 || replacement != self.replacement;
+        self.replacement = replacement;
         self.hosts = (hosts, self.hosts.1 + u64::from(is_relabelled));
         let mesh = Mesh::new(nodes, self.replace_after);
         let changed =
@@ -129,7 +134,11 @@ impl RepairPlanner {
             bytes,
         };
         let now = cx.now();
-        match mesh.next_change(&kept, &Limits::new(&self.hosts.0, seen.rules.clone())) {
+        let mut limits = Limits::new(&self.hosts.0, seen.rules.clone());
+        if let Some(replacement) = self.replacement.filter(|it| it.volume == spec.id) {
+            limits.replace(replacement.from, replacement.to);
+        }
+        match mesh.next_change(&kept, &limits) {
             None => {
                 self.wanted.remove(&spec.id);
                 let wanted = usize::from(seen.wanted.0) + usize::from(seen.wanted.1) + 1;

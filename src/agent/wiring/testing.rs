@@ -91,7 +91,7 @@ pub(crate) async fn eventually<T>(what: &str, mut probe: impl AsyncFnMut() -> Op
     found.unwrap_or_else(|_elapsed| panic!("timed out waiting until {what}"))
 }
 
-/// Nodes `node-1`, `node-2` and so on, in one region. Dropping it ends their tasks.
+/// Nodes `node-1`, `node-2` and so on. Dropping it ends their tasks.
 pub(crate) struct TestCluster {
     pub(crate) nodes: Vec<TestNode>,
     pub(crate) net: MemoryNet,
@@ -131,13 +131,14 @@ impl TestCluster {
 
     /// Starts the nodes without their reconcile loops, so that a test can run steps itself.
     pub(crate) async fn without_controllers(size: u8) -> Self {
-        Self::create(size, false).await
+        Self::create(&vec!["test"; size.into()], false).await
     }
 
-    async fn create(size: u8, docker: bool) -> Self {
+    async fn create(regions: &[&str], docker: bool) -> Self {
         let id = ClusterId::from_bytes([1; 16]);
         let authority = Authority::generate(id, SystemClock.wall()).expect("an authority");
-        let disks: Vec<Disk> = (1..=size).map(|n| Disk::create(n, id, &authority)).collect();
+        let disks: Vec<Disk> =
+            (1..).zip(regions).map(|it| Disk::create(it, id, &authority)).collect();
         let nodes =
             disks.iter().map(|disk| (disk.store(), Arc::new(disk.member(docker)))).collect();
         let (publisher, members) = watch::channel(Arc::new(View { nodes }));
@@ -338,14 +339,14 @@ struct Disk {
 }
 
 impl Disk {
-    fn create(number: u8, cluster: ClusterId, authority: &Authority) -> Self {
+    fn create((number, region): (u8, &&str), cluster: ClusterId, authority: &Authority) -> Self {
         let (directory, now) = (tempfile::tempdir().expect("a directory"), SystemClock.wall());
         let folder = directory.path().to_owned();
         let db = StateDb::open(&folder.join("state.redb"), now, [number; 10]).expect("opens");
         let store = db.store_id();
         let identity =
             NodeIdentity::found(cluster, store, authority.clone(), now).expect("an identity");
-        let (name, region) = (name(&format!("node-{number}")), name("test"));
+        let (name, region) = (name(&format!("node-{number}")), name(region));
         let map = Map::open(db.open_map().expect("opens"), store, clock()).expect("opens");
         let node = NodeSpec::new(store, name.clone(), region.clone());
         map.edit([Edit::PutNode(node)]).expect("records the node");

@@ -22,6 +22,10 @@ pub use members::{NodeChange, TokenChange};
 
 /// A change that someone wants.
 #[derive(Clone, Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "an edit is applied at once, and never kept in numbers"
+)]
 pub enum Edit {
     /// Creates the volume or changes what differs. A deleted id is refused.
     PutVolume(VolumeSpec),

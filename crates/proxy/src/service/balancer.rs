@@ -1,8 +1,11 @@
 //! The endpoints of one service, and which to try next. A service with a volume has one; a
 //! stateless service can have several. Admission is the gate's decision.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use flocker_base::StoreId;
 
 use crate::routing::table::Place;
 use crate::upstream::pool::Route;
@@ -13,15 +16,25 @@ pub(crate) struct Balancer {
     routes: Vec<Arc<Route>>,
     /// Whether any of them serves as well as another.
     shared: bool,
+    /// The nodes whose instances get a request only after all others were tried.
+    distant: HashSet<StoreId>,
     /// Requests so far: those of this node's own clients, and those that peers sent on.
     turns: [AtomicUsize; 2],
 }
 
 impl Balancer {
     /// Nothing if there is no place.
-    pub(crate) fn new(routes: Vec<Arc<Route>>, shared: bool) -> Option<Arc<Self>> {
+    pub(crate) fn new(
+        routes: Vec<Arc<Route>>,
+        shared: bool,
+        distant: HashSet<StoreId>,
+    ) -> Option<Arc<Self>> {
         let turns = [AtomicUsize::new(0), AtomicUsize::new(0)];
-        (!routes.is_empty()).then(|| Arc::new(Self { routes, shared, turns }))
+        (!routes.is_empty()).then(|| Arc::new(Self { routes, shared, distant, turns }))
+    }
+
+    pub(crate) const fn distant(&self) -> &HashSet<StoreId> {
+        &self.distant
     }
 
     /// All of them; a place that is to have two requests of each round is there twice.
@@ -52,8 +65,13 @@ impl Balancer {
     /// instances on this node alone: the peer has counted them as such.
     pub(crate) fn next(&self, from_peer: bool, tried: &[Place]) -> Option<&Arc<Route>> {
         let here_only = from_peer && self.shared;
-        let fits =
-            |route: &&Arc<Route>| (!here_only || is_here(route)) && !tried.contains(&route.place());
+        let is_left =
+            |route: &Route| (!here_only || is_here(route)) && !tried.contains(&route.place());
+        let is_near =
+            |route: &Route| route.place().node().is_none_or(|it| !self.distant.contains(&it));
+        let near_only =
+            !self.distant.is_empty() && self.routes.iter().any(|it| is_left(it) && is_near(it));
+        let fits = |route: &&Arc<Route>| is_left(route) && (!near_only || is_near(route));
         let count = self.routes.iter().filter(fits).count();
         let turn =
             if count > 1 { self.turns[usize::from(here_only)].fetch_add(1, Relaxed) } else { 0 };
@@ -63,7 +81,7 @@ impl Balancer {
 
 impl PartialEq for Balancer {
     fn eq(&self, other: &Self) -> bool {
-        self.routes == other.routes && self.shared == other.shared
+        self.routes == other.routes && self.shared == other.shared && self.distant == other.distant
     }
 }
 
@@ -73,7 +91,7 @@ fn is_here(route: &Route) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use flocker_base::{Epoch, StoreId};
+    use flocker_base::Epoch;
 
     use super::*;
     use crate::upstream::pool::tests::route;
@@ -87,7 +105,19 @@ mod tests {
     }
 
     fn places(all: &[Place], shared: bool) -> Arc<Balancer> {
-        Balancer::new(all.iter().map(|place| route(*place)).collect(), shared).expect("some")
+        Balancer::new(all.iter().map(|place| route(*place)).collect(), shared, HashSet::new())
+            .expect("some")
+    }
+
+    #[test]
+    fn a_distant_instance_is_used_only_when_no_near_one_is_left() {
+        let routes = [there(3), here(1), there(2)].map(route).into();
+        let places =
+            Balancer::new(routes, true, HashSet::from_iter(there(3).node())).expect("some");
+        let next = |tried: &[Place]| places.next(false, tried).expect("one").place();
+        assert_eq!([(); 4].map(|()| next(&[])), [here(1), there(2), here(1), there(2)]);
+        assert_eq!(next(&[here(1)]), there(2));
+        assert_eq!(next(&[here(1), there(2)]), there(3));
     }
 
     #[test]

@@ -4,7 +4,9 @@ use flocker_base::BootTime;
 use flocker_base::sync::locked;
 
 use super::*;
-use crate::agent::placement::pressure::Sample;
+use crate::agent::migration::shedding;
+use crate::agent::placement::pressure::{Sample, Utilization};
+use crate::agent::placement::shedding::Disk;
 use crate::agent::wiring::testing::{TestCluster, eventually, name};
 use crate::api::{MarkRequest, NodeLabel, NodeOperations as _, Operations as _};
 
@@ -139,13 +141,13 @@ async fn a_node_under_pressure_advises_a_move_and_in_auto_mode_makes_it() {
     cluster.up(&file("{}")).await;
     let volume = cluster.nodes[0].volume("data").id;
     let hot = cluster.master_of(volume).await;
-    let cpu = |cpu_milli| Resources { cpu_milli, memory: 1 };
+    let cpu = |cpu_milli| Utilization { cpu_milli, memory: 1, io_milli: 0 };
     for (node, minute) in
         cluster.nodes.iter().flat_map(|it| (0..=5).map(move |minute| (it, minute)))
     {
         locked(&node.cx.balance).monitor.observe(Sample {
             at: BootTime::from_millis(minute * 60_000),
-            capacity: Resources { cpu_milli: 4000, memory: 100 },
+            capacity: Utilization { cpu_milli: 4000, memory: 100, io_milli: 1000 },
             used: cpu(if node.cx.me == hot.cx.me { 4000 } else { 400 }),
             volumes: [(volume, cpu(2000))].into(),
             ..Sample::default()
@@ -209,4 +211,68 @@ volumes: {{a: , db: , z: }}
     let target = |service| plan.moves.iter().find(|it| it.name == name(service)).map(|it| &it.to);
     assert_eq!(target("a"), Some(&other));
     assert!(target("z").is_some_and(|it| *it != other), "{plan:?}");
+}
+
+#[tokio::test]
+async fn a_project_stays_in_one_region_and_its_instances_follow_its_data() {
+    let cluster = TestCluster::in_regions(&["eu", "us", "us", "ap"]).await;
+    let volume = "{x-flocker: {replicas: 0, remote-replicas: 1}}";
+    cluster
+        .up(&format!(
+            "services:
+  a: {{image: db, volumes: ['a:/data']}}
+  db: {{image: db, volumes: ['db:/data'], deploy: {{placement: {{x-flocker: {{prefer: [node.region == ap]}}}}}}}}
+  web: {{image: web, expose: [1]}}
+volumes: {{a: {volume}, db: {volume}}}
+"
+        ))
+        .await;
+    for service in ["a", "db", "web"] {
+        until_on(&cluster, service, "node-4").await;
+    }
+    cluster.master_of(cluster.nodes[0].volume("db").id).await;
+    let request = MoveRequest { service: name("db"), to: Destination::Node(name("node-1")) };
+    cluster.nodes[0].api.move_service(request, mpsc::channel(1).0).await.expect("moves");
+    until_on(&cluster, "web", "node-1").await;
+    cluster.converge().await;
+    let plan = ask(&cluster, PlacementRequest::Rebalance { dry_run: true }).await.expect("a plan");
+    let target = |service| plan.moves.iter().find(|it| it.name == name(service)).map(|it| &it.to);
+    assert_eq!((target("db"), target("a")), (Some(&name("node-4")), None), "{plan:?}");
+}
+
+#[tokio::test]
+async fn a_replica_leaves_a_disk_that_stays_nearly_full() {
+    let cluster = TestCluster::with_containers(3).await;
+    cluster.up(&file("{}")).await;
+    let volume = cluster.nodes[0].volume("data").id;
+    let master = cluster.master_of(volume).await;
+    let (cx, replicas) = (&master.cx, || master.cx.placement(volume).expect("placed").replicas);
+    master.write(volume, "file", "data");
+    let snapshot = crate::api::VolumeRequest::Snapshot { volume: name("data") };
+    master.api.volume(snapshot, mpsc::channel(1).0).await.expect("a snapshot");
+    let full = *replicas().iter().find(|it| **it != cx.me).expect("a replica");
+    let disk = |node| {
+        if node == full {
+            Disk { bytes: 1, percent: 90 }
+        } else {
+            Disk { bytes: 1 << 40, percent: 10 }
+        }
+    };
+    let disks = cluster.nodes.iter().map(|it| (it.cx.me, disk(it.cx.me))).collect();
+    let at = |minute: u64| BootTime::from_millis(minute * 60_000);
+    for (node, minute) in cluster.nodes.iter().flat_map(|it| [(it, 0), (it, 5)]) {
+        locked(&node.cx.balance).monitor.observe(Sample { at: at(minute), ..Sample::default() });
+    }
+    let has_begun = async |minute| {
+        shedding::step(cx, &disks, at(minute)).await;
+        locked(&cx.balance).replacement.is_some()
+    };
+    assert!(!has_begun(0).await && !has_begun(3).await, "the mode is advise");
+    relief::enable(cx);
+    assert!(has_begun(63).await);
+    eventually("the replica is replaced", async || {
+        (replicas().len() == 2 && !replicas().contains(&full)).then_some(())
+    })
+    .await;
+    assert!(!has_begun(64).await);
 }

@@ -73,7 +73,9 @@ impl<'a> Resolver<'a> {
                 Usage::Unowned if self.request.adopt.unwrap_or(name == *key) => true,
                 _ => continue,
             };
-            let warning = (name != *key).then(|| match usage(key) {
+            // A clone is expected to have names of its own.
+            let is_news = name != *key && self.request.clone_from.is_none();
+            let warning = is_news.then(|| match usage(key) {
                 Usage::Owned(other) => format!(
                     "{kind} {key} is named {name}, because project {other} has its own {key}; to \
                      update that project instead, deploy with -p {other}"

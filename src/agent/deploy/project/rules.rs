@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use flocker_base::Name;
-use flocker_gossip::model::{PlacementRules, ProjectSpec};
+use flocker_gossip::model::{MAX_RULES, PlacementRules, ProjectSpec};
 
 use super::bad;
 use crate::api::ApiError;
-use crate::manifest::Deployment;
 use crate::manifest::project::Project;
+use crate::manifest::{Deployment, ServiceDraft};
 
 /// The rules of each service that has any. `deployment` has the names of the cluster.
 pub(crate) fn rules(
@@ -41,4 +41,27 @@ pub(crate) fn rules(
         all.extend(record.services.get(key).map(|name| (name.clone(), rules)));
     }
     Ok(all)
+}
+
+/// Has the services without a preference of their own prefer the region of those with volumes. If some of these
+/// have a preference, only they count.
+pub(crate) fn prefer_one_region(all: &mut BTreeMap<Name, PlacementRules>, deployment: &Deployment) {
+    let chooses = |service: &ServiceDraft| {
+        let options = service.engine.options();
+        let has_rules = all.get(&service.name).is_some_and(|it| {
+            [it.constraints.len(), it.prefer.len(), it.near.len(), it.spread.len()] != [0; 4]
+        });
+        has_rules || options.pinned || options.global
+    };
+    let (choosing, following): (Vec<_>, Vec<_>) =
+        deployment.services.iter().partition(|it| chooses(it));
+    let leading =
+        if choosing.iter().any(|it| it.volume.is_some()) { &choosing } else { &following };
+    let stateful = leading.iter().filter(|it| it.volume.is_some());
+    let anchors: Vec<Name> = stateful.take(MAX_RULES).map(|it| it.name.clone()).collect();
+    for service in following {
+        if anchors.iter().any(|it| *it != service.name) {
+            all.entry(service.name.clone()).or_default().region_of.clone_from(&anchors);
+        }
+    }
 }

@@ -9,7 +9,7 @@ use crate::agent::placement::eligibility::tests::{GIB, host, store};
 use crate::agent::placement::moves::tests::unit;
 
 const STEP_SECONDS: u64 = 30;
-const CAPACITY: Resources = Resources { cpu_milli: 4000, memory: 8 * GIB };
+const CAPACITY: Utilization = Utilization { cpu_milli: 4000, memory: 8 * GIB, io_milli: 1000 };
 /// As in the agent, a source asks only some nodes.
 const ASKED: usize = 8;
 
@@ -25,7 +25,7 @@ struct World {
     cluster: Cluster,
     monitors: Vec<Monitor>,
     /// What each service would use of an idle node, before noise.
-    demand: Vec<Resources>,
+    demand: Vec<Utilization>,
     last: Vec<Option<LastMove>>,
     /// Each node's headroom as others know it. With `faults`, it can be many minutes old.
     told: Vec<Option<Headroom>>,
@@ -51,7 +51,7 @@ impl World {
         Self {
             cluster: Cluster { hosts: (0..nodes).map(|it| host(it, "eu")).collect(), units },
             monitors: vec![Monitor::default(); count],
-            demand: vec![Resources { cpu_milli, memory: GIB / 8 }; all],
+            demand: vec![Utilization { cpu_milli, memory: GIB / 8, io_milli: 10 }; all],
             last: vec![None; all],
             told: vec![None; count],
             side: vec![false; count],
@@ -81,7 +81,7 @@ impl World {
             vec![Sample { at, capacity: CAPACITY, ..Sample::default() }; self.monitors.len()];
         for (unit, demand) in self.cluster.units.iter().zip(&self.demand) {
             let cpu_milli = demand.cpu_milli * self.random.random_range(80..=120) / 100;
-            let (node, used) = (index(unit.master), Resources { cpu_milli, ..*demand });
+            let (node, used) = (index(unit.master), Utilization { cpu_milli, ..*demand });
             samples[node].used = samples[node].used.plus(used);
             if self.monitors[node].wants_details() {
                 samples[node].volumes.insert(unit.volume, used);
@@ -92,6 +92,7 @@ impl World {
             sample.used.cpu_milli = wanted.min(CAPACITY.cpu_milli);
             sample.cpu_stall =
                 Some((wanted * 100 / CAPACITY.cpu_milli).saturating_sub(75).min(100));
+            sample.io_stall = Some(sample.used.io_milli.saturating_sub(750) / 10);
             for used in sample.volumes.values_mut() {
                 used.cpu_milli = used.cpu_milli * sample.used.cpu_milli / wanted;
             }
@@ -214,6 +215,19 @@ fn memory_pressure_moves_the_service_that_ends_it() {
         "{:?}",
         world.moves
     );
+}
+
+#[test]
+fn io_pressure_moves_a_writer_to_a_node_whose_disk_has_time() {
+    let mut world = World::new(1, 3, 9, 50);
+    // The replicas are on node 1, whose disk is half busy.
+    world.demand[1].io_milli = 500;
+    world.run(6);
+    (world.demand[0].io_milli, world.demand[3].io_milli) = (550, 400);
+    world.run(60);
+    assert!(matches!(world.moves[..], [Moved { from: 0, to: 2, .. }]), "{:?}", world.moves);
+    let text = &world.last[world.moves[0].unit].as_ref().expect("it moved").text;
+    assert!(text.starts_with("n0 is under I/O pressure (96% used, stalled 21%"), "{text}");
 }
 
 #[test]

@@ -32,7 +32,12 @@ pub(super) fn fake_docker(socket: &Path) -> impl Future<Output = ()> + use<> {
 impl TestCluster {
     /// Starts nodes that run containers.
     pub(crate) async fn with_containers(size: u8) -> Self {
-        let mut cluster = Self::create(size, true).await.with_controllers();
+        Self::in_regions(&vec!["test"; size.into()]).await
+    }
+
+    /// The same with one node for each of these regions.
+    pub(crate) async fn in_regions(regions: &[&str]) -> Self {
+        let mut cluster = Self::create(regions, true).await.with_controllers();
         let supervisor = Supervisor::new(clock(), BackOff::default()).expect("a supervisor");
         cluster.nodes.iter().for_each(|node| service::spawn(&supervisor, &node.cx));
         for cx in cluster.nodes.iter().map(|node| Arc::clone(&node.cx)) {

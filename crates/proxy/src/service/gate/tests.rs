@@ -19,7 +19,11 @@ fn gate() -> (Arc<Gate>, Arc<ManualClock>) {
 
 fn somewhere(counter: u64) -> Option<Arc<Balancer>> {
     let epoch = Epoch { generation: 1, counter };
-    Balancer::new(vec![route(Place::Local { address: ([127, 0, 0, 1], 1).into(), epoch })], false)
+    Balancer::new(
+        vec![route(Place::Local { address: ([127, 0, 0, 1], 1).into(), epoch })],
+        false,
+        HashSet::new(),
+    )
 }
 
 async fn settle() {

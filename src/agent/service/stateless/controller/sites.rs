@@ -8,7 +8,7 @@ use flocker_gossip::map::MapView;
 use flocker_gossip::model::{Availability, PlacementRules, Resources, ServiceSpec};
 
 use crate::agent::context::Context;
-use crate::agent::context::placement::{host, needs_of, nodes_of, reserve, ruled};
+use crate::agent::context::placement::{host, located, needs_of, reserve, ruled};
 use crate::agent::placement::allocate::Candidate;
 use crate::agent::placement::instances::{self, Site};
 
@@ -19,7 +19,7 @@ pub(super) type Rules = Vec<(ServiceId, PlacementRules, u16, Option<StoreId>)>;
 pub(super) fn rules(view: &MapView) -> Rules {
     let entry = |(service, rules): (&ServiceSpec, &PlacementRules)| {
         let master = service.volume_id().and_then(|it| view.placement(&it)).map(|it| it.holder);
-        let rules = rules.clone().located(|it| nodes_of(view, it));
+        let rules = located(view, rules.clone());
         (service.id, rules, if service.stopped { 0 } else { service.instances }, master)
     };
     ruled(view).map(entry).collect()
