@@ -211,7 +211,12 @@ impl Agent {
             }
         };
         rpc_server.ready(Arc::clone(&cx));
-        if state_dir.founded {
+        // Not only when it was just founded: its first start may have failed.
+        let is_alone =
+            state_dir.known.is_empty() && state_dir.seeds.is_empty() && options.join.is_none();
+        let view = cx.map_view();
+        let is_empty = view.volumes().next().is_none() && view.services().next().is_none();
+        if state_dir.founded || (is_alone && is_empty && view.nodes().all(|it| it.store == cx.me)) {
             migration::relief::enable(&cx);
         }
         let Storage { shown, pool, .. } = storage;

@@ -32,8 +32,8 @@
 //!   owns what.
 
 pub mod config;
-pub mod congestion;
-mod connection;
+mod congestion;
+pub mod connection;
 pub mod endpoint;
 pub mod error;
 pub mod frame;

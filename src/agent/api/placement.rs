@@ -233,12 +233,15 @@ pub(super) fn store(cx: &Context, changes: &[RuleChange]) -> Result<(), ApiError
 
 fn describe(rules: &PlacementRules) -> Vec<String> {
     let Resources { cpu_milli, memory } = rules.reserves;
+    let anchors: Vec<&str> = rules.region_of.iter().map(Name::as_str).collect();
     let lines = rules.constraints.iter().map(|it| format!("requires {it}"));
     lines
         .chain(rules.prefer.iter().map(|it| format!("prefers {it}")))
         .chain(rules.near.iter().map(|it| format!("near {it}")))
         .chain(rules.apart.iter().map(|it| format!("apart from {it}")))
-        .chain((!rules.region_of.is_empty()).then(|| "prefers its project's region".to_owned()))
+        .chain(
+            (!anchors.is_empty()).then(|| format!("prefers the region of {}", anchors.join(", "))),
+        )
         .chain(rules.spread.iter().map(|it| format!("spreads over {it}")))
         .chain(rules.max_per_node.map(|it| format!("at most {it} per node")))
         .chain(

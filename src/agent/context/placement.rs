@@ -39,8 +39,12 @@ pub(crate) fn volume_rules(view: &MapView, volume: VolumeId) -> PlacementRules {
 }
 
 /// See [`PlacementRules::located`].
-pub(crate) fn located(view: &MapView, rules: PlacementRules) -> PlacementRules {
-    rules.located(|it| nodes_of(view, it), |it| Some(view.node(&it)?.region.clone()))
+fn located(view: &MapView, rules: PlacementRules) -> PlacementRules {
+    rules.located(|it| nodes_of(view, it), |it| region_of(view, it))
+}
+
+pub(crate) fn region_of(view: &MapView, store: StoreId) -> Option<Name> {
+    Some(view.node(&store)?.region.clone())
 }
 
 /// The masters of a service with a volume, or of the members of a set.

@@ -68,6 +68,9 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
 
 /// Sets the mode of a new cluster. Without this, as in an upgraded one, it is `advise`.
 pub(crate) fn enable(cx: &Context) {
+    if cx.map_view().node_marks(&cx.me).rebalance.is_some() {
+        return;
+    }
     let change = NodeChange::Rebalance(0, RebalanceMode::Auto);
     if let Err(error) = cx.map.edit([Edit::ChangeNode(cx.me, change)]) {
         tracing::warn!(%error, "cannot set the rebalancing mode");

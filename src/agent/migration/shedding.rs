@@ -2,7 +2,6 @@
 //! [`crate::agent::placement::shedding`] chooses, and repair makes the new replica before it drops the old one.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, StoreId};
@@ -16,12 +15,14 @@ use crate::agent::placement::moves::Unit;
 use crate::agent::placement::pressure::{LASTING, MOVE_TIMEOUT, Utilization};
 use crate::agent::placement::shedding::{Disk, choose};
 use crate::agent::rpc::BalanceRequest;
-use crate::agent::state::balance::Replacement;
+use crate::agent::state::balance::{FullDisk, Replacement};
 
-/// An event repeats the advice this often.
-const REMIND_EVERY: Duration = Duration::from_secs(3600);
+/// Disks are reported in steps of this many per cent. One that has shed as much must show it.
+const STEP: u64 = 10;
+/// The most offers in one attempt.
+const MAX_OFFERS: usize = 8;
 
-/// The disks as the live nodes report them. A node with ZFS does not report its pool.
+/// The disks as the live nodes of this region report them. A node with ZFS does not report its pool.
 pub(super) fn disks(cx: &Context) -> BTreeMap<StoreId, Disk> {
     let members = cx.members.borrow().clone();
     let nodes =
@@ -35,38 +36,52 @@ pub(super) fn disks(cx: &Context) -> BTreeMap<StoreId, Disk> {
 }
 
 pub(crate) async fn step(cx: &Context, disks: &BTreeMap<StoreId, Disk>, now: BootTime) {
-    let (current, due) = {
+    let (current, full) = {
         let mut state = locked(&cx.balance);
-        let full = disks.iter().filter(|(_, it)| it.is_under_pressure());
-        let due_at = |node: &StoreId| state.full_disks.get(node).copied().unwrap_or(now + LASTING);
-        state.full_disks = full.map(|(node, _)| (*node, due_at(node))).collect();
-        let due = state.full_disks.iter().filter(|(_, at)| now >= **at).map(|(node, _)| *node);
-        (state.replacement, due.collect::<Vec<_>>())
+        let observe = |(node, disk): (&StoreId, &Disk)| {
+            let known = state.full_disks.get(node).filter(|it| disk.percent >= it.percent);
+            let new = FullDisk { due: now + LASTING, percent: disk.percent, shed: 0 };
+            (*node, known.map_or(new, |it| FullDisk { percent: disk.percent, ..*it }))
+        };
+        let full: BTreeMap<_, _> =
+            disks.iter().filter(|(_, it)| it.is_under_pressure()).map(observe).collect();
+        state.full_disks.clone_from(&full);
+        (state.replacement, full)
+    };
+    let postpone = |node, shed| {
+        if let Some(disk) = locked(&cx.balance).full_disks.get_mut(&node) {
+            (disk.due, disk.shed) = (now + LASTING, disk.shed + shed);
+        }
     };
     if let Some(Replacement { volume, from, to, began }) = current {
-        let is_there = cx.placement(volume).is_some_and(|it| it.replicas.contains(&from));
-        if !is_there || cx.holds(volume).is_none() || now >= began + MOVE_TIMEOUT {
+        let has = |node| cx.placement(volume).is_some_and(|it| it.replicas.contains(&node));
+        // A large replica takes as long as it takes.
+        let is_stuck = now >= began + MOVE_TIMEOUT && !(has(to) && cx.is_live(to));
+        if !has(from) || cx.holds(volume).is_none() || is_stuck {
             locked(&cx.balance).replacement = None;
-            // The node's report has to show the space that was freed.
-            locked(&cx.balance).full_disks.remove(&from);
+            postpone(from, 0);
             drop(ask(cx, to, BalanceRequest::Finished).await);
         }
-    } else if mode(&cx.map_view()).1 != RebalanceMode::Off {
-        for from in due {
-            if relieve(cx, disks, from, now).await {
-                break;
-            }
+    } else if mode(&cx.map_view()).1 != RebalanceMode::Off
+        && let Some((from, disk)) = full.into_iter().find(|(_, it)| now >= it.due)
+    {
+        let name = cx.name_of(from);
+        let outcome = relieve(cx, disks, (from, disk), now).await;
+        postpone(from, outcome.as_ref().map_or(0, |it| *it));
+        if let Err(why) = outcome {
+            let text = format!("the disk of {name} is about {}% full: {why}", disk.percent);
+            cx.events.add_news(cx.clock.wall(), "placement.pressure", name.as_str(), text);
         }
     }
 }
 
-/// Says whether a replacement has begun.
+/// Begins a replacement, and returns the share of the disk that it frees; 0 if there is nothing to do.
 async fn relieve(
     cx: &Context,
     disks: &BTreeMap<StoreId, Disk>,
-    from: StoreId,
+    (from, disk): (StoreId, FullDisk),
     now: BootTime,
-) -> bool {
+) -> Result<u64, String> {
     let (cluster, mode) = (cluster(cx, |it| cx.holds(it).is_some()), mode(&cx.map_view()).1);
     let mode_of = |unit: &Unit| unit.rules.rebalance.unwrap_or(mode);
     let bytes = |unit: &Unit| {
@@ -75,29 +90,48 @@ async fn relieve(
         let bytes = progress.borrow().get(&unit.volume)?.newest.as_ref()?.bytes;
         (is_free && mode_of(unit) != RebalanceMode::Off).then_some(bytes)
     };
-    if cluster.hosts.iter().any(|it| cx.is_suspected(it.store())) {
-        return false;
+    let has_replica = |it: &Unit| it.master == cx.me && it.replicas.contains(&from);
+    if from == cx.me
+        || !cluster.units.iter().any(has_replica)
+        || cluster.hosts.iter().any(|it| cx.is_suspected(it.store()))
+    {
+        return Ok(0);
     }
-    let Some(choice) = choose(&cluster, disks, from, bytes) else { return false };
-    let (unit, to) = (&cluster.units[choice.unit], choice.to);
-    let (source, target) = (cx.name_of(from), cx.name_of(to));
-    let figures = format!(
-        "the disk of {source} is about {}% full, and that of {target} would be {}% full",
-        disks[&from].percent, choice.percent
+    if disk.shed >= STEP {
+        return Err("moving replicas has not freed it, perhaps because it has the only copy of old snapshots".to_owned());
+    }
+    let (allowed, advised): (Vec<_>, Vec<_>) = choose(&cluster, disks, from, bytes)
+        .into_iter()
+        .partition(|it| mode_of(&cluster.units[it.unit]) == RebalanceMode::Auto);
+    let mut why = advised.first().map_or_else(
+        || format!("no replica of {}'s volumes is worth moving and fits elsewhere", cx.name),
+        |it| {
+            format!(
+                "in mode auto, the replica of {} would move to {}",
+                cluster.units[it.unit].name,
+                cx.name_of(it.to)
+            )
+        },
     );
-    let record = |kind, text| cx.events.add(cx.clock.wall(), kind, unit.name.as_str(), text);
-    if mode_of(unit) != RebalanceMode::Auto {
-        locked(&cx.balance).full_disks.insert(from, now + REMIND_EVERY);
-        let text = format!("in mode auto, the replica of {} would move: {figures}", unit.name);
-        record("placement.pressure", text);
-        return false;
+    for choice in allowed.into_iter().take(MAX_OFFERS) {
+        let (unit, to) = (&cluster.units[choice.unit], choice.to);
+        // The target takes one move at a time, so that several masters do not fill it together.
+        if ask(cx, to, BalanceRequest::Accept(Utilization::default())).await.is_err() {
+            "no node with room accepts a replica now".clone_into(&mut why);
+            continue;
+        }
+        locked(&cx.balance).replacement =
+            Some(Replacement { volume: unit.volume, from, to, began: now });
+        let text = format!(
+            "the replica of {} is moving: the disk of {} is about {}% full, and that of {} will be {}% full",
+            unit.name,
+            cx.name_of(from),
+            disk.percent,
+            cx.name_of(to),
+            choice.percent
+        );
+        cx.events.add(cx.clock.wall(), "placement.moved", unit.name.as_str(), text);
+        return Ok(disks[&from].share(choice.bytes));
     }
-    // The target takes one move at a time, so that several masters do not fill it together.
-    if ask(cx, to, BalanceRequest::Accept(Utilization::default())).await.is_err() {
-        return false;
-    }
-    locked(&cx.balance).replacement =
-        Some(Replacement { volume: unit.volume, from, to, began: now });
-    record("placement.moved", format!("the replica of {} is moving: {figures}", unit.name));
-    true
+    Err(why)
 }

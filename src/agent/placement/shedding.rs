@@ -25,7 +25,7 @@ impl Disk {
         self.percent > MARK
     }
 
-    fn share(self, bytes: u64) -> u64 {
+    pub(crate) fn share(self, bytes: u64) -> u64 {
         bytes.saturating_mul(100) / self.bytes.max(1)
     }
 }
@@ -35,19 +35,23 @@ impl Disk {
 pub(crate) struct Choice {
     pub(crate) unit: usize,
     pub(crate) to: StoreId,
+    pub(crate) bytes: u64,
     /// The share of the target's disk that is in use afterwards.
     pub(crate) percent: u64,
 }
 
-/// The largest replica on `from` that another node of its region has room for. `bytes` is the size of each unit that
+/// The replicas on `from` with the nodes of its region that have room for them, the largest first. `bytes` is the size of each unit that
 /// may move. One of less than a hundredth of the disk is not worth copying.
 pub(crate) fn choose(
     cluster: &Cluster,
     disks: &BTreeMap<StoreId, Disk>,
     from: StoreId,
     bytes: impl Fn(&Unit) -> Option<u64>,
-) -> Option<Choice> {
-    let (source, full) = (&cluster.host(from)?.candidate, disks.get(&from)?);
+) -> Vec<Choice> {
+    let Some((source, full)) = cluster.host(from).map(|it| &it.candidate).zip(disks.get(&from))
+    else {
+        return Vec::new();
+    };
     let mut options = Vec::new();
     let units = cluster.units.iter().enumerate();
     for (index, unit) in units.filter(|(_, it)| it.master != from && it.replicas.contains(&from)) {
@@ -71,7 +75,11 @@ pub(crate) fn choose(
             }
         }
     }
-    options.into_iter().min().map(|(_, percent, unit, to)| Choice { unit, to, percent })
+    options.sort();
+    options
+        .into_iter()
+        .map(|(Reverse(bytes), percent, unit, to)| Choice { unit, to, bytes, percent })
+        .collect()
 }
 
 #[cfg(test)]
@@ -92,7 +100,7 @@ mod tests {
             let size = |unit: &Unit| {
                 Some(sizes[cluster.units.iter().position(|it| it.volume == unit.volume)?])
             };
-            choose(&cluster, &disks, store(1), size).map(|it| (it.unit, it.to, it.percent))
+            choose(&cluster, &disks, store(1), size).first().map(|it| (it.unit, it.to, it.percent))
         };
         assert_eq!(chosen([5 * GIB, 10 * GIB, 15 * GIB]), Some((1, store(3), 50)), "not a master");
         assert_eq!(

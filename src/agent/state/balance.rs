@@ -22,9 +22,18 @@ pub(crate) struct BalanceState {
     pub(crate) accepted_from: Option<StoreId>,
     /// The latest decision about this node's pressure.
     pub(crate) advice: Option<String>,
-    /// The nodes whose disks are nearly full, and from when this node may act on that.
-    pub(crate) full_disks: BTreeMap<StoreId, BootTime>,
+    pub(crate) full_disks: BTreeMap<StoreId, FullDisk>,
     pub(crate) replacement: Option<Replacement>,
+}
+
+/// A node's disk that is nearly full.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FullDisk {
+    /// From when this node may act on it.
+    pub(crate) due: BootTime,
+    pub(crate) percent: u64,
+    /// The share of it that this node's replicas have left since `percent` last fell.
+    pub(crate) shed: u64,
 }
 
 /// A replica of one of this node's volumes that is moving off a nearly full disk.

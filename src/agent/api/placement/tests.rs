@@ -222,6 +222,7 @@ async fn a_project_stays_in_one_region_and_its_instances_follow_its_data() {
             "services:
   a: {{image: db, volumes: ['a:/data']}}
   db: {{image: db, volumes: ['db:/data'], deploy: {{placement: {{x-flocker: {{prefer: [node.region == ap]}}}}}}}}
+  side: {{image: db, volumes: ['db:/data']}}
   web: {{image: web, expose: [1]}}
 volumes: {{a: {volume}, db: {volume}}}
 "
@@ -275,4 +276,8 @@ async fn a_replica_leaves_a_disk_that_stays_nearly_full() {
     })
     .await;
     assert!(!has_begun(64).await);
+    assert!(
+        locked(&cx.balance).full_disks[&full].shed >= 10,
+        "it sheds no more until its use falls"
+    );
 }

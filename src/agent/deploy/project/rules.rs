@@ -1,6 +1,6 @@
 //! Translates a project's placement rules to the names of the cluster. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::Name;
 use flocker_gossip::model::{MAX_RULES, PlacementRules, ProjectSpec};
@@ -53,6 +53,12 @@ pub(crate) fn prefer_one_region(all: &mut BTreeMap<Name, PlacementRules>, deploy
         });
         has_rules || options.pinned || options.global
     };
+    // Services that share a volume move together.
+    let chosen =
+        deployment.services.iter().filter(|it| chooses(it)).filter_map(|it| it.volume.as_ref());
+    let chosen: BTreeSet<&Name> = chosen.collect();
+    let chooses =
+        |it: &ServiceDraft| chooses(it) || it.volume.as_ref().is_some_and(|it| chosen.contains(it));
     let (choosing, following): (Vec<_>, Vec<_>) =
         deployment.services.iter().partition(|it| chooses(it));
     let leading =

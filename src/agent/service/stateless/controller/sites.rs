@@ -1,14 +1,14 @@
 //! What the placement of stateless instances depends on besides the peers' reports: the nodes' labels and
 //! marks, and the services' rules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::{Name, ServiceId, StoreId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{Availability, PlacementRules, Resources, ServiceSpec};
 
 use crate::agent::context::Context;
-use crate::agent::context::placement::{host, located, needs_of, reserve, ruled};
+use crate::agent::context::placement::{host, needs_of, nodes_of, region_of, reserve, ruled};
 use crate::agent::placement::allocate::Candidate;
 use crate::agent::placement::instances::{self, Site};
 
@@ -17,9 +17,16 @@ pub(super) type Rules = Vec<(ServiceId, PlacementRules, u16, Option<StoreId>)>;
 
 /// Shares are computed again when this changes.
 pub(super) fn rules(view: &MapView) -> Rules {
+    // Finding the members of a set takes a scan, and many services may name one.
+    let named =
+        ruled(view).flat_map(|(_, it)| it.near.iter().chain(&it.apart).chain(&it.region_of));
+    let named: BTreeSet<&Name> = named.collect();
+    let nodes: BTreeMap<_, _> = named.into_iter().map(|it| (it, nodes_of(view, it))).collect();
     let entry = |(service, rules): (&ServiceSpec, &PlacementRules)| {
         let master = service.volume_id().and_then(|it| view.placement(&it)).map(|it| it.holder);
-        let rules = located(view, rules.clone());
+        let rules = rules
+            .clone()
+            .located(|it| nodes.get(it).cloned().unwrap_or_default(), |it| region_of(view, it));
         (service.id, rules, if service.stopped { 0 } else { service.instances }, master)
     };
     ruled(view).map(entry).collect()
