@@ -161,6 +161,15 @@ struct Agent {
     pool: Option<Pool>,
 }
 
+/// Also true if the first start failed after the cluster was founded.
+fn is_new_cluster(cx: &Context, state_dir: &StateDir, options: &UpOptions) -> bool {
+    let view = cx.map_view();
+    let is_alone =
+        state_dir.known.is_empty() && state_dir.seeds.is_empty() && options.join.is_none();
+    let is_empty = view.volumes().next().is_none() && view.services().next().is_none();
+    state_dir.founded || (is_alone && is_empty && view.nodes().all(|it| it.store == cx.me))
+}
+
 impl Agent {
     async fn start(
         options: &UpOptions,
@@ -211,12 +220,7 @@ impl Agent {
             }
         };
         rpc_server.ready(Arc::clone(&cx));
-        // Not only when it was just founded: its first start may have failed.
-        let is_alone =
-            state_dir.known.is_empty() && state_dir.seeds.is_empty() && options.join.is_none();
-        let view = cx.map_view();
-        let is_empty = view.volumes().next().is_none() && view.services().next().is_none();
-        if state_dir.founded || (is_alone && is_empty && view.nodes().all(|it| it.store == cx.me)) {
+        if is_new_cluster(&cx, &state_dir, options) {
             migration::relief::enable(&cx);
         }
         let Storage { shown, pool, .. } = storage;
