@@ -1,7 +1,7 @@
 //! Services without volumes: four instances on three nodes take turns, are replaced under load, lose a node, and run
 //! on while an agent restarts. Then a set of three with a volume each.
 //!
-//! Promised: each instance gets its share of the requests; a new definition fails none; of those under way when a
+//! Promised: each instance of a region gets its share of that region's requests; a new definition fails none; of those under way when a
 //! node dies no more fail than there were on it, which is one a client at most; an agent's restart ends no instance.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -130,9 +130,9 @@ fn none_failed(history: &History, when: &str) -> Result<usize> {
     Ok(totals.acknowledged)
 }
 
-/// Each instance has its share of what was asked through all nodes.
+/// The instances in `eu` share the requests through its nodes, and those elsewhere get none.
 async fn turns(mesh: &Mesh, status: &Status) -> Result<()> {
-    let clients = load(mesh, &[0, 1, 2], "turns");
+    let clients = load(mesh, &[0, 1], "turns");
     under_load(&clients, WHILE).await;
     let all = none_failed(&clients.stop().await, "in quiet times")?;
     let mut counts = BTreeMap::new();
@@ -144,7 +144,9 @@ async fn turns(mesh: &Mesh, status: &Status) -> Result<()> {
         counts.insert(format!("{} {at}", instance.node), count);
     }
     ensure!(counts.values().sum::<usize>() == all, "{all} were sent, and got {counts:?}");
-    let share = all / INSTANCES;
+    counts.retain(|instance, _| instance.starts_with("eu-"));
+    ensure!(counts.values().sum::<usize>() == all, "of {all}, eu got only {counts:?}");
+    let share = all / counts.len();
     let off = counts.values().map(|count| count.abs_diff(share)).max().unwrap_or(all);
     ensure!(off * 100 <= all * UNEVEN, "not in turns: {counts:?}");
     say(&format!("instances: {all} requests, an instance got {:?}", counts.values()));
