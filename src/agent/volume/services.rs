@@ -225,7 +225,8 @@ pub(super) async fn await_ready(cx: &Context, instance: &Instance) -> Result<boo
         {
             Ok(true)
         }
-        Err(EngineError::NotHere { .. }) if cx.runs.of(instance.service).is_some() => Ok(true),
+        // It has just exited. That is reported with its cause, which an error here would hide.
+        Err(EngineError::NotHere { .. }) => Ok(true),
         Err(error @ EngineError::NotReady { .. }) => {
             // One that an earlier agent started may have served for long, and be busy at this moment.
             let began = instance.started.max(cx.started);
