@@ -147,6 +147,7 @@ fn rare_cases_of_the_lag_limit_hold() {
         (2_003_214, "a winner whose own hint asks for more than it has"),
         (4_004_848, "a forced promotion that replicated nothing"),
         (2_005_344, "writes that only a branch has"),
+        (9_004_019, "a master that is lost again just after its re-election"),
         (2_006_905, "an interrupted forced promotion"),
     ];
     for (seed, case) in cases {
