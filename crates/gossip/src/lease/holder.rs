@@ -98,7 +98,7 @@ impl LeaseCore {
         // A former master may have writes of unknown age that no snapshot contains.
         let replica = entry.copy.filter(|_| entry.writable.is_none());
         let writes = replica.map(|it| WriteLog::starting_from(it, now)).unwrap_or_default();
-        let hint = entry.inherited_hint();
+        let hint = entry.hint_on_election(self.config.lease);
         // The release of an older epoch is overtaken by this one.
         if let Some((request, _)) = entry.releasing.take().and_then(|release| release.request) {
             self.out.reply(request, Err(LeaseError::Lost(volume)));

@@ -176,6 +176,22 @@ impl Volume {
         let own = self.copy.filter(|copy| copy.head != Head::NONE);
         voted.filter(is_here).max(self.required.filter(is_here)).max(own)
     }
+
+    /// The first hint of a new epoch. If this node last reported writes that no snapshot contains, its service may
+    /// have written for one more lease. The voters learn that with the confirmation, before it writes again.
+    pub(crate) fn hint_on_election(&self, lease: Duration) -> Option<Stamp> {
+        let reported = self.record.as_ref().and_then(|record| record.hint);
+        let unsnapshotted = reported.zip(self.copy).zip(self.writable);
+        let unreported = unsnapshotted
+            .filter(|((hint, copy), _)| {
+                hint.taken_at > copy.taken_at && self.has_written(hint.head)
+            })
+            .map(|((hint, copy), epoch)| Stamp {
+                head: next_head(copy.head, epoch),
+                taken_at: hint.taken_at + lease,
+            });
+        self.inherited_hint().max(unreported)
+    }
 }
 
 impl LeaseCore {

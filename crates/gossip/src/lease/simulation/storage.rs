@@ -34,8 +34,6 @@ pub(super) struct Tenure {
     epoch: Epoch,
     /// Of each write, a lower bound for the first snapshot that has it, and its true time.
     writes: Vec<(Head, Micros)>,
-    /// From its last write to its re-election, each time it lost the lease and won it back.
-    interruptions: Vec<(Micros, Micros)>,
 }
 
 impl World {
@@ -90,14 +88,11 @@ impl World {
         let key = (volume, epoch.generation);
         let was_writable = self.nodes[node].writable.contains_key(&volume);
         self.set_writable(node, volume, Some(epoch));
-        let new = Tenure { node, epoch, writes: Vec::new(), interruptions: Vec::new() };
+        let new = Tenure { node, epoch, writes: Vec::new() };
         let former = match self.tenures.get_mut(&key) {
             Some(tenure) if tenure.epoch >= epoch => return Ok(()),
             Some(tenure) if tenure.node == node && was_writable => {
                 tenure.epoch = epoch;
-                let resumed = tenure.interruptions.last().map(|it| it.1);
-                let stopped = tenure.writes.last().map(|it| it.1).max(resumed);
-                tenure.interruptions.extend(stopped.map(|at| (at, self.now)));
                 return Ok(());
             }
             _ => self.tenures.insert(key, new),
@@ -117,13 +112,9 @@ impl World {
         self.note("writes lost in a failover");
         // No voter can know of the master's last writes, even if they end a long pause: it writes
         // for up to a lease after the last heartbeat that a quorum received, and a voter that
-        // crashes may lose the hints of two slow commits. Without a lease it sends no hint.
+        // crashes may lose the hints of two slow commits.
         let unreported = self.config.lease + Duration::from_millis(2_500);
-        let time_to_report = |at: Micros| {
-            let between = former.interruptions.iter().filter(|it| at <= it.0 && it.1 <= last);
-            Duration::from_micros(last - at - between.map(|it| it.1 - it.0).sum::<Micros>())
-        };
-        let reported = lost.filter(|at| time_to_report(*at) >= unreported).max();
+        let reported = lost.filter(|at| Duration::from_micros(last - at) >= unreported).max();
         let span = Duration::from_micros(reported.unwrap_or(first) - first);
         if span > LAG_LIMIT {
             return Err(format!(
