@@ -145,9 +145,11 @@ impl Dockerd {
     fn pid_of(&self, service: ServiceId) -> Option<u32> {
         let filter = format!("label={}={service}", label::SERVICE);
         let ids = self.docker(&["ps", "--quiet", "--filter", &filter]);
-        let id = ids.split_whitespace().next()?;
-        let pid = self.docker(&["inspect", "--format", "{{.State.Pid}}", id]);
-        pid.trim().parse().ok().filter(|pid| *pid > 1)
+        // Docker lists a killed container for a moment, and the engine may remove it at any time.
+        let inspect = |id| self.ask(&["inspect", "--format", "{{.State.Pid}}", id]).stdout;
+        let pids = ids.split_whitespace().map(inspect);
+        pids.filter_map(|pid| String::from_utf8_lossy(&pid).trim().parse().ok())
+            .find(|pid| *pid > 1 && state_of(*pid).is_some())
     }
 }
 

@@ -58,11 +58,11 @@ async fn a_container_that_stands_by_becomes_its_service_and_no_other() {
 
     // Another epoch is another start.
     engine.prepare(&wanted).await.expect("prepares");
-    let waits = dockerd.pid_of(wanted.service);
+    let waits = dockerd.pid_of(wanted.service).expect("its container runs");
     wanted.epoch = wanted.epoch.next();
     engine.start(&wanted).await.expect("starts as usual");
     engine.ready(wanted.service, LIMIT).await.expect("serves");
-    assert_ne!(dockerd.pid_of(wanted.service), waits);
+    assert_ne!(dockerd.pid_of(wanted.service).expect("runs"), waits);
     let seen = std::fs::read_to_string(volume.join("seen")).expect("it sees its volume");
     assert_eq!(seen, format!("/data/within\n{}\nhunter2\n", wanted.epoch));
     engine.kill(wanted.service).await.expect("kills");
