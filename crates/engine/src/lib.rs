@@ -418,6 +418,11 @@ pub trait Engine: Send + Sync {
     /// [`EngineError::NotHere`] or [`EngineError::System`].
     async fn stats(&self, service: ServiceId) -> Result<Stats, EngineError>;
 
+    /// The bytes that the service's processes have read from disks and written to them; 0 if that is unknown.
+    async fn disk_bytes(&self, _service: ServiceId) -> u64 {
+        0
+    }
+
     /// Tells of each end from now on. A receiver that lags loses the oldest: [`Self::instances`]
     /// has the truth.
     fn exits(&self) -> broadcast::Receiver<Exit>;

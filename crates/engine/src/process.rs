@@ -456,6 +456,11 @@ impl Engine for ProcessEngine {
         }
     }
 
+    async fn disk_bytes(&self, service: ServiceId) -> u64 {
+        let Ok(running) = self.inner.running(service) else { return 0 };
+        stats::disk_bytes(&self.inner, &running).await.unwrap_or(0)
+    }
+
     async fn stats(&self, service: ServiceId) -> Result<Stats, EngineError> {
         let running = self.inner.running(service)?;
         let source = match stats::of(&self.inner, &running).await {

@@ -94,38 +94,6 @@ fn disks(stats: &str) -> Disks {
     stats.lines().filter_map(disk).collect()
 }
 
-/// The bytes that each of these processes and its descendants have read from disks and written to them. Blocks.
-pub(crate) fn disk_bytes(roots: &[u32]) -> Vec<u64> {
-    let mut children: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    for pid in entries.filter_map(|it| it.file_name().to_str()?.parse::<u32>().ok()) {
-        if let Some(parent) = read(&format!("/proc/{pid}/stat")).and_then(|it| parent(&it)) {
-            children.entry(parent).or_default().push(pid);
-        }
-    }
-    let of_tree = |root: &u32| {
-        let (mut left, mut sum) = (vec![*root], 0_u64);
-        while let Some(pid) = left.pop() {
-            left.extend(children.remove(&pid).unwrap_or_default());
-            // It includes the children that the process has waited for.
-            sum = sum
-                .saturating_add(read(&format!("/proc/{pid}/io")).map_or(0, |it| transferred(&it)));
-        }
-        sum
-    };
-    roots.iter().map(of_tree).collect()
-}
-
-fn parent(stat: &str) -> Option<u32> {
-    stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
-}
-
-fn transferred(io: &str) -> u64 {
-    let pairs = io.lines().filter_map(|it| it.split_once(": "));
-    let counts = pairs.filter(|(name, _)| matches!(*name, "read_bytes" | "write_bytes"));
-    counts.filter_map(|(_, it)| it.parse().ok()).fold(0, u64::saturating_add)
-}
-
 /// The average of the last minute, in whole per cent.
 fn stall(pressure: &str, kind: &str) -> Option<u64> {
     let line = pressure.lines().find(|it| it.starts_with(kind))?;
@@ -150,12 +118,9 @@ mod tests {
     }
 
     #[test]
-    fn disks_and_processes_are_read() {
+    fn real_disks_are_read() {
         let stats =
             "7 0 loop0 1 0 8 1 1 0 8 1 0 9 9\n254 0 vda 1 0 2 1 1 0 6 1 0 70 9 0 0\n8 0 sda 1\n";
         assert_eq!(disks(stats), [("vda".to_owned(), (70, 4096))].into());
-        assert_eq!(parent("12 (a) b (c)) S 7 12 12"), Some(7));
-        let io = "rchar: 9\nread_bytes: 10\nwrite_bytes: 20\ncancelled_write_bytes: 5\n";
-        assert_eq!(transferred(io), 30);
     }
 }

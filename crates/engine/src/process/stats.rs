@@ -23,6 +23,23 @@ pub(super) async fn of(inner: &Inner, running: &Running) -> io::Result<Stats> {
             }
         }
     }
+    let all = each_process(inner, running, of_process).await?.into_iter();
+    let (cpu, memory) = all.fold((Duration::ZERO, 0), |all, one| (all.0 + one.0, all.1 + one.1));
+    Ok(Stats { cpu, memory, network })
+}
+
+/// A process's count includes the children that it has waited for.
+pub(super) async fn disk_bytes(inner: &Inner, running: &Running) -> io::Result<u64> {
+    let read = |pid| Some(transferred(&fs::read_to_string(format!("/proc/{pid}/io")).ok()?));
+    Ok(each_process(inner, running, read).await?.into_iter().fold(0, u64::saturating_add))
+}
+
+/// Reads each process of the service: of a container, those inside it.
+async fn each_process<T: Send + 'static>(
+    inner: &Inner,
+    running: &Running,
+    read: fn(u32) -> Option<T>,
+) -> io::Result<Vec<T>> {
     let enclosed = inner.container_box(&running.record).or_else(|| inner.cgroup(running));
     let group = running.record.group();
     // The kernel goes through all of a process's memory.
@@ -31,13 +48,15 @@ pub(super) async fn of(inner: &Inner, running: &Running) -> io::Result<Stats> {
             Some(cgroup) => cgroup.pids()?,
             None => group.members()?.iter().map(|member| member.pid).collect(),
         };
-        Ok(pids
-            .into_iter()
-            .filter_map(of_process)
-            .fold((Duration::ZERO, 0), |all, one| (all.0 + one.0, all.1 + one.1)))
+        Ok(pids.into_iter().filter_map(read).collect())
     });
-    let (cpu, memory) = looked.await.map_err(io::Error::other).flatten()?;
-    Ok(Stats { cpu, memory, network })
+    looked.await.map_err(io::Error::other).flatten()
+}
+
+fn transferred(io: &str) -> u64 {
+    let pairs = io.lines().filter_map(|it| it.split_once(": "));
+    let counts = pairs.filter(|(name, _)| matches!(*name, "read_bytes" | "write_bytes"));
+    counts.filter_map(|(_, it)| it.parse().ok()).fold(0, u64::saturating_add)
 }
 
 /// Its processor time and its memory; `None` if it has ended.
@@ -67,5 +86,11 @@ mod tests {
         let rollup = "0-1 ---p 0 00:00 0 [rollup]\nRss:  9 kB\nPss:  4 kB\n";
         assert_eq!(proportional(rollup), Some(4096));
         assert_eq!(proportional("Pss: 99999999999999999999 kB"), None);
+    }
+
+    #[test]
+    fn only_bytes_that_reach_a_disk_count() {
+        let io = "rchar: 9\nread_bytes: 10\nwrite_bytes: 20\ncancelled_write_bytes: 5\n";
+        assert_eq!(transferred(io), 30);
     }
 }
