@@ -171,6 +171,11 @@ fn answer(asked: &Receiver<Question>) {
 }
 
 fn state(library: &mut Libzfs, name: &str) -> Option<PoolState> {
+    // The property stays ONLINE while a pool is suspended. `zpool` reads this file for that.
+    let kstat = std::fs::read_to_string(format!("/proc/spl/kstat/zfs/{name}/state"));
+    if kstat.is_ok_and(|state| state.trim() == "SUSPENDED") {
+        return None;
+    }
     let pool = library.pool_by_name(name)?;
     let health = match pool.prop_int(HEALTH) {
         7 => "ONLINE",
@@ -179,7 +184,6 @@ fn state(library: &mut Libzfs, name: &str) -> Option<PoolState> {
         4 => "UNAVAIL",
         3 => "REMOVED",
         2 => "OFFLINE",
-        // The program knows more words, as of a pool that is suspended.
         _ => return None,
     };
     let taken_per_cent = pool.prop_int(CAPACITY);
