@@ -144,7 +144,7 @@ impl Context {
         move |step| {
             if !self.json() && !self.quiet() {
                 output::note(&crate::render::step(step, &self.style));
-                bar.show(&step.text);
+                bar.show(&format!("{}: {}", step.step, step.text));
             }
         }
     }

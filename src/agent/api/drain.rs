@@ -208,9 +208,9 @@ impl Watch<'_> {
             }
             let (mut now, silent) = self.remaining().await;
             now.retain(|(name, _, kind), _| !stuck.contains(&(name.clone(), !kind.is_empty())));
-            // A node that did not answer may still have what it had.
             let total =
                 done + before.len() + now.keys().filter(|it| !before.contains_key(it)).count();
+            // A node that did not answer may still have what it had.
             before.retain(|key, _| {
                 let stays = now.contains_key(key) || silent.contains(&key.1);
                 if !stays {

@@ -98,7 +98,9 @@ pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
 /// before any of those has been changed.
 pub(super) fn keep_running(cx: &Context, view: &MapView, new: &ServiceSpec) {
     let record = view.service(&new.id).and_then(|old| before_update(view, &old.spec, new));
-    if let Some(Err(error)) = record.map(|record| cx.map.edit([Edit::PutProgress(record)])) {
+    if let Some(Err(error)) =
+        record.map(|record| cx.map.edit([Edit::PutProgress(Box::new(record))]))
+    {
         tracing::warn!(
             service = %new.name,
             %error,

@@ -227,7 +227,8 @@ pub(super) fn report(changes: &[RuleChange], reply: &mut DeployReply) {
 }
 
 pub(super) fn store(cx: &Context, changes: &[RuleChange]) -> Result<(), ApiError> {
-    let edits: Vec<Edit> = changes.iter().map(|it| Edit::PutProgress(it.record.clone())).collect();
+    let edits: Vec<Edit> =
+        changes.iter().map(|it| Edit::PutProgress(Box::new(it.record.clone()))).collect();
     if edits.is_empty() { Ok(()) } else { edit(cx, edits) }
 }
 

@@ -44,11 +44,8 @@ pub(super) fn prepare(
         let outcome = updates::rolled_back(&view, service)
             .map(|(update, _)| UpdateOutcome { update: update.id, failure: None });
         let empty = ServiceProgress::new(service.id);
-        (policy.is_some() || outcome.is_some()).then_some(Edit::PutProgress(ServiceProgress {
-            policy,
-            outcome,
-            ..empty
-        }))
+        (policy.is_some() || outcome.is_some())
+            .then_some(Edit::PutProgress(Box::new(ServiceProgress { policy, outcome, ..empty })))
     };
     let edits: Vec<_> =
         view.services().map(|it| &it.spec).filter(is_deployed).filter_map(record).collect();
@@ -147,7 +144,7 @@ pub(super) async fn rollback(
     let mut record = lifecycle::without_waiting(&wanted);
     record.outcome = updates::rolled_back(&view, &service)
         .map(|(update, _)| UpdateOutcome { update: update.id, failure: None });
-    cx.map.edit([Edit::PutProgress(record)]).map_err(|it| of_map(&it))?;
+    cx.map.edit([Edit::PutProgress(Box::new(record))]).map_err(|it| of_map(&it))?;
     let mut text = format!("service {name} was rolled back to revision {}", revision.number);
     if let Some((volume, snapshot)) = &data {
         // Neither definition may run on the other's data.

@@ -82,7 +82,7 @@ pub(crate) async fn record_move(cx: &Context, volume: VolumeId, moved: LastMove)
     let record = |id| ServiceProgress { moved: Some(moved.clone()), ..ServiceProgress::new(id) };
     let (view, map) = (cx.map_view(), cx.map.clone());
     let edits: Vec<_> =
-        view.services_with(volume).map(|it| Edit::PutProgress(record(it.id))).collect();
+        view.services_with(volume).map(|it| Edit::PutProgress(Box::new(record(it.id)))).collect();
     if edits.is_empty() {
         return;
     }

@@ -18,7 +18,7 @@ use crate::agent::context::Context;
 use crate::agent::context::nodes::is_old_release;
 use crate::agent::context::placement::{availability, cluster, last_move, mode};
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
-use crate::agent::node::usage::{self, UsageReader};
+use crate::agent::node::usage::UsageReader;
 use crate::agent::placement::eligibility::Host;
 use crate::agent::placement::moves::{Cluster, Unit};
 use crate::agent::placement::pressure::{Headroom, Offer, Utilization, is_resting, next_rest};
@@ -85,11 +85,10 @@ async fn volume_use(
     (disk_busy, disk_bytes): (u64, u64),
 ) -> BTreeMap<VolumeId, Utilization> {
     let (before, instances) = (std::mem::take(times), locked(&cx.instances).clone());
-    let pids: Vec<u32> = instances.iter().map(|it| it.pid).collect();
-    let bytes = tokio::task::spawn_blocking(move || usage::disk_bytes(&pids)).await;
     let mut all: BTreeMap<VolumeId, Utilization> = BTreeMap::new();
-    for (instance, bytes) in instances.iter().zip(bytes.unwrap_or_default()) {
+    for instance in instances {
         let Ok(stats) = cx.engine.stats(instance.service).await else { continue };
+        let bytes = cx.engine.disk_bytes(instance.service).await;
         times.insert(instance.service, (cx.now(), stats.cpu, bytes));
         let Some((then, cpu, bytes_before)) = before.get(&instance.service) else { continue };
         let span = cx.now().saturating_since(*then).as_millis().max(1);

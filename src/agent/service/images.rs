@@ -344,7 +344,9 @@ async fn look(cx: Arc<Context>, volume: Option<VolumeId>, image: String) -> (Str
     let pause = match had {
         Ok(()) => KNOWN_FOR,
         Err(why) => {
-            tracing::warn!("a service could not be started here: {why}");
+            if !is_queued {
+                tracing::warn!("a service could not be started here: {why}");
+            }
             for service in waiting_for(&cx, &image) {
                 cx.events.failed(cx.clock.wall(), &cx.name, &service, &why);
                 if !is_queued {

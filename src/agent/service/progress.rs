@@ -275,7 +275,7 @@ async fn update(cx: &Context, news: ServiceProgress) -> bool {
     if before.clone().with(news.clone()) == before || view.service(&service).is_none() {
         return true;
     }
-    let (map, edit) = (cx.map.clone(), Edit::PutProgress(news));
+    let (map, edit) = (cx.map.clone(), Edit::PutProgress(Box::new(news)));
     let written = tokio::task::spawn_blocking(move || map.edit([edit])).await;
     if !matches!(written, Ok(Ok(()))) {
         tracing::debug!(%service, ?written, "cannot record a service's progress");

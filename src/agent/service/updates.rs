@@ -263,7 +263,7 @@ fn conclude(cx: &Context, id: ServiceId, update: Update, verdict: Verdict) -> Re
         record.fallback = lifecycle::without_waiting(&previous).fallback;
         edits.push(Edit::Amend(Amendment::to(listed, &previous)));
     }
-    edits.push(Edit::PutProgress(record));
+    edits.push(Edit::PutProgress(Box::new(record)));
     cx.map.edit(edits)?;
     cx.update_failures.forget(id);
     cx.wake.for_all();
@@ -285,7 +285,8 @@ pub(crate) fn record_for(cx: &Context, amendment: &Amendment) -> Option<Edit> {
         cx.stateless.places(|store| cx.incarnation_of(store)).get(&old.id).is_none_or(Vec::is_empty)
     };
     let works = !is_down && !matches!(cx.phase(old), Phase::Exited(_));
-    updates::begin(&view, (old, &new), works, cx.clock.wall()).map(Edit::PutProgress)
+    updates::begin(&view, (old, &new), works, cx.clock.wall())
+        .map(|it| Edit::PutProgress(Box::new(it)))
 }
 
 /// Takes the snapshot that precedes a service's update, unless it has been taken. The service must not be
@@ -320,7 +321,7 @@ pub(crate) async fn snapshot_if_due(cx: &Context, service: &ServiceSpec) -> Resu
     if let Some(last) = history.last_mut().filter(|it| it.snapshot == RevisionSnapshot::Due) {
         last.snapshot = snapshot;
         let record = ServiceProgress { history: Some(history), ..ServiceProgress::new(service.id) };
-        cx.map.edit([Edit::PutProgress(record)])?;
+        cx.map.edit([Edit::PutProgress(Box::new(record))])?;
         keep_snapshots(cx, &cx.map_view());
     }
     Ok(())

@@ -22,10 +22,6 @@ pub use members::{NodeChange, TokenChange};
 
 /// A change that someone wants.
 #[derive(Clone, Debug)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "an edit is applied at once, and never kept in numbers"
-)]
 pub enum Edit {
     /// Creates the volume or changes what differs. A deleted id is refused.
     PutVolume(VolumeSpec),
@@ -72,7 +68,7 @@ pub enum Edit {
     /// Deletes the project. No change if it is deleted.
     DeleteProject(Name),
     /// Records how far a service has come. A field that is `None` stays as it is.
-    PutProgress(ServiceProgress),
+    PutProgress(Box<ServiceProgress>),
     /// Deletes that record. No change if it is deleted.
     DeleteProgress(ServiceId),
 }
@@ -134,7 +130,7 @@ impl Edit {
             Self::PutProgress(spec) => {
                 let shown = intent.as_ref().map(|it| typed::shown(key.kind(), it));
                 let known = shown.and_then(|it| ServiceProgress::read(spec.service, &it).ok());
-                let merged = known.map_or_else(|| spec.clone(), |it| it.with(spec.clone()));
+                let merged = known.map_or_else(|| (**spec).clone(), |it| it.with((**spec).clone()));
                 put_or_revive(&merged, &mut intent, author)?;
             }
             Self::PutToken(spec) => put(spec, &mut intent, author)?,

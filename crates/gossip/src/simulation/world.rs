@@ -33,7 +33,6 @@ pub(super) const SECOND: Micros = 1_000 * MILLISECOND;
 
 /// What a user or a master changes.
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "a simulation has few of them at a time")]
 pub(super) enum Change {
     Edit(Edit),
     Place(Placement),
@@ -41,7 +40,6 @@ pub(super) enum Change {
 
 /// What takes a node's disk.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "an edit is large, and few are queued")]
 pub(super) enum Work {
     Read(Vec<RecordKey>),
     Merge(Vec<Parcel>),
@@ -51,7 +49,6 @@ pub(super) enum Work {
 
 /// What happens next.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "an edit is large, and few are queued")]
 pub(super) enum Item {
     Push { from: usize, to: usize, bytes: Bytes },
     Question { from: usize, life: u32, to: usize, ask: Ask, bytes: Bytes },
