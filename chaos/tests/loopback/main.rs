@@ -2,6 +2,7 @@
 
 mod api_tokens;
 mod clocks;
+mod contexts;
 mod copies;
 mod crowd;
 mod drain;
@@ -20,5 +21,6 @@ mod removal;
 mod secrets;
 mod secure;
 mod services;
+mod ui;
 mod undoing;
 mod witness;

@@ -155,12 +155,12 @@ pub(super) async fn print_log(
     }
 }
 
-fn broken(error: &io::Error) -> ApiError {
+pub(super) fn broken(error: &io::Error) -> ApiError {
     ApiError::internal(format!("invalid response from the agent: {error}"))
         .hint("check for a version mismatch with 'flocker version'")
 }
 
-fn gone() -> ApiError {
+pub(super) fn gone() -> ApiError {
     ApiError::new(ErrorCode::NoAgent, "the connection to the agent was lost")
         .hint("check with 'flocker status' whether the agent restarts")
 }

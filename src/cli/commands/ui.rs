@@ -20,6 +20,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 
 mod access;
+mod log;
 
 use super::{Context, READING};
 use crate::api::{ApiError, Envelope, ErrorCode, EventQuery, Schema, VolumeReply, VolumeRequest};
@@ -142,11 +143,13 @@ impl Server<'_> {
     async fn data(&self, path: &str) -> Result<Bytes, ApiError> {
         let _turn = self.asking.lock().await;
         let client = self.context.client(READING);
-        let volume = path.strip_prefix("/data/snapshots/").and_then(|name| Name::new(name).ok());
-        let outcome = match (path, volume) {
-            ("/data/status", _) => client.status().await.and_then(json),
-            ("/data/events", _) => client.events(&EventQuery::default()).await.and_then(json),
-            (_, Some(volume)) => {
+        let path = path.strip_prefix("/data/").unwrap_or_default();
+        let (kind, name) = path.split_once('/').unwrap_or((path, ""));
+        let outcome = match (kind, Name::new(name)) {
+            ("status", _) => client.status().await.and_then(json),
+            ("events", _) => client.events(&EventQuery::default()).await.and_then(json),
+            ("logs", Ok(service)) => log::tail(&client, service).await.and_then(json),
+            ("snapshots", Ok(volume)) => {
                 let request = VolumeRequest::Snapshots { volume, most: MAX_SNAPSHOTS };
                 client.volume(&request, |_| {}).await.and_then(|reply| match reply {
                     VolumeReply::Snapshots(list) => json(list),

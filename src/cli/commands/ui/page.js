@@ -10,7 +10,10 @@ const MARKS = { good: "●", warn: "◐", bad: "○" };
 const GOOD = ["live", "active", "running", "completed"];
 const BAD = ["suspected", "needs-decision", "failed", "unhealthy", "critical", "unknown"];
 
-const state = { status: null, events: [], volume: null, snapshots: null };
+const state = { status: null, events: [] };
+// The data of the selected volume and service. Their names are in the address, so that they survive a reload.
+const details = { snapshots: null, logs: null };
+const query = new URLSearchParams(location.search);
 const drawn = new Map();
 const byId = (id) => document.getElementById(id);
 
@@ -78,10 +81,10 @@ function drawRegions({ nodes, volumes }) {
 }
 
 function drawTimeline() {
-  if (state.volume == null) return show("timeline");
-  const heading = element("h2", "", `Snapshots of ${state.volume}`);
-  const list = state.snapshots;
-  if (!list?.snapshots?.length) return show("timeline", heading, element("p", "muted", list?.error ?? (list ? "None yet" : "Loading")));
+  if (!query.has("snapshots")) return show("snapshots");
+  const heading = element("h2", "", `Snapshots of ${query.get("snapshots")}`);
+  const list = details.snapshots;
+  if (!list?.snapshots?.length) return show("snapshots", heading, element("p", "muted", list?.error ?? (list ? "None yet" : "Loading")));
   const times = list.snapshots.map((it) => it.taken_unix_ms);
   const [first, last] = [Math.min(...times), Math.max(...times)];
   const ticks = list.snapshots.map((it) => {
@@ -92,15 +95,28 @@ function drawTimeline() {
   });
   const legend = `${ticks.length} of ${ticks.length + list.more} snapshots; a short tick is on one node only`;
   const ends = [time(first), legend, time(last)].map((text) => element("span", "", text));
-  show("timeline", heading, element("div", "timeline", ticks), element("div", "ends muted", ends));
+  show("snapshots", heading, element("div", "timeline", ticks), element("div", "ends muted", ends));
+}
+
+function drawLog() {
+  if (!query.has("logs")) return show("logs");
+  const log = details.logs;
+  // Colour codes are for terminals.
+  const text = log?.text?.replace(/\x1b\[[\d;]*m/g, "");
+  const body = text ? element("div", "log", element("pre", "", text)) : element("p", "muted", log?.error ?? (log ? "Empty" : "Loading"));
+  show("logs", element("h2", "", `Log of ${query.get("logs")}`), body);
+}
+
+function link(section, name) {
+  const button = element("button", "", name);
+  button.addEventListener("click", () => select(section, name));
+  return button;
 }
 
 function volumeRow(volume) {
-  const name = element("button", "", volume.name);
-  name.addEventListener("click", () => select(volume.name));
   const replicas = volume.replicas.filter((it) => it.node !== volume.master).map((it) => `${it.node} (${lag(it)})`);
   const failover = volume.can_fail_over ? "yes" : element("span", "warn", `no: ${volume.why_not ?? "?"}`);
-  return [name, mark(volume.state), volume.master, replicas.join(", ") || "none", failover];
+  return [link("snapshots", volume.name), mark(volume.state), volume.master, replicas.join(", ") || "none", failover];
 }
 
 function draw() {
@@ -116,12 +132,13 @@ function draw() {
   );
   drawRegions(status);
   drawTimeline();
+  drawLog();
   const volumes = status.volumes.filter((it) => matches(it.name, ...it.replicas.map((copy) => copy.node)));
   const sorted = worstFirst(volumes, (it) => it.state === "active" && it.can_fail_over);
   show("volumes", table("Volumes", ["Name", "State", "Master", "Replicas", "Fails over"], sorted, volumeRow));
   const services = worstFirst(status.services.filter((it) => matches(it.name, ...placesOf(it))), (it) => GOOD.includes(it.state));
   const routes = (service) => status.routes.filter((it) => it.service === service.name).map((it) => it.route);
-  const serviceRow = (it) => [it.name, mark(it.state), placesOf(it).join(", "), routes(it).join(", ")];
+  const serviceRow = (it) => [link("logs", it.name), mark(it.state), placesOf(it).join(", "), routes(it).join(", ")];
   show("services", table("Services", ["Name", "State", "Nodes", "Routes"], services, serviceRow));
   const events = state.events.filter((it) => matches(it.subject, it.text)).reverse();
   show("events", table("Events", ["Time", "Event"], events, (it) => [time(it.at), it.text]));
@@ -133,18 +150,20 @@ async function get(path) {
   return response.json();
 }
 
-async function loadSnapshots() {
-  const { volume } = state;
-  if (volume == null) return;
-  const list = await get(`snapshots/${encodeURIComponent(volume)}`).catch((error) => ({ error: error.message }));
-  if (volume === state.volume) state.snapshots = list;
+async function load(section) {
+  const name = query.get(section);
+  if (name == null) return;
+  const data = await get(`${section}/${encodeURIComponent(name)}`).catch((error) => ({ error: error.message }));
+  if (name === query.get(section)) details[section] = data;
 }
 
-async function select(volume) {
-  Object.assign(state, { volume, snapshots: null });
-  await loadSnapshots();
+async function select(section, name) {
+  query.set(section, name);
+  history.replaceState(null, "", `?${query}${location.hash}`);
+  details[section] = null;
+  await load(section);
   draw();
-  byId("timeline").scrollIntoView({ block: "nearest" });
+  byId(section).scrollIntoView({ block: "nearest" });
 }
 
 async function refresh() {
@@ -152,7 +171,7 @@ async function refresh() {
   try {
     state.status = await get("status");
     state.events = (await get("events")).events;
-    await loadSnapshots();
+    await Promise.all(Object.keys(details).map(load));
     draw();
   } catch (error) {
     failure = error;
