@@ -19,6 +19,8 @@ pub(super) const CONFIG_HEADER: &str = "# Written by 'flocker node add'.";
 const JOIN_FILE: &str = "/etc/flocker/join";
 const UNIT_FILE: &str = "/usr/lib/systemd/system/flocker.service";
 const UNIT: &str = include_str!("../../../../scripts/debian/flocker.service");
+/// Makes a reboot stop the containers only after the agent has handed them over.
+const SLICE_ORDER: &str = include_str!("../../../../scripts/debian/slice.conf");
 /// Time to send the binary.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -100,6 +102,10 @@ pub(super) async fn start(
     }
     write(session, config_file::DEFAULT_PATH, "644", &config).await?;
     write(session, UNIT_FILE, "644", UNIT).await?;
+    for slice in ["flocker", "flocker-"] {
+        let path = format!("/usr/lib/systemd/system/{slice}.slice.d/order.conf");
+        write(session, &path, "644", SLICE_ORDER).await?;
+    }
     as_root(session, START, &[]).await.map(drop)
 }
 
