@@ -60,7 +60,20 @@ fn set_up(laptop: &Laptop) -> Result<()> {
     ensure!(laptop.run("token ls --quiet")?.is_empty(), "a token is left");
     ensure!(!laptop.machines[1].root().join("etc/flocker/join").exists());
     ensure!(laptop.run("--host ops@10.77.0.2 config show")?.contains("\nname = host-2\n"));
-    Ok(())
+    let order = "/usr/lib/systemd/system/flocker-.slice.d/order.conf";
+    output(laptop.on(1).args(["grep", "-qx", "Before=flocker.service", order]))?;
+
+    // Nothing uses the data port yet.
+    let firewall = |action| {
+        output(
+            laptop
+                .on(2)
+                .args(["iptables", action, "INPUT", "-p", "udp", "--dport", "4524", "-j", "DROP"]),
+        )
+    };
+    firewall("--append")?;
+    laptop.refused("doctor", "cannot reach the data port of node host-3")?;
+    firewall("--delete").map(drop)
 }
 
 async fn deploy(laptop: &Laptop) -> Result<()> {

@@ -53,6 +53,7 @@ async fn own_report(cx: &Arc<Context>) -> Report {
 
 /// A page of it: from the volume after this one on, as much as fits into an answer.
 pub(crate) async fn own_page(cx: &Arc<Context>, after: Option<VolumeId>) -> Report {
+    cx.health.peers.begin_survey(cx.now());
     let view = cx.map_view();
     let progress = Arc::clone(&cx.replicator.progress().borrow());
     let volumes = view.volumes().map(|v| v.spec.id).filter(|id| after.is_none_or(|at| *id > at));

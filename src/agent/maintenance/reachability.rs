@@ -24,6 +24,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most peers that a node probes. Each probe keeps a connection open.
 const MAX_PEERS: usize = 64;
+/// How many peers a survey adds: the next ones by id, so that every node is probed by some.
+const SURVEYED: usize = 8;
 /// The most nodes that are tried as a detour to one peer in one round.
 const MAX_DETOURS_TRIED: usize = 3;
 
@@ -36,6 +38,8 @@ enum Dependency {
     Host,
     /// It only votes on such a volume, so its data port does not matter.
     Voter,
+    /// Nothing depends on it yet, but an operator is looking.
+    Surveyed,
 }
 
 /// Probes until told to stop.
@@ -120,6 +124,13 @@ fn dependencies(cx: &Context) -> Vec<(StoreId, Dependency)> {
         if !report.runs.is_empty() {
             add(*store, Dependency::Host);
         }
+    }
+    let has_data = |store: &StoreId| view.node(store).is_some_and(|node| !node.spec.witness);
+    if cx.health.peers.is_surveying(cx.now()) && has_data(&cx.me) {
+        let mut others = cx.live_peers();
+        others.retain(has_data);
+        others.sort_by_key(|it| (*it < cx.me, *it));
+        others.into_iter().take(SURVEYED).for_each(|store| add(store, Dependency::Surveyed));
     }
     let is_wanted = |store: StoreId| store != cx.me && cx.is_live(store) && !cx.removed.is_set();
     let mut peers: Vec<_> = peers.into_iter().filter(|(store, _)| is_wanted(*store)).collect();

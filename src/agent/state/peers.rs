@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Incarnation, StoreId};
@@ -10,6 +11,8 @@ use crate::agent::takeover::NodeCondition;
 
 /// A port is unreachable after this many failed probes in a row.
 const MAX_FAILURES: u32 = 2;
+/// For this long after a status request, a node also probes peers that it does not depend on.
+const SURVEY: Duration = Duration::from_secs(20);
 
 /// The outcome of one probe.
 #[derive(Debug)]
@@ -34,9 +37,19 @@ pub(crate) struct PeerHealth {
     probed: Mutex<BTreeMap<StoreId, Probed>>,
     /// When each restored store was first found. Such a store never recovers.
     restored: Mutex<BTreeMap<StoreId, BootTime>>,
+    survey_until: Mutex<Option<BootTime>>,
 }
 
 impl PeerHealth {
+    /// Somebody has asked for this node's status.
+    pub(crate) fn begin_survey(&self, now: BootTime) {
+        *locked(&self.survey_until) = Some(now + SURVEY);
+    }
+
+    pub(crate) fn is_surveying(&self, now: BootTime) -> bool {
+        locked(&self.survey_until).is_some_and(|until| now < until)
+    }
+
     /// Records a round of probes, and forgets the peers that it left out. Returns whether a peer's
     /// condition changed.
     pub(crate) fn record(&self, now: BootTime, round: Vec<(StoreId, Probe)>) -> bool {

@@ -13,7 +13,8 @@ mod findings;
 mod machine;
 
 use super::{Context, NOTHING_CHANGED, READING, unless_interrupted};
-use crate::api::{ApiError, Envelope, ErrorCode, Schema};
+use crate::api::client::Client;
+use crate::api::{ApiError, Envelope, ErrorCode, Liveness, NodeStatus, Schema, Status};
 use crate::cli::args::remote::Doctor;
 use crate::cli::output::{self, Ended};
 use crate::cli::remote::ssh::{self, Prompts, Session};
@@ -25,6 +26,8 @@ use findings::{Finding, Level};
 
 /// Time for the checks of one machine.
 const MACHINE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for the nodes to probe their peers twice, and to look for a detour.
+const PROBING: Duration = Duration::from_secs(11);
 /// Problems on the machine are findings, not a failure of the command.
 const CHECK_MACHINE: &str = "flocker doctor --local --json; code=$?; [ $code = 3 ] || exit $code";
 
@@ -74,6 +77,7 @@ async fn of_this_machine(context: &Context, with_cluster: bool) -> Report {
     let findings = findings::of_machine(&machine::inspect(&status).await);
     let mut sections = vec![Section { subject: "this machine".to_owned(), findings }];
     if let Some(status) = status.ok().filter(|_| with_cluster) {
+        let status = after_probes(&context.client(READING), status).await;
         sections
             .push(Section { subject: "cluster".into(), findings: findings::of_cluster(&status) });
     }
@@ -91,13 +95,30 @@ async fn of_nodes(nodes: &Nodes) -> Report {
     for (host, (findings, session)) in nodes.hosts.iter().zip(checked) {
         sections.push(Section { subject: host.to_string(), findings });
         if let Some(session) = session.filter(|_| status.is_none()) {
-            let seen = remote::client(&session, READING).status().await.ok();
-            status = seen.filter(|it| nodes.cluster.is_none_or(|id| id == it.cluster.id));
+            let client = remote::client(&session, READING);
+            let is_ours = |it: &Status| nodes.cluster.is_none_or(|id| id == it.cluster.id);
+            if let Some(seen) = client.status().await.ok().filter(is_ours) {
+                status = Some(after_probes(&client, seen).await);
+            }
         }
     }
     let findings = status.as_ref().map_or_else(findings::without_cluster, findings::of_cluster);
     sections.push(Section { subject: "cluster".to_owned(), findings });
     Report { sections }
+}
+
+/// A node that shares no volume is probed only after a status request, so its result takes a second one.
+async fn after_probes(client: &Client, status: Status) -> Status {
+    let is_probed = |node: &NodeStatus| {
+        let mut shared = status.volumes.iter().filter(|it| it.replicas.len() > 1);
+        shared.any(|it| it.replicas.iter().any(|replica| replica.node == node.name))
+    };
+    let live = status.nodes.iter().filter(|it| it.liveness == Liveness::Live && !it.witness);
+    if live.clone().count() < 2 || live.clone().all(is_probed) {
+        return status;
+    }
+    tokio::time::sleep(PROBING).await;
+    client.status().await.unwrap_or(status)
 }
 
 async fn of_machine(session: &Session) -> Vec<Finding> {
