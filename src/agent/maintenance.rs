@@ -55,7 +55,8 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
     let [pool, sizes] = [0; 2].map(|_| Arc::clone(cx));
     supervisor.spawn("pool", move |stop| space::watch_pool(Arc::clone(&pool), stop));
     supervisor.spawn("sizes", move |stop| space::measure_volumes(Arc::clone(&sizes), stop));
-    let events = Arc::clone(cx);
+    let [events, shared] = [0; 2].map(|_| Arc::clone(cx));
+    supervisor.spawn("event sharing", move |stop| event_history::share(Arc::clone(&shared), stop));
     supervisor.spawn("event history", move |stop| event_history::run(Arc::clone(&events), stop));
     let certificates = Arc::clone(cx);
     supervisor.spawn("acme", move |stop| acme::run(Arc::clone(&certificates), stop));

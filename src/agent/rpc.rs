@@ -17,8 +17,8 @@ mod service_report;
 
 use crate::agent::takeover::NodeCondition;
 use crate::api::{
-    ApiError, ConnectionGroup, CopyCheck, Forecast, InstanceStats, MoveReport, MoveRequest,
-    Progress, PromoteRequest, Promoted, VolumeChanged,
+    ApiError, ConnectionGroup, CopyCheck, EventEntry, Forecast, InstanceStats, MoveReport,
+    MoveRequest, Progress, PromoteRequest, Promoted, VolumeChanged,
 };
 
 pub use balance::{BalanceReport, BalanceRequest, Headroom, Utilization};
@@ -161,6 +161,8 @@ pub enum Request {
     Clock,
     /// About your drain or your load. Unknown to release 0.1.
     Balance(BalanceRequest),
+    /// Add these events of mine to your log. Unknown to release 0.1.
+    Events(Vec<EventEntry>),
 }
 
 /// The answer to a [`Request`].

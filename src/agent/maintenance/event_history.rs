@@ -1,5 +1,5 @@
-//! Adds the map's changes to the event log, so that every node has the deployments and moves of the whole
-//! cluster, and saves the log.
+//! Gives every node the events of the whole cluster: adds the map's changes to the event log, passes on what
+//! only this node has seen, and saves the log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,13 +7,42 @@ use std::time::Duration;
 use anyhow::Result;
 use flocker_base::{Name, StoreId};
 use flocker_gossip::map::MapView;
+use futures_util::{StreamExt as _, stream};
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::context::Context;
+use crate::agent::context::nodes::is_old_release;
+use crate::agent::context::rpc_client::call_peer;
+use crate::agent::rpc::Request;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A crash loses the events of at most so many polls.
 const POLLS_PER_SAVE: u32 = 10;
+const TOLD_AT_ONCE: usize = 16;
+const TELL_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) async fn share(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
+    let sharing = async {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            tell_peers(&cx).await;
+        }
+    };
+    stop.run_until_cancelled(sharing).await;
+    Ok(())
+}
+
+/// A node that does not answer misses these events.
+async fn tell_peers(cx: &Context) {
+    let events = cx.events.take_shared();
+    if events.is_empty() {
+        return;
+    }
+    let (request, mut peers) = (&Request::Events(events), cx.live_peers());
+    peers.retain(|it| !is_old_release(cx, *it));
+    let tell = |peer| async move { drop(call_peer(cx, peer, request, TELL_TIMEOUT).await) };
+    stream::iter(peers).for_each_concurrent(TOLD_AT_ONCE, tell).await;
+}
 
 pub(super) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let (mut before, mut polls) = (cx.map_view(), 0_u32);
@@ -79,6 +108,23 @@ mod tests {
     use super::*;
     use crate::agent::wiring::testing::{DATABASE, TestCluster, name};
     use crate::api::{Destination, MoveRequest, Operations as _};
+
+    #[tokio::test]
+    async fn what_only_one_node_observes_reaches_the_others_once() {
+        let cluster = TestCluster::start(3).await;
+        let cx = &cluster.nodes[0].cx;
+        for kind in ["pool.low", "lease.late"] {
+            cx.events.add(cx.clock.wall(), kind, "subject", "text".to_owned());
+        }
+        for node in cluster.nodes.iter().chain(&cluster.nodes) {
+            tell_peers(&node.cx).await;
+        }
+        for (node, own) in cluster.nodes.iter().zip([1, 0, 0]) {
+            let kinds = node.event_kinds().await;
+            let count = |kind: &str| kinds.iter().filter(|it| *it == kind).count();
+            assert_eq!((count("pool.low"), count("lease.late")), (1, own));
+        }
+    }
 
     #[tokio::test]
     async fn a_node_sees_the_deployments_and_moves_of_the_others() {

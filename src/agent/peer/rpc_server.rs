@@ -26,7 +26,7 @@ use crate::agent::rpc::{self, Reply, Request};
 use crate::agent::service::{images, progress, stateless};
 use crate::agent::snapshot::{operations, scrub, verify};
 use crate::agent::volume::{eligibility, pending_edits, replica_gc, services};
-use crate::api::{ApiError, ErrorCode, MoveRequest};
+use crate::api::{ApiError, ErrorCode, EventEntry, MoveRequest};
 
 /// How long this node may take to serve what it was asked to take over; less than what the asker
 /// waits, so that the answer is heard.
@@ -92,6 +92,11 @@ async fn have_image(cx: &Arc<Context>, volume: VolumeId, image: &str) -> Result<
     })
 }
 
+fn import_events(cx: &Context, events: Vec<EventEntry>) -> Reply {
+    cx.events.import(cx.clock.wall(), events);
+    Reply::Done
+}
+
 async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Reply, ApiError> {
     match request {
         Request::Report => Ok(Reply::Report(own_page(cx, None).await)),
@@ -151,6 +156,7 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
         }
         Request::IsPast { time } => Ok(is_past(cx, time)),
         Request::Balance(request) => relief::answer(cx, from, request).map(Reply::Balance),
+        Request::Events(events) => Ok(import_events(cx, events)),
         Request::Clock => Ok(Reply::Clock(cx.now())),
         Request::PutService(spec) => edit(cx, spec.volume_id(), Edit::PutService(spec)),
         Request::PutVolume(spec) => edit(cx, Some(spec.id), Edit::PutVolume(spec)),

@@ -31,6 +31,22 @@ const MAX_FILE: u64 = 16 << 20;
 /// The longest that a caller may wait for the next event.
 const LONGEST_WAIT: Duration = Duration::from_secs(20);
 
+/// Events whose kind begins so are passed on to the other nodes, which cannot observe them.
+const SHARED: [&str; 9] = [
+    "certificate.",
+    "move.undone",
+    "node.availability",
+    "placement.",
+    "pool.",
+    "snapshots.",
+    "volume.expired",
+    "volume.promoted",
+    "volume.rolled-back",
+];
+/// The most events that one node passes on at a time.
+const MAX_SHARED: usize = 32;
+const MAX_IMPORTED_CHARS: usize = 2000;
+
 /// The newest events.
 #[derive(Debug, Default)]
 pub(crate) struct EventLog {
@@ -39,6 +55,8 @@ pub(crate) struct EventLog {
     newest: watch::Sender<u64>,
     /// Those of services that failed, beside all others, which may be many.
     failures: Mutex<Failures>,
+    /// Those that the other nodes have yet to be told.
+    outbox: Mutex<Vec<EventEntry>>,
     file: Option<PathBuf>,
     /// The number of the newest event in the file.
     saved: AtomicU64,
@@ -56,7 +74,7 @@ impl EventLog {
         let loaded = ring.back().map_or(0, |it| it.sequence);
         let (newest, saved) = (watch::Sender::new(loaded), loaded.into());
         let (ring, file) = (ring.into(), Some(file));
-        Self { ring, newest, failures: Mutex::default(), file, saved, loaded }
+        Self { ring, newest, file, saved, loaded, ..Self::default() }
     }
 
     pub(crate) fn is_unsaved(&self) -> bool {
@@ -76,10 +94,37 @@ impl EventLog {
 
     /// Adds an event: what kind it is, whom it is about, and a line for people.
     pub(crate) fn add(&self, at: WallTime, kind: &str, subject: &str, text: String) {
+        let (kind, subject) = (kind.to_owned(), subject.to_owned());
+        let event = EventEntry { sequence: 0, at, kind, subject, text };
+        if is_shared(&event) {
+            let mut outbox = locked(&self.outbox);
+            if outbox.len() < MAX_EVENTS {
+                outbox.push(event.clone());
+            }
+        }
+        self.append(event);
+    }
+
+    /// The next events to pass on.
+    pub(crate) fn take_shared(&self) -> Vec<EventEntry> {
+        let mut outbox = locked(&self.outbox);
+        let count = outbox.len().min(MAX_SHARED);
+        outbox.drain(..count).collect()
+    }
+
+    /// Adds the events that another node has passed on.
+    pub(crate) fn import(&self, at: WallTime, events: Vec<EventEntry>) {
+        for event in events.into_iter().filter(is_shared).take(MAX_SHARED) {
+            let cut = |text: String| text.chars().take(MAX_IMPORTED_CHARS).collect();
+            let (kind, subject, text) = (cut(event.kind), cut(event.subject), cut(event.text));
+            self.append(EventEntry { sequence: 0, at, kind, subject, text });
+        }
+    }
+
+    fn append(&self, event: EventEntry) {
         let mut ring = locked(&self.ring);
         let sequence = ring.back().map_or(0, |last| last.sequence) + 1;
-        let (kind, subject) = (kind.to_owned(), subject.to_owned());
-        ring.push_back(EventEntry { sequence, at, kind, subject, text });
+        ring.push_back(EventEntry { sequence, ..event });
         if ring.len() > MAX_EVENTS {
             ring.pop_front();
         }
@@ -161,6 +206,10 @@ impl EventLog {
             }
         }
     }
+}
+
+fn is_shared(event: &EventEntry) -> bool {
+    SHARED.iter().any(|prefix| event.kind.starts_with(prefix))
 }
 
 fn of_node(event: &Event) -> (&'static str, String) {
