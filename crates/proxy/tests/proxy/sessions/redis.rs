@@ -55,7 +55,7 @@ impl Client {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_is_carried_or_its_session_ends() {
     let mut cluster = Cluster::start(&REDIS).await;
-    let cases: [(&[&str], &str, &str); 8] = [
+    let cases: [(&[&str], &str, &str); 10] = [
         (&["SELECT 2", "SELECT 3", "SET k three"], "GET k", "three"),
         (&["SELECT 3", "SELECT 99"], "GET k", "three"),
         (&["CLIENT SETNAME anna"], "CLIENT GETNAME", "anna"),
@@ -64,6 +64,8 @@ async fn state_is_carried_or_its_session_ends() {
         (&["MULTI", "SELECT 3", "EXEC"], "PING", ""),
         (&["CLIENT TRACKING on"], "PING", ""),
         (&[], "SCAN 17", ""),
+        (&["CLIENT REPLY ON"], "PING", ""),
+        (&["SELECT 3", "RESET", "AUTH secret"], "EXISTS k", ":0"),
     ];
     let mut clients = Vec::new();
     for (way, (setup, ..)) in cases.iter().enumerate() {

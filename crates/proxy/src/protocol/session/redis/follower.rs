@@ -2,6 +2,7 @@
 //! commands have set its state.
 
 use std::collections::VecDeque;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io;
 
 use zeroize::Zeroizing;
@@ -14,6 +15,8 @@ use crate::tunnel::drain::UNANSWERED;
 const MAX_SETUP: usize = 32;
 /// The most unanswered commands that have an effect on it.
 const MAX_PENDING: usize = 1024;
+/// The most scans that are remembered to have begun on the current server.
+const MAX_SCANS: usize = 64;
 /// No command that matters here has a longer name.
 const MAX_NAME: usize = 16;
 
@@ -44,6 +47,8 @@ enum Effect {
     Block,
     /// One of the `SCAN` family.
     Scan {
+        /// A hash of the command and its key.
+        iteration: u64,
         is_first: bool,
     },
     /// Replies no longer match commands, or the session has state that cannot be restored.
@@ -61,8 +66,9 @@ pub(super) struct RedisFollower {
     is_reply_error: bool,
     in_multi: bool,
     is_watching: bool,
-    /// A cursor means nothing to another server process.
-    are_cursors_stale: bool,
+    /// A cursor means nothing to another server process. After a move, these are the scans that have begun since,
+    /// the most recently used last.
+    fresh_scans: Option<VecDeque<u64>>,
     pub(super) is_server_checked: bool,
     pub(super) setup: Vec<Setup>,
     pub(super) obstacle: Option<&'static str>,
@@ -90,7 +96,11 @@ fn effect_of(bytes: &[u8]) -> io::Result<Option<Effect>> {
         b"SCAN" | b"HSCAN" | b"SSCAN" | b"ZSCAN" => {
             let count = if name == b"SCAN" { 2 } else { 3 };
             let Some((words, _)) = resp::arguments(bytes, count)? else { return Ok(None) };
-            Effect::Scan { is_first: words.last().is_some_and(|cursor| *cursor == b"0") }
+            let key = words.get(1).filter(|_| count == 3);
+            Effect::Scan {
+                iteration: BuildHasherDefault::<DefaultHasher>::default().hash_one((&*name, key)),
+                is_first: words.last().is_some_and(|cursor| *cursor == b"0"),
+            }
         }
         b"AUTH" | b"HELLO" | b"SELECT" | b"CLIENT" | b"READONLY" | b"READWRITE" => {
             let Some((words, length)) = resp::arguments(bytes, usize::MAX)? else {
@@ -124,8 +134,22 @@ fn setup_of(name: &[u8], words: &[&[u8]], command: &[u8]) -> Effect {
 
 impl RedisFollower {
     /// The session goes on with another server process.
-    pub(super) const fn resumed(&mut self) {
-        (self.is_server_checked, self.are_cursors_stale) = (false, true);
+    pub(super) fn resumed(&mut self) {
+        (self.is_server_checked, self.fresh_scans) = (false, Some(VecDeque::new()));
+    }
+
+    /// Notes a step of a scan. Returns whether its cursor is the current server's.
+    fn scan(&mut self, iteration: u64, is_first: bool) -> bool {
+        let Some(fresh) = &mut self.fresh_scans else { return true };
+        let known = fresh.iter().position(|it| *it == iteration).and_then(|at| fresh.remove(at));
+        if known.is_none() && !is_first {
+            return false;
+        }
+        if fresh.len() == MAX_SCANS {
+            fresh.pop_front();
+        }
+        fresh.push_back(iteration);
+        true
     }
 
     fn apply(&mut self, effect: Effect) {
@@ -169,11 +193,11 @@ impl RedisFollower {
         }
         match effect {
             Effect::None => {}
-            Effect::Scan { is_first: true } => self.are_cursors_stale = false,
-            Effect::Scan { .. } if self.are_cursors_stale => {
-                return Err(Step::End("it is continuing a SCAN from the old server"));
+            Effect::Scan { iteration, is_first } => {
+                if !self.scan(iteration, is_first) {
+                    return Err(Step::End("it is continuing a SCAN from the old server"));
+                }
             }
-            Effect::Scan { .. } => {}
             _ if self.pending.len() >= MAX_PENDING => return Err(Step::Unfollow),
             effect => self.pending.push_back((self.sent, effect)),
         }
@@ -228,6 +252,38 @@ impl Follower for RedisFollower {
             _ if !is_answered || self.in_multi => Phase::Busy,
             _ if self.is_watching => Phase::Unless(UNANSWERED, "it is watching keys"),
             _ => Phase::Idle,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_sent(follower: &mut RedisFollower, command: &str) -> bool {
+        let words: Vec<_> =
+            command.split(' ').map(|it| format!("${}\r\n{it}\r\n", it.len())).collect();
+        let bytes = format!("*{}\r\n{}", words.len(), words.concat());
+        follower.begin_command(bytes.as_bytes(), false).is_ok()
+    }
+
+    #[test]
+    fn after_a_move_each_scan_must_begin_again() {
+        let mut follower = RedisFollower::default();
+        follower.resumed();
+        follower.is_server_checked = true;
+        for (command, expected) in [
+            ("HSCAN a 0", true),
+            ("hscan a 5", true),
+            ("HSCAN b 5", false),
+            ("SCAN 17", false),
+            ("SCAN 0", true),
+        ] {
+            assert_eq!(is_sent(&mut follower, command), expected, "{command}");
+        }
+        for key in 0..2 * MAX_SCANS {
+            assert!(is_sent(&mut follower, &format!("HSCAN {key} 0")));
+            assert!(is_sent(&mut follower, "SCAN 17"), "the outer loop goes on");
         }
     }
 }
