@@ -322,7 +322,7 @@ pub(super) struct Move {
     /// The destination region; its best node is chosen.
     #[arg(long, value_name = "REGION")]
     pub(super) region: Option<Name>,
-    /// Only estimate how long requests would be held.
+    /// Only estimate the pause, and show what would happen to open connections.
     #[arg(long)]
     pub(super) dry_run: bool,
     /// Abort requests and transactions that do not finish in time.

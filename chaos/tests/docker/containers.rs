@@ -16,6 +16,7 @@ use flocker_chaos::harness::fleet::{self, Fleet};
 use flocker_chaos::harness::mesh::{running_on, settled, since};
 use flocker_chaos::harness::netns::address;
 use flocker_chaos::{millis, say};
+use rustix::process::{Pid, Signal, kill_process};
 
 const HOSTS: [&str; 3] = ["host-1", "host-2", "host-3"];
 const IMAGE: &str = "postgres:debian";
@@ -199,12 +200,12 @@ fn oldest_copy(status: &Status) -> Option<Head> {
     status.volumes.first()?.replicas.iter().filter_map(|replica| replica.head).min()
 }
 
-/// It is moved under load. Connections are cut and new ones wait; nothing acknowledged is lost.
+/// It is moved under load. Open sessions are carried and new ones wait; nothing is lost or doubled.
 async fn moved(fleet: &Fleet, clients: &Clients, writer: &Writer, master: usize) -> Result<()> {
     let through = clients.through;
     let target = (0..HOSTS.len()).find(|host| *host != master).context("nowhere to go")?;
     let before = clients.sql("select count(*) from pgbench_history")?;
-    let work = clients.pgbench(&["--time=20", "--client=2"])?;
+    let mut work = clients.pgbench(&["--time=600", "--client=2", "--protocol=prepared"])?;
     tokio::time::sleep(BEFORE).await;
     writer.forget_pauses();
     let to = Destination::Node(Name::new(HOSTS[target]).context("a name")?);
@@ -221,8 +222,11 @@ async fn moved(fleet: &Fleet, clients: &Clients, writer: &Writer, master: usize)
         report.pause_ms,
         writer.longest_pause_ms()
     ));
-    // Its connections were cut: it has ended, and says what was acknowledged.
+    ensure!(work.try_wait()?.is_none(), "pgbench ended before the move did");
+    // It ends its run and reports, as when its time is up.
+    kill_process(Pid::from_child(&work), Signal::ALARM)?;
     let output = work.wait_with_output().context("cannot wait for pgbench")?;
+    ensure!(output.status.success(), "pgbench lost its sessions");
     let said = String::from_utf8_lossy(&output.stdout);
     let processed =
         said.lines().find_map(|l| l.strip_prefix("number of transactions actually processed: "));
@@ -232,7 +236,7 @@ async fn moved(fleet: &Fleet, clients: &Clients, writer: &Writer, master: usize)
     let there = clients.sql("select count(*) from pgbench_history")?;
     let there = there.parse::<u64>()? - before.parse::<u64>()?;
     say(&format!("pgbench: {processed} transactions acknowledged, {there} are there"));
-    ensure!(processed > 0 && there >= processed, "acknowledged transactions are lost");
+    ensure!(processed > 0 && there == processed, "transactions are lost or doubled");
     let whole = |s: &Status| settled(s, HOSTS.len()) && running_on(s) == Some(HOSTS[target]);
     fleet.mesh.until(through, WELL_WITHIN, "all is well after the move", whole).await?;
     let writes = clients.sql(&format!("select count(*) from counter where number = {newest}"))?;

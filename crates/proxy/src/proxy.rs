@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use flocker_base::{Clock, ServiceId, StoreId, VolumeId};
@@ -214,6 +215,9 @@ impl Proxy {
         let places = service.gate.places();
         places.iter().flat_map(|it| it.routes()).for_each(|route| route.pool().close_unused());
         let requests = in_flight - answers;
+        let (left, cut) = if spared { (tunnels_cut, 0) } else { (0, tunnels_cut + answers_ended) };
+        service.ended[0].fetch_add(tunnels_ended + answers_ended - left, Relaxed);
+        service.ended[1].fetch_add(cut, Relaxed);
         (
             Drained { in_flight_left: requests, answers_ended, tunnels_ended, tunnels_cut },
             Unfinished { requests, responses: answers, connections: tunnels_cut },
@@ -234,6 +238,19 @@ impl Proxy {
         let began = tokio::time::Instant::now();
         service.activities.settle_transfers(limit).await?;
         service.gate.cohorts.settle(limit.saturating_sub(began.elapsed())).await
+    }
+
+    /// How many connections and responses this node's drains of a service have ended, and how many of them they cut.
+    #[must_use]
+    pub fn connections_ended(&self, service: ServiceId) -> [usize; 2] {
+        let service = self.shared.service_or_other(service);
+        service.map(|it| it.ended.each_ref().map(|count| count.load(Relaxed))).unwrap_or_default()
+    }
+
+    /// How many of a service's requests in flight are endless streams, which a drain ends.
+    #[must_use]
+    pub fn streams(&self, service: ServiceId) -> usize {
+        self.shared.service_or_other(service).map_or(0, |it| it.open_streams.load(Relaxed))
     }
 
     /// How many of the open connections to a service have each status. Requests on routes are in [`Proxy::stats`].

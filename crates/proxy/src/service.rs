@@ -94,6 +94,10 @@ pub(crate) struct Service {
     forwarded: AtomicU64,
     failed: AtomicU64,
     streams_ended: AtomicUsize,
+    /// Event streams and streaming calls, which a drain ends.
+    pub(crate) open_streams: AtomicUsize,
+    /// The connections and responses that drains have ended, and how many of them they cut.
+    pub(crate) ended: [AtomicUsize; 2],
     tunnels: Arc<AtomicUsize>,
     /// Those of them whose end is waited for.
     awaited: Arc<AtomicUsize>,
@@ -161,6 +165,8 @@ impl Service {
             forwarded: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             streams_ended: AtomicUsize::new(0),
+            open_streams: AtomicUsize::new(0),
+            ended: Default::default(),
             tunnels: Arc::new(AtomicUsize::new(0)),
             awaited: Arc::new(AtomicUsize::new(0)),
             ends: Mutex::default(),

@@ -45,6 +45,13 @@ pub(super) async fn await_long_requests(
                 let what = counted(count, "operation in progress", "operations in progress");
                 Err(refusal(steps.cx, id, &what, limit))
             }
+            // Holding everyone else for them would be in vain.
+            Ok(Some(overlap))
+                if overlap > steps.drain_within + MAX_EXTENSION && !steps.is_forced =>
+            {
+                let what = format!("requests of {} s keep overlapping", overlap.as_secs());
+                Err(refusal(steps.cx, id, &what, limit))
+            }
             waited => Ok(waited.ok().flatten()),
         }
     };
@@ -128,7 +135,10 @@ pub(crate) fn preview(cx: &Context, volume: VolumeId) -> Vec<ConnectionGroup> {
     for (id, _) in timeouts(cx, volume) {
         let name = name_of(cx, id).to_string();
         let requests = (ConnectionOutcome::Awaited, "a request is in progress");
-        groups.push(ConnectionGroup::new(&name, "http", cx.proxy.stats(id).in_flight, requests));
+        let (all, streams) = (cx.proxy.stats(id).in_flight, cx.proxy.streams(id));
+        groups.push(ConnectionGroup::new(&name, "http", all.saturating_sub(streams), requests));
+        let endless = (ConnectionOutcome::Ended, "an event stream or a streaming gRPC call");
+        groups.push(ConnectionGroup::new(&name, "http", streams, endless));
         for (status, count) in cx.proxy.connections(id) {
             let protocol = match status.kind {
                 ConnectionKind::Postgres => "postgres",

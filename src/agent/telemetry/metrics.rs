@@ -112,6 +112,8 @@ struct Figures {
     held: Vec<Labelled<u64>>,
     in_flight: Vec<Labelled<u64>>,
     carried: Vec<Labelled<u64>>,
+    /// All that were ended, and those that were cut.
+    ended: Vec<Labelled<[u64; 2]>>,
     lags: Vec<Labelled<f64>>,
     leases: u64,
     services: u64,
@@ -126,11 +128,13 @@ impl Figures {
             routes.map(|(route, service, it)| (vec![("route", route), ("service", service)], it));
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         let (mut held, mut in_flight, mut carried) = (Vec::new(), Vec::new(), Vec::new());
+        let mut ended = Vec::new();
         for service in view.services().map(|it| &it.spec) {
             let (stats, name) =
                 (cx.proxy.stats(service.id), vec![("service", service.name.to_string())]);
             held.push((name.clone(), count(stats.held)));
             carried.push((name.clone(), count(cx.proxy.sessions_carried(service.id))));
+            ended.push((name.clone(), cx.proxy.connections_ended(service.id).map(count)));
             in_flight.push((name, count(stats.in_flight + stats.tunnels)));
         }
         let (progress, now) = (Arc::clone(&cx.replicator.progress().borrow()), cx.now());
@@ -151,6 +155,7 @@ impl Figures {
             held,
             in_flight,
             carried,
+            ended,
             lags,
             leases: count(led.len()),
             services: count(locked(&cx.instances).len()),
@@ -179,6 +184,17 @@ impl Collector for Figures {
         let carried = self.carried.iter().map(|(names, count)| (names, ConstCounter::new(*count)));
         let help = "Client connections kept open when the service stopped here";
         family(&mut encoder, "flocker_sessions_carried", help, carried)?;
+        for (at, name, help) in [
+            (
+                0,
+                "flocker_connections_ended",
+                "Connections and responses ended when the service stopped here",
+            ),
+            (1, "flocker_connections_cut", "Those of them that had work in progress"),
+        ] {
+            let ended = self.ended.iter().map(|(names, it)| (names, ConstCounter::new(it[at])));
+            family(&mut encoder, name, help, ended)?;
+        }
         let lags = self.lags.iter().map(|(names, lag)| (names, ConstGauge::new(*lag)));
         let help = "Replication lag of each replica of a volume whose master is this node";
         family(&mut encoder, "flocker_copy_lag_seconds", help, lags)?;

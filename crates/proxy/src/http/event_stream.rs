@@ -4,6 +4,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use tokio_util::sync::WaitForCancellationFutureOwned;
@@ -28,6 +29,7 @@ pub(crate) fn is_event_stream(content_type: &[u8]) -> bool {
 impl EventStream {
     pub(crate) fn new(service: &Arc<Service>) -> Self {
         let drained = Box::pin(service.streams_end().cancelled_owned());
+        service.open_streams.fetch_add(1, Relaxed);
         Self { service: Arc::clone(service), drained, tail: [b'\n'; 4] }
     }
 
@@ -48,5 +50,11 @@ impl EventStream {
         }
         self.service.count_stream_ended();
         Poll::Ready(())
+    }
+}
+
+impl Drop for EventStream {
+    fn drop(&mut self) {
+        self.service.open_streams.fetch_sub(1, Relaxed);
     }
 }

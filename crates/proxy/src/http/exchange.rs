@@ -91,6 +91,8 @@ impl<'a> Exchange<'a> {
                     Attempt::Done(mut response) => {
                         if is_get && has_events(response.headers()) {
                             response.body_mut().follow_events();
+                        } else if self.wants == Wants::Call {
+                            response.body_mut().follow_call();
                         }
                         return Ok(response);
                     }

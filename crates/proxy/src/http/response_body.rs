@@ -10,6 +10,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::http::access_log::Logged;
 use crate::http::event_stream::EventStream;
+use crate::http::grpc_stream::GrpcStream;
 use crate::io::deadlines::{Phase, Watch};
 use crate::routing::table::Place;
 use crate::service::Service;
@@ -39,6 +40,7 @@ pub(crate) struct Passed {
     service: Arc<Service>,
     watch: Arc<Watch>,
     events: Option<Box<EventStream>>,
+    call: Option<Box<GrpcStream>>,
 }
 
 /// Why the rest of a response does not come.
@@ -70,8 +72,16 @@ impl ResponseBody {
         watch: Arc<Watch>,
     ) -> Self {
         let (upstream, pass) = (Some(upstream), Some(pass));
-        let mut passed =
-            Passed { incoming, upstream, pass, losing: None, service, watch, events: None };
+        let mut passed = Passed {
+            incoming,
+            upstream,
+            pass,
+            losing: None,
+            service,
+            watch,
+            events: None,
+            call: None,
+        };
         if passed.incoming.is_end_stream() {
             passed.finish();
             passed.watch.enter(Phase::Idle);
@@ -89,6 +99,13 @@ impl ResponseBody {
             && incoming.size_hint().exact().is_none()
         {
             (pass.cohort, *events) = (None, Some(Box::new(EventStream::new(service))));
+        }
+    }
+
+    /// Marks it as the response to a gRPC call.
+    pub(crate) fn follow_call(&mut self) {
+        if let Self::Passed(Passed { service, call, .. }) = self {
+            *call = Some(Box::new(GrpcStream::new(service)));
         }
     }
 }
@@ -112,6 +129,12 @@ impl Passed {
             upstream.drive(cx);
             polled = Pin::new(&mut self.incoming).poll_frame(cx);
         }
+        if let (Poll::Pending, Some(call), Some(pass)) = (&polled, &mut self.call, &mut self.pass)
+            && let Poll::Ready(trailers) = call.poll_end(pass, cx)
+        {
+            (self.call, self.upstream, self.pass) = (None, None, None);
+            return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
+        }
         if polled.is_pending()
             && let Poll::Ready(why) = self.poll_lost(cx)
         {
@@ -123,6 +146,9 @@ impl Passed {
                 self.watch.progress();
                 if let (Some(events), Some(data)) = (&mut self.events, frame.data_ref()) {
                     events.note(data);
+                }
+                if let (Some(call), Some(data)) = (&mut self.call, frame.data_ref()) {
+                    call.note(data);
                 }
                 if self.incoming.is_end_stream() {
                     if let Some(upstream) = &mut self.upstream {

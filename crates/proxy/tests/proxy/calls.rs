@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flocker_proxy::Place;
@@ -29,7 +30,12 @@ async fn server(mesh: &Mesh) -> SocketAddr {
             let mut trailers = HeaderMap::new();
             trailers.insert("grpc-status", "0".parse().expect("a value"));
             trailers.insert("grpc-message", format!("{host}{path}").parse().expect("a value"));
-            let body = Full::new(said).with_trailers(async { Some(Ok(trailers)) });
+            let body = Full::new(said).with_trailers(async move {
+                if path == "/watch" {
+                    std::future::pending::<()>().await;
+                }
+                Some(Ok(trailers))
+            });
             let answer = Response::builder().header("content-type", "application/grpc");
             Ok::<_, Infallible>(answer.body(body).expect("a response"))
         };
@@ -83,5 +89,35 @@ async fn a_call_reaches_the_service_with_its_body_and_comes_back_with_its_outcom
         }
         let stats = node.proxy.stats(SERVICE);
         assert_eq!((stats.requests, stats.failed, stats.in_flight), (20, 0, 0));
+    }
+}
+
+#[tokio::test]
+async fn a_streaming_call_does_not_block_a_move_and_ends_as_unavailable() {
+    let mesh = Mesh::new();
+    let address = server(&mesh).await;
+    let (there, here) = (mesh.node(1, config()).await, mesh.node(2, config()).await);
+    there.route(Place::Local { address, epoch: epoch(1) });
+    here.remote(there.id);
+    let (message, limit) = (&b"\0\0\0\0\x02hi"[..], Duration::from_secs(30));
+    let mut calls = Vec::new();
+    for node in [&there, &here] {
+        let request = Request::post(format!("http://{HOST}/watch"))
+            .header("content-type", "application/grpc")
+            .header("te", "trailers")
+            .body(Full::from(message))
+            .expect("a request");
+        let mut client = client(&mesh, node.address).await;
+        calls.push((client.send_request(request).await.expect("an answer"), client));
+    }
+    assert!(there.proxy.await_long_requests(SERVICE, limit).await.is_ok());
+    assert_eq!(there.proxy.streams(SERVICE), 2);
+    there.proxy.hold(SERVICE);
+    assert_eq!(there.proxy.try_drain(SERVICE, limit).await.expect("drains").tunnels_ended, 2);
+    assert_eq!((there.proxy.streams(SERVICE), there.proxy.connections_ended(SERVICE)), (0, [2, 0]));
+    for (answer, _client) in calls {
+        let body = answer.into_body().collect().await.expect("a body");
+        assert_eq!(body.trailers().expect("trailers")["grpc-status"], "14");
+        assert_eq!(body.to_bytes(), message);
     }
 }

@@ -54,6 +54,8 @@ async fn server_sent_events_end_behind_a_whole_event() {
         }
     }
     let proxy = &nodes[0].proxy;
+    assert_eq!(proxy.await_long_requests(SERVICE, Duration::from_secs(1)).await, Ok(None));
+    assert_eq!(proxy.streams(SERVICE), 4);
     proxy.hold(SERVICE);
     let (drained, ()) = tokio::join!(proxy.drain(SERVICE, Duration::from_secs(30)), async {
         tokio::task::yield_now().await;
@@ -62,6 +64,23 @@ async fn server_sent_events_end_behind_a_whole_event() {
     assert_eq!((drained.tunnels_ended, drained.answers_ended, drained.in_flight_left), (4, 0, 0));
     for mut stream in streams {
         read_on(&mut stream, &mut String::new(), "1\r\n\n\r\n0\r\n\r\n").await;
+    }
+}
+
+#[tokio::test]
+async fn a_download_is_waited_for_and_not_cut() {
+    let mesh = Mesh::new();
+    let answer = "HTTP/1.1 200 OK\r\ncontent-length: 10\r\n\r\nfirst";
+    let (nodes, finish) = pair(&mesh, answer, "later").await;
+    let downloads = [open(&nodes[0], "", "first").await, open(&nodes[1], "", "first").await];
+    let proxy = &nodes[0].proxy;
+    assert_eq!(proxy.await_long_requests(SERVICE, Duration::from_secs(2)).await, Err(2));
+    let left = proxy.try_drain(SERVICE, Duration::ZERO).await.expect_err("they are in progress");
+    assert_eq!((left.responses, proxy.connections_ended(SERVICE)), (2, [0, 0]));
+    finish.cancel();
+    assert!(proxy.await_long_requests(SERVICE, Duration::from_secs(30)).await.is_ok());
+    for mut download in downloads {
+        read_on(&mut download, &mut String::new(), "later").await;
     }
 }
 
