@@ -1,5 +1,5 @@
-//! Every node in turn is drained, restarted and undrained under load. Then an agent is killed during its
-//! drain, and the services are rebalanced.
+//! Every node in turn is drained, restarted and undrained under load. Then a target and the source are each
+//! killed during a drain, and the services are rebalanced.
 //!
 //! Promised: no request through a running node fails, no acknowledged write is lost, the mark outlasts a
 //! restart, and each service ends where it began.
@@ -39,7 +39,11 @@ async fn run(mesh: &mut Mesh) -> Result<()> {
     for node in 0..NODES.len() {
         maintain(mesh, node, &home, &mut written).await?;
     }
-    kill_during_drain(mesh).await?;
+    kill_during_drain(mesh, 2).await?;
+    mesh.nodes()[1].run(&["node", "undrain", NODES[0].0]).await?;
+    let at_home = home.iter().filter(|(name, on)| name != "web" && on == NODES[0].0);
+    settled(mesh, |it| at_home.clone().all(|place| places(it).contains(place))).await?;
+    kill_during_drain(mesh, 0).await?;
     rebalance(mesh).await?;
     for (service, acknowledged) in written.iter().filter(|(name, _)| **name != "web") {
         let mut client = HttpClient::new(mesh.nodes()[0].http(), &format!("{service}.chaos"));
@@ -137,7 +141,7 @@ async fn maintain(
 }
 
 /// The drain continues without its command, whether the services fail over or are moved.
-async fn kill_during_drain(mesh: &mut Mesh) -> Result<()> {
+async fn kill_during_drain(mesh: &mut Mesh, victim: usize) -> Result<()> {
     // Writes that no replica has would be kept in a branch, which this test does not read.
     let is_replicated =
         |it: &Status| it.volumes.iter().all(|it| it.replicas.iter().all(|it| it.acked));
@@ -151,9 +155,9 @@ async fn kill_during_drain(mesh: &mut Mesh) -> Result<()> {
     ensure!(begun.is_err_and(|it| it.message.starts_with("the drain is not finished")));
     let has_begun = |it: &Status| !it.operations.is_empty() || is_empty(it, NODES[0].0);
     mesh.until(0, PATIENCE, "a move is under way", has_begun).await?;
-    mesh.node_mut(0)?.kill().await?;
-    mesh.node_mut(0)?.start(None)?;
-    mesh.node_mut(0)?.wait_until_up().await?;
+    mesh.node_mut(victim)?.kill().await?;
+    mesh.node_mut(victim)?.start(None)?;
+    mesh.node_mut(victim)?.wait_until_up().await?;
     settled(mesh, |it| is_empty(it, NODES[0].0)).await.map(drop)
 }
 

@@ -24,7 +24,7 @@ use crate::agent::context::placement::{
 use crate::agent::deploy::placing::Placer;
 use crate::agent::deploy::project::unit;
 use crate::agent::migration::relief;
-use crate::agent::placement::eligibility::refusals;
+use crate::agent::placement::eligibility::{refusals, standing};
 use crate::agent::placement::moves::{Cluster, Relocation};
 use crate::agent::rpc::BalanceRequest;
 use crate::agent::service::stateless;
@@ -254,7 +254,7 @@ fn describe(rules: &PlacementRules) -> Vec<String> {
         .collect()
 }
 
-/// A service's rules, its latest move, and the nodes that cannot take it.
+/// A service's rules, its latest planned move, how its node compares, and the nodes that cannot take it.
 pub(super) fn explain(cx: &Context, service: &ServiceSpec) -> Vec<String> {
     let (view, cluster) = (cx.map_view(), cluster(cx, |_| false));
     let mut lines = rules_of(&view, service).map(describe).unwrap_or_default();
@@ -262,12 +262,15 @@ pub(super) fn explain(cx: &Context, service: &ServiceSpec) -> Vec<String> {
     let unit = volume.map(|it| placement::unit(&view, it));
     if let Some(last) = unit.as_ref().and_then(|it| last_move(&view, it.volume)) {
         let minutes = cx.clock.wall().saturating_since(last.at).as_secs() / 60;
-        lines.push(format!("{} ({minutes} min ago)", last.text));
+        lines.push(format!("last planned move: {} ({minutes} min ago)", last.text));
         lines.extend(
             last.home.map(|it| format!("returns to {} when that node is active", cx.name_of(it))),
         );
     }
     let needs = unit.as_ref().map_or_else(|| needs_of(&view, service), |it| cluster.needs(it));
+    if let Some(master) = unit.as_ref().and_then(|it| cluster.host(it.master)) {
+        lines.push(standing(master, &cluster.hosts, &needs));
+    }
     let others = cluster
         .hosts
         .iter()

@@ -122,12 +122,7 @@ pub(crate) async fn relieve(cx: &Arc<Context>) -> Option<String> {
         let groups = connections::preview(cx, unit.volume).into_iter();
         groups.filter(connections::would_end).map(|it| it.count).sum()
     };
-    // Only a service's own mode allows a move that ends connections.
-    let mode_of = |unit: &Unit| match unit.rules.rebalance {
-        Some(own) => own,
-        None if mode == RebalanceMode::Auto && ended(unit) > 0 => RebalanceMode::Advise,
-        None => mode,
-    };
+    let mode_of = |unit: &Unit| effective_mode(mode, unit.rules.rebalance, || ended(unit));
     let offer = |least: RebalanceMode| {
         monitor.offer((&cluster, me), &peers, |unit| {
             let is_updating =
@@ -155,6 +150,19 @@ pub(crate) async fn relieve(cx: &Arc<Context>) -> Option<String> {
         Ok(()) => format!("{} moved to {to}: {}", unit.name, offer.reason),
         Err(error) => stays(format!("the move of {} to {to} failed: {}", unit.name, error.message)),
     })
+}
+
+/// Only a service's own mode allows a move that ends connections.
+fn effective_mode(
+    cluster: RebalanceMode,
+    own: Option<RebalanceMode>,
+    ended: impl FnOnce() -> usize,
+) -> RebalanceMode {
+    match own {
+        Some(own) => own,
+        None if cluster == RebalanceMode::Auto && ended() > 0 => RebalanceMode::Advise,
+        None => cluster,
+    }
 }
 
 /// Asks the least loaded nodes of the region what they can take.
@@ -237,4 +245,23 @@ pub(crate) fn answer(
     }
     let (headroom, advice) = (state.monitor.headroom().ok(), state.advice.clone());
     Ok(BalanceReport { availability, remaining, headroom, advice })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_services_own_mode_allows_a_move_that_ends_connections() {
+        use RebalanceMode::{Advise, Auto, Off};
+        for (cluster, own, ended, expected) in [
+            (Auto, None, 0, Auto),
+            (Auto, None, 1, Advise),
+            (Auto, Some(Auto), 1, Auto),
+            (Auto, Some(Off), 0, Off),
+            (Advise, None, 0, Advise),
+        ] {
+            assert_eq!(effective_mode(cluster, own, || ended), expected, "{cluster} {own:?}");
+        }
+    }
 }

@@ -22,6 +22,7 @@ use crate::agent::context::placement::{
 };
 use crate::agent::migration;
 use crate::agent::placement::moves::{Cluster, Unit, must_leave};
+use crate::agent::placement::pressure::remaining_rest;
 use crate::api::{ApiError, Destination, ErrorCode, MoveRequest};
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -146,17 +147,16 @@ fn note_failure(cx: &Context, unit: &Unit, why: String) {
 async fn relocate(cx: Arc<Context>, unit: Unit, to: StoreId, reason: String) {
     let is_drained = availability(&cx.map_view(), cx.me) == Availability::Drained;
     let home = unit.home.or(is_drained.then_some(cx.me));
+    let rest_minutes = remaining_rest(last_move(&cx.map_view(), unit.volume), cx.clock.wall());
     if home != unit.home {
         // Before the move, so that the service returns even if this node dies during it.
         let text = format!("leaving {}: {reason}", cx.name);
-        record_move(
-            &cx,
-            unit.volume,
-            LastMove { at: cx.clock.wall(), text, home, rest_minutes: 0 },
-        )
-        .await;
+        record_move(&cx, unit.volume, LastMove { at: cx.clock.wall(), text, home, rest_minutes })
+            .await;
     }
-    if let Err(failed) = perform(&cx, &unit, (to, &reason), home.filter(|it| *it != to), 0).await {
+    if let Err(failed) =
+        perform(&cx, &unit, (to, &reason), home.filter(|it| *it != to), rest_minutes).await
+    {
         let text = format!("stays on {}, and does not return: {}", cx.name, failed.error.message);
         note_failure(&cx, &unit, failed.error.message);
         let stops = locked(&cx.balance).failures.get_mut(&unit.volume).map_or(0, |failure| {
@@ -164,7 +164,7 @@ async fn relocate(cx: Arc<Context>, unit: Unit, to: StoreId, reason: String) {
             failure.stops
         });
         if home == Some(to) && stops >= MAX_RETURNS {
-            let last = LastMove { at: cx.clock.wall(), text, home: None, rest_minutes: 0 };
+            let last = LastMove { at: cx.clock.wall(), text, home: None, rest_minutes };
             record_move(&cx, unit.volume, last).await;
         }
     }

@@ -219,6 +219,26 @@ pub(crate) fn failover_order(host: &Host, rules: &PlacementRules) -> (bool, Avai
     (host.meets(rules).is_err(), host.availability, host.unmet(rules))
 }
 
+/// How a service's node compares with the others that could run it.
+pub(crate) fn standing(current: &Host, hosts: &[Host], needs: &Needs) -> String {
+    let own = score(current, needs);
+    let others = hosts.iter().filter(|it| it.store() != current.store());
+    let others: Vec<_> = others.filter(|it| eligible(it, needs, Role::Service).is_ok()).collect();
+    let best = others.iter().map(|it| (score(it, needs), &it.name)).min();
+    let comparison = match best {
+        None => "no other node is eligible".to_owned(),
+        Some((best, name)) if best.unmet < own.unmet => {
+            format!("{name} matches {} more preference(s)", own.unmet - best.unmet)
+        }
+        Some((best, name)) if best < own => format!("{name} would spread its instances better"),
+        Some((best, _)) if best == own => {
+            format!("none of the {} other eligible node(s) suits its rules better", others.len())
+        }
+        Some(_) => format!("it suits its rules best of {} eligible nodes", others.len() + 1),
+    };
+    format!("placed on {}: {comparison}", current.name)
+}
+
 /// Each of these nodes that cannot run the service, with the reason.
 pub(crate) fn refusals<'a>(hosts: impl IntoIterator<Item = &'a Host>, needs: &Needs) -> String {
     let refusal = |it: &Host| eligible(it, needs, Role::Service).err();

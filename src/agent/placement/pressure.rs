@@ -349,6 +349,14 @@ pub(crate) fn is_resting(last: Option<&LastMove>, now: WallTime) -> bool {
     last.is_some_and(|it| now.saturating_since(it.at) < MINUTE * it.rest_minutes)
 }
 
+/// The minutes of rest that a service has left, which a drain does not end.
+pub(crate) fn remaining_rest(last: Option<&LastMove>, now: WallTime) -> u32 {
+    last.map_or(0, |it| {
+        let passed = now.saturating_since(it.at).as_secs() / MINUTE.as_secs();
+        it.rest_minutes.saturating_sub(u32::try_from(passed).unwrap_or(u32::MAX))
+    })
+}
+
 /// How long a service rests after a move that is made now because of pressure.
 pub(crate) fn next_rest(last: Option<&LastMove>, now: WallTime) -> u32 {
     let recent = last.filter(|it| now.saturating_since(it.at) < MINUTE * 2 * MAX_REST_MINUTES);

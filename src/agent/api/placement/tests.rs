@@ -108,6 +108,9 @@ async fn a_constraint_is_refused_until_a_node_meets_it_and_services_follow_the_l
         "node-1 matches 1 of its 1 preference(s) and node-3 matches 0"
     );
     assert_eq!(cluster.running("db").await.1.pid, pid, "a changed rule restarts nothing");
+    let lines = explain(cx, &cluster.nodes[0].service("db"));
+    let standing = "placed on node-3: node-1 matches 1 more preference(s)".to_owned();
+    assert!(lines.contains(&standing), "{lines:?}");
 }
 
 #[tokio::test]
@@ -172,6 +175,13 @@ async fn a_node_under_pressure_advises_a_move_and_in_auto_mode_makes_it() {
         lines[0].contains("under CPU pressure (100% used); the move leaves it at 50%"),
         "{lines:?}"
     );
+
+    let drain = mark(&[target.cx.name.as_str()], Availability::Drained);
+    ask(&cluster, PlacementRequest::Mark(drain)).await.expect("drains");
+    let last = eventually("the drain is recorded", async || {
+        last_move(&hot.cx.map_view(), volume).filter(|it| it.text.contains("drained")).cloned()
+    });
+    assert!(last.await.rest_minutes >= 59, "a drain does not end its rest");
 }
 
 #[tokio::test]
