@@ -5,7 +5,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -234,9 +234,20 @@ fn mounted_at(folder: &Path) -> io::Result<Option<String>> {
 
 /// Whether this loop device shows this file.
 fn backs(device: &str, file: &Path) -> bool {
-    let Some(name) = device.strip_prefix("/dev/") else { return false };
-    let shown = fs::read_to_string(format!("/sys/block/{name}/loop/backing_file"));
-    shown.is_ok_and(|shown| {
-        file.canonicalize().is_ok_and(|file| Path::new(shown.trim_end()) == file)
-    })
+    backing_file(device).is_some_and(|shown| file.canonicalize().is_ok_and(|file| shown == file))
+}
+
+fn backing_file(device: &str) -> Option<PathBuf> {
+    let name = device.strip_prefix("/dev/")?;
+    let shown = fs::read_to_string(format!("/sys/block/{name}/loop/backing_file")).ok()?;
+    Some(shown.trim_end().into())
+}
+
+/// The most that a pool in a sparse file can hold: what the file has, and what is free on the disk below it.
+/// `None` if the folder is not in such a pool.
+pub(super) fn backed_bytes(folder: &Path) -> Option<u64> {
+    let device = folder.ancestors().find_map(|it| mounted_at(it).ok().flatten())?;
+    let file = backing_file(&device)?;
+    let allocated = fs::metadata(&file).ok()?.blocks().saturating_mul(512);
+    Some(allocated.saturating_add(crate::fs::reserve::all_room(&file).ok()?))
 }

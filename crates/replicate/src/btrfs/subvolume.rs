@@ -8,6 +8,7 @@ use std::path::Path;
 use super::{census, ioctl};
 use crate::error::{BackendError, Result};
 use crate::fs::failpoint;
+use crate::fs::flags::unlock;
 
 /// The number of a subvolume's own folder in it; no other folder has it.
 const TOP: u64 = 256;
@@ -36,6 +37,8 @@ pub(super) fn create(path: &Path) -> Result<()> {
 /// Makes a snapshot of `from`, durably.
 pub(super) fn snapshot(from: &Path, to: &Path, read_only: bool) -> Result<()> {
     let source = File::open(from).map_err(failed("open", from))?;
+    // A read-only snapshot with these flags at its top could never be removed.
+    unlock(&source);
     failpoint::point("take a snapshot")
         .and_then(|()| place(to))
         .and_then(|(folder, name)| ioctl::snapshot(source, folder, name, read_only))
@@ -48,7 +51,8 @@ pub(super) fn destroy(path: &Path) -> Result<()> {
     let remove = || -> io::Result<()> {
         failpoint::point("remove a subvolume")?;
         let (folder, name) = place(path)?;
-        let number = File::open(path).and_then(ioctl::info).map(|info| info.id);
+        let number =
+            File::open(path).inspect(|top| unlock(top)).and_then(ioctl::info).map(|info| info.id);
         match ioctl::destroy(&folder, name) {
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
                 destroy_within(path)?;
@@ -153,6 +157,7 @@ pub(super) fn exists(path: &Path) -> Result<bool> {
 
 /// Renames one. Durable with the next commit.
 pub(super) fn rename(from: &Path, to: &Path) -> Result<()> {
+    File::open(from).into_iter().for_each(unlock);
     failpoint::point("rename a subvolume")
         .and_then(|()| fs::rename(from, to))
         .map_err(failed("rename", from))

@@ -50,3 +50,22 @@ fn flags_are_set_kept_and_cleared_on_a_replica() {
     assert_eq!(lsattr(&copy), lsattr(&live));
     assert!(lsattr(&copy)[2].is_some_and(|flags| flags.contains(IFlags::NOCOW)));
 }
+
+#[test]
+fn a_locked_top_directory_keeps_a_volume_neither_from_its_demotion_nor_from_being_destroyed() {
+    let disk = Disk::new(256);
+    let (master, live) = Node::master(&disk, "master");
+    let lock = || {
+        let (top, locks) = (File::open(&live).expect("open"), crate::fs::flags::LOCKS);
+        crate::fs::flags::set(top, locks, locks).expect("chattr");
+    };
+    fs::write(live.join("file"), "a").expect("write");
+    lock();
+    master.take(1).expect("a change");
+    lock();
+    master.backend.demote(V, &keep(2)).expect("demote");
+    master.backend.promote(V).expect("promote");
+    assert_eq!(fs::read(live.join("file")).expect("read"), b"a");
+    lock();
+    master.backend.destroy(V, &crate::Destroy::Everything).expect("destroy");
+}
