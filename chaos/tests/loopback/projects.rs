@@ -23,6 +23,32 @@ async fn projects_stay_apart_and_down_keeps_their_data() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ten_clones_of_a_project_start_from_its_data_and_leave_it_alone() {
+    let mut mesh = Mesh::start(&[(NODE, "eu")]).await.expect("a mesh");
+    if let Err(error) = clones(&mesh).await {
+        mesh.keep();
+        panic!("{error:#}\nlogs and state are in {}", mesh.folder().display());
+    }
+}
+
+async fn clones(mesh: &Mesh) -> Result<()> {
+    deploy(mesh, "orchard", "apple").await?;
+    flocker(mesh, "orchard", &["snapshot", "create", "data"]).await?;
+    let names = (0..10).map(|number| format!("copy{number}"));
+    for name in names.clone() {
+        flocker(mesh, "orchard", &["deploy", "--wait", "-p", &name, "--clone-from", "orchard"])
+            .await?;
+    }
+    for name in names {
+        let (route, service) = (format!("http://{name}.chaos"), format!("{name}-db"));
+        flocker(mesh, "orchard", &["route", "add", &route, &service]).await?;
+        ensure!(words(mesh, &name).await? == "apple apple ", "{name} did not start on the data");
+    }
+    ensure!(words(mesh, "orchard").await? == "apple ", "the source or its route has changed");
+    mesh.judge_logs()
+}
+
 async fn all(mesh: &Mesh) -> Result<()> {
     ensure!(deploy(mesh, "orchard", "apple").await? == "apple ");
     ensure!(deploy(mesh, "harbour", "boat").await? == "boat ");

@@ -70,6 +70,7 @@ fn add(cx: &Context, new: RouteSpec, replace: bool) -> Result<ChangeKind, ApiErr
         Some(_) => ChangeKind::Changed,
     };
     secrets::write(cx, vec![Edit::PutRoute(new)])?;
+    cx.refresh_routes();
     Ok(change)
 }
 
@@ -94,5 +95,6 @@ fn remove(cx: &Context, text: &str) -> Result<RouteChanged, ApiError> {
     let service = view.service(&there.spec.service).map(|it| it.spec.name.clone());
     let route = key.to_string();
     secrets::write(cx, vec![Edit::DeleteRoute(key)])?;
+    cx.refresh_routes();
     Ok(RouteChanged { route, service, change: ChangeKind::Removed })
 }
