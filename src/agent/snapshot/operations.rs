@@ -182,7 +182,10 @@ async fn snapshot(cx: &Arc<Context>, volume: VolumeId) -> Result<VolumeChanged, 
         }
         (None, None) => format!("volume {} is empty: there is nothing to snapshot", volume.name),
     };
-    Ok(VolumeChanged { snapshot: newest, ..changed(&volume.name, text) })
+    let kept = humantime::format_duration(volume.policy.keep.all);
+    let expiry = format!("it may expire after {kept}; to keep it, use 'flocker volume clone'");
+    let warnings = newest.iter().map(|_| expiry.clone()).collect();
+    Ok(VolumeChanged { snapshot: newest, warnings, ..changed(&volume.name, text) })
 }
 
 /// Takes the volume in hand.
