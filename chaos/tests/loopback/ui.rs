@@ -64,7 +64,7 @@ async fn render(mesh: &Mesh, url: &str) -> Result<String> {
         .arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
         .args(rustix::process::geteuid().is_root().then_some("--no-sandbox"))
         .arg(format!("--user-data-dir={}", profile.path().display()))
-        // Virtual time stands still while a request is pending.
+        // Virtual time is paused while a request is pending.
         .args(["--virtual-time-budget=1000", "--dump-dom", url])
         .kill_on_drop(true)
         .output()
