@@ -183,8 +183,10 @@ async fn snapshot(cx: &Arc<Context>, volume: VolumeId) -> Result<VolumeChanged, 
         (None, None) => format!("volume {} is empty: there is nothing to snapshot", volume.name),
     };
     let kept = humantime::format_duration(volume.policy.keep.all);
-    let expiry = format!("it may expire after {kept}; to keep it, use 'flocker volume clone'");
-    let warnings = newest.iter().map(|_| expiry.clone()).collect();
+    let expiry = |head| {
+        format!("snapshot {head} may expire after {kept}; to keep it, use 'flocker volume clone'")
+    };
+    let warnings = newest.iter().map(expiry).collect();
     Ok(VolumeChanged { snapshot: newest, warnings, ..changed(&volume.name, text) })
 }
 
