@@ -341,7 +341,7 @@ pub enum Severity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OperationStatus {
-    /// The operation's id on the reporting node.
+    /// The operation's number on the reporting node, or `NODE/NUMBER` for one on another node.
     pub id: String,
     /// The operation and its subject, such as `move tally to eu-2`.
     pub text: String,

@@ -21,12 +21,15 @@ use crate::agent::rpc::{
     CopyReport, InstanceReport, ReplicaReport, Reply, Report, Request, TakeoverReport,
 };
 use crate::agent::service::stateless;
+use crate::agent::state::locks::Operation;
 use crate::agent::state::stateless::definition;
 use crate::api::{Liveness, NodeStatus, OperationStatus};
 use crate::engine::Instance;
 
 /// Time for a peer to report, beside two round trips. A status is to be there within 200 ms where all are near.
 const REPORT_DEADLINE: Duration = Duration::from_millis(150);
+/// Time for all peers together, however slow and many they are.
+const GATHER_DEADLINE: Duration = Duration::from_secs(2);
 /// Peers asked at the same time.
 const ASKED_AT_ONCE: usize = 64;
 
@@ -37,6 +40,8 @@ const PAGE_BYTES: usize = 768 * 1024;
 /// Most services of which a report says why they don't run, and the characters of each reason.
 const MAX_FAILING: usize = 100;
 const MAX_REASON: usize = 400;
+/// Most operations that a report names.
+const MAX_OPERATIONS: usize = 64;
 /// A failure explains a stalled update for this long. A missing image is retried every ten minutes.
 const RECENT_FAILURE: Duration = Duration::from_secs(11 * 60);
 /// Most branches of one volume that a report names.
@@ -109,6 +114,7 @@ pub(crate) async fn own_page(cx: &Arc<Context>, after: Option<VolumeId>) -> Repo
         no_data_link,
         detours: cx.dialer.detours(),
         pool: cx.health.space.pool(),
+        operations: operations(cx).into_iter().take(MAX_OPERATIONS).collect(),
         more_after,
     }
 }
@@ -246,19 +252,16 @@ async fn add_branches(cx: &Arc<Context>, copies: &mut [CopyReport]) {
 /// All that a status is made of, within its deadline.
 pub(crate) async fn gather(cx: &Arc<Context>) -> Sources {
     let view = cx.map_view();
-    let mut reports = peer_reports(cx).await;
-    reports.insert(cx.me, own_report(cx).await);
-    let operations = cx
-        .locks
-        .all()
-        .into_iter()
-        .map(|o| OperationStatus {
-            id: o.number.to_string(),
-            text: o.text,
-            step: o.step,
-            elapsed_ms: millis(cx.now() - o.began),
-        })
-        .collect();
+    let (mut reports, own) = tokio::join!(peer_reports(cx), own_report(cx));
+    let mut operations = operations(cx);
+    for (peer, report) in &mut reports {
+        let with_node = |it: OperationStatus| OperationStatus {
+            id: format!("{}/{}", cx.name_of(*peer), it.id),
+            ..it
+        };
+        operations.extend(report.operations.drain(..).map(with_node));
+    }
+    reports.insert(cx.me, own);
     Sources {
         me: cx.me,
         at: cx.clock.wall(),
@@ -279,16 +282,36 @@ pub(crate) async fn gather(cx: &Arc<Context>) -> Sources {
     }
 }
 
+/// What is under way on this node.
+fn operations(cx: &Context) -> Vec<OperationStatus> {
+    let status = |it: Operation| OperationStatus {
+        id: it.number.to_string(),
+        text: it.text,
+        step: it.step,
+        elapsed_ms: millis(cx.now() - it.began),
+    };
+    cx.locks.all().into_iter().map(status).collect()
+}
+
+/// How long to wait for a peer that is asked this long after the first; `None` if it is too late to ask.
+fn report_timeout(rtt: Duration, elapsed: Duration) -> Option<Duration> {
+    let left = GATHER_DEADLINE.checked_sub(elapsed).filter(|it| !it.is_zero())?;
+    Some(left.min(REPORT_DEADLINE + rtt * 2))
+}
+
 async fn peer_reports(cx: &Arc<Context>) -> BTreeMap<StoreId, Report> {
+    let began = cx.now();
     let mut waiting = cx.live_peers().into_iter();
     let mut asked = JoinSet::new();
     let mut reports = BTreeMap::new();
     loop {
         while asked.len() < ASKED_AT_ONCE
             && let Some(peer) = waiting.next()
+            && let Some(within) =
+                report_timeout(cx.control_rtt(peer).unwrap_or_default(), cx.now() - began)
         {
             let cx = Arc::clone(cx);
-            asked.spawn(async move { (peer, report_of(&cx, peer).await) });
+            asked.spawn(async move { (peer, report_of(&cx, peer, within).await) });
         }
         match asked.join_next().await {
             None => return reports,
@@ -299,9 +322,8 @@ async fn peer_reports(cx: &Arc<Context>) -> BTreeMap<StoreId, Report> {
 }
 
 /// What a peer reports, as much of it as comes in time.
-async fn report_of(cx: &Context, peer: StoreId) -> Option<Report> {
+async fn report_of(cx: &Context, peer: StoreId, within: Duration) -> Option<Report> {
     let began = cx.now();
-    let within = REPORT_DEADLINE + cx.control_rtt(peer).unwrap_or_default() * 2;
     let mut whole: Option<Report> = None;
     loop {
         let request = match whole.as_ref().map(|report| report.more_after) {
@@ -392,4 +414,34 @@ fn fill(cx: &Context, node: &mut NodeStatus, member: &Member) {
     node.http = member.facts.http;
     node.version = Some(member.facts.version.clone());
     node.storage.clone_from(&member.facts.storage);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::wiring::testing::{TestCluster, eventually};
+
+    #[test]
+    fn slow_peers_cannot_delay_a_status_beyond_its_deadline() {
+        let ms = Duration::from_millis;
+        assert_eq!(report_timeout(ms(80), ms(0)), Some(ms(310)));
+        assert_eq!(report_timeout(ms(9_000), ms(0)), Some(GATHER_DEADLINE));
+        assert_eq!(report_timeout(ms(9_000), GATHER_DEADLINE - ms(5)), Some(ms(5)));
+        assert_eq!(report_timeout(ms(0), GATHER_DEADLINE), None);
+    }
+
+    #[tokio::test]
+    async fn a_status_lists_the_operations_of_other_nodes() {
+        let cluster = TestCluster::without_controllers(2).await;
+        let (here, there) = (&cluster.nodes[0].cx, &cluster.nodes[1].cx);
+        let text = "move db to eu-1".to_owned();
+        let lock = there.locks.acquire(VolumeId::from_bytes([1; 16]), text.clone(), there.now());
+        lock.as_ref().expect("it is free").set_step("copying");
+        let operations = eventually("the peer reports in time", async || {
+            Some(gather(here).await.operations).filter(|it| !it.is_empty())
+        });
+        let found: Vec<_> =
+            operations.await.into_iter().map(|it| (it.id, it.text, it.step)).collect();
+        assert_eq!(found, [(format!("{}/1", there.name), text, "copying".to_owned())]);
+    }
 }

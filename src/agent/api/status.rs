@@ -47,7 +47,7 @@ pub struct Sources {
     pub certificate: Vec<Attention>,
     /// The nodes' own reports; a node that did not answer in time is missing.
     pub reports: BTreeMap<StoreId, Report>,
-    /// What is under way here.
+    /// What is under way on the nodes that reported.
     pub operations: Vec<OperationStatus>,
 }
 

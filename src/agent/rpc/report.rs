@@ -8,6 +8,7 @@ use flocker_replicate::{PoolSpace, VolumeSpace};
 use serde::{Deserialize, Serialize};
 
 use crate::agent::takeover::{NodeCondition, VolumeCondition};
+use crate::api::OperationStatus;
 
 /// What one node holds and runs, as only it can know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +62,9 @@ pub struct Report {
     /// The space of its pool. Release 0.1 does not report it.
     #[serde(default)]
     pub pool: Option<PoolSpace>,
+    /// What is under way there. Release 0.1 does not report it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub operations: Vec<OperationStatus>,
     /// There is more, after this volume.
     #[serde(default)]
     pub more_after: Option<VolumeId>,
