@@ -2,13 +2,14 @@
 //! machine dies. SSH, sudo, Docker and the ACME authority are real; a script stands in for systemd.
 
 use anyhow::{Context, Result, ensure};
+use flocker_base::durable::write_plain;
 use flocker_chaos::harness::fleet;
 use flocker_chaos::say;
 
 mod laptop;
 mod pebble;
 
-use crate::project::eventually;
+use crate::project::{eventually, fixture};
 use laptop::{Laptop, output};
 use pebble::{DIRECTORY, Pebble};
 
@@ -27,6 +28,7 @@ async fn on_machines_of_their_own() -> Result<()> {
     let outcome = async {
         set_up(&laptop).context("set-up")?;
         deploy(&laptop).await.context("deployment")?;
+        send_image(&laptop).context("a local image")?;
         let expires = secure(&laptop, &pebble).await.context("HTTPS")?;
         laptop.hosts.plug(0, false)?;
         laptop.machines[0].kill()?;
@@ -108,6 +110,31 @@ async fn deploy(laptop: &Laptop) -> Result<()> {
     ensure!(!left.contains("flocker-export"), "{left}");
     say(&eventually("the doctor finds no problem", || async { laptop.run("doctor") }).await?);
     Ok(())
+}
+
+/// The third machine's Docker stands in for the laptop's.
+fn send_image(laptop: &Laptop) -> Result<()> {
+    let (local, site) = (&laptop.machines[2], fixture("remote/app/site"));
+    let file = laptop.home().join("local.yaml");
+    write_plain(&file, b"services: {worker: {image: 'worker:1', deploy: {replicas: 0}}}", 0o600)?;
+    let deploy = |more: &[&str]| {
+        let mut command =
+            laptop.command(&["--host", MACHINES[0], "deploy", "-p", "local", "-f"])?;
+        command.arg(&file).args(more);
+        let ended = command.env("DOCKER_HOST", format!("unix://{}", local.socket().display()));
+        Ok::<_, anyhow::Error>(String::from_utf8(ended.output()?.stderr)?)
+    };
+    let id = |host: usize| laptop.machines[host].docker(&["images", "--quiet", "worker:1"]);
+    let site = site.to_str().context("a path")?;
+    local.docker(&["build", "--no-cache", "--tag", "worker:1", site])?;
+    let notes = deploy(&["--plan"])?;
+    ensure!(notes.contains("worker:1 would be sent") && id(0)?.is_empty(), "{notes}");
+    let notes = deploy(&[])?;
+    ensure!(notes.contains("sending image worker:1 (1 of 2 layers)"), "{notes}");
+    ensure!(id(0)? == id(2)?, "{notes}");
+    let notes = deploy(&[])?;
+    ensure!(!notes.contains("sending") && !notes.contains("error"), "{notes}");
+    laptop.run("down -p local --yes").map(drop)
 }
 
 fn expiry(laptop: &Laptop) -> Result<u64> {

@@ -27,6 +27,7 @@ mod create;
 pub(super) mod exec;
 pub(super) mod gc;
 pub mod images;
+mod layers;
 mod mounts;
 mod nested;
 pub mod network;

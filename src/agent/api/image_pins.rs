@@ -28,7 +28,7 @@ pub(crate) async fn own(cx: &Context, images: &[String], tag: bool) -> Vec<(Stri
     let mut found = Vec::new();
     for image in images.iter().filter(|it| is_name(it) && cx.docker.answers()).take(MAX_IMAGES) {
         let Ok(Some(facts)) = cx.images.local.identify(image).await else { continue };
-        let created = created(&facts.created).unwrap_or_default();
+        let created = facts.created_ms();
         let (id, architecture, digest) = (facts.id, facts.architecture, facts.digest);
         let pin = ImagePin { id, architecture, digest, created, source: Some(cx.me) };
         if !tag || cx.images.local.tag(&pin.id, &pin.name(image)).await.is_ok() {
@@ -36,17 +36,6 @@ pub(crate) async fn own(cx: &Context, images: &[String], tag: bool) -> Vec<(Stri
         }
     }
     found
-}
-
-/// An RFC 3339 time in Unix milliseconds.
-fn created(text: &str) -> Option<u64> {
-    let (local, offset) = text.split_at(text.rfind(['Z', '+', '-'])?);
-    let local = humantime::parse_rfc3339_weak(local).ok()?.duration_since(std::time::UNIX_EPOCH);
-    let minutes = offset.get(1..)?.split_once(':').map_or(Some(0), |(hours, minutes)| {
-        Some(i64::from(hours.parse::<u8>().ok()?) * 60 + i64::from(minutes.parse::<u8>().ok()?))
-    })?;
-    let sign = if offset.starts_with('-') { 1 } else { -1 };
-    u64::try_from(local.ok()?.as_millis()).ok()?.checked_add_signed(sign * minutes * 60_000)
 }
 
 async fn ask(cx: &Context, node: StoreId, images: &[String], tag: bool) -> Vec<(String, ImagePin)> {
@@ -192,15 +181,5 @@ mod tests {
         let second = deploy(1, &found, Some(&first));
         assert_eq!(second.id, "old");
         assert_eq!(deploy(2, &found, Some(&second)), second);
-    }
-
-    #[test]
-    fn creation_times_are_compared_across_time_zones() {
-        for text in
-            ["1970-01-02T00:00:00.5Z", "1970-01-02T01:30:00.5+01:30", "1970-01-01T19:00:00.5-05:00"]
-        {
-            assert_eq!(created(text), Some(86_400_500), "{text}");
-        }
-        assert_eq!(created(""), None);
     }
 }

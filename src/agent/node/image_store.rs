@@ -25,10 +25,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 
-mod layers;
-
 use crate::agent::takeover::MissingImage;
-use crate::engine::docker::images::LocalImages;
+use crate::engine::docker::images::{LocalImages, MAX_LAYER_BYTES};
 use crate::engine::docker::registry::Login;
 
 /// A peer says in this time whether it has an image.
@@ -148,21 +146,13 @@ impl ImageStore {
         let Ok(_one) = self.given.try_acquire() else {
             return write(stream, &Answer::Busy).await;
         };
-        let layers = self.local.layers_of(&wanted.image, layers::MAX_FILE).await;
+        let layers = self.local.layers_of(&wanted.image, MAX_LAYER_BYTES).await;
         write(stream, &Answer::Here).await?;
         write(stream, &layers.map_err(io::Error::other)?).await?;
         let there = tokio::time::timeout(COMPARED_WITHIN, read::<u16>(stream)).await??;
-        let save = async || self.local.save(&wanted.image).await.map_err(io::Error::other);
-        let left_out = match there {
-            0 => BTreeSet::new(),
-            there => layers::first(save().await?, there.into()).await?,
-        };
-        let mut filter = layers::Filter::new(|file| !left_out.contains(file.name()));
-        let mut pieces = Box::pin(save().await?);
+        let mut pieces = Box::pin(self.local.save_without(&wanted.image, there.into()).await?);
         while let Some(piece) = pieces.next().await {
-            let piece = piece?;
-            let piece = if left_out.is_empty() { piece } else { Bytes::from(filter.pass(&piece)?) };
-            for piece in piece.chunks(MAX_PIECE) {
+            for piece in piece?.chunks(MAX_PIECE) {
                 let sent = frame::write_frame(stream, piece);
                 tokio::time::timeout(PIECE_DEADLINE, sent).await?.map_err(io::Error::other)?;
             }

@@ -3,6 +3,7 @@
 mod build;
 mod check;
 mod files;
+mod local_images;
 mod logins;
 
 use std::collections::BTreeMap;
@@ -108,6 +109,8 @@ async fn deploy_project(
     let client = context.client(CHANGING);
     let sent = files::send(&mut project.storage, (!args.plan).then_some(&client), context.bar());
     unless_interrupted(sent, NOTHING_CHANGED).await?;
+    let sent = local_images::send(context, &project.deployment, &builds, args.plan);
+    unless_interrupted(Box::pin(sent), NOTHING_CHANGED).await?;
     for image in &builds {
         let id =
             unless_interrupted(build::image_id(context, image, args.plan), NOTHING_CHANGED).await?;

@@ -74,12 +74,18 @@ impl Laptop {
         command
     }
 
-    pub(super) fn flocker(&self, words: &[&str]) -> Result<String> {
+    pub(super) fn command(&self, words: &[&str]) -> Result<Command> {
         let path = format!("{}:{}", self.home().display(), std::env::var("PATH")?);
         let mut command = Command::new(binary::flocker()?);
         command.args(words).current_dir(fixture("remote/app")).env_clear();
         command.env("HOME", self.home()).env("PATH", path);
-        output(&mut command).with_context(|| format!("flocker {}", words.join(" ")))
+        // Never the Docker of the machine that runs the tests.
+        command.env("DOCKER_HOST", format!("unix://{}/docker.sock", self.home().display()));
+        Ok(command)
+    }
+
+    pub(super) fn flocker(&self, words: &[&str]) -> Result<String> {
+        output(&mut self.command(words)?).with_context(|| format!("flocker {}", words.join(" ")))
     }
 
     /// The same for words without spaces in them.

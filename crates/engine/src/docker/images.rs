@@ -1,6 +1,7 @@
 //! This node's images: which there are, and how one leaves and comes. Nothing here decides where an image is
 //! wanted, and none is ever removed.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,8 +14,9 @@ use bollard::query_parameters::{
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 
+pub use super::layers::MAX_FILE as MAX_LAYER_BYTES;
 use super::registry::{self, Login};
-use super::{connect, connect_for, words};
+use super::{connect, connect_for, layers, words};
 
 /// A Docker that takes longer to say what it has hangs.
 const LOOK_DEADLINE: Duration = Duration::from_secs(10);
@@ -41,6 +43,25 @@ pub struct ImageIdentity {
     pub digest: Option<String>,
     /// When it was created, in RFC 3339.
     pub created: String,
+}
+
+impl ImageIdentity {
+    /// When it was created, in Unix milliseconds; 0 if it does not say.
+    #[must_use]
+    pub fn created_ms(&self) -> u64 {
+        created(&self.created).unwrap_or_default()
+    }
+}
+
+/// An RFC 3339 time in Unix milliseconds.
+fn created(text: &str) -> Option<u64> {
+    let (local, offset) = text.split_at(text.rfind(['Z', '+', '-'])?);
+    let local = humantime::parse_rfc3339_weak(local).ok()?.duration_since(std::time::UNIX_EPOCH);
+    let minutes = offset.get(1..)?.split_once(':').map_or(Some(0), |(hours, minutes)| {
+        Some(i64::from(hours.parse::<u8>().ok()?) * 60 + i64::from(minutes.parse::<u8>().ok()?))
+    })?;
+    let sign = if offset.starts_with('-') { 1 } else { -1 };
+    u64::try_from(local.ok()?.as_millis()).ok()?.checked_add_signed(sign * minutes * 60_000)
 }
 
 impl LocalImages {
@@ -161,6 +182,28 @@ impl LocalImages {
         Ok(client.export_image(&one).map_err(|error| io::Error::other(words(&error))))
     }
 
+    /// The same without its lowest `skipped` layers, for a Docker that [has them](Self::has_of).
+    ///
+    /// # Errors
+    /// The image is not here, or Docker does not answer.
+    pub async fn save_without(
+        &self,
+        image: &str,
+        skipped: usize,
+    ) -> io::Result<impl Stream<Item = io::Result<Bytes>> + Send + use<>> {
+        let left_out = match skipped {
+            0 => BTreeSet::new(),
+            _ => layers::first(self.save(image).await.map_err(io::Error::other)?, skipped).await?,
+        };
+        let mut filter = (!left_out.is_empty())
+            .then(|| layers::Filter::new(move |file| !left_out.contains(file.name())));
+        let pieces = self.save(image).await.map_err(io::Error::other)?;
+        Ok(pieces.map(move |piece| match &mut filter {
+            Some(filter) => filter.pass(&piece?).map(Bytes::from),
+            None => piece,
+        }))
+    }
+
     /// Takes what [`Self::save`] gave. Docker keeps nothing of half an image.
     pub async fn load(
         &self,
@@ -238,5 +281,15 @@ mod tests {
         ] {
             assert_eq!(with_tag(given), asked);
         }
+    }
+
+    #[test]
+    fn creation_times_are_compared_across_time_zones() {
+        for text in
+            ["1970-01-02T00:00:00.5Z", "1970-01-02T01:30:00.5+01:30", "1970-01-01T19:00:00.5-05:00"]
+        {
+            assert_eq!(created(text), Some(86_400_500), "{text}");
+        }
+        assert_eq!(created(""), None);
     }
 }

@@ -52,7 +52,7 @@ async fn image_id_on(
     }
 }
 
-async fn output(socket: Option<&Path>, arguments: &[&str]) -> Result<String, String> {
+pub(super) async fn output(socket: Option<&Path>, arguments: &[&str]) -> Result<String, String> {
     let output = command(socket)
         .args(arguments)
         .kill_on_drop(true)

@@ -13,7 +13,7 @@ const BLOCK: usize = 512;
 /// The longest list of layers.
 const MAX_LIST: u64 = 1 << 20;
 /// Larger files have their length elsewhere than in their header.
-pub(crate) const MAX_FILE: u64 = 8 << 30;
+pub const MAX_FILE: u64 = 8 << 30;
 
 /// The file at the archive's end that names its layers.
 const LIST: &str = "manifest.json";
