@@ -63,7 +63,7 @@ fn set_up(laptop: &Laptop) -> Result<()> {
     ensure!(!laptop.machines[1].root().join("etc/flocker/join").exists());
     ensure!(laptop.run("--host ops@10.77.0.2 config show")?.contains("\nname = host-2\n"));
     let order = "/usr/lib/systemd/system/flocker-.slice.d/order.conf";
-    output(laptop.on(1).args(["grep", "-qx", "Before=flocker.service", order]))?;
+    output(laptop.on(1).args(["grep", "-qx", "DefaultDependencies=no", order]))?;
 
     // Nothing uses the data port yet.
     let firewall = |action| {
