@@ -57,6 +57,7 @@ struct State {
     services: BTreeMap<ServiceId, Faked>,
     failures: BTreeMap<Operation, u32>,
     started: u32,
+    logs: BTreeMap<ServiceId, Vec<u8>>,
 }
 
 #[derive(Debug)]
@@ -81,6 +82,11 @@ impl FakeEngine {
     /// The next `times` calls of this operation fail.
     pub fn fail_next(&self, operation: Operation, times: u32) {
         self.state().failures.insert(operation, times);
+    }
+
+    /// Adds to the service's log, which outlasts the service.
+    pub fn print(&self, service: ServiceId, text: &str) {
+        self.state().logs.entry(service).or_default().extend(text.bytes());
     }
 
     /// The service ends by itself, by signal 9.
@@ -294,8 +300,13 @@ impl Engine for FakeEngine {
         Ok(Attached { input, output })
     }
 
-    async fn logs(&self, _: ServiceId, _: LogQuery) -> mpsc::Receiver<io::Result<Bytes>> {
-        mpsc::channel(1).1
+    async fn logs(&self, service: ServiceId, _: LogQuery) -> mpsc::Receiver<io::Result<Bytes>> {
+        let (sender, receiver) = mpsc::channel(1);
+        let log = self.state().logs.get(&service).cloned();
+        if let Some(log) = log {
+            sender.try_send(Ok(log.into())).ok();
+        }
+        receiver
     }
 
     async fn stats(&self, service: ServiceId) -> Result<Stats, EngineError> {

@@ -7,7 +7,8 @@ use flocker_base::{BootTime, Epoch, ManualClock, VolumeId, WallTime};
 use proptest::prelude::*;
 
 use super::*;
-use crate::engine::fake::FakeEngine;
+use crate::agent::wiring::testing::{TestCluster, eventually};
+use crate::engine::fake::{FakeEngine, Operation};
 use crate::engine::{Hold, Launch};
 
 const SERVICE: ServiceId = ServiceId::from_bytes([1; 16]);
@@ -87,6 +88,23 @@ async fn a_log_has_an_end() {
         serde_json::to_vec(&PeerRequest { service: SERVICE, instance: None, to }).expect("a form");
     let engine = engine().await;
     assert_eq!(answers(&engine, &request).await, [Said::Ended(0)]);
+}
+
+#[tokio::test]
+async fn the_log_of_a_crashed_instance_is_shown_while_none_runs() {
+    const OUTPUT: &str = "a setting is missing\n";
+    let cluster = TestCluster::with_containers(1).await;
+    cluster.up("services: {app: {image: app, expose: [1]}}").await;
+    let (node, instance) = cluster.running("app").await;
+    node.engine.fail_next(Operation::Start, u32::MAX);
+    node.engine.print(instance.service, OUTPUT);
+    node.engine.exit(instance.service, 1);
+    let spec = node.service("app");
+    eventually("the crash is noticed", async || last_place(&node.cx, &spec).await.ok()).await;
+
+    let (said, mut heard) = mpsc::channel(QUEUE);
+    logs(&node.cx, spec, None, LogQuery::default(), said).await.expect("a log");
+    assert_eq!(heard.recv().await, Some(Said::Out(OUTPUT.into())));
 }
 
 proptest! {
