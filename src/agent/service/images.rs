@@ -59,16 +59,17 @@ pub(crate) async fn have(
         Some(pin) => Box::pin(have_pinned(cx, volume, (&tag, &pin), &options)).await?,
         None => have_as(cx, volume, image, &options).await?,
     }
-    if options.platform.is_some() {
-        return Ok(());
-    }
+    let Some(found) = cx.images.local.architecture_of(image).await? else {
+        return Err(format!(
+            "image '{image}' is incomplete on this node: remove it with docker rmi"
+        ));
+    };
     // Docker pulls an image for one platform whatever that is, and only warns when it creates the container.
     let own = architecture_in(std::env::consts::ARCH).unwrap_or_default();
-    let found = cx.images.local.architecture_of(image).await?;
-    match found.filter(|found| !runs_on(found, own) && !has_emulator()) {
-        Some(found) => Err(format!("image '{image}' is for {found}, and this node is {own}")),
-        None => Ok(()),
+    if options.platform.is_none() && !runs_on(&found, own) && !has_emulator() {
+        return Err(format!("image '{image}' is for {found}, and this node is {own}"));
     }
+    Ok(())
 }
 
 fn has_emulator() -> bool {
@@ -410,12 +411,4 @@ fn wanted_here(cx: &Context) -> BTreeMap<String, Option<VolumeId>> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_was_dear_in_vain_is_tried_the_more_seldom() {
-        let seconds = |took| pause_after(Duration::from_secs(took)).as_secs();
-        assert_eq!([0, 3, 60, 1800].map(seconds), [15, 15, 240, 600]);
-    }
-}
+mod tests;

@@ -88,7 +88,7 @@ impl LocalImages {
         Ok(paths)
     }
 
-    /// What tells an image here from others of its name; `None` if it is not here.
+    /// What tells an image here from others of its name; `None` if it is not here, or incomplete.
     ///
     /// # Errors
     /// Docker does not answer.
@@ -101,9 +101,11 @@ impl LocalImages {
         };
         let named = with_tag(image);
         let prefix = format!("{}@", named.rsplit_once(':').map_or(image, |(repo, _)| repo));
-        Ok(found.id.map(|id| ImageIdentity {
+        // The containerd image store has an id, but no architecture, for an image whose content is missing.
+        let architecture = found.architecture.filter(|it| !it.is_empty());
+        Ok(found.id.zip(architecture).map(|(id, architecture)| ImageIdentity {
             id,
-            architecture: found.architecture.unwrap_or_default(),
+            architecture,
             digest: found.repo_digests.into_iter().flatten().find(|it| it.starts_with(&prefix)),
             created: found.created.unwrap_or_default(),
         }))

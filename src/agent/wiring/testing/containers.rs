@@ -14,22 +14,41 @@ use crate::api::{ApiError, Operations as _, ProjectReply, ProjectRequest, Servic
 use crate::manifest::loader::{self, Loaded, Options};
 use crate::supervisor::{BackOff, Supervisor};
 
+/// An HTTP status and a body.
+type DockerAnswer = (u16, &'static str);
+
 /// Gives every request the same answer, which serves for the version and for an image.
 pub(super) fn fake_docker(socket: &Path) -> impl Future<Output = ()> + use<> {
-    const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{\"ApiVersion\":\"1.44\",\"Architecture\":\"any\"}";
-    let listener = UnixListener::bind(socket).expect("listens");
-    async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            let (mut stream, mut head) = (BufStream::new(stream), String::new());
-            while !head.ends_with("\r\n\r\n")
-                && stream.read_line(&mut head).await.is_ok_and(|read| read > 0)
-            {}
-            drop((stream.write_all(ANSWER).await, stream.shutdown().await));
-        }
+    serve_docker(UnixListener::bind(socket).expect("listens"), |_| None)
+}
+
+async fn serve_docker(listener: UnixListener, answer: impl Fn(&str) -> Option<DockerAnswer>) {
+    const USUAL: DockerAnswer = (200, r#"{"ApiVersion":"1.44","Architecture":"any"}"#);
+    while let Ok((stream, _)) = listener.accept().await {
+        let (mut stream, mut head) = (BufStream::new(stream), String::new());
+        while !head.ends_with("\r\n\r\n")
+            && stream.read_line(&mut head).await.is_ok_and(|read| read > 0)
+        {}
+        let (status, body) = answer(&head).unwrap_or(USUAL);
+        let reply = format!("HTTP/1.1 {status} -\r\nConnection: close\r\n\r\n{body}");
+        drop((stream.write_all(reply.as_bytes()).await, stream.shutdown().await));
     }
 }
 
 impl TestCluster {
+    /// From now on a node's Docker asks this function first, which gets the head of each request.
+    pub(crate) fn override_docker(
+        &mut self,
+        node: usize,
+        answer: impl Fn(&str) -> Option<DockerAnswer> + Send + 'static,
+    ) {
+        let socket = &self.nodes[node].cx.images.local.0;
+        let new = socket.with_extension("new");
+        let listener = UnixListener::bind(&new).expect("listens");
+        rustix::fs::rename(&new, socket).expect("replaces the socket");
+        self.tasks.spawn(serve_docker(listener, answer));
+    }
+
     /// Starts nodes that run containers.
     pub(crate) async fn with_containers(size: u8) -> Self {
         Self::in_regions(&vec!["test"; size.into()]).await

@@ -1,0 +1,67 @@
+//! Images that are missing, pruned or incomplete, on nodes whose Docker is a fake.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::*;
+use crate::agent::wiring::testing::{TestCluster, eventually};
+
+const NO_IMAGE: (u16, &str) = (404, r#"{"message":"no such image"}"#);
+const INCOMPLETE: (u16, &str) = (200, r#"{"Id":"sha256:0123456789abcdef","Architecture":""}"#);
+
+fn file(image: &str) -> String {
+    format!(
+        "services: {{app: {{image: {image}, expose: [1], volumes: ['data:/data']}}}}\nvolumes: {{data: }}"
+    )
+}
+
+#[test]
+fn what_was_dear_in_vain_is_tried_the_more_seldom() {
+    let seconds = |took| pause_after(Duration::from_secs(took)).as_secs();
+    assert_eq!([0, 3, 60, 1800].map(seconds), [15, 15, 240, 600]);
+}
+
+#[test]
+fn an_image_for_another_processor_does_not_run() {
+    assert!(!runs_on("arm64", "amd64") && !runs_on("amd64", "arm64"));
+    assert!(runs_on("amd64", "amd64") && runs_on("386", "amd64") && runs_on("arm", "arm64"));
+}
+
+#[tokio::test]
+async fn an_incomplete_image_is_not_usable_though_it_has_the_pinned_id() {
+    let mut cluster = TestCluster::with_containers(1).await;
+    cluster.override_docker(0, |request| request.contains("/images/").then_some(INCOMPLETE));
+    let cx = &cluster.nodes[0].cx;
+    let pin = ImagePin {
+        id: "sha256:0123456789abcdef".to_owned(),
+        architecture: "any".to_owned(),
+        digest: None,
+        created: 0,
+        source: None,
+    };
+    let options = ContainerOptions { pull_policy: PullPolicy::Never, ..Default::default() };
+    let error = have_pinned(cx, None, ("app", &pin), &options).await.expect_err("it is missing");
+    assert!(error.contains("cannot be pulled"), "{error}");
+
+    let error = have(cx, None, "app").await.expect_err("a pull leaves it as it is");
+    assert!(error.contains("incomplete"), "{error}");
+}
+
+#[tokio::test]
+async fn a_replica_gets_a_pruned_image_back() {
+    let mut cluster = TestCluster::with_containers(2).await;
+    cluster.up(&file("app")).await;
+    let master = cluster.running("app").await.0.cx.me;
+    let replica = cluster.nodes.iter().position(|it| it.cx.me != master).expect("a replica");
+    let images = &cluster.nodes[replica].cx.images;
+    let has_image = async || locked(&images.at_hand).contains("app").then_some(());
+    eventually("the replica has the image", has_image).await;
+
+    let pulled = Arc::new(AtomicBool::new(false));
+    let is_back = Arc::clone(&pulled);
+    cluster.override_docker(replica, move |request| {
+        let is_pull = request.contains("/images/create");
+        let is_here = pulled.fetch_or(is_pull, Ordering::SeqCst) || is_pull;
+        (!is_here && request.contains("/images/")).then_some(NO_IMAGE)
+    });
+    eventually("the image is back", async || is_back.load(Ordering::SeqCst).then_some(())).await;
+}
