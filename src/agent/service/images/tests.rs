@@ -2,8 +2,11 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use tokio::sync::mpsc;
+
 use super::*;
-use crate::agent::wiring::testing::{TestCluster, eventually};
+use crate::agent::wiring::testing::{TestCluster, eventually, name};
+use crate::api::{Operations as _, ServiceRequest, ServiceState};
 
 const NO_IMAGE: (u16, &str) = (404, r#"{"message":"no such image"}"#);
 const INCOMPLETE: (u16, &str) = (200, r#"{"Id":"sha256:0123456789abcdef","Architecture":""}"#);
@@ -64,4 +67,25 @@ async fn a_replica_gets_a_pruned_image_back() {
         (!is_here && request.contains("/images/")).then_some(NO_IMAGE)
     });
     eventually("the image is back", async || is_back.load(Ordering::SeqCst).then_some(())).await;
+}
+
+#[tokio::test]
+async fn an_update_to_a_missing_image_is_rolled_back_so_replicas_can_take_over() {
+    let mut cluster = TestCluster::with_containers(2).await;
+    for node in 0..2 {
+        cluster.override_docker(node, |request| request.contains("mistyped").then_some(NO_IMAGE));
+    }
+    cluster.up(&file("app")).await;
+    cluster.until_state("app", ServiceState::Running).await;
+    cluster.up(&file("mistyped")).await;
+
+    let request = ServiceRequest::Await { services: vec![name("app")], within_ms: 60_000 };
+    let waited = cluster.nodes[0].api.service(request, mpsc::channel(1).0).await;
+    let error = waited.expect_err("the update fails");
+    assert!(error.message.contains("rolled back"), "{error}");
+    cluster.converge().await;
+    for node in &cluster.nodes {
+        assert_eq!(node.service("app").engine.container().expect("a container").image, "app");
+        assert!(wanted_here(&node.cx).contains_key("app"));
+    }
 }
