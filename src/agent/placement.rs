@@ -9,5 +9,6 @@ pub(crate) mod moves;
 pub(crate) mod pressure;
 pub(crate) mod relays;
 pub mod repair;
+mod replicas;
 pub(crate) mod shedding;
 pub mod voters;

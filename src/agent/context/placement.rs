@@ -15,7 +15,7 @@ use super::nodes::nodes;
 use super::takeover::node_obstacle;
 use crate::agent::deploy::project;
 use crate::agent::placement::allocate::Candidate;
-use crate::agent::placement::eligibility::{Host, Needs, combined, failover_order};
+use crate::agent::placement::eligibility::{Host, Needs, Score, Tier, combined, failover_order};
 use crate::agent::placement::instances::{self, Site};
 use crate::agent::placement::moves::{Cluster, Unit};
 use crate::agent::placement::repair::Presence;
@@ -113,19 +113,27 @@ pub(crate) fn attributes(cx: &Context, view: &MapView, store: StoreId) -> Option
     Some(host(cx, view, candidate))
 }
 
-/// See [`failover_order`].
-pub(crate) fn takeover_order(
-    cx: &Context,
-    volume: VolumeId,
-) -> impl Fn(StoreId) -> (bool, Availability, usize) {
+/// See [`failover_order`]. It reads only a node's attributes, so every node computes the same order.
+pub(crate) fn takeover_order(cx: &Context, volume: VolumeId) -> impl Fn(StoreId) -> (Tier, Score) {
     let view = cx.map_view();
-    let rules = volume_rules(&view, volume);
-    move |store| match rules.is_empty() {
-        true => (false, availability(&view, store), 0),
-        false => {
-            attributes(cx, &view, store).map(|it| failover_order(&it, &rules)).unwrap_or_default()
+    let needs = Needs::new(volume_rules(&view, volume), false);
+    move |store| {
+        // This saves the reconcile loop from building a host for every replica of every volume.
+        if needs.rules.is_empty() && availability(&view, store).is_active() {
+            return (Tier::Eligible, Score::default());
         }
+        attributes(cx, &view, store).map(|it| failover_order(&it, &needs)).unwrap_or_default()
     }
+}
+
+/// How many volumes each node holds, as their master or as a replica.
+pub(crate) fn replica_counts(view: &MapView) -> BTreeMap<StoreId, usize> {
+    let mut counts = BTreeMap::new();
+    for volume in view.volumes().map(|it| &it.spec) {
+        let replicas = view.placement(&volume.id).map_or(&volume.birth.replicas, |it| &it.replicas);
+        replicas.iter().for_each(|it| *counts.entry(*it).or_default() += 1);
+    }
+    counts
 }
 
 fn master_of(view: &MapView, volume: VolumeId) -> Option<StoreId> {
@@ -166,9 +174,11 @@ pub(crate) fn hosts(cx: &Context, counts: impl Fn(&ServiceSpec) -> bool) -> Vec<
     let (view, mut nodes) = (cx.map_view(), nodes(cx));
     nodes.retain(|it| it.presence != Presence::Removed);
     nodes.sort_by_key(|it| it.candidate.store != cx.me);
+    let counts_of_replicas = replica_counts(&view);
     let sites = nodes.into_iter().map(|node| {
+        let replicas = counts_of_replicas.get(&node.candidate.store).copied().unwrap_or(0);
         let obstacle = (node.presence != Presence::Live).then_some(Obstacle::Unresponsive);
-        Site::new(Host { obstacle, ..host(cx, &view, node.candidate) })
+        Site::new(Host { obstacle, replicas, ..host(cx, &view, node.candidate) })
     });
     let mut sites: Vec<Site> = sites.collect();
     reserve(&view, &mut sites, counts, None);

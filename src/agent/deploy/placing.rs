@@ -37,10 +37,7 @@ pub(super) type Users<'a> = [(&'a Name, &'a ServiceDraft)];
 impl Placer {
     /// Active nodes without labels, and no rules.
     pub(super) fn plain(candidates: &[Candidate]) -> Self {
-        let host = |it: &Candidate| {
-            Host::new(it.clone(), Name::new(it.store.short()).unwrap_or_else(|_| it.region.clone()))
-        };
-        Self { hosts: candidates.iter().map(host).collect(), ..Self::default() }
+        Self { hosts: candidates.iter().map(Host::unnamed).collect(), ..Self::default() }
     }
 
     fn needs(&self, users: &Users<'_>) -> Needs {
@@ -98,20 +95,22 @@ impl Placer {
         let leaders: BTreeSet<StoreId> = leaders.map(Host::store).collect();
 
         let all: Vec<Candidate> = self.hosts.iter().map(|it| it.candidate.clone()).collect();
-        let all = apart_from(&all, siblings);
+        let weighted = self.hosts.iter().zip(apart_from(&all, siblings));
+        let hosts: Vec<Host> =
+            weighted.map(|(host, candidate)| Host { candidate, ..host.clone() }).collect();
         let those = |accepts: &dyn Fn(&Host) -> bool| -> Vec<Candidate> {
-            let pairs = self.hosts.iter().zip(&all);
-            pairs.filter(|(host, _)| accepts(host)).map(|(_, it)| it.clone()).collect()
+            hosts.iter().filter(|it| accepts(it)).map(|it| it.candidate.clone()).collect()
         };
-        let holders = those(&|it| eligible(it, &needs, Role::Replica).is_ok());
         let mut voters = those(&|it| it.obstacle.is_none() && it.availability.is_active());
         if voters.len() < MIN_VOTERS {
             voters = those(&|it| it.obstacle.is_none() && it.availability < Availability::Retired);
         }
-        let found =
-            allocate_among(policy, &Vec::from_iter(&holders), &voters, |it| leaders.contains(&it));
+        let found = allocate_among(policy, (&hosts, &needs), &voters, |it| leaders.contains(&it));
         let found = found.ok_or_else(|| no_place(&format!("volume {volume}"), possible, &needs))?;
         self.reserve(found.birth.master, &needs, 1);
+        for host in &mut self.hosts {
+            host.replicas += usize::from(found.birth.replicas.contains(&host.store()));
+        }
         for (name, _) in users {
             self.nodes.entry((*name).clone()).or_default().push(found.birth.master);
         }
@@ -209,4 +208,26 @@ fn no_place(what: &str, hosts: &[Host], needs: &Needs) -> ApiError {
         if hosts.is_empty() { String::new() } else { format!(": {}", refusals(hosts, needs)) };
     ApiError::new(ErrorCode::CannotPlace, format!("no live node can take {what}{reasons}"))
         .hint(hint)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::placement::eligibility::tests::host;
+
+    #[test]
+    fn the_replicas_of_one_deployment_are_spread_over_nodes_and_regions() {
+        let regions = ["eu", "eu", "eu", "ap", "ap", "us", "us"];
+        let hosts = (1..).zip(regions).map(|(number, region)| host(number, region)).collect();
+        let mut placer = Placer { hosts, ..Placer::default() };
+        // Only eu has three nodes, so all masters are there.
+        let policy = VolumePolicy { local_replicas: 2, remote_replicas: 1, ..Default::default() };
+        let name = Name::new("data").expect("a name");
+        let mut held: BTreeMap<StoreId, usize> = BTreeMap::new();
+        for _ in 0..12 {
+            let found = placer.allocate((&name, &policy), &[], &[]).expect("a place");
+            found.birth.replicas.iter().for_each(|it| *held.entry(*it).or_default() += 1);
+        }
+        assert_eq!(Vec::from_iter(held.into_values()), [12, 12, 12, 3, 3, 3, 3]);
+    }
 }

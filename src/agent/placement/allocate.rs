@@ -1,10 +1,13 @@
 //! Chooses the master, replicas and voters of a new volume. Pure and deterministic.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use flocker_base::{Name, StoreId};
-use flocker_gossip::model::{Birth, VolumePolicy};
+use flocker_gossip::model::{Birth, PlacementRules, VolumePolicy};
 
+use super::eligibility::{Host, Needs, Role, eligible};
+use super::replicas::{emptiest, suitable};
 use super::voters::choose_voters;
 
 /// A live node that may take a volume.
@@ -51,88 +54,66 @@ const PLAIN: &str = "dir";
 /// go where there is Docker.
 #[must_use]
 pub fn allocate(policy: &VolumePolicy, nodes: &[Candidate], contained: bool) -> Option<Allocation> {
-    let holders: Vec<&Candidate> =
-        nodes.iter().filter(|n| !n.witness && (n.docker || !contained)).collect();
-    allocate_among(policy, &holders, nodes, |_| true)
+    let hosts: Vec<Host> = nodes.iter().map(Host::unnamed).collect();
+    let needs = Needs::new(PlacementRules::default(), contained);
+    allocate_among(policy, (&hosts, &needs), nodes, |_| true)
 }
 
-/// The same with replicas on some of the `holders`, votes on some of the `nodes`, and a master that
+/// The same with replicas on eligible `hosts`, votes on some of the `nodes`, and a master that
 /// `may_lead` accepts.
 pub(crate) fn allocate_among(
     policy: &VolumePolicy,
-    holders: &[&Candidate],
+    (hosts, needs): (&[Host], &Needs),
     nodes: &[Candidate],
     may_lead: impl Fn(StoreId) -> bool,
 ) -> Option<Allocation> {
-    let kinds: BTreeSet<Option<&Name>> = holders.iter().map(|n| n.storage.as_ref()).collect();
-    let on = |kind| allocate_on(kind, policy, holders, nodes, &may_lead);
-    kinds.into_iter().filter_map(on).min_by_key(|found| {
+    let mut by_kind: BTreeMap<Option<&Name>, Vec<&Host>> = BTreeMap::new();
+    for host in hosts.iter().filter(|it| eligible(it, needs, Role::Replica).is_ok()) {
+        by_kind.entry(host.candidate.storage.as_ref()).or_default().push(host);
+    }
+    let on = |hosts: &Vec<&Host>| allocate_on(policy, (hosts, needs), nodes, &may_lead);
+    by_kind.values().filter_map(on).min_by_key(|found| {
         let is_plain = found.storage.as_ref().is_some_and(|kind| kind.as_str() == PLAIN);
         let master = nodes.iter().find(|n| n.store == found.birth.master);
         (found.missing_local + found.missing_remote, is_plain, master.map(|n| n.load))
     })
 }
 
-/// The same on one kind of storage, with copies on some of these and votes of any node.
+/// The same among eligible hosts with one kind of storage.
 fn allocate_on(
-    kind: Option<&Name>,
     policy: &VolumePolicy,
-    holders: &[&Candidate],
+    (hosts, needs): (&[&Host], &Needs),
     nodes: &[Candidate],
     may_lead: impl Fn(StoreId) -> bool,
 ) -> Option<Allocation> {
-    let mut by_region: BTreeMap<&Name, Vec<&Candidate>> = BTreeMap::new();
-    for node in holders.iter().copied().filter(|n| n.storage.as_ref() == kind) {
-        by_region.entry(&node.region).or_default().push(node);
-    }
-    for members in by_region.values_mut() {
-        members.sort_by_key(|n| (!may_lead(n.store), n.load, n.store));
-    }
-    let wanted_here = usize::from(policy.local_replicas) + 1;
-    let homes = by_region.iter().filter(|(_, members)| members.iter().any(|n| may_lead(n.store)));
-    let (home, members) = homes.max_by_key(|(region, members)| {
-        let idle = std::cmp::Reverse(members.first().map_or(usize::MAX, |n| n.load));
-        (members.len().min(wanted_here), idle, std::cmp::Reverse(**region))
+    let mut sizes: BTreeMap<&Name, usize> = BTreeMap::new();
+    hosts.iter().for_each(|it| *sizes.entry(&it.candidate.region).or_default() += 1);
+    let wanted_here = usize::from(policy.local_replicas);
+    let leaders = hosts.iter().map(|it| &it.candidate).filter(|it| may_lead(it.store));
+    let master = leaders.min_by_key(|it| {
+        (Reverse(sizes[&it.region].min(wanted_here + 1)), it.load, &it.region, it.store)
     })?;
-    let mut replicas = apart(members, wanted_here);
-    let missing_local = wanted_here - replicas.len();
-    let wanted_there = usize::from(policy.remote_replicas);
-    let remote = spread(by_region.iter().filter(|(r, _)| r != &home).map(|(_, m)| m), wanted_there);
-    let missing_remote = wanted_there - remote.len();
-    replicas.extend(remote);
-    let replicas: Vec<StoreId> = replicas.iter().map(|n| n.store).collect();
+    let mut holders = vec![master];
+    let mut add = |is_local: bool, wanted: usize| {
+        let there = || hosts.iter().filter(|it| (it.candidate.region == master.region) == is_local);
+        for added in 0..wanted {
+            match emptiest(suitable(there().copied(), needs, &holders)) {
+                Some(host) => holders.push(&host.candidate),
+                None => return wanted - added,
+            }
+        }
+        0
+    };
+    let missing_local = add(true, wanted_here);
+    let missing_remote = add(false, policy.remote_replicas.into());
+    let replicas: Vec<StoreId> = holders.iter().map(|n| n.store).collect();
     let voters = choose_voters(&replicas, nodes, &[])?;
     Some(Allocation {
-        birth: Birth { master: *replicas.first()?, replicas, voters },
-        storage: kind.cloned(),
+        birth: Birth { master: master.store, replicas, voters },
+        storage: master.storage.clone(),
         missing_local,
         missing_remote,
     })
-}
-
-/// Takes nodes from the regions in turn.
-fn spread<'a>(
-    regions: impl Iterator<Item = &'a Vec<&'a Candidate>>,
-    wanted: usize,
-) -> Vec<&'a Candidate> {
-    let regions: Vec<_> = regions.map(|members| apart(members, wanted)).collect();
-    let deepest = regions.iter().map(Vec::len).max().unwrap_or(0);
-    (0..deepest)
-        .flat_map(|depth| regions.iter().filter_map(move |m| m.get(depth)))
-        .take(wanted)
-        .copied()
-        .collect()
-}
-
-/// So many of these, no two in one zone while there is another: the first, then the less loaded.
-fn apart<'a>(members: &[&'a Candidate], wanted: usize) -> Vec<&'a Candidate> {
-    let mut chosen: Vec<&Candidate> = members.iter().copied().take(wanted.min(1)).collect();
-    while chosen.len() < wanted {
-        let left = members.iter().filter(|n| chosen.iter().all(|c| c.store != n.store));
-        let Some(next) = left.min_by_key(|n| (in_zone(n, &chosen), n.load, n.store)) else { break };
-        chosen.push(next);
-    }
-    chosen
 }
 
 /// How many of these are in the node's zone. A node that names no zone shares none.

@@ -29,6 +29,8 @@ pub(crate) struct Host {
     pub(crate) capacity: Option<Resources>,
     /// What its services reserve.
     pub(crate) reserved: Resources,
+    /// How many volumes it holds, as their master or as a replica.
+    pub(crate) replicas: usize,
 }
 
 impl Host {
@@ -42,7 +44,14 @@ impl Host {
             obstacle: None,
             capacity: None,
             reserved: Resources::default(),
+            replicas: 0,
         }
+    }
+
+    /// The same for a node whose name is not known.
+    pub(crate) fn unnamed(candidate: &Candidate) -> Self {
+        let name = Name::new(candidate.store.short()).unwrap_or_else(|_| candidate.region.clone());
+        Self::new(candidate.clone(), name)
     }
 
     pub(crate) const fn store(&self) -> StoreId {
@@ -90,7 +99,7 @@ impl Host {
     }
 
     /// How many of the preferences it does not match.
-    pub(crate) fn unmet(&self, rules: &PlacementRules) -> usize {
+    fn unmet(&self, rules: &PlacementRules) -> usize {
         rules.prefer.iter().filter(|it| !self.matches(it)).count()
     }
 }
@@ -194,7 +203,7 @@ pub(crate) fn eligible(host: &Host, needs: &Needs, role: Role) -> Result<(), Ref
 }
 
 /// How well a node suits a service. Less is better, and each field outranks those after it.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Score {
     /// The service's instances on the node.
     pub(crate) siblings: u16,
@@ -214,9 +223,33 @@ pub(crate) fn score(host: &Host, needs: &Needs) -> Score {
     }
 }
 
-/// The order in which replicas try to take over; less is sooner. It never excludes one.
-pub(crate) fn failover_order(host: &Host, rules: &PlacementRules) -> (bool, Availability, usize) {
-    (host.meets(rules).is_err(), host.availability, host.unmet(rules))
+/// For what must run somewhere even if no node is eligible. A later tier applies only if no node is in
+/// an earlier one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Tier {
+    #[default]
+    Eligible,
+    Overcommitted,
+    Marked(Availability),
+    /// It does not match a constraint.
+    Mismatched(Availability),
+    Unable,
+}
+
+pub(crate) fn tier(host: &Host, needs: &Needs, role: Role) -> Tier {
+    match eligible(host, needs, role) {
+        Ok(()) => Tier::Eligible,
+        Err(Refusal::NoRoom(..)) => Tier::Overcommitted,
+        Err(Refusal::Marked(mark)) => Tier::Marked(mark),
+        Err(Refusal::Constraint(..)) => Tier::Mismatched(host.availability),
+        Err(_) => Tier::Unable,
+    }
+}
+
+/// The order in which replicas try to take over; less is sooner. It never excludes one. Reservations
+/// do not count, because nodes would disagree about them while several volumes fail over.
+pub(crate) fn failover_order(host: &Host, needs: &Needs) -> (Tier, Score) {
+    (tier(host, needs, Role::Replica), score(host, needs))
 }
 
 /// How a service's node compares with the others that could run it.
@@ -319,11 +352,21 @@ pub(crate) mod tests {
     #[test]
     fn a_failover_tries_preferred_nodes_first_and_marked_ones_late() {
         let wanted = rules(serde_json::json!({
-            "constraints": ["node.hostname != n1"], "prefer": ["node.region == us"],
+            "constraints": ["node.hostname != n0", "node.hostname != n1"],
+            "prefer": ["node.region == us"],
+            "reserves": {"memory": GIB},
         }));
         let drained = Host { availability: Availability::Drained, ..host(2, "us") };
-        let mut hosts = [host(1, "us"), drained, host(3, "eu"), host(4, "us")];
-        hosts.sort_by_key(|it| failover_order(it, &wanted));
-        assert_eq!(hosts.map(|it| it.store()), [4, 3, 2, 1].map(store));
+        let full = Resources { cpu_milli: 4000, memory: 8 * GIB };
+        let mut hosts = [
+            Host { availability: Availability::Cordoned, ..host(0, "us") },
+            host(1, "us"),
+            drained,
+            host(3, "eu"),
+            Host { reserved: full, replicas: 9, ..host(4, "us") },
+        ];
+        let needs = Needs::new(wanted, true);
+        hosts.sort_by_key(|it| failover_order(it, &needs));
+        assert_eq!(hosts.map(|it| it.store()), [4, 3, 2, 1, 0].map(store));
     }
 }

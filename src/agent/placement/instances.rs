@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use flocker_base::{Name, ServiceId, StoreId};
 use flocker_gossip::model::{Availability, ServiceSpec};
 
-use super::eligibility::{Host, Needs, Refusal, Role, eligible, score};
+use super::eligibility::{Host, Needs, Role, Tier, score, tier};
 
 /// A node that takes instances.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,25 +25,15 @@ impl Site {
     }
 }
 
-/// Why a node is given an instance. A later reason applies only if no node has an earlier one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Tier {
-    Eligible,
-    Overcommitted,
-    Marked(Availability),
-    /// It no longer matches a constraint, and the instance that it runs has nowhere to go.
-    Stranded,
-}
-
-fn tier(service: ServiceId, site: &Site, host: &Host, needs: &Needs) -> Option<Tier> {
+/// A cordoned node keeps the instances that it runs. So does one that no longer matches a constraint,
+/// if they have nowhere to go.
+fn instance_tier(service: ServiceId, site: &Site, host: &Host, needs: &Needs) -> Option<Tier> {
     let keeps = needs.siblings_on(host) < site.runs.get(&service).copied().unwrap_or(0);
-    match eligible(host, needs, Role::Service) {
-        Ok(()) => Some(Tier::Eligible),
-        Err(Refusal::Marked(Availability::Cordoned)) if keeps => Some(Tier::Eligible),
-        Err(Refusal::NoRoom(..)) => Some(Tier::Overcommitted),
-        Err(Refusal::Marked(mark)) => Some(Tier::Marked(mark)),
-        Err(Refusal::Constraint(..)) if keeps => Some(Tier::Stranded),
-        Err(_) => None,
+    match tier(host, needs, Role::Service) {
+        Tier::Marked(Availability::Cordoned) if keeps => Some(Tier::Eligible),
+        Tier::Mismatched(_) => keeps.then_some(Tier::Mismatched(Availability::Active)),
+        Tier::Unable => None,
+        tier => Some(tier),
     }
 }
 
@@ -71,14 +61,15 @@ pub(crate) fn spread(
     sites: &[Site],
 ) -> BTreeMap<StoreId, u16> {
     let able = sites.iter().filter(|site| !site.unable.contains(&service));
-    let mut able: Vec<_> =
-        able.map(|it| (Reverse(weight(service, it.host.store())), it, it.host.clone())).collect();
+    let mut able: Vec<_> = able
+        .map(|it| (Reverse(weight(service.as_bytes(), it.host.store())), it, it.host.clone()))
+        .collect();
     let mut chosen = BTreeMap::new();
     let mut regions: HashMap<&Name, u16> = HashMap::new();
     let mut zones: HashMap<(&Name, &Name), u16> = HashMap::new();
     for _ in 0..instances {
         let ranked = able.iter().enumerate().filter_map(|(index, (weight, site, host))| {
-            let (tier, node) = (tier(service, site, host, &needs)?, &host.candidate);
+            let (tier, node) = (instance_tier(service, site, host, &needs)?, &host.candidate);
             let in_region = regions.get(&node.region).copied().unwrap_or(0);
             let zone = node.zone.as_ref().and_then(|zone| zones.get(&(&node.region, zone)));
             // A cordoned node keeps its instances, whatever joins the cluster.
@@ -100,8 +91,9 @@ pub(crate) fn spread(
     chosen
 }
 
-fn weight(service: ServiceId, store: StoreId) -> u64 {
-    let both = [*service.as_bytes(), *store.as_bytes()].concat();
+/// A node's weight for the service or volume with this id.
+pub(super) fn weight(id: &[u8; 16], store: StoreId) -> u64 {
+    let both = [*id, *store.as_bytes()].concat();
     let hash = blake3::hash(&both);
     number_of(&hash)
 }

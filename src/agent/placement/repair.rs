@@ -5,15 +5,17 @@
 //! grace period, because re-replication is expensive. If many nodes vanish together, none is
 //! replaced: this node's own link is the likely fault.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::mem::discriminant;
 use std::time::Duration;
 
-use flocker_base::{Name, StoreId};
+use flocker_base::{Name, StoreId, VolumeId};
 use flocker_gossip::model::{Availability, PlacementRules, VolumePolicy, Voters};
 
 use super::allocate::{Candidate, in_zone};
 use super::eligibility::{Host, Needs, Role, eligible};
+use super::replicas::{emptier_of_two, emptiest, suitable};
 use super::voters::{MIN_VOTERS, choose_voters};
 
 // The name under which this type was first released.
@@ -67,40 +69,14 @@ pub struct Kept<'a> {
     pub bytes: u64,
 }
 
-/// What marks and placement rules mean for one volume's replicas and votes.
+/// What the decision for one volume rests on besides [`Kept`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Limits {
-    /// Nodes that get no new replica.
-    closed: BTreeSet<StoreId>,
-    /// Nodes whose replica is dropped once another has replaced it.
-    leaving: BTreeSet<StoreId>,
-    /// The nodes that are not active.
-    marks: BTreeMap<StoreId, Availability>,
-    /// How many preferences each node misses, if any.
-    unmet: BTreeMap<StoreId, usize>,
-    /// The node that gets the next replica, if it can.
-    favoured: Option<StoreId>,
-}
-
-impl Limits {
-    pub(crate) fn new(hosts: &[Host], rules: PlacementRules) -> Self {
-        let (mut limits, needs) = (Self::default(), Needs::new(rules, false));
-        for host in hosts {
-            let (store, mark) = (host.store(), host.availability);
-            limits.closed.extend(eligible(host, &needs, Role::Replica).err().map(|_| store));
-            let leaves = mark == Availability::Retired || host.meets(&needs.rules).is_err();
-            limits.leaving.extend(leaves.then_some(store));
-            limits.marks.extend((!mark.is_active()).then_some((store, mark)));
-            limits.unmet.extend(Some((store, host.unmet(&needs.rules))).filter(|it| it.1 > 0));
-        }
-        limits
-    }
-
-    /// Has the replica on `from` replaced by one on `to`.
-    pub(crate) fn replace(&mut self, from: StoreId, to: StoreId) {
-        self.leaving.insert(from);
-        self.favoured = Some(to);
-    }
+    /// With its id, a volume does not choose the same node as all others that lack a replica.
+    pub(crate) volume: Option<VolumeId>,
+    pub(crate) rules: PlacementRules,
+    /// The replica on the first node is to be replaced, if possible by one on the second.
+    pub(crate) replacement: Option<(StoreId, StoreId)>,
 }
 
 /// A change.
@@ -110,6 +86,19 @@ pub enum Repair {
     Replicas(Vec<StoreId>),
     /// These stores are to vote.
     Voters(Voters),
+}
+
+impl Repair {
+    /// The node that it adds to these replicas, if any.
+    pub(crate) fn added(&self, replicas: &[StoreId]) -> Option<StoreId> {
+        let Self::Replicas(new) = self else { return None };
+        new.iter().copied().find(|it| !replicas.contains(it))
+    }
+
+    /// Whether both meet the same need. The node for a new replica varies with other volumes' choices.
+    pub(crate) fn is_like(&self, other: &Self, replicas: &[StoreId]) -> bool {
+        self == other || (self.added(replicas).is_some() && other.added(replicas).is_some())
+    }
 }
 
 /// When a change is due.
@@ -126,6 +115,8 @@ pub enum Due {
 #[derive(Clone, Debug)]
 pub struct Mesh {
     nodes: Vec<Node>,
+    /// The same nodes in the same order, with their labels, marks and counts of replicas.
+    hosts: Vec<Host>,
     /// How long a node may be away before its copies are made again elsewhere.
     grace: Duration,
     stamp: u64,
@@ -135,8 +126,21 @@ impl Mesh {
     /// The mesh, and how long a node may be away before its copies are made again elsewhere.
     #[must_use]
     pub fn new(nodes: Vec<Node>, grace: Duration) -> Self {
-        let mut mesh = Self { nodes, grace, stamp: 0 };
+        Self::with_hosts(nodes, grace, Host::unnamed)
+    }
+
+    /// The same with what else is known of each node.
+    pub(crate) fn with_hosts(
+        nodes: Vec<Node>,
+        grace: Duration,
+        host: impl Fn(&Candidate) -> Host,
+    ) -> Self {
+        let hosts = nodes.iter().map(|it| host(&it.candidate)).collect();
+        let mut mesh = Self { nodes, hosts, grace, stamp: 0 };
         let mut hasher = DefaultHasher::new();
+        for host in &mesh.hosts {
+            (&host.name, &host.labels, discriminant(&host.availability)).hash(&mut hasher);
+        }
         for Node { candidate, presence, room: _ } in &mesh.nodes {
             let Candidate { store, region, zone, load: _, storage, docker, witness } = candidate;
             let kept = [grace / VOTES_SOONER, grace].map(|grace| mesh.keeps(*store, grace));
@@ -157,6 +161,24 @@ impl Mesh {
 
     fn node(&self, store: StoreId) -> Option<&Node> {
         self.nodes.iter().find(|n| n.candidate.store == store)
+    }
+
+    fn host(&self, store: StoreId) -> Option<&Host> {
+        self.hosts.iter().find(|it| it.store() == store)
+    }
+
+    /// Counts a replica that has been chosen, so that the next choice takes it into account.
+    pub(crate) fn count_replica(&mut self, store: StoreId) {
+        self.hosts.iter_mut().filter(|it| it.store() == store).for_each(|it| it.replicas += 1);
+    }
+
+    /// Whether a node's replica is dropped once another has replaced it.
+    fn leaves(&self, store: StoreId, limits: &Limits) -> bool {
+        let is_unwanted = |it: &Host| {
+            it.availability == Availability::Retired || it.meets(&limits.rules).is_err()
+        };
+        limits.replacement.is_some_and(|(from, _)| from == store)
+            || self.host(store).is_some_and(is_unwanted)
     }
 
     /// Whether a node is there, or is expected back.
@@ -200,7 +222,7 @@ impl Mesh {
         if volume.replicas.iter().chain(volume.voters).any(|s| self.node(*s).is_none()) {
             return None;
         }
-        match (self.replicas(volume, limits), self.voters(volume, limits)) {
+        match (self.replicas(volume, limits), self.voters(volume)) {
             (Some((mend, Due::Now)), _) | (_, Some((mend, Due::Now))) => Some((mend, Due::Now)),
             (copies, votes) => copies.or(votes),
         }
@@ -212,7 +234,7 @@ impl Mesh {
         let kept = volume.replicas.iter().copied();
         let kept = kept.filter(|s| self.keeps(*s, self.grace) && !self.is_witness(*s));
         let (leaving, staying): (Vec<StoreId>, Vec<StoreId>) =
-            kept.partition(|s| *s != volume.master && limits.leaving.contains(s));
+            kept.partition(|s| *s != volume.master && self.leaves(*s, limits));
         let (here, there): (Vec<StoreId>, Vec<StoreId>) =
             staying.iter().copied().partition(is_here);
         let wanted_here = usize::from(volume.policy.local_replicas) + 1;
@@ -278,22 +300,28 @@ impl Mesh {
             .filter(|s| self.keeps(**s, self.grace))
             .filter_map(|s| self.node(*s).map(|n| &n.candidate))
             .collect();
-        let storage = self.node(volume.master).map(|n| &n.candidate.storage);
-        let in_region =
-            |n: &Candidate| holders.iter().filter(|held| held.region == n.region).count();
-        self.nodes
-            .iter()
-            .filter(|n| n.presence == Presence::Live && fits(n))
-            .filter(|n| n.candidate.docker || !volume.contained)
-            .filter(|n| n.room.is_none_or(|room| room / ROOM_FOR >= volume.bytes))
-            .map(|n| &n.candidate)
-            .filter(|n| !n.witness && Some(&n.storage) == storage)
-            .filter(|n| !volume.replicas.contains(&n.store) && !limits.closed.contains(&n.store))
-            .min_by_key(|n| {
-                let place = (limits.favoured != Some(n.store), in_region(n), in_zone(n, &holders));
-                (place, limits.unmet.get(&n.store), n.load, n.store)
-            })
-            .map(|n| n.store)
+        let mut needs = Needs::new(limits.rules.clone(), volume.contained);
+        needs.storage.clone_from(&self.node(volume.master)?.candidate.storage);
+        let is_open = |node: &Node| {
+            node.presence == Presence::Live
+                && fits(node)
+                && node.room.is_none_or(|room| room / ROOM_FOR >= volume.bytes)
+                && !volume.replicas.contains(&node.candidate.store)
+        };
+        let open = self.nodes.iter().zip(&self.hosts).filter(|(node, _)| is_open(node));
+        let open = open.map(|(_, host)| host);
+        let is_favoured = |it: &&Host| {
+            limits.replacement.is_some_and(|(_, to)| to == it.store())
+                && eligible(it, &needs, Role::Replica).is_ok()
+        };
+        let chosen = open.clone().find(is_favoured).or_else(|| {
+            let equals = suitable(open, &needs, &holders);
+            match limits.volume {
+                Some(id) => emptier_of_two(equals, id),
+                None => emptiest(equals),
+            }
+        });
+        chosen.map(Host::store)
     }
 
     /// Of these copies, the one to do without: one that is away, one that is not whole, one in a
@@ -314,7 +342,7 @@ impl Mesh {
         held.iter().copied().filter(|s| *s != volume.master).max_by_key(key)
     }
 
-    fn voters(&self, volume: &Kept<'_>, limits: &Limits) -> Option<(Repair, Due)> {
+    fn voters(&self, volume: &Kept<'_>) -> Option<(Repair, Due)> {
         let grace = self.grace / VOTES_SOONER;
         let votes = |s: StoreId| volume.voters.contains(&s);
         // A node that is away may keep its vote and is given none.
@@ -332,7 +360,9 @@ impl Mesh {
         copies.extend(volume.replicas.iter().filter(|s| **s != volume.master && able(s)));
         // A marked node gets or keeps a vote only if the volume could not fail over otherwise. One that is
         // drained for removal keeps it for as long as it has a replica.
-        let may_vote = |s: StoreId| match limits.marks.get(&s) {
+        let marked = self.hosts.iter().filter(|it| !it.availability.is_active());
+        let marks: BTreeMap<_, _> = marked.map(|it| (it.store(), it.availability)).collect();
+        let may_vote = |s: StoreId| match marks.get(&s) {
             None => true,
             Some(Availability::Retired) => votes(s) && volume.replicas.contains(&s),
             Some(_) => votes(s),
@@ -342,7 +372,7 @@ impl Mesh {
             let open: Vec<Candidate> = open.cloned().collect();
             choose_voters(&copies, &open, volume.voters).filter(|it| it.len() >= MIN_VOTERS)
         };
-        let stays = |s| may_vote(s) || limits.marks.get(&s) != Some(&Availability::Retired);
+        let stays = |s| may_vote(s) || marks.get(&s) != Some(&Availability::Retired);
         let wanted = among(&may_vote).or_else(|| among(&stays));
         let wanted = wanted.or_else(|| choose_voters(&copies, &nodes, volume.voters))?;
         if wanted[..] == *volume.voters {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use flocker_base::StoreId;
 
-use super::eligibility::{Role, eligible};
+use super::eligibility::{Role, eligible, score};
 use super::moves::{Cluster, Unit};
 
 /// A disk is under pressure above this share, in per cent.
@@ -71,14 +71,14 @@ pub(crate) fn choose(
                 && crowd(&host.candidate) <= crowd(source)
                 && eligible(host, &needs, Role::Replica).is_ok()
             {
-                options.push((Reverse(bytes), percent, index, host.store()));
+                options.push((Reverse(bytes), score(host, &needs), percent, index, host.store()));
             }
         }
     }
     options.sort();
     options
         .into_iter()
-        .map(|(Reverse(bytes), percent, unit, to)| Choice { unit, to, bytes, percent })
+        .map(|(Reverse(bytes), _, percent, unit, to)| Choice { unit, to, bytes, percent })
         .collect()
 }
 

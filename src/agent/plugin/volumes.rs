@@ -13,8 +13,9 @@ use tokio::sync::mpsc;
 
 use super::options;
 use super::protocol::{Call, Reply, Request, Volume};
-use crate::agent::context::{Context, lookup, nodes};
-use crate::agent::placement::repair::Presence;
+use crate::agent::context::placement::hosts;
+use crate::agent::context::{Context, lookup};
+use crate::agent::placement::eligibility::{Host, Needs, Role, Tier, tier};
 use crate::agent::rpc::SnapshotCommand;
 use crate::agent::snapshot::{operations, trash};
 use crate::agent::state::docker_volumes::names;
@@ -141,14 +142,18 @@ async fn unmount(cx: &Arc<Context>, volume: VolumeId, id: String) -> Result<Repl
 fn create(cx: &Context, name: Name, options: &BTreeMap<String, String>) -> Result<Reply, String> {
     let wanted = options::read(options)?;
     let region = wanted.region.as_ref().unwrap_or(&cx.region);
-    let nodes = nodes::nodes(cx).into_iter().filter(|node| node.presence == Presence::Live);
-    let fit = nodes.map(|node| node.candidate).filter(|it| !it.witness && it.region == *region);
-    let first = fit.min_by_key(|it| (it.store != cx.me, !it.docker, it.load, it.store));
+    let (hosts, needs) = (hosts(cx, |_| false), Needs::default());
+    let tier = |it: &Host| tier(it, &needs, Role::Replica);
+    let fit = hosts.iter().filter(|it| it.candidate.region == *region && tier(it) != Tier::Unable);
+    // This node comes first even if it is marked: its container is about to mount the volume.
+    let first = fit.min_by_key(|it| {
+        (it.store() != cx.me, tier(it), !it.candidate.docker, it.candidate.load, it.store())
+    });
     let first = first.ok_or_else(|| {
         format!("no live node in region {region} can store a volume; see 'flocker node ls'")
     })?;
     let id = VolumeId::new(cx.clock.wall(), cx.random10());
-    let (master, replicas) = (first.store, vec![first.store]);
+    let (master, replicas) = (first.store(), vec![first.store()]);
     let birth = Birth { master, replicas, voters: [master].into() };
     let spec = VolumeSpec { id, name, policy: wanted.policy, birth };
     cx.map.edit([Edit::PutVolume(spec)]).map_err(|error| error.to_string())?;

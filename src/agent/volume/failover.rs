@@ -69,13 +69,49 @@ pub fn takeover_rank(
     distance: impl Fn(StoreId) -> Distance,
     lives: impl Fn(StoreId) -> bool,
 ) -> u32 {
+    rank_by(me, last_master, replicas, distance, lives)
+}
+
+/// The same in any order. The store id breaks ties.
+pub(super) fn rank_by<K: Ord>(
+    me: StoreId,
+    last_master: StoreId,
+    replicas: &[StoreId],
+    order: impl Fn(StoreId) -> K,
+    lives: impl Fn(StoreId) -> bool,
+) -> u32 {
     if me == last_master {
         return 0;
     }
-    let key = |store: StoreId| (distance(store), store);
+    let own = (order(me), me);
     let ahead = replicas
         .iter()
-        .filter(|&&r| r != last_master && r != me && lives(r) && key(r) < key(me))
+        .filter(|&&r| r != last_master && r != me && lives(r) && (order(r), r) < own)
         .count();
     u32::try_from(ahead).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use flocker_gossip::model::Availability;
+
+    use super::*;
+    use crate::agent::placement::eligibility::tests::{host, rules, store};
+    use crate::agent::placement::eligibility::{Needs, failover_order};
+
+    #[test]
+    fn every_live_replica_has_its_own_rank_by_rules_then_by_distance() {
+        let mut hosts = [0, 1, 2, 3, 4, 5].map(|it| host(it, "eu"));
+        hosts[1].availability = Availability::Drained;
+        let wanted = rules(serde_json::json!({"prefer": ["node.hostname == n5"]}));
+        let (needs, all) = (Needs::new(wanted, true), [0, 1, 2, 3, 4, 5].map(store));
+        let order = |it: StoreId| {
+            let number = usize::from(it.as_bytes()[0]);
+            let distance = if [1, 4].contains(&number) { Distance::Zone } else { Distance::Region };
+            (failover_order(&hosts[number], &needs), distance)
+        };
+        let rank = |me, dead| rank_by(store(me), store(0), &all, order, |it| it != store(dead));
+        assert_eq!([5, 4, 2, 3, 1].map(|me| rank(me, 0)), [0, 1, 2, 3, 4]);
+        assert_eq!([4, 2, 3, 1].map(|me| rank(me, 5)), [0, 1, 2, 3]);
+    }
 }

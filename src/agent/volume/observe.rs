@@ -4,7 +4,7 @@ use flocker_base::{Epoch, StoreId};
 use flocker_gossip::lease::LeaseView;
 use flocker_gossip::model::{Placement, ServiceSpec, VolumeSpec};
 
-use super::failover::{Distance, takeover_rank};
+use super::failover::{Distance, rank_by};
 use super::reconcile::{Lease, LocalCopy, ObservedState, Released, RunningInstance, Tries};
 use crate::agent::context::Context;
 use crate::agent::context::placement::takeover_order;
@@ -85,12 +85,8 @@ fn rank(cx: &Context, spec: &VolumeSpec, last_master: StoreId, replicas: &[Store
         return 0;
     }
     let order = takeover_order(cx, spec.id);
-    let own = order(cx.me);
-    let is_better = |it: &&StoreId| **it != last_master && cx.is_live(**it) && order(**it) < own;
-    let better = u32::try_from(replicas.iter().filter(is_better).count()).unwrap_or(u32::MAX);
-    let is_equal = |it| cx.is_live(it) && order(it) == own;
-    takeover_rank(cx.me, last_master, replicas, |it| distance(cx, it, last_master), is_equal)
-        .saturating_add(better)
+    let order = |it| (order(it), distance(cx, it, last_master));
+    rank_by(cx.me, last_master, replicas, order, |it| cx.is_live(it))
 }
 
 /// Whether enough of the volume's voters live.

@@ -1,13 +1,14 @@
 //! Periodically checks the replicas and voters of the volumes that this node is master of, and
 //! applies the changes that [`crate::agent::placement::repair`] chooses.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Epoch, StoreId, VolumeId};
 use flocker_gossip::lease::{Stamp, exceeds_lag_limit};
+use flocker_gossip::map::tree::Hash;
 use flocker_gossip::model::{Failover, Placement, PlacementRules, PlacementState, VolumeSpec};
 use flocker_replicate::ReplicaProgress;
 
@@ -15,7 +16,7 @@ use super::announce;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::nodes::nodes;
-use crate::agent::context::placement::{attributes, volume_rules};
+use crate::agent::context::placement::{host, replica_counts, volume_rules};
 use crate::agent::context::takeover::peer_can_take_over;
 use crate::agent::placement::eligibility::Host;
 use crate::agent::placement::repair::{Due, Kept, Limits, Mesh, Repair};
@@ -34,8 +35,8 @@ pub(crate) struct RepairPlanner {
     /// How long a node may be away before its replicas are recreated elsewhere.
     replace_after: Duration,
     mesh: Option<Mesh>,
-    /// The labels and marks of its nodes, and a count of their changes.
-    hosts: (Vec<Host>, u64),
+    /// How many replicas each node has, and the root of the map that they were counted in.
+    counts: (BTreeMap<StoreId, usize>, Option<Hash>),
     replacement: Option<Replacement>,
     next: BootTime,
     wanted: HashMap<VolumeId, (Repair, BootTime)>,
@@ -46,7 +47,8 @@ pub(crate) struct RepairPlanner {
 /// What the decision for one volume rests on, briefly.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Seen {
-    mesh: (u64, u64),
+    mesh: u64,
+    replacement: Option<Replacement>,
     rules: PlacementRules,
     placed: (Epoch, u64),
     whole: Vec<StoreId>,
@@ -67,16 +69,18 @@ impl RepairPlanner {
         }
         self.next = now + LOOK_EVERY;
         self.wanted.retain(|volume, _| cx.holds(*volume).is_some());
-        let (view, nodes) = (cx.map_view(), nodes(cx));
-        let hosts: Vec<Host> =
-            nodes.iter().filter_map(|it| attributes(cx, &view, it.candidate.store)).collect();
+        let (root, view) = (Some(cx.map.root()), cx.map_view());
+        if self.counts.1 != root {
+            self.counts = (replica_counts(&view), root);
+        }
+        let mesh = Mesh::with_hosts(nodes(cx), self.replace_after, |it| Host {
+            replicas: self.counts.0.get(&it.store).copied().unwrap_or(0),
+            ..host(cx, &view, it.clone())
+        });
         let replacement = locked(&cx.balance).replacement;
-        let is_relabelled = hosts != self.hosts.0 || replacement != self.replacement;
+        let changed = replacement != self.replacement
+            || self.mesh.as_ref().is_none_or(|before| before.stamp() != mesh.stamp());
         self.replacement = replacement;
-        self.hosts = (hosts, self.hosts.1 + u64::from(is_relabelled));
-        let mesh = Mesh::new(nodes, self.replace_after);
-        let changed =
-            is_relabelled || self.mesh.as_ref().is_none_or(|before| before.stamp() != mesh.stamp());
         self.mesh = Some(mesh);
         if changed {
             self.good.retain(|volume, _| cx.holds(*volume).is_some());
@@ -96,7 +100,7 @@ impl RepairPlanner {
         spec: &VolumeSpec,
         placement: Option<&Placement>,
     ) -> Option<(Epoch, Repair)> {
-        let mesh = self.mesh.as_ref()?;
+        let mesh = self.mesh.as_mut()?;
         let placement = placement.filter(|p| p.state == PlacementState::Active)?;
         let lease = cx.lease(spec.id)?;
         let epoch = cx.holds(spec.id).filter(|epoch| *epoch == placement.epoch)?;
@@ -110,7 +114,8 @@ impl RepairPlanner {
                 replicas.filter(|(s, r)| can_take_over(cx, spec, **s, r)).map(|(s, _)| *s).collect()
             });
         let seen = Seen {
-            mesh: (mesh.stamp(), self.hosts.1),
+            mesh: mesh.stamp(),
+            replacement: self.replacement.filter(|it| it.volume == spec.id),
             rules: volume_rules(&cx.map_view(), spec.id),
             placed: (placement.epoch, placement.sequence),
             whole: whole.clone(),
@@ -133,32 +138,33 @@ impl RepairPlanner {
             contained,
             bytes,
         };
-        let now = cx.now();
-        let mut limits = Limits::new(&self.hosts.0, seen.rules.clone());
-        if let Some(replacement) = self.replacement.filter(|it| it.volume == spec.id) {
-            limits.replace(replacement.from, replacement.to);
-        }
-        match mesh.next_change(&kept, &limits) {
-            None => {
-                self.wanted.remove(&spec.id);
-                let wanted = usize::from(seen.wanted.0) + usize::from(seen.wanted.1) + 1;
-                if placement.replicas.len() >= wanted {
-                    // Else a node may have room for another one soon, which is no other mesh.
-                    self.good.insert(spec.id, seen);
-                }
-                None
+        let replacement = seen.replacement.map(|it| (it.from, it.to));
+        let limits = Limits { volume: Some(spec.id), rules: seen.rules.clone(), replacement };
+        let Some((change, due)) = mesh.next_change(&kept, &limits) else {
+            self.wanted.remove(&spec.id);
+            let wanted = usize::from(seen.wanted.0) + usize::from(seen.wanted.1) + 1;
+            if placement.replicas.len() >= wanted {
+                // Else a node may have room for another one soon, which is no other mesh.
+                self.good.insert(spec.id, seen);
             }
-            Some((change, Due::Now)) => Some((epoch, change)),
-            Some((change, Due::Later)) => {
-                let (known, since) =
-                    self.wanted.entry(spec.id).or_insert_with(|| (change.clone(), now));
-                if *known != change {
-                    (*known, *since) = (change, now);
-                    return None;
-                }
-                (now.saturating_since(*since) >= self.replace_after).then_some((epoch, change))
+            return None;
+        };
+        if due == Due::Later {
+            let now = cx.now();
+            let (known, since) =
+                self.wanted.entry(spec.id).or_insert_with(|| (change.clone(), now));
+            if !known.is_like(&change, &placement.replicas) {
+                (*known, *since) = (change, now);
+                return None;
+            }
+            if now.saturating_since(*since) < self.replace_after {
+                return None;
             }
         }
+        if let Some(store) = change.added(&placement.replicas) {
+            mesh.count_replica(store);
+        }
+        Some((epoch, change))
     }
 }
 

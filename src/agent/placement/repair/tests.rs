@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::agent::placement::eligibility::tests::host;
+use crate::agent::placement::eligibility::tests::{labelled, rules};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const GRACE: Duration = Duration::from_secs(600);
@@ -305,10 +305,9 @@ fn retire(count: u8, retired: u8) -> Vec<Repair> {
 /// The same if the last node has this mark.
 fn retire_beside(count: u8, retired: u8, last: Availability) -> Vec<Repair> {
     let nodes: Vec<Node> = (1..=count).map(|n| live(n, "eu")).collect();
-    let mut hosts: Vec<Host> = (1..=count).map(|n| host(n, "eu")).collect();
-    hosts[usize::from(count) - 1].availability = last;
-    hosts[usize::from(retired) - 1].availability = Availability::Retired;
-    let (mesh, limits) = (Mesh::new(nodes, GRACE), Limits::new(&hosts, PlacementRules::default()));
+    let (mut mesh, limits) = (Mesh::new(nodes, GRACE), Limits::default());
+    mesh.hosts[usize::from(count) - 1].availability = last;
+    mesh.hosts[usize::from(retired) - 1].availability = Availability::Retired;
     let (policy, mut changes) = (VolumePolicy::default(), Vec::new());
     let (mut replicas, mut voters) = (stores(&[1, 2]), stores(&[1, 2, 3]));
     loop {
@@ -342,4 +341,85 @@ fn a_node_that_is_drained_for_removal_loses_its_replica_and_vote_after_they_are_
     assert_eq!(retire(4, 3), [voters(&[1, 2, 4])]);
     assert_eq!(retire_beside(4, 3, Availability::Cordoned), [voters(&[1, 2, 4])]);
     assert_eq!(retire(3, 3), [], "the third vote has no other place");
+}
+
+/// The node that gets the remote replica of a volume that has only its master, node 1.
+fn remote_replica(mesh: &Mesh, limits: &Limits) -> Option<StoreId> {
+    let policy = &VolumePolicy { local_replicas: 0, remote_replicas: 1, ..VolumePolicy::default() };
+    let (master, replicas) = (store(1), &[store(1)]);
+    let kept =
+        Kept { master, policy, replicas, whole: &[], voters: replicas, contained: true, bytes: 0 };
+    mesh.next_change(&kept, limits)?.0.added(replicas)
+}
+
+fn volume(number: u128) -> Limits {
+    Limits { volume: Some(VolumeId::from_bytes(number.to_be_bytes())), ..Limits::default() }
+}
+
+/// Node 1 is in eu. Nodes 2 to 11 are in two other regions and have 20 replicas, but node 2 has 19.
+fn eleven_nodes() -> Mesh {
+    let others = (2..=11).map(|n| live(n, if n < 7 { "ap" } else { "us" }));
+    let nodes = [live(1, "eu")].into_iter().chain(others).collect();
+    let replicas = |it: &Candidate| 20 - usize::from(it.store == store(2));
+    Mesh::with_hosts(nodes, GRACE, |it| Host { replicas: replicas(it), ..Host::unnamed(it) })
+}
+
+#[test]
+fn one_master_spreads_its_new_replicas_evenly() {
+    let mut mesh = eleven_nodes();
+    for number in 0..100 {
+        let chosen = remote_replica(&mesh, &volume(number)).expect("a node");
+        mesh.count_replica(chosen);
+    }
+    let counts: Vec<usize> = mesh.hosts[1..].iter().map(|it| it.replicas).collect();
+    assert!(counts.iter().all(|it| it.abs_diff(30) <= 2), "{counts:?}");
+}
+
+#[test]
+fn masters_that_choose_at_the_same_time_do_not_all_take_the_emptiest_node() {
+    let (mesh, mut added) = (eleven_nodes(), BTreeMap::<StoreId, usize>::new());
+    for number in 0..100 {
+        *added.entry(remote_replica(&mesh, &volume(number)).expect("a node")).or_default() += 1;
+    }
+    assert!(added.len() == 10 && added.values().all(|it| *it <= 30), "{added:?}");
+}
+
+#[test]
+fn a_new_replica_goes_to_an_eligible_node_and_to_a_preferred_one_however_full() {
+    let mut mesh = eleven_nodes();
+    for host in &mut mesh.hosts[6..] {
+        *host = labelled(host.clone(), "disk", "ssd");
+    }
+    mesh.hosts[6].availability = Availability::Cordoned;
+    mesh.hosts[7].candidate.docker = false;
+    mesh.hosts[8].candidate.witness = true;
+    mesh.hosts[10].replicas = 1000;
+    let rules = rules(serde_json::json!({
+        "constraints": ["node.labels.disk == ssd"], "prefer": [format!("node.id == {}", store(11))],
+    }));
+    let mut limits = Limits { rules, ..volume(0) };
+    assert_eq!(remote_replica(&mesh, &limits), Some(store(11)));
+    limits.replacement = Some((store(3), store(7)));
+    assert_eq!(remote_replica(&mesh, &limits), Some(store(11)), "node 7 is cordoned");
+    mesh.hosts[10].availability = Availability::Drained;
+    assert_eq!(remote_replica(&mesh, &limits), Some(store(10)));
+}
+
+#[test]
+fn marks_and_labels_change_the_stamp_and_counts_of_replicas_do_not() {
+    let stamp = |change: fn(Host) -> Host| {
+        Mesh::with_hosts(vec![live(1, "eu")], GRACE, |it| change(Host::unnamed(it))).stamp()
+    };
+    assert_eq!(stamp(|it| Host { replicas: 5, ..it }), stamp(|it| it));
+    assert_ne!(stamp(|it| Host { availability: Availability::Retired, ..it }), stamp(|it| it));
+    assert_ne!(stamp(|it| labelled(it, "disk", "ssd")), stamp(|it| it));
+}
+
+#[test]
+fn another_node_for_the_same_new_replica_does_not_restart_the_wait() {
+    let is_like = |a, b| {
+        Repair::Replicas(stores(a)).is_like(&Repair::Replicas(stores(b)), &stores(&[1, 2, 3]))
+    };
+    assert!(is_like(&[1, 2, 3, 4], &[1, 2, 3, 5]));
+    assert!(!is_like(&[1, 2, 3, 4], &[1, 2]) && !is_like(&[1, 2], &[1, 3]));
 }
