@@ -200,6 +200,9 @@ async fn carry_out(
     locked(&cx.balance).monitor.begin();
     let moved = relocate::perform(cx, unit, (offer.to, &offer.reason), None, rest).await;
     locked(&cx.balance).monitor.finish();
+    if moved.is_err() {
+        locked(&cx.balance).monitor.note_failure(unit.volume);
+    }
     // A target that does not hear of it forgets the move in time.
     drop(ask(cx, offer.to, BalanceRequest::Finished).await);
     moved.map_err(|it| it.error)

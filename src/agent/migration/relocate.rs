@@ -23,6 +23,7 @@ use crate::agent::context::placement::{
 use crate::agent::migration;
 use crate::agent::placement::moves::{Cluster, Unit, must_leave};
 use crate::agent::placement::pressure::remaining_rest;
+use crate::agent::state::balance::in_turn;
 use crate::api::{ApiError, Destination, ErrorCode, MoveRequest};
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -106,7 +107,7 @@ fn start(cx: &Arc<Context>, due: &BTreeSet<VolumeId>, moves: &mut JoinSet<()>) {
             cluster.relocate(index, *to, String::new());
         }
     }
-    for index in 0..cluster.units.len() {
+    for index in in_turn(cluster.units.iter().map(|it| it.volume), &failures) {
         let unit = &mut cluster.units[index];
         let waits =
             moves.len() >= MAX_MOVES || unit.set.as_ref().is_some_and(|it| busy_sets.contains(it));

@@ -3,7 +3,7 @@
 //!
 //! There is no leader: the source offers a move, and the target judges it by its own samples.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use flocker_base::{BootTime, StoreId, VolumeId, WallTime};
@@ -173,6 +173,8 @@ pub(crate) struct Monitor {
     moves: VecDeque<BootTime>,
     /// The peak that the last accepted move is expected to cause, and until when that counts.
     expected: (Utilization, BootTime),
+    /// The volumes whose moves have failed during this pressure. Others are offered first.
+    failed: BTreeSet<VolumeId>,
 }
 
 fn highest(all: impl Iterator<Item = Utilization>) -> Utilization {
@@ -190,6 +192,9 @@ impl Monitor {
         let lasts = self.over.filter(|(it, _)| sample.is_over(*it, is_hot));
         let begins = || Resource::ALL.into_iter().find(|it| sample.is_over(*it, false));
         self.over = lasts.or_else(|| begins().map(|it| (it, now)));
+        if lasts.is_none() {
+            self.failed.clear();
+        }
         self.samples.push_back(sample);
         while self.samples.front().is_some_and(|it| now.saturating_since(it.at) > WINDOW) {
             self.samples.pop_front();
@@ -269,6 +274,13 @@ impl Monitor {
         self.expected.1 = self.expected.1.min(self.now() + WINDOW);
     }
 
+    /// Notes that a volume could not be moved away. Once all have failed, each gets another turn.
+    pub(crate) fn note_failure(&mut self, volume: VolumeId) {
+        if !self.failed.insert(volume) {
+            self.failed = [volume].into();
+        }
+    }
+
     /// A unit's peak. Its CPU use is scaled up by the stalls, since it takes more once it can.
     fn demand(&self, volume: VolumeId) -> Utilization {
         highest(self.samples.iter().filter_map(|sample| {
@@ -315,12 +327,16 @@ impl Monitor {
                 {
                     let (remains, copies) =
                         (after.max(resource.limit()), !unit.replicas.contains(&host.store()));
-                    options.push(((remains, copies, there, *index, host.store()), after, host));
+                    let has_failed = self.failed.contains(&unit.volume);
+                    options.push((
+                        (has_failed, remains, copies, there, *index, host.store()),
+                        after,
+                        host,
+                    ));
                 }
             }
         }
-        let Some(((_, _, there, unit, to), after, host)) =
-            options.into_iter().min_by_key(|it| it.0)
+        let Some(((.., there, unit, to), after, host)) = options.into_iter().min_by_key(|it| it.0)
         else {
             return Err(no_offer(own.len(), peers.len()));
         };

@@ -73,6 +73,18 @@ impl MoveFailure {
     }
 }
 
+/// The indices of these volumes in the order in which they get a slot for a move: those not tried yet,
+/// then those that have waited longest. So moves that keep being refused do not starve the others.
+pub(crate) fn in_turn(
+    volumes: impl IntoIterator<Item = VolumeId>,
+    failures: &BTreeMap<VolumeId, MoveFailure>,
+) -> Vec<usize> {
+    let since = |volume| failures.get(&volume).map_or(BootTime::ZERO, |it| it.retry_at);
+    let mut turns: Vec<_> = volumes.into_iter().map(since).zip(0..).collect();
+    turns.sort_unstable();
+    turns.into_iter().map(|(_, index)| index).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -90,6 +102,26 @@ mod tests {
         };
         assert_eq!(delays(false), [1, 2, 4, 8, 8, 8, 8, 8, 8]);
         assert_eq!(delays(true), [2, 8, 32, 128, 512, 2048, 8192, 21_600, 21_600]);
+    }
+
+    #[test]
+    fn refused_moves_leave_the_slots_to_the_others_and_then_take_turns() {
+        // The first three are refused, each time after longer than their delay.
+        let mut left: Vec<VolumeId> = (0..6).map(|it| VolumeId::from_bytes([it; 16])).collect();
+        let (mut failures, mut tried) = (BTreeMap::<VolumeId, MoveFailure>::new(), Vec::new());
+        for round in 1..=6 {
+            let turns = in_turn(left.iter().copied(), &failures);
+            for volume in [left[turns[0]], left[turns[1]]] {
+                let (number, now) = (volume.as_bytes()[0], BootTime::from_millis(round * 10_000));
+                tried.push(number);
+                if number < 3 {
+                    failures.entry(volume).or_default().add(now, NODES[0], false);
+                } else {
+                    left.retain(|it| *it != volume);
+                }
+            }
+        }
+        assert_eq!(tried[..9], [0, 1, 2, 3, 4, 5, 0, 1, 2]);
     }
 
     #[test]

@@ -32,6 +32,9 @@ struct World {
     /// Nodes reach each other if this is the same.
     side: Vec<bool>,
     faults: bool,
+    /// A service whose moves fail.
+    refused: Option<usize>,
+    attempts: usize,
     random: StdRng,
     second: u64,
     moves: Vec<Moved>,
@@ -56,6 +59,8 @@ impl World {
             told: vec![None; count],
             side: vec![false; count],
             faults: false,
+            refused: None,
+            attempts: 0,
             random: StdRng::seed_from_u64(seed),
             second: 0,
             moves: Vec::new(),
@@ -134,13 +139,17 @@ impl World {
             // The answer is lost.
             return;
         }
+        self.attempts += 1;
         self.monitors[from].begin();
+        self.monitors[from].finish();
+        self.monitors[to].finish();
+        if self.refused == Some(unit) {
+            return self.monitors[from].note_failure(self.cluster.units[unit].volume);
+        }
         let rest_minutes = next_rest(self.last[unit].as_ref(), now);
         self.last[unit] =
             Some(LastMove { at: now, text: reason.clone(), home: None, rest_minutes });
         self.cluster.relocate(unit, self.cluster.hosts[to].store(), reason);
-        self.monitors[from].finish();
-        self.monitors[to].finish();
         self.check(Moved { second: self.second, unit, from, to });
     }
 
@@ -215,6 +224,17 @@ fn memory_pressure_moves_the_service_that_ends_it() {
         "{:?}",
         world.moves
     );
+}
+
+#[test]
+fn a_service_whose_move_failed_does_not_keep_another_from_relieving_the_node() {
+    let mut world = World::new(1, 3, 9, 50);
+    world.run(6);
+    (world.demand[0].cpu_milli, world.demand[3].cpu_milli) = (1600, 1600);
+    world.demand[6].cpu_milli = 1200;
+    world.refused = Some(0);
+    world.run(15);
+    assert!(world.attempts == 2 && world.moves.len() == 1, "{:?}", world.moves);
 }
 
 #[test]
