@@ -172,7 +172,8 @@ async fn rebalance(mesh: &Mesh) -> Result<()> {
     let before = places(&settled(mesh, |_| true).await?);
     let plan = at.run(&["rebalance", "--dry-run"]).await?;
     ensure!(
-        plan.contains("eu-1 runs 0") && plan.contains("eu-1 2, eu-2 2, eu-3 2"),
+        plan.contains("volumes with services, eu-1 of 0")
+            && plan.contains("eu-1 2, eu-2 2, eu-3 2"),
         "{plan}\n{before:?}"
     );
     at.run(&["rebalance"]).await?;

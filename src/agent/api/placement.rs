@@ -19,7 +19,7 @@ use crate::agent::context::Context;
 use crate::agent::context::lookup::require_member;
 use crate::agent::context::nodes::{is_old_release, old_node};
 use crate::agent::context::placement::{
-    self, attributes, cluster, hosts, last_move, mode, needs_of, ruled, rules_of,
+    self, attributes, check_no_suspect, cluster, hosts, last_move, mode, needs_of, ruled, rules_of,
 };
 use crate::agent::deploy::placing::Placer;
 use crate::agent::deploy::project::unit;
@@ -84,7 +84,8 @@ pub(super) fn shown(cx: &Context, cluster: &Cluster, found: Relocation) -> Plann
     PlannedMove { name, from: cx.name_of(from), to: cx.name_of(to), has_replica, reason }
 }
 
-/// Makes the moves one at a time. One that fails leaves its service where it was.
+/// Makes the moves one at a time. One that fails leaves its service where it was. A node that comes
+/// under suspicion meanwhile stops the rest in its region.
 async fn rebalance(
     cx: &Arc<Context>,
     dry_run: bool,
@@ -92,8 +93,13 @@ async fn rebalance(
 ) -> PlacementReport {
     let (began, mut cluster) = (cx.now(), cluster(cx, |_| true));
     let (moves, mut report) = (cluster.level(), PlacementReport::default());
-    let total = moves.len();
-    for (done, planned) in (1..).zip(moves.into_iter().map(|it| shown(cx, &cluster, it))) {
+    let (total, mut held) = (moves.len(), BTreeMap::<String, usize>::new());
+    for (done, found) in (1..).zip(moves) {
+        if let Err(why) = check_no_suspect(cx, &cluster, &[found.from, found.to]) {
+            *held.entry(why).or_default() += 1;
+            continue;
+        }
+        let planned = shown(cx, &cluster, found);
         if dry_run {
             report.moves.push(planned);
             continue;
@@ -112,6 +118,9 @@ async fn rebalance(
             }
         }
     }
+    report.obstacles.extend(held.into_iter().map(|(why, count)| {
+        format!("{count} move(s) cannot be made while {why}; wait for it, or remove it")
+    }));
     report.summary = match report.moves.len() {
         0 if report.obstacles.is_empty() => "no move would improve the placement".to_owned(),
         count if dry_run => format!("{count} move(s) would be made; nothing was changed"),

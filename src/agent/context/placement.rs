@@ -216,3 +216,19 @@ pub(crate) fn cluster(cx: &Context, includes: impl Fn(VolumeId) -> bool) -> Clus
     let volumes = volumes.filter(|it| includes(it.id) || members.contains(&it.id));
     Cluster { hosts, units: volumes.map(|it| unit(&view, it)).collect() }
 }
+
+/// Why no optional move may be made between these nodes now, if so: a failover in their regions may be about
+/// to change the figures, and to need the room.
+pub(crate) fn check_no_suspect(
+    cx: &Context,
+    cluster: &Cluster,
+    ends: &[StoreId],
+) -> Result<(), String> {
+    let regions: Vec<&Name> =
+        ends.iter().filter_map(|it| Some(&cluster.host(*it)?.candidate.region)).collect();
+    let mut near = cluster.hosts.iter().filter(|it| regions.contains(&&it.candidate.region));
+    match near.find(|it| cx.is_suspected(it.store())) {
+        Some(suspect) => Err(format!("{} is suspected to be down", suspect.name)),
+        None => Ok(()),
+    }
+}

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::{connections, relocate, shedding};
 use crate::agent::context::Context;
 use crate::agent::context::nodes::is_old_release;
-use crate::agent::context::placement::{availability, cluster, last_move, mode};
+use crate::agent::context::placement::{availability, check_no_suspect, cluster, last_move, mode};
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::node::usage::UsageReader;
 use crate::agent::placement::eligibility::Host;
@@ -113,9 +113,8 @@ pub(crate) async fn relieve(cx: &Arc<Context>) -> Option<String> {
     let me = cluster.host(cx.me)?;
     let stays =
         |why: String| format!("{} is under {pressure}, but no service can move: {why}", cx.name);
-    let mut region = cluster.hosts.iter().filter(|it| it.candidate.region == cx.region);
-    if let Some(suspect) = region.find(|it| cx.is_suspected(it.store())) {
-        return Some(stays(format!("{} is suspected to be down", suspect.name)));
+    if let Err(why) = check_no_suspect(cx, &cluster, &[cx.me]) {
+        return Some(stays(why));
     }
     let (peers, now) = (headrooms(cx, &cluster).await, cx.clock.wall());
     let ended = |unit: &Unit| -> usize {

@@ -10,7 +10,7 @@ use flocker_gossip::model::RebalanceMode;
 use super::relief::ask;
 use crate::agent::context::Context;
 use crate::agent::context::nodes::is_old_release;
-use crate::agent::context::placement::{cluster, mode};
+use crate::agent::context::placement::{check_no_suspect, cluster, mode};
 use crate::agent::placement::moves::Unit;
 use crate::agent::placement::pressure::{LASTING, MOVE_TIMEOUT, Utilization};
 use crate::agent::placement::shedding::{Disk, choose};
@@ -93,7 +93,7 @@ async fn relieve(
     let has_replica = |it: &Unit| it.master == cx.me && it.replicas.contains(&from);
     if from == cx.me
         || !cluster.units.iter().any(has_replica)
-        || cluster.hosts.iter().any(|it| cx.is_suspected(it.store()))
+        || check_no_suspect(cx, &cluster, &[cx.me, from]).is_err()
     {
         return Ok(0);
     }

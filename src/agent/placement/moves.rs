@@ -232,7 +232,9 @@ impl Cluster {
             lighter.iter().filter(suits).map(key).min()
         };
         let (fewer, _, index, to) = own.filter_map(best_of).min()?;
-        let reason = format!("{} runs {load} and {} runs {fewer}", from.name, self.host(to)?.name);
+        let (here, there) = (&from.name, &self.host(to)?.name);
+        let reason =
+            format!("{here} is master of {load} volumes with services, {there} of {fewer}");
         Some((index, to, reason))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each node has a real [`Context`] with the real map, leases and replicator. Services run on a
 //! [`FakeEngine`], volumes are in a [`MemoryBackend`], control messages travel over a
-//! [`MemoryNet`], and volume data over QUIC on loopback. Membership is fixed: all nodes are live.
+//! [`MemoryNet`], and volume data over QUIC on loopback. All nodes are live unless a test says otherwise.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -95,6 +95,7 @@ pub(crate) async fn eventually<T>(what: &str, mut probe: impl AsyncFnMut() -> Op
 pub(crate) struct TestCluster {
     pub(crate) nodes: Vec<TestNode>,
     pub(crate) net: MemoryNet,
+    members: watch::Sender<Arc<View>>,
     tasks: JoinSet<()>,
 }
 
@@ -143,8 +144,8 @@ impl TestCluster {
             disks.iter().map(|disk| (disk.store(), Arc::new(disk.member(docker)))).collect();
         let (publisher, members) = watch::channel(Arc::new(View { nodes }));
         let maps = Arc::new(AllMaps(disks.iter().map(|disk| disk.map.clone()).collect()));
-        let mut cluster = Self { nodes: Vec::new(), net: MemoryNet::new(), tasks: JoinSet::new() };
-        cluster.tasks.spawn(async move { publisher.closed().await });
+        let (net, tasks) = (MemoryNet::new(), JoinSet::new());
+        let mut cluster = Self { nodes: Vec::new(), net, members: publisher, tasks };
         let mut addresses = Vec::new();
         for disk in disks {
             if docker {
@@ -183,6 +184,13 @@ impl TestCluster {
             eventually("the volume has a master", async || self.nodes.iter().find(is_master)).await;
         self.converge().await;
         master
+    }
+
+    /// Changes what membership says of a node, which keeps running.
+    pub(crate) fn set_liveness(&self, node: usize, liveness: Liveness) {
+        let (store, mut nodes) = (self.nodes[node].cx.me, self.members.borrow().nodes.clone());
+        Arc::make_mut(nodes.get_mut(&store).expect("a member")).liveness = liveness;
+        self.members.send_replace(Arc::new(View { nodes }));
     }
 
     /// Waits until all nodes have the same map.

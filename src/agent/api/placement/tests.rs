@@ -2,6 +2,7 @@
 
 use flocker_base::BootTime;
 use flocker_base::sync::locked;
+use flocker_gossip::membership::Liveness;
 
 use super::*;
 use crate::agent::migration::shedding;
@@ -136,6 +137,31 @@ async fn a_drain_for_removal_moves_services_idle_volumes_replicas_and_votes() {
     for placed in cluster.nodes[0].cx.map_view().placements() {
         assert_eq!((placed.replicas.len(), placed.voters.voters.len()), (2, 3));
     }
+}
+
+#[tokio::test]
+async fn a_rebalance_moves_nothing_while_a_node_of_the_region_is_suspected() {
+    let cluster = TestCluster::in_regions(&["eu", "eu", "eu", "us"]).await;
+    let prefer = |node| file(&format!("{{x-flocker: {{prefer: [node.hostname == {node}]}}}}"));
+    cluster.up(&prefer("node-1")).await;
+    let volume = cluster.nodes[0].volume("data").id;
+    until_on(&cluster, "db", "node-1").await;
+    cluster.master_of(volume).await;
+    cluster.up(&prefer("node-2")).await;
+
+    cluster.set_liveness(2, Liveness::Suspected);
+    for dry_run in [true, false] {
+        let report =
+            ask(&cluster, PlacementRequest::Rebalance { dry_run }).await.expect("a report");
+        let why = "1 move(s) cannot be made while node-3 is suspected to be down";
+        assert!(report.moves.is_empty() && report.obstacles[0].starts_with(why), "{report:?}");
+    }
+    assert!(cluster.nodes[0].cx.holds(volume).is_some());
+
+    cluster.set_liveness(2, Liveness::Live);
+    cluster.set_liveness(3, Liveness::Suspected);
+    let plan = ask(&cluster, PlacementRequest::Rebalance { dry_run: true }).await.expect("a plan");
+    assert_eq!((plan.moves.len(), plan.obstacles.len()), (1, 0), "{plan:?}");
 }
 
 #[tokio::test]

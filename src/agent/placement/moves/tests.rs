@@ -87,7 +87,7 @@ fn a_node_that_came_back_gets_its_share_from_its_replicas() {
     let moves = Cluster { hosts, units: units.collect() }.level();
     assert_eq!(moves.len(), 100);
     assert!(moves.iter().all(|it| it.to == store(3) && it.has_replica));
-    assert_eq!(moves[0].reason, "n1 runs 150 and n3 runs 0");
+    assert_eq!(moves[0].reason, "n1 is master of 150 volumes with services, n3 of 0");
 }
 
 proptest! {
