@@ -21,7 +21,9 @@ use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::node::usage::UsageReader;
 use crate::agent::placement::eligibility::Host;
 use crate::agent::placement::moves::{Cluster, Unit};
-use crate::agent::placement::pressure::{Headroom, Offer, Utilization, is_resting, next_rest};
+use crate::agent::placement::pressure::{
+    Headroom, LASTING, Offer, Utilization, is_resting, next_rest,
+};
 use crate::agent::rpc::{BalanceReport, BalanceRequest, Reply, Request};
 use crate::agent::state::updates;
 use crate::api::{ApiError, ErrorCode};
@@ -41,22 +43,16 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
         let (mut reader, mut times, mut reminded) = (UsageReader::default(), Counters::new(), None);
         loop {
             if let Some(mut sample) = reader.sample(cx.now()) {
-                let wants_details = locked(&cx.balance).monitor.wants_details();
-                if wants_details && mode(&cx.map_view()).1 != RebalanceMode::Off {
-                    sample.volumes =
-                        volume_use(&cx, &mut times, (sample.used.io_milli, reader.disk_bytes))
-                            .await;
-                } else {
-                    times.clear();
+                let is_detailed = locked(&cx.balance).monitor.wants_details(sample.at);
+                if is_detailed && mode(&cx.map_view()).1 != RebalanceMode::Off {
+                    let disk = (sample.used.io_milli, reader.disk_bytes);
+                    sample.volumes = volume_use(&cx, &mut times, disk).await;
                 }
                 locked(&cx.balance).monitor.observe(sample);
-                let advice = Box::pin(relieve(&cx)).await;
-                reminded = reminded.filter(|it| advice.is_some() && cx.now() < *it + REMIND_EVERY);
-                if let Some(text) = advice.clone().filter(|_| reminded.is_none()) {
-                    reminded = Some(cx.now());
-                    cx.events.add(cx.clock.wall(), "placement.pressure", cx.name.as_str(), text);
+                if is_detailed || !locked(&cx.balance).monitor.is_hot() {
+                    let advice = Box::pin(relieve(&cx)).await;
+                    publish(&cx, advice, &mut reminded);
                 }
-                locked(&cx.balance).advice = advice;
             }
             Box::pin(shedding::step(&cx, &shedding::disks(&cx), cx.now())).await;
             tokio::time::sleep(SAMPLE_EVERY).await;
@@ -64,6 +60,16 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
     };
     stop.run_until_cancelled(watching).await;
     Ok(())
+}
+
+/// Stores the latest advice. An event tells it when the pressure begins, and then only now and then.
+fn publish(cx: &Context, advice: Option<String>, reminded: &mut Option<BootTime>) {
+    *reminded = reminded.filter(|it| advice.is_some() && cx.now() < *it + REMIND_EVERY);
+    if let Some(text) = advice.clone().filter(|_| reminded.is_none()) {
+        *reminded = Some(cx.now());
+        cx.events.add(cx.clock.wall(), "placement.pressure", cx.name.as_str(), text);
+    }
+    locked(&cx.balance).advice = advice;
 }
 
 /// Sets the mode of a new cluster. Without this, as in an upgraded one, it is `advise`.
@@ -84,6 +90,8 @@ async fn volume_use(
     times: &mut Counters,
     (disk_busy, disk_bytes): (u64, u64),
 ) -> BTreeMap<VolumeId, Utilization> {
+    // Older counters are from an earlier pressure.
+    times.retain(|_, (then, ..)| cx.now() < *then + LASTING);
     let (before, instances) = (std::mem::take(times), locked(&cx.instances).clone());
     let mut all: BTreeMap<VolumeId, Utilization> = BTreeMap::new();
     for instance in instances {
@@ -94,7 +102,9 @@ async fn volume_use(
         let span = cx.now().saturating_since(*then).as_millis().max(1);
         let cpu_milli =
             u64::try_from(stats.cpu.saturating_sub(*cpu).as_micros() / span).unwrap_or(0);
-        let own_bytes = bytes.saturating_sub(*bytes_before).min(disk_bytes);
+        // The disk's figures are those of the last sample alone.
+        let own_bytes = u128::from(bytes.saturating_sub(*bytes_before)) * SAMPLE_EVERY.as_millis();
+        let own_bytes = u64::try_from(own_bytes / span).unwrap_or(u64::MAX).min(disk_bytes);
         let io_milli = disk_busy.saturating_mul(own_bytes) / disk_bytes.max(1);
         let sum = all.entry(instance.volume).or_default();
         *sum = sum.plus(Utilization { cpu_milli, memory: stats.memory, io_milli });
@@ -252,6 +262,21 @@ pub(crate) fn answer(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::agent::wiring::testing::TestCluster;
+
+    #[tokio::test]
+    async fn lasting_pressure_is_told_in_one_event() {
+        let cluster = TestCluster::without_controllers(1).await;
+        let (node, mut reminded) = (&cluster.nodes[0], None);
+        let mut events_after = async |advice: Option<&str>| {
+            publish(&node.cx, advice.map(str::to_owned), &mut reminded);
+            node.event_kinds().await.iter().filter(|it| *it == "placement.pressure").count()
+        };
+        assert_eq!(events_after(Some("99% used")).await, 1);
+        assert_eq!(events_after(Some("100% used")).await, 1);
+        assert_eq!(events_after(None).await, 1);
+        assert_eq!(events_after(Some("98% used")).await, 2);
+    }
 
     #[test]
     fn only_a_services_own_mode_allows_a_move_that_ends_connections() {

@@ -16,6 +16,8 @@ use super::moves::{Cluster, Unit};
 const MINUTE: Duration = Duration::from_secs(60);
 /// Pressure counts once it has lasted this long.
 pub(crate) const LASTING: Duration = MINUTE.saturating_mul(3);
+/// Under pressure, each service's use is measured this often, and a move is considered then.
+const DETAILS_EVERY: Duration = MINUTE;
 /// Peaks are those of this span.
 const WINDOW: Duration = MINUTE.saturating_mul(15);
 /// A node accepts nothing for this long after its agent starts.
@@ -111,7 +113,7 @@ pub(crate) struct Sample {
     pub(crate) memory_stall: Option<u64>,
     /// The same for all tasks waiting for a disk.
     pub(crate) io_stall: Option<u64>,
-    /// What the services of each volume use. Needed only while [`Monitor::wants_details`].
+    /// What the services of each volume use. Needed only if [`Monitor::wants_details`].
     pub(crate) volumes: BTreeMap<VolumeId, Utilization>,
 }
 
@@ -169,6 +171,8 @@ pub(crate) struct Monitor {
     samples: VecDeque<Sample>,
     /// What has been over its mark, and since when.
     over: Option<(Resource, BootTime)>,
+    /// When each volume's use was last measured.
+    detailed: BootTime,
     busy_until: BootTime,
     moves: VecDeque<BootTime>,
     /// The peak that the last accepted move is expected to cause, and until when that counts.
@@ -189,6 +193,9 @@ impl Monitor {
     pub(crate) fn observe(&mut self, sample: Sample) {
         let (now, is_hot) = (sample.at, self.is_hot());
         self.started.get_or_insert(now);
+        if self.wants_details(now) {
+            self.detailed = now;
+        }
         let lasts = self.over.filter(|(it, _)| sample.is_over(*it, is_hot));
         let begins = || Resource::ALL.into_iter().find(|it| sample.is_over(*it, false));
         self.over = lasts.or_else(|| begins().map(|it| (it, now)));
@@ -202,17 +209,14 @@ impl Monitor {
         self.moves.retain(|it| now.saturating_since(*it) <= HOUR);
     }
 
-    fn over_for(&self, span: Duration) -> bool {
-        self.over.is_some_and(|(_, since)| self.now().saturating_since(since) >= span)
-    }
-
     pub(crate) fn is_hot(&self) -> bool {
-        self.over_for(LASTING)
+        self.over.is_some_and(|(_, since)| self.now().saturating_since(since) >= LASTING)
     }
 
-    /// Whether the next sample should include each volume's use, which is costly to measure.
-    pub(crate) fn wants_details(&self) -> bool {
-        self.over_for(MINUTE)
+    /// Whether a sample at this time should include each volume's use, which is costly to measure.
+    /// [`Self::offer`] needs the latest sample to be such a one.
+    pub(crate) fn wants_details(&self, at: BootTime) -> bool {
+        self.over.is_some_and(|(_, since)| at >= since.max(self.detailed) + DETAILS_EVERY)
     }
 
     /// The pressure in figures, while the node is hot.
@@ -313,26 +317,28 @@ impl Monitor {
             .filter(|(_, it)| it.master == me.store() && !it.pinned);
         let own: Vec<_> =
             own.filter(|(_, it)| sample.volumes.contains_key(&it.volume) && may_move(it)).collect();
+        let near = peers.iter().filter_map(|(id, room)| Some((cluster.host(*id)?, room)));
+        let near: Vec<_> = near.filter(|it| it.0.candidate.region == me.candidate.region).collect();
         let mut options = Vec::new();
         for (index, unit) in &own {
-            let (needs, demand) = (cluster.needs(unit), self.demand(unit.volume));
             let after = percent(sample.used.minus(sample.volumes[&unit.volume]));
-            for (host, room) in peers.iter().filter_map(|(id, it)| Some((cluster.host(*id)?, it))) {
+            let helps = |load: u64| is_filled || load * 10 <= before * 9;
+            if !helps(after) {
+                continue;
+            }
+            let (needs, demand) = (cluster.needs(unit), self.demand(unit.volume));
+            for &(host, room) in &near {
                 let there = room.after(resource, demand);
                 if room.fits(demand)
-                    && (is_filled || after.max(there) * 10 <= before * 9)
-                    && host.candidate.region == me.candidate.region
+                    && helps(there)
                     && eligible(host, &needs, Role::Service).is_ok()
                     && score(host, &needs) <= score(me, &needs)
                 {
                     let (remains, copies) =
                         (after.max(resource.limit()), !unit.replicas.contains(&host.store()));
                     let has_failed = self.failed.contains(&unit.volume);
-                    options.push((
-                        (has_failed, remains, copies, there, *index, host.store()),
-                        after,
-                        host,
-                    ));
+                    let cost = (has_failed, remains, copies, there, *index, host.store());
+                    options.push((cost, after, host));
                 }
             }
         }
