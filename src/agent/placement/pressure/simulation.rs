@@ -189,8 +189,8 @@ impl World {
             let is_allowed = count(120) == 0 && count(3600) < MAX_MOVES_PER_HOUR;
             assert!(is_allowed, "seed {seed}: {new:?} is over budget");
         }
-        // Limits are checked on noisy samples. A target must stay well below the mark, which is at 95%.
-        assert!(new.load <= 85, "seed {seed}: {new:?} overloads its target");
+        // The limit of 70% is checked on noisy samples. Pressure would begin at 95%.
+        assert!(new.load <= 75, "seed {seed}: {new:?} overloads its target");
         self.moves.push(new);
     }
 
