@@ -36,7 +36,7 @@ pub async fn in_service(mesh: &Mesh, through: usize) -> Result<Vec<String>> {
 /// # Errors
 /// If it cannot be exported.
 pub async fn in_copy(mesh: &Mesh, node: usize) -> Result<Vec<String>> {
-    exported(mesh, node, None).await
+    exported(mesh, node, (VOLUME, None)).await
 }
 
 /// What the branches have, by node and branch, as a status lists them.
@@ -45,19 +45,25 @@ pub async fn in_copy(mesh: &Mesh, node: usize) -> Result<Vec<String>> {
 /// If one cannot be exported.
 pub async fn in_branches(mesh: &Mesh, status: &Status) -> Result<BTreeMap<String, Vec<String>>> {
     let mut all = BTreeMap::new();
-    for branch in status.volumes.iter().flat_map(|volume| &volume.branches) {
-        let node = mesh.number_of(branch.node.as_str())?;
-        let kept = exported(mesh, node, Some(&branch.name)).await?;
-        all.insert(format!("branch {} on {}", branch.name, branch.node), kept);
+    for volume in &status.volumes {
+        for branch in &volume.branches {
+            let node = mesh.number_of(branch.node.as_str())?;
+            let kept = exported(mesh, node, (volume.name.as_str(), Some(&branch.name))).await?;
+            all.insert(format!("branch {} on {}", branch.name, branch.node), kept);
+        }
     }
     Ok(all)
 }
 
-async fn exported(mesh: &Mesh, node: usize, branch: Option<&str>) -> Result<Vec<String>> {
+async fn exported(
+    mesh: &Mesh,
+    node: usize,
+    (volume, branch): (&str, Option<&str>),
+) -> Result<Vec<String>> {
     let node = mesh.nodes().get(node).context("no such node")?;
     let into = Folder(mesh.folder().join("export"));
     let request = ExportRequest {
-        volume: Name::new(VOLUME)?,
+        volume: Name::new(volume)?,
         branch: branch.map(str::to_owned),
         into: into.0.clone(),
     };

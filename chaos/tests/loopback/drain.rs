@@ -17,6 +17,8 @@ use flocker_chaos::say;
 use flocker_chaos::workload::clients::{Clients, Load};
 use flocker_chaos::workload::http::HttpClient;
 
+mod kills;
+
 const NODES: [(&str, &str); 3] = [("eu-1", "eu"), ("eu-2", "eu"), ("eu-3", "eu")];
 /// All but the last have a volume.
 const SERVICES: [&str; 7] = ["s1", "s2", "s3", "s4", "s5", "s6", "web"];
