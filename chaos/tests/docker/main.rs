@@ -12,6 +12,7 @@ mod peers;
 mod plugin;
 mod project;
 mod protocols;
+mod reboots;
 mod redis;
 mod registry;
 mod remote;
