@@ -144,13 +144,16 @@ pub struct Headroom {
     pub peak: Utilization,
 }
 
+/// Percentage points that a target keeps below its limit. A service has few samples, which may all be low.
+const NOISE_MARGIN: u64 = 5;
+
 impl Headroom {
     fn after(self, resource: Resource, demand: Utilization) -> u64 {
         resource.percent(self.peak.plus(demand), self.capacity)
     }
 
     fn fits(self, demand: Utilization) -> bool {
-        Resource::ALL.into_iter().all(|it| self.after(it, demand) <= it.limit())
+        Resource::ALL.into_iter().all(|it| self.after(it, demand) + NOISE_MARGIN <= it.limit())
     }
 }
 

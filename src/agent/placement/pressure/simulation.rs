@@ -189,8 +189,7 @@ impl World {
             let is_allowed = count(120) == 0 && count(3600) < MAX_MOVES_PER_HOUR;
             assert!(is_allowed, "seed {seed}: {new:?} is over budget");
         }
-        // The limit of 70% is checked on noisy samples. Pressure would begin at 95%.
-        assert!(new.load <= 75, "seed {seed}: {new:?} overloads its target");
+        assert!(new.load <= Resource::Cpu.limit(), "seed {seed}: {new:?} overloads its target");
         self.moves.push(new);
     }
 
@@ -331,7 +330,6 @@ fn budgets_and_limits_hold_with_stale_figures_and_partitions() {
     let nodes = u8::try_from(setting("FLOCKER_BALANCE_NODES", 100)).expect("at most 255 nodes");
     let run = |seed| with_faults(World::new(seed, nodes, u16::from(nodes) * 20, 0), 6);
     let loads: Vec<u64> = (0..seeds).flat_map(run).map(|it| it.load).collect();
-    let over = loads.iter().filter(|it| **it > Resource::Cpu.limit()).count();
     let (moves, highest) = (loads.len(), loads.iter().max().expect("a move was checked"));
-    println!("{seeds} runs, {moves} moves; {over} targets over the limit, at most at {highest}%");
+    println!("{seeds} runs, {moves} moves; the busiest target was at {highest}%");
 }
