@@ -24,9 +24,9 @@ use crate::service::activity::{ConnectionKind, Obstacle};
 use crate::service::sessions::{Alias, Sessions};
 
 mod follower;
+mod lexer;
 mod state;
 mod statements;
-mod user_variables;
 
 const COM_QUIT: u8 = 1;
 
@@ -163,7 +163,7 @@ pub(in crate::protocol) async fn run(
     let dialect = Dialect::of(&account.greeting.version);
     let mut follower =
         MysqlFollower::new(Arc::clone(&service.sessions), ids, account.login.capabilities);
-    follower.user_variables = (dialect == Dialect::Mysql).then(Default::default);
+    follower.finds_variables = dialect == Dialect::Mysql;
     let mut session =
         Mysql { shared, service, account, dialect, ids, follower, saved: State::default() };
     Box::pin(connection.run(server, &mut session, began)).await;
@@ -338,7 +338,7 @@ pub(in crate::protocol) fn read_any(bytes: &[u8]) {
     }
     super::relay::follow_any(bytes, || {
         let mut follower = MysqlFollower::new(Arc::default(), &ids, 0);
-        follower.user_variables = Some(user_variables::Scanner::default());
+        follower.finds_variables = true;
         follower.resumed();
         follower
     });

@@ -21,6 +21,7 @@ const MAX_OWED: usize = 4096;
 const IN_TRANSACTION: u16 = 0x0001;
 const MORE_RESULTS: u16 = 0x0008;
 const CURSOR_EXISTS: u16 = 0x0040;
+const NO_BACKSLASH_ESCAPES: u16 = 0x0200;
 
 /// What is still to come of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,10 +82,12 @@ pub(crate) struct Mysql {
     /// The client has not answered the greeting yet.
     is_greeted: bool,
     /// The client sends a file.
-    is_loading: bool,
+    pub(crate) is_loading: bool,
     /// The last packet was a description, behind which an end may come.
     was_described: bool,
     in_transaction: bool,
+    /// A backslash in a string literal escapes nothing.
+    pub(crate) is_backslash_plain: bool,
 }
 
 impl Mysql {
@@ -186,6 +189,7 @@ impl Mysql {
     fn ended(&mut self, packet: &Frame<4>) -> Option<Owed> {
         let status = status(packet);
         self.in_transaction = status & IN_TRANSACTION != 0;
+        self.is_backslash_plain = status & NO_BACKSLASH_ESCAPES != 0;
         (status & MORE_RESULTS != 0).then_some(Owed::Result { cursor: false })
     }
 }

@@ -34,7 +34,7 @@ fn client(port: u16, user: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_is_carried_or_its_session_ends() {
-    let cases: [Case; 21] = [
+    let cases: [Case; 22] = [
         ("app", "", "select current_user();", Some("app@%")),
         ("trusted", "", "select current_user();", Some("trusted@%")),
         ("unknown", "", "select 1;", None),
@@ -72,6 +72,7 @@ async fn state_is_carried_or_its_session_ends() {
             "select @@tx_isolation;",
             Some("SERIALIZABLE"),
         ),
+        ("app", "do 'LOCK TABLES, @a';", "select 'row_count()';", Some("row_count()")),
         ("app", "set @a = 1;", "select 1;", None),
         ("app", "set timestamp = 1000;", "select 1;", None),
         ("app", "create temporary table u (a int);", "select 1;", None),

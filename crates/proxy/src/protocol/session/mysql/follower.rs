@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::lexer::Lexer;
 use super::statements::{
     COM_STMT_BULK_EXECUTE, COM_STMT_CLOSE, COM_STMT_EXECUTE, COM_STMT_FETCH, COM_STMT_PREPARE,
     COM_STMT_RESET, COM_STMT_SEND_LONG_DATA, LAST, Response, Statements,
 };
-use super::{COM_QUIT, Ids, user_variables};
+use super::{COM_QUIT, Ids};
 use crate::codec::mysql::framed;
 use crate::protocol::mysql::sessions::translate_kill;
 use crate::protocol::session::relay::{Follower, Phase, QUIET, Step};
@@ -50,12 +51,14 @@ pub(super) struct MysqlFollower<'a> {
     ids: &'a dyn Ids,
     /// What is still to come of the client's current packet.
     left: usize,
-    /// Whether that packet is the text of a statement.
-    is_text: bool,
+    /// How much of that is its header.
+    header_left: usize,
+    /// Reads the current command if it is the text of a statement, and user variables are looked for.
+    lexer: Option<Lexer>,
     pub(super) statements: Statements,
     preparing: Option<Preparing>,
     /// Only for a server that cannot be asked for them.
-    pub(super) user_variables: Option<user_variables::Scanner>,
+    pub(super) finds_variables: bool,
     passed_in_pause: u8,
     /// `SET TRANSACTION` has set up a transaction that has not begun.
     is_transaction_set_up: bool,
@@ -73,10 +76,11 @@ impl<'a> MysqlFollower<'a> {
             sessions,
             ids,
             left: 0,
-            is_text: false,
+            header_left: 0,
+            lexer: None,
             statements: Statements::new(capabilities),
             preparing: None,
-            user_variables: None,
+            finds_variables: false,
             passed_in_pause: 0,
             is_transaction_set_up: false,
             is_statement_lost: false,
@@ -95,7 +99,7 @@ impl<'a> MysqlFollower<'a> {
 
     /// What the session has done that keeps it from ever being carried.
     pub(super) fn obstacle(&self) -> Option<&'static str> {
-        let has_variables = self.user_variables.as_ref().is_some_and(|it| it.has_found);
+        let has_variables = self.left == 0 && self.lexer.is_some_and(Lexer::may_have_variable);
         self.obstacle.or(has_variables.then_some("it may have user variables"))
     }
 
@@ -124,6 +128,12 @@ impl<'a> MysqlFollower<'a> {
 
     /// An error if the statement would silently get a wrong answer after a move.
     fn statement(&mut self, text: &[u8]) -> Result<(), &'static str> {
+        let mut lexer = Lexer::new(self.tracker.is_backslash_plain);
+        let code: Vec<u8> = text.iter().map(|byte| lexer.mask(*byte)).collect();
+        let is_misread = lexer.is_in_quotes() && text.len() < MAX_INSPECTED - 1;
+        // `EXECUTE IMMEDIATE` runs a literal.
+        let runs_text = code.windows(9).any(|word| word.eq_ignore_ascii_case(b"immediate"));
+        let text = if is_misread || runs_text { text } else { &code };
         let words = text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
         let mut words = words.filter(|word| !word.is_empty());
         let (first, second) = (words.clone().next(), words.clone().nth(1));
@@ -282,19 +292,28 @@ impl Follower for MysqlFollower<'_> {
                 if self.holds(payload, pause) {
                     return Step::Hold;
                 }
-                self.is_text = matches!(payload, [COM_QUERY | COM_STMT_PREPARE, ..]);
+                self.obstacle = self.obstacle();
+                let is_text = matches!(payload, [COM_QUERY | COM_STMT_PREPARE, ..]);
+                self.lexer = (is_text && self.finds_variables)
+                    .then(|| Lexer::new(self.tracker.is_backslash_plain));
                 match self.command(payload, length) {
                     Ok(None) => {}
                     Ok(Some((replaced, start))) => return self.replace(length, replaced, &start),
                     Err(reason) => return Step::End(reason),
                 }
+            } else if self.tracker.is_loading {
+                // A file is no statement.
+                self.obstacle = self.obstacle();
+                self.lexer = None;
             }
-            self.left = 4 + length;
+            (self.left, self.header_left) = (4 + length, 4);
         }
         let passed = &bytes[..bytes.len().min(self.left)];
         self.left -= passed.len();
-        if let Some(scanner) = self.user_variables.as_mut().filter(|_| self.is_text) {
-            scanner.scan(passed);
+        let header = self.header_left.min(passed.len());
+        self.header_left -= header;
+        if let Some(lexer) = &mut self.lexer {
+            passed[header..].iter().for_each(|byte| _ = lexer.mask(*byte));
         }
         let heard = self.tracker.hear(Speaker::Client, passed);
         heard.map_or_else(|Lost| self.lost(), |()| Step::Pass(passed.len()))
@@ -327,3 +346,6 @@ impl Follower for MysqlFollower<'_> {
         self.tracker.turn() != Turn::Between || self.preparing.is_some()
     }
 }
+
+#[cfg(test)]
+mod tests;

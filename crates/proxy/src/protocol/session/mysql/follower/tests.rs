@@ -1,0 +1,57 @@
+//! Which statements end a session, by their text alone.
+
+use super::*;
+use crate::codec::mysql::packet;
+use crate::protocol::session::mysql::ServerIds;
+use crate::protocol::session::relay::feed;
+
+/// Whether a resumed session survives this statement and can be carried again. `status` is the server's before it.
+fn survives(text: &str, status: u16) -> bool {
+    let ids = ServerIds::default();
+    let mut follower = MysqlFollower::new(Arc::default(), &ids, 0);
+    follower.finds_variables = true;
+    let ok = packet(1, &[&[0; 3], &status.to_le_bytes()[..], &[0; 2]].concat());
+    ["do 1", text, "do 1"].iter().all(|text| {
+        let query = packet(0, &[&[COM_QUERY], text.as_bytes()].concat());
+        let stop = feed(&query, 3, |it| follower.client(it, false));
+        follower.resumed();
+        stop.or_else(|| feed(&ok, 3, |it| follower.server(it))).is_none()
+    }) && follower.obstacle().is_none()
+}
+
+#[test]
+fn text_in_literals_and_comments_does_not_end_a_session() {
+    for text in [
+        "insert into t values ('anna@example.com', 'hi @bob, x := 1', \"@carl\")",
+        r"insert into t values ('it\'s @bob', 'it''s @bob', '\\', '@bob')",
+        "insert into t values ('LOCK TABLES; show warnings, row_count(), found_rows(), lastval')",
+        "/* @bob's row_count() **/ select 1 -- @bob's\n, 2 # @bob's",
+        "select `it's @`, @@version_comment, @@session.x",
+        // The lengths in their packet headers are `@` and `'`.
+        &format!("{:63}", "do 1"),
+        &format!("{:38}", "do 1"),
+    ] {
+        assert!(survives(text, 0), "{text}");
+    }
+}
+
+#[test]
+fn code_beside_literals_and_comments_still_does() {
+    for text in [
+        "SET@a=1",
+        "set x='',@`a`=1",
+        "select 1 INTO@'a'",
+        "select 1--1, @a:=1",
+        "select 1 --\n, @a:=1",
+        "set/**/@a=1",
+        "/*!40101 set @a=1 */",
+        "/*M!100100 select row_count() */",
+        r"select '\\', `\`, found_rows()",
+        "execute immediate 'select row_count()'",
+        r"select '\', row_count()",
+    ] {
+        assert!(!survives(text, 0), "{text}");
+    }
+    let (ambiguous, no_backslash_escapes) = (r"select '\', @a:=1 -- '", 0x200);
+    assert!(survives(ambiguous, 0) && !survives(ambiguous, no_backslash_escapes));
+}
