@@ -90,16 +90,17 @@ pub(crate) async fn run(
         prepare(cx, plan, &steps, THERE_WITHIN).await?;
         connections::await_long_requests(&steps, plan.volume.id).await
     };
-    let extension = tokio::select! {
+    let settled = tokio::select! {
         prepared = prepared => prepared?,
         leaves = until_leaving(cx) => return Err(leaves),
     };
-    steps.drain_within += extension;
+    steps.drain_within += connections::extension(&settled);
     let carried = connections::carried(cx, plan.volume.id);
     let led = leads(cx, &plan.volume)?;
     let held_at = cx.clock.boot();
     let mut clearing = Vec::new();
     let switched = switch(cx, plan, &steps, &mut clearing).await;
+    drop(settled);
     let now = cx.clock.boot();
     connections::report_carried(&steps, plan.volume.id, carried);
     drop(steps);

@@ -17,8 +17,9 @@ use crate::io::stream::Stream;
 use crate::listener::{self, PortKind};
 use crate::protocol;
 use crate::routing::table::{AcmeHost, DefaultRoute, Place, RouteTable, host_key};
-use crate::service::activity::ConnectionStatus;
+use crate::service::activity::{ConnectionStatus, Work};
 use crate::service::continuity::{History, SessionPolicy};
+use crate::service::settle::Settled;
 use crate::service::stats::RouteStats;
 use crate::service::{Drained, ServiceStats, Unfinished};
 use crate::udp::{self, UdpFlows};
@@ -224,20 +225,26 @@ impl Proxy {
         )
     }
 
-    /// Waits, at most for `limit` and without holding anything, until the service's long requests, transactions and
-    /// file transfers have ended. If they keep overlapping, returns how long they take: give [`Proxy::drain`] that much more time.
+    /// Waits until the service's requests, transactions and file transfers have ended, and then for those that began
+    /// meanwhile. Only repetitions of long polls are held, until the result is dropped. Cancel safe.
     ///
     /// # Errors
-    /// How many have been in progress for the whole of `limit`.
+    /// What has been in progress for the whole of `limit`, the oldest first.
     pub async fn await_long_requests(
         &self,
         service: ServiceId,
         limit: Duration,
-    ) -> Result<Option<Duration>, usize> {
-        let Some(service) = self.shared.service_or_other(service) else { return Ok(None) };
-        let began = tokio::time::Instant::now();
-        service.activities.settle_transfers(limit).await?;
-        service.gate.cohorts.settle(limit.saturating_sub(began.elapsed())).await
+    ) -> Result<Settled, Vec<Work>> {
+        match self.shared.service_or_other(service) {
+            Some(service) => service.activities.settle(limit).await,
+            None => Ok(Settled::default()),
+        }
+    }
+
+    /// A service's requests, long transactions and file transfers in progress, the oldest first.
+    #[must_use]
+    pub fn work(&self, service: ServiceId) -> Vec<Work> {
+        self.shared.service_or_other(service).map(|it| it.activities.work()).unwrap_or_default()
     }
 
     /// How many connections and responses this node's drains of a service have ended, and how many of them they cut.
@@ -257,7 +264,7 @@ impl Proxy {
     #[must_use]
     pub fn connections(&self, service: ServiceId) -> Vec<(ConnectionStatus, usize)> {
         let service = self.shared.service_or_other(service);
-        service.map(|it| it.activities.census(it.stats().tunnels)).unwrap_or_default()
+        service.map(|it| it.activities.census()).unwrap_or_default()
     }
 
     /// Lets database sessions outlive a [`Proxy::drain`] where the policy allows it. Without a policy every

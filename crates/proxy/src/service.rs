@@ -1,6 +1,7 @@
 //! What the proxy keeps for one service: its gate, its tunnels and its counters.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -17,12 +18,13 @@ use crate::routing::table::Place;
 
 pub(crate) mod activity;
 pub(crate) mod balancer;
-pub(crate) mod cohort;
 pub(crate) mod continuity;
 pub(crate) mod gate;
 pub(crate) mod mysql_greeting;
 pub(crate) mod sessions;
+pub(crate) mod settle;
 pub(crate) mod stats;
+mod transfer;
 
 /// Between two looks whether all tunnels have ended.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
@@ -81,7 +83,7 @@ pub(crate) struct Service {
     pub(crate) gate: Arc<Gate>,
     pub(crate) mysql: mysql_greeting::GreetingCache,
     pub(crate) sessions: Arc<sessions::Sessions>,
-    pub(crate) activities: Arc<activity::Activities>,
+    pub(crate) activities: activity::Activities,
     /// Whether it runs in several places at a time.
     shared: AtomicBool,
     /// The ports of its instances, if there are several.
@@ -139,8 +141,6 @@ pub(crate) struct TunnelSlot {
     pub(crate) asked: CancellationToken,
     /// It ends now.
     pub(crate) cut: CancellationToken,
-    /// Set for a file transfer, which a move waits for as for a request.
-    pub(crate) transfer: Option<cohort::Member>,
     pub(crate) activity: Arc<activity::Activity>,
 }
 
@@ -156,7 +156,7 @@ impl Service {
             gate,
             mysql: mysql_greeting::GreetingCache::default(),
             sessions: Arc::default(),
-            activities: Arc::default(),
+            activities: activity::Activities::default(),
             shared: AtomicBool::new(false),
             exposed: ArcSwap::default(),
             apart: AtomicBool::new(false),
@@ -243,7 +243,7 @@ impl Service {
     }
 
     /// Counts a tunnel to this place.
-    pub(crate) fn tunnel(&self, to: Place) -> TunnelSlot {
+    pub(crate) fn tunnel(&self, to: Place, client: Option<IpAddr>) -> TunnelSlot {
         self.tunnels.fetch_add(1, Relaxed);
         let Ends { asked, cut, .. } = self.ends().clone();
         let mut of_place = OfPlace { asked, cut, awaited: Arc::default() };
@@ -259,9 +259,8 @@ impl Service {
         }
         let OfPlace { asked, cut, awaited } = of_place;
         let awaited = [Arc::clone(&self.awaited), awaited];
-        let (count, activity) = (Arc::clone(&self.tunnels), self.activities.open(&self.gate));
-        let mut slot =
-            TunnelSlot { count, awaited, is_awaited: false, asked, cut, transfer: None, activity };
+        let (count, activity) = (Arc::clone(&self.tunnels), self.activities.connection(client));
+        let mut slot = TunnelSlot { count, awaited, is_awaited: false, asked, cut, activity };
         slot.wait_for();
         slot
     }

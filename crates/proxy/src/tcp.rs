@@ -73,6 +73,7 @@ pub(crate) async fn reach(
     let session = Session::new(Arc::clone(&shared), origin);
     let mut request = Request::new(RequestBody::empty());
     http_headers::plain(request.headers_mut());
+    http_headers::name_client(request.headers_mut(), &session.origin);
     if let Some(port) = port {
         request.headers_mut().insert(PORT, port.into());
     }

@@ -90,7 +90,7 @@ pub(crate) async fn run_plain(
             instance: _,
             is_file,
             protocol,
-            kind: _,
+            kind: Kind::Plain | Kind::Resumable(_),
         } => {
             let (mut client, talk) = (client, DrainTracker::new(&slot, protocol));
             let carry = async {

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use flocker_base::{ServiceId, VolumeId};
 use flocker_model::DrainOptions;
-use flocker_proxy::{ConnectionKind, ConnectionStatus, Drained, Obstacle, Unfinished};
+use flocker_proxy::{
+    ConnectionKind, ConnectionStatus, Drained, Obstacle, Settled, Unfinished, Work,
+};
 use futures_util::future::try_join_all;
 
 use super::estimate::ANSWER_DEADLINE;
@@ -22,6 +24,9 @@ const SHOWN_AFTER: Duration = Duration::from_millis(500);
 /// The most that overlapping long requests add to a drain. Others are held meanwhile, for at most 30 s.
 const MAX_EXTENSION: Duration = Duration::from_secs(15);
 
+/// The most operations that a refusal lists.
+const MAX_LISTED: usize = 5;
+
 /// The services of a volume, and how long each wants its long requests waited for.
 fn timeouts(cx: &Context, volume: VolumeId) -> Vec<(ServiceId, Duration)> {
     let view = cx.map_view();
@@ -32,35 +37,31 @@ fn timeouts(cx: &Context, volume: VolumeId) -> Vec<(ServiceId, Duration)> {
     services.collect()
 }
 
-/// Waits for the long requests in flight while new ones are still served. Returns how much longer the drain may
-/// take because such requests keep overlapping. Unless the move is forced, it fails if one outlasts the wait.
+/// Waits for the long work in progress while new work is still served. Unless the move is forced, it fails if some
+/// outlasts the wait. Keep the result until the switch is over.
 pub(super) async fn await_long_requests(
     steps: &Steps<'_>,
     volume: VolumeId,
-) -> Result<Duration, ApiError> {
-    let proxy = &steps.cx.proxy;
+) -> Result<Vec<Settled>, ApiError> {
     let wait = |(id, limit): (ServiceId, Duration)| async move {
-        match proxy.await_long_requests(id, limit).await {
-            Err(count) if !steps.is_forced => {
-                let what = counted(count, "operation in progress", "operations in progress");
-                Err(refusal(steps.cx, id, &what, limit))
+        match steps.cx.proxy.await_long_requests(id, limit).await {
+            Err(work) if !steps.is_forced => {
+                let what = counted(work.len(), "operation in progress", "operations in progress");
+                Err(refusal(steps.cx, id, &(what + &listed(&work)), limit))
             }
-            // Holding everyone else for them would be in vain.
-            Ok(Some(overlap))
-                if overlap > steps.drain_within + MAX_EXTENSION && !steps.is_forced =>
-            {
-                let what = format!("requests of {} s keep overlapping", overlap.as_secs());
-                Err(refusal(steps.cx, id, &what, limit))
-            }
-            waited => Ok(waited.ok().flatten()),
+            waited => Ok(waited.unwrap_or_default()),
         }
     };
     let mut waiting = pin!(try_join_all(timeouts(steps.cx, volume).into_iter().map(wait)));
-    let overlaps = match tokio::time::timeout(SHOWN_AFTER, &mut waiting).await {
-        Ok(overlaps) => overlaps?,
-        Err(_late) => steps.run("wait", "waiting for long requests", waiting).await?,
-    };
-    Ok(overlaps.into_iter().flatten().max().unwrap_or_default().min(MAX_EXTENSION))
+    match tokio::time::timeout(SHOWN_AFTER, &mut waiting).await {
+        Ok(settled) => settled,
+        Err(_late) => steps.run("wait", "waiting for long requests", waiting).await,
+    }
+}
+
+/// How much longer the drain may take because long work keeps overlapping.
+pub(super) fn extension(settled: &[Settled]) -> Duration {
+    settled.iter().map(|it| it.overlap).max().unwrap_or_default().min(MAX_EXTENSION)
 }
 
 /// Waits for a service's work in progress while new work is held.
@@ -75,7 +76,9 @@ pub(super) async fn drain(steps: &Steps<'_>, service: ServiceId) -> Result<Drain
         });
     }
     let drained = cx.proxy.try_drain(service, limit).await;
-    drained.map_err(|left| refusal(cx, service, &listed(left), limit))
+    drained.map_err(|left| {
+        refusal(cx, service, &(summary(left) + &listed(&cx.proxy.work(service))), limit)
+    })
 }
 
 fn refusal(cx: &Context, service: ServiceId, what: &str, waited: Duration) -> ApiError {
@@ -84,7 +87,26 @@ fn refusal(cx: &Context, service: ServiceId, what: &str, waited: Duration) -> Ap
         .hint("try again when they have finished, or interrupt them with 'flocker move --force'")
 }
 
-fn listed(Unfinished { requests, responses, connections }: Unfinished) -> String {
+/// The oldest operations, in parentheses.
+fn listed(work: &[Work]) -> String {
+    let one = |Work { kind, client, detail, age, .. }: &Work| {
+        let what = match kind {
+            ConnectionKind::Http => format!("request \"{detail}\""),
+            ConnectionKind::Postgres => format!("PostgreSQL session of \"{detail}\""),
+            ConnectionKind::Mysql => format!("MySQL session of \"{detail}\""),
+            _ => "transfer".to_owned(),
+        };
+        let from = client.map(|ip| format!(" from {ip}")).unwrap_or_default();
+        format!("{what}{from} for {} s", age.as_secs())
+    };
+    let mut items: Vec<_> = work.iter().take(MAX_LISTED).map(one).collect();
+    if work.len() > MAX_LISTED {
+        items.push(format!("and {} more", work.len() - MAX_LISTED));
+    }
+    if items.is_empty() { String::new() } else { format!(" ({})", items.join(", ")) }
+}
+
+fn summary(Unfinished { requests, responses, connections }: Unfinished) -> String {
     let kinds = [
         (requests, "request is waiting for a response", "requests are waiting for a response"),
         (responses, "response is being sent", "responses are being sent"),
@@ -144,7 +166,7 @@ pub(crate) fn preview(cx: &Context, volume: VolumeId) -> Vec<ConnectionGroup> {
                 ConnectionKind::Postgres => "postgres",
                 ConnectionKind::Mysql => "mysql",
                 ConnectionKind::Redis => "redis",
-                ConnectionKind::Http => "http",
+                ConnectionKind::Http | ConnectionKind::Stream => "http",
                 _ => "other",
             };
             groups.push(ConnectionGroup::new(&name, protocol, count, outcome(status)));
@@ -164,7 +186,9 @@ const ENDED_AFTERWARDS: &str = "a request or transaction is in progress; ended a
 const fn outcome(status: ConnectionStatus) -> (ConnectionOutcome, &'static str) {
     use ConnectionOutcome::{Awaited, Carried, Ended};
     match (status.kind, status.is_busy, status.obstacle) {
-        (ConnectionKind::Other, ..) => (Ended, "encrypted, a stream, or an unsupported protocol"),
+        (ConnectionKind::Other, true, _) => (Awaited, "a transfer is in progress"),
+        (ConnectionKind::Other, ..) => (Ended, "encrypted, or an unsupported protocol"),
+        (ConnectionKind::Stream, ..) => (Ended, "a WebSocket or an event stream"),
         (_, true, None) => (Awaited, "a request or transaction is in progress; carried afterwards"),
         (_, true, Some(_)) => (Awaited, ENDED_AFTERWARDS),
         (ConnectionKind::Postgres | ConnectionKind::Mysql, _, None) => {
@@ -177,5 +201,26 @@ const fn outcome(status: ConnectionStatus) -> (ConnectionOutcome, &'static str) 
         }
         (.., Some(Obstacle::Login)) => (Ended, "its authentication method is not supported"),
         (.., Some(_)) => (Ended, "it has state that cannot be restored"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_lists_the_oldest_work_and_counts_the_rest() {
+        let work = |kind, detail: &str| {
+            let mut work = Work::default();
+            (work.kind, work.detail, work.age) = (kind, detail.to_owned(), Duration::from_secs(31));
+            work.client = (!detail.is_empty()).then_some([192, 0, 2, 1].into());
+            work
+        };
+        let mut all =
+            vec![work(ConnectionKind::Http, "GET /a"), work(ConnectionKind::Postgres, "app")];
+        all.resize(9, work(ConnectionKind::Other, ""));
+        let expected = " (request \"GET /a\" from 192.0.2.1 for 31 s, PostgreSQL session of \"app\" from 192.0.2.1 \
+            for 31 s, transfer for 31 s, transfer for 31 s, transfer for 31 s, and 4 more)";
+        assert_eq!([listed(&all), listed(&[])], [expected, ""]);
     }
 }

@@ -120,6 +120,17 @@ impl Origin {
         }
     }
 
+    /// The client's IP address. A peer puts it last in `X-Forwarded-For`.
+    pub(crate) fn client_ip<'a>(
+        &self,
+        forwarded_for: impl FnOnce() -> Option<&'a [u8]>,
+    ) -> Option<IpAddr> {
+        self.address().map(|from| from.ip()).or_else(|| {
+            let last = forwarded_for()?.rsplit(|byte| *byte == b',').next()?;
+            std::str::from_utf8(last.trim_ascii()).ok()?.parse().ok()
+        })
+    }
+
     /// For messages.
     pub(crate) fn shown(&self) -> String {
         match self {
@@ -217,6 +228,18 @@ pub(crate) fn is_call(headers: &HeaderMap) -> bool {
 pub(crate) fn plain(headers: &mut HeaderMap) {
     headers.insert(UPGRADE, HeaderValue::from_static(PLAIN));
     headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+}
+
+/// Tells a peer whose plain connection it is asked for.
+pub(crate) fn name_client(headers: &mut HeaderMap, origin: &Origin) {
+    if let Origin::Client(client) = origin {
+        headers.insert(X_FORWARDED_FOR, client.plain.clone());
+    }
+}
+
+/// The client of a request, whichever node has its connection.
+pub(crate) fn client_of(headers: &HeaderMap, origin: &Origin) -> Option<IpAddr> {
+    origin.client_ip(|| headers.get(X_FORWARDED_FOR).map(HeaderValue::as_bytes))
 }
 
 /// How long the backend says that it keeps an unused connection.

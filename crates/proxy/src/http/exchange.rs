@@ -1,6 +1,7 @@
 //! Carries one request through the gate to an endpoint. It retries, there or at the next endpoint,
 //! only if the upstream cannot have acted on the request.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use crate::http::session::Session;
 use crate::io::deadlines::Phase;
 use crate::routing::table::Place;
 use crate::service::Service;
+use crate::service::activity::request_line;
 use crate::service::gate::Pass;
 use crate::service::gate::core::Refusal;
 use crate::tunnel::resumable::{self, Resumable};
@@ -35,6 +37,7 @@ pub(crate) struct Exchange<'a> {
     wants: Wants,
     weight: u64,
     hops: Vec<StoreId>,
+    client: Option<IpAddr>,
     /// The head and body of a forwarded request, in case the peer hands it back.
     spare: Option<Spare>,
     /// Releases a body that waits for the peer's `100 Continue`.
@@ -66,7 +69,17 @@ impl<'a> Exchange<'a> {
         weight: u64,
         hops: Vec<StoreId>,
     ) -> Self {
-        Self { session, service, wants, weight, hops, spare: None, proceed: None, since: None }
+        Self {
+            session,
+            service,
+            wants,
+            weight,
+            hops,
+            client: None,
+            spare: None,
+            proceed: None,
+            since: None,
+        }
     }
 
     /// The response, or the proxy's own answer instead of one.
@@ -82,11 +95,20 @@ impl<'a> Exchange<'a> {
         if from_peer && self.service.is_shared() && !gate.serves_here() {
             return Err(self.disagreement());
         }
+        self.client = http_headers::client_of(request.headers(), &self.session.origin);
+        let line = (self.wants != Wants::Plain).then(|| {
+            request_line(request.method().as_str().as_bytes(), request.uri().path().as_bytes())
+        });
+        if let Some(released) = line.as_ref().and_then(|line| self.service.activities.held(line)) {
+            released.cancelled().await;
+        }
         let mut pass =
             gate.enter(self.weight, self.since).await.map_err(|why| self.refused(why))?;
         let (mut tried, is_get) = (Vec::new(), request.method() == Method::GET);
         loop {
             if pass.turn(from_peer, &tried) {
+                pass.work =
+                    line.clone().map(|line| self.service.activities.request(self.client, line));
                 let (back, spent) = match self.attempt(request, pass).await? {
                     Attempt::Done(mut response) => {
                         if is_get && has_events(response.headers()) {
@@ -404,7 +426,7 @@ impl<'a> Exchange<'a> {
         kind: Kind,
     ) {
         let route = Arc::clone(pass.route());
-        let slot = self.service.tunnel(route.place());
+        let slot = self.service.tunnel(route.place(), self.client);
         let tunnel =
             Tunnel { io, early, slot, route, instance, is_file: false, protocol: None, kind };
         *locked(&self.session.tunnel) = Some(resumable::unframe(tunnel));

@@ -34,6 +34,7 @@ use crate::io::deadlines::Phase;
 use crate::io::stream::Wire;
 use crate::routing::table::Place;
 use crate::service::Service;
+use crate::service::activity::request_line;
 use crate::service::gate::{Entry, Pass};
 use crate::upstream::pool::{Bare, Route};
 
@@ -151,7 +152,7 @@ impl<S: Wire> Line<'_, S> {
         match answered {
             Ok((mut sent, (told, came))) => {
                 if asked.lines.starts_with(b"GET ") && told.has_events() {
-                    (sent.pass.cohort, sent.events) =
+                    (sent.pass.work, sent.events) =
                         (None, Some(Box::new(EventStream::new(&service))));
                 }
                 let now = note(told.status);
@@ -198,10 +199,19 @@ impl<S: Wire> Line<'_, S> {
         now: BootTime,
     ) -> Result<Sent, Trouble> {
         let (session, from_peer) = (self.session, self.session.origin.is_peer());
-        if from_peer && service.is_shared() && !service.gate.serves_here() {
+        let mut words = asked.lines.split(|byte| *byte == b' ');
+        let line = request_line(words.next().unwrap_or_default(), words.next().unwrap_or_default());
+        if from_peer && service.is_shared() && !service.gate.serves_here()
+            || service.activities.held(&line).is_some()
+        {
             return Err(Trouble::Unsent(None));
         }
         let (mut pass, now) = self.enter(service, asked.lines.len(), now).await?;
+        let client = session.origin.client_ip(|| {
+            let mut lines = asked.lines.rsplit(|byte| *byte == b'\n');
+            lines.find_map(|line| line.strip_prefix(b"x-forwarded-for:"))
+        });
+        pass.work = Some(service.activities.request(client, line));
         let unsent = Trouble::Unsent(pass.since());
         if !pass.turn(from_peer, &[]) {
             return Err(unsent);

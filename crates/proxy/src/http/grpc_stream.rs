@@ -90,7 +90,7 @@ impl GrpcStream {
                 State::Undecided(timer) => {
                     let timer = timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(QUIET)));
                     ready!(timer.as_mut().poll(cx));
-                    pass.cohort = None;
+                    pass.work = None;
                     self.service.open_streams.fetch_add(1, Relaxed);
                     let drained = self.service.streams_end().cancelled_owned();
                     self.state = State::Streaming(Box::pin(drained));

@@ -98,7 +98,7 @@ impl ResponseBody {
         if let Self::Passed(Passed { incoming, pass: Some(pass), service, events, .. }) = self
             && incoming.size_hint().exact().is_none()
         {
-            (pass.cohort, *events) = (None, Some(Box::new(EventStream::new(service))));
+            (pass.work, *events) = (None, Some(Box::new(EventStream::new(service))));
         }
     }
 
@@ -142,10 +142,10 @@ impl Passed {
         }
         match polled {
             Poll::Pending => Poll::Pending,
-            Poll::Ready(Some(Ok(frame))) => {
+            Poll::Ready(Some(Ok(mut frame))) => {
                 self.watch.progress();
-                if let (Some(events), Some(data)) = (&mut self.events, frame.data_ref()) {
-                    events.note(data);
+                if let (Some(events), Some(data)) = (&mut self.events, frame.data_mut()) {
+                    data.truncate(events.take(data));
                 }
                 if let (Some(call), Some(data)) = (&mut self.call, frame.data_ref()) {
                     call.note(data);

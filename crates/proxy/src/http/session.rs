@@ -125,7 +125,7 @@ impl Session {
                 _ => Wants::Answer,
             };
             if wants == Wants::Plain
-                && let Some(beside) = SideChannel::asked(request.headers())
+                && let Some(beside) = SideChannel::asked(request.headers(), &self.origin)
             {
                 return side_channel::answer(self, &service, &beside?, &hops).await;
             }

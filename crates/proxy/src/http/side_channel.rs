@@ -3,7 +3,7 @@
 //! with it in a drain. A peer may ask for one only if the instance has its own IP address.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use flocker_base::sync::locked;
 use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Request, Response, StatusCode};
 use tokio::net::TcpStream;
+use tokio_util::sync::CancellationToken;
 
 use crate::codec::http_headers::{self, HOPS, INSTANCE, Origin, PORT, SERVICE};
 use crate::context::Shared;
@@ -20,6 +21,7 @@ use crate::http::response_body::ResponseBody;
 use crate::http::session::Session;
 use crate::routing::table::Place;
 use crate::service::Service;
+use crate::service::activity::ConnectionStatus;
 use crate::tunnel::{Kind, Tunnel};
 use crate::upstream::connection::{Sent, UpstreamIo};
 use crate::upstream::pool::Route;
@@ -31,16 +33,24 @@ pub(crate) struct SideChannel {
     /// Which of its node's instances it is, by where that listens; only its own node makes anything of it.
     pub(crate) instance: Option<HeaderValue>,
     pub(crate) port: u16,
+    client: Option<IpAddr>,
 }
 
 impl SideChannel {
     /// What a peer asks for, if it does. Without an instance it asks for a new connection, as for any.
-    pub(crate) fn asked(headers: &HeaderMap) -> Option<Result<Self, ErrorResponse>> {
+    pub(crate) fn asked(
+        headers: &HeaderMap,
+        origin: &Origin,
+    ) -> Option<Result<Self, ErrorResponse>> {
         let instance = Some(headers.get(INSTANCE)?.clone());
         let port = headers.get(PORT)?.to_str().ok().and_then(|port| port.parse().ok());
         let port = port.filter(|port| *port != 0);
         let malformed = || ErrorResponse::bad_request("the side channel port is malformed");
-        Some(port.ok_or_else(malformed).map(|port| Self { instance, port }))
+        Some(port.ok_or_else(malformed).map(|port| Self {
+            instance,
+            port,
+            client: http_headers::client_of(headers, origin),
+        }))
     }
 
     /// Whether the instance is the one that listens there.
@@ -64,7 +74,11 @@ impl SideChannelDialer {
     /// Connects to this port of it.
     pub(crate) async fn open(&self, port: u16) -> io::Result<Tunnel> {
         let session = Session::new(Arc::clone(&self.shared), self.origin.clone());
-        let beside = SideChannel { instance: self.instance.clone(), port };
+        let beside = SideChannel {
+            instance: self.instance.clone(),
+            port,
+            client: self.origin.client_ip(|| None),
+        };
         open(&session, &self.service, &self.route, &beside, &[]).await
     }
 }
@@ -97,9 +111,10 @@ async fn open(
         _ => config.connect_timeout,
     };
     let (io, early) = tokio::time::timeout(limit, connecting).await??;
-    let (mut slot, route) = (service.tunnel(route.place()), Arc::clone(route));
+    let (mut slot, route) = (service.tunnel(route.place(), beside.client), Arc::clone(route));
     // A pause in a file is not its end: only the deadline of a drain cuts it.
-    (slot.asked, slot.transfer) = (Default::default(), Some(service.gate.cohorts.join()));
+    slot.asked = CancellationToken::new();
+    slot.activity.set(ConnectionStatus { is_busy: true, ..ConnectionStatus::default() });
     Ok(Tunnel {
         io,
         early,
@@ -123,6 +138,7 @@ async fn ask(
     let mut request = Request::new(RequestBody::empty());
     let headers = request.headers_mut();
     http_headers::plain(headers);
+    http_headers::name_client(headers, &session.origin);
     headers.insert(SERVICE, service.id_text().clone());
     headers.insert(PORT, beside.port.into());
     if let Some(instance) = &beside.instance {

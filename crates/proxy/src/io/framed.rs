@@ -1,6 +1,7 @@
 //! A byte stream between two nodes that also carries one signal in each direction. Each frame is a
 //! big-endian `u16` length and that many bytes. Length 0 is a half-close, and `0xffff` the signal.
-//! `0xfeNN` says that the connection's status is now the byte `NN`.
+//! `0xfeNN` says that the connection's status is now the byte `NN`, and `0xfdNN` that `NN` bytes follow which
+//! describe its work.
 
 use std::io;
 use std::pin::Pin;
@@ -15,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 const END: u16 = 0;
 const SIGNAL: u16 = u16::MAX;
 const STATUS: u8 = 0xfe;
+const DETAIL: u8 = 0xfd;
 const MAX_FRAME: u16 = 32 * 1024;
 const READ_BYTES: usize = 16 * 1024;
 
@@ -39,6 +41,9 @@ pub(crate) struct Framed<S> {
 pub(crate) trait Status: std::fmt::Debug + Send + Sync {
     fn load(&self) -> u8;
     fn store(&self, status: u8);
+    /// A description that travels with each change.
+    fn load_detail(&self) -> Vec<u8>;
+    fn store_detail(&self, detail: &[u8]);
 }
 
 /// Which way the status travels.
@@ -109,7 +114,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for Framed<S> {
                 this.left -= length;
                 break;
             }
-            if this.left == 0 && this.incoming.len() >= 2 {
+            if let (0, [DETAIL, length, rest @ ..]) = (this.left, &this.incoming[..]) {
+                if let Some(detail) = rest.get(..usize::from(*length)) {
+                    if let Report::Receive(status) = &this.report {
+                        status.store_detail(detail);
+                    }
+                    this.incoming.advance(2 + detail.len());
+                    continue;
+                }
+            } else if this.left == 0 && this.incoming.len() >= 2 {
                 match this.incoming.get_u16() {
                     END => this.has_read_end = true,
                     SIGNAL => this.received.cancel(),
@@ -155,6 +168,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Framed<S> {
             && status.load() != *sent
         {
             *sent = status.load();
+            let detail = status.load_detail();
+            if let Ok(length) = u8::try_from(detail.len()) {
+                this.outgoing.put_slice(&[DETAIL, length]);
+                this.outgoing.put_slice(&detail);
+            }
             this.outgoing.put_slice(&[STATUS, *sent]);
         }
         ready!(this.poll_send(cx))?;
@@ -183,6 +201,10 @@ pub(crate) fn read_any(bytes: &[u8]) {
             0
         }
         fn store(&self, _: u8) {}
+        fn load_detail(&self) -> Vec<u8> {
+            Vec::new()
+        }
+        fn store_detail(&self, _: &[u8]) {}
     }
 
     let read = |at: usize| {

@@ -15,7 +15,6 @@ use crate::service::Service;
 const MAX_VAIN: usize = 20;
 
 /// What comes of a client's words.
-#[expect(clippy::large_enum_variant, reason = "it is returned and matched at once, never stored")]
 pub(super) enum Next {
     /// It speaks on.
     More,

@@ -77,6 +77,11 @@ trait Resume: Send {
 
     fn kind(&self) -> ConnectionKind;
 
+    /// The user, or the request in progress, for the list of what a move waits for.
+    fn detail(&self) -> &[u8] {
+        &[]
+    }
+
     /// What would keep a node from logging in again.
     fn login_obstacle(&self) -> Option<Obstacle> {
         None
@@ -257,6 +262,7 @@ impl Connection<'_> {
             let disabled = history_of(&server).is_none().then_some(Obstacle::Disabled);
             let status = status_of(session, &relay, disabled.or(login_obstacle.flatten()));
             if status != server.slot.activity.status() {
+                server.slot.activity.describe(session.detail());
                 server.slot.activity.set(status);
                 relay.flush_to_server();
             }
@@ -275,7 +281,11 @@ impl Connection<'_> {
                     continue;
                 }
                 Event::Unfollowed => {
+                    server.slot.activity.describe(&[]);
                     server.slot.activity.set(ConnectionStatus::default());
+                    if session.follower().is_websocket() {
+                        server.kind = Kind::WebSocket;
+                    }
                     return self.tunnel(server).await;
                 }
                 Event::End(reason) => Err(obstacle(reason)),

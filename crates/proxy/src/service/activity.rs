@@ -1,23 +1,24 @@
-//! What the open connections to a service are doing, so that a move can wait for long work and say
-//! beforehand what will become of each. The node that has the client reports it to the service's node.
+//! What the requests and open connections of a service are doing, so that a move can wait for long work, list it, and
+//! say beforehand what will become of each connection. The node that has the client reports it to the service's node.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use flocker_base::sync::locked;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::cohort::Member;
-use super::gate::Gate;
+use super::settle::HeldPolls;
+use super::transfer::Meter;
 use crate::io::framed;
 
 /// How an SSH server begins.
 pub(crate) const SSH_GREETING: &[u8] = b"SSH-2.0-";
-/// An SSH connection that carries this much within [`TRANSFER_WINDOW`] is taken to transfer a file.
-const TRANSFER_BYTES: u64 = 16 * 1024;
-const TRANSFER_WINDOW: Duration = Duration::from_secs(1);
+/// So much of a request line or a user name is kept.
+const MAX_DETAIL_BYTES: usize = 120;
 
 /// The protocol that was recognized on a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,8 +33,10 @@ pub enum ConnectionKind {
     Mysql,
     /// Redis or Valkey.
     Redis,
-    /// HTTP/1.1 outside a route.
+    /// HTTP/1.1 outside a route. In [`Work`], any HTTP request.
     Http,
+    /// A WebSocket, or server-sent events outside a route.
+    Stream,
 }
 
 /// Why a session of a known protocol cannot be carried.
@@ -63,9 +66,9 @@ pub struct ConnectionStatus {
 }
 
 impl ConnectionStatus {
-    const KINDS: [ConnectionKind; 5] = {
-        use ConnectionKind::{Http, Mysql, Other, Postgres, Redis};
-        [Other, Postgres, Mysql, Redis, Http]
+    const KINDS: [ConnectionKind; 6] = {
+        use ConnectionKind::{Http, Mysql, Other, Postgres, Redis, Stream};
+        [Other, Postgres, Mysql, Redis, Http, Stream]
     };
     const OBSTACLES: [Option<Obstacle>; 5] = {
         use Obstacle::{Disabled, Login, Password, State};
@@ -88,61 +91,152 @@ impl ConnectionStatus {
     }
 }
 
-/// All open connections to one service.
+/// A request, transaction or transfer in progress.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Work {
+    /// Its protocol; [`ConnectionKind::Other`] for a transfer.
+    pub kind: ConnectionKind,
+    /// The client's address, if this node knows it.
+    pub client: Option<IpAddr>,
+    /// A request's method and path without the query, or the database user. It is shortened, and has quotes and all but
+    /// printable ASCII escaped.
+    pub detail: String,
+    /// For how long it has been in progress.
+    pub age: Duration,
+}
+
+/// The requests and open connections of one service.
 #[derive(Debug, Default)]
 pub(crate) struct Activities {
-    /// How many have each status, other than the default.
-    counts: Mutex<BTreeMap<ConnectionStatus, usize>>,
-    ssh: Mutex<Vec<Weak<Activity>>>,
+    /// Those that have ended are removed when it is full.
+    all: Mutex<Vec<Weak<Activity>>>,
+    pub(super) held_polls: ArcSwapOption<HeldPolls>,
 }
 
 /// One of them.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
-    all: Arc<Activities>,
-    gate: Option<Arc<Gate>>,
+    client: Option<IpAddr>,
+    /// A request on a route, as opposed to a connection.
+    is_request: bool,
     status: AtomicU8,
-    /// Held while it is busy.
-    work: Mutex<Option<Member>>,
-    is_ssh: AtomicBool,
-    /// Counted for SSH only.
-    bytes: AtomicU64,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    detail: Vec<u8>,
+    busy_since: Option<Instant>,
+    meter: Meter,
+}
+
+/// The work that an activity was doing at some moment.
+#[derive(Debug)]
+pub(super) struct InProgress {
+    activity: Weak<Activity>,
+    kind: ConnectionKind,
+    client: Option<IpAddr>,
+    pub(super) is_request: bool,
+    pub(super) detail: Vec<u8>,
+    pub(super) since: Instant,
+}
+
+/// Bytes on their way through a connection, until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Piece<'a> {
+    activity: &'a Activity,
+    counted: usize,
+    read_at: Instant,
+}
+
+/// The method and the path, by which a request is listed and a long poll is recognized. A query may hold secrets.
+pub(crate) fn request_line(method: &[u8], target: &[u8]) -> Vec<u8> {
+    let path = target.split(|byte| *byte == b'?').next().unwrap_or_default();
+    let mut line = [shortened(method), b" ", shortened(path)].concat();
+    line.truncate(MAX_DETAIL_BYTES);
+    line
+}
+
+fn shortened(text: &[u8]) -> &[u8] {
+    &text[..text.len().min(MAX_DETAIL_BYTES)]
 }
 
 impl Activities {
-    pub(crate) fn open(self: &Arc<Self>, gate: &Arc<Gate>) -> Arc<Activity> {
-        let (status, work, is_ssh, bytes) = Default::default();
-        let (all, gate) = (Arc::clone(self), Some(Arc::clone(gate)));
-        Arc::new(Activity { all, gate, status, work, is_ssh, bytes })
+    pub(crate) fn connection(&self, client: Option<IpAddr>) -> Arc<Activity> {
+        self.add(Activity { client, ..Activity::default() })
     }
 
-    /// How many of the `open` connections have each status.
-    pub(crate) fn census(&self, open: usize) -> Vec<(ConnectionStatus, usize)> {
-        let mut counts: Vec<_> = locked(&self.counts).clone().into_iter().collect();
-        let known = counts.iter().map(|(_, count)| count).sum();
-        counts.push((ConnectionStatus::default(), open.saturating_sub(known)));
-        counts.retain(|(_, count)| *count > 0);
-        counts
+    /// A request with this [`request_line`] is in progress until the result is dropped.
+    pub(crate) fn request(&self, client: Option<IpAddr>, line: Vec<u8>) -> Arc<Activity> {
+        let state = State { detail: line, busy_since: Some(Instant::now()), ..State::default() };
+        let status = ConnectionStatus { kind: ConnectionKind::Http, obstacle: None, is_busy: true };
+        let (status, state) = (status.to_byte().into(), state.into());
+        self.add(Activity { client, is_request: true, status, state })
     }
 
-    /// Waits, at most for `limit`, for the file transfers that SSH connections have in progress. Fails with the
-    /// number of those that outlast it.
-    pub(crate) async fn settle_transfers(&self, limit: Duration) -> Result<(), usize> {
-        let deadline = Instant::now() + limit;
-        let bytes = |it: &Weak<Activity>| Some(it.upgrade()?.bytes.load(Relaxed));
-        let mut transfers: Vec<_> =
-            locked(&self.ssh).iter().filter_map(|it| Some((it.clone(), bytes(it)?))).collect();
-        while !transfers.is_empty() && limit >= TRANSFER_WINDOW {
-            if Instant::now() >= deadline {
-                return Err(transfers.len());
-            }
-            sleep(TRANSFER_WINDOW).await;
-            transfers.retain_mut(|(activity, before)| {
-                bytes(activity)
-                    .is_some_and(|now| now - std::mem::replace(before, now) >= TRANSFER_BYTES)
-            });
+    fn add(&self, activity: Activity) -> Arc<Activity> {
+        let activity = Arc::new(activity);
+        let mut all = locked(&self.all);
+        if all.len() == all.capacity() {
+            all.retain(|it| it.strong_count() > 0);
+            let room = all.len() * 2 + 8;
+            all.shrink_to(room);
+            let more = room - all.len();
+            all.reserve_exact(more);
         }
-        Ok(())
+        all.push(Arc::downgrade(&activity));
+        activity
+    }
+
+    fn live(&self) -> Vec<Arc<Activity>> {
+        locked(&self.all).iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// How many connections have each status.
+    pub(crate) fn census(&self) -> Vec<(ConnectionStatus, usize)> {
+        let mut counts = BTreeMap::new();
+        for activity in self.live().iter().filter(|it| !it.is_request) {
+            let mut status = activity.status();
+            status.is_busy |= activity.is_transfer();
+            *counts.entry(status).or_default() += 1;
+        }
+        counts.into_iter().collect()
+    }
+
+    /// The oldest first.
+    pub(super) fn in_progress(&self) -> Vec<InProgress> {
+        let now = Instant::now();
+        let of = |it: &Arc<Activity>| {
+            let (since, kind) = (it.busy_since(now)?, it.status().kind);
+            let (activity, detail) = (Arc::downgrade(it), locked(&it.state).detail.clone());
+            Some(InProgress {
+                activity,
+                kind,
+                client: it.client,
+                is_request: it.is_request,
+                detail,
+                since,
+            })
+        };
+        let mut work: Vec<_> = self.live().iter().filter_map(of).collect();
+        work.sort_by_key(|it| it.since);
+        work
+    }
+
+    pub(crate) fn work(&self) -> Vec<Work> {
+        self.in_progress().iter().map(|it| it.describe(Instant::now())).collect()
+    }
+}
+
+impl InProgress {
+    pub(super) fn is_over(&self, now: Instant) -> bool {
+        self.activity.upgrade().and_then(|it| it.busy_since(now)) != Some(self.since)
+    }
+
+    pub(super) fn describe(&self, now: Instant) -> Work {
+        let detail = self.detail.escape_ascii().to_string();
+        Work { kind: self.kind, client: self.client, detail, age: now - self.since }
     }
 }
 
@@ -153,34 +247,47 @@ impl Activity {
 
     pub(crate) fn set(&self, status: ConnectionStatus) {
         let before = ConnectionStatus::from_byte(self.status.swap(status.to_byte(), Relaxed));
-        if before == status {
-            return;
-        }
         if before.is_busy != status.is_busy {
-            let gate = self.gate.as_ref().filter(|_| status.is_busy);
-            *locked(&self.work) = gate.map(|gate| gate.cohorts.join());
+            locked(&self.state).busy_since = status.is_busy.then(Instant::now);
         }
-        let mut counts = locked(&self.all.counts);
-        counts.entry(before).and_modify(|count| *count -= 1);
-        if status != ConnectionStatus::default() {
-            *counts.entry(status).or_default() += 1;
-        }
+    }
+
+    /// Says what [`Work::detail`] is to show.
+    pub(crate) fn describe(&self, detail: &[u8]) {
+        shortened(detail).clone_into(&mut locked(&self.state).detail);
+    }
+
+    /// Only a connection whose protocol is not followed is judged by its traffic.
+    fn is_opaque(&self) -> bool {
+        self.status.load(Relaxed) == 0
+    }
+
+    fn busy_since(&self, now: Instant) -> Option<Instant> {
+        let state = locked(&self.state);
+        if self.is_opaque() { state.meter.transfer(now) } else { state.busy_since }
+    }
+
+    pub(crate) fn is_transfer(&self) -> bool {
+        self.is_opaque() && self.busy_since(Instant::now()).is_some()
     }
 
     /// Looks at the first bytes of the server.
-    pub(crate) fn note_greeting(self: &Arc<Self>, said: &[u8]) {
-        if said.starts_with(SSH_GREETING) && !self.is_ssh.swap(true, Relaxed) {
-            let mut ssh = locked(&self.all.ssh);
-            ssh.retain(|it| it.strong_count() > 0);
-            ssh.push(Arc::downgrade(self));
-        }
+    pub(crate) fn note_greeting(&self, said: &[u8]) {
+        locked(&self.state).meter.is_ssh |= said.starts_with(SSH_GREETING);
     }
 
-    /// Counts bytes that passed in either direction.
-    pub(crate) fn note_bytes(&self, count: usize) {
-        if self.is_ssh.load(Relaxed) {
-            self.bytes.fetch_add(count as u64, Relaxed);
-        }
+    /// Counts bytes that were read. Drop the result once their receiver has taken them.
+    pub(crate) fn piece(&self, is_upload: bool, length: usize) -> Option<Piece<'_>> {
+        let read_at = self.is_opaque().then(Instant::now)?;
+        let counted = locked(&self.state).meter.read(read_at, is_upload, length);
+        Some(Piece { activity: self, counted, read_at })
+    }
+}
+
+impl Drop for Piece<'_> {
+    fn drop(&mut self) {
+        let now = Instant::now();
+        locked(&self.activity.state).meter.written(now, self.counted, now - self.read_at);
     }
 }
 
@@ -192,11 +299,13 @@ impl framed::Status for Activity {
     fn store(&self, status: u8) {
         self.set(ConnectionStatus::from_byte(status));
     }
-}
 
-impl Drop for Activity {
-    fn drop(&mut self) {
-        self.set(ConnectionStatus::default());
+    fn load_detail(&self) -> Vec<u8> {
+        locked(&self.state).detail.clone()
+    }
+
+    fn store_detail(&self, detail: &[u8]) {
+        self.describe(detail);
     }
 }
 
@@ -204,52 +313,30 @@ impl Drop for Activity {
 mod tests {
     use super::*;
 
-    fn open(all: &Arc<Activities>) -> Arc<Activity> {
-        let mut activity = Activity::default();
-        activity.all = Arc::clone(all);
-        Arc::new(activity)
-    }
-
     #[test]
     fn every_status_survives_the_wire_and_is_counted_while_it_lasts() {
-        let all = Arc::default();
-        let activity = open(&all);
+        let all = Activities::default();
+        let activity = all.connection(None);
         for kind in ConnectionStatus::KINDS {
             for obstacle in ConnectionStatus::OBSTACLES {
                 let status = ConnectionStatus { kind, obstacle, is_busy: obstacle.is_some() };
                 assert_eq!(ConnectionStatus::from_byte(status.to_byte()), status);
                 activity.set(status);
-                assert_eq!(all.census(1), [(status, 1)]);
+                assert_eq!(all.census(), [(status, 1)]);
             }
         }
         drop(activity);
-        assert_eq!(all.census(2), [(ConnectionStatus::default(), 2)]);
+        assert_eq!(all.census(), []);
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_transfer_by_ssh_is_awaited_and_a_shell_is_not() {
-        let cases = [
-            (&b"SSH-2.0-x"[..], 32_768, 5, 6, Ok(())),
-            (b"SSH-2.0-x", 32_768, 20, 10, Err(1)),
-            (b"SSH-2.0-x", 100, 20, 1, Ok(())),
-            (b"220 x", 32_768, 20, 0, Ok(())),
-        ];
-        for (greeting, piece, seconds, waited, outcome) in cases {
-            let (all, began) = (Arc::default(), Instant::now());
-            let activity = open(&all);
-            activity.note_greeting(greeting);
-            let traffic = async {
-                for _ in 0..seconds {
-                    sleep(TRANSFER_WINDOW / 2).await;
-                    activity.note_bytes(piece);
-                    sleep(TRANSFER_WINDOW / 2).await;
-                }
-            };
-            let wait = async {
-                let outcome = all.settle_transfers(Duration::from_secs(10)).await;
-                (began.elapsed().as_secs(), outcome)
-            };
-            assert_eq!(tokio::join!(traffic, wait).1, (waited, outcome));
-        }
+    #[test]
+    fn work_is_listed_as_short_plain_text_and_then_forgotten() {
+        let all = Activities::default();
+        let _requests = [&b"/a\x1b[2J\"\xff?token=secret"[..], &[b'/'; 999]]
+            .map(|target| all.request(None, request_line(b"GET", target)));
+        (0..1000).for_each(|_| drop(all.request(None, Vec::new())));
+        let details: Vec<_> = all.work().into_iter().map(|it| it.detail).collect();
+        assert_eq!(details, [r#"GET /a\x1b[2J\"\xff"#, &format!("GET {}", "/".repeat(116))]);
+        assert!(locked(&all.all).len() < 20);
     }
 }

@@ -15,8 +15,8 @@ use tokio::sync::oneshot;
 
 use self::core::{Command, Event, GateCore, Limits, Refusal, Ticket, Version, Waiter};
 use crate::routing::table::{Place, is_lost};
+use crate::service::activity::Activity;
 use crate::service::balancer::Balancer;
-use crate::service::cohort::{Cohorts, Member};
 use crate::upstream::pool::{Route, UnderWay};
 
 /// The right to send one request to one place. It counts as in flight until dropped.
@@ -31,7 +31,7 @@ pub(crate) struct Pass {
     ended: bool,
     is_answered: bool,
     /// None for an endless stream, which a move does not wait for.
-    pub(crate) cohort: Option<Member>,
+    pub(crate) work: Option<Arc<Activity>>,
 }
 
 /// Places to try again once in a while, until one answers.
@@ -67,7 +67,6 @@ pub(crate) struct Gate {
     clock: Arc<dyn Clock>,
     /// Requests in flight of whose answer a part was handed over.
     answered: AtomicUsize,
-    pub(crate) cohorts: Cohorts,
     state: Mutex<State>,
 }
 
@@ -117,8 +116,7 @@ impl Gate {
             commands: Vec::new(),
             next: 0,
         };
-        let (answered, cohorts) = Default::default();
-        Arc::new(Self { clock, answered, cohorts, state: Mutex::new(state) })
+        Arc::new(Self { clock, answered: AtomicUsize::new(0), state: Mutex::new(state) })
     }
 
     /// Lets a request of that many bytes in, now or when the gate opens. Cancel safe: a request
@@ -310,8 +308,8 @@ impl Gate {
             Verdict::Refused(why) => Err(why),
             Verdict::Admitted { places, version, since } => {
                 let (gate, to) = (Arc::clone(self), UnderWay::to(&places.routes()[0]));
-                let (ended, is_answered, cohort) = (false, false, Some(self.cohorts.join()));
-                Ok(Pass { gate, places, to, version, ticket, since, ended, is_answered, cohort })
+                let (ended, is_answered, work) = (false, false, None);
+                Ok(Pass { gate, places, to, version, ticket, since, ended, is_answered, work })
             }
         }
     }

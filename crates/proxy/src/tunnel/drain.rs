@@ -1,5 +1,5 @@
 //! Finds a safe moment to close a tunnel when its service is to stop: outside a transaction for a
-//! database, between commands for IMAP, and after a short silence for any other protocol.
+//! database, between commands for IMAP, and for any other protocol after a short silence outside a transfer.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard};
@@ -10,6 +10,7 @@ use flocker_base::sync::locked;
 use tokio::time::Instant;
 
 use crate::service::TunnelSlot;
+use crate::service::activity::{ConnectionKind, ConnectionStatus, Piece};
 
 mod frames;
 mod http2;
@@ -117,7 +118,6 @@ impl<'a> DrainTracker<'a> {
         if matches!(speaker, Speaker::Service) && !std::mem::replace(&mut state.has_greeted, true) {
             self.slot.activity.note_greeting(said);
         }
-        self.slot.activity.note_bytes(said.len());
         state.hear(speaker, said);
     }
 
@@ -137,6 +137,8 @@ impl<'a> DrainTracker<'a> {
     /// The server sends WebSocket frames from now on.
     pub(crate) fn follow_websocket(&self) {
         self.state().tongue = Some(Box::<websocket::WebSocket>::default());
+        let kind = ConnectionKind::Stream;
+        self.slot.activity.set(ConnectionStatus { kind, ..ConnectionStatus::default() });
     }
 
     /// Whether more of the client's is to be read: one that asks without waiting for the answers would never leave a
@@ -166,21 +168,31 @@ impl<'a> DrainTracker<'a> {
     /// Notes what was said, before it is passed on and can be answered: until it is taken nobody is silent. None if it
     /// goes no further, for it would have no answer: the conversation ends at the next silence.
     pub(crate) fn pass(&self, speaker: Speaker, said: &[u8]) -> Option<Passing<'_>> {
-        let mut state = self.state();
-        let is_question = matches!(speaker, Speaker::Client) && state.is_answered;
-        if state.is_late && is_question && state.turn() == Turn::Unknown {
-            return None;
-        }
-        self.hear(&mut state, speaker, said);
-        state.passing += 1;
-        Some(Passing(self, speaker))
+        self.pass_piece(speaker, said, said.len())
     }
 
     /// The same for a flood, of which nothing is looked at.
     pub(crate) fn pass_flood(&self, speaker: Speaker, length: usize) -> Option<Passing<'_>> {
-        self.slot.activity.note_bytes(length);
         self.state().tongue = None;
-        self.pass(speaker, &[])
+        self.pass_piece(speaker, &[], length)
+    }
+
+    fn pass_piece(&self, speaker: Speaker, seen: &[u8], length: usize) -> Option<Passing<'_>> {
+        let (mut state, activity) = (self.state(), &self.slot.activity);
+        let is_client = matches!(speaker, Speaker::Client);
+        let is_question = is_client && state.is_answered;
+        if state.is_late && is_question && state.turn() == Turn::Unknown && !activity.is_transfer()
+        {
+            return None;
+        }
+        self.hear(&mut state, speaker, seen);
+        state.passing += 1;
+        let _piece = activity.piece(is_client, length);
+        if is_client && !is_question && activity.is_transfer() {
+            // The time for a reply counts from the end of an upload.
+            state.asked_at = Some(Instant::now());
+        }
+        Some(Passing { talk: self, speaker, _piece })
     }
 
     /// Ends once nobody has said anything for so long.
@@ -211,7 +223,7 @@ impl<'a> DrainTracker<'a> {
             // Who has asked is silent until the answer comes, and that may be a long one.
             let is_awaited = state.asked_at.is_some_and(|asked| asked.elapsed() < UNANSWERED);
             let is_whole = is_silent && state.is_answered && state.passing == 0;
-            let is_under_way = is_awaited && !is_whole;
+            let is_under_way = is_awaited && !is_whole || self.slot.activity.is_transfer();
             let is_at_rest = state.is_between() && !state.is_about_to_ask();
             if (state.turn() == Turn::Unknown && !is_under_way) || is_at_rest {
                 break;
@@ -231,12 +243,16 @@ impl<'a> DrainTracker<'a> {
 
 /// Something that is being passed on.
 #[derive(Debug)]
-pub(crate) struct Passing<'a>(&'a DrainTracker<'a>, Speaker);
+pub(crate) struct Passing<'a> {
+    talk: &'a DrainTracker<'a>,
+    speaker: Speaker,
+    _piece: Option<Piece<'a>>,
+}
 
 impl Passing<'_> {
     /// It has been taken. Ends when more of its speaker's is to be read; an error if the conversation ends instead.
     pub(crate) async fn done(self) -> io::Result<()> {
-        let (talk, speaker) = (self.0, self.1);
+        let (talk, speaker) = (self.talk, self.speaker);
         drop(self);
         while !talk.wants_client()? && matches!(speaker, Speaker::Client) {
             // Boxed: few connections ever come here, and each would keep room for it.
@@ -248,7 +264,7 @@ impl Passing<'_> {
 
 impl Drop for Passing<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.state();
+        let mut state = self.talk.state();
         (state.passing, state.pieces) = (state.passing - 1, state.pieces + 1);
     }
 }
@@ -378,6 +394,33 @@ mod tests {
         let long = SILENCE / 4 * 200;
         assert!((long..long + SILENCE * 3).contains(&lasted(200).await), "it is a second long");
         assert!((UNANSWERED..UNANSWERED + TALKATIVE * 2).contains(&lasted(u32::MAX).await));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_transfer_is_not_ended_by_its_pauses_or_its_length() {
+        let (client, service) = (Speaker::Client, Speaker::Service);
+        let cases = [("", service, 0), ("", client, 0), ("SSH-2.0-x", client, 100)];
+        for (greeting, sender, reply) in cases {
+            let slot = TunnelSlot::default();
+            let talk = DrainTracker::new(&slot, None);
+            talk.note(service, greeting.as_bytes()).expect("goes on");
+            let transfer = async |blocks| {
+                for _ in 0..blocks {
+                    talk.pass_flood(sender, 32_768).expect("passes");
+                    if reply > 0 {
+                        talk.pass_flood(service, reply).expect("passes");
+                    }
+                    tokio::time::sleep(SILENCE * 3).await;
+                }
+            };
+            transfer(5).await;
+            slot.asked.cancel();
+            tokio::select! {
+                () = transfer(200) => {}
+                _over = talk.ended() => panic!("{sender:?} is cut"),
+            }
+            tokio::time::timeout(UNANSWERED + TALKATIVE, talk.ended()).await.expect("it is over");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -74,7 +74,7 @@ where
             if read.filled().is_empty() {
                 return to_service.shutdown().await;
             }
-            slot.activity.note_bytes(read.filled().len());
+            let _piece = slot.activity.piece(true, read.filled().len());
             to_service.write_all(read.filled()).await?;
         }
     };
@@ -97,7 +97,7 @@ where
             if std::mem::take(&mut is_first) {
                 slot.activity.note_greeting(&buffer[..read]);
             }
-            slot.activity.note_bytes(read);
+            let _piece = (read > 0).then(|| slot.activity.piece(false, read));
             // The buffer is smaller than a frame, so one write takes all of it.
             poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_write(cx, &buffer[..read])).await?;
             poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_flush(cx)).await?;

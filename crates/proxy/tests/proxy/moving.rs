@@ -4,10 +4,16 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use flocker_proxy::Place;
+use futures_util::FutureExt as _;
 use hyper::StatusCode;
+use tokio::io::AsyncWriteExt;
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::harness::{Backend, Client, Mesh, Node, SERVICE, Seen, config, post};
+use crate::harness::{
+    Backend, Client, Mesh, Node, SERVICE, Seen, config, eventually, post, raw_backend, read_head,
+};
 
 const CLIENTS: usize = 16;
 
@@ -40,7 +46,7 @@ impl Load {
 
     async fn reaches(&self, more: usize) {
         let target = self.sent.load(SeqCst) + more;
-        crate::harness::eventually("the load goes on", || {
+        eventually("the load goes on", || {
             self.sent.load(SeqCst) >= target || !self.failed.lock().expect("lock").is_empty()
         })
         .await;
@@ -135,4 +141,68 @@ async fn a_keep_alive_connection_to_a_plain_port_continues_on_the_new_server() {
         assert_eq!(from.proxy.sessions_carried(SERVICE), 3);
     }
     assert_eq!(backend.count(), 9);
+}
+
+#[tokio::test]
+async fn overlapping_long_polls_are_held_while_other_requests_are_served() {
+    let mesh = Mesh::new();
+    // The first two polls end when the test says so, and so does the repetition of the first.
+    let ends = Arc::new([(); 3].map(|()| Semaphore::new(0)));
+    let (polls, waiting) = (Arc::new(AtomicUsize::new(0)), Arc::clone(&ends));
+    let counted = Arc::clone(&polls);
+    let address = raw_backend(&mesh, move |_, mut stream| {
+        let (polls, ends) = (Arc::clone(&counted), Arc::clone(&waiting));
+        async move {
+            if read_head(&mut stream).await.starts_with("GET /poll") {
+                ends[polls.fetch_add(1, SeqCst)].acquire().await.expect("open").forget();
+            }
+            let answer = b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 3\r\n\r\nold";
+            stream.write_all(answer).await.expect("write");
+        }
+    });
+    let nodes = [mesh.node(1, config()).await, mesh.node(2, config()).await];
+    nodes[0].route(Place::Local { address: address.await, epoch: crate::harness::epoch(1) });
+    nodes[1].remote(nodes[0].id);
+    let (proxy, mut clients) = (&nodes[0].proxy, JoinSet::new());
+    for (number, node) in nodes.iter().enumerate() {
+        let mut client = node.client().await;
+        clients.spawn(async move {
+            let mut answers = Vec::new();
+            while answers.last().is_none_or(|it| it == "old") {
+                answers.push(client.get(&format!("/poll?after={}", answers.len())).await.text);
+            }
+            answers.len()
+        });
+        eventually("it polls", || polls.load(SeqCst) > number).await;
+    }
+    skip(Duration::from_secs(6)).await;
+    let mut wait = Box::pin(proxy.await_long_requests(SERVICE, Duration::from_secs(60)));
+    assert!((&mut wait).now_or_never().is_none());
+    ends[0].add_permits(1);
+    eventually("the first polls again", || polls.load(SeqCst) == 3).await;
+    // The wait sees the second poll end before its client polls again.
+    nodes[1].proxy.hold(SERVICE);
+    ends[1].add_permits(1);
+    eventually("the second has ended", || nodes[1].proxy.stats(SERVICE).held == 1).await;
+    skip(Duration::from_millis(100)).await;
+    assert!((&mut wait).now_or_never().is_none());
+    nodes[1].proxy.release(SERVICE);
+    assert_eq!(nodes[1].client().await.get("/").await.text, "old");
+    ends[2].add_permits(1);
+    let settled = wait.await.expect("they end");
+    eventually("both poll again", || proxy.stats(SERVICE).requests == 6).await;
+    assert_eq!(proxy.work(SERVICE), []);
+    let new = Backend::start(&mesh, Duration::ZERO).await;
+    nodes[1].local(&new, 2);
+    nodes[0].remote(nodes[1].id);
+    drop(settled);
+    let answered: usize = clients.join_all().await.into_iter().sum();
+    assert_eq!((answered, polls.load(SeqCst), new.count()), (5, 3, 2), "each is sent once");
+}
+
+/// Moves the timers of a single-threaded runtime forward.
+async fn skip(span: Duration) {
+    tokio::time::pause();
+    tokio::time::advance(span).await;
+    tokio::time::resume();
 }

@@ -159,6 +159,27 @@ async fn a_flood_arrives_whole() {
 }
 
 #[tokio::test]
+async fn a_download_to_a_slow_client_is_cut_only_by_a_drain_that_may_cut() {
+    let mesh = Mesh::new();
+    let address = raw_backend(&mesh, |_, mut stream| async move {
+        drop(tokio::io::copy(&mut tokio::io::repeat(0), &mut stream).await);
+    });
+    let (there, here) = (mesh.node(1, config()).await, mesh.node(2, config()).await);
+    there.route(Place::Local { address: address.await, epoch: epoch(1) });
+    here.remote(there.id);
+    let mut clients = Vec::new();
+    for node in [&there, &here] {
+        node.proxy.set_session_policy(Arc::new(crate::sessions::Policy));
+        clients.push(TcpStream::connect(node.open_port(&mesh).await).await.expect("connect"));
+    }
+    let transfers = || [&there, &here].map(|it| it.proxy.work(SERVICE).len());
+    eventually("both transfer", || transfers() == [2, 1]).await;
+    let spared = there.proxy.try_drain(SERVICE, Duration::from_millis(300)).await;
+    assert_eq!(spared, Err(Unfinished { connections: 2, ..Unfinished::default() }));
+    assert_eq!(there.proxy.drain(SERVICE, Duration::ZERO).await.tunnels_cut, 2);
+}
+
+#[tokio::test]
 async fn a_connection_waits_while_the_service_moves() {
     let mesh = Mesh::new();
     let [there, here] = pair(&mesh).await;

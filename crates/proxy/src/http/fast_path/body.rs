@@ -203,9 +203,7 @@ impl Chunks {
 }
 
 fn piece(bytes: &[u8], out: &mut Vec<u8>, events: Option<&mut EventStream>) {
-    if let Some(events) = events {
-        events.note(bytes);
-    }
+    let bytes = &bytes[..events.map_or(bytes.len(), |events| events.take(bytes))];
     if !bytes.is_empty() {
         // Writing to memory never fails.
         let _ = write!(out, "{:x}\r\n", bytes.len());

@@ -1,21 +1,24 @@
 //! HTTP/1.1 on a port that is not a route, such as a published one. The bytes pass unchanged. A
-//! connection has no state between two requests, so it continues on the new server.
+//! connection has no state between two requests, so it continues on the new server. An
+//! event stream ends between two events instead, and a WebSocket becomes a tunnel.
 
 use std::collections::VecDeque;
 use std::io;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use httparse::{EMPTY_HEADER, Header, Status};
 
 use super::Resume;
 use super::relay::{Follower, Phase, Step};
-use crate::http::event_stream::is_event_stream;
+use crate::http::event_stream::{Events, is_event_stream};
 use crate::protocol::Backend;
-use crate::service::activity::ConnectionKind;
+use crate::service::activity::{ConnectionKind, request_line};
 
 const MAX_HEAD_BYTES: usize = 64 * 1024;
 const MAX_HEADERS: usize = 100;
 const MAX_PIPELINED: usize = 64;
+const EVENTS_END: &str = "it is an event stream";
 
 /// What comes next from one side.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,12 +32,25 @@ enum Part {
     Trailer,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Method {
+    Get,
+    Head,
+    Other,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Http {
     request: Part,
     response: Part,
-    /// For each request without a final response head, whether its method is `HEAD`.
-    unanswered: VecDeque<bool>,
+    /// For each request without a final response head, its method.
+    unanswered: VecDeque<Method>,
+    /// Set while the response is an event stream.
+    events: Option<Events>,
+    is_draining: bool,
+    is_websocket: bool,
+    /// The method and path of the last request.
+    line: Vec<u8>,
 }
 
 /// Whether a client's first bytes begin with an HTTP/1.1 request line.
@@ -126,7 +142,13 @@ impl Http {
             return Err(Step::Unfollow);
         }
         self.request = framing(head.headers)?.unwrap_or_default();
-        self.unanswered.push_back(head.method == Some("HEAD"));
+        let [method, target] = [head.method, head.path].map(|it| it.unwrap_or_default().as_bytes());
+        self.line = request_line(method, target);
+        self.unanswered.push_back(match method {
+            b"GET" => Method::Get,
+            b"HEAD" => Method::Head,
+            _ => Method::Other,
+        });
         Ok(length)
     }
 
@@ -137,27 +159,73 @@ impl Http {
         let length = head_length(head.parse(bytes), bytes.len())?;
         let is_last = head.version != Some(1)
             || values(head.headers, "connection").any(|it| it.eq_ignore_ascii_case(b"close"));
-        if head.code == Some(101) || values(head.headers, "content-type").any(is_event_stream) {
-            return Err(Step::Unfollow);
+        if head.code == Some(101) {
+            self.is_websocket =
+                values(head.headers, "upgrade").any(|it| it.eq_ignore_ascii_case(b"websocket"));
+            return if self.is_websocket { Ok(length) } else { Err(Step::Unfollow) };
         }
         if matches!(head.code, Some(100..=199)) {
             return Ok(length);
         }
-        let is_head = self.unanswered.pop_front().ok_or(Step::Unfollow)?;
-        if !is_head && !matches!(head.code, Some(204 | 304)) {
+        let method = self.unanswered.pop_front().ok_or(Step::Unfollow)?;
+        if method != Method::Head && !matches!(head.code, Some(204 | 304)) {
             self.response = framing(head.headers)?.unwrap_or(Part::Body(u64::MAX));
         }
-        if is_last {
+        if method == Method::Get
+            && matches!(self.response, Part::ChunkSize | Part::Body(u64::MAX))
+            && values(head.headers, "content-type").any(is_event_stream)
+            && values(head.headers, "content-encoding").next().is_none()
+        {
+            self.events = Some(Events::default());
+        } else if is_last {
             // Never idle again: the server is about to close the connection.
             self.response = Part::Body(u64::MAX);
         }
         Ok(length)
+    }
+
+    /// Whether the response is an event stream that can end here.
+    fn is_between_events(&self) -> bool {
+        matches!(self.response, Part::ChunkSize | Part::Body(_))
+            && self.events.as_ref().is_some_and(Events::is_between)
+    }
+
+    /// Follows the body of a response. In a drain, an event stream goes no further than the end of an event.
+    fn response_body(&mut self, bytes: &[u8]) -> Result<Step, Step> {
+        if self.is_draining && self.is_between_events() {
+            return Err(Step::End(EVENTS_END));
+        }
+        let before = self.response;
+        let Some(events) = &mut self.events else {
+            return self.response.advance(bytes).map(Step::Pass);
+        };
+        let mut after = before;
+        let mut length = after.advance(bytes)?;
+        match (before, after) {
+            (Part::Body(_), _) => length = events.take(&bytes[..length], self.is_draining),
+            (Part::Chunk(left), _) => {
+                let data = usize::try_from(left.saturating_sub(2)).unwrap_or(usize::MAX);
+                events.take(&bytes[..length.min(data)], false);
+            }
+            (_, Part::Chunk(size)) if self.is_draining && size <= MAX_HEAD_BYTES as u64 => {
+                let end = length + usize::try_from(size).unwrap_or(MAX_HEAD_BYTES);
+                let data = bytes.get(length..end).ok_or(Step::Incomplete)?;
+                let data = &data[..events.take(&data[..data.len() - 2], true)];
+                let chunk = [format!("{:x}\r\n", data.len()).as_bytes(), data, b"\r\n"].concat();
+                return Ok(Step::Replace(end, chunk));
+            }
+            (_, Part::Trailer) => self.events = None,
+            _ => {}
+        }
+        self.response = after;
+        Ok(Step::Pass(length))
     }
 }
 
 impl Follower for Http {
     fn client(&mut self, bytes: &[u8], pause: bool) -> Step {
         let passed = match self.request {
+            _ if self.is_websocket => Err(Step::Hold),
             Part::Head if pause => Err(Step::Hold),
             Part::Head => self.request_head(bytes),
             _ => self.request.advance(bytes),
@@ -166,14 +234,30 @@ impl Follower for Http {
     }
 
     fn server(&mut self, bytes: &[u8]) -> Step {
-        let passed = match self.response {
-            Part::Head => self.response_head(bytes),
-            _ => self.response.advance(bytes),
+        let step = match self.response {
+            _ if self.is_websocket => Err(Step::Hold),
+            Part::Head => self.response_head(bytes).map(Step::Pass),
+            _ => self.response_body(bytes),
         };
-        passed.map_or_else(|step| step, Step::Pass)
+        step.unwrap_or_else(|step| step)
+    }
+
+    fn drain(&mut self) {
+        self.is_draining = true;
+    }
+
+    fn is_websocket(&self) -> bool {
+        self.is_websocket
+    }
+
+    fn is_busy(&self) -> bool {
+        self.events.is_none() && self.phase() == Phase::Busy
     }
 
     fn phase(&self) -> Phase {
+        if self.is_between_events() {
+            return Phase::Unless(Duration::ZERO, EVENTS_END);
+        }
         let is_between = (self.request, self.response) == (Part::Head, Part::Head);
         if is_between && self.unanswered.is_empty() { Phase::Idle } else { Phase::Busy }
     }
@@ -186,7 +270,11 @@ impl Resume for Http {
     }
 
     fn kind(&self) -> ConnectionKind {
-        ConnectionKind::Http
+        if self.events.is_some() { ConnectionKind::Stream } else { ConnectionKind::Http }
+    }
+
+    fn detail(&self) -> &[u8] {
+        &self.line
     }
 
     fn is_stateless(&self) -> bool {
@@ -198,7 +286,13 @@ impl Resume for Http {
     }
 
     async fn restore(&mut self, server: Backend) -> io::Result<Option<Backend>> {
+        self.is_draining = false;
         Ok(Some(server))
+    }
+
+    fn farewell(&self) -> Vec<u8> {
+        let is_chunked = self.events.is_some() && self.response == Part::ChunkSize;
+        if is_chunked { b"0\r\n\r\n".to_vec() } else { Vec::new() }
     }
 }
 
@@ -206,6 +300,24 @@ impl Resume for Http {
 mod tests {
     use super::*;
     use crate::protocol::session::relay::feed;
+
+    #[test]
+    fn a_drain_shortens_the_chunk_in_which_an_event_ends() {
+        let mut http = Http::default();
+        let head = "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n";
+        assert_eq!(feed(b"GET / HTTP/1.1\r\n\r\n", 3, |it| http.client(it, false)), None);
+        assert_eq!(
+            feed(format!("{head}7\r\ndata: a\r\n").as_bytes(), 3, |it| http.server(it)),
+            None
+        );
+        http.drain();
+        assert_eq!((http.phase(), http.is_busy()), (Phase::Busy, false));
+        let chunk = b"9\r\n\n\ndata: b\r\n";
+        assert_eq!(http.server(&chunk[..9]), Step::Incomplete);
+        assert_eq!(http.server(chunk), Step::Replace(14, b"2\r\n\n\n\r\n".to_vec()));
+        assert_eq!(http.server(chunk), Step::End(EVENTS_END));
+        assert_eq!(http.farewell(), b"0\r\n\r\n");
+    }
 
     #[test]
     fn a_connection_is_idle_only_behind_a_whole_response() {

@@ -278,6 +278,10 @@ impl Resume for Mysql<'_> {
         ConnectionKind::Mysql
     }
 
+    fn detail(&self) -> &[u8] {
+        &self.account.login.user
+    }
+
     fn login_obstacle(&self) -> Option<Obstacle> {
         let Account { login, greeting, plugin, needs_password, .. } = &self.account;
         if ![NATIVE, SHA2].iter().any(|known| known.as_bytes() == plugin)

@@ -227,6 +227,10 @@ impl Resume for Postgres {
         ConnectionKind::Postgres
     }
 
+    fn detail(&self) -> &[u8] {
+        self.user.as_bytes()
+    }
+
     fn login_obstacle(&self) -> Option<Obstacle> {
         if self.startup.windows(13).any(|word| word == b"\0replication\0") {
             return Some(Obstacle::State);

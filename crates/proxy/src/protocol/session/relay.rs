@@ -36,6 +36,14 @@ pub(super) trait Follower: Send {
 
     fn phase(&self) -> Phase;
 
+    /// The service is being drained.
+    fn drain(&mut self) {}
+
+    /// Whether the connection has become a WebSocket. The follower holds all further bytes for a tunnel.
+    fn is_websocket(&self) -> bool {
+        false
+    }
+
     /// Whether the phase is [`Phase::Busy`]. It is asked after every message.
     fn is_busy(&self) -> bool {
         self.phase() == Phase::Busy
@@ -231,22 +239,20 @@ impl Relay {
                 _ = LazyPoll::new(interrupted) => Ok(Event::Report),
             };
         }
-        loop {
-            let quiet = self.last_active.elapsed();
-            let patience = if self.requests.has_ever_moved { QUIET } else { FIRST_QUESTION };
-            let pause =
-                self.began.is_none_or(|began| began.elapsed() >= YOUNG) || quiet >= patience;
-            if let Phase::Unless(limit, reason) = follower.phase()
-                && quiet >= limit
-                && self.replies.is_flushed()
-            {
-                return Ok(Event::End(reason));
-            }
-            tokio::select! {
-                biased;
-                event = poll_fn(|cx| self.poll(cx, client, server, follower, pause)) => return event,
-                () = sleep(TICK) => {}
-            }
+        follower.drain();
+        let quiet = self.last_active.elapsed();
+        let patience = if self.requests.has_ever_moved { QUIET } else { FIRST_QUESTION };
+        let pause = self.began.is_none_or(|began| began.elapsed() >= YOUNG) || quiet >= patience;
+        if let Phase::Unless(limit, reason) = follower.phase()
+            && quiet >= limit
+            && self.replies.is_flushed()
+        {
+            return Ok(Event::End(reason));
+        }
+        tokio::select! {
+            biased;
+            event = poll_fn(|cx| self.poll(cx, client, server, follower, pause)) => event,
+            () = sleep(TICK) => Ok(Event::Report),
         }
     }
 
@@ -275,7 +281,9 @@ impl Relay {
             let is_idle =
                 || is_flushed && server.read.is_empty() && follower.phase() == Phase::Idle;
             let event = match (request, reply) {
+                _ if is_flushed && follower.is_websocket() => Event::Unfollowed,
                 (_, Poll::Ready(Step::End(reason))) => Event::End(reason),
+                (_, Poll::Ready(Step::Hold)) => return Poll::Pending,
                 (_, Poll::Ready(_)) => Event::Unfollowed,
                 (Poll::Ready(Step::End(reason)), _) => Event::End(reason),
                 // The reply may have opened a transaction, which needs the held request.

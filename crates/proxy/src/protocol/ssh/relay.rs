@@ -22,6 +22,8 @@ const MAX_WAITING: usize = 512 * 1024;
 const MAX_WAITING_EVER: usize = 32 * 1024 * 1024;
 /// How long the last of it may take, once one side has left.
 const LAST_WORDS: Duration = Duration::from_secs(10);
+/// How often a drain checks whether a file transfer has ended.
+const TRANSFER_CHECK: Duration = Duration::from_millis(10);
 /// Room to read into: several of the usual packets.
 const ROOM: usize = 128 * 1024;
 /// A server tells all its keys by it, so that clients may know them later: here they will see the nodes'.
@@ -42,12 +44,18 @@ pub(super) async fn run(caller: Client<'_>, client: Transport, server: Server) -
     slot.activity.note_greeting(SSH_GREETING);
     let (mut near, mut far) = (End::new(caller.side, client), End::new(side, server.transport));
     let idle = caller.shared.config.tunnel_idle;
+    let drained = async {
+        slot.asked.cancelled().await;
+        while slot.activity.is_transfer() && !slot.cut.is_cancelled() {
+            tokio::time::sleep(TRANSFER_CHECK).await;
+        }
+    };
     let why = tokio::select! {
         ended = carry(&mut near, &mut far, idle, &slot.activity) => match ended? {
             Some(why) => why,
             None => return Ok(()),
         },
-        () = slot.asked.cancelled() => "the service is moving or stopping, connect again",
+        () = drained => "the service is moving or stopping, connect again",
         () = route.until_lost() => "the service's node is not responding, connect again",
         () = caller.shutdown.cancelled() => "this node is shutting down, connect again through another node",
     };
@@ -82,18 +90,20 @@ where
         }
         near.read.reserve(ROOM);
         far.read.reserve(ROOM);
+        let _unwritten =
+            (near.has_to_write() || far.has_to_write()).then(|| activity.piece(false, 0));
         tokio::select! {
             read = near.reader.read_buf(&mut near.read), if near.may_speak(&far.transport) => {
                 match read? {
                     0 => return Ok(None),
-                    read => activity.note_bytes(read),
+                    read => drop(activity.piece(true, read)),
                 }
                 is_active = true;
             }
             read = far.reader.read_buf(&mut far.read), if far.may_speak(&near.transport) => {
                 match read? {
                     0 => return Ok(Some("the service closed the connection, connect again")),
-                    read => activity.note_bytes(read),
+                    read => drop(activity.piece(false, read)),
                 }
                 is_active = true;
             }

@@ -433,3 +433,29 @@ async fn data_comes_from_the_instance_that_was_asked() {
     let data = client.passive("EPSV").await;
     assert_eq!(content(data).await, "");
 }
+
+#[tokio::test]
+async fn a_drain_waits_for_an_upload_and_its_confirmation() {
+    let mesh = Mesh::new();
+    let server = Server::start(&mesh, b"", false).await;
+    let [(there, local), (here, remote)] = pair(&mesh, &server, &[]).await;
+    for node in [&there, &here] {
+        node.proxy.set_session_policy(Arc::new(crate::sessions::Policy));
+    }
+    for address in [local, remote] {
+        let mut client = Client::login(address).await;
+        let mut data = client.passive("EPSV").await;
+        client.expect("STOR a", "150 ").await;
+        data.write_all(b"half").await.expect("write");
+        eventually("it is a transfer", || !there.proxy.work(SERVICE).is_empty()).await;
+        let clients: Vec<_> = there.proxy.work(SERVICE).iter().map(|it| it.client).collect();
+        assert_eq!(clients, [Some([127, 0, 0, 1].into())]);
+        there.proxy.try_drain(SERVICE, Duration::from_millis(100)).await.expect_err("it is busy");
+        data.write_all(b" and half").await.expect("write");
+        drop(data);
+        assert!(client.hear().await.starts_with("226 "));
+        assert!(client.hear().await.starts_with("421 "));
+        assert_eq!(*server.file.lock().expect("lock"), b"half and half");
+        eventually("all is over", || there.proxy.stats(SERVICE).tunnels == 0).await;
+    }
+}

@@ -375,6 +375,22 @@ async fn a_client_hears_why_it_is_cut() {
 }
 
 #[tokio::test]
+async fn a_transfer_is_cut_only_by_a_drain_that_may_cut() {
+    let sshd = Sshd::start("").await;
+    let (_mesh, nodes, addresses) = two_nodes(&sshd).await;
+    let _clients = addresses.map(|address| {
+        let mut client = sshd.client("ssh", address, Some("anna"), &[ANNA, "exec cat /dev/zero"]);
+        client.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("starts")
+    });
+    let proxy = &nodes[0].proxy;
+    eventually("both transfer", || proxy.work(SERVICE).len() == 2).await;
+    let left = proxy.try_drain(SERVICE, Duration::from_millis(100)).await.expect_err("busy");
+    assert_eq!(left.connections, 2);
+    assert_eq!(proxy.drain(SERVICE, Duration::ZERO).await.tunnels_cut, 2);
+    eventually("both are cut", || proxy.stats(SERVICE).tunnels == 0).await;
+}
+
+#[tokio::test]
 async fn hostile_peers_are_left() {
     let mesh = Mesh::new();
     let short = Duration::from_millis(300);

@@ -163,7 +163,9 @@ async fn the_master_knows_what_each_session_does_and_waits_for_a_long_transactio
     }
     assert_eq!(unknown.ask("select 1;").await, "1");
     shows(&[(None, true, 2), (Some(Obstacle::Password), false, 1)]).await;
-    assert_eq!(master.await_long_requests(service, Duration::from_secs(1)).await, Err(2));
+    let left = master.await_long_requests(service, Duration::from_secs(1)).await.expect_err("busy");
+    let left: Vec<_> = left.iter().map(|it| (it.kind, it.client, &*it.detail)).collect();
+    assert_eq!(left, [(ConnectionKind::Postgres, Some([127, 0, 0, 1].into()), "postgres"); 2]);
     let commits = async {
         assert_eq!(unknown.ask("select 2;").await, "2", "others are served meanwhile");
         for session in [&mut local, &mut remote] {

@@ -1,0 +1,175 @@
+//! Lets a move wait for the long work in progress while new work goes on. Long polls would overlap for ever, so
+//! their repetitions are held meanwhile ([why](../../../../docs/adr/0036-long-work-in-a-move.md)).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::activity::{Activities, Work};
+
+/// How often a wait checks whether it is over.
+const CHECK_INTERVAL: Duration = Duration::from_millis(5);
+/// Work that ends within this time is short enough to hold other requests for.
+const SHORT: Duration = Duration::from_millis(500);
+/// A request that has taken between these may be a long poll. The drain has time for shorter ones.
+const MIN_POLL: Duration = Duration::from_secs(5);
+const MAX_POLL: Duration = Duration::from_secs(60);
+/// How much longer than its predecessor a poll may take.
+const POLL_SLACK: Duration = Duration::from_secs(2);
+const MAX_POLL_LINES: usize = 65_536;
+
+/// How long each method and path has taken, among the requests that may be long polls.
+type Polls = BTreeMap<Vec<u8>, Duration>;
+
+/// Requests that wait before the gate.
+#[derive(Debug)]
+pub(super) struct HeldPolls {
+    lines: Polls,
+    released: CancellationToken,
+}
+
+/// The end of a wait for long work. Keep it until the drain is over: it holds repetitions of long polls.
+#[derive(Debug, Default)]
+pub struct Settled {
+    /// How much longer the drain may need, because long work keeps overlapping.
+    pub overlap: Duration,
+    _polls: Option<DropGuard>,
+}
+
+impl Activities {
+    /// If requests with this method and path are held, what is cancelled at their release.
+    pub(crate) fn held(&self, line: &[u8]) -> Option<CancellationToken> {
+        let polls = self.held_polls.load();
+        let polls = polls.as_ref().filter(|it| !it.released.is_cancelled())?;
+        polls.lines.contains_key(line).then(|| polls.released.clone())
+    }
+
+    /// Waits for the work in progress, and then for the work that began meanwhile. Fails with what outlasts `limit`.
+    pub(crate) async fn settle(&self, limit: Duration) -> Result<Settled, Vec<Work>> {
+        let (mut polls, released) = (Polls::new(), CancellationToken::new());
+        let guard = released.clone().drop_guard();
+        match self.outwait(limit, &mut polls, &CancellationToken::new()).await {
+            // With a limit this short, the drain decides what is long.
+            _ if limit < SHORT => return Ok(Settled::default()),
+            Ok(took) if took < SHORT && polls.is_empty() => return Ok(Settled::default()),
+            first => first?,
+        };
+        let held = HeldPolls { lines: polls.clone(), released: released.clone() };
+        self.held_polls.store(Some(Arc::new(held)));
+        let took = self.outwait(limit, &mut polls, &released).await?;
+        let overlap = if took < SHORT { Duration::ZERO } else { took };
+        Ok(Settled { overlap, _polls: Some(guard) })
+    }
+
+    /// Waits for the work that is in progress now, and returns how long that took. Adds to `polls`, and cancels
+    /// `released` if the long part of that work repeats none of them.
+    async fn outwait(
+        &self,
+        limit: Duration,
+        polls: &mut Polls,
+        released: &CancellationToken,
+    ) -> Result<Duration, Vec<Work>> {
+        let (began, mut left, mut is_long) = (Instant::now(), self.in_progress(), false);
+        loop {
+            let now = Instant::now();
+            left.retain(|it| {
+                let (is_over, age) = (it.is_over(now), now - it.since);
+                let is_poll = it.is_request && (MIN_POLL..=MAX_POLL + POLL_SLACK).contains(&age);
+                if is_over && is_poll && polls.len() < MAX_POLL_LINES {
+                    let longest = polls.entry(it.detail.clone()).or_default();
+                    *longest = age.max(*longest);
+                }
+                !is_over
+            });
+            let waited = now - began;
+            if left.is_empty() {
+                return Ok(waited);
+            }
+            if waited >= SHORT
+                && !std::mem::replace(&mut is_long, true)
+                && !left.iter().any(|it| polls.contains_key(&it.detail))
+            {
+                released.cancel();
+            }
+            // A poll gets as long as its predecessor took, even beyond the limit.
+            let is_due = |detail, since| {
+                polls.get(detail).is_some_and(|took| now - since < *took + POLL_SLACK)
+            };
+            if waited >= limit
+                && (limit < SHORT || !left.iter().all(|it| is_due(&it.detail, it.since)))
+            {
+                return Err(left.iter().map(|it| it.describe(now)).collect());
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// A client's path, the second at which it begins, how many seconds each request takes, and how many it sends.
+    type Client = (&'static str, u32, u32, u32);
+
+    /// Begins a wait of 30 s just after the last of the first three clients. How many seconds it took, its overlap or
+    /// the paths that outlasted it, and the paths that it held for longer than a moment.
+    async fn settled(clients: &[Client]) -> (u64, Result<u64, Vec<String>>, Vec<&'static str>) {
+        let (all, held) = (Activities::default(), std::cell::RefCell::new(Vec::new()));
+        let requests = join_all(clients.iter().map(async |&(path, start, takes, count)| {
+            sleep(SECOND * start).await;
+            for _ in 0..count {
+                if let Some(released) = all.held(path.as_bytes())
+                    && tokio::time::timeout(SECOND, released.cancelled()).await.is_err()
+                {
+                    held.borrow_mut().push(path);
+                    released.cancelled().await;
+                }
+                let _request = all.request(None, path.into());
+                sleep(SECOND * takes).await;
+            }
+        }));
+        let wait = async {
+            sleep(SECOND * clients.iter().take(3).map(|it| it.1).max().unwrap_or(0) + SHORT / 5)
+                .await;
+            let began = Instant::now();
+            let outcome = all.settle(30 * SECOND).await;
+            let rounded = |span: Duration| (span + SECOND / 2).as_secs();
+            let paths = |left: Vec<Work>| left.into_iter().map(|it| it.detail).collect();
+            (rounded(began.elapsed()), outcome.map(|it| rounded(it.overlap)).map_err(paths))
+        };
+        let (took, outcome) = tokio::join!(requests, wait).1;
+        (took, outcome, held.take())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_work_is_awaited_but_not_for_ever() {
+        assert_eq!(settled(&[]).await, (0, Ok(0), vec![]));
+        assert_eq!(settled(&[("/file", 0, 14, 1)]).await, (14, Ok(0), vec![]));
+        assert_eq!(settled(&[("/file", 0, 99, 1)]).await, (30, Err(vec!["/file".into()]), vec![]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_that_merely_overlap_are_neither_refused_nor_held() {
+        let clients = [("/a", 0, 25, 1), ("/b", 0, 2, 20), ("/c", 0, 1, 40), ("/a", 26, 1, 1)];
+        assert_eq!(settled(&clients).await, (26, Ok(1), vec![]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_long_polls_are_held_until_the_last_has_ended() {
+        for takes in [10, 25, 30, 45] {
+            let poll = |start| ("/poll", start, takes, 4);
+            let clients = [poll(0), poll(takes / 3), poll(takes * 2 / 3), ("/", 0, 1, 150)];
+            let (took, outcome, held) = settled(&clients).await;
+            assert!(took <= u64::from(takes) * 2 && outcome.is_ok(), "{takes}: {took} {outcome:?}");
+            assert!(held.len() >= 2 && !held.contains(&"/"), "{takes}: {held:?}");
+        }
+    }
+}
