@@ -145,7 +145,7 @@ pub struct Headroom {
 }
 
 /// Percentage points that a target keeps below its limit. A service has few samples, which may all be low.
-const NOISE_MARGIN: u64 = 5;
+const NOISE_MARGIN: u64 = 3;
 
 impl Headroom {
     fn after(self, resource: Resource, demand: Utilization) -> u64 {
@@ -364,7 +364,7 @@ fn no_offer(units: usize, peers: usize) -> String {
         (_, 0) => "no node in its region can accept a move now".to_owned(),
         _ => format!(
             "no move of its {units} service(s) lowers the load by a tenth and leaves an eligible node \
-             within {cpu}% of its CPUs, {memory}% of its memory and {io}% of its disk's time"
+             safely below {cpu}% of its CPUs, {memory}% of its memory and {io}% of its disk's time"
         ),
     }
 }
