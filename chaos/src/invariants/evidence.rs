@@ -49,7 +49,10 @@ pub async fn in_branches(mesh: &Mesh, status: &Status) -> Result<BTreeMap<String
         for branch in &volume.branches {
             let node = mesh.number_of(branch.node.as_str())?;
             let kept = exported(mesh, node, (volume.name.as_str(), Some(&branch.name))).await?;
-            all.insert(format!("branch {} on {}", branch.name, branch.node), kept);
+            all.insert(
+                format!("branch {} of {} on {}", branch.name, volume.name, branch.node),
+                kept,
+            );
         }
     }
     Ok(all)
