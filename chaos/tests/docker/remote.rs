@@ -116,7 +116,11 @@ async fn deploy(laptop: &Laptop) -> Result<()> {
 fn send_image(laptop: &Laptop) -> Result<()> {
     let (local, site) = (&laptop.machines[2], fixture("remote/app/site"));
     let file = laptop.home().join("local.yaml");
-    write_plain(&file, b"services: {worker: {image: 'worker:1', deploy: {replicas: 0}}}", 0o600)?;
+    write_plain(
+        &file,
+        b"services: {worker: {image: 'worker:1', stop_grace_period: 200ms}}",
+        0o600,
+    )?;
     let deploy = |more: &[&str]| {
         let mut command =
             laptop.command(&["--host", MACHINES[0], "deploy", "-p", "local", "-f"])?;
