@@ -2,11 +2,46 @@
 
 use std::time::Duration;
 
+use flocker_base::StoreId;
+use flocker_gossip::membership::View;
+
 use super::Move;
 use crate::agent::context::Context;
 use crate::agent::context::rpc_client::{call_peer, is_unknown};
-use crate::agent::rpc::Request;
+use crate::agent::rpc::{Reply, Request};
 use crate::api::ApiError;
+
+/// Sends a request that may be repeated. A call to an agent that restarts meanwhile would get neither an answer nor
+/// an error before its deadline, so it is sent again.
+async fn ask(
+    cx: &Context,
+    target: StoreId,
+    request: &Request,
+    within: Duration,
+) -> Result<Reply, ApiError> {
+    let deadline = cx.now() + within;
+    repeat_after_restarts(cx, target, || {
+        call_peer(cx, target, request, deadline.saturating_since(cx.now()))
+    })
+    .await
+}
+
+async fn repeat_after_restarts<F: Future>(
+    cx: &Context,
+    node: StoreId,
+    call: impl Fn() -> F,
+) -> F::Output {
+    let mut members = cx.members.clone();
+    let incarnation = |view: &View| view.nodes.get(&node).map(|it| it.incarnation);
+    loop {
+        let before = incarnation(&members.borrow());
+        let restarted = async { members.wait_for(|it| incarnation(it) > before).await.is_ok() };
+        tokio::select! {
+            outcome = call() => return outcome,
+            true = restarted => {}
+        }
+    }
+}
 
 /// An agent of an older version that does not know the question sees to the image when it takes over.
 pub(super) async fn have_image(
@@ -16,7 +51,7 @@ pub(super) async fn have_image(
     within: Duration,
 ) -> Result<(), ApiError> {
     let request = Request::HaveImage { volume: plan.volume.id, image };
-    match call_peer(cx, plan.target, &request, within).await {
+    match ask(cx, plan.target, &request, within).await {
         Err(error) if !is_unknown(&error, "HaveImage") => Err(error),
         Ok(_) | Err(_) => Ok(()),
     }
@@ -30,7 +65,7 @@ pub(super) async fn have_container(
 ) -> Result<(), ApiError> {
     let Some(epoch) = cx.holds(plan.volume.id) else { return Ok(()) };
     let request = Request::Prepare { volume: plan.volume.id, next: epoch.next() };
-    if let Err(error) = call_peer(cx, plan.target, &request, within).await {
+    if let Err(error) = ask(cx, plan.target, &request, within).await {
         let to = cx.name_of(plan.target);
         tracing::info!(
             %error,
@@ -40,4 +75,35 @@ pub(super) async fn have_container(
         );
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use flocker_gossip::membership::Liveness;
+    use futures_util::FutureExt as _;
+
+    use super::*;
+    use crate::agent::wiring::testing::TestCluster;
+
+    #[tokio::test]
+    async fn a_call_is_repeated_when_its_target_restarts_and_only_then() {
+        let cluster = TestCluster::without_controllers(3).await;
+        let (cx, target, calls) = (&cluster.nodes[0].cx, cluster.nodes[1].cx.me, Cell::new(0));
+        let mut call = Box::pin(repeat_after_restarts(cx, target, || {
+            calls.set(calls.get() + 1);
+            std::future::pending::<()>()
+        }));
+        let mut calls_so_far = || {
+            assert!(call.as_mut().now_or_never().is_none());
+            calls.get()
+        };
+        assert_eq!(calls_so_far(), 1);
+        cluster.set_liveness(1, Liveness::Suspected);
+        cluster.change_member(2, |it| it.incarnation.0 += 1);
+        assert_eq!(calls_so_far(), 1);
+        cluster.change_member(1, |it| it.incarnation.0 += 1);
+        assert_eq!(calls_so_far(), 2);
+    }
 }

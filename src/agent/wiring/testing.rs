@@ -188,8 +188,13 @@ impl TestCluster {
 
     /// Changes what membership says of a node, which keeps running.
     pub(crate) fn set_liveness(&self, node: usize, liveness: Liveness) {
+        self.change_member(node, |member| member.liveness = liveness);
+    }
+
+    /// Changes what all nodes know of one.
+    pub(crate) fn change_member(&self, node: usize, change: impl FnOnce(&mut Member)) {
         let (store, mut nodes) = (self.nodes[node].cx.me, self.members.borrow().nodes.clone());
-        Arc::make_mut(nodes.get_mut(&store).expect("a member")).liveness = liveness;
+        change(Arc::make_mut(nodes.get_mut(&store).expect("a member")));
         self.members.send_replace(Arc::new(View { nodes }));
     }
 
