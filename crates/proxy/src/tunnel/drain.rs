@@ -187,7 +187,9 @@ impl<'a> DrainTracker<'a> {
         }
         self.hear(&mut state, speaker, seen);
         state.passing += 1;
-        let _piece = activity.piece(is_client, length);
+        // A protocol that is followed says itself when it is busy: short commands with long replies are no transfer.
+        let is_followed = state.turn() != Turn::Unknown;
+        let _piece = if is_followed { None } else { activity.piece(is_client, length) };
         if is_client && !is_question && activity.is_transfer() {
             // The time for a reply counts from the end of an upload.
             state.asked_at = Some(Instant::now());
@@ -394,6 +396,22 @@ mod tests {
         let long = SILENCE / 4 * 200;
         assert!((long..long + SILENCE * 3).contains(&lasted(200).await), "it is a second long");
         assert!((UNANSWERED..UNANSWERED + TALKATIVE * 2).contains(&lasted(u32::MAX).await));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn short_commands_with_long_replies_are_no_transfer_if_the_protocol_is_followed() {
+        let reply =
+            [b"* 1 FETCH (BODY[] {40000}\r\n", &[b'x'; 40_000][..], b")\r\na OK\r\n"].concat();
+        for (protocol, is_transfer) in [(Some(Protocol::Imap), false), (None, true)] {
+            let slot = TunnelSlot::default();
+            let talk = DrainTracker::new(&slot, protocol);
+            for _ in 0..20 {
+                talk.pass(Speaker::Client, b"a FETCH 1 BODY[]\r\n").expect("passes");
+                talk.pass(Speaker::Service, &reply).expect("passes");
+                tokio::time::sleep(SILENCE).await;
+            }
+            assert_eq!(slot.activity.is_transfer(), is_transfer, "{protocol:?}");
+        }
     }
 
     #[tokio::test(start_paused = true)]
