@@ -351,6 +351,10 @@ impl Way<'_, '_> {
                         failpoint::point("write an extent").map_err(failed)?;
                         file.write_all_at(&source.read(&hash)?, at).map_err(failed)?;
                     }
+                    // Punching would keep a last block that is not full, and the next snapshot would list it as data.
+                    Extent::Hole { len } if patch && at + len == size => ftruncate(&file, at)
+                        .and_then(|()| ftruncate(&file, size))
+                        .map_err(|e| failed(e.into()))?,
                     Extent::Hole { len } if patch => punch(&file, at, len).map_err(failed)?,
                     Extent::Hole { .. } => {}
                 }

@@ -233,6 +233,24 @@ fn share(from: &Path, at: u64, file: &File, to: u64, blocks: u64) -> io::Result<
     Ok(())
 }
 
+#[test]
+fn a_hole_at_the_end_of_a_file_is_no_change_on_a_promoted_replica() {
+    let ((master, live), replica) = (Fresh::master(), fresh());
+    let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    let steps =
+        [Step::Write("a".into(), 1, 300_000), Step::Allocate("a".into(), hole, 269_116, 99_999)];
+    for (number, step) in (1..).zip(&steps) {
+        perform(&live, step);
+        master.take(number).expect("a change");
+        let (header, bytes) = master.stream(replica.newest());
+        replica.backend.receive(&header, 0, &mut bytes.as_slice()).expect("receive");
+        replica.backend.settle(V).expect("settle");
+    }
+    let copy = replica.backend.promote(V).expect("promote");
+    assert_same(&live, &copy);
+    assert!(replica.take(77).is_none());
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
