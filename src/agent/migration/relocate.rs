@@ -30,6 +30,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 const WATCH_EVERY: Duration = Duration::from_millis(20);
 /// Moves from one node at a time.
 const MAX_MOVES: usize = 2;
+/// A move runs alone for this long. Small services then move one by one, which keeps their pauses short, and a long
+/// copy or wait holds up no others.
+const HEAD_START: Duration = Duration::from_secs(2);
 /// Services return to a node that has been live for this long.
 const RETURN_AFTER: Duration = Duration::from_secs(5);
 /// A service stays where it is after it was stopped this often in vain to return.
@@ -40,7 +43,7 @@ const MAX_REMAINING: usize = 200;
 pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
     let mut moves = JoinSet::new();
     locked(&cx.balance).moving.clear();
-    let mut seen = None;
+    let (mut seen, mut last_start) = (None, cx.now());
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
@@ -55,8 +58,17 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
         locked(&cx.balance).failures.retain(|volume, _| due.contains(volume));
         // Nothing is due until the map changes.
         seen = due.is_empty().then_some(root);
-        start(&cx, &due, &mut moves);
+        if has_room(moves.len(), cx.now().saturating_since(last_start))
+            && start_one(&cx, &due, &mut moves)
+        {
+            last_start = cx.now();
+        }
     }
+}
+
+/// Whether another move may start beside so many, the newest of which started this long ago.
+fn has_room(running: usize, newest: Duration) -> bool {
+    running == 0 || running < MAX_MOVES && newest >= HEAD_START
 }
 
 /// The volumes that the map places here and that must leave, or have a node to return to.
@@ -85,7 +97,8 @@ async fn due(cx: &Context) -> BTreeSet<VolumeId> {
     due
 }
 
-fn start(cx: &Arc<Context>, due: &BTreeSet<VolumeId>, moves: &mut JoinSet<()>) {
+/// Returns whether it has started a move.
+fn start_one(cx: &Arc<Context>, due: &BTreeSet<VolumeId>, moves: &mut JoinSet<()>) -> bool {
     let (moving, failures) = {
         let state = locked(&cx.balance);
         (state.moving.clone(), state.failures.clone())
@@ -96,8 +109,8 @@ fn start(cx: &Arc<Context>, due: &BTreeSet<VolumeId>, moves: &mut JoinSet<()>) {
             && !moving.contains_key(volume)
             && failures.get(volume).is_none_or(|it| cx.now() >= it.retry_at)
     };
-    if moves.len() >= MAX_MOVES || !due.iter().any(is_ready) {
-        return;
+    if !due.iter().any(is_ready) {
+        return false;
     }
     let mut cluster: Cluster = cluster(cx, |it| due.contains(&it) || moving.contains_key(&it));
     let mut busy_sets = BTreeSet::new();
@@ -109,8 +122,7 @@ fn start(cx: &Arc<Context>, due: &BTreeSet<VolumeId>, moves: &mut JoinSet<()>) {
     }
     for index in in_turn(cluster.units.iter().map(|it| it.volume), &failures) {
         let unit = &mut cluster.units[index];
-        let waits =
-            moves.len() >= MAX_MOVES || unit.set.as_ref().is_some_and(|it| busy_sets.contains(it));
+        let waits = unit.set.as_ref().is_some_and(|it| busy_sets.contains(it));
         if waits || !due.contains(&unit.volume) || !is_ready(&unit.volume) {
             continue;
         }
@@ -124,14 +136,15 @@ fn start(cx: &Arc<Context>, due: &BTreeSet<VolumeId>, moves: &mut JoinSet<()>) {
         match cluster.required(index) {
             Ok(None) => {}
             Ok(Some(found)) => {
-                busy_sets.extend(before.set.clone());
                 locked(&cx.balance).moving.insert(before.volume, found.to);
                 moves.spawn(relocate(Arc::clone(cx), before, found.to, found.reason));
+                return true;
             }
             // Nothing was tried, so it is looked at again soon.
             Err(why) => note_failure(cx, &before, why),
         }
     }
+    false
 }
 
 fn is_steady(cx: &Context, node: StoreId) -> bool {
@@ -253,4 +266,15 @@ pub(crate) fn remaining(cx: &Context) -> Vec<(Name, Option<String>)> {
     all.dedup();
     all.truncate(MAX_REMAINING);
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_move_starts_only_beside_a_slow_one() {
+        assert!(has_room(0, Duration::ZERO) && has_room(1, HEAD_START));
+        assert!(!has_room(1, HEAD_START / 2) && !has_room(2, HEAD_START * 100));
+    }
 }
