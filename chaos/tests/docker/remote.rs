@@ -133,6 +133,11 @@ fn send_image(laptop: &Laptop) -> Result<()> {
     local.docker(&["build", "--no-cache", "--tag", "worker:1", site])?;
     let notes = deploy(&["--plan"])?;
     ensure!(notes.contains("worker:1 would be sent") && id(0)?.is_empty(), "{notes}");
+    let socket = |from, to| output(laptop.on(0).args(["mv", from, to]));
+    socket("/run/docker.sock", "/run/away")?;
+    let notes = deploy(&["--plan"])?;
+    socket("/run/away", "/run/docker.sock")?;
+    ensure!(notes.contains("local images are not sent") && !notes.contains("error"), "{notes}");
     let notes = deploy(&[])?;
     ensure!(notes.contains("sending image worker:1 (1 of 2 layers)"), "{notes}");
     ensure!(id(0)? == id(2)?, "{notes}");

@@ -11,6 +11,7 @@ use crate::api::ApiError;
 use crate::cli::commands::Context;
 use crate::cli::{output, remote};
 use crate::engine::docker::images::{ImageIdentity, LocalImages, MAX_LAYER_BYTES};
+use crate::engine::docker::registry;
 use crate::manifest::Deployment;
 use crate::manifest::loader::Build;
 use crate::render::values::clean;
@@ -30,7 +31,7 @@ pub(super) async fn send(
     for (image, options) in
         containers.map(|it| (&it.image, &it.options)).collect::<BTreeMap<_, _>>()
     {
-        match local.identify(image).await {
+        match local.identify(short_name(image)).await {
             Ok(own) => candidates.extend(
                 own.filter(|own| is_local(image, own, options)).map(|own| (image, own, options)),
             ),
@@ -46,16 +47,19 @@ pub(super) async fn send(
             output::note(&clean(&text));
         }
     };
+    let probe = async |socket: &Path| {
+        LocalImages(socket.to_owned()).architecture().await.map_err(ApiError::internal)
+    };
+    // A node without Docker, such as a witness, can still deploy what other nodes have.
+    let architecture = match remote::docker::with_socket(&remote.session, probe).await {
+        Ok(architecture) => architecture,
+        Err(error) => {
+            note(format!("warning: local images are not sent: {}", error.message));
+            return Ok(());
+        }
+    };
     let to_node = async |socket: &Path| {
         let node = LocalImages(socket.to_owned());
-        // A node without Docker, such as a witness, can still deploy what other nodes have.
-        let architecture = match node.architecture().await {
-            Ok(architecture) => architecture,
-            Err(why) => {
-                note(format!("warning: local images are not sent: {why}"));
-                return Ok(());
-            }
-        };
         for (image, own, options) in &candidates {
             let failed = |why: String| {
                 ApiError::internal(format!("cannot send image {image}: {why}"))
@@ -87,6 +91,13 @@ async fn local_docker() -> Option<LocalImages> {
     Some(LocalImages(PathBuf::from(host.strip_prefix("unix://")?)))
 }
 
+/// The name as Docker writes it in an image's digests: without the default registry and namespace.
+fn short_name(image: &str) -> &str {
+    let name = image.strip_prefix(registry::DEFAULT).and_then(|it| it.strip_prefix('/'));
+    let name = name.unwrap_or(image);
+    name.strip_prefix("library/").filter(|it| !it.contains('/')).unwrap_or(name)
+}
+
 /// Whether the node could not get this image from a registry.
 fn is_local(image: &str, own: &ImageIdentity, options: &ContainerOptions) -> bool {
     match options.pull_policy {
@@ -97,7 +108,7 @@ fn is_local(image: &str, own: &ImageIdentity, options: &ContainerOptions) -> boo
     }
 }
 
-/// Ids are not compared alone: they differ between image stores, and an old local image must not undo an update.
+/// An image that is known to be older must not undo an update.
 fn replaces(own: &ImageIdentity, on_node: Option<&ImageIdentity>) -> bool {
     on_node.is_none_or(|it| it.id != own.id && it.created_ms() <= own.created_ms())
 }
@@ -153,6 +164,14 @@ mod tests {
         assert!(!sent("app", &pulled, PullPolicy::Missing));
         assert!(!sent("app", &built, PullPolicy::Always));
         assert!(!sent("app@sha256:00", &pulled, PullPolicy::Never));
+    }
+
+    #[test]
+    fn a_fully_qualified_name_is_shortened_as_in_digests() {
+        for (path, short) in [("library/db:1", "db:1"), ("me/app", "me/app")] {
+            assert_eq!(short_name(&format!("{}/{path}", registry::DEFAULT)), short);
+        }
+        assert_eq!(short_name("host.test/library/db"), "host.test/library/db");
     }
 
     #[test]
