@@ -137,12 +137,12 @@ fn send_image(laptop: &Laptop) -> Result<()> {
     socket("/run/docker.sock", "/run/away")?;
     let notes = deploy(&["--plan"])?;
     socket("/run/away", "/run/docker.sock")?;
-    ensure!(notes.contains("local images are not sent") && !notes.contains("error"), "{notes}");
+    ensure!(notes.contains("local images are not sent") && !notes.contains("error:"), "{notes}");
     let notes = deploy(&[])?;
     ensure!(notes.contains("sending image worker:1 (1 of 2 layers)"), "{notes}");
     ensure!(id(0)? == id(2)?, "{notes}");
     let notes = deploy(&[])?;
-    ensure!(!notes.contains("sending") && !notes.contains("error"), "{notes}");
+    ensure!(!notes.contains("sending") && !notes.contains("error:"), "{notes}");
     laptop.run("down -p local --yes").map(drop)
 }
 
