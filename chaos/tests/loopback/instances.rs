@@ -208,18 +208,18 @@ async fn kill(mesh: &mut Mesh, status: &Status) -> Result<usize> {
     Ok(victim)
 }
 
-/// An agent that is killed and started again finds its instances, and leaves them as they are.
+/// An agent that is killed and started again finds its instances, and leaves them as they are. Those of other nodes
+/// may change: its peers start replacements if they suspect it before it is back.
 async fn restart(mesh: &mut Mesh, status: &Status) -> Result<()> {
-    let before = pids(status)?;
-    let node = mesh.number_of(web(status)?.instances[0].node.as_str())?;
+    let name = &web(status)?.instances[0].node;
+    let own = |web: &ServiceStatus| -> BTreeSet<Option<u32>> {
+        web.instances.iter().filter(|i| i.node == *name).map(|i| i.pid).collect()
+    };
+    let (before, node) = (own(web(status)?), mesh.number_of(name.as_str())?);
     mesh.node_mut(node)?.kill().await?;
     mesh.node_mut(node)?.start(None)?;
     mesh.node_mut(node)?.wait_until_up().await?;
-    let same = |web: &ServiceStatus| {
-        web.instances.iter().all(|i| i.pid.is_some_and(|pid| before.contains(&pid)))
-    };
-    let status = settled(mesh, &[0, 1, 2], same).await?;
-    ensure!(pids(&status)? == before, "other instances run after an agent's restart");
+    settled(mesh, &[0, 1, 2], |web| own(web) == before).await?;
     let clients = load(mesh, &[0, 1, 2], "restart");
     under_load(&clients, WHILE / 4).await;
     let all = none_failed(&clients.stop().await, "after an agent's restart")?;
