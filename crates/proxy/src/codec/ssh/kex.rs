@@ -9,6 +9,7 @@ use ring::agreement::{self, Algorithm, ECDH_P256, EphemeralPrivateKey, UnparsedP
 use ring::digest::{Context, SHA256};
 use ring::rand::{SecureRandom, SystemRandom};
 
+use super::aes_ctr::Mac;
 use super::packet::{Cipher, Material};
 use super::wire::{Fields, Put as _, message, wrong};
 use super::{key, signature};
@@ -21,8 +22,6 @@ pub(crate) type Hash = [u8; 32];
 const STRICT: [&str; 2] = ["kex-strict-c-v00@openssh.com", "kex-strict-s-v00@openssh.com"];
 /// Said by clients who want to know how they may sign (RFC 8308).
 const WANTS_EXTENSIONS: &str = "ext-info-c";
-/// Never used, for what seals packets here checks them too. Some peers insist on a common one all the same.
-const CHECKS: &str = "hmac-sha2-256-etm@openssh.com,hmac-sha2-256";
 const LISTS: usize = 10;
 /// The length of a public key of ML-KEM-768 (FIPS 203, table 3).
 const ENCAPSULATION_KEY: usize = 1184;
@@ -85,11 +84,10 @@ pub(crate) fn offer(role: Role) -> io::Result<Vec<u8>> {
         Role::Client => signature::schemes_of_servers().collect(),
         Role::Server => vec![key::KIND],
     };
-    let ciphers: Vec<_> = Cipher::ALL.iter().map(|(name, _)| *name).collect();
-    let (methods, ciphers) = (methods.collect::<Vec<_>>().join(","), ciphers.join(","));
-    let schemes = schemes.join(",");
+    let (methods, schemes) = (methods.collect::<Vec<_>>().join(","), schemes.join(","));
+    let (ciphers, macs) = (Cipher::NAMES, Mac::ALL.map(|(name, _)| name).join(","));
     let lists: [&str; LISTS] =
-        [&methods, &schemes, &ciphers, &ciphers, CHECKS, CHECKS, "none", "none", "", ""];
+        [&methods, &schemes, ciphers, ciphers, &macs, &macs, "none", "none", "", ""];
     let offer = vec![message::OFFER].put(&cookie);
     let offer = lists.iter().fold(offer, |offer, list| offer.put_bytes(list.as_bytes()));
     Ok(offer.put(&[0]).put_number(0))
@@ -124,11 +122,13 @@ impl<'a> Offer<'a> {
 pub(crate) fn agree(client: &Offer<'_>, server: &Offer<'_>, is_first: bool) -> io::Result<Agreed> {
     let method = client.common(server, 0, "key exchange")?;
     let scheme = client.common(server, 1, "host key type")?;
-    let cipher = |list| {
-        let name = client.common(server, list, "cipher")?;
-        let found = Cipher::ALL.iter().find(|(own, _)| *own == name);
-        found.map(|(_, cipher)| *cipher).ok_or_else(|| wrong("unsupported cipher"))
+    let mac = |list| {
+        let name = client.common(server, list, "MAC")?;
+        let found = Mac::ALL.iter().find(|(own, _)| *own == name);
+        found.map(|(_, mac)| *mac).ok_or_else(|| wrong("unsupported MAC"))
     };
+    let cipher =
+        |list: usize| Cipher::named(client.common(server, list, "cipher")?, || mac(list + 2));
     client.common(server, 6, "compression")?;
     client.common(server, 7, "compression")?;
     let is_guess =
@@ -221,7 +221,7 @@ pub(crate) fn material(
     hash: &Hash,
     session: &Hash,
 ) -> Material {
-    let (key, nonce) = cipher.lengths();
+    let (key, nonce, mac_key) = cipher.lengths();
     let make = |letter: u8, length: usize| {
         let mut made = digest(&[secret, hash, &[letter], session]).to_vec();
         while made.len() < length {
@@ -230,11 +230,16 @@ pub(crate) fn material(
         made.truncate(length);
         made
     };
-    let [for_nonce, for_key] = match from {
-        Role::Client => [b'A', b'C'],
-        Role::Server => [b'B', b'D'],
+    let [for_nonce, for_key, for_mac] = match from {
+        Role::Client => [b'A', b'C', b'E'],
+        Role::Server => [b'B', b'D', b'F'],
     };
-    Material { cipher, key: make(for_key, key), nonce: make(for_nonce, nonce) }
+    Material {
+        cipher,
+        key: make(for_key, key),
+        nonce: make(for_nonce, nonce),
+        mac_key: make(for_mac, mac_key),
+    }
 }
 
 fn digest(parts: &[&[u8]]) -> Hash {

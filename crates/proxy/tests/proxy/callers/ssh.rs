@@ -237,6 +237,26 @@ async fn all_that_clients_offer_leads_to_the_same() {
 }
 
 #[tokio::test]
+async fn peers_without_an_aead_cipher_use_aes_ctr() {
+    let sshd = Sshd::start("Ciphers aes256-ctr\nMACs hmac-sha2-256").await;
+    let (_mesh, _nodes, addresses) = two_nodes(&sshd).await;
+    for (cipher, mac) in [
+        ("aes128-ctr", "hmac-sha2-256-etm@openssh.com"),
+        ("aes128-ctr", "hmac-sha2-512"),
+        ("aes256-ctr", "hmac-sha2-512-etm@openssh.com"),
+        ("aes256-ctr", "hmac-sha2-256"),
+        // An AEAD cipher needs no MAC in common.
+        ("aes128-gcm@openssh.com", "hmac-sha1"),
+    ] {
+        let run =
+            ["-c", cipher, "-m", mac, "-o", "RekeyLimit=64K", ANNA, "head -c 200000 /dev/zero"];
+        let output = output(sshd.client("ssh", addresses[0], Some("anna"), &run)).await;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(output.stdout == vec![0; 200_000], "{cipher} {mac}: {errors}");
+    }
+}
+
+#[tokio::test]
 async fn files_arrive_whole_while_keys_are_renewed() {
     let sshd = Sshd::start("RekeyLimit 3M").await;
     let (_mesh, _nodes, addresses) = two_nodes(&sshd).await;
