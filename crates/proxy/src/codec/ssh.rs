@@ -1,6 +1,7 @@
 //! The SSH transport layer (RFC 4253), without I/O.
 
 pub(crate) mod aes_ctr;
+pub(crate) mod extensions;
 pub(crate) mod kex;
 pub(crate) mod key;
 pub(crate) mod packet;

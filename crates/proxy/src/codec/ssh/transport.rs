@@ -11,8 +11,9 @@ use super::packet::{self, Material, Opener, Sealer};
 use super::signature;
 use super::wire::{Fields, Put as _, message, wrong};
 
-/// What this end calls itself.
-const VERSION: &[u8] = b"SSH-2.0-Flocker";
+/// The identification strings as a client and as a server. OpenSSH's client reports a closed output only to a
+/// server whose software version begins with "OpenSSH".
+const VERSIONS: [&[u8]; 2] = [b"SSH-2.0-Flocker", b"SSH-2.0-OpenSSH_compatible Flocker"];
 /// The longest line by which a side says its version (RFC 4253, section 4.2).
 const MAX_VERSION: usize = 255;
 /// The most that a server may say before that.
@@ -71,7 +72,7 @@ impl Transport {
 
     fn new(role: Role, key: Option<SshKey>) -> io::Result<Self> {
         let offer = kex::offer(role)?;
-        let mut out = BytesMut::from(&[VERSION, b"\r\n"].concat()[..]);
+        let mut out = BytesMut::from(&[VERSIONS[role as usize], b"\r\n"].concat()[..]);
         let mut sealer = Sealer::new();
         sealer.seal(&offer, &mut out)?;
         Ok(Self {
@@ -80,7 +81,7 @@ impl Transport {
             opener: Opener::new(),
             sealer,
             phase: Phase::Greeting(offer),
-            versions: [VERSION.to_vec(), VERSION.to_vec()],
+            versions: VERSIONS.map(<[u8]>::to_vec),
             session: None,
             is_strict: false,
             out,
@@ -93,6 +94,11 @@ impl Transport {
     /// What signatures of this session are for, once there are keys.
     pub(crate) fn session(&self) -> &[u8] {
         self.session.as_ref().map_or(&[], |session| session)
+    }
+
+    /// The server's identification string.
+    pub(crate) fn server_version(&self) -> &[u8] {
+        &self.versions[Role::Server as usize]
     }
 
     /// Takes packets as long as they may be between those who know each other.

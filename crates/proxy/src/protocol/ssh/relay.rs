@@ -11,8 +11,9 @@ use tokio::io::{
 
 use super::FAREWELL;
 use super::login::Server;
+use crate::codec::ssh::extensions;
 use crate::codec::ssh::transport::Transport;
-use crate::codec::ssh::wire::{Fields, Reason, disconnect, message, wrong};
+use crate::codec::ssh::wire::{Reason, disconnect, message, wrong};
 use crate::protocol::{Backend, Client, Side};
 use crate::service::activity::{Activity, SSH_GREETING};
 
@@ -26,8 +27,6 @@ const LAST_WORDS: Duration = Duration::from_secs(10);
 const TRANSFER_CHECK: Duration = Duration::from_millis(10);
 /// Room to read into: several of the usual packets.
 const ROOM: usize = 128 * 1024;
-/// A server tells all its keys by it, so that clients may know them later: here they will see the nodes'.
-const TELLS_KEYS: &[u8] = b"hostkeys-00@openssh.com";
 
 /// One side, of which can be read and written at a time.
 struct End<S> {
@@ -79,13 +78,14 @@ where
 {
     near.transport.trust();
     far.transport.trust();
+    let server = far.transport.server_version().to_vec();
     let (mut is_active, quiet) = (true, tokio::time::sleep(idle));
     tokio::pin!(quiet);
     loop {
-        if near.pass(far, None)? {
+        if near.pass(far, |payload| extensions::is_withheld_from(&server, payload))? {
             return far.end().await.map(|()| None);
         }
-        if far.pass(near, Some(TELLS_KEYS))? {
+        if far.pass(near, extensions::lists_host_keys)? {
             return near.end().await.map(|()| None);
         }
         near.read.reserve(ROOM);
@@ -134,12 +134,12 @@ impl<S: AsyncRead + AsyncWrite> End<S> {
         to.load() < MAX_WAITING || self.transport.is_renewing()
     }
 
-    /// Hands on what this side has said, but for requests of this name. Whether it was the last.
-    fn pass<T>(&mut self, to: &mut End<T>, kept: Option<&[u8]>) -> io::Result<bool> {
+    /// Relays this side's messages, except those to drop. Returns whether it has disconnected.
+    fn pass<T>(&mut self, to: &mut End<T>, is_dropped: impl Fn(&[u8]) -> bool) -> io::Result<bool> {
         while self.may_speak(&to.transport) {
             let Some(said) = self.transport.hear(&mut self.read)? else { return Ok(false) };
             match said[0] {
-                message::GLOBAL_REQUEST if Some(Fields(&said[1..]).bytes()?) == kept => {}
+                _ if is_dropped(&said) => {}
                 message::GLOBAL_REQUEST..=message::LAST_OF_CONNECTION => to.transport.say(&said)?,
                 message::DISCONNECT => {
                     to.transport.say_last(&said)?;

@@ -257,6 +257,18 @@ async fn peers_without_an_aead_cipher_use_aes_ctr() {
 }
 
 #[tokio::test]
+async fn a_command_ends_when_its_output_is_closed() {
+    let sshd = Sshd::start("").await;
+    let (_mesh, _nodes, addresses) = two_nodes(&sshd).await;
+    let mut client = sshd.client("ssh", addresses[1], Some("anna"), &[ANNA, "yes"]);
+    let mut client = client.stdout(Stdio::piped()).spawn().expect("starts");
+    let mut line = [0; 2];
+    client.stdout.take().expect("piped").read_exact(&mut line).await.expect("a line");
+    assert_eq!(&line, b"y\n");
+    tokio::time::timeout(PATIENCE, client.wait()).await.expect("it ends").expect("a status");
+}
+
+#[tokio::test]
 async fn files_arrive_whole_while_keys_are_renewed() {
     let sshd = Sshd::start("RekeyLimit 3M").await;
     let (_mesh, _nodes, addresses) = two_nodes(&sshd).await;
@@ -446,7 +458,7 @@ async fn hostile_peers_are_left() {
         [&b"GET / HTTP/1.1\r\n\r\n"[..], b"SSH-2.0-x\r\n", b"SSH-2.0-x\r\n\xff\xff\xff\xff", b""]
     {
         let answer = raw(address, said, PATIENCE).await;
-        assert!(answer.starts_with("SSH-2.0-Flocker\r\n"), "{answer}");
+        assert!(answer.starts_with("SSH-2.0-OpenSSH_compatible Flocker\r\n"), "{answer}");
     }
     eventually("nothing is left of them", || node.proxy.stats(SERVICE).tunnels == 0).await;
 }
