@@ -5,12 +5,13 @@
 //! Each protocol has a module here for the conversation, and one in `codec` for its messages.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use flocker_base::Protocol;
 use hyper::header::HeaderValue;
+use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
@@ -91,6 +92,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Side<S> {
 pub(crate) struct State {
     postgres: postgres::Sessions,
     mysql: mysql::sessions::Sessions,
+    /// TLS for MySQL ports without a certificate, created at its first use.
+    self_signed: OnceLock<Option<Arc<ServerConfig>>>,
     /// How unknown SSH users are refused.
     unknown_users: ssh::UnknownUsers,
 }
@@ -235,18 +238,19 @@ impl<'a> Client<'a> {
             let text = "the client sent data before the response to its TLS request";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
-        self.secure_at_once().await
+        let tls = self.listing.tls.clone();
+        self.secure_at_once(tls).await
     }
 
     /// The same in a protocol that has no answer to the wish: what was read since belongs to TLS.
-    async fn secure_at_once(self) -> io::Result<Self> {
+    async fn secure_at_once(self, tls: Option<Arc<ServerConfig>>) -> io::Result<Self> {
         let Self { shared, state, listing, origin, mut side, shutdown } = self;
-        let (Either::Left(socket), Some(tls)) = (side.io, &listing.tls) else {
+        let (Either::Left(socket), Some(tls)) = (side.io, tls) else {
             let text = "the client requested TLS, which is unavailable or already active";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         };
         let early = side.read.split();
-        let agreed = TlsAcceptor::from(Arc::clone(tls)).accept_with(socket, |session| {
+        let agreed = TlsAcceptor::from(tls).accept_with(socket, |session| {
             let mut early = &early[..];
             // A fault is found again by what comes next.
             while !early.is_empty()

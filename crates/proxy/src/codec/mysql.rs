@@ -181,6 +181,13 @@ impl Greeting {
         common
     }
 
+    /// Whether all these servers offer TLS and default to [`SHA2`], whose first login after a start needs it.
+    /// Other servers' clients may refuse a self-signed certificate, or lack TLS 1.2.
+    pub(crate) fn logins_need_tls(known: &[Arc<Self>]) -> bool {
+        !known.is_empty()
+            && known.iter().all(|one| one.plugin == SHA2 && one.capabilities & TLS != 0)
+    }
+
     /// The packet's content, with a challenge that is asked for nothing.
     pub(crate) fn write(&self, thread: u32, challenge: &[u8; 20]) -> Vec<u8> {
         let [low, middle, high, highest] = self.capabilities.to_le_bytes();
@@ -368,6 +375,16 @@ mod tests {
         // The first thing that is sent must not be the password.
         let clear = Greeting { plugin: "sha256_password".to_owned(), ..(*both[0]).clone() };
         assert_eq!(Greeting::common(&[Arc::new(clear)], true).plugin, NATIVE);
+    }
+
+    #[test]
+    fn logins_need_tls_only_if_every_server_is_mysql_8_with_tls() {
+        let with =
+            |bytes, capabilities| Arc::new(Greeting { capabilities, ..(*heard(bytes)).clone() });
+        assert!(Greeting::logins_need_tls(&[heard(MYSQL), heard(MYSQL)]));
+        for known in [vec![], vec![with(MYSQL, COMMON)], vec![heard(MYSQL), with(MARIADB, TLS)]] {
+            assert!(!Greeting::logins_need_tls(&known), "{known:?}");
+        }
     }
 
     #[test]

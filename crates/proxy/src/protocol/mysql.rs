@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::select_ok;
+use rustls::ServerConfig;
 use rustls::crypto::ring;
 use tokio::time::timeout;
 
 use self::sessions::Session;
 use super::{Backend, Client, names_of, session};
 use crate::codec::mysql::{self, Answer, Greeting, Login, SHA2, framed, packet};
+use crate::routing::certificate;
 use crate::service::Service;
 
 pub(crate) mod inner_tls;
@@ -75,7 +77,7 @@ struct Met {
 
 /// Greets a client, hears whom it wants and brings it to its server.
 pub(super) async fn serve(mut caller: Client<'_>) -> io::Result<()> {
-    let greeting = greeting(&caller).await;
+    let (greeting, tls) = greeting(&caller).await;
     let mut random = [0; 24];
     let filled = ring::default_provider().secure_random.fill(&mut random);
     filled.map_err(|error| io::Error::other(rustls::Error::from(error)))?;
@@ -88,14 +90,14 @@ pub(super) async fn serve(mut caller: Client<'_>) -> io::Result<()> {
     loop {
         let (number, said) = caller.hear(framed).await?;
         match Answer::read(&said[4..], &greeting)? {
-            Answer::Tls => caller = caller.secure_at_once().await?,
+            Answer::Tls => caller = caller.secure_at_once(tls.clone()).await?,
             Answer::Login(login) => return start(caller, &login, number, shown).await,
         }
     }
 }
 
-/// What the servers behind the port have in common, as far as they were heard.
-async fn greeting(caller: &Client<'_>) -> Greeting {
+/// What the servers behind the port have in common, as far as they were heard, and the TLS that is offered.
+async fn greeting(caller: &Client<'_>) -> (Greeting, Option<Arc<ServerConfig>>) {
     let services = caller.listing.services();
     let known =
         || services.iter().filter_map(|one| one.mysql.greeting.load_full()).collect::<Vec<_>>();
@@ -107,10 +109,19 @@ async fn greeting(caller: &Client<'_>) -> Greeting {
     }
     let known = known();
     let mut greeting = Greeting::common(&known, known.len() == services.len());
-    if caller.offers_tls() {
+    let mut tls = caller.listing.tls.clone();
+    if tls.is_none() && Greeting::logins_need_tls(&known) {
+        tls = caller.state.self_signed.get_or_init(self_signed).clone();
+    }
+    if tls.is_some() {
         greeting.capabilities |= mysql::TLS;
     }
-    greeting
+    (greeting, tls)
+}
+
+fn self_signed() -> Option<Arc<ServerConfig>> {
+    let failed = |error| tracing::error!(%error, "cannot create a certificate for MySQL clients");
+    certificate::self_signed().map_err(failed).ok()
 }
 
 /// Hears a server's greeting once, for all clients that wait for it: servers don't like to be left after it.

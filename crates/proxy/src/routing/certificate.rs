@@ -56,6 +56,13 @@ pub(crate) fn for_callers(
     Ok(Some(Arc::new(config)))
 }
 
+/// A TLS configuration with a new self-signed certificate, for clients that encrypt without verifying.
+pub(crate) fn self_signed() -> Result<Arc<ServerConfig>, Box<dyn std::error::Error>> {
+    let made = rcgen::generate_simple_self_signed(["flocker.invalid".to_owned()])?;
+    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+    Ok(Arc::new(server()?.with_single_cert(vec![made.cert.der().clone()], key)?))
+}
+
 fn server() -> Result<ConfigBuilder<ServerConfig, WantsServerCert>, rustls::Error> {
     Ok(ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?

@@ -299,6 +299,27 @@ async fn tls_ends_at_the_node_and_goes_on_to_a_server_that_has_it() {
 }
 
 #[tokio::test]
+async fn a_route_without_a_certificate_offers_tls_for_mysql_8() {
+    let (mesh, tls) = (Mesh::new(), tls());
+    let node = mesh.node(1, config()).await;
+    let backend = raw_backend(&mesh, |_, mut stream| async move {
+        let native = greeting(1, CAPABILITIES | TLS);
+        let start = native.strip_suffix(b"mysql_native_password\0").expect("a plugin");
+        put(&mut stream, 0, &[start, b"caching_sha2_password\0"].concat()).await;
+        take(&mut stream).await;
+    });
+    let backend = backend.await;
+    host(std::slice::from_ref(&node), backend, Protocol::Mysql, &["anna@"], &[]);
+    let (mut stream, _) = greeted(node.open_port(&mesh).await).await;
+    put(&mut stream, 1, &login(CAPABILITIES | TLS, "")[..32]).await;
+    // This client verifies certificates, unlike MySQL's by default.
+    let name = ServerName::try_from(HOST).expect("a name");
+    let error = tls.client.connect(name, stream).await.expect_err("it is self-signed");
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    assert!(matches!(cause, Some(rustls::Error::InvalidCertificate(_))), "{error}");
+}
+
+#[tokio::test]
 async fn a_password_that_was_meant_for_tls_goes_to_no_server_without_it() {
     let (mesh, tls) = (Mesh::new(), tls());
     let node = mesh.node(1, config()).await;

@@ -3,7 +3,7 @@
 use flocker_base::Protocol;
 
 use super::mariadb::{PREPARED, preparing_client};
-use super::{Case, Cluster, Recipe};
+use super::{Case, Cluster, Recipe, Session};
 
 const MYSQL: Recipe = Recipe {
     initialize: r#"
@@ -78,4 +78,18 @@ async fn state_is_carried_or_its_session_ends() {
 #[ignore = "run by scripts/test mysql"]
 async fn prepared_statements_are_carried() {
     Cluster::start(&MYSQL).await.check(&PREPARED, preparing_client).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by scripts/test mysql"]
+async fn a_default_client_logs_in_after_each_start_without_a_certificate() {
+    let mut cluster = Cluster::start(&MYSQL).await;
+    let command =
+        client(cluster.port(4), "app").replace("--ssl-mode=disabled --get-server-public-key", "");
+    let mut first = Session::open(&command);
+    assert_eq!(first.ask("select 1;").await, "1");
+    cluster.move_on(false).await;
+    assert_eq!(first.ask("select 2;").await, "2");
+    cluster.move_on(true).await;
+    assert_eq!(Session::open(&command).ask("select 3;").await, "3");
 }
