@@ -34,6 +34,7 @@ pub mod network;
 mod populate;
 pub mod registry;
 pub mod revive;
+mod selinux;
 mod settings;
 pub(super) mod shim;
 pub(super) mod standby;
@@ -42,6 +43,7 @@ mod user;
 
 pub use mounts::has_empty_part;
 pub use populate::is_used as is_volume_used;
+pub use selinux::uses_selinux;
 pub use shim::{SUBCOMMAND as ATTEND, run as attend};
 
 /// The labels that say whose a container is.

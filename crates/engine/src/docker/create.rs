@@ -16,7 +16,7 @@ use flocker_base::ServiceId;
 use flocker_model::{ContainerSpec, HealthCheck, Link};
 
 use super::shim::Order;
-use super::{label, mounts, network, no_docker, settings, standby, words};
+use super::{label, mounts, network, no_docker, selinux, settings, standby, words};
 use crate::Container;
 use crate::group::Stat;
 use crate::{cgroup, mark};
@@ -53,6 +53,10 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
     let info = async { client.info().await.map_err(|error| no_docker(&order.socket, &error)) };
     let (info, image) = tokio::try_join!(info, image(client, &container.spec.image))?;
     let slices = info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD);
+    let has_selinux = selinux::is_enabled(&info);
+    if has_selinux && order.gate.is_some() && !mounts::of_volume(container).is_empty() {
+        return Err("with SELinux, Docker must mount the volume in order to label it".to_owned());
+    }
     let config = image.config.unwrap_or_default();
     let port = port(&container.spec, &config);
     let mut body = settings::merge(body(order, port, &config, slices), &container.spec.options)?;
@@ -70,6 +74,9 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
             let all = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
             all.extend(binds.iter().map(|it| bind(&it.source, &it.target, it.read_only)));
         }
+    }
+    if has_selinux {
+        selinux::label_mounts(body.host_config.get_or_insert_default());
     }
     let platform = container.spec.options.platform.clone().unwrap_or_default();
     let options = CreateContainerOptions { name: Some(order.name()), platform };

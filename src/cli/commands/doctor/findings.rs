@@ -79,6 +79,10 @@ pub(super) fn of_machine(facts: &Facts) -> Vec<Finding> {
             "install Docker, then: systemctl enable --now docker",
         ),
     });
+    if facts.selinux {
+        let text = "Docker uses SELinux: it labels volumes and secrets at each start, so moves take longer";
+        found.push(ok("selinux", text));
+    }
     found.extend(facts.synchronised.map(|is| match is {
         true => ok("clock", "is synchronised"),
         false => warning("clock", "is not synchronised", "timedatectl set-ntp true"),
@@ -223,6 +227,7 @@ mod tests {
             agent: Ok(name.clone()),
             enabled: Some(true),
             docker: Ok(()),
+            selinux: false,
             synchronised: Some(true),
             mtu: Some((1500, name)),
             ports: [4523, 4524],
@@ -253,6 +258,15 @@ mod tests {
                 of_machine(&facts).into_iter().filter_map(|it| it.fix).collect();
             assert_eq!(fixes.len(), usize::from(wanted.is_some()), "{facts:?}");
             assert!(wanted.is_none_or(|part| fixes[0].contains(part)), "{fixes:?}");
+        }
+    }
+
+    #[test]
+    fn selinux_is_mentioned_where_docker_uses_it() {
+        for selinux in [false, true] {
+            let found = of_machine(&Facts { selinux, ..healthy() });
+            let level = found.iter().find(|it| it.check == "selinux").map(|it| it.level);
+            assert_eq!(level, selinux.then_some(Level::Ok));
         }
     }
 

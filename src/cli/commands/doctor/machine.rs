@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use crate::api::{ApiError, Status};
 use crate::cli::config_file;
+use crate::engine::docker::uses_selinux;
 
 /// Time for Docker, or for a program of the system, to answer.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,6 +27,8 @@ pub(super) struct Facts {
     /// Whether systemd starts the agent at boot.
     pub(super) enabled: Option<bool>,
     pub(super) docker: Result<(), String>,
+    /// Whether Docker confines containers with SELinux.
+    pub(super) selinux: bool,
     pub(super) synchronised: Option<bool>,
     /// The smallest MTU of a route to a peer, and that peer.
     pub(super) mtu: Option<(u32, Name)>,
@@ -39,18 +42,21 @@ pub(super) async fn inspect(status: &Result<Status, ApiError>) -> Facts {
     let nodes = status.as_ref().map_or(&[][..], |status| &status.nodes);
     let own = nodes.iter().find(|node| node.is_self);
     let peers = nodes.iter().filter(|node| !node.is_self);
-    let (enabled, synchronised, ufw, firewalld, docker) = tokio::join!(
+    let socket = config_file::docker_socket();
+    let (enabled, synchronised, ufw, firewalld, docker, selinux) = tokio::join!(
         output(&["systemctl", "is-enabled", "flocker"]),
         output(&["timedatectl", "show", "--value", "--property", "NTPSynchronized"]),
         output(&["ufw", "status"]),
         output(&["firewall-cmd", "--list-all"]),
-        timeout(TIMEOUT, ping_docker()),
+        timeout(TIMEOUT, ping_docker(&socket)),
+        Box::pin(timeout(TIMEOUT, uses_selinux(&socket))),
     );
     let has_systemd = Path::new("/run/systemd/system").is_dir();
     Facts {
         agent: status.as_ref().map(|status| status.viewed_from.clone()).map_err(Clone::clone),
         enabled: enabled.filter(|_| has_systemd).map(|state| state == "enabled"),
         docker: docker.unwrap_or_else(|_elapsed| Err("Docker is not responding".to_owned())),
+        selinux: selinux.unwrap_or(false),
         synchronised: synchronised.map(|answer| answer == "yes"),
         mtu: peers.filter_map(|peer| Some((mtu_to(peer.data?)?, peer.name.clone()))).min(),
         ports: own
@@ -70,10 +76,9 @@ async fn output(words: &[&str]) -> Option<String> {
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned()).filter(|it| !it.is_empty())
 }
 
-async fn ping_docker() -> Result<(), String> {
-    let path = config_file::docker_socket();
+async fn ping_docker(path: &Path) -> Result<(), String> {
     let ping = async {
-        let mut stream = UnixStream::connect(&path).await?;
+        let mut stream = UnixStream::connect(path).await?;
         stream.write_all(b"GET /_ping HTTP/1.0\r\n\r\n").await?;
         let mut head = [0; 12];
         stream.read_exact(&mut head).await.map(|_| head.ends_with(b" 200"))
