@@ -21,6 +21,8 @@ pub(crate) mod balancer;
 pub(crate) mod continuity;
 pub(crate) mod gate;
 pub(crate) mod mysql_greeting;
+pub(crate) mod pattern;
+pub(crate) mod requests;
 pub(crate) mod sessions;
 pub(crate) mod settle;
 pub(crate) mod stats;

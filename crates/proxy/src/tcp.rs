@@ -9,13 +9,14 @@ use hyper::Request;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::codec::http_headers::{self, HISTORY, Origin, PORT, Wants};
+use crate::codec::http_headers::{self, HISTORY, Origin, POLL, PORT, Wants};
 use crate::codec::proxy_protocol;
 use crate::context::Shared;
 use crate::http::error_response::ErrorResponse;
 use crate::http::exchange::Exchange;
 use crate::http::session::Session;
 use crate::service::Service;
+use crate::service::pattern::Pattern;
 use crate::tunnel::{self, Tunnel};
 use crate::upstream::request_body::RequestBody;
 
@@ -40,7 +41,7 @@ pub(crate) async fn carry(
     port: Option<u16>,
     shutdown: &CancellationToken,
 ) {
-    let target = Target { port, early: early.len() as u64, is_resumable: false };
+    let target = Target { port, early: early.len() as u64, is_resumable: false, poll: None };
     let reached = reach(Arc::clone(&shared), &service, origin, &client, target, shutdown).await;
     // There is no word for a refusal that every protocol knows: the connection is closed.
     if let Some(Ok(tunnel)) = reached {
@@ -57,6 +58,8 @@ pub(crate) struct Target {
     pub(crate) early: u64,
     /// Whether the caller handles drains itself if the tunnel is [`tunnel::Kind::Resumable`].
     pub(crate) is_resumable: bool,
+    /// The connection is for an HTTP request with this pattern, and waits while a move holds those.
+    pub(crate) poll: Option<Pattern>,
 }
 
 /// Makes the way to a service's instance for a client's connection. Nothing if the client went away, or the proxy
@@ -66,7 +69,7 @@ pub(crate) async fn reach(
     service: &Arc<Service>,
     origin: Origin,
     client: &TcpStream,
-    Target { port, early, is_resumable }: Target,
+    Target { port, early, is_resumable, poll }: Target,
     shutdown: &CancellationToken,
 ) -> Option<Result<Tunnel, ErrorResponse>> {
     service.count_request();
@@ -79,6 +82,9 @@ pub(crate) async fn reach(
     }
     if is_resumable && shared.continuity.is_enabled(service.id) {
         request.headers_mut().insert(HISTORY, 0.into());
+    }
+    if let Some(Pattern(pattern)) = poll {
+        request.headers_mut().insert(POLL, pattern.into());
     }
     let weight = WEIGHT_BYTES + early;
     let exchange = Exchange::new(&session, Arc::clone(service), Wants::Plain, weight, Vec::new());

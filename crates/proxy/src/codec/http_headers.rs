@@ -25,6 +25,9 @@ pub(crate) const PORT: HeaderName = HeaderName::from_static("flocker-port");
 /// On a request for a plain connection: the sender can resume sessions. On the response: the id of the volume's
 /// history, and the connection is [`crate::io::framed::Framed`].
 pub(crate) const HISTORY: HeaderName = HeaderName::from_static("flocker-history");
+/// On a request for a plain connection: the pattern of the HTTP request that it is for. On the response: the filter of
+/// the patterns that a move holds. See [`crate::service::pattern`].
+pub(crate) const POLL: HeaderName = HeaderName::from_static("flocker-poll");
 /// On a response: nothing of the request was acted on.
 pub(crate) const REFUSED: HeaderName = HeaderName::from_static("flocker-refused");
 

@@ -9,10 +9,12 @@ use bytes::Bytes;
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Epoch, StoreId};
 use hyper::body::{Body, Incoming};
-use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, EXPECT, HeaderValue, UPGRADE};
+use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, EXPECT, HeaderName, HeaderValue, UPGRADE};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, Uri, Version};
 
-use crate::codec::http_headers::{self, HISTORY, HOPS, INSTANCE, PORT, REFUSED, SERVICE, Wants};
+use crate::codec::http_headers::{
+    self, HISTORY, HOPS, INSTANCE, POLL, PORT, REFUSED, SERVICE, Wants,
+};
 use crate::http::error_response::ErrorResponse;
 use crate::http::event_stream::is_event_stream;
 use crate::http::response_body::ResponseBody;
@@ -20,9 +22,10 @@ use crate::http::session::Session;
 use crate::io::deadlines::Phase;
 use crate::routing::table::Place;
 use crate::service::Service;
-use crate::service::activity::request_line;
 use crate::service::gate::Pass;
 use crate::service::gate::core::Refusal;
+use crate::service::pattern::{Pattern, PatternFilter};
+use crate::service::requests::RequestLine;
 use crate::tunnel::resumable::{self, Resumable};
 use crate::tunnel::{Kind, Tunnel};
 use crate::upstream::connection::{Sent, Upstream, UpstreamIo};
@@ -96,10 +99,11 @@ impl<'a> Exchange<'a> {
             return Err(self.disagreement());
         }
         self.client = http_headers::client_of(request.headers(), &self.session.origin);
-        let line = (self.wants != Wants::Plain).then(|| {
-            request_line(request.method().as_str().as_bytes(), request.uri().path().as_bytes())
+        let held = self.service.activities.held(|| match self.wants {
+            Wants::Plain => number(request.headers(), POLL).map(Pattern),
+            _ => Some(Pattern::of(line_of(&request).as_bytes())),
         });
-        if let Some(released) = line.as_ref().and_then(|line| self.service.activities.held(line)) {
+        if let Some(released) = held {
             released.cancelled().await;
         }
         let mut pass =
@@ -107,8 +111,9 @@ impl<'a> Exchange<'a> {
         let (mut tried, is_get) = (Vec::new(), request.method() == Method::GET);
         loop {
             if pass.turn(from_peer, &tried) {
-                pass.work =
-                    line.clone().map(|line| self.service.activities.request(self.client, line));
+                pass.work = (self.wants != Wants::Plain).then(|| {
+                    self.service.activities.requests.enter(self.client, line_of(&request))
+                });
                 let (back, spent) = match self.attempt(request, pass).await? {
                     Attempt::Done(mut response) => {
                         if is_get && has_events(response.headers()) {
@@ -257,6 +262,7 @@ impl<'a> Exchange<'a> {
             return Kind::Resumable(Resumable::local(history));
         }
         response.insert(HISTORY, history.into());
+        response.insert(POLL, self.service.activities.held_filter().0.into());
         Kind::ForPeer(Arc::clone(&self.service.sessions))
     }
 
@@ -401,7 +407,7 @@ impl<'a> Exchange<'a> {
         }
         http_headers::prepare_response(response.headers_mut(), true);
         let instance = response.headers().get(INSTANCE).cloned();
-        let history = response.headers().get(HISTORY).and_then(|id| id.to_str().ok()?.parse().ok());
+        let history = number(response.headers(), HISTORY);
         let upgrade = response.headers().get(UPGRADE).map_or(&[][..], HeaderValue::as_bytes);
         let kind = match history {
             Some(history) if self.wants == Wants::Plain && !self.session.origin.is_peer() => {
@@ -411,6 +417,12 @@ impl<'a> Exchange<'a> {
             _ => Kind::Plain,
         };
         self.carry(io, early, pass, instance, kind);
+        if let Some(tunnel @ Tunnel { kind: Kind::Resumable(_), .. }) =
+            &*locked(&self.session.tunnel)
+            && let Some(filter) = number(response.headers(), POLL)
+        {
+            tunnel.slot.activity.set_held_filter(PatternFilter(filter));
+        }
         let (mut head, _) = response.into_parts();
         head.extensions.clear();
         Ok(Attempt::Done(Response::from_parts(head, ResponseBody::Full(None))))
@@ -449,6 +461,14 @@ impl<'a> Exchange<'a> {
     fn refused(&self, why: Refusal) -> ErrorResponse {
         ErrorResponse::refused(&self.service.label(), &self.session.shared.config, why)
     }
+}
+
+fn line_of(request: &Request<RequestBody>) -> RequestLine {
+    RequestLine::new(request.method().as_str().as_bytes(), request.uri().path().as_bytes())
+}
+
+fn number(headers: &HeaderMap, name: HeaderName) -> Option<u64> {
+    headers.get(name)?.to_str().ok()?.parse().ok()
 }
 
 /// Whether a response is an event stream in which the events can be seen.

@@ -34,8 +34,9 @@ use crate::io::deadlines::Phase;
 use crate::io::stream::Wire;
 use crate::routing::table::Place;
 use crate::service::Service;
-use crate::service::activity::request_line;
 use crate::service::gate::{Entry, Pass};
+use crate::service::pattern::Pattern;
+use crate::service::requests::RequestLine;
 use crate::upstream::pool::{Bare, Route};
 
 /// What is read at once.
@@ -199,10 +200,12 @@ impl<S: Wire> Line<'_, S> {
         now: BootTime,
     ) -> Result<Sent, Trouble> {
         let (session, from_peer) = (self.session, self.session.origin.is_peer());
-        let mut words = asked.lines.split(|byte| *byte == b' ');
-        let line = request_line(words.next().unwrap_or_default(), words.next().unwrap_or_default());
+        let line = || {
+            let mut words = asked.lines.split(|byte| *byte == b' ');
+            RequestLine::new(words.next().unwrap_or_default(), words.next().unwrap_or_default())
+        };
         if from_peer && service.is_shared() && !service.gate.serves_here()
-            || service.activities.held(&line).is_some()
+            || service.activities.held(|| Some(Pattern::of(line().as_bytes()))).is_some()
         {
             return Err(Trouble::Unsent(None));
         }
@@ -211,7 +214,7 @@ impl<S: Wire> Line<'_, S> {
             let mut lines = asked.lines.rsplit(|byte| *byte == b'\n');
             lines.find_map(|line| line.strip_prefix(b"x-forwarded-for:"))
         });
-        pass.work = Some(service.activities.request(client, line));
+        pass.work = Some(service.activities.requests.enter(client, line()));
         let unsent = Trouble::Unsent(pass.since());
         if !pass.turn(from_peer, &[]) {
             return Err(unsent);

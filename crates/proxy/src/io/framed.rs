@@ -1,7 +1,7 @@
 //! A byte stream between two nodes that also carries one signal in each direction. Each frame is a
 //! big-endian `u16` length and that many bytes. Length 0 is a half-close, and `0xffff` the signal.
 //! `0xfeNN` says that the connection's status is now the byte `NN`, and `0xfdNN` that `NN` bytes follow which
-//! describe its work.
+//! describe its work. From the service's node, those bytes are the filter of the long polls that a move holds.
 
 use std::io;
 use std::pin::Pin;
@@ -44,6 +44,9 @@ pub(crate) trait Status: std::fmt::Debug + Send + Sync {
     /// A description that travels with each change.
     fn load_detail(&self) -> Vec<u8>;
     fn store_detail(&self, detail: &[u8]);
+    /// A value that travels the other way. It is 0 at first.
+    fn load_filter(&self) -> u64;
+    fn store_filter(&self, filter: u64);
 }
 
 /// Which way the status travels.
@@ -51,7 +54,8 @@ pub(crate) trait Status: std::fmt::Debug + Send + Sync {
 pub(crate) enum Report {
     /// A flush sends it if it differs from the one that was sent last.
     Send(Arc<dyn Status>, u8),
-    Receive(Arc<dyn Status>),
+    /// A flush sends the filter if it differs from the one that was sent last.
+    Receive(Arc<dyn Status>, u64),
 }
 
 impl<S> Framed<S> {
@@ -116,8 +120,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for Framed<S> {
             }
             if let (0, [DETAIL, length, rest @ ..]) = (this.left, &this.incoming[..]) {
                 if let Some(detail) = rest.get(..usize::from(*length)) {
-                    if let Report::Receive(status) = &this.report {
-                        status.store_detail(detail);
+                    match (&this.report, detail.try_into().map(u64::from_be_bytes)) {
+                        (Report::Receive(status, _), _) => status.store_detail(detail),
+                        (Report::Send(status, _), Ok(filter)) => status.store_filter(filter),
+                        (Report::Send(..), Err(_)) => {}
                     }
                     this.incoming.advance(2 + detail.len());
                     continue;
@@ -127,7 +133,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Framed<S> {
                     END => this.has_read_end = true,
                     SIGNAL => this.received.cancel(),
                     word => match (word.to_be_bytes(), &this.report) {
-                        ([STATUS, byte], Report::Receive(status)) => status.store(byte),
+                        ([STATUS, byte], Report::Receive(status, _)) => status.store(byte),
                         ([STATUS, _], Report::Send(..)) => {}
                         _ => this.left = word.into(),
                     },
@@ -175,6 +181,14 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Framed<S> {
             }
             this.outgoing.put_slice(&[STATUS, *sent]);
         }
+        if let Report::Receive(status, sent) = &mut this.report
+            && !this.has_sent_end
+            && status.load_filter() != *sent
+        {
+            *sent = status.load_filter();
+            this.outgoing.put_slice(&[DETAIL, 8]);
+            this.outgoing.put_u64(*sent);
+        }
         ready!(this.poll_send(cx))?;
         Pin::new(&mut this.io).poll_flush(cx)
     }
@@ -205,12 +219,16 @@ pub(crate) fn read_any(bytes: &[u8]) {
             Vec::new()
         }
         fn store_detail(&self, _: &[u8]) {}
+        fn load_filter(&self) -> u64 {
+            0
+        }
+        fn store_filter(&self, _: u64) {}
     }
 
     let read = |at: usize| {
         let (signal, mut all) = (CancellationToken::new(), Vec::new());
         let (early, rest) = bytes.split_at(at);
-        let report = Report::Receive(Arc::new(Ignored));
+        let report = Report::Receive(Arc::new(Ignored), 0);
         let mut framed = Framed::new(rest, early, signal.clone(), CancellationToken::new(), report);
         let read = tokio::task::coop::unconstrained(framed.read_to_end(&mut all)).now_or_never();
         assert!(matches!(read, Some(Ok(length)) if length <= bytes.len()));

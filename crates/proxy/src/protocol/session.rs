@@ -24,6 +24,7 @@ use crate::codec::http_headers::Origin;
 use crate::context::Shared;
 use crate::http::error_response::ErrorResponse;
 use crate::service::activity::{ConnectionKind, ConnectionStatus, Obstacle};
+use crate::service::pattern::Pattern;
 use crate::service::{LOGIN, Service};
 use crate::tcp;
 use crate::tunnel::drain::tracker::is_mysql_greeting;
@@ -95,6 +96,11 @@ trait Resume: Send {
     /// Whether a connection is all that there is to restore. It is then made only for the next request.
     fn is_stateless(&self) -> bool {
         false
+    }
+
+    /// The pattern of the request that waits, if it may be a long poll that a move holds.
+    fn poll(&self) -> Option<Pattern> {
+        None
     }
 
     /// Reads the idle session's state from its server and logs out. An error says why it cannot be carried.
@@ -180,8 +186,16 @@ const fn history_of(server: &Backend) -> Option<u64> {
 impl Connection<'_> {
     /// Connects to the service, waiting at its gate if need be.
     async fn dial(&mut self) -> io::Result<Result<Backend, ErrorResponse>> {
+        self.dial_for(None).await
+    }
+
+    /// The same, but it first waits while a move holds long polls with this pattern.
+    async fn dial_for(
+        &mut self,
+        poll: Option<Pattern>,
+    ) -> io::Result<Result<Backend, ErrorResponse>> {
         let (shared, origin) = (Arc::clone(&self.shared), self.origin.clone());
-        let target = tcp::Target { port: self.port, early: 0, is_resumable: true };
+        let target = tcp::Target { port: self.port, early: 0, is_resumable: true, poll };
         let client = socket_of(&self.client.io);
         let reached = tcp::reach(shared, &self.service, origin, client, target, self.shutdown);
         let mut server = match reached.await.ok_or(io::ErrorKind::ConnectionAborted)? {
@@ -218,7 +232,8 @@ impl Connection<'_> {
             && history_of(&server).is_some()
             && http::is_request(from_client)
         {
-            Box::pin(self.run(server, &mut http::Http::default(), Instant::now())).await;
+            let mut session = http::Http::new(&server);
+            Box::pin(self.run(server, &mut session, Instant::now())).await;
         } else {
             self.tunnel(server).await;
         }
@@ -289,6 +304,10 @@ impl Connection<'_> {
                     return self.tunnel(server).await;
                 }
                 Event::End(reason) => Err(obstacle(reason)),
+                Event::AwaitServer if session.poll().is_some() => {
+                    drop(server);
+                    Box::pin(self.resume(session, None)).await
+                }
                 Event::AwaitServer => self.await_server(server, session).await,
                 Event::Idle => Box::pin(self.carry(server, session)).await,
             };
@@ -350,10 +369,19 @@ impl Connection<'_> {
                 () = self.shutdown.cancelled() => return Err(obstacle("this node is shutting down")),
             }
         }
+        self.resume(session, Some(history)).await
+    }
+
+    /// Connects a session to the service again. One with state needs a server with the same `history`.
+    async fn resume(
+        &mut self,
+        session: &mut dyn Resume,
+        history: Option<u64>,
+    ) -> io::Result<Backend> {
         let mut first_attempt = None;
         loop {
-            match self.dial().await? {
-                Ok(server) if history_of(&server) != Some(history) && !session.is_stateless() => {
+            match self.dial_for(session.poll()).await? {
+                Ok(server) if history_of(&server) != history && !session.is_stateless() => {
                     return Err(obstacle("the volume has failed over"));
                 }
                 Ok(server) => {

@@ -3,22 +3,23 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use flocker_base::sync::locked;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::pattern::{Pattern, PatternFilter};
+use super::requests::{self, MAX_DETAIL_BYTES, Requests};
 use super::settle::HeldPolls;
 use super::transfer::Meter;
 use crate::io::framed;
 
 /// How an SSH server begins.
 pub(crate) const SSH_GREETING: &[u8] = b"SSH-2.0-";
-/// So much of a request line or a user name is kept.
-const MAX_DETAIL_BYTES: usize = 120;
 
 /// The protocol that was recognized on a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -109,19 +110,21 @@ pub struct Work {
 /// The requests and open connections of one service.
 #[derive(Debug, Default)]
 pub(crate) struct Activities {
+    pub(crate) requests: Requests,
     /// Those that have ended are removed when it is full.
-    all: Mutex<Vec<Weak<Activity>>>,
+    connections: Mutex<Vec<Weak<Activity>>>,
     pub(super) held_polls: ArcSwapOption<HeldPolls>,
 }
 
-/// One of them.
+/// One connection.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     client: Option<IpAddr>,
-    /// A request on a route, as opposed to a connection.
-    is_request: bool,
     status: AtomicU8,
     state: Mutex<State>,
+    /// The [`PatternFilter`] of the requests that must not be sent on this connection, because a move may hold them.
+    held_filter: AtomicU64,
+    pub(crate) filter_changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -131,15 +134,20 @@ struct State {
     meter: Meter,
 }
 
-/// The work that an activity was doing at some moment.
+/// The work of a request or a connection at some moment.
 #[derive(Debug)]
 pub(super) struct InProgress {
-    activity: Weak<Activity>,
+    source: Source,
     kind: ConnectionKind,
     client: Option<IpAddr>,
-    pub(super) is_request: bool,
-    pub(super) detail: Vec<u8>,
+    detail: Vec<u8>,
     pub(super) since: Instant,
+}
+
+#[derive(Debug)]
+enum Source {
+    Route(requests::Slot),
+    Connection(Weak<Activity>),
 }
 
 /// Bytes on their way through a connection, until this is dropped.
@@ -150,34 +158,12 @@ pub(crate) struct Piece<'a> {
     read_at: Instant,
 }
 
-/// The method and the path, by which a request is listed and a long poll is recognized. A query may hold secrets.
-pub(crate) fn request_line(method: &[u8], target: &[u8]) -> Vec<u8> {
-    let path = target.split(|byte| *byte == b'?').next().unwrap_or_default();
-    let mut line = [shortened(method), b" ", shortened(path)].concat();
-    line.truncate(MAX_DETAIL_BYTES);
-    line
-}
-
-fn shortened(text: &[u8]) -> &[u8] {
-    &text[..text.len().min(MAX_DETAIL_BYTES)]
-}
-
 impl Activities {
     pub(crate) fn connection(&self, client: Option<IpAddr>) -> Arc<Activity> {
-        self.add(Activity { client, ..Activity::default() })
-    }
-
-    /// A request with this [`request_line`] is in progress until the result is dropped.
-    pub(crate) fn request(&self, client: Option<IpAddr>, line: Vec<u8>) -> Arc<Activity> {
-        let state = State { detail: line, busy_since: Some(Instant::now()), ..State::default() };
-        let status = ConnectionStatus { kind: ConnectionKind::Http, obstacle: None, is_busy: true };
-        let (status, state) = (status.to_byte().into(), state.into());
-        self.add(Activity { client, is_request: true, status, state })
-    }
-
-    fn add(&self, activity: Activity) -> Arc<Activity> {
-        let activity = Arc::new(activity);
-        let mut all = locked(&self.all);
+        let activity = Arc::new(Activity { client, ..Activity::default() });
+        let mut all = locked(&self.connections);
+        // Under the lock, so that a hold that begins now either is seen here or finds the connection.
+        activity.held_filter.store(self.held_filter().0, Relaxed);
         if all.len() == all.capacity() {
             all.retain(|it| it.strong_count() > 0);
             let room = all.len() * 2 + 8;
@@ -189,14 +175,14 @@ impl Activities {
         activity
     }
 
-    fn live(&self) -> Vec<Arc<Activity>> {
-        locked(&self.all).iter().filter_map(Weak::upgrade).collect()
+    pub(super) fn live(&self) -> Vec<Arc<Activity>> {
+        locked(&self.connections).iter().filter_map(Weak::upgrade).collect()
     }
 
     /// How many connections have each status.
     pub(crate) fn census(&self) -> Vec<(ConnectionStatus, usize)> {
         let mut counts = BTreeMap::new();
-        for activity in self.live().iter().filter(|it| !it.is_request) {
+        for activity in self.live() {
             let mut status = activity.status();
             status.is_busy |= activity.is_transfer();
             *counts.entry(status).or_default() += 1;
@@ -209,17 +195,18 @@ impl Activities {
         let now = Instant::now();
         let of = |it: &Arc<Activity>| {
             let (since, kind) = (it.busy_since(now)?, it.status().kind);
-            let (activity, detail) = (Arc::downgrade(it), locked(&it.state).detail.clone());
-            Some(InProgress {
-                activity,
-                kind,
-                client: it.client,
-                is_request: it.is_request,
-                detail,
-                since,
-            })
+            let source = Source::Connection(Arc::downgrade(it));
+            let detail = locked(&it.state).detail.clone();
+            Some(InProgress { source, kind, client: it.client, detail, since })
         };
         let mut work: Vec<_> = self.live().iter().filter_map(of).collect();
+        work.extend(self.requests.all().into_iter().map(|(slot, entry)| InProgress {
+            source: Source::Route(slot),
+            kind: ConnectionKind::Http,
+            client: entry.client,
+            detail: entry.line.as_bytes().to_vec(),
+            since: entry.since,
+        }));
         work.sort_by_key(|it| it.since);
         work
     }
@@ -231,7 +218,20 @@ impl Activities {
 
 impl InProgress {
     pub(super) fn is_over(&self, now: Instant) -> bool {
-        self.activity.upgrade().and_then(|it| it.busy_since(now)) != Some(self.since)
+        let since = match &self.source {
+            Source::Route(slot) => slot.since(),
+            Source::Connection(activity) => activity.upgrade().and_then(|it| it.busy_since(now)),
+        };
+        since != Some(self.since)
+    }
+
+    pub(super) const fn is_on_route(&self) -> bool {
+        matches!(self.source, Source::Route(_))
+    }
+
+    /// `None` unless it is an HTTP request.
+    pub(super) fn pattern(&self) -> Option<Pattern> {
+        (self.kind == ConnectionKind::Http).then(|| Pattern::of(&self.detail))
     }
 
     pub(super) fn describe(&self, now: Instant) -> Work {
@@ -254,7 +254,16 @@ impl Activity {
 
     /// Says what [`Work::detail`] is to show.
     pub(crate) fn describe(&self, detail: &[u8]) {
-        shortened(detail).clone_into(&mut locked(&self.state).detail);
+        detail[..detail.len().min(MAX_DETAIL_BYTES)].clone_into(&mut locked(&self.state).detail);
+    }
+
+    pub(crate) fn held_filter(&self) -> PatternFilter {
+        PatternFilter(self.held_filter.load(Relaxed))
+    }
+
+    pub(crate) fn set_held_filter(&self, filter: PatternFilter) {
+        self.held_filter.store(filter.0, Relaxed);
+        self.filter_changed.notify_one();
     }
 
     /// Only a connection whose protocol is not followed is judged by its traffic.
@@ -307,11 +316,20 @@ impl framed::Status for Activity {
     fn store_detail(&self, detail: &[u8]) {
         self.describe(detail);
     }
+
+    fn load_filter(&self) -> u64 {
+        self.held_filter().0
+    }
+
+    fn store_filter(&self, filter: u64) {
+        self.set_held_filter(PatternFilter(filter));
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::requests::RequestLine;
 
     #[test]
     fn every_status_survives_the_wire_and_is_counted_while_it_lasts() {
@@ -333,10 +351,12 @@ mod tests {
     fn work_is_listed_as_short_plain_text_and_then_forgotten() {
         let all = Activities::default();
         let _requests = [&b"/a\x1b[2J\"\xff?token=secret"[..], &[b'/'; 999]]
-            .map(|target| all.request(None, request_line(b"GET", target)));
-        (0..1000).for_each(|_| drop(all.request(None, Vec::new())));
+            .map(|target| all.requests.enter(None, RequestLine::new(b"GET", target)));
+        for _ in 0..1000 {
+            drop((all.requests.enter(None, RequestLine::default()), all.connection(None)));
+        }
         let details: Vec<_> = all.work().into_iter().map(|it| it.detail).collect();
         assert_eq!(details, [r#"GET /a\x1b[2J\"\xff"#, &format!("GET {}", "/".repeat(116))]);
-        assert!(locked(&all.all).len() < 20);
+        assert!(locked(&all.connections).len() < 20);
     }
 }

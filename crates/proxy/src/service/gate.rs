@@ -15,8 +15,8 @@ use tokio::sync::oneshot;
 
 use self::core::{Command, Event, GateCore, Limits, Refusal, Ticket, Version, Waiter};
 use crate::routing::table::{Place, is_lost};
-use crate::service::activity::Activity;
 use crate::service::balancer::Balancer;
+use crate::service::requests::RequestGuard;
 use crate::upstream::pool::{Route, UnderWay};
 
 /// The right to send one request to one place. It counts as in flight until dropped.
@@ -31,7 +31,7 @@ pub(crate) struct Pass {
     ended: bool,
     is_answered: bool,
     /// None for an endless stream, which a move does not wait for.
-    pub(crate) work: Option<Arc<Activity>>,
+    pub(crate) work: Option<RequestGuard>,
 }
 
 /// Places to try again once in a while, until one answers.

@@ -63,7 +63,7 @@ where
 {
     let Tunnel { io, slot, route, kind: Kind::ForPeer(sessions), .. } = tunnel else { return };
     let (suspended, draining) = (CancellationToken::new(), CancellationToken::new());
-    let report = Report::Receive(Arc::<Activity>::clone(&slot.activity));
+    let report = Report::Receive(Arc::<Activity>::clone(&slot.activity), 0);
     let peer = Mutex::new(Framed::new(peer, &[], suspended.clone(), draining.clone(), report));
     let (mut from_service, mut to_service) = tokio::io::split(io);
     let there = async {
@@ -81,7 +81,8 @@ where
     let back = async {
         let mut buffer = vec![0; BUFFER_BYTES];
         let mut asked = LazyPoll::new(Box::pin(slot.asked.cancelled()));
-        let mut is_first = true;
+        let next_change = || LazyPoll::new(Box::pin(slot.activity.filter_changed.notified()));
+        let (mut filter_changed, mut is_first) = (next_change(), true);
         loop {
             let read = tokio::select! {
                 biased;
@@ -89,12 +90,16 @@ where
                     draining.cancel();
                     0
                 }
+                () = &mut filter_changed => {
+                    filter_changed = next_change();
+                    0
+                }
                 read = from_service.read(&mut buffer) => match read? {
                     0 => return poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_shutdown(cx)).await,
                     read => read,
                 }
             };
-            if std::mem::take(&mut is_first) {
+            if read > 0 && std::mem::take(&mut is_first) {
                 slot.activity.note_greeting(&buffer[..read]);
             }
             let _piece = (read > 0).then(|| slot.activity.piece(false, read));

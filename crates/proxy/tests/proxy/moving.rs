@@ -200,6 +200,67 @@ async fn overlapping_long_polls_are_held_while_other_requests_are_served() {
     assert_eq!((answered, polls.load(SeqCst), new.count()), (5, 3, 2), "each is sent once");
 }
 
+#[tokio::test]
+async fn long_polls_outside_a_route_are_held_on_old_and_new_connections() {
+    let mesh = Mesh::new();
+    let (end, polls) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
+    let (ending, counted) = (Arc::clone(&end), Arc::clone(&polls));
+    let address = raw_backend(&mesh, move |_, mut stream| {
+        let (end, polls) = (Arc::clone(&ending), Arc::clone(&counted));
+        async move {
+            while let Some(target) = read_head(&mut stream).await.strip_prefix("GET ") {
+                if target.starts_with("/poll") {
+                    polls.fetch_add(1, SeqCst);
+                    end.acquire().await.expect("open").forget();
+                }
+                let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nold";
+                stream.write_all(answer).await.expect("write");
+            }
+        }
+    });
+    let nodes = [mesh.node(1, config()).await, mesh.node(2, config()).await];
+    nodes[0].route(Place::Local { address: address.await, epoch: crate::harness::epoch(1) });
+    nodes[1].remote(nodes[0].id);
+    let (proxy, mut ports, mut clients) = (&nodes[0].proxy, Vec::new(), Vec::new());
+    for node in &nodes {
+        node.proxy.set_session_policy(Arc::new(crate::sessions::Policy));
+        let port = node.open_port(&mesh).await;
+        let mut client = Client::connect(port).await;
+        assert_eq!(client.get("/").await.text, "old");
+        ports.push(port);
+        clients.push(client);
+    }
+    let mut first = Client::connect(ports[1]).await;
+    let wait = async {
+        eventually("it polls", || proxy.work(SERVICE).iter().any(|it| it.detail == "GET /poll/1"))
+            .await;
+        skip(Duration::from_secs(6)).await;
+        let mut wait = Box::pin(proxy.await_long_requests(SERVICE, Duration::from_secs(60)));
+        assert!((&mut wait).now_or_never().is_none());
+        end.add_permits(1);
+        wait.await.expect("it ends")
+    };
+    let settled = tokio::join!(first.get("/poll/1"), wait).1;
+    clients.push(first);
+    for port in ports {
+        clients.push(Client::connect(port).await);
+    }
+    for client in &mut clients[..3] {
+        assert_eq!(client.get("/").await.text, "old", "other requests are served");
+    }
+    let mut polling = JoinSet::new();
+    for (number, mut client) in clients.into_iter().enumerate() {
+        polling.spawn(async move { client.get(&format!("/poll/{}", number + 2)).await.status });
+    }
+    eventually("all five have connected twice", || proxy.stats(SERVICE).requests == 10).await;
+    let new = Backend::start(&mesh, Duration::ZERO).await;
+    nodes[1].local(&new, 2);
+    nodes[0].remote(nodes[1].id);
+    drop(settled);
+    assert_eq!(polling.join_all().await, [StatusCode::OK; 5]);
+    assert_eq!((polls.load(SeqCst), new.count()), (1, 5), "each is sent once");
+}
+
 /// Moves the timers of a single-threaded runtime forward.
 async fn skip(span: Duration) {
     tokio::time::pause();

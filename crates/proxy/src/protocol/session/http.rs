@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,7 +14,9 @@ use super::Resume;
 use super::relay::{Follower, Phase, Step};
 use crate::http::event_stream::{Events, is_event_stream};
 use crate::protocol::Backend;
-use crate::service::activity::{ConnectionKind, request_line};
+use crate::service::activity::{Activity, ConnectionKind};
+use crate::service::pattern::Pattern;
+use crate::service::requests::RequestLine;
 
 const MAX_HEAD_BYTES: usize = 64 * 1024;
 const MAX_HEADERS: usize = 100;
@@ -50,7 +53,13 @@ pub(super) struct Http {
     is_draining: bool,
     is_websocket: bool,
     /// The method and path of the last request.
-    line: Vec<u8>,
+    line: RequestLine,
+    /// Of the current connection to the server.
+    activity: Arc<Activity>,
+    /// The pattern of the next request, if a move may hold it. It is sent on a connection that is made for it.
+    poll: Option<Pattern>,
+    /// The current connection was made for the next request.
+    is_admitted: bool,
 }
 
 /// Whether a client's first bytes begin with an HTTP/1.1 request line.
@@ -125,6 +134,10 @@ impl Part {
 }
 
 impl Http {
+    pub(super) fn new(server: &Backend) -> Self {
+        Self { activity: Arc::clone(&server.slot.activity), ..Self::default() }
+    }
+
     fn request_head(&mut self, bytes: &[u8]) -> Result<usize, Step> {
         let mut headers = [EMPTY_HEADER; MAX_HEADERS];
         let mut head = httparse::Request::new(&mut headers);
@@ -141,9 +154,16 @@ impl Http {
         {
             return Err(Step::Unfollow);
         }
-        self.request = framing(head.headers)?.unwrap_or_default();
+        let body = framing(head.headers)?.unwrap_or_default();
         let [method, target] = [head.method, head.path].map(|it| it.unwrap_or_default().as_bytes());
-        self.line = request_line(method, target);
+        let (line, held) = (RequestLine::new(method, target), self.activity.held_filter());
+        let is_checked = !std::mem::take(&mut self.is_admitted) && !held.is_empty();
+        self.poll =
+            is_checked.then(|| Pattern::of(line.as_bytes())).filter(|it| held.may_contain(*it));
+        if self.poll.is_some() {
+            return Err(Step::AwaitServer);
+        }
+        (self.request, self.line) = (body, line);
         self.unanswered.push_back(match method {
             b"GET" => Method::Get,
             b"HEAD" => Method::Head,
@@ -274,7 +294,11 @@ impl Resume for Http {
     }
 
     fn detail(&self) -> &[u8] {
-        &self.line
+        self.line.as_bytes()
+    }
+
+    fn poll(&self) -> Option<Pattern> {
+        self.poll
     }
 
     fn is_stateless(&self) -> bool {
@@ -286,7 +310,8 @@ impl Resume for Http {
     }
 
     async fn restore(&mut self, server: Backend) -> io::Result<Option<Backend>> {
-        self.is_draining = false;
+        (self.is_draining, self.is_admitted) = (false, self.poll.take().is_some());
+        self.activity = Arc::clone(&server.slot.activity);
         Ok(Some(server))
     }
 

@@ -61,7 +61,7 @@ pub(super) enum Step {
     Incomplete,
     /// They wait.
     Hold,
-    /// They wait until the server is known to accept commands.
+    /// They wait until the server is known to accept commands, or a move no longer holds them.
     AwaitServer,
     /// The session cannot be followed from here on, and is relayed as any other connection.
     Unfollow,
