@@ -161,7 +161,7 @@ impl Operations for Fake {
         Ok(VolumeList { volumes: Vec::new() })
     }
 
-    /// Moves to the node `never` take for ever; to `fenced`, are refused.
+    /// Moves to the node `never` take for ever; to `fenced`, are refused; to `closing`, close a connection.
     async fn move_service(
         &self,
         request: MoveRequest,
@@ -182,9 +182,9 @@ impl Operations for Fake {
             _ => Ok(MoveReport {
                 service: request.service,
                 from: name("eu-1"),
+                ended: usize::from(to.as_str() == "closing"),
                 to,
                 epoch: Epoch::new(0, 4),
-                ended: 0,
                 cut: 0,
                 pause_ms: 87,
                 elapsed_ms: 900,
@@ -423,6 +423,10 @@ async fn a_move_is_told_step_by_step_and_ends_with_its_code() {
         out.lines().map(|line| serde_json::from_str(line).expect("JSON lines")).collect();
     assert_eq!((&events[0]["event"], &events[1]["event"]), (&"step".into(), &"done".into()));
     assert_eq!(events[1]["pause_ms"], 87);
+    for (to, warns) in [("eu-2", false), ("closing", true)] {
+        let (code, _, err) = agent.run(&["move", "tally", "--to", to, "-q"]).await;
+        assert_eq!((code, err.contains("warning: the move closed connections")), (0, warns));
+    }
     assert_eq!(agent.run(&["move", "tally", "--to", "fenced"]).await.0, 6);
     assert_eq!(agent.run(&["move", "tally", "--region", "us"]).await.0, 9);
     let (code, _, err) = agent.run(&["move", "tally", "--to", "never", "--timeout", "200ms"]).await;

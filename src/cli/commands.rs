@@ -383,6 +383,9 @@ pub(super) async fn relocate(context: &Context, args: args::Move) -> Result<(), 
     }
     let report = moved?;
     reader?;
+    if report.ended > 0 && !context.json() {
+        output::note("warning: the move closed connections, and may have interrupted work on them");
+    }
     if context.json() {
         output::document(MoveEvent::Done(report))
     } else if context.quiet() {

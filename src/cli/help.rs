@@ -70,12 +70,15 @@ one for each batch of new events.";
 pub(super) const MOVE: &str = "\
 Moves a service with its volume. Flocker replicates missing data while the service runs, holds \
 new requests, stops the service, sends the final snapshot, transfers the lease, starts the \
-service on the destination and releases the requests. Running requests get 30 s to finish first. \
-PostgreSQL, MariaDB and Redis sessions continue if their state can be transferred; other \
-long-lived connections are closed. If running work does not finish in time, the move is refused, \
-unless --force aborts that work (see docs/MOVES.md). If a step fails, the service stays on the \
-original node; if it fails to start, it moves back. A service that is only slow to start stays on \
-the destination.
+service on the destination and releases the requests. \
+If a step fails, the service stays on the original node; if it fails to start, it moves back. A \
+service that is only slow to start stays on the destination.
+
+Long requests, transactions and transfers first get the service's drain-timeout (30 s) to finish, \
+and those that began meanwhile get the same again. If some do not finish, the move is refused, \
+unless --force aborts them. PostgreSQL, MySQL, MariaDB, Redis and Valkey sessions continue if \
+their state can be restored. Streams and most other open connections are closed, which can \
+interrupt work on an encrypted one (see docs/MOVES.md).
 
 Use this command before node maintenance, or to move a service closer to its users. Ctrl-C stops \
 the progress output but does not cancel the move.";

@@ -196,17 +196,16 @@ impl Proxy {
         let until = tokio::time::Instant::now() + deadline;
         let (carried_before, streams_before) =
             (service.sessions.carried(), service.streams_ended());
-        let _ending = service.end_streams();
-        let (in_flight, (mut tunnels_ended, mut tunnels_cut)) =
+        let (_ending, tunnels) = (service.end_streams(), service.count_tunnels());
+        let (in_flight, mut tunnels_cut) =
             tokio::join!(service.gate.drain(deadline), service.end_tunnels(deadline, spared));
         // What was in flight may have become a tunnel since.
         let rest = until.saturating_duration_since(tokio::time::Instant::now());
         if !rest.is_zero() {
-            tunnels_cut += service.end_tunnels(rest, spared).await.1;
-            tunnels_ended = tunnels_ended.max(tunnels_cut);
+            tunnels_cut += service.end_tunnels(rest, spared).await;
         }
         let carried = service.sessions.carried() - carried_before;
-        tunnels_ended = tunnels_ended.saturating_sub(carried).max(tunnels_cut);
+        let mut tunnels_ended = tunnels().saturating_sub(carried).max(tunnels_cut);
         tunnels_ended += service.streams_ended() - streams_before;
         let answers = service.gate.answered().min(in_flight);
         let answers_ended = if answers == in_flight && !spared { answers } else { 0 };

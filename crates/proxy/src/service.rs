@@ -102,6 +102,8 @@ pub(crate) struct Service {
     pub(crate) open_streams: AtomicUsize,
     /// The connections and responses that drains have ended, and how many of them they cut.
     pub(crate) ended: [AtomicUsize; 2],
+    /// How many tunnels have been opened so far.
+    tunnels_opened: AtomicUsize,
     tunnels: Arc<AtomicUsize>,
     /// Those of them whose end is waited for.
     awaited: Arc<AtomicUsize>,
@@ -169,6 +171,7 @@ impl Service {
             streams_ended: AtomicUsize::new(0),
             open_streams: AtomicUsize::new(0),
             ended: Default::default(),
+            tunnels_opened: AtomicUsize::new(0),
             tunnels: Arc::new(AtomicUsize::new(0)),
             awaited: Arc::new(AtomicUsize::new(0)),
             ends: Mutex::default(),
@@ -247,6 +250,7 @@ impl Service {
     /// Counts a tunnel to this place.
     pub(crate) fn tunnel(&self, to: Place, client: Option<IpAddr>) -> TunnelSlot {
         self.tunnels.fetch_add(1, Relaxed);
+        self.tunnels_opened.fetch_add(1, Relaxed);
         let Ends { asked, cut, .. } = self.ends().clone();
         let mut of_place = OfPlace { asked, cut, awaited: Arc::default() };
         if self.is_shared() {
@@ -324,10 +328,15 @@ impl Service {
         std::mem::take(&mut self.ends().answers).cancel();
     }
 
+    /// Returns a function that counts the tunnels that are open now and those that open until it is called.
+    pub(crate) fn count_tunnels(&self) -> impl Fn() -> usize {
+        let (before, open) = (self.tunnels_opened.load(Relaxed), self.tunnels.load(Relaxed));
+        move || open + self.tunnels_opened.load(Relaxed).wrapping_sub(before)
+    }
+
     /// Asks the open tunnels to end, and cuts those that have not within this time, unless they are to be `spared`.
-    /// Returns how many there were, and how many of them did not end.
-    pub(crate) async fn end_tunnels(&self, within: Duration, spared: bool) -> (usize, usize) {
-        let open = self.tunnels.load(Relaxed);
+    /// Returns how many did not end.
+    pub(crate) async fn end_tunnels(&self, within: Duration, spared: bool) -> usize {
         // Renewed only afterwards: a tunnel that opens meanwhile is asked to end too.
         let Ends { asked, cut, .. } = self.ends().clone();
         let _renewal = Renewal(self, |ends| {
@@ -342,8 +351,7 @@ impl Service {
         if left == 0 {
             cut.cancel();
         }
-        // Those that were opened meanwhile are waited for as well.
-        (open, left.min(open))
+        left
     }
 
     pub(crate) fn stats(&self) -> ServiceStats {

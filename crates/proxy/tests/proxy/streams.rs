@@ -125,6 +125,21 @@ async fn a_websocket_gets_a_close_frame() {
 }
 
 #[tokio::test]
+async fn a_connection_that_opens_during_a_drain_is_counted_as_ended() {
+    let mesh = Mesh::new();
+    let answer = "HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
+    let (nodes, switch) = pair(&mesh, "", answer).await;
+    let _socket = open(nodes[0].address, "connection: upgrade\r\nupgrade: websocket\r\n", "").await;
+    let proxy = &nodes[0].proxy;
+    eventually("it is in flight", || proxy.stats(SERVICE).in_flight == 1).await;
+    proxy.hold(SERVICE);
+    let draining = proxy.try_drain(SERVICE, Duration::from_secs(30));
+    let (drained, ()) = tokio::join!(biased; draining, async { switch.cancel() });
+    assert_eq!(drained.expect("it ends").tunnels_ended, 1);
+    assert_eq!(proxy.connections_ended(SERVICE), [1, 0]);
+}
+
+#[tokio::test]
 async fn an_event_stream_with_heartbeats_ends_at_once_by_every_way() {
     let mesh = Mesh::new();
     let answer = "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n\

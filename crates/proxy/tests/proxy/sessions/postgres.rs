@@ -18,6 +18,8 @@ const POSTGRES: Recipe = Recipe {
         bin/postgres --single -F -D data postgres <<'SQL'
 ALTER ROLE postgres PASSWORD 'secret'
 CREATE ROLE trusted LOGIN; CREATE ROLE clear LOGIN PASSWORD 'secret'; CREATE ROLE guest
+CREATE ROLE altered LOGIN PASSWORD 'secret'; CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'secret'
+CREATE SEQUENCE ids
 CREATE ROLE unknown LOGIN PASSWORD 'secret'; CREATE ROLE changed LOGIN PASSWORD 'secret'
 SET password_encryption = md5; CREATE ROLE hashed LOGIN PASSWORD 'secret'
 CREATE FUNCTION enter(t text) RETURNS text LANGUAGE sql AS $$SELECT set_config('hidden.tenant', t, false)$$
@@ -31,12 +33,13 @@ fn environment(port: u16, user: &str) -> String {
 }
 
 fn psql(port: u16, user: &str) -> String {
-    format!("{} psql -XqAt", environment(port, user))
+    let mode = if user == "replicator" { "-d replication=database" } else { "" };
+    format!("{} psql -XqAt {mode}", environment(port, user))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_is_carried_or_its_session_ends() {
-    let cases: [Case; 19] = [
+    let cases: [Case; 25] = [
         ("postgres", "", "select current_user;", Some("postgres")),
         ("trusted", "", "select current_user;", Some("trusted")),
         ("hashed", "", "select current_user;", Some("hashed")),
@@ -66,6 +69,22 @@ async fn state_is_carried_or_its_session_ends() {
         ("postgres", "listen news;", "select 1;", None),
         ("postgres", "declare c cursor with hold for select 1;", "select 1;", None),
         ("postgres", "prepare p as select 1;", "select 1;", None),
+        ("postgres", "load 'plpgsql';", "select 1;", None),
+        ("postgres", "select setseed(0.5) \\gset\n", "select 1;", None),
+        (
+            "postgres",
+            "select set_config('a.b', repeat('x', 1100000), false) \\gset\n",
+            "select 1;",
+            None,
+        ),
+        ("altered", "alter role altered set work_mem = '9MB';", "select 1;", None),
+        ("replicator", "", "select 1;", None),
+        (
+            "postgres",
+            "select nextval('ids') \\gset\n",
+            "select lastval();",
+            Some("ERROR:  lastval is not yet defined in this session"),
+        ),
     ];
     Cluster::start(&POSTGRES).await.check(&cases, psql).await;
 }
