@@ -34,7 +34,7 @@ fn client(port: u16, user: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_is_carried_or_its_session_ends() {
-    let cases: [Case; 22] = [
+    let cases: [Case; 28] = [
         ("app", "", "select current_user();", Some("app@%")),
         ("trusted", "", "select current_user();", Some("trusted@%")),
         ("unknown", "", "select 1;", None),
@@ -82,6 +82,12 @@ async fn state_is_carried_or_its_session_ends() {
         ("app", "prepare p from 'select 1';", "select 1;", None),
         ("app", "", "select found_rows();", None),
         ("app", "", "select row_count();", None),
+        ("app", "", "show warnings; select 1;", None),
+        ("app", "handler t open;", "select 1;", None),
+        ("app --compress", "", "select 1;", None),
+        ("app", "xa start 'a'; xa end 'a'; xa rollback 'a';", "select 1;", None),
+        ("app", "create temporary table u (a int); flush status;", "select 1;", None),
+        ("app", "", "select lastval(ids);", None),
     ];
     Cluster::start(&MARIADB).await.check(&cases, client).await;
 }

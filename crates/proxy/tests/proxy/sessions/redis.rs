@@ -20,7 +20,20 @@ impl Client {
         let stream = TcpStream::connect(("127.0.0.1", port)).await.expect("connect");
         let mut client = Self(BufReader::new(stream));
         for command in ["AUTH secret"].iter().chain(setup) {
-            assert_ne!(client.call(command).await, "", "{command}");
+            client.send(command, 1).await;
+            let last_line = match *command {
+                "BLPOP nothing 0" => continue,
+                "SUBSCRIBE news" => ":1",
+                "HELLO 3" => "modules",
+                _ => "",
+            };
+            loop {
+                let line = client.reply().await;
+                assert_ne!(line, "", "{command}");
+                if line.starts_with(last_line) {
+                    break;
+                }
+            }
         }
         client
     }
@@ -55,11 +68,14 @@ impl Client {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_is_carried_or_its_session_ends() {
     let mut cluster = Cluster::start(&REDIS).await;
-    let cases: [(&[&str], &str, &str); 10] = [
+    let cases: [(&[&str], &str, &str); 13] = [
         (&["SELECT 2", "SELECT 3", "SET k three"], "GET k", "three"),
         (&["SELECT 3", "SELECT 99"], "GET k", "three"),
         (&["CLIENT SETNAME anna"], "CLIENT GETNAME", "anna"),
         (&["WATCH k", "MULTI", "INCR n", "EXEC"], "GET n", "1"),
+        (&["HELLO 3"], "GET nothing", "_"),
+        (&["SUBSCRIBE news"], "PING", ""),
+        (&["BLPOP nothing 0"], "PING", ""),
         (&["WATCH k"], "PING", ""),
         (&["MULTI", "SELECT 3", "EXEC"], "PING", ""),
         (&["CLIENT TRACKING on"], "PING", ""),

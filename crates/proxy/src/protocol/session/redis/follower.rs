@@ -15,6 +15,8 @@ use crate::tunnel::drain::UNANSWERED;
 const MAX_SETUP: usize = 32;
 /// The most unanswered commands that have an effect on it.
 const MAX_PENDING: usize = 1024;
+/// The most bytes that those may hold.
+const MAX_PENDING_BYTES: usize = 512 * 1024;
 /// The most scans that are remembered to have begun on the current server.
 const MAX_SCANS: usize = 64;
 /// No command that matters here has a longer name.
@@ -55,6 +57,15 @@ enum Effect {
     Unfollow,
 }
 
+impl Effect {
+    fn size(&self) -> usize {
+        match self {
+            Self::Setup(setup) => setup.command.len() + setup.key.as_ref().map_or(0, Vec::len),
+            _ => 0,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct RedisFollower {
     commands: Values,
@@ -63,6 +74,7 @@ pub(super) struct RedisFollower {
     answered: u64,
     /// The effects of unanswered commands, with the commands' numbers.
     pending: VecDeque<(u64, Effect)>,
+    pending_bytes: usize,
     is_reply_error: bool,
     in_multi: bool,
     is_watching: bool,
@@ -199,7 +211,13 @@ impl RedisFollower {
                 }
             }
             _ if self.pending.len() >= MAX_PENDING => return Err(Step::Unfollow),
-            effect => self.pending.push_back((self.sent, effect)),
+            _ if self.pending_bytes + effect.size() > MAX_PENDING_BYTES => {
+                return Err(Step::Unfollow);
+            }
+            effect => {
+                self.pending_bytes += effect.size();
+                self.pending.push_back((self.sent, effect));
+            }
         }
         self.sent += 1;
         Ok(())
@@ -236,6 +254,7 @@ impl Follower for RedisFollower {
             if self.pending.front().is_some_and(|(number, _)| *number == self.answered)
                 && let Some((_, effect)) = self.pending.pop_front()
             {
+                self.pending_bytes -= effect.size();
                 self.apply(effect);
             }
             self.answered += 1;
@@ -265,6 +284,28 @@ mod tests {
             command.split(' ').map(|it| format!("${}\r\n{it}\r\n", it.len())).collect();
         let bytes = format!("*{}\r\n{}", words.len(), words.concat());
         follower.begin_command(bytes.as_bytes(), false).is_ok()
+    }
+
+    #[test]
+    fn unanswered_commands_that_set_state_are_kept_up_to_a_limit() {
+        let (mut follower, login) =
+            (RedisFollower::default(), format!("AUTH {}", "x".repeat(16_000)));
+        assert_eq!((0..100).take_while(|_| is_sent(&mut follower, &login)).count(), 32);
+        assert_eq!(follower.server(b"-ERR\r\n"), Step::Pass(6));
+        assert!(is_sent(&mut follower, &login), "a reply makes room");
+    }
+
+    #[test]
+    fn flags_are_kept_and_a_monitor_is_not_followed() {
+        let mut follower = RedisFollower::default();
+        for command in ["CLIENT NO-EVICT on", "CLIENT NO-TOUCH on", "CLIENT NO-EVICT off"] {
+            assert!(is_sent(&mut follower, command));
+            follower.server(b"+OK\r\n");
+        }
+        let is_on: Vec<_> =
+            follower.setup.iter().map(|it| it.command.ends_with(b"on\r\n")).collect();
+        assert_eq!(is_on, [true, false]);
+        assert_eq!(follower.client(b"*1\r\n$7\r\nMONITOR\r\n", false), Step::Unfollow);
     }
 
     #[test]

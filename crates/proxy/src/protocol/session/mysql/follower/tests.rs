@@ -36,6 +36,18 @@ fn text_in_literals_and_comments_does_not_end_a_session() {
 }
 
 #[test]
+fn state_that_the_server_does_not_report_keeps_a_session_from_being_carried() {
+    let ids = ServerIds::default();
+    let commands: [&[u8]; 3] =
+        [b"\x03set transaction read only", b"\x11app\0", &[COM_SET_OPTION, 0, 0]];
+    for command in commands {
+        let mut follower = MysqlFollower::new(Arc::default(), &ids, 0);
+        assert_eq!(follower.command(command, command.len()), Ok(None));
+        assert!(follower.obstacle().or(follower.pin()).is_some(), "{command:?}");
+    }
+}
+
+#[test]
 fn code_beside_literals_and_comments_still_does() {
     for text in [
         "SET@a=1",
