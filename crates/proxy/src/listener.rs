@@ -79,23 +79,8 @@ pub(crate) async fn serve(
                     turn_away(&shared, &stream, from, kind);
                     continue;
                 };
-                let (shared, shutdown) = (Arc::clone(&shared), shutdown.clone());
-                let protocols = Arc::clone(&protocols);
-                let desk = shared.workers.desk();
-                let runtime = desk.runtime.clone();
-                // What wakes it is its own thread's from now on.
-                let moved = stream.into_std();
-                let serving = async move {
-                    let _desk = desk;
-                    match moved.and_then(TcpStream::from_std) {
-                        Ok(stream) => {
-                            serve_client(shared, &protocols, stream, from, kind, place, shutdown)
-                                .await;
-                        }
-                        Err(error) => tracing::debug!(%error, %from, "client connection lost"),
-                    }
-                };
-                connections.spawn_on(serving, &runtime);
+                let client = (stream, from, kind, place);
+                spawn_client(&mut connections, &shared, &protocols, client, &shutdown);
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection; pausing");
@@ -123,7 +108,7 @@ pub(crate) async fn serve(
 /// Carries a connection that belongs to a service.
 pub(crate) async fn serve_link(
     shared: Arc<Shared>,
-    protocols: &protocol::State,
+    protocols: &Arc<protocol::State>,
     kind: PortKind,
     client: TcpStream,
     from: SocketAddr,
@@ -131,10 +116,39 @@ pub(crate) async fn serve_link(
 ) {
     match admit(&shared, &shared.linked, &client) {
         Some(place) => {
-            serve_client(shared, protocols, client, from, kind, place, shutdown.clone()).await;
+            // Dropping the set ends the connection.
+            let mut task = JoinSet::new();
+            spawn_client(&mut task, &shared, protocols, (client, from, kind, place), shutdown);
+            task.join_next().await.into_iter().for_each(note_end);
         }
         None => turn_away(&shared, &client, from, kind),
     }
+}
+
+/// Serves a connection on the worker thread that has the fewest.
+fn spawn_client(
+    tasks: &mut JoinSet<()>,
+    shared: &Arc<Shared>,
+    protocols: &Arc<protocol::State>,
+    (stream, from, kind, place): (TcpStream, SocketAddr, PortKind, ConnectionSlot),
+    shutdown: &CancellationToken,
+) {
+    let (shared, protocols, shutdown) =
+        (Arc::clone(shared), Arc::clone(protocols), shutdown.clone());
+    let desk = shared.workers.desk();
+    let runtime = desk.runtime.clone();
+    // The socket is registered again with that thread's runtime.
+    let moved = stream.into_std();
+    let serving = async move {
+        let _desk = desk;
+        match moved.and_then(TcpStream::from_std) {
+            Ok(stream) => {
+                serve_client(shared, &protocols, stream, from, kind, place, shutdown).await
+            }
+            Err(error) => tracing::debug!(%error, %from, "client connection lost"),
+        }
+    };
+    tasks.spawn_on(serving, &runtime);
 }
 
 /// A place for a connection, if neither places nor open files run short.

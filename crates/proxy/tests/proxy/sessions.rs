@@ -207,6 +207,33 @@ async fn serve_links(
     }
 }
 
+/// Notes the thread that last asked it.
+#[derive(Debug, Default)]
+struct ThreadSpy(std::sync::Mutex<Option<String>>);
+
+impl SessionPolicy for ThreadSpy {
+    fn volume(&self, _: ServiceId) -> Option<VolumeId> {
+        *self.0.lock().expect("lock") = std::thread::current().name().map(str::to_owned);
+        None
+    }
+
+    fn password(&self, _: ServiceId, _: Protocol, _: &str) -> Option<Zeroizing<Vec<u8>>> {
+        None
+    }
+}
+
+#[tokio::test]
+async fn a_link_is_served_on_a_worker_thread() {
+    let (mesh, spy) = (Mesh::new(), Arc::new(ThreadSpy::default()));
+    let node = mesh.node(1, config()).await;
+    let backend = crate::harness::Backend::start(&mesh, Duration::ZERO).await;
+    node.proxy.set_session_policy(Arc::<ThreadSpy>::clone(&spy));
+    node.local(&backend, 1);
+    crate::harness::Client::connect(node.open_link(&mesh, SERVICE).await).await.get("/").await;
+    let thread = spy.0.lock().expect("lock").clone().expect("a name");
+    assert!(thread.starts_with("clients-"), "{thread}");
+}
+
 /// A user, statements that set state, a query for it, and the answer; none if the session is to end.
 type Case = (&'static str, &'static str, &'static str, Option<&'static str>);
 
