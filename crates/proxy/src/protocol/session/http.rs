@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -54,8 +54,8 @@ pub(super) struct Http {
     is_websocket: bool,
     /// The method and path of the last request.
     line: RequestLine,
-    /// Of the current connection to the server.
-    activity: Arc<Activity>,
+    /// Of the current connection to the server. Weak, because a connection is listed for as long as this lives.
+    activity: Weak<Activity>,
     /// The pattern of the next request, if a move may hold it. It is sent on a connection that is made for it.
     poll: Option<Pattern>,
     /// The current connection was made for the next request.
@@ -135,7 +135,7 @@ impl Part {
 
 impl Http {
     pub(super) fn new(server: &Backend) -> Self {
-        Self { activity: Arc::clone(&server.slot.activity), ..Self::default() }
+        Self { activity: Arc::downgrade(&server.slot.activity), ..Self::default() }
     }
 
     fn request_head(&mut self, bytes: &[u8]) -> Result<usize, Step> {
@@ -156,7 +156,8 @@ impl Http {
         }
         let body = framing(head.headers)?.unwrap_or_default();
         let [method, target] = [head.method, head.path].map(|it| it.unwrap_or_default().as_bytes());
-        let (line, held) = (RequestLine::new(method, target), self.activity.held_filter());
+        let line = RequestLine::new(method, target);
+        let held = self.activity.upgrade().map(|it| it.held_filter()).unwrap_or_default();
         let is_checked = !std::mem::take(&mut self.is_admitted) && !held.is_empty();
         self.poll =
             is_checked.then(|| Pattern::of(line.as_bytes())).filter(|it| held.may_contain(*it));
@@ -311,7 +312,7 @@ impl Resume for Http {
 
     async fn restore(&mut self, server: Backend) -> io::Result<Option<Backend>> {
         (self.is_draining, self.is_admitted) = (false, self.poll.take().is_some());
-        self.activity = Arc::clone(&server.slot.activity);
+        self.activity = Arc::downgrade(&server.slot.activity);
         Ok(Some(server))
     }
 
