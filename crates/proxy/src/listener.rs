@@ -143,7 +143,7 @@ fn spawn_client(
         let _desk = desk;
         match moved.and_then(TcpStream::from_std) {
             Ok(stream) => {
-                serve_client(shared, &protocols, stream, from, kind, place, shutdown).await
+                serve_client(shared, &protocols, stream, from, kind, place, shutdown).await;
             }
             Err(error) => tracing::debug!(%error, %from, "client connection lost"),
         }
