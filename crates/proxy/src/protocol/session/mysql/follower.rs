@@ -152,6 +152,12 @@ impl<'a> MysqlFollower<'a> {
         {
             self.statements.outdate();
         }
+        // `FLUSH STATUS` resets the counters that reveal temporary tables, and its own.
+        if is(first, "flush")
+            || text.contains(&b';') && words.clone().any(|it| is(Some(it), "flush"))
+        {
+            self.obstacle = Some("it has used FLUSH");
+        }
         if is(first, "kill") {
             let id = words.next_back().and_then(|id| std::str::from_utf8(id).ok()?.parse().ok());
             return self.check_kill(id);
