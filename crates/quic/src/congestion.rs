@@ -4,6 +4,9 @@
 //! 1 MiB/s. Here a loss is not passed on while the round trip shows no queue and little is lost. A queue, a higher
 //! loss rate or an ECN mark reduces the window as usual. quinn's BBR is no alternative: its estimate of the bandwidth
 //! never falls.
+//!
+//! Slow start is limited as in RFC 3742. It loses as many packets as its last round trip added, and quinn closes a
+//! connection when one stream has more than 1,024 gaps.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -18,6 +21,8 @@ const LONG_PATH: Duration = Duration::from_millis(10);
 const LOSS_RATIO: u64 = 100;
 /// The allowance of a small window: three datagrams on Ethernet.
 const MIN_ALLOWANCE: u64 = 4500;
+/// The most that slow start adds to the window in one round trip: 546 of the smallest datagrams.
+const MAX_GROWTH: u64 = 640 << 10;
 
 /// Decides which losses are taken to be random. Pure.
 #[derive(Clone, Copy, Debug)]
@@ -70,8 +75,11 @@ impl Controller for TolerantCubic {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        self.tolerance.acknowledge(bytes, self.cubic.window(), rtt.min(), rtt.get());
-        self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+        let window = self.cubic.window();
+        self.tolerance.acknowledge(bytes, window, rtt.min(), rtt.get());
+        // quinn's CUBIC counts bytes only in slow start.
+        let growth = bytes * MAX_GROWTH / window.max(MAX_GROWTH);
+        self.cubic.on_ack(now, sent, growth, app_limited, rtt);
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost: u64) {

@@ -1,0 +1,157 @@
+//! One stream over a long, fast path with a drop-tail queue, in virtual time and without sockets.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+use quinn::congestion::CubicConfig;
+use quinn_proto::{ConnectionError, ConnectionHandle, DatagramEvent, Dir, Event, StreamId};
+
+use super::*;
+
+const TICK: Duration = Duration::from_micros(50);
+const ETHERNET_PAYLOAD: usize = 1472;
+const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
+
+#[derive(Clone, Copy, Debug)]
+struct Path {
+    bytes_per_second: u64,
+    round_trip: Duration,
+    /// A datagram that would wait longer is dropped.
+    queue: Duration,
+}
+
+/// One end of the connection, and its direction of the path.
+struct Host {
+    endpoint: quinn_proto::Endpoint,
+    connection: Option<(ConnectionHandle, quinn_proto::Connection)>,
+    /// When the queue will be empty.
+    free_at: Instant,
+    /// Datagrams that it has sent, with the times of their arrival.
+    in_flight: VecDeque<(Instant, BytesMut)>,
+}
+
+impl Host {
+    fn new(now: Instant, server: Option<ServerConfig>) -> Self {
+        let endpoint =
+            quinn_proto::Endpoint::new(Arc::default(), server.map(Arc::new), true, Some([1; 32]));
+        Self { endpoint, connection: None, free_at: now, in_flight: VecDeque::new() }
+    }
+
+    fn receive(&mut self, now: Instant, from: &mut Self) {
+        while from.in_flight.front().is_some_and(|(at, _)| *at <= now) {
+            let (_, datagram) = from.in_flight.pop_front().expect("a datagram");
+            match self.endpoint.handle(now, ADDRESS, None, None, datagram, &mut Vec::new()) {
+                Some(DatagramEvent::NewConnection(incoming)) => {
+                    let accepted = self.endpoint.accept(incoming, now, &mut Vec::new(), None);
+                    self.connection = Some(accepted.expect("accepted"));
+                }
+                Some(DatagramEvent::ConnectionEvent(_, event)) => {
+                    self.connection.as_mut().expect("a connection").1.handle_event(event);
+                }
+                Some(DatagramEvent::Response(_)) | None => {}
+            }
+        }
+    }
+
+    fn send(&mut self, now: Instant, path: Path) -> Result<(), ConnectionError> {
+        let Some((handle, connection)) = &mut self.connection else { return Ok(()) };
+        connection.handle_timeout(now);
+        while let Some(event) = connection.poll_endpoint_events() {
+            if let Some(event) = self.endpoint.handle_event(*handle, event) {
+                connection.handle_event(event);
+            }
+        }
+        let mut buffer = Vec::new();
+        while let Some(transmit) = connection.poll_transmit(now, 1, &mut buffer) {
+            if transmit.size <= ETHERNET_PAYLOAD && self.free_at <= now + path.queue {
+                let nanos = transmit.size as u64 * 1_000_000_000 / path.bytes_per_second;
+                self.free_at = self.free_at.max(now) + Duration::from_nanos(nanos);
+                let arrival = self.free_at + path.round_trip / 2;
+                self.in_flight.push_back((arrival, BytesMut::from(&buffer[..transmit.size])));
+            }
+            buffer.clear();
+        }
+        while let Some(event) = connection.poll() {
+            if let Event::ConnectionLost { reason } = event {
+                return Err(reason);
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes as much as the connection takes.
+    fn write(&mut self, stream: &mut Option<StreamId>, data: &mut Bytes) {
+        let (_, connection) = self.connection.as_mut().expect("a connection");
+        *stream = stream.or_else(|| connection.streams().open(Dir::Uni));
+        if let Some(stream) = stream.filter(|_| !data.is_empty()) {
+            let _written_or_blocked =
+                connection.send_stream(stream).write_chunks(std::slice::from_mut(data));
+        }
+    }
+
+    /// Reads what has arrived in order, and returns its length.
+    fn read(&mut self, stream: Option<StreamId>) -> usize {
+        let (Some((_, connection)), Some(stream)) = (&mut self.connection, stream) else {
+            return 0;
+        };
+        let mut stream = connection.recv_stream(stream);
+        let mut chunks = stream.read(true).expect("readable");
+        let all = std::iter::from_fn(|| chunks.next(usize::MAX).ok().flatten());
+        all.map(|chunk| chunk.bytes.len()).sum()
+    }
+}
+
+/// Sends so many bytes with the settings of a data endpoint, changed for the sender. Returns the time taken.
+fn transfer(
+    path: Path,
+    length: usize,
+    change: impl FnOnce(&mut TransportConfig),
+) -> Result<Duration, ConnectionError> {
+    let (ca, config) = (cluster(), EndpointConfig::data(loopback()));
+    let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+    let transport = || config.transport(false, Lane::Bulk).expect("valid");
+    let mut server = server_side(&config, &ca.identity(store(2)), &clock).expect("valid");
+    server.transport_config(transport());
+    let crypto = tls::client(&ca.identity(store(1)), config.purpose, &clock).expect("valid");
+    let (mut client, mut changed) = (ClientConfig::new(crypto), transport());
+    change(Arc::get_mut(&mut changed).expect("not shared"));
+    client.transport_config(changed);
+
+    let start = tokio::time::Instant::now().into_std();
+    let (mut sender, mut receiver) = (Host::new(start, None), Host::new(start, Some(server)));
+    let dialled = sender.endpoint.connect(start, client, ADDRESS, &server_name(store(2)));
+    sender.connection = Some(dialled.expect("dialled"));
+    let (mut data, mut stream, mut received) = (Bytes::from(vec![0; length]), None, 0);
+    let mut elapsed = Duration::ZERO;
+    while received < length {
+        elapsed += TICK;
+        assert!(elapsed < Duration::from_secs(30), "stalled after {received} bytes");
+        let now = start + elapsed;
+        sender.receive(now, &mut receiver);
+        sender.write(&mut stream, &mut data);
+        sender.send(now, path)?;
+        receiver.receive(now, &mut sender);
+        received += receiver.read(stream);
+        receiver.send(now, path)?;
+    }
+    Ok(elapsed)
+}
+
+fn plain_cubic(transport: &mut TransportConfig) {
+    transport.congestion_controller_factory(Arc::new(CubicConfig::default()));
+}
+
+#[test]
+fn slow_start_leaves_fewer_gaps_than_quinn_allows() {
+    let ms = Duration::from_millis;
+    for (bytes_per_second, queue, length) in
+        [(25_000_000, 80, 24 << 20), (50_000_000, 20, 40 << 20)]
+    {
+        let path = Path { bytes_per_second, round_trip: ms(80), queue: ms(queue) };
+        let error = transfer(path, length, plain_cubic).expect_err("doubling loses too much");
+        assert!(error.to_string().contains("too many gaps"), "{path:?}: {error}");
+        let took = transfer(path, length, |_| {}).expect("it arrives");
+        assert!(took < Duration::from_secs(3), "{path:?}: {took:?}");
+    }
+}
