@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flocker_base::WallTime;
+use flocker_base::{ServiceId, StoreId, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::ServiceSpec;
@@ -58,6 +58,9 @@ pub struct UpdateOutcome {
     pub update: u64,
     /// Why it failed. `None` if it succeeded, or if a later deployment has dismissed the failure.
     pub failure: Option<String>,
+    /// The node and id of the instance that failed, if the service is stateless. Each instance has its own log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance: Option<(StoreId, ServiceId)>,
 }
 
 /// A definition that an update replaced.

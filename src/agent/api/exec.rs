@@ -108,9 +108,11 @@ async fn id_there(
     one.map(|one| one.service).or(instance).unwrap_or(service)
 }
 
-/// The id that an instance of the service has on the node, unless several are there.
-fn instance_on(node: StoreId, spec: &ServiceSpec) -> Option<ServiceId> {
-    spec.volume.is_none().then(|| state::stateless::id_of(node, spec.id, 0))
+/// A service, and the instance that is meant if it has none running.
+type Subject = (ServiceId, Option<ServiceId>);
+
+fn subject(node: StoreId, spec: &ServiceSpec) -> Subject {
+    (spec.id, spec.volume.is_none().then(|| state::stateless::id_of(node, spec.id, 0)))
 }
 
 /// Where the service is, or was last.
@@ -143,10 +145,9 @@ async fn last_place(cx: &Context, spec: &ServiceSpec) -> Result<StoreId, ApiErro
 async fn ask(
     cx: &Context,
     node: StoreId,
-    spec: &ServiceSpec,
+    (service, instance): Subject,
     to: AttachTo,
 ) -> Result<impl Duplex + use<>, ApiError> {
-    let (service, instance) = (spec.id, instance_on(node, spec));
     let opened = async {
         let mut stream = cx.dialer.attach(node).await?;
         let request = serde_json::to_vec(&PeerRequest { service, instance, to })?;
@@ -206,12 +207,15 @@ async fn logs(
         Some(node) => node,
         None => last_place(cx, &spec).await?,
     };
+    if only.is_none() {
+        log_of_failed_update(cx, &spec, query, &said).await;
+    }
     if only.is_none() && !query.follow && spec.volume.is_none() {
         // An instance that has just replaced a crashed one, on another node, has printed nothing yet.
-        if !log_of(cx, node, &spec, query, &said).await?
+        if !log_of(cx, node, subject(node, &spec), query, &said).await?
             && let Ok(before) = last_place(cx, &spec).await
         {
-            log_of(cx, before, &spec, query, &said).await?;
+            log_of(cx, before, subject(before, &spec), query, &said).await?;
         }
         return Ok(());
     }
@@ -227,7 +231,7 @@ async fn logs(
             }
         };
         let sending = async {
-            let sent = log_of(cx, node, &spec, query, &said).await.map(drop);
+            let sent = log_of(cx, node, subject(node, &spec), query, &said).await.map(drop);
             match sent {
                 Err(error) if query.follow => {
                     if !is_lost {
@@ -254,19 +258,38 @@ async fn logs(
     }
 }
 
+/// After a rollback the old instances still run, and their logs do not say why the new one failed.
+async fn log_of_failed_update(
+    cx: &Context,
+    spec: &ServiceSpec,
+    query: LogQuery,
+    said: &mpsc::Sender<Said>,
+) {
+    let Some((node, instance)) = state::updates::failed_instance(&cx.map_view(), spec) else {
+        return;
+    };
+    let note = async |text: String| drop(said.send(Said::Note(text)).await);
+    note(format!("output of the failed update, on {}:", cx.name_of(node))).await;
+    let query = LogQuery { follow: false, ..query };
+    if let Err(error) = log_of(cx, node, (instance, None), query, said).await {
+        note(error.message).await;
+    }
+    note("output of the current version:".to_owned()).await;
+}
+
 /// Sends the log that a node has. Returns whether there was any.
 async fn log_of(
     cx: &Context,
     node: StoreId,
-    spec: &ServiceSpec,
+    subject: Subject,
     query: LogQuery,
     said: &mpsc::Sender<Said>,
 ) -> Result<bool, ApiError> {
     if node == cx.me {
-        let service = id_there(&*cx.engine, spec.id, instance_on(node, spec)).await;
+        let service = id_there(&*cx.engine, subject.0, subject.1).await;
         return own_log(&*cx.engine, service, query, said).await;
     }
-    let (mut stream, mut has_output) = (ask(cx, node, spec, AttachTo::Log(query)).await?, false);
+    let (mut stream, mut has_output) = (ask(cx, node, subject, AttachTo::Log(query)).await?, false);
     loop {
         match hear::<Said>(&mut stream).await {
             Ok(Some(Said::Ended(_))) => return Ok(has_output),
@@ -329,7 +352,7 @@ async fn command(
         let service = id_there(&*cx.engine, spec.id, None).await;
         return own_command(&*cx.engine, service, &order, stream).await;
     }
-    let peer = ask(cx, node, spec, AttachTo::Command(order)).await?;
+    let peer = ask(cx, node, subject(node, spec), AttachTo::Command(order)).await?;
     let ((mut from_peer, mut to_peer), (mut from_here, mut to_here)) =
         (tokio::io::split(peer), tokio::io::split(stream));
     let answer = async {

@@ -41,8 +41,11 @@ pub(super) fn prepare(
     let record = |service: &ServiceSpec| {
         let policy = policies.get(unit(service)).copied().unwrap_or_default();
         let policy = (policy != updates::policy(&view, service.id)).then_some(policy);
-        let outcome = updates::rolled_back(&view, service)
-            .map(|(update, _)| UpdateOutcome { update: update.id, failure: None });
+        let outcome = updates::rolled_back(&view, service).map(|(update, _)| UpdateOutcome {
+            update: update.id,
+            failure: None,
+            instance: None,
+        });
         let empty = ServiceProgress::new(service.id);
         (policy.is_some() || outcome.is_some())
             .then_some(Edit::PutProgress(Box::new(ServiceProgress { policy, outcome, ..empty })))
@@ -142,8 +145,11 @@ pub(super) async fn rollback(
     let (instances, stopped) = (service.instances, service.stopped);
     let wanted = ServiceSpec { name: name.clone(), instances, stopped, ..revision.spec };
     let mut record = lifecycle::without_waiting(&wanted);
-    record.outcome = updates::rolled_back(&view, &service)
-        .map(|(update, _)| UpdateOutcome { update: update.id, failure: None });
+    record.outcome = updates::rolled_back(&view, &service).map(|(update, _)| UpdateOutcome {
+        update: update.id,
+        failure: None,
+        instance: None,
+    });
     cx.map.edit([Edit::PutProgress(Box::new(record))]).map_err(|it| of_map(&it))?;
     let mut text = format!("service {name} was rolled back to revision {}", revision.number);
     if let Some((volume, snapshot)) = &data {

@@ -24,7 +24,7 @@ mod trial;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::state::lifecycle::{self, Phase};
-use crate::agent::state::stateless::definition;
+use crate::agent::state::stateless::{definition, id_of};
 use crate::agent::state::updates::{self, Pending};
 use crate::engine::{EngineError, docker};
 use crate::supervisor::Supervisor;
@@ -158,6 +158,14 @@ fn candidate(cx: &Context, view: &MapView, service: &ServiceSpec) -> Option<Cand
     })
 }
 
+/// The id of this node's first instance of a new definition, even after it has exited: the first that no older one has.
+fn new_instance_id(cx: &Context, view: &MapView, service: &ServiceSpec) -> ServiceId {
+    let (definition, state) = (definition(view, service), locked(&cx.stateless.state));
+    let mut ids = (0..u16::MAX).map(|place| id_of(cx.me, service.id, place));
+    let is_new = |id: &ServiceId| state.own.get(id).is_none_or(|it| it.definition == definition);
+    ids.find(is_new).unwrap_or(service.id)
+}
+
 async fn observe(cx: &Context, instance: Candidate) -> Option<Observation> {
     let why = match cx.engine.ready(instance.id, PROBE_TIMEOUT).await {
         Ok(()) => return Some(Observation::Healthy),
@@ -256,7 +264,9 @@ fn conclude(cx: &Context, id: ServiceId, update: Update, verdict: Verdict) -> Re
     };
     let rolls_back = failure.is_some() && pending.policy.failure_action == FailureAction::Rollback;
     let (mut record, mut edits) = (ServiceProgress::new(id), Vec::new());
-    record.outcome = Some(UpdateOutcome { update: update.id, failure });
+    let is_stateless_failure = failure.is_some() && service.volume.is_none();
+    let instance = is_stateless_failure.then(|| (cx.me, new_instance_id(cx, &view, service)));
+    record.outcome = Some(UpdateOutcome { update: update.id, failure, instance });
     if let Some(previous) = updates::history(&view, id).last().filter(|_| rolls_back) {
         let (name, stopped) = (service.name.clone(), service.stopped);
         let previous = ServiceSpec { name, stopped, ..previous.spec.clone() };

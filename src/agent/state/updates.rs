@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 
 use flocker_base::sync::locked;
-use flocker_base::{ServiceId, VolumeId, WallTime};
+use flocker_base::{ServiceId, StoreId, VolumeId, WallTime};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{
     FailureAction, Revision, RevisionSnapshot, ServiceProgress, ServiceSpec, Update, UpdatePolicy,
@@ -67,6 +67,15 @@ pub(crate) fn rolled_back<'a>(
     let (update, outcome) = latest(&view.progress(&service.id)?.spec)?;
     let (failure, previous) = (outcome??, history(view, service.id).last()?);
     is_same(&previous.spec, service).then_some((update, failure))
+}
+
+/// The node and id of the stateless instance whose failure caused that rollback.
+pub(crate) fn failed_instance(
+    view: &MapView,
+    service: &ServiceSpec,
+) -> Option<(StoreId, ServiceId)> {
+    rolled_back(view, service)?;
+    view.progress(&service.id)?.spec.outcome.as_ref()?.instance
 }
 
 /// The oldest first.

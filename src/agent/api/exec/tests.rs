@@ -8,6 +8,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::agent::wiring::testing::{TestCluster, eventually};
+use crate::api::{Operations as _, ServiceRequest};
 use crate::engine::fake::{FakeEngine, Operation};
 use crate::engine::{Hold, Launch};
 
@@ -105,6 +106,49 @@ async fn the_log_of_a_crashed_instance_is_shown_while_none_runs() {
     let (said, mut heard) = mpsc::channel(QUEUE);
     logs(&node.cx, spec, None, LogQuery::default(), said).await.expect("a log");
     assert_eq!(heard.recv().await, Some(Said::Out(OUTPUT.into())));
+}
+
+#[tokio::test]
+async fn the_log_of_an_update_that_was_rolled_back_comes_before_that_of_the_old_instance() {
+    let file = |command| {
+        format!(
+            "services: {{app: {{image: app, command: [{command}], expose: [1], deploy: {{update_config: {{monitor: 1h}}}}}}}}"
+        )
+    };
+    let cluster = TestCluster::with_containers(2).await;
+    cluster.up(&file("v1")).await;
+    let wait = async || {
+        let services = vec![cluster.nodes[0].service("app").name];
+        let request = ServiceRequest::Await { services, within_ms: 60_000 };
+        cluster.nodes[0].api.service(request, mpsc::channel(1).0).await
+    };
+    wait().await.expect("it runs");
+    let (host, old) = cluster.running("app").await;
+    host.engine.print(old.service, "serving\n");
+    cluster.up(&file("v2")).await;
+    let new = eventually("a new instance is ready", async || {
+        let state = flocker_base::sync::locked(&host.cx.stateless.state);
+        state.own.iter().find(|(id, it)| **id != old.service && it.ready).map(|(id, _)| *id)
+    })
+    .await;
+    host.engine.print(new, "a setting is missing\n");
+    host.engine.exit(new, 1);
+    wait().await.expect_err("it is rolled back");
+    let is_alone = async || (cluster.instances("app").await.len() == 1).then_some(());
+    eventually("only the old instance is left", is_alone).await;
+    cluster.converge().await;
+
+    for node in &cluster.nodes {
+        let (said, mut heard) = mpsc::channel(QUEUE);
+        logs(&node.cx, node.service("app"), None, LogQuery::default(), said).await.expect("a log");
+        let mut output = Vec::new();
+        while let Some(word) = heard.recv().await {
+            if let Said::Out(bytes) = word {
+                output.extend(bytes);
+            }
+        }
+        assert_eq!(output, b"a setting is missing\nserving\n");
+    }
 }
 
 proptest! {
