@@ -112,3 +112,25 @@ pub(crate) fn refusal(cx: &Context, obstacle: &Obstacle) -> ApiError {
     };
     ApiError::new(ErrorCode::CannotPlace, format!("node {} {obstacle}", cx.name)).hint(hint)
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::agent::wiring::testing::{DATABASE, TestCluster, eventually};
+    use crate::api::Operations as _;
+
+    #[tokio::test]
+    async fn a_volume_cannot_fail_over_once_the_disks_of_all_its_replicas_are_full() {
+        let cluster = TestCluster::start(3).await;
+        cluster.deploy(&DATABASE.replace("{replicas: 1", "{replicas: 2")).await;
+        let master = cluster.master_of(cluster.nodes[0].volume("data").id).await;
+        let volume = async || master.api.status().await.expect("a status").volumes.remove(0);
+        for replica in cluster.nodes.iter().filter(|node| node.cx.me != master.cx.me) {
+            eventually("it can fail over", async || volume().await.can_fail_over.then_some(()))
+                .await;
+            replica.fill_disk();
+        }
+        let is_told = async || volume().await.why_not.filter(|why| why.contains("full disk"));
+        eventually("the full disks are the reason", is_told).await;
+        assert!(!volume().await.can_fail_over);
+    }
+}

@@ -138,3 +138,32 @@ fn dependencies(cx: &Context) -> Vec<(StoreId, Dependency)> {
     peers.truncate(MAX_PEERS);
     peers
 }
+
+#[cfg(test)]
+mod tests {
+    use flocker_proxy::Dial;
+
+    use super::*;
+    use crate::agent::wiring::testing::{TestCluster, eventually};
+
+    #[tokio::test]
+    async fn requests_take_a_detour_around_a_broken_link_and_a_lack_of_one_is_reported() {
+        let cluster = TestCluster::without_controllers(4).await;
+        let [origin, target, third, isolated] = &cluster.nodes[..] else { panic!("four nodes") };
+        let cx = &origin.cx;
+        origin.book.forget(target.cx.me).expect("forgets");
+        for node in [origin, target, third] {
+            node.book.forget(isolated.cx.me).expect("forgets");
+        }
+        assert!(Dial::open(&cx.dialer, target.cx.me).await.is_err());
+
+        eventually("the probes have found both", async || {
+            cx.health.peers.begin_survey(cx.now());
+            probe_all(cx).await;
+            let has_detour = cx.dialer.detours() == [(target.cx.me, third.cx.me)].into();
+            (has_detour && cx.health.peers.unreachable().1 == [isolated.cx.me].into()).then_some(())
+        })
+        .await;
+        assert!(Dial::open(&cx.dialer, target.cx.me).await.is_ok());
+    }
+}

@@ -297,9 +297,33 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
     supervisor.spawn("images", move |stop| run(Arc::clone(&cx), stop));
 }
 
+/// When to check each image. Pure.
+#[derive(Debug, Default)]
+struct Schedule {
+    /// When the next check is due. An image without an entry is due now.
+    next: HashMap<String, BootTime>,
+    running: HashSet<String>,
+}
+
+impl Schedule {
+    /// The images whose checks begin now. One that is wanted again, as in a rollback, does not wait.
+    fn begin<T>(&mut self, now: BootTime, mut wanted: BTreeMap<String, T>) -> BTreeMap<String, T> {
+        self.next.retain(|image, at| now < *at && wanted.contains_key(image));
+        wanted.retain(|image, _| {
+            let is_due = !self.next.contains_key(image) && self.running.len() < MAX_LOOKS;
+            is_due && self.running.insert(image.clone())
+        });
+        wanted
+    }
+
+    fn end(&mut self, image: String, next: BootTime) {
+        self.running.remove(&image);
+        self.next.insert(image, next);
+    }
+}
+
 async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
-    let mut later: HashMap<String, BootTime> = HashMap::new();
-    let mut looked_for: HashSet<String> = HashSet::new();
+    let mut schedule = Schedule::default();
     let mut looks: JoinSet<(String, Duration)> = JoinSet::new();
     loop {
         tokio::select! {
@@ -307,24 +331,17 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
             () = tokio::time::sleep(LOOK_EVERY) => {}
             Some(ended) = looks.join_next() => {
                 let (image, pause) = ended?;
-                looked_for.remove(&image);
-                later.insert(image, cx.now() + pause);
+                schedule.end(image, cx.now() + pause);
             }
         }
         if !cx.docker.answers() || cx.removed.is_set() {
             continue;
         }
-        let now = cx.now();
         let wanted = wanted_here(&cx);
-        later.retain(|image, at| now < *at && wanted.contains_key(image));
         locked(&cx.images.at_hand).retain(|image| wanted.contains_key(image));
         locked(&cx.images.unavailable).retain(|image| wanted.contains_key(image));
-        for (image, volume) in wanted {
-            let is_due = !later.contains_key(&image) && !looked_for.contains(&image);
-            if is_due && looks.len() < MAX_LOOKS {
-                looked_for.insert(image.clone());
-                looks.spawn(look(Arc::clone(&cx), volume, image));
-            }
+        for (image, volume) in schedule.begin(cx.now(), wanted) {
+            looks.spawn(look(Arc::clone(&cx), volume, image));
         }
     }
 }

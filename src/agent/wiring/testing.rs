@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flocker_base::{Clock, ClusterId, Name, StoreId, SystemClock, VolumeId};
@@ -17,7 +18,7 @@ use flocker_gossip::identity::{Authority, NodeIdentity};
 use flocker_gossip::join::{BlockedTokens, Redemptions};
 use flocker_gossip::lease::{self, LeaseConfig, LeaseEvent};
 use flocker_gossip::map::sync::{self, Peer, PeerView};
-use flocker_gossip::map::{Edit, Map};
+use flocker_gossip::map::{Edit, Map, MapConfig, free_space};
 use flocker_gossip::membership::{Liveness, Member, View};
 use flocker_gossip::model::{NodeFacts, NodeSpec, ServiceSpec, VolumeSpec};
 use flocker_gossip::store::StateDb;
@@ -106,6 +107,9 @@ pub(crate) struct TestNode {
     pub(crate) engine: Arc<FakeEngine>,
     /// The API, as the CLI would call it.
     pub(crate) api: AgentOperations,
+    /// Where it looks for its peers.
+    pub(crate) book: AddressBookStore,
+    space: Arc<Space>,
     lease_events: Option<mpsc::Receiver<LeaseEvent>>,
     directory: TempDir,
 }
@@ -257,7 +261,7 @@ impl TestCluster {
 
     /// Builds the node's context and starts its servers. Returns the address of its data port.
     async fn add_node(&mut self, disk: Disk, plane: ControlPlane) -> SocketAddr {
-        let Disk { number, directory, state, .. } = disk;
+        let Disk { number, directory, state, space, .. } = disk;
         let storage = Storage {
             backend: Arc::new(MemoryBackend::new().expect("a backend")) as Arc<dyn Backend>,
             kind: name("memory"),
@@ -290,8 +294,8 @@ impl TestCluster {
             project_edits: Arc::default(),
             fetches: Arc::default(),
         };
-        let lease_events = Some(plane.lease_events);
-        self.nodes.push(TestNode { cx, engine, api, lease_events, directory });
+        let (book, lease_events) = (plane.book, Some(plane.lease_events));
+        self.nodes.push(TestNode { cx, engine, api, book, space, lease_events, directory });
         address
     }
 }
@@ -312,6 +316,11 @@ impl TestNode {
 
     pub(crate) fn service(&self, service: &str) -> ServiceSpec {
         self.cx.map_view().service_named(&name(service)).expect("the service exists").spec.clone()
+    }
+
+    /// From now on the node finds its disk full.
+    pub(crate) fn fill_disk(&self) {
+        self.space.is_full.store(true, Ordering::SeqCst);
     }
 
     /// The service's instance on this node, if it runs here.
@@ -349,6 +358,18 @@ struct Disk {
     directory: TempDir,
     state: StateDir,
     map: Map,
+    space: Arc<Space>,
+}
+
+#[derive(Debug, Default)]
+struct Space {
+    is_full: AtomicBool,
+}
+
+impl free_space::Disk for Space {
+    fn free_bytes(&self) -> Option<u64> {
+        self.is_full.load(Ordering::SeqCst).then_some(0)
+    }
 }
 
 impl Disk {
@@ -360,12 +381,15 @@ impl Disk {
         let identity =
             NodeIdentity::found(cluster, store, authority.clone(), now).expect("an identity");
         let (name, region) = (name(&format!("node-{number}")), name(region));
-        let map = Map::open(db.open_map().expect("opens"), store, clock()).expect("opens");
+        let space = Arc::<Space>::default();
+        let config = MapConfig { disk: Arc::<Space>::clone(&space), ..MapConfig::default() };
+        let map = Map::open_with(db.open_map().expect("opens"), store, clock(), config);
+        let map = map.expect("opens");
         let node = NodeSpec::new(store, name.clone(), region.clone());
         map.edit([Edit::PutNode(node)]).expect("records the node");
         let (known, seeds) = (Vec::new(), Vec::new());
         let state = StateDir { folder, db, identity, name, region, known, seeds, founded: false };
-        Self { number, directory, state, map }
+        Self { number, directory, state, map, space }
     }
 
     fn store(&self) -> StoreId {

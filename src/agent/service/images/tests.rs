@@ -24,6 +24,20 @@ fn what_was_dear_in_vain_is_tried_the_more_seldom() {
 }
 
 #[test]
+fn an_image_that_a_rollback_wants_again_is_checked_at_once() {
+    let (mut schedule, now) = (Schedule::default(), BootTime::ZERO);
+    let begins = |schedule: &mut Schedule, image: &str| {
+        !schedule.begin(now, [(image.to_owned(), ())].into()).is_empty()
+    };
+    assert!(begins(&mut schedule, "app:1"));
+    assert!(!begins(&mut schedule, "app:1"), "its check is running");
+    schedule.end("app:1".to_owned(), now + KNOWN_FOR);
+    assert!(!begins(&mut schedule, "app:1"), "it was just checked");
+    assert!(begins(&mut schedule, "app:2"));
+    assert!(begins(&mut schedule, "app:1"));
+}
+
+#[test]
 fn an_image_for_another_processor_does_not_run() {
     assert!(!runs_on("arm64", "amd64") && !runs_on("amd64", "arm64"));
     assert!(runs_on("amd64", "amd64") && runs_on("386", "amd64") && runs_on("arm", "arm64"));
@@ -87,5 +101,24 @@ async fn an_update_to_a_missing_image_is_rolled_back_so_replicas_can_take_over()
     for node in &cluster.nodes {
         assert_eq!(node.service("app").engine.container().expect("a container").image, "app");
         assert!(wanted_here(&node.cx).contains_key("app"));
+    }
+}
+
+#[tokio::test]
+async fn every_node_would_start_the_image_that_one_got_under_the_same_tag() {
+    const OLD: &str = r#"{"Id":"sha256:aa","Architecture":"any","Created":"2025-01-01T00:00:00Z"}"#;
+    const NEW: &str = r#"{"Id":"sha256:bb","Architecture":"any","Created":"2025-02-01T00:00:00Z"}"#;
+    let mut cluster = TestCluster::with_containers(2).await;
+    for (images, expected) in [([OLD, OLD], "app:latest-aa"), ([OLD, NEW], "app:latest-bb")] {
+        for (node, image) in images.into_iter().enumerate() {
+            let is_tag = |request: &str| request.contains("latest/json");
+            cluster.override_docker(node, move |request| is_tag(request).then_some((200, image)));
+        }
+        cluster.up(&file("'app:latest'")).await;
+        for node in &cluster.nodes {
+            let container = lifecycle::container(&node.cx.map_view(), &node.service("app"));
+            assert_eq!(container.expect("a container").image, expected);
+            assert!(wanted_here(&node.cx).contains_key(expected));
+        }
     }
 }

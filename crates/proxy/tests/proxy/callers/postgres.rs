@@ -10,12 +10,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{called, hasty, host};
-use crate::harness::{Mesh, SERVICE, config, epoch, eventually, raw, raw_backend, read_for};
+use crate::harness::{
+    Mesh, SERVICE, config, epoch, eventually, raw, raw_backend, read_for, routes,
+};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const TLS_WISH: &[u8] = b"\0\0\0\x08\x04\xd2\x16\x2f";
 const START: &[u8] = b"\0\0\0\x21\0\x03\0\0user\0anna\0database\0shop\0\0";
 const READY: &[u8] = b"R\0\0\0\x08\0\0\0\0K\0\0\0\x0c12345678Z\0\0\0\x05I";
+const STARTS: &[u8] = b"E\0\0\0\x1bSFATAL\0C57P03\0Mstarts\0\0";
 const CANCEL: &[u8] = b"\0\0\0\x10\x04\xd2\x16\x2e12345678";
 
 /// A server that is ready for whoever starts as it should, and then says everything again. It says `cancelled` to
@@ -87,7 +90,6 @@ async fn a_session_begins_with_its_own_server_and_its_queries_can_be_cancelled()
 
 #[tokio::test]
 async fn a_client_waits_for_a_server_that_starts_but_not_for_ever() {
-    const STARTS: &[u8] = b"E\0\0\0\x1bSFATAL\0C57P03\0Mstarts\0\0";
     const UNKNOWN: &[u8] = b"E\0\0\0\x1bSFATAL\0C28000\0Mnobody\0\0";
     let mesh = Mesh::new();
     let nodes = [mesh.node(1, config()).await, mesh.node(2, config()).await];
@@ -115,6 +117,29 @@ async fn a_client_waits_for_a_server_that_starts_but_not_for_ever() {
             host(nodes, server.await, Protocol::Postgres, &["/shop"], &[]);
             assert_eq!(raw(node.open_port(&mesh).await, START, PATIENCE).await.as_bytes(), heard);
         }
+    }
+}
+
+#[tokio::test]
+async fn a_client_of_a_link_waits_for_a_server_that_starts() {
+    let mesh = Mesh::new();
+    let nodes = [mesh.node(1, config()).await, mesh.node(2, config()).await];
+    let logins = Arc::new(AtomicU32::new(0));
+    let server = raw_backend(&mesh, move |_, mut stream| {
+        let logins = Arc::clone(&logins);
+        async move {
+            if stream.read_exact(&mut [0; START.len()]).await.is_ok() {
+                let said = if logins.fetch_add(1, SeqCst) % 3 < 2 { STARTS } else { READY };
+                stream.write_all(said).await.expect("write");
+            }
+        }
+    });
+    // No route names the protocol.
+    nodes[0].proxy.set_routes(&routes(Place::Local { address: server.await, epoch: epoch(1) }));
+    nodes[1].remote(nodes[0].id);
+    for node in &nodes {
+        let link = node.open_link(&mesh, SERVICE).await;
+        assert_eq!(raw(link, START, PATIENCE).await.as_bytes(), READY);
     }
 }
 
