@@ -75,6 +75,7 @@ use crate::api::server::{ServerConfig, serve};
 use crate::api::socket::ApiSocket;
 use crate::api::{ApiError, ErrorCode};
 use crate::guard::{Guard, GuardStatus};
+use crate::names::{LOG_NAMES, Names};
 use crate::supervisor::{BackOff, Supervisor};
 use api::AgentOperations;
 use api::listener::Listener;
@@ -206,6 +207,7 @@ impl Agent {
             seeds: [random.random(), random.random()],
         };
         let (plane, control) = control_plane::start(&state_dir, setup).await?;
+        LOG_NAMES.get_or_init(|| Names::of(&plane.map));
         let engine =
             deadlines::engine_and_guard(options, &state_dir, &plane, &supervisor, &clock, fencing);
         let stores = (&state_dir, &storage);

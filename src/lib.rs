@@ -16,7 +16,7 @@
 //! cli fuzzing
 //! demo
 //! agent render tally
-//! style supervisor
+//! names style supervisor
 //! ```
 
 pub mod agent;
@@ -24,6 +24,7 @@ pub mod cli;
 pub mod demo;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod names;
 pub mod render;
 pub mod style;
 pub mod supervisor;

@@ -96,6 +96,10 @@ pub(crate) struct AgentOperations {
 
 #[async_trait]
 impl Operations for AgentOperations {
+    fn describe(&self, error: ApiError) -> ApiError {
+        ApiError { message: self.cx.with_names(&error.message), ..error }
+    }
+
     async fn status(&self) -> Result<Status, ApiError> {
         Ok(mesh_status(Arc::clone(&self.cx)).await)
     }

@@ -61,6 +61,7 @@ use crate::agent::state::verification::VerificationState;
 use crate::agent::state::wakeups::Wake;
 use crate::api::VolumeChanged;
 use crate::engine::{Engine, Instance};
+use crate::names::Names;
 
 /// How long a change made elsewhere may take to reach this node's map before nobody waits for it.
 const MAP_WITHIN: Duration = Duration::from_secs(2);
@@ -171,6 +172,11 @@ impl Context {
         }
         let listed = self.map_view().node(&store).map(|n| n.spec.name.clone());
         listed.or_else(|| Name::new(store.short()).ok()).unwrap_or_else(|| self.name.clone())
+    }
+
+    /// The text with names in place of the ids of nodes, volumes and services.
+    pub(crate) fn with_names(&self, text: &str) -> String {
+        Names::of(&self.map).resolve(text)
     }
 
     pub(crate) fn region_of(&self, store: StoreId) -> Option<Name> {

@@ -158,7 +158,7 @@ async fn answer(cx: &Arc<Context>, request: HttpRequest<Incoming>) -> Response {
     let call = Call::at(request.uri().path()).filter(|_| request.method() == Method::POST);
     let Some(call) = call else { return StatusCode::NOT_FOUND.into_response() };
     let body = axum::body::to_bytes(Body::new(request.into_body()), MAX_BYTES);
-    let reply = match tokio::time::timeout(REQUEST_WITHIN, body).await {
+    let mut reply = match tokio::time::timeout(REQUEST_WITHIN, body).await {
         Ok(Ok(body)) => match Request::read(&body) {
             Ok(request) => volumes::answer(cx, call, request).await,
             Err(why) => Reply::refused(why),
@@ -166,6 +166,7 @@ async fn answer(cx: &Arc<Context>, request: HttpRequest<Incoming>) -> Response {
         Ok(Err(_)) => Reply::refused(format!("the request exceeds {MAX_BYTES} bytes")),
         Err(_late) => Reply::refused("timed out reading the request"),
     };
+    reply.err = cx.with_names(&reply.err);
     // It asks for each volume that it is about to make.
     if !reply.err.is_empty() && call != Call::Get {
         tracing::info!(?call, why = reply.err, "refused a volume request from Docker");

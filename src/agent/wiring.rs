@@ -36,6 +36,7 @@ use crate::agent::state::{
 };
 use crate::agent::volume::fence::LeaseFence;
 use crate::engine::Engine;
+use crate::names::Names;
 
 fn data_endpoint(
     options: &UpOptions,
@@ -82,7 +83,8 @@ pub(crate) async fn build_context<G>(
         certificate: Arc::new(Certificate::of(state_dir, options, endpoints, Arc::clone(&clock))),
         started: clock.boot(),
         clock,
-        events: EventLog::open(state_dir.folder.join("events.json")),
+        events: EventLog::open(state_dir.folder.join("events.json"))
+            .with_names(Names::of(&plane.map)),
         map: plane.map.clone(),
         leases: plane.leases.clone(),
         members: plane.members.clone(),

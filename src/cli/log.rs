@@ -11,6 +11,7 @@ use tracing_subscriber::fmt::MakeWriter;
 
 use super::args::LogFormat;
 use crate::api::{ApiError, ErrorCode};
+use crate::names::LOG_NAMES;
 
 /// Bytes that wait to be written, at most.
 const MAX_WAITING: usize = 4 << 20;
@@ -56,6 +57,10 @@ impl Shared {
             let next = Waiting { writing: true, ..Waiting::default() };
             let Waiting { mut text, left_out, .. } = std::mem::replace(&mut *waiting, next);
             drop(waiting);
+            // Resolved on this thread, so that a task that logs never waits for the map.
+            if let Some(names) = LOG_NAMES.get() {
+                text = names.resolve(&String::from_utf8_lossy(&text)).into_bytes();
+            }
             if left_out > 0 {
                 let note =
                     format!("flocker: {left_out} log lines dropped: the log's disk is too slow\n");

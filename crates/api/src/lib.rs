@@ -98,7 +98,12 @@ use flocker_manifest::Deployment;
 /// so an implementation needs no protection of its own against a lost client.
 #[async_trait]
 pub trait Operations: TokenOperations + NodeOperations {
-    /// The mesh as this node sees it. Live peers are asked for what only they know; one that does
+    /// The error of an operation as the client receives it. The agent replaces ids with names.
+    fn describe(&self, error: ApiError) -> ApiError {
+        error
+    }
+
+    /// The cluster as this node sees it. Live peers are asked for what only they know; one that does
     /// not answer within 150 ms is left out, and the status says so.
     async fn status(&self) -> Result<Status, ApiError>;
 

@@ -356,9 +356,12 @@ impl Server {
         &self,
         work: impl Future<Output = Result<T, ApiError>>,
     ) -> Result<T, ApiError> {
-        timeout(self.config.answer_deadline, work).await.unwrap_or_else(|_elapsed| {
-            Err(ApiError::internal("the agent did not complete its response in time"))
-        })
+        match timeout(self.config.answer_deadline, work).await {
+            Ok(ended) => ended.map_err(|error| self.operations.describe(error)),
+            Err(_elapsed) => {
+                Err(ApiError::internal("the agent did not complete its response in time"))
+            }
+        }
     }
 
     fn slot(&self) -> Result<tokio::sync::OwnedSemaphorePermit, ApiError> {
@@ -380,7 +383,7 @@ impl Server {
             work.await
         });
         match timeout(self.config.answer_deadline, task).await {
-            Ok(Ok(ended)) => ended,
+            Ok(Ok(ended)) => ended.map_err(|error| self.operations.describe(error)),
             Ok(Err(error)) => {
                 tracing::error!(%error, "API operation failed unexpectedly");
                 Err(ApiError::internal("the agent failed during the operation")

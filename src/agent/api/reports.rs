@@ -107,7 +107,7 @@ pub(crate) async fn own_page(cx: &Arc<Context>, after: Option<VolumeId>) -> Repo
         failing,
         failing_updates,
         docker_lost: cx.docker.lost(),
-        storage_trouble: cx.health.complaint(),
+        storage_trouble: cx.health.complaint().map(|why| cx.with_names(&why)),
         condemned: condition.restored,
         condition: Some(condition),
         no_control_link,
@@ -195,7 +195,7 @@ fn copy_report(
                 store: *store,
                 acked: r.acked,
                 lag_ms: p.lag(r, now).map(millis),
-                error: r.error.clone(),
+                error: r.error.as_deref().map(|why| cx.with_names(why)),
             })
             .collect()
     });
@@ -207,9 +207,12 @@ fn copy_report(
         replicas,
         branches: Vec::new(),
         needs_decision: signals.needs_decision,
-        damage: cx.verification.damage(volume),
+        damage: cx.verification.damage(volume).map(|why| cx.with_names(&why)),
         space: cx.health.space.volume(volume),
-        snapshot_error: progress.get(&volume).and_then(|p| p.snapshot_error.clone()),
+        snapshot_error: progress
+            .get(&volume)
+            .and_then(|p| p.snapshot_error.as_deref())
+            .map(|why| cx.with_names(why)),
         takeover: Some(TakeoverReport {
             taken_at: head.map(|(_, taken_at)| taken_at).unwrap_or_default(),
             hint: cx.leases.lag_hint(volume),
@@ -337,7 +340,7 @@ async fn report_of(cx: &Context, peer: StoreId, within: Duration) -> Option<Repo
             (Ok(Reply::Report(next)), Some(report)) => add(report, next),
             (other, _) => {
                 tracing::debug!(
-                    peer = %peer.short(),
+                    %peer,
                     ?other,
                     "missing or incomplete report from a peer"
                 );

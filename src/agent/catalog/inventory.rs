@@ -106,7 +106,7 @@ pub(crate) async fn gather(
             }
             Some(Ok((node, Err(error)))) => {
                 tracing::debug!(
-                    node = %node.short(),
+                    %node,
                     %error,
                     "cannot get a node's snapshot inventory"
                 );

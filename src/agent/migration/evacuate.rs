@@ -144,7 +144,7 @@ async fn evacuate_one(
     instance: &Instance,
     hand_over: bool,
 ) -> Option<VolumeLock> {
-    let text = format!("evacuate {}", instance.service.short());
+    let text = format!("evacuate {}", super::name_of(cx, instance.service));
     let lock = lock_volume(&cx.locks, instance.volume, &text, || cx.now()).await;
     if !runs(cx, instance).await && cx.holds(instance.volume).is_none() {
         // Whoever had it in hand has moved it.

@@ -126,7 +126,7 @@ async fn serve(connection: Connection, services: Arc<DataPort>) {
                 });
             }
             Err(reason) => {
-                tracing::debug!(from = %from.short(), %reason, "a data connection ended");
+                tracing::debug!(%from, %reason, "a data connection ended");
                 if connection.refused_as_no_member() {
                     services.admission.refused_by(from);
                 }
@@ -143,7 +143,7 @@ async fn serve_stream(connection: &Connection, mut stream: DataStream, services:
     match first {
         Ok(Ok(Ok(kind @ (StreamKind::Detour | StreamKind::Detoured)))) => {
             if let Err(error) = Box::pin(serve_detour(connection, kind, stream, services)).await {
-                tracing::debug!(from = %from.short(), %error, "a detour failed");
+                tracing::debug!(%from, %error, "a detour failed");
             }
         }
         Ok(Ok(Ok(kind))) => {
@@ -151,14 +151,14 @@ async fn serve_stream(connection: &Connection, mut stream: DataStream, services:
             dispatch(from, kind, stream, services).await;
         }
         Ok(Ok(Err(other))) => {
-            tracing::warn!(from = %from.short(), other, "refused a data stream of an unknown kind");
+            tracing::warn!(%from, other, "refused a data stream of an unknown kind");
             stream.send.reset(CloseCode::Protocol);
         }
         Ok(Err(error)) => {
-            tracing::debug!(from = %from.short(), %error, "received an empty data stream");
+            tracing::debug!(%from, %error, "received an empty data stream");
         }
         Err(_late) => {
-            tracing::warn!(from = %from.short(), "closed a data stream that sent no data");
+            tracing::warn!(%from, "closed a data stream that sent no data");
         }
     }
 }
@@ -198,7 +198,7 @@ async fn dispatch(from: StoreId, kind: StreamKind, mut stream: DataStream, servi
             let served = flocker_replicate::tree::serve(backend, keep, Box::new(stream));
             if let Err(error) = served.await {
                 tracing::debug!(
-                    from = %from.short(),
+                    %from,
                     %error,
                     "a remote snapshot read was interrupted"
                 );
@@ -206,12 +206,12 @@ async fn dispatch(from: StoreId, kind: StreamKind, mut stream: DataStream, servi
         }
         StreamKind::Bundle => {
             if let Err(error) = services.bundles.serve(&mut stream).await {
-                tracing::debug!(from = %from.short(), %error, "cannot send a bundle");
+                tracing::debug!(%from, %error, "cannot send a bundle");
             }
         }
         StreamKind::Image => {
             if let Err(error) = services.images.serve(&mut stream).await {
-                tracing::debug!(from = %from.short(), %error, "cannot send an image");
+                tracing::debug!(%from, %error, "cannot send an image");
             }
         }
         StreamKind::Attach => exec::serve(&*services.engine, stream).await,

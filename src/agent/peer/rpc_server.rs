@@ -59,7 +59,7 @@ impl RpcServer {
 #[async_trait]
 impl Handler for RpcServer {
     async fn on_message(&self, from: StoreId, _payload: Bytes) {
-        tracing::warn!(from = %from.short(), "ignored a one-way message from an agent");
+        tracing::warn!(%from, "ignored a one-way message from an agent");
     }
 
     async fn on_call(&self, from: StoreId, payload: Bytes) -> Result<Bytes, String> {
@@ -67,7 +67,7 @@ impl Handler for RpcServer {
             return Err("this node is still starting: try again in a moment".to_owned());
         };
         let request: Request = rpc::decode(&payload).map_err(|e| {
-            tracing::warn!(from = %from.short(), error = %e, "cannot decode a request");
+            tracing::warn!(%from, error = %e, "cannot decode a request");
             e.to_string()
         })?;
         let cx = Arc::clone(cx);

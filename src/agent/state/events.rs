@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 mod failures;
 
 use crate::api::{EventEntry, EventList, ServiceFailure};
+use crate::names::Names;
 use failures::Failures;
 
 /// The most events that are kept; the oldest give way.
@@ -62,6 +63,7 @@ pub(crate) struct EventLog {
     saved: AtomicU64,
     /// The same when the agent started.
     loaded: u64,
+    names: Names,
 }
 
 impl EventLog {
@@ -75,6 +77,11 @@ impl EventLog {
         let (newest, saved) = (watch::Sender::new(loaded), loaded.into());
         let (ring, file) = (ring.into(), Some(file));
         Self { ring, newest, file, saved, loaded, ..Self::default() }
+    }
+
+    /// Shows these names in place of ids in the events that are added.
+    pub(crate) fn with_names(self, names: Names) -> Self {
+        Self { names, ..self }
     }
 
     pub(crate) fn is_unsaved(&self) -> bool {
@@ -95,7 +102,8 @@ impl EventLog {
     /// Adds an event: what kind it is, whom it is about, and a line for people.
     pub(crate) fn add(&self, at: WallTime, kind: &str, subject: &str, text: String) {
         let (kind, subject) = (kind.to_owned(), subject.to_owned());
-        let event = EventEntry { sequence: 0, at, kind, subject, text };
+        let mut event = EventEntry { sequence: 0, at, kind, subject, text };
+        event.text = self.names.resolve(&event.text);
         if is_shared(&event) {
             let mut outbox = locked(&self.outbox);
             if outbox.len() < MAX_EVENTS {
@@ -134,9 +142,10 @@ impl EventLog {
 
     /// Adds an event, unless the newest about its subject says the same.
     pub(crate) fn add_news(&self, at: WallTime, kind: &str, subject: &str, text: String) {
+        let resolved = self.names.resolve(&text);
         let told = |ring: &VecDeque<EventEntry>| {
             let newest = ring.iter().rev().find(|e| e.subject == subject);
-            newest.is_some_and(|e| e.text == text && e.sequence > self.loaded)
+            newest.is_some_and(|e| e.text == resolved && e.sequence > self.loaded)
         };
         if !told(&locked(&self.ring)) {
             self.add(at, kind, subject, text);
@@ -145,7 +154,7 @@ impl EventLog {
 
     /// Adds that a service did not start or did not go on here, and why.
     pub(crate) fn failed(&self, at: WallTime, node: &Name, service: &ServiceSpec, why: &str) {
-        locked(&self.failures).add(service.id, node, at, why);
+        locked(&self.failures).add(service.id, node, at, &self.names.resolve(why));
         let text = format!("{} on {node}: {why}", service.name);
         self.add_news(at, "service.failed", service.name.as_str(), text);
     }

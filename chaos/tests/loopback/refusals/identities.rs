@@ -105,7 +105,8 @@ async fn copied(case: &mut Case<'_>, first: &NodeIdentity) -> Result<()> {
         let said = |seq| vec![Message::Heartbeat(beat(seq, Vec::new()))];
         say(case, 0, &twin, (start, vitals), &said).await?;
         let log = case.mesh.nodes()[0].log();
-        let parts = ["refused node", &twin.store().short(), "restored"];
+        let refused = format!("refused node {}:", case.mesh.nodes()[1].name());
+        let parts = [refused.as_str(), "restored"];
         let line = log.wait_for(mark, &parts, super::LOGGED).await.context(name.clone())?;
         let lines = log.since(mark)?.lines().filter(|l| l.contains("restored")).count();
         ensure!(lines <= 3, "{name}: {PACKETS} packets made {lines} log lines");

@@ -322,7 +322,7 @@ pub enum LeaseError {
 }
 
 fn names(stores: &[StoreId]) -> String {
-    let names: Vec<_> = stores.iter().map(StoreId::short).collect();
+    let names: Vec<_> = stores.iter().map(StoreId::to_string).collect();
     names.join(", ")
 }
 

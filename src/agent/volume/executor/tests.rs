@@ -110,3 +110,19 @@ async fn stepping_down_releases_the_lease_and_records_an_event() {
     assert_eq!(node.cx.holds(volume.id), None);
     assert_eq!(node.event_kinds().await, ["volume.given-up"]);
 }
+
+#[tokio::test]
+async fn errors_and_events_show_names_in_place_of_ids() {
+    use crate::api::{ApiError, Operations as _};
+
+    let cluster = TestCluster::without_controllers(1).await;
+    cluster.deploy(DATABASE).await;
+    let (node, cx) = (&cluster.nodes[0], &cluster.nodes[0].cx);
+    let text = format!("node {}: {}", cx.me, StepError::LeaseEnded(node.volume("data").id));
+    let named =
+        format!("node {}: the lease on volume data expired before the step finished", cx.name);
+    assert_eq!(node.api.describe(ApiError::internal(text.clone())).message, named);
+    cx.events.add(cx.clock.wall(), "test", "data", text);
+    let events = cx.events.after(0, std::time::Duration::ZERO).await.events;
+    assert!(events.iter().any(|event| event.text == named), "{events:?}");
+}
