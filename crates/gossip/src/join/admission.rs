@@ -209,7 +209,7 @@ pub(super) struct Door {
     limiter: Limiter,
     wrong: BTreeMap<TokenId, u8>,
     quiet_since: Option<BootTime>,
-    kept_quiet: u64,
+    suppressed: u64,
 }
 
 impl Door {
@@ -253,11 +253,11 @@ impl Door {
             return Some(0);
         }
         if self.quiet_since.is_some_and(|since| now.saturating_since(since) < QUIET) {
-            self.kept_quiet += 1;
+            self.suppressed += 1;
             return None;
         }
         self.quiet_since = Some(now);
-        Some(std::mem::take(&mut self.kept_quiet))
+        Some(std::mem::take(&mut self.suppressed))
     }
 
     fn check_token(
