@@ -27,8 +27,8 @@ mod published;
 pub(crate) mod tls;
 
 const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: text/plain\r\n\
-    retry-after: 1\r\nconnection: close\r\ncontent-length: 70\r\n\r\n\
-    flocker: this node has as many connections open as it takes; try again";
+    retry-after: 1\r\nconnection: close\r\ncontent-length: 62\r\n\r\n\
+    flocker: this node has reached its connection limit; try again";
 /// A client that says nothing for so long is asked whether it is there, and again so often; it is gone after so many
 /// times without an answer.
 const GONE_ASKED_AFTER: Duration = Duration::from_secs(60);

@@ -36,7 +36,7 @@ impl Hello {
     pub(crate) fn shown(&self) -> String {
         match &self.name {
             Some(name) => format!("'{name}'"),
-            None => "a client that names no server".to_owned(),
+            None => "a client without a server name (SNI)".to_owned(),
         }
     }
 }

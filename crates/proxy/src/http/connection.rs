@@ -29,7 +29,7 @@ use crate::tunnel;
 
 const LATE: &[u8] = b"HTTP/1.1 408 Request Timeout\r\ncontent-type: text/plain\r\n\
     connection: close\r\ncontent-length: 49\r\n\r\n\
-    flocker: the request head did not come in time.\r\n";
+    flocker: timed out reading the request headers.\r\n";
 
 /// Of what a peer says first, so much is read at once.
 pub(crate) const FIRST_BYTES: usize = 4096;

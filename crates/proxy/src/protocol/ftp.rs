@@ -42,13 +42,13 @@ pub(super) async fn serve(mut caller: Client<'_>) -> io::Result<()> {
         caller = caller.secure().await?;
     }
     let mut terms = Terms { offers_tls: caller.offers_tls(), is_secure, ..Terms::default() };
-    tell(&mut caller, "220 Whose files?").await?;
+    tell(&mut caller, "220 Service ready.").await?;
     for _ in 0..MAX_BEFORE {
         let (command, _) = caller.hear(ftp::command).await?;
         match terms.before(&command) {
             Before::Say(answer) => tell(&mut caller, &answer).await?,
             Before::Secure => {
-                tell(&mut caller, "234 Begin.").await?;
+                tell(&mut caller, "234 Proceed with TLS negotiation.").await?;
                 caller = caller.secure().await?;
                 terms.is_secure = true;
             }
@@ -68,7 +68,7 @@ pub(super) async fn serve(mut caller: Client<'_>) -> io::Result<()> {
             Before::End => return tell(&mut caller, "221 Goodbye.").await,
         }
     }
-    tell(&mut caller, "421 That leads nowhere.").await
+    tell(&mut caller, "421 Too many commands before login.").await
 }
 
 fn find(caller: &Client<'_>, user: &Command) -> Option<Arc<Service>> {
@@ -186,7 +186,7 @@ impl Talk<'_, '_> {
                 heard = self.reached.side.more() => {
                     if is_end(&heard) {
                         if !self.dialogue.is_over() {
-                            tell(self.caller, "421 flocker: the server is gone; connect again").await?;
+                            tell(self.caller, "421 flocker: the server closed the connection; connect again").await?;
                         }
                         return Ok(End::Left);
                     }
@@ -194,7 +194,7 @@ impl Talk<'_, '_> {
                 }
                 () = self.transfers.next_end(), if is_busy => {}
                 () = tokio::time::sleep(idle), if !is_busy => {
-                    tell(self.caller, "421 Nothing has been said for too long.").await?;
+                    tell(self.caller, "421 Idle timeout.").await?;
                     return Ok(End::Left);
                 }
             }
@@ -219,7 +219,7 @@ impl Talk<'_, '_> {
             Ok(()) => self.dialogue.said(self.terms, command),
             Err(error) => {
                 tracing::debug!(%error, "cannot connect to the FTP client's data port");
-                self.dialogue.answer("425 There is no way to where you listen.".to_owned())
+                self.dialogue.answer("425 Cannot open data connection.".to_owned())
             }
         };
         self.obey(orders).await

@@ -43,7 +43,7 @@ impl LineProtocol for Imap {
                 (format!("{tag} OK begin TLS\r\n"), Next::Secure)
             }
             Wish::Login { .. } | Wish::Authenticate(_) if !caller.may_log_in() => {
-                (format!("{tag} NO [PRIVACYREQUIRED] begin TLS first\r\n"), Next::Vain)
+                (format!("{tag} NO [PRIVACYREQUIRED] use STARTTLS first\r\n"), Next::Vain)
             }
             Wish::Login { user, password } => {
                 let words = imap::login(&tag, &user, &password);
@@ -57,18 +57,21 @@ impl LineProtocol for Imap {
                     }
                     Err(sasl::Fault::Unknown) => {
                         let all = sasl::OFFERED;
-                        (format!("{tag} NO there are {all}, and LOGIN\r\n"), Next::Vain)
+                        (
+                            format!("{tag} NO unsupported mechanism; supported: {all}\r\n"),
+                            Next::Vain,
+                        )
                     }
                     Err(sasl::Fault::Cancelled) => {
-                        (format!("{tag} BAD as you wish\r\n"), Next::Vain)
+                        (format!("{tag} BAD authentication cancelled\r\n"), Next::Vain)
                     }
                     Err(sasl::Fault::Malformed) => {
-                        (format!("{tag} BAD this says no user\r\n"), Next::Vain)
+                        (format!("{tag} BAD malformed authentication data\r\n"), Next::Vain)
                     }
                 }
             }
-            Wish::StartTls => (format!("{tag} BAD no TLS can begin here\r\n"), Next::Vain),
-            Wish::Malformed => (format!("{tag} BAD not understood\r\n"), Next::Vain),
+            Wish::StartTls => (format!("{tag} BAD STARTTLS is not available\r\n"), Next::Vain),
+            Wish::Malformed => (format!("{tag} BAD syntax error\r\n"), Next::Vain),
             Wish::Other => (format!("{tag} BAD log in first\r\n"), Next::Vain),
         };
         caller.say(said.as_bytes()).await?;
@@ -88,7 +91,7 @@ async fn hear(caller: &mut Client<'_>) -> io::Result<Command> {
             Heard::Command(command) => return Ok(command),
             Heard::Literal => {
                 granted += 1;
-                caller.say(b"+ go on\r\n").await?;
+                caller.say(b"+ ready for literal data\r\n").await?;
             }
         }
     }

@@ -77,18 +77,18 @@ impl LineProtocol for Pop3 {
             Command::User(_) | Command::Password(_) | Command::Authenticate(_)
                 if !caller.may_log_in() =>
             {
-                ("-ERR begin TLS first\r\n".to_owned(), Next::Vain)
+                ("-ERR use STLS first\r\n".to_owned(), Next::Vain)
             }
             Command::User(Some(user)) => {
                 self.user = Some(user.to_owned());
                 ("+OK\r\n".to_owned(), Next::More)
             }
-            Command::User(None) => ("-ERR this says no user\r\n".to_owned(), Next::Vain),
+            Command::User(None) => ("-ERR invalid user name\r\n".to_owned(), Next::Vain),
             Command::Password(password) => match self.user.take().zip(password) {
                 Some((user, password)) => {
                     return enter(caller, &user, login_lines(&user, password)).await;
                 }
-                None => ("-ERR say the user first\r\n".to_owned(), Next::Vain),
+                None => ("-ERR send USER first\r\n".to_owned(), Next::Vain),
             },
             Command::Authenticate([]) => {
                 let all = sasl::OFFERED.replace(' ', "\r\n");
@@ -97,12 +97,15 @@ impl LineProtocol for Pop3 {
             Command::Authenticate(wish) => {
                 match sasl::hear(caller, wish, |question| format!("+ {question}\r\n")).await? {
                     Ok(login) => return enter(caller, &login.user, login.lines("AUTH")).await,
-                    Err(sasl::Fault::Unknown) => {
-                        (format!("-ERR there are {}\r\n", sasl::OFFERED), Next::Vain)
+                    Err(sasl::Fault::Unknown) => (
+                        format!("-ERR unsupported mechanism; supported: {}\r\n", sasl::OFFERED),
+                        Next::Vain,
+                    ),
+                    Err(sasl::Fault::Cancelled) => {
+                        ("-ERR authentication cancelled\r\n".to_owned(), Next::Vain)
                     }
-                    Err(sasl::Fault::Cancelled) => ("-ERR as you wish\r\n".to_owned(), Next::Vain),
                     Err(sasl::Fault::Malformed) => {
-                        ("-ERR this says no user\r\n".to_owned(), Next::Vain)
+                        ("-ERR malformed authentication data\r\n".to_owned(), Next::Vain)
                     }
                 }
             }

@@ -46,13 +46,14 @@ impl LineProtocol for Smtp {
         };
         if wish == Wish::Data && !caller.side.read.is_empty() {
             // If the message is refused, its content would be taken for commands.
-            return say(caller, "503 5.5.0 flocker: wait for the answer first", Next::End).await;
+            return say(caller, "503 5.5.0 flocker: improper use of command pipelining", Next::End)
+                .await;
         }
         match self.obey(caller, wish).await {
             // The service's server: the client may try again, and then it has to begin anew.
             Err(error) if error.kind() == io::ErrorKind::Other => {
                 caller.blame(&error);
-                let text = "421 4.4.2 flocker: the service's server does not answer as it should";
+                let text = "421 4.4.2 flocker: the service's server did not respond correctly";
                 say(caller, text, Next::End).await
             }
             outcome => outcome,
@@ -82,10 +83,10 @@ impl Smtp {
                 say(caller, &offer, Next::More).await
             }
             Wish::Mail(_) | Wish::Auth(_) if self.name.is_none() => {
-                say(caller, "503 5.5.1 Greet first", Next::Vain).await
+                say(caller, "503 5.5.1 Send HELO or EHLO first", Next::Vain).await
             }
             Wish::Mail(_) | Wish::Auth(_) if self.sender.is_some() => {
-                say(caller, "503 5.5.1 A message has begun", Next::Vain).await
+                say(caller, "503 5.5.1 Nested MAIL command", Next::Vain).await
             }
             Wish::Mail(sender) => {
                 self.sender = Some(sender);
@@ -98,7 +99,7 @@ impl Smtp {
                 say(caller, "250 2.0.0 Ok", Next::More).await
             }
             Wish::Noop => say(caller, "250 2.0.0 Ok", Next::More).await,
-            Wish::Verify => say(caller, "252 2.5.0 Send it some mail", Next::More).await,
+            Wish::Verify => say(caller, "252 2.5.0 Cannot verify the user", Next::More).await,
             Wish::Help => say(caller, "214 2.0.0 See RFC 5321", Next::More).await,
             Wish::Quit => {
                 self.reset().await;
@@ -108,29 +109,30 @@ impl Smtp {
                 // Whatever was said before may be another's (RFC 3207, section 4.2).
                 self.reset().await;
                 self.name = None;
-                say(caller, "220 2.0.0 Begin TLS", Next::Secure).await
+                say(caller, "220 2.0.0 Ready to start TLS", Next::Secure).await
             }
             Wish::Auth(_) if is_exchange(caller) => {
-                say(caller, "502 5.5.1 Log in on the port for submission", Next::Vain).await
+                say(caller, "502 5.5.1 AUTH is available only on the submission port", Next::Vain)
+                    .await
             }
             Wish::Auth(_) if !caller.may_log_in() => {
-                say(caller, "538 5.7.11 Begin TLS first", Next::Vain).await
+                say(caller, "538 5.7.11 Encryption required: use STARTTLS first", Next::Vain).await
             }
             Wish::Auth(wish) => self.log_in(caller, &wish).await,
-            Wish::Chunk => say(caller, "502 5.5.1 BDAT is not offered", Next::End).await,
+            Wish::Chunk => say(caller, "502 5.5.1 BDAT is not supported", Next::End).await,
             // Whoever begins so speaks another protocol, and may have been led here.
             Wish::Unknown if self.name.is_none() => {
-                say(caller, "500 5.5.2 This is SMTP", Next::End).await
+                say(caller, "500 5.5.2 Not an SMTP command", Next::End).await
             }
             Wish::StartTls | Wish::Unknown => {
-                say(caller, "502 5.5.1 Not offered", Next::Vain).await
+                say(caller, "502 5.5.1 Command not implemented", Next::Vain).await
             }
         }
     }
 
     async fn recipient(&mut self, caller: &mut Client<'_>, to: &Recipient) -> io::Result<Next> {
         let Some(sender) = &self.sender else {
-            return say(caller, "503 5.5.1 Say MAIL first", Next::Vain).await;
+            return say(caller, "503 5.5.1 Send MAIL first", Next::Vain).await;
         };
         let former = self.server.as_ref().map(|server| &server.service);
         let service = match &to.domain {
@@ -139,12 +141,12 @@ impl Smtp {
             None => former.map(Arc::clone).or_else(|| caller.listing.first()),
         };
         let Some(service) = service else {
-            let text = "550 5.1.2 flocker: no route for this domain, and nothing is relayed";
+            let text = "550 5.1.2 flocker: no route for this domain; relaying denied";
             return say(caller, text, Next::More).await;
         };
         let is_other = former.is_some_and(|former| !Arc::ptr_eq(former, &service));
         if is_other && self.is_taken {
-            let text = "452 4.5.3 flocker: this recipient needs a message of its own";
+            let text = "452 4.5.3 flocker: send to this recipient in a separate transaction";
             return say(caller, text, Next::More).await;
         }
         if is_other && let Some(former) = self.server.take() {
@@ -176,7 +178,7 @@ impl Smtp {
     async fn message(&mut self, caller: &mut Client<'_>) -> io::Result<Next> {
         let Some(mut server) = self.server.take_if(|_| self.is_taken) else {
             self.reset().await;
-            return say(caller, "554 5.5.1 No recipient is there", Next::Vain).await;
+            return say(caller, "554 5.5.1 No valid recipients", Next::Vain).await;
         };
         server.reached.slot.wait_for();
         let mut reply = server.ask("DATA\r\n").await?;
@@ -197,9 +199,11 @@ impl Smtp {
             Ok(login) => login,
             Err(fault) => {
                 let text = match fault {
-                    sasl::Fault::Unknown => format!("504 5.5.4 There are {}", sasl::OFFERED),
-                    sasl::Fault::Cancelled => "501 5.7.0 As you wish".to_owned(),
-                    sasl::Fault::Malformed => "501 5.5.2 This says no user".to_owned(),
+                    sasl::Fault::Unknown => {
+                        format!("504 5.5.4 Unsupported mechanism; supported: {}", sasl::OFFERED)
+                    }
+                    sasl::Fault::Cancelled => "501 5.7.0 Authentication cancelled".to_owned(),
+                    sasl::Fault::Malformed => "501 5.5.2 Malformed authentication data".to_owned(),
                 };
                 return say(caller, &text, Next::Vain).await;
             }

@@ -60,7 +60,7 @@ pub(crate) fn read(line: &[u8]) -> Result<Wish, &'static str> {
             let name = std::str::from_utf8(line::word(rest).0).unwrap_or_default();
             let is_name = |b: u8| b.is_ascii_graphic() && !matches!(b, b'<' | b'>' | b'"' | b'\\');
             if !(1..=MAX_NAME).contains(&name.len()) || !name.bytes().all(is_name) {
-                return Err("501 5.5.4 Say your name with it");
+                return Err("501 5.5.4 A host name is required");
             }
             Wish::Hello { name: name.to_owned(), extended: word == b"EHLO" }
         }
@@ -71,7 +71,7 @@ pub(crate) fn read(line: &[u8]) -> Result<Wish, &'static str> {
         b"QUIT" if is_alone => Wish::Quit,
         b"STARTTLS" if is_alone => Wish::StartTls,
         b"DATA" | b"RSET" | b"QUIT" | b"STARTTLS" => {
-            return Err("501 5.5.4 Nothing belongs behind it");
+            return Err("501 5.5.4 No parameters allowed");
         }
         b"NOOP" => Wish::Noop,
         b"VRFY" => Wish::Verify,
@@ -95,25 +95,25 @@ impl Sender {
 }
 
 fn sender(text: &[u8]) -> Result<Sender, &'static str> {
-    const WRONG: &str = "501 5.1.7 Write it as MAIL FROM:<anna@example.com>";
+    const WRONG: &str = "501 5.1.7 Syntax: MAIL FROM:<anna@example.com>";
     let (address, options) = path(text, b"FROM:").ok_or(WRONG)?;
     let mut sender = Sender { address, size: None, is_8bit: false, is_utf8: false };
     for option in options.split(' ').filter(|it| !it.is_empty()) {
         let (name, value) = option.split_once('=').unwrap_or((option, ""));
         match (name.to_ascii_uppercase().as_str(), value.to_ascii_uppercase().as_str()) {
             ("SIZE", size) => {
-                sender.size = Some(size.parse().or(Err("501 5.5.4 SIZE is a number"))?);
+                sender.size = Some(size.parse().or(Err("501 5.5.4 SIZE must be a number"))?);
             }
             ("BODY", "7BIT") => sender.is_8bit = false,
             ("BODY", "8BITMIME") => sender.is_8bit = true,
             ("SMTPUTF8", "") => sender.is_utf8 = true,
             // Who vouched for the sender: nobody here has.
             ("AUTH", _) => {}
-            _ => return Err("555 5.5.4 That option of MAIL is not offered"),
+            _ => return Err("555 5.5.4 Unsupported MAIL parameter"),
         }
     }
     if !sender.address.is_ascii() && !sender.is_utf8 {
-        return Err("553 5.6.7 An address that is not ASCII needs SMTPUTF8");
+        return Err("553 5.6.7 Non-ASCII addresses require SMTPUTF8");
     }
     Ok(sender)
 }
@@ -127,10 +127,10 @@ impl Recipient {
 }
 
 fn recipient(text: &[u8]) -> Result<Recipient, &'static str> {
-    const WRONG: &str = "501 5.1.3 Write it as RCPT TO:<anna@example.com>";
+    const WRONG: &str = "501 5.1.3 Syntax: RCPT TO:<anna@example.com>";
     let (address, options) = path(text, b"TO:").ok_or(WRONG)?;
     if !options.is_empty() {
-        return Err("555 5.5.4 That option of RCPT is not offered");
+        return Err("555 5.5.4 Unsupported RCPT parameter");
     }
     let Some((local, domain)) = address.rsplit_once('@') else {
         let is_postmaster = address.eq_ignore_ascii_case("postmaster");
@@ -139,7 +139,7 @@ fn recipient(text: &[u8]) -> Result<Recipient, &'static str> {
     };
     // Servers that trust the proxy might send such mail on to the domain within it.
     if local.is_empty() || local.contains(['@', '%', '!']) {
-        return Err("553 5.1.3 A mailbox has no '@', '%' or '!' in its name: nothing is relayed");
+        return Err("553 5.1.3 Relaying denied: the local part contains '@', '%' or '!'");
     }
     // What is no name of a domain is none that is known.
     let domain = Some(domain_name(domain).unwrap_or_default());

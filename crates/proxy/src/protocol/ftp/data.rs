@@ -67,18 +67,18 @@ impl Transfers {
         while self.running.try_join_next().is_some() {}
         self.forget();
         if self.running.len() >= MAX_TRANSFERS {
-            return "425 The last ones have not ended.".to_owned();
+            return "425 Too many data connections in progress.".to_owned();
         }
         if let Way::Active(at) = way {
             self.meeting = Some((at, port));
-            return "200 It will be there.".to_owned();
+            return "200 Command okay.".to_owned();
         }
         let config = &self.further.shared.config;
         let listener = match listen(self.here, config).await {
             Ok(listener) => listener,
             Err(error) => {
                 tracing::warn!(%error, "no FTP data port available: see 'up --ftp-ports'");
-                return "425 This node has no port left for it.".to_owned();
+                return "425 No data port is available on this node.".to_owned();
             }
         };
         let own = listener.local_addr().map_or(0, |at| at.port());

@@ -94,21 +94,21 @@ impl Terms {
     fn own(&mut self, command: &Command) -> Option<String> {
         let kind = command.text().to_ascii_uppercase();
         let text = match command.verb.as_str() {
-            "" => "501 That is no command.",
-            "AUTH" if self.is_secure => "503 TLS is on already.",
-            "AUTH" if !self.offers_tls => "534 There is no certificate for it here.",
-            "AUTH" => "503 It has to come before USER.",
-            "PBSZ" | "PROT" if !self.is_secure => "503 AUTH TLS has to come first.",
+            "" => "501 Syntax error.",
+            "AUTH" if self.is_secure => "503 TLS is already active.",
+            "AUTH" if !self.offers_tls => "534 TLS is not available.",
+            "AUTH" => "503 AUTH must be sent before USER.",
+            "PBSZ" | "PROT" if !self.is_secure => "503 Send AUTH TLS first.",
             "PBSZ" => "200 PBSZ=0",
             "PROT" => match kind.as_str() {
                 "C" | "P" => {
                     self.is_private = kind == "P";
-                    "200 So be it."
+                    "200 Command okay."
                 }
-                "S" | "E" => "536 Only C and P are possible.",
-                _ => "504 There is no such protection.",
+                "S" | "E" => "536 Only protection levels C and P are supported.",
+                _ => "504 Unknown protection level.",
             },
-            "CCC" => "533 This connection stays as it is.",
+            "CCC" => "533 CCC is not allowed.",
             "LPRT" | "LPSV" | "SPSV" | "CPSV" | "SSCN" => "502 Use EPSV or EPRT.",
             _ => return None,
         };
@@ -130,17 +130,17 @@ impl Terms {
                 "TLS" | "TLS-C" | "SSL" => return Before::Secure,
                 _ => "504 Use AUTH TLS.",
             },
-            "NOOP" => "200 Yes.",
+            "NOOP" => "200 Command okay.",
             "SYST" => "215 UNIX Type: L8",
             "FEAT" => return Before::Say(self.full_features()),
             "OPTS" if kind.starts_with("UTF8") => {
                 self.is_utf8 = kind == "UTF8 ON" || kind == "UTF8";
-                "200 As you like."
+                "200 Command okay."
             }
-            "PASS" => "503 Say USER first.",
+            "PASS" => "503 Send USER first.",
             _ => match self.own(command) {
                 Some(answer) => return Before::Say(answer),
-                None => "530 Say USER first.",
+                None => "530 Send USER first.",
             },
         };
         Before::Say(text.to_owned())
@@ -192,20 +192,20 @@ impl Dialogue {
         let text = command.text();
         let refusal = match command.verb.as_str() {
             "PASV" if self.client.is_ipv4() => return self.ask(Way::Passive),
-            "PASV" => "425 Use EPSV: this is IPv6.",
+            "PASV" => "425 Use EPSV on IPv6 connections.",
             "EPSV" => match (text, self.client.is_ipv4()) {
                 ("", _) | ("1", true) | ("2", false) => return self.ask(Way::Extended),
-                (all, _) if all.eq_ignore_ascii_case("ALL") => "200 So be it.",
-                (_, true) => "522 Only IPv4 is possible here: use (1)",
-                (_, false) => "522 Only IPv6 is possible here: use (2)",
+                (all, _) if all.eq_ignore_ascii_case("ALL") => "200 Command okay.",
+                (_, true) => "522 Network protocol not supported, use (1)",
+                (_, false) => "522 Network protocol not supported, use (2)",
             },
             "PORT" | "EPRT" => match ftp::address(command) {
                 Some(at) if at.ip() == self.client && at.port() >= FREE_PORTS => {
                     return self.ask(Way::Active(at));
                 }
                 // It would have this node connect to others in its place (RFC 2577).
-                Some(_) => "504 Only your own address and a port above 1023 are possible.",
-                None => "501 That is no address.",
+                Some(_) => "504 Only the client's address and a port above 1023 are allowed.",
+                None => "501 Invalid address.",
             },
             verb => {
                 let due = if verb == "FEAT" { Due::Features(false) } else { Due::Passed };
@@ -269,7 +269,9 @@ impl Dialogue {
             (Due::Features(begun), _) => features(terms, line, last, begun),
             (Due::Port(way), Some(227 | 229)) => match ftp::port(line) {
                 Some(port) => vec![Order::Prepare(*way, port)],
-                None => vec![Order::TellClient(b"425 The server says no port.\r\n".to_vec())],
+                None => {
+                    vec![Order::TellClient(b"425 The server returned no data port.\r\n".to_vec())]
+                }
             },
             (Due::Port(_), Some(500..=504 | 522)) if self.is_extended => {
                 self.is_extended = false;
@@ -362,7 +364,7 @@ mod tests {
         assert_eq!(talk.client("PROT P"), "", "its turn has not come");
         assert_eq!(talk.client("RETR a"), "> RETR a");
         assert!(talk.1.is_private);
-        assert_eq!(talk.server("250 There"), "< 250 There < 200 So be it.");
+        assert_eq!(talk.server("250 There"), "< 250 There < 200 Command okay.");
         assert_eq!(talk.server("150 Soon"), "< 150 Soon");
         assert_eq!(talk.client("ABOR"), "> ABOR");
         assert_eq!(talk.server("426 Cut"), "< 426 Cut");
@@ -382,7 +384,7 @@ mod tests {
         assert_eq!(talk.client("EPSV 1"), "> PASV");
         assert_eq!(talk.server("530 Who?"), "< 530 Who?");
         assert_eq!(talk.client("PASV"), "> PASV");
-        assert_eq!(talk.server("227 At (192,0,2,1)."), "< 425 The server says no port.");
+        assert_eq!(talk.server("227 At (192,0,2,1)."), "< 425 The server returned no data port.");
         for (none, answer) in [("EPSV 2", "< 522"), ("EPSV ALL", "< 200"), ("LPSV", "< 502")] {
             let said = talk.client(none);
             assert!(said.starts_with(answer), "{none}: {said}");

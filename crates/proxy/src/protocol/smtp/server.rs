@@ -116,7 +116,7 @@ impl Server {
     /// Begins a message. What is said against that, if anything is.
     pub(super) async fn begin(&mut self, sender: &Sender) -> io::Result<Option<Reply>> {
         if sender.is_utf8 && !self.can.iter().any(|it| it == "SMTPUTF8") {
-            let text = "5.6.7 flocker: the service's server takes ASCII addresses alone";
+            let text = "5.6.7 flocker: the service's server accepts only ASCII addresses";
             return Ok(Some(Reply::new(550, text)));
         }
         let reply = self.ask(sender.command(&self.can)).await?;
