@@ -26,7 +26,7 @@ pub(super) use nodes::{Node, NodeLabel, NodeRm, Token, TokenCreate, TokenRevoke}
 pub(super) use services::{Deploy, Service};
 pub(super) use up::{Http, LogFormat, Up};
 
-/// A masterless mesh of identical servers that runs services together with their volumes.
+/// A masterless cluster of identical servers that runs services together with their volumes.
 #[derive(Debug, Parser)]
 #[command(
     name = "flocker",
@@ -123,10 +123,10 @@ pub(super) enum Command {
     /// Run this machine's agent: create, join or rejoin a cluster.
     #[command(long_about = help::UP, after_long_help = help::up())]
     Up(Box<Up>),
-    /// Show the mesh as seen from this node.
+    /// Show the cluster as seen from this node.
     #[command(long_about = help::STATUS, after_long_help = help::status())]
     Status(Status),
-    /// Serve a live, read-only web page of the mesh on this machine.
+    /// Serve a live, read-only web page of the cluster on this machine.
     #[command(after_long_help = help::ui())]
     Ui(remote::Ui),
     /// Create or update services, volumes and routes from a Compose file.
@@ -222,7 +222,7 @@ pub(super) enum Command {
     /// Show the version of this program and of the agent.
     #[command(after_long_help = help::version())]
     Version,
-    /// The demo's service: counts the lines posted to it. Runs inside the mesh.
+    /// The demo's service: counts the lines posted to it. Runs inside the cluster.
     #[command(hide = true)]
     Tally,
 }

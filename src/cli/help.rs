@@ -31,7 +31,7 @@ pub(super) use secrets::*;
 pub(super) use services::*;
 
 pub(super) const ABOUT: &str = "\
-A masterless mesh of identical servers that runs services together with their volumes. Services \
+A masterless cluster of identical servers that runs services together with their volumes. Services \
 move on demand without failing a request, and fail over automatically when a node dies.
 
 Every node runs one agent ('flocker up') and accepts every command; there is no head node.";
@@ -47,7 +47,7 @@ A second agent on the same machine needs its own --state-dir, --socket, --contro
 --data-port and --http.";
 
 pub(super) const STATUS: &str = "\
-Shows the mesh as seen from this node: problems and the commands that fix them, nodes by region, \
+Shows the cluster as seen from this node: problems and the commands that fix them, nodes by region, \
 volumes and their replicas, services, routes and running operations.
 
 The agent queries the live nodes and waits up to 150 ms, so the command works even if no other \
@@ -90,7 +90,7 @@ automatically. With -q, prints only the names, one per line.";
 pub(super) const VOLUME_EXPORT: &str = "\
 Exports a volume's newest snapshot to a new directory. With --branch, exports a branch instead, \
 such as the unreplicated writes of a former master. Only data on this node is read, so run the \
-command on the node where 'flocker status' shows the branch. Nothing in the mesh changes.";
+command on the node where 'flocker status' shows the branch. Nothing in the cluster changes.";
 
 pub(super) const IDENTITY_CSR: &str = "\
 Creates this node's key if it does not exist, and writes a certificate signing request (PKCS #10, \
@@ -158,7 +158,7 @@ pub(super) fn up() -> String {
 pub(super) fn status() -> String {
     page(
         &[
-            ("Show the mesh:", "flocker status"),
+            ("Show the cluster:", "flocker status"),
             ("Watch one region:", "flocker status --watch --region eu"),
             ("Use in a monitoring check:", "flocker status --check --quiet || page-someone"),
         ],

@@ -207,7 +207,7 @@ impl Stage {
         }
         let node = &self.nodes[0];
         show.line("");
-        show.line("The mesh keeps running. In another terminal:");
+        show.line("The cluster keeps running. In another terminal:");
         show.say(&format!("export FLOCKER_SOCKET={}", node.socket().display()));
         show.say("flocker status");
         show.say("flocker move tally --to us-1");

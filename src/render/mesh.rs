@@ -1,4 +1,4 @@
-//! The mesh at a glance: what needs a person first, then regions, volumes, services, routes.
+//! The cluster at a glance: what needs a person first, then regions, volumes, services, routes.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -37,7 +37,7 @@ pub(super) fn head(status: &Status) -> String {
         None => "some data of unknown age".to_owned(),
     };
     format!(
-        "Mesh {} as seen from {} at {}, {age}\n",
+        "Cluster {} as seen from {} at {}, {age}\n",
         status.cluster.id.short(),
         status.viewed_from,
         values::time(status.at)

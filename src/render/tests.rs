@@ -123,7 +123,7 @@ fn mesh() -> Status {
 #[test]
 fn the_mesh_at_a_glance() {
     let expected = "\
-Mesh abababab as seen from eu-1 at 2025-06-15T15:06:40Z, data up to 400 ms old
+Cluster abababab as seen from eu-1 at 2025-06-15T15:06:40Z, data up to 400 ms old
 
 Problems
   ◐ warning: us-1 has not been heard of for 12 s
@@ -184,7 +184,7 @@ fn nothing_known_is_shown_as_unknown_and_never_as_nought() {
     service.state = ServiceState::Unknown;
     let text = status(&mesh, &Style { wide: true, ..Style::default() });
     for line in [
-        "Mesh abababab as seen from eu-1 at ?, some data of unknown age",
+        "Cluster abababab as seen from eu-1 at ?, some data of unknown age",
         "  ? tally-data  unknown, master ?, epoch ?, fails over by itself: no: no copy has been heard of",
         "      ? eu-1  lag ?  snapshot ?",
     ] {
@@ -359,7 +359,7 @@ tally    eu-2    0.5%    1.0 MiB          -      -
 #[test]
 fn the_summary_has_problems_regions_and_counts() {
     let expected = "\
-Mesh abababab as seen from eu-1 at 2025-06-15T15:06:40Z, data up to 400 ms old
+Cluster abababab as seen from eu-1 at 2025-06-15T15:06:40Z, data up to 400 ms old
 
 Problems
   ◐ warning: us-1 has not been heard of for 12 s

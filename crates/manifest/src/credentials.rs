@@ -40,8 +40,8 @@ impl Credentials {
             Some((route, line, path)) if ssh_key.is_none() => {
                 let what = format!("{route} requires an SSH key for the nodes");
                 Err(Problem::new(*line, path, what).hint(
-                    "create one with 'ssh-keygen -t ed25519 -N \"\" -f mesh', store it with \
-                     'flocker secret set mesh-ssh < mesh', and add 'ssh-key: mesh-ssh' next to \
+                    "create one with 'ssh-keygen -t ed25519 -N \"\" -f cluster', store it with \
+                     'flocker secret set cluster-ssh < cluster', and add 'ssh-key: cluster-ssh' next to \
                      'routes'",
                 ))
             }

@@ -63,7 +63,7 @@ impl Listener {
         let changed = modified(&path);
         let config = load(&path).map_err(|error| {
             ApiError::new(ErrorCode::Usage, format!("cannot use {}: {error}", path.display()))
-                .hint("--api-cert names a PEM file with the certificate, its chain and its key")
+                .hint("--api-cert must be a PEM file with the certificate, its chain and its key")
         })?;
         let socket = StdListener::bind(address).map_err(|error| {
             let is_taken = error.kind() == std::io::ErrorKind::AddrInUse;

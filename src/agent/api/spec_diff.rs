@@ -11,7 +11,7 @@ use flocker_gossip::model::{
 use crate::api::{FieldChange, Setting};
 
 /// What is shown for a secret that has changed.
-const ANOTHER: &str = "(another, hidden)";
+const ANOTHER: &str = "(changed, hidden)";
 
 /// One setting with its true value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -288,7 +288,7 @@ mod tests {
                 "engine: process > container",
                 "image: - > shop:2",
                 "environment.A: b > c",
-                "environment.DB_PASSWORD: (hidden) > (another, hidden)",
+                "environment.DB_PASSWORD: (hidden) > (changed, hidden)",
                 "environment.C: d > -",
             ]
         );

@@ -117,7 +117,7 @@ async fn relieve(
         let (unit, to) = (&cluster.units[choice.unit], choice.to);
         // The target takes one move at a time, so that several masters do not fill it together.
         if ask(cx, to, BalanceRequest::Accept(Utilization::default())).await.is_err() {
-            "no node with room accepts a replica now".clone_into(&mut why);
+            "no node with free space can accept a replica at the moment".clone_into(&mut why);
             continue;
         }
         locked(&cx.balance).replacement =

@@ -190,7 +190,11 @@ impl Collector for Figures {
                 "flocker_connections_ended",
                 "Connections and responses ended when the service stopped here",
             ),
-            (1, "flocker_connections_cut", "Those of them that had work in progress"),
+            (
+                1,
+                "flocker_connections_cut",
+                "Connections and responses ended with work in progress when the service stopped here",
+            ),
         ] {
             let ended = self.ended.iter().map(|(names, it)| (names, ConstCounter::new(it[at])));
             family(&mut encoder, name, help, ended)?;

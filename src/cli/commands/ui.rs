@@ -1,4 +1,4 @@
-//! `flocker ui`: serves a live, read-only page of the mesh on loopback. The page is static; the data
+//! `flocker ui`: serves a live, read-only page of the cluster on loopback. The page is static; the data
 //! behind it needs this run's token, and no request changes anything.
 
 use std::convert::Infallible;

@@ -4,7 +4,7 @@ use super::page;
 use crate::api::ErrorCode::{Busy, FileMissing, NoAgent, NotFound, TimedOut};
 
 pub(in crate::cli) const PS: &str = "\
-Lists the services of a Compose project by their names in the mesh. With -q, prints only the \
+Lists the services of a Compose project by their names in the cluster. With -q, prints only the \
 names, one per line. 'flocker service ls' lists the services of all projects.";
 
 pub(in crate::cli) const PROJECT_LOGS: &str = "\

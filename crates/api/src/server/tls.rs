@@ -80,7 +80,7 @@ async fn authorize(
     let Some(role) = bearer.and_then(|(_, token)| credentials.role(token.trim())) else {
         let error =
             ApiError::new(ErrorCode::NotPermitted, "the token is missing, wrong or revoked")
-                .hint("send 'Authorization: Bearer TOKEN'; 'flocker api-token create' makes one");
+                .hint("send 'Authorization: Bearer TOKEN'; 'flocker api-token create' creates one");
         let mut response = answer::<Envelopeless>(Err(error));
         *response.status_mut() = StatusCode::UNAUTHORIZED;
         let headers = response.headers_mut();

@@ -36,7 +36,7 @@ async fn volume(State(server): Shared, request: Request) -> Response {
             | VolumeRequest::Restore { into: Some(_), .. }
     );
     if is_remote && uses_path {
-        let text = "a request that names a path of the node is not served over TLS";
+        let text = "requests with a host path are not allowed over TLS";
         return answer::<Envelopeless>(Err(ApiError::new(ErrorCode::NotPermitted, text)));
     }
     let operations = Arc::clone(&server.operations);

@@ -222,8 +222,10 @@ fn names<'a>(section: &'a Node, path: &str, log: &mut Log) -> Vec<(Name, &'a Ent
             continue;
         };
         if let Some((_, other)) = found.iter().find(|(known, _)| *known == name) {
-            let what =
-                format!("'{}' and '{}' are both named '{name}' in the mesh", other.key, entry.key);
+            let what = format!(
+                "'{}' and '{}' are both named '{name}' in the cluster",
+                other.key, entry.key
+            );
             log.refuse(entry.line, &path, what, "rename one of them");
         } else {
             found.push((name, entry));

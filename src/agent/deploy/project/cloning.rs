@@ -26,7 +26,7 @@ pub struct Cloning {
 /// adds the volumes that it will have to `mesh`.
 ///
 /// # Errors
-/// If the source does not exist, the project exists and is no clone of it, or it cannot be kept apart.
+/// If the source does not exist, the project exists and is not a clone of it, or it cannot be kept apart.
 pub fn prepare(request: &mut ProjectRequest, mesh: &mut Mesh) -> Result<Cloning, ApiError> {
     let name = request.project.name.clone();
     let find = |name: &Name| mesh.projects.iter().find(|it| it.name == *name).cloned();
@@ -39,8 +39,10 @@ pub fn prepare(request: &mut ProjectRequest, mesh: &mut Mesh) -> Result<Cloning,
     let mut cloning = Cloning::default();
     if let Some(from) = request.clone_from.as_ref().map(|it| &it.project) {
         if *from == name || (!is_new && record.cloned_from.as_ref() != Some(from)) {
-            return Err(bad(format!("project {name} already exists, and is no clone of {from}"))
-                .hint("give the clone a name of its own with -p"));
+            return Err(bad(format!(
+                "project {name} already exists, and is not a clone of {from}"
+            ))
+            .hint("choose another name for the clone with -p"));
         }
         let source = find(from).ok_or_else(|| {
             ApiError::not_found(format!("there is no project {from}")).hint("check its name")
@@ -107,7 +109,7 @@ fn clone_volumes(
 fn isolate(project: &mut Project, from: &Name, mesh: &Mesh) -> Result<Vec<String>, ApiError> {
     if let Some(pinned) = project.deployment.services.iter().find(|it| it.engine.options().pinned) {
         return Err(bad(format!(
-            "service {} writes to a path of its node, which cannot be cloned",
+            "service {} writes to a host path, which cannot be cloned",
             pinned.name
         ))
         .hint("mount a volume there, or mount the path with ':ro'"));
@@ -117,7 +119,7 @@ fn isolate(project: &mut Project, from: &Name, mesh: &Mesh) -> Result<Vec<String
     project.storage.volumes.retain(|key, it| {
         let (VolumeSource::Named(name) | VolumeSource::External(name)) = it else { return true };
         let is_cloned = source.is_some_and(|it| it.volumes.contains_key(key));
-        let how = if is_cloned { "a clone of it" } else { "a volume of its own, at first empty" };
+        let how = if is_cloned { "a clone of it" } else { "its own, initially empty volume" };
         warnings.push(format!("a clone does not share volume {name}: it has {how}"));
         false
     });

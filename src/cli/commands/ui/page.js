@@ -1,4 +1,4 @@
-// Draws the mesh from the API's documents. Text enters the page only as text nodes, never as markup.
+// Draws the cluster from the API's documents. Text enters the page only as text nodes, never as markup.
 
 const REFRESH_MS = 2000;
 const MAX_PROBLEMS = 10;

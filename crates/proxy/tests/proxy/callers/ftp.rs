@@ -317,7 +317,7 @@ async fn hostile_clients_reach_nobody_else() {
         // What came before TLS is not taken for what comes within.
         let heard = server.heard.lock().expect("lock").len();
         let said = raw(address, b"AUTH TLS\r\nUSER anna\r\n", PATIENCE).await;
-        assert!(said.ends_with("234 Begin.\r\n"), "{said}");
+        assert!(said.ends_with("234 Proceed with TLS negotiation.\r\n"), "{said}");
         assert_eq!(server.heard.lock().expect("lock").len(), heard);
         let mut endless = vec![b'a'; 100_000];
         let said = raw(address, &endless, PATIENCE).await;

@@ -87,10 +87,10 @@ fn each_member_of_a_set_gets_its_own_clone() {
 fn what_cannot_be_cloned_is_refused() {
     let pinned = "services: {db: {image: db, volumes: ['/srv/db:/data']}}";
     for (request, cause) in [
-        (cloned("shop", "shop", SHOP), "is no clone of shop"),
-        (cloned("other", "shop", SHOP), "is no clone of shop"),
+        (cloned("shop", "shop", SHOP), "is not a clone of shop"),
+        (cloned("other", "shop", SHOP), "is not a clone of shop"),
         (cloned("test", "typo", SHOP), "there is no project typo"),
-        (cloned("test", "shop", pinned), "writes to a path of its node"),
+        (cloned("test", "shop", pinned), "writes to a host path"),
     ] {
         let mut world = shop();
         deploy(&mut world, load("other", "services: {a: {image: a}}")).expect("deploys");
