@@ -64,7 +64,7 @@ use crate::engine::{Engine, Instance};
 use crate::names::Names;
 
 /// How long a change made elsewhere may take to reach this node's map before nobody waits for it.
-const MAP_WITHIN: Duration = Duration::from_secs(2);
+const MAP_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the agent's tasks and request handlers share.
 pub(crate) struct Context {
@@ -345,7 +345,7 @@ impl Context {
         let mut map = self.map.watch();
         let known = async { map.wait_for(|view| holds(view)).await.map(drop) };
         // If it takes longer, it is true all the same.
-        let _in_time = tokio::time::timeout(MAP_WITHIN, known).await;
+        let _in_time = tokio::time::timeout(MAP_SYNC_TIMEOUT, known).await;
     }
 
     /// Has the volume for the caller alone; `None` while a step is under way for it.

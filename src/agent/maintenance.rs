@@ -42,7 +42,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// How many looks at the volumes there are to one at the disks below them.
 const DISKS_EVERY: u32 = 30;
 /// Time for a node to say what time it is.
-const ASK_WITHIN: Duration = Duration::from_secs(2);
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The size limits that were handed to the storage.
 type Limits = HashMap<VolumeId, (Option<u64>, Option<Epoch>)>;
@@ -209,7 +209,7 @@ async fn expire(cx: &Arc<Context>, spec: &VolumeSpec) {
     }
     for store in others {
         let request = Request::IsPast { time: trash.until };
-        match call_peer(cx, store, &request, ASK_WITHIN).await {
+        match call_peer(cx, store, &request, RPC_TIMEOUT).await {
             Ok(Reply::Done) => {}
             other => {
                 tracing::warn!(

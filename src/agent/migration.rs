@@ -45,7 +45,7 @@ const SHORT_ROUND: Duration = Duration::from_millis(20);
 /// Most rounds of pre-copy.
 const ROUNDS: u32 = 6;
 /// How long a container's image, and then the container, may take to be at the target before anything is held.
-const THERE_WITHIN: [Duration; 2] = [COPY_DEADLINE, Duration::from_secs(10)];
+const PREPARE_TIMEOUTS: [Duration; 2] = [COPY_DEADLINE, Duration::from_secs(10)];
 /// The same when this agent ends: it has little time, and the service is to end in order within it.
 const THERE_WITHIN_LEAVING: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(2)];
 /// Time for the requests in flight to finish.
@@ -53,7 +53,7 @@ const DRAIN_DEADLINE: Duration = Duration::from_secs(5);
 /// Time for the last snapshot to be durable at the target.
 const LAST_DEADLINE: Duration = Duration::from_secs(10);
 /// A target that has fallen silent is taken for gone if it can't be reached anew within this time.
-const REACHED_WITHIN: Duration = Duration::from_secs(1);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for the engine to clear up after a service of which nothing runs any more.
 const CLEARING_LIMIT: Duration = Duration::from_secs(2);
 /// Time for the service to serve here again after a failed move.
@@ -87,7 +87,7 @@ pub(crate) async fn run(
         drain_within: DRAIN_DEADLINE,
     };
     let prepared = async {
-        prepare(cx, plan, &steps, THERE_WITHIN).await?;
+        prepare(cx, plan, &steps, PREPARE_TIMEOUTS).await?;
         connections::await_long_requests(&steps, plan.volume.id).await
     };
     let settled = tokio::select! {
@@ -357,15 +357,16 @@ async fn copy_while_held(cx: &Context, plan: &Move) -> Result<(), ApiError> {
 async fn until_silent(cx: &Context, plan: &Move) -> ApiError {
     let dead = async {
         let mut last_live = cx.clock.boot();
-        while cx.clock.boot() - last_live < REACHED_WITHIN {
-            tokio::time::sleep(REACHED_WITHIN / 10).await;
+        while cx.clock.boot() - last_live < RECONNECT_TIMEOUT {
+            tokio::time::sleep(RECONNECT_TIMEOUT / 10).await;
             if cx.is_live(plan.target) {
                 last_live = cx.clock.boot();
             }
         }
     };
     let away = async {
-        while let Ok(connection) = cx.control_peers.connection(plan.target, REACHED_WITHIN).await {
+        while let Ok(connection) = cx.control_peers.connection(plan.target, RECONNECT_TIMEOUT).await
+        {
             drop(connection.closed().await);
         }
     };

@@ -39,14 +39,14 @@ const TRY_EVERY: Duration = Duration::from_secs(10);
 /// Connections at a time; more wait in the kernel's queue.
 const MAX_CONNECTIONS: usize = 64;
 /// Time for a request to arrive.
-const REQUEST_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Docker's name for this plugin.
 const DRIVER: &str = "flocker";
 /// Containers that lack a volume are looked for so often, and so many times.
 const REVIVED_EVERY: Duration = Duration::from_secs(15);
 const REVIVALS: u32 = 40;
 /// A container whose mount an earlier agent granted has started after this time.
-const START_WITHIN: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// What Docker wants answers to be.
 const KIND: &str = "application/vnd.docker.plugins.v1.1+json";
 
@@ -83,7 +83,7 @@ async fn revive(socket: &Path) {
 /// Forgets the mounts of containers that ended while no agent ran.
 async fn forget_lost_mounts(cx: &Arc<Context>) {
     let (cx, before) = (Arc::clone(cx), cx.docker_volumes.mounts.all());
-    tokio::time::sleep(START_WITHIN).await;
+    tokio::time::sleep(START_TIMEOUT).await;
     let work = move || cx.docker_volumes.forget_lost_mounts(&*cx.backend, before);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(work).await {
         tracing::warn!(%error, "cannot update the list of Docker's mounts");
@@ -145,7 +145,7 @@ async fn connection(cx: Arc<Context>, stream: UnixStream) {
     });
     let served = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(REQUEST_WITHIN)
+        .header_read_timeout(REQUEST_TIMEOUT)
         .max_buf_size(MAX_BYTES)
         .serve_connection(TokioIo::new(stream), service)
         .await;
@@ -158,7 +158,7 @@ async fn answer(cx: &Arc<Context>, request: HttpRequest<Incoming>) -> Response {
     let call = Call::at(request.uri().path()).filter(|_| request.method() == Method::POST);
     let Some(call) = call else { return StatusCode::NOT_FOUND.into_response() };
     let body = axum::body::to_bytes(Body::new(request.into_body()), MAX_BYTES);
-    let mut reply = match tokio::time::timeout(REQUEST_WITHIN, body).await {
+    let mut reply = match tokio::time::timeout(REQUEST_TIMEOUT, body).await {
         Ok(Ok(body)) => match Request::read(&body) {
             Ok(request) => volumes::answer(cx, call, request).await,
             Err(why) => Reply::refused(why),

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use flocker_base::durable;
 
 /// The longest line, in bytes, without its newline.
-pub(super) const MOST_LINE_BYTES: usize = 4096;
+pub(super) const MAX_LINE_BYTES: usize = 4096;
 const FILE: &str = "log";
 
 /// A digest of lines that does not depend on their order: the sum, modulo 2^64, of the first

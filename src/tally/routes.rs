@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::io::AsyncReadExt;
 use tokio_util::io::ReaderStream;
 
-use super::journal::MOST_LINE_BYTES;
+use super::journal::MAX_LINE_BYTES;
 use super::writer::Handle;
 
 /// A body that takes longer to arrive is refused.
@@ -25,7 +25,7 @@ pub(super) fn routes(handle: Handle) -> Router {
         .route("/", get(totals).post(append))
         .route("/entries", get(entries))
         .route("/healthz", get(async || "ok"))
-        .layer(DefaultBodyLimit::max(MOST_LINE_BYTES + 1))
+        .layer(DefaultBodyLimit::max(MAX_LINE_BYTES + 1))
         .with_state(handle)
 }
 
@@ -62,7 +62,7 @@ fn checked(body: Bytes) -> Result<Bytes, &'static str> {
     };
     match line.len() {
         0 => return Err("the body is empty: send one line of text"),
-        n if n > MOST_LINE_BYTES => return Err("the line is longer than 4096 bytes"),
+        n if n > MAX_LINE_BYTES => return Err("the line is longer than 4096 bytes"),
         _ => {}
     }
     if line.contains(&b'\n') {

@@ -34,9 +34,9 @@ impl Epoch {
     /// forced it, so that two at the same time do not take the same.
     pub const FORCER_BITS: u32 = 16;
     /// More elections than there ever are between two nodes' views of a volume.
-    const MOST_ELECTIONS: u64 = 1 << 20;
+    const MAX_ELECTIONS: u64 = 1 << 20;
     /// The same of forced promotions.
-    const MOST_PROMOTIONS: u32 = 1 << (10 + Self::FORCER_BITS);
+    const MAX_PROMOTIONS: u32 = 1 << (10 + Self::FORCER_BITS);
 
     /// Whether elections and forced promotions can have led to this epoch while someone knew only
     /// of `known`. Anything further is poison: to believe it would use epochs up for ever.
@@ -44,9 +44,9 @@ impl Epoch {
     pub const fn is_within_reach_of(self, known: Self) -> bool {
         let risen = self.generation > known.generation;
         let from = if risen { 0 } else { known.counter };
-        let most = from.saturating_add(Self::MOST_ELECTIONS);
+        let most = from.saturating_add(Self::MAX_ELECTIONS);
         self.counter <= most
-            && self.generation <= known.generation.saturating_add(Self::MOST_PROMOTIONS)
+            && self.generation <= known.generation.saturating_add(Self::MAX_PROMOTIONS)
     }
 
     /// The epoch that the next election claims.

@@ -31,8 +31,8 @@ const LONGEST_MS: u64 = 3_600_000;
 const SHORTEST_MS: u64 = 100;
 /// Docker takes no less.
 const LEAST_MEMORY: u64 = 6 << 20;
-const MOST_CPUS: f64 = 4096.0;
-const MOST_PORTS: usize = 16;
+const MAX_CPUS: f64 = 4096.0;
+const MAX_PORTS: usize = 16;
 
 /// The container that a service's keys describe, if there is an `image`.
 pub(super) fn read(fields: &mut Fields, path: &str) -> Result<Option<ContainerSpec>, Problem> {
@@ -107,8 +107,8 @@ fn ports(fields: &mut Fields, path: &str) -> Result<Option<Vec<u16>>, Problem> {
                 let what = format!("'{}' is not a TCP port", read::shown(text));
                 return Err(Problem::new(item.line, &path, what).hint("use a port such as '5432'"));
             };
-            if found.len() >= MOST_PORTS {
-                let what = format!("a service can expose at most {MOST_PORTS} ports");
+            if found.len() >= MAX_PORTS {
+                let what = format!("a service can expose at most {MAX_PORTS} ports");
                 return Err(Problem::new(item.line, &path, what)
                     .hint("remove ports that are used only inside the container"));
             }
@@ -146,7 +146,7 @@ pub(super) fn bytes(entry: &Entry, path: &str) -> Result<u64, Problem> {
 )]
 pub(super) fn thousandths(entry: &Entry, path: &str) -> Result<u32, Problem> {
     let text = read::text(&entry.value, path)?;
-    let number = text.parse::<f64>().ok().filter(|cpus| (0.01..=MOST_CPUS).contains(cpus));
+    let number = text.parse::<f64>().ok().filter(|cpus| (0.01..=MAX_CPUS).contains(cpus));
     number.map(|cpus| (cpus * 1000.0).round() as u32).ok_or_else(|| {
         let what = format!("'{}' is not a valid number of CPUs", read::shown(text));
         Problem::new(entry.line, path, what).hint("use a number such as '0.5' or '2'")

@@ -8,9 +8,9 @@ use super::read;
 use super::yaml::Node;
 
 /// The longest name of a user or a database.
-const MOST_NAME: usize = 64;
+const MAX_NAME: usize = 64;
 /// The longest that a client may say to be found by.
-const MOST_SAID: usize = 253;
+const MAX_ADDRESS: usize = 253;
 
 /// Why a text is no route, and what to write.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -146,7 +146,7 @@ fn said(protocol: Protocol, text: &str) -> Result<RouteKey, &'static str> {
     if !database.is_empty() {
         name = format!("{name}/{database}");
     }
-    if name.len() > MOST_SAID {
+    if name.len() > MAX_ADDRESS {
         return Err("the address is too long");
     }
     Ok(RouteKey::Said { protocol, port, name })
@@ -154,7 +154,7 @@ fn said(protocol: Protocol, text: &str) -> Result<RouteKey, &'static str> {
 
 /// Whether this may be a user or a database. Nothing in it separates parts of a route.
 fn is_name(text: &str) -> bool {
-    (1..=MOST_NAME).contains(&text.len())
+    (1..=MAX_NAME).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-' | b'+'))
 }
 

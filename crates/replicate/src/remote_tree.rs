@@ -37,7 +37,7 @@ const PIECE_MAX: u32 = 4 * 1024 * 1024;
 /// Frames that wait between the disk and the stream.
 const QUEUE: usize = 8;
 /// Time for the other side to answer. A folder of millions is read meanwhile.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for the other side to take what it asked for.
 const REST: Duration = Duration::from_secs(600);
 /// Time that a look may rest between two questions: what is mounted may be read seldom. A node that goes
@@ -160,7 +160,7 @@ impl RemoteTree {
         volume: VolumeId,
         snapshot: Guid,
     ) -> Result<Self> {
-        let opening = async { timeout(ANSWER_WITHIN, transport.open(peer)).await };
+        let opening = async { timeout(RESPONSE_TIMEOUT, transport.open(peer)).await };
         let stream = match runtime.block_on(opening) {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Err(of_peer(peer, &error)),
@@ -182,7 +182,7 @@ impl RemoteTree {
         self.runtime.block_on(send(&mut stream, MESSAGE, &bytes)).map_err(broken)?;
         loop {
             let next = self.runtime.block_on(async {
-                let next = timeout(ANSWER_WITHIN, receive(&mut stream, ANSWER_MAX)).await;
+                let next = timeout(RESPONSE_TIMEOUT, receive(&mut stream, ANSWER_MAX)).await;
                 next.unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into()))
             });
             match next {

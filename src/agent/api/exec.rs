@@ -23,16 +23,16 @@ use crate::engine::{Engine, EngineError, LogQuery, Order};
 /// Words of a log that wait to be taken.
 const QUEUE: usize = 16;
 /// Time for a node to be reached.
-const OPEN_WITHIN: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a peer's request to come.
-const REQUEST_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A service is frozen for a moment at each snapshot: a command waits for so long, looking so often.
-const FROZEN_WITHIN: Duration = Duration::from_secs(10);
+const THAW_TIMEOUT: Duration = Duration::from_secs(10);
 const FROZEN_LOOK: Duration = Duration::from_millis(50);
 /// Time between two looks at where a service is whose log is followed.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Of a log on the node that a service has moved to, what was written in this time comes first.
-const MOVED_WITHIN: Duration = Duration::from_secs(10);
+const MOVED_LOG_WINDOW: Duration = Duration::from_secs(10);
 /// A node whose log broke off is asked again after this.
 const AGAIN: Duration = Duration::from_secs(2);
 
@@ -64,7 +64,7 @@ pub(crate) async fn serve(engine: &dyn Engine, mut stream: impl Duplex) {
         let words = flocker_quic::frame::read_frame(&mut stream, crate::api::attach::MOST_BYTES);
         serde_json::from_slice::<PeerRequest>(&words.await.ok()?).ok()
     };
-    let Ok(Some(request)) = tokio::time::timeout(REQUEST_WITHIN, asked).await else {
+    let Ok(Some(request)) = tokio::time::timeout(REQUEST_TIMEOUT, asked).await else {
         tracing::warn!("invalid log or exec request from a peer");
         let error = ApiError::new(ErrorCode::Usage, "this node cannot parse the request")
             .hint("check that all nodes run the same version: flocker status");
@@ -155,7 +155,7 @@ async fn ask(
         sent.map_err(std::io::Error::other)?;
         Ok::<_, std::io::Error>(stream)
     };
-    let opened = tokio::time::timeout(OPEN_WITHIN, opened).await;
+    let opened = tokio::time::timeout(OPEN_TIMEOUT, opened).await;
     opened.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
         let text = format!("node {} cannot be reached: {error}", cx.name_of(node));
         ApiError::internal(text).hint("see which nodes are up: flocker status")
@@ -252,7 +252,7 @@ async fn logs(
             now = moved, if query.follow => {
                 note(format!("{} is now on {}", spec.name, cx.name_of(now))).await;
                 (node, is_lost) = (now, false);
-                (query.tail, query.since) = (None, Some(MOVED_WITHIN));
+                (query.tail, query.since) = (None, Some(MOVED_LOG_WINDOW));
             }
         }
     }
@@ -417,7 +417,7 @@ async fn begin(
             }
         }
     };
-    let begun = tokio::time::timeout(FROZEN_WITHIN, begun).await;
+    let begun = tokio::time::timeout(THAW_TIMEOUT, begun).await;
     begun.unwrap_or(Err(EngineError::Frozen { service })).map_err(|error| match error {
         EngineError::Command { command, reason, .. } => {
             ApiError::new(ErrorCode::NotFound, format!("cannot run '{command}': {reason}"))

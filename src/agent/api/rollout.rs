@@ -25,9 +25,9 @@ use crate::api::{ApiError, ErrorCode, Progress, ServiceFailure, StepState};
 /// Time between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Time for a node to say how its services stand.
-const ASK_WITHIN: Duration = Duration::from_secs(2);
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for the previous definition to be ready after a rollback.
-const RESTORED_WITHIN: Duration = Duration::from_secs(60);
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Services asked for at a time.
 const ASKED_AT_ONCE: usize = 200;
 /// Nodes asked at a time.
@@ -82,7 +82,7 @@ pub(super) async fn with(
             all.extend(own(cx, some));
             continue;
         }
-        match call_peer(cx, node, &Request::Standings(some.to_vec()), ASK_WITHIN).await? {
+        match call_peer(cx, node, &Request::Standings(some.to_vec()), RPC_TIMEOUT).await? {
             Reply::Standings(standings) => all.extend(standings),
             other => return Err(rpc_client::unexpected_reply(&other)),
         }
@@ -114,7 +114,7 @@ pub(super) async fn wait_for_updates(
     let current = wanted.iter().filter_map(|it| view.service(&it.id)).map(|it| it.spec.clone());
     let restored: Vec<_> =
         current.filter(|it| state::updates::rolled_back(&view, it).is_some()).collect();
-    let left = within.saturating_sub(cx.now().saturating_since(began)).min(RESTORED_WITHIN);
+    let left = within.saturating_sub(cx.now().saturating_since(began)).min(RESTORE_TIMEOUT);
     match wait(cx, &restored, left, progress).await {
         Ok(()) => Err(error),
         Err(also) => {

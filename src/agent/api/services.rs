@@ -31,9 +31,9 @@ use crate::api::{
 use crate::manifest::{Deployment, MAX_INSTANCES};
 
 /// Time for a node to take an order.
-const ASK_WITHIN: Duration = Duration::from_secs(5);
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a service to stop, beside its own grace, or to answer once it is to run.
-const SETTLED_WITHIN: Duration = Duration::from_secs(90);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The longest that anybody may wait for services.
 const LONGEST_WAIT: Duration = Duration::from_secs(86_400);
 /// About so many instances end at the same time.
@@ -94,7 +94,7 @@ async fn restart(
             .hint(format!("start it: flocker service start {name}")));
     }
     if matches!(cx.phase(&spec), Phase::Exited(_)) {
-        rollout::wait(cx, &[lifecycle::rerun(cx, &spec).await?], SETTLED_WITHIN, progress).await?;
+        rollout::wait(cx, &[lifecycle::rerun(cx, &spec).await?], SETTLE_TIMEOUT, progress).await?;
         return Ok(ServiceChanged {
             services: vec![name.clone()],
             text: format!("service {name} was run again"),
@@ -107,12 +107,12 @@ async fn restart(
     if master == cx.me {
         rollout::restart(cx, spec.id)?;
     } else {
-        match call_peer(cx, master, &Request::Restart(spec.id), ASK_WITHIN).await? {
+        match call_peer(cx, master, &Request::Restart(spec.id), RPC_TIMEOUT).await? {
             Reply::Done => {}
             other => return Err(rpc_client::unexpected_reply(&other)),
         }
     }
-    rollout::wait(cx, &[spec], SETTLED_WITHIN, progress).await?;
+    rollout::wait(cx, &[spec], SETTLE_TIMEOUT, progress).await?;
     let text = format!("service {name} was restarted on {}", cx.name_of(master));
     Ok(ServiceChanged { services: vec![name.clone()], text })
 }
@@ -126,7 +126,7 @@ async fn replace_all(
     let wanted = ServiceSpec { restarts: spec.restarts.wrapping_add(1), ..spec.clone() };
     lifecycle::keep_running(cx, &cx.map_view(), &wanted);
     amend(cx, &wanted).await?;
-    let replacing = wanted.stop_grace.saturating_add(SETTLED_WITHIN);
+    let replacing = wanted.stop_grace.saturating_add(SETTLE_TIMEOUT);
     let within = replacing.saturating_mul(wanted.instances.into()).min(LONGEST_WAIT);
     let name = wanted.name.clone();
     rollout::wait(cx, &[wanted], within, progress).await?;
@@ -173,7 +173,7 @@ async fn set_stopped(
     }
     let wanted = ServiceSpec { stopped, ..spec };
     amend(cx, &wanted).await?;
-    let within = SETTLED_WITHIN + if stopped { wanted.stop_grace } else { Duration::ZERO };
+    let within = SETTLE_TIMEOUT + if stopped { wanted.stop_grace } else { Duration::ZERO };
     let has_volume = wanted.volume.is_some();
     rollout::wait(cx, &[wanted], within, progress).await?;
     let text = if stopped && has_volume {
@@ -218,7 +218,7 @@ async fn scale(
         return Ok(ServiceChanged { services, text });
     }
     // Those that end finish what they have, some at a time.
-    let once = SETTLED_WITHIN.saturating_add(wanted.stop_grace);
+    let once = SETTLE_TIMEOUT.saturating_add(wanted.stop_grace);
     let within = once.saturating_mul(u32::from(1 + changed / AT_ONCE)).min(LONGEST_WAIT);
     rollout::wait(cx, &[wanted], within, progress).await?;
     let text = match instances {

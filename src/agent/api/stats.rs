@@ -21,7 +21,7 @@ const SPAN: Duration = Duration::from_millis(500);
 /// Services looked at at the same time: each is a question to Docker.
 const AT_ONCE: usize = 8;
 /// Time for a node to look at all of its own.
-const ASK_WITHIN: Duration = Duration::from_secs(15);
+const RPC_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What these services take, or all if none is named, on every node that lives.
 pub(super) async fn everywhere(
@@ -38,7 +38,7 @@ pub(super) async fn everywhere(
             if node == cx.me {
                 return (node, Some(own(&cx).await));
             }
-            match call_peer(&cx, node, &Request::Stats, ASK_WITHIN).await {
+            match call_peer(&cx, node, &Request::Stats, RPC_TIMEOUT).await {
                 Ok(Reply::Stats(instances)) => (node, Some(instances)),
                 // One of an older version does not know the question.
                 Ok(_) | Err(_) => (node, None),

@@ -20,7 +20,7 @@ use crate::agent::rpc::{Reply, Request};
 /// Time between two rounds of readings. What a reading is late by counts for less the longer it is.
 const READ_EVERY: Duration = Duration::from_secs(120);
 /// Time for a node to tell what its clock shows.
-const TOLD_WITHIN: Duration = Duration::from_secs(2);
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// So many nodes are asked.
 const MAX_ASKED: usize = 3;
 /// A machine that is paused is behind all others once. A slow clock falls behind round after round.
@@ -133,7 +133,7 @@ async fn read(cx: &Context) -> BTreeMap<StoreId, Reading> {
     for store in peers.into_iter().take(MAX_ASKED) {
         let asked = cx.now();
         // One of another version does not know the question.
-        if let Ok(Reply::Clock(theirs)) = call_peer(cx, store, &Request::Clock, TOLD_WITHIN).await {
+        if let Ok(Reply::Clock(theirs)) = call_peer(cx, store, &Request::Clock, RPC_TIMEOUT).await {
             round.insert(store, Reading { asked, theirs, heard: cx.now() });
         }
     }

@@ -15,7 +15,7 @@ use crate::agent::context::Context;
 /// Time between two writes that show whether the disk works.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// A disk that has not taken a few bytes by then is as good as dead. A busy one may take seconds.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 /// So many writes must fail in a row.
 const MAX_FAILURES: u32 = 3;
 
@@ -57,8 +57,8 @@ pub(super) async fn watch_disk(cx: Arc<Context>, stop: CancellationToken) -> Res
         let wrote = tokio::select! {
             () = stop.cancelled() => return Ok(()),
             wrote = &mut writing => wrote,
-            () = tokio::time::sleep(ANSWERS_WITHIN) => {
-                let seconds = ANSWERS_WITHIN.as_secs();
+            () = tokio::time::sleep(PROBE_TIMEOUT) => {
+                let seconds = PROBE_TIMEOUT.as_secs();
                 let why = format!("its volume disk has not completed a write for {seconds} s");
                 note(&cx, Some(why));
                 // Another one would hang as well.

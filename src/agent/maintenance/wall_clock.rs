@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flocker_base::{BootTime, WallTime};
 
-use super::{ASK_WITHIN, has_peers};
+use super::{RPC_TIMEOUT, has_peers};
 use crate::agent::context::Context;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::rpc::{Reply, Request};
@@ -46,7 +46,7 @@ impl WallClockCheck {
         let span = u64::try_from(APART.as_millis()).unwrap_or_default();
         let time = WallTime::from_millis(wall.as_millis().saturating_sub(span));
         for peer in peers.into_iter().take(ASKED) {
-            match call_peer(cx, peer, &Request::IsPast { time }, ASK_WITHIN).await {
+            match call_peer(cx, peer, &Request::IsPast { time }, RPC_TIMEOUT).await {
                 Ok(Reply::Done) => {
                     agree = true;
                     break;

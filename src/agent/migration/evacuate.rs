@@ -33,7 +33,7 @@ use crate::engine::{EngineError, Instance};
 /// Time for all of it: a service's grace, and to hand over or to stop what holds it.
 const DEADLINE: Duration = Duration::from_secs(55);
 /// Time to hand a service over, besides its grace.
-const HANDED_OVER_WITHIN: Duration = Duration::from_secs(10);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// So many volumes with which nothing runs are brought up to date elsewhere at a time.
 const SAVED_AT_ONCE: usize = 8;
 /// Time between two looks at what is about to start, or is in another's hand.
@@ -73,7 +73,7 @@ pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) -> Vec<VolumeLo
     if hand_over {
         let idle = Arc::clone(cx);
         leaving.spawn(async move {
-            drop(tokio::time::timeout(HANDED_OVER_WITHIN, save_idle(&idle)).await);
+            drop(tokio::time::timeout(HANDOVER_TIMEOUT, save_idle(&idle)).await);
             None
         });
     }
@@ -154,11 +154,11 @@ async fn evacuate_one(
     let began = cx.now();
     for plan in &plans {
         // Another node may do better, if there is time for it and the service was not stopped yet.
-        if !runs(cx, instance).await || cx.now() - began > HANDED_OVER_WITHIN {
+        if !runs(cx, instance).await || cx.now() - began > HANDOVER_TIMEOUT {
             break;
         }
         let (progress, _nobody_reads) = mpsc::channel(1);
-        let within = HANDED_OVER_WITHIN + longest_stop(cx, instance.volume, LONGEST_GRACE);
+        let within = HANDOVER_TIMEOUT + longest_stop(cx, instance.volume, LONGEST_GRACE);
         let handed = migration::run_at_shutdown(cx, &lock, plan, progress);
         let late =
             |_late| Err(ApiError::internal(format!("timed out after {} s", within.as_secs())));
@@ -267,11 +267,11 @@ async fn save_last(cx: &Context, volume: VolumeId, plans: &[Move]) {
             return handover::transfer_to_any(cx, spec, epoch, successors).await.map(drop);
         }
         match freshest_replica(cx, spec) {
-            Some(to) => handover::bring_up_to_date(cx, spec, to, HANDED_OVER_WITHIN).await,
+            Some(to) => handover::bring_up_to_date(cx, spec, to, HANDOVER_TIMEOUT).await,
             None => Ok(()),
         }
     };
-    match tokio::time::timeout(HANDED_OVER_WITHIN, saved).await {
+    match tokio::time::timeout(HANDOVER_TIMEOUT, saved).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
             tracing::warn!(

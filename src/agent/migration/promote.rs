@@ -15,9 +15,9 @@ use crate::agent::rpc::{Reply, Request};
 use crate::api::{ApiError, ErrorCode, PromoteRequest, Promoted};
 
 /// How long the answer may wait for the service to serve here.
-const SERVED_WITHIN: Duration = Duration::from_secs(15);
+const SERVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time for another node to do all of it.
-const ASKED_WITHIN: Duration = Duration::from_secs(50);
+const RPC_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Promotes here, or has the node that is named do it.
 pub(crate) async fn run(cx: &Arc<Context>, request: PromoteRequest) -> Result<Promoted, ApiError> {
@@ -32,7 +32,7 @@ pub(crate) async fn run(cx: &Arc<Context>, request: PromoteRequest) -> Result<Pr
         return here(cx, request).await;
     }
     let asked = Request::Promote(PromoteRequest { node: None, ..request });
-    match call_peer(cx, store, &asked, ASKED_WITHIN).await? {
+    match call_peer(cx, store, &asked, RPC_TIMEOUT).await? {
         Reply::Promoted(promoted) => Ok(promoted),
         other => Err(ApiError::internal(format!("unexpected response: {other:?}"))),
     }
@@ -68,7 +68,7 @@ pub(crate) async fn here(cx: &Arc<Context>, request: PromoteRequest) -> Result<P
     let service = cx.service_of(volume.id);
     let mut serving = None;
     if let Some(service) = service {
-        let served = cx.until_serving_here(volume.id, SERVED_WITHIN).await;
+        let served = cx.until_serving_here(volume.id, SERVE_TIMEOUT).await;
         serving = served.is_some().then_some(service.name);
     }
     let names = |voters: Voters| voters.iter().map(|store| cx.name_of(*store)).collect();

@@ -19,7 +19,7 @@ use crate::engine::EngineError;
 /// One step that fails may be chance. A process that ends counts, and so does the wait for its answer.
 const FAILURES: u64 = 2;
 /// Time for the other node to take it back. Meanwhile the service is not tried here.
-const TAKEN_WITHIN: Duration = Duration::from_secs(5);
+const MOVE_BACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two attempts to give it back.
 const AGAIN: Duration = Duration::from_millis(100);
 
@@ -116,7 +116,8 @@ async fn give_back(
     let began = cx.now();
     loop {
         let given = handover::transfer_to_any(cx, &spec, epoch, vec![to]).await;
-        if given.is_ok() || cx.holds(volume) != Some(epoch) || cx.now() - began > TAKEN_WITHIN {
+        if given.is_ok() || cx.holds(volume) != Some(epoch) || cx.now() - began > MOVE_BACK_TIMEOUT
+        {
             return given.map(drop);
         }
         tokio::time::sleep(AGAIN).await;

@@ -45,7 +45,7 @@ const MAX_GIVEN: usize = 2;
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 10;
 
 /// Time for the asker to look which layers it has.
-const COMPARED_WITHIN: Duration = Duration::from_secs(15);
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The longest piece of an image.
 pub(crate) const MAX_PIECE: usize = 1 << 20;
@@ -149,7 +149,7 @@ impl ImageStore {
         let layers = self.local.layers_of(&wanted.image, MAX_LAYER_BYTES).await;
         write(stream, &Answer::Here).await?;
         write(stream, &layers.map_err(io::Error::other)?).await?;
-        let there = tokio::time::timeout(COMPARED_WITHIN, read::<u16>(stream)).await??;
+        let there = tokio::time::timeout(COMPARE_TIMEOUT, read::<u16>(stream)).await??;
         let mut pieces = Box::pin(self.local.save_without(&wanted.image, there.into()).await?);
         while let Some(piece) = pieces.next().await {
             for piece in piece?.chunks(MAX_PIECE) {

@@ -22,9 +22,9 @@ use crate::agent::state::docker_volumes::names;
 use crate::api::{ApiError, ErrorCode};
 
 /// Docker gives up on an answer after two minutes.
-const MOUNTED_WITHIN: Duration = Duration::from_secs(100);
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(100);
 /// A new volume, or one whose master has just gone, has a master within this time.
-const LED_WITHIN: Duration = Duration::from_secs(20);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time between two looks whether it has.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// How long a removed volume lies in the trash, as with `flocker volume rm`.
@@ -177,7 +177,7 @@ async fn mount(cx: &Arc<Context>, name: &Name, id: String) -> Result<Reply, Stri
         let waited = cx.now().saturating_since(began);
         if cx.instance_of(volume.id).is_some() {
             // Its service was removed a moment ago, and has its own time to end.
-            if waited >= LED_WITHIN {
+            if waited >= ELECTION_TIMEOUT {
                 return Err(format!(
                     "the service that used volume {name} is still stopping: try again in a moment"
                 ));
@@ -192,9 +192,9 @@ async fn mount(cx: &Arc<Context>, name: &Name, id: String) -> Result<Reply, Stri
             let (progress, _nobody_reads) = mpsc::channel(1);
             let order = SnapshotCommand::Lend { volume: volume.id, to: cx.me };
             let lent = operations::run_on(cx, master, order, &progress);
-            match tokio::time::timeout(MOUNTED_WITHIN.saturating_sub(waited), lent).await {
+            match tokio::time::timeout(MOUNT_TIMEOUT.saturating_sub(waited), lent).await {
                 // It may have had another master for a moment.
-                Ok(Err(error)) if error.code == ErrorCode::Fenced && waited < LED_WITHIN => {}
+                Ok(Err(error)) if error.code == ErrorCode::Fenced && waited < ELECTION_TIMEOUT => {}
                 Ok(lent) => drop(lent.map_err(|error| words(&error))?),
                 Err(_late) => {
                     return Err(format!(
@@ -203,7 +203,7 @@ async fn mount(cx: &Arc<Context>, name: &Name, id: String) -> Result<Reply, Stri
                     ));
                 }
             }
-        } else if waited >= LED_WITHIN {
+        } else if waited >= ELECTION_TIMEOUT {
             return Err(format!(
                 "volume {name} currently has no master, and Docker volumes only fail over \
                  manually: if its node is lost, run 'flocker volume promote {name}'; see \

@@ -33,7 +33,7 @@ const RETRY_RATIO: u32 = 4;
 /// Time for a registry to give an image.
 const PULL_DEADLINE: Duration = Duration::from_secs(1800);
 /// A service waits so long for its image before its start has failed.
-const COMES_WITHIN: Duration = Duration::from_secs(600);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
 /// Meanwhile it is asked so often whether it is here.
 const COMES_EVERY: Duration = Duration::from_millis(500);
 /// Images that are looked for at the same time: a slow one does not hold up all others.
@@ -252,7 +252,7 @@ pub(crate) async fn await_for(
     epoch: Epoch,
 ) -> Result<bool, String> {
     let Some(container) = service.engine.container() else { return Ok(true) };
-    let (image, late) = (&container.pinned_image(), cx.now() + COMES_WITHIN);
+    let (image, late) = (&container.pinned_image(), cx.now() + FETCH_TIMEOUT);
     while cx.images.local.architecture_of(image).await?.is_none() {
         let is_wanted = cx.holds(spec.id) == Some(epoch)
             && !cx.locks.is_paused(spec.id)

@@ -25,14 +25,14 @@ use crate::agent::volume::services;
 use crate::api::{ApiError, ErrorCode, Progress, StepState, VolumeChanged};
 
 /// Time for a node to take an order or to say how it fares.
-const ASK_WITHIN: Duration = Duration::from_secs(5);
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between the first two looks at an operation that runs elsewhere, and the longest.
 const WATCH_EVERY: Duration = Duration::from_millis(50);
 const WATCH_SELDOM: Duration = Duration::from_secs(1);
 /// How many such looks may fail one after the other.
 const PATIENCE: u32 = 100;
 /// Time for a service to serve again after its volume was taken back.
-const SERVED_WITHIN: Duration = Duration::from_secs(30);
+const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Has a node carry it out, and tells its steps as they come.
 pub(crate) async fn run_on(
@@ -45,7 +45,7 @@ pub(crate) async fn run_on(
     let operation = if here {
         start(cx, order)
     } else {
-        match call_peer(cx, node, &Request::Order(order), ASK_WITHIN).await? {
+        match call_peer(cx, node, &Request::Order(order), RPC_TIMEOUT).await? {
             Reply::Started { operation } => operation,
             other => return Err(unexpected_reply(&other)),
         }
@@ -58,7 +58,7 @@ pub(crate) async fn run_on(
                 .map(|(lines, outcome)| Reply::OrderProgress { lines, outcome })
                 .ok_or_else(|| ApiError::not_found("no such operation"))
         } else {
-            call_peer(cx, node, &Request::WatchOrder { operation, from }, ASK_WITHIN).await
+            call_peer(cx, node, &Request::WatchOrder { operation, from }, RPC_TIMEOUT).await
         };
         match reply {
             Ok(Reply::OrderProgress { lines, outcome }) => {
@@ -279,7 +279,7 @@ async fn rollback(
     let mut warnings = Vec::new();
     if let Some(service) = service {
         told.step("start", "starting the service again");
-        if cx.until_serving_here(volume.id, SERVED_WITHIN).await.is_none() {
+        if cx.until_serving_here(volume.id, SERVE_TIMEOUT).await.is_none() {
             warnings.push(format!(
                 "{} is not responding yet: see flocker status and the log of {}",
                 service.name, cx.name

@@ -37,15 +37,15 @@ const EVERY_DAMAGED: Duration = Duration::from_secs(86_400);
 /// One that nothing could be said of waits so long, for it would be the first to be read for ever.
 const AGAIN: Duration = Duration::from_secs(6 * 3600);
 /// Time for a node to say how far it is.
-const ASK_WITHIN: Duration = Duration::from_secs(5);
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pauses between two such questions, the first and the longest.
 const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(2)];
 /// How many may fail one after the other.
 const PATIENCE: u32 = 30;
 /// Time for a node to remove its copy.
-const GIVE_UP_WITHIN: Duration = Duration::from_secs(60);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time to make a copy anew.
-const COPY_WITHIN: Duration = Duration::from_secs(30 * 86_400);
+const RECREATE_TIMEOUT: Duration = Duration::from_secs(30 * 86_400);
 
 /// Has each volume that this node leads read in its turn, for as long as the agent runs.
 pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
@@ -260,7 +260,7 @@ impl Scrub<'_> {
         if !leads(cx, volume) {
             return false;
         }
-        let given_up = call_peer(cx, node, &Request::GiveUpCopy { volume }, GIVE_UP_WITHIN).await;
+        let given_up = call_peer(cx, node, &Request::GiveUpCopy { volume }, DISCARD_TIMEOUT).await;
         drop(lock);
         if !matches!(given_up, Ok(Reply::Done)) {
             tracing::warn!(
@@ -271,7 +271,7 @@ impl Scrub<'_> {
             );
             return false;
         }
-        let sent = Box::pin(cx.replicator.bring_up_to_date(volume, node, COPY_WITHIN)).await;
+        let sent = Box::pin(cx.replicator.bring_up_to_date(volume, node, RECREATE_TIMEOUT)).await;
         if let Err(error) = &sent {
             tracing::warn!(%volume, %error, "cannot recreate a replica yet");
             // What it acknowledged it has no more: the schedule is to find that out.
@@ -324,7 +324,7 @@ impl Scrub<'_> {
             let noted = if *node == cx.me {
                 note(cx, volume, check).await
             } else {
-                call_peer(cx, *node, &Request::NoteCheck { volume, check }, ASK_WITHIN).await
+                call_peer(cx, *node, &Request::NoteCheck { volume, check }, RPC_TIMEOUT).await
             };
             if let Err(error) = noted {
                 tracing::warn!(%volume, %error, "cannot send the scrub result to a node");
@@ -372,7 +372,7 @@ async fn found_by(cx: &Arc<Context>, node: StoreId, look: VerifyRequest) -> Find
         let told = if node == cx.me {
             Ok(verify::poll(cx, &look))
         } else {
-            match call_peer(cx, node, &Request::Look(look.clone()), ASK_WITHIN).await {
+            match call_peer(cx, node, &Request::Look(look.clone()), RPC_TIMEOUT).await {
                 Ok(Reply::Looked(found)) => Ok(found),
                 Ok(other) => Err(format!("unexpected response: {other:?}")),
                 Err(error) => Err(error.to_string()),

@@ -38,8 +38,8 @@ const FORM: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// Readers at a time; more wait to be accepted.
 const MAX_READERS: usize = 8;
 /// The longest that one may take to ask, and for all of its connection.
-const ASK_WITHIN: Duration = Duration::from_secs(5);
-const READ_WITHIN: Duration = Duration::from_secs(30);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Answers `GET /metrics` there until told to stop.
 pub(super) async fn run(
@@ -66,7 +66,7 @@ pub(super) async fn run(
         let router = router.clone();
         reading.spawn(async move {
             let _slot = slot;
-            if tokio::time::timeout(READ_WITHIN, read(accepted.0, router)).await.is_err() {
+            if tokio::time::timeout(CONNECTION_TIMEOUT, read(accepted.0, router)).await.is_err() {
                 tracing::debug!(from = %accepted.1, "a metrics client timed out");
             }
         });
@@ -76,7 +76,7 @@ pub(super) async fn run(
 async fn read(stream: TcpStream, router: Router) {
     let served = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(ASK_WITHIN)
+        .header_read_timeout(HEADER_TIMEOUT)
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router))
         .await;
     if let Err(error) = served {

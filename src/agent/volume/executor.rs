@@ -21,9 +21,9 @@ use crate::engine::EngineError;
 const FETCH_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Time for a stream that comes in to end when the copy is to be led.
-const SHUT_WITHIN: Duration = Duration::from_secs(20);
+const STREAM_CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a change of voters keeps other steps of its volume waiting.
-const VOTE_WITHIN: Duration = Duration::from_secs(2);
+const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs one step. `service` is the one that it was chosen for.
 pub(crate) async fn run(
@@ -66,7 +66,7 @@ pub(crate) async fn run(
 async fn take_vote(cx: &Context, volume: &VolumeSpec) -> Result<(), StepError> {
     let change = cx.leases.change_voters(volume.id, [cx.me].into());
     // It goes on by itself, and the volume is not to wait for it.
-    if let Ok(changed) = tokio::time::timeout(VOTE_WITHIN, change).await {
+    if let Ok(changed) = tokio::time::timeout(VOTER_CHANGE_TIMEOUT, change).await {
         let version = changed?.version;
         tracing::info!(volume = %volume.name, ?version, "this node is now a voter for the volume");
     }
@@ -167,7 +167,7 @@ async fn promote(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(
         return Err(BackendError::NoVolume(volume).into());
     }
     // What a former master sent may be complete only now.
-    let shut = tokio::time::timeout(SHUT_WITHIN, cx.replicator.shut(volume, epoch)).await;
+    let shut = tokio::time::timeout(STREAM_CLOSE_TIMEOUT, cx.replicator.shut(volume, epoch)).await;
     // After that it has ended but for its live folder, and the storage itself waits for that.
     let _shut = shut.ok();
     still_held(cx, volume, epoch)?;

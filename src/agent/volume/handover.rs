@@ -16,7 +16,7 @@ use crate::agent::state::masters::Masters;
 use crate::api::{ApiError, ErrorCode};
 
 /// Time for a copy to get what it lacks.
-const COPIED_WITHIN: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for a successor to learn which sessions it may resume.
 const HISTORY_DEADLINE: Duration = Duration::from_secs(2);
 
@@ -50,7 +50,7 @@ pub(crate) async fn transfer_to_any(
     for successor in successors {
         let ready = async {
             check_can_lead(cx, volume.id, successor).await?;
-            bring_up_to_date(cx, volume, successor, COPIED_WITHIN).await
+            bring_up_to_date(cx, volume, successor, CATCH_UP_TIMEOUT).await
         };
         if let Err(error) = ready.await {
             failed = error;

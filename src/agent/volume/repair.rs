@@ -27,7 +27,7 @@ use crate::agent::takeover::{Freshness, Occasion};
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// How long a change of voters keeps other steps of its volume waiting.
-const CHANGE_WITHIN: Duration = Duration::from_secs(2);
+const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The mesh as last looked at, and what has been wanted since when.
 #[derive(Debug, Default)]
@@ -210,7 +210,7 @@ pub(crate) async fn apply(
             tracing::info!(volume = %volume.name, voters = names(&voters), "changing the voters");
             // The new ones are announced by the loop, and told among the events by the lease.
             let change = cx.leases.change_voters(volume.id, voters);
-            match tokio::time::timeout(CHANGE_WITHIN, change).await {
+            match tokio::time::timeout(VOTER_CHANGE_TIMEOUT, change).await {
                 Ok(changed) => changed.map(drop).map_err(Into::into),
                 // It goes on by itself, and the volume is not to wait for it.
                 Err(_late) => Ok(()),

@@ -17,7 +17,7 @@ use crate::agent::context::rpc_client::call_peer;
 use crate::agent::rpc::{Reply, Request};
 
 /// Time for a master to say which snapshots it has.
-const ASK_WITHIN: Duration = Duration::from_secs(5);
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -80,12 +80,12 @@ pub(crate) async fn discard(
     let kept = |error: &dyn std::fmt::Display| StepError::Kept(error.to_string());
     let masters = inventory::snapshots(cx, master, id).await.map_err(|e| kept(&e))?;
     // Only who leads the volume answers this.
-    let mut held = match call_peer(cx, master, &Request::Snapshots { volume: id }, ASK_WITHIN).await
-    {
-        Ok(Reply::Snapshots(guids)) => guids,
-        Ok(other) => return Err(StepError::Kept(format!("{other:?}"))),
-        Err(error) => return Err(kept(&error)),
-    };
+    let mut held =
+        match call_peer(cx, master, &Request::Snapshots { volume: id }, RPC_TIMEOUT).await {
+            Ok(Reply::Snapshots(guids)) => guids,
+            Ok(other) => return Err(StepError::Kept(format!("{other:?}"))),
+            Err(error) => return Err(kept(&error)),
+        };
     let backend = Arc::clone(&cx.backend);
     let line = tokio::task::spawn_blocking(move || backend.list(id)).await??;
     if cx.promoted.epoch(id).is_some() || cx.holds(id).is_some() {

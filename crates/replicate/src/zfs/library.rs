@@ -21,7 +21,7 @@ const NAMES: [&str; 5] =
 /// Longest time to wait for an answer.
 const WITHIN: Duration = Duration::from_secs(2);
 /// The same for one about all volumes, of which there may be thousands.
-const ALL_WITHIN: Duration = Duration::from_secs(10);
+const BATCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most questions that wait.
 const WAITING: usize = 16;
 /// The pool's properties `capacity` and `health`, by the library's numbers.
@@ -132,7 +132,7 @@ impl Library {
         self.questions
             .try_send(Question::Numbers(name.to_owned(), depth, property, answer))
             .ok()?;
-        answered.recv_timeout(if depth == 0 { WITHIN } else { ALL_WITHIN }).ok()?
+        answered.recv_timeout(if depth == 0 { WITHIN } else { BATCH_TIMEOUT }).ok()?
     }
 }
 

@@ -42,7 +42,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Instances that are started and stopped at the same time.
 const MAX_STEPS: usize = 16;
 /// An image that does not come in this time is such a failure.
-const IMAGE_WITHIN: Duration = Duration::from_secs(20);
+const IMAGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// An instance that does not answer for so long is replaced, unless its health check gives it more.
 const HOPELESS_AFTER: Duration = Duration::from_secs(60);
 /// The same for a container that has yet to answer: it may be migrating a database.
@@ -387,7 +387,7 @@ impl Controller {
         }
         if !cx.images.suffice_for(spec) {
             let since = *self.lacking.entry(spec.id).or_insert(now);
-            if now.saturating_since(since) >= IMAGE_WITHIN {
+            if now.saturating_since(since) >= IMAGE_TIMEOUT {
                 self.lacking.remove(&spec.id);
                 // Who looks for images says why.
                 self.count_failure(spec.id);

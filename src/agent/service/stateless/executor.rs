@@ -21,9 +21,9 @@ use crate::engine::{Container, EngineError, Launch, OneOf};
 /// Time between two looks at an instance that answers.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// An instance that does not answer for so long is left out.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for peers to hear that an instance ends.
-const TOLD_WITHIN: Duration = Duration::from_secs(1);
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Then requests may still be on their way to it for so long.
 const ON_THE_WAY: Duration = Duration::from_millis(200);
 /// Time for requests in flight to finish before an instance is stopped.
@@ -31,7 +31,7 @@ const DRAIN_DEADLINE: Duration = Duration::from_secs(10);
 /// The grace of an instance whose service was removed.
 const STOP_GRACE: Duration = Duration::from_secs(10);
 /// Time for others to serve in place of a node that stops.
-const REPLACED_WITHIN: Duration = Duration::from_secs(6);
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Starts an instance; it may not answer yet.
 pub(super) async fn start(
@@ -87,7 +87,7 @@ fn remove_folder(folder: &Path) -> std::io::Result<()> {
 /// Notes whether an instance answers, until it has ended; gives its id back.
 pub(super) async fn watch(cx: Arc<Context>, id: ServiceId) -> ServiceId {
     loop {
-        let ready = match cx.engine.ready(id, ANSWERS_WITHIN).await {
+        let ready = match cx.engine.ready(id, PROBE_TIMEOUT).await {
             Ok(()) => true,
             Err(EngineError::NotReady { .. }) => false,
             Err(_ended) => return id,
@@ -106,7 +106,7 @@ pub(super) async fn watch(cx: Arc<Context>, id: ServiceId) -> ServiceId {
 pub(super) async fn stop(cx: &Context, id: ServiceId) -> Result<(), StepError> {
     let Some(own) = own(cx, id) else { return Ok(()) };
     if own.ready {
-        cx.stateless.until_told(&cx.live_peers(), TOLD_WITHIN).await;
+        cx.stateless.until_told(&cx.live_peers(), NOTIFY_TIMEOUT).await;
         tokio::time::sleep(ON_THE_WAY).await;
     }
     if let Some(own) = locked(&cx.stateless.state).own.get_mut(&id) {
@@ -152,7 +152,7 @@ pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) {
                 tokio::time::sleep(ON_THE_WAY / 4).await;
             }
         };
-        if tokio::time::timeout(REPLACED_WITHIN, replaced).await.is_ok() {
+        if tokio::time::timeout(REPLACE_TIMEOUT, replaced).await.is_ok() {
             return;
         }
         tracing::warn!("stopping instances before their replacements are ready");

@@ -8,9 +8,9 @@ use std::time::Duration;
 use flocker_base::BootTime;
 
 /// Time to become ready for an instance that listens, unless its health check gives it more.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for one that does not.
-const LISTENS_WITHIN: Duration = Duration::from_secs(1800);
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(1800);
 /// An instance that has been ready fails after being unready for this long.
 const UNREADY_LIMIT: Duration = Duration::from_secs(10);
 /// An instance is idle if it uses less than [`IDLE_CPU`] in this time.
@@ -69,7 +69,7 @@ impl Trial {
             return (lasted >= UNREADY_LIMIT)
                 .then(|| Verdict::Failed(format!("it became unhealthy: {why}")));
         }
-        let limit = may_take.max(if listens { READY_WITHIN } else { LISTENS_WITHIN });
+        let limit = may_take.max(if listens { READY_TIMEOUT } else { LISTEN_TIMEOUT });
         (self.was_idle(now, cpu?) && now.saturating_since(self.began) >= limit)
             .then(|| Verdict::Failed(format!("it was not ready after {}s: {why}", limit.as_secs())))
     }

@@ -40,9 +40,9 @@ const MAX_MERGE: usize = 1 << 20;
 /// Pulls under way at once, each from another peer.
 const MAX_PULLS: usize = 2;
 /// Time that a peer has to answer what needs no reading of records.
-const SUMMARIES_WITHIN: Duration = Duration::from_secs(4);
+const SUMMARIES_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time that a peer has to answer with records.
-const RECORDS_WITHIN: Duration = Duration::from_secs(10);
+const RECORDS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pulled records are passed on like pushed ones if they are so few: after a cut heals the first
 /// who pulls tells the others. More would be a flood; the tree carries that.
 const MAX_PASSED_ON: usize = 64;
@@ -262,8 +262,8 @@ impl SyncCore {
         let encoded = request.as_ref().and_then(|request| message::encode(request).ok());
         if let (Some(request), Some(bytes)) = (request, encoded) {
             let within = match request {
-                Request::Summaries(_) => SUMMARIES_WITHIN,
-                Request::Records(_) | Request::Page(_) => RECORDS_WITHIN,
+                Request::Summaries(_) => SUMMARIES_TIMEOUT,
+                Request::Records(_) | Request::Page(_) => RECORDS_TIMEOUT,
             };
             self.asked += 1;
             let (ask, peer) = (Ask(self.asked), pull.peer);

@@ -14,7 +14,7 @@ use crate::map::key::RecordKey;
 use crate::map::tree::{HashTree, Path, Summary};
 
 /// Time that a pull may take, a newcomer's included; the next goes on where it stood.
-const PULL_WITHIN: Duration = Duration::from_secs(120);
+const PULL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// One pull.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ enum Way {
 impl Pull {
     pub(super) fn new(peer: StoreId, difference: Difference, now: BootTime) -> Self {
         let way = Way::Down(Descent::new());
-        Self { peer, difference, changed: 0, until: now + PULL_WITHIN, way, asked: None }
+        Self { peer, difference, changed: 0, until: now + PULL_TIMEOUT, way, asked: None }
     }
 
     /// The next question; none when all is known or the time is over.
