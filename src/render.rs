@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 
-mod mesh;
+mod cluster;
 mod nodes;
 mod placement;
 mod sanitize;
@@ -26,7 +26,7 @@ pub use sanitize::Harmless;
 
 pub use snapshots::{branch, branches, diff, files, snapshots, trash, volume};
 
-pub use mesh::{routes, status};
+pub use cluster::{routes, status};
 pub use nodes::{node, nodes, removal, tokens};
 pub use placement::placement;
 pub use secrets::secrets;

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use flocker_base::Name;
 
-use super::mesh::head;
+use super::cluster::head;
 use super::tables::{lines, plain};
 use super::values::{self, of_service, of_severity, of_volume};
 use crate::api::{Liveness, NodeStatus, Severity, Status};

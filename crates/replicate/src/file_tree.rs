@@ -15,14 +15,14 @@ use crate::error::{BackendError, Result};
 mod copy;
 mod diff;
 mod digest;
-mod folder;
+mod directory;
 mod mount;
 
 pub use self::digest::{Pace, Print, Sound, print};
 pub use crate::fs::xattr::Attribute;
 pub use copy::{Copied, Restored, restore, write_out};
 pub use diff::{Difference, diff};
-pub use folder::FolderTree;
+pub use directory::FolderTree;
 pub use mount::{MOUNTING, Mounted, Opener, sweep};
 
 /// One snapshot, opened. All calls block.
