@@ -137,7 +137,7 @@ impl Tree for RemoteTree {
         };
         match self.ask(&ask, &mut io::sink())?.plain(true) {
             Answer::List(list) => Ok(list),
-            Answer::NotThere => Err(not_there("folder", folder)),
+            Answer::NotThere => Err(not_there("directory", folder)),
             other => Err(self.refused(other)),
         }
     }

@@ -58,7 +58,7 @@ pub(in crate::cli) enum Branch {
     Drop(BranchDrop),
 }
 
-/// The time machine.
+/// Arguments of the snapshot commands.
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Snapshot {
     /// List a volume's snapshots.

@@ -133,7 +133,7 @@ impl Tree for SnapshotTree {
     fn list(&self, folder: &[u8], after: Option<&[u8]>, most: usize) -> Result<Vec<FileInfo>> {
         self.with(|reader| {
             let found = self.entry(reader, folder)?.filter(|entry| entry.kind == Kind::Folder);
-            found.ok_or_else(|| not_there("folder", folder))?;
+            found.ok_or_else(|| not_there("directory", folder))?;
             let mut prefix = folder.to_vec();
             if !folder.is_empty() {
                 prefix.push(b'/');

@@ -114,7 +114,7 @@ fn make_way(root: &Root, tree: &dyn Tree, folder: &[u8]) -> Result<()> {
         match root.folder(path) {
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let info = tree.look(path)?.ok_or_else(|| not_there("folder", path))?;
+                let info = tree.look(path)?.ok_or_else(|| not_there("directory", path))?;
                 let writer = Writer::new(root, tree);
                 writer.folder(path)?;
                 writer.finish(path, path, &info)?;

@@ -171,7 +171,7 @@ mod tests {
 
         fn list(&self, folder: &[u8], after: Option<&[u8]>, _: usize) -> Result<Vec<FileInfo>> {
             if !folder.is_empty() && self.0.get(folder) != Some(&None) {
-                return Err(not_there("folder", folder));
+                return Err(not_there("directory", folder));
             }
             let inside = |path: &[u8]| {
                 let at = path.iter().rposition(|b| *b == b'/');

@@ -89,7 +89,7 @@ impl Tree for FolderTree {
     }
 
     fn list(&self, path: &[u8], after: Option<&[u8]>, most: usize) -> Result<Vec<FileInfo>> {
-        let folder = self.folder(path)?.ok_or_else(|| not_there("folder", path))?;
+        let folder = self.folder(path)?.ok_or_else(|| not_there("directory", path))?;
         let failed = |e: io::Error| self.failed("list", path, e);
         // The first names in order are kept while all go by: memory is bounded by `most`.
         let mut first: BTreeMap<Vec<u8>, ()> = BTreeMap::new();

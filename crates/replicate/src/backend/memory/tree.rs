@@ -98,7 +98,7 @@ impl file_tree::Tree for Opened {
 
     fn list(&self, folder: &[u8], after: Option<&[u8]>, most: usize) -> Result<Vec<FileInfo>> {
         if !self.look(folder)?.is_some_and(|found| found.is_folder()) {
-            return Err(not_there("folder", folder));
+            return Err(not_there("directory", folder));
         }
         let inside = |path: &[u8]| {
             Path::new(OsStr::from_bytes(path)).parent()
