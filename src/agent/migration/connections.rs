@@ -64,8 +64,40 @@ pub(super) fn extension(settled: &[Settled]) -> Duration {
     settled.iter().map(|it| it.overlap).max().unwrap_or_default().min(MAX_EXTENSION)
 }
 
-/// Waits for a service's work in progress while new work is held.
+/// Waits for a service's work in progress while new work is held, and reports the connections that this closes.
 pub(super) async fn drain(steps: &Steps<'_>, service: ServiceId) -> Result<Drained, ApiError> {
+    let before = groups_of(steps.cx, service);
+    let drained = await_drained(steps, service).await?;
+    if let Some(text) = closing(&before, drained.tunnels_ended) {
+        report(steps, "closed", &text);
+    }
+    Ok(drained)
+}
+
+/// Describes `count` closed connections by the reasons that were known before the drain.
+fn closing(before: &[ConnectionGroup], count: usize) -> Option<String> {
+    if count == 0 {
+        return None;
+    }
+    let (mut unexplained, mut reasons) = (count, Vec::new());
+    for group in before.iter().filter(|it| would_end(it)) {
+        let explained = group.count.min(unexplained);
+        unexplained -= explained;
+        if explained > 0 {
+            reasons.push(format!("{explained} {}: {}", group.protocol, group.reason));
+        }
+    }
+    if unexplained > 0 {
+        reasons.push(format!("{unexplained} that could not be carried or whose client left"));
+    }
+    Some(format!(
+        "closing {} ({})",
+        counted(count, "connection", "connections"),
+        reasons.join("; ")
+    ))
+}
+
+async fn await_drained(steps: &Steps<'_>, service: ServiceId) -> Result<Drained, ApiError> {
     let (cx, limit) = (steps.cx, steps.drain_within);
     if steps.is_forced {
         let drained = cx.proxy.drain(service, limit).await;
@@ -136,8 +168,13 @@ pub(super) fn report_carried(steps: &Steps<'_>, volume: VolumeId, before: usize)
         1 => "keeping 1 client connection open".to_owned(),
         count => format!("keeping {count} client connections open"),
     };
+    report(steps, "sessions", &text);
+}
+
+/// Shows a step that takes no time.
+fn report(steps: &Steps<'_>, step: &'static str, text: &str) {
     for state in [StepState::Started, StepState::Done] {
-        steps.tell("sessions", &text, state);
+        steps.tell(step, text, state);
     }
 }
 
@@ -161,20 +198,27 @@ pub(crate) fn preview(cx: &Context, volume: VolumeId) -> Vec<ConnectionGroup> {
         groups.push(ConnectionGroup::new(&name, "http", all.saturating_sub(streams), requests));
         let endless = (ConnectionOutcome::Ended, "an event stream or a streaming gRPC call");
         groups.push(ConnectionGroup::new(&name, "http", streams, endless));
-        for (status, count) in cx.proxy.connections(id) {
-            let protocol = match status.kind {
-                ConnectionKind::Postgres => "postgres",
-                ConnectionKind::Mysql => "mysql",
-                ConnectionKind::Redis => "redis",
-                ConnectionKind::Http | ConnectionKind::Stream => "http",
-                _ => "other",
-            };
-            groups.push(ConnectionGroup::new(&name, protocol, count, outcome(status)));
-        }
+        groups.extend(groups_of(cx, id));
     }
     groups.retain(|group| group.count > 0);
     groups.sort_by_key(|group| group.outcome);
     groups
+}
+
+/// A service's connections outside HTTP routes.
+fn groups_of(cx: &Context, service: ServiceId) -> Vec<ConnectionGroup> {
+    let name = name_of(cx, service).to_string();
+    let group = |(status, count): (ConnectionStatus, usize)| {
+        let protocol = match status.kind {
+            ConnectionKind::Postgres => "postgres",
+            ConnectionKind::Mysql => "mysql",
+            ConnectionKind::Redis => "redis",
+            ConnectionKind::Http | ConnectionKind::Stream => "http",
+            _ => "other",
+        };
+        ConnectionGroup::new(&name, protocol, count, outcome(status))
+    };
+    cx.proxy.connections(service).into_iter().map(group).collect()
 }
 
 pub(super) fn would_end(group: &ConnectionGroup) -> bool {
@@ -207,6 +251,23 @@ const fn outcome(status: ConnectionStatus) -> (ConnectionOutcome, &'static str) 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn closed_connections_are_explained_as_far_as_their_reasons_were_known() {
+        let before = [
+            ConnectionGroup::new("db", "postgres", 9, (ConnectionOutcome::Carried, "restorable")),
+            ConnectionGroup::new("db", "other", 2, (ConnectionOutcome::Ended, "encrypted")),
+        ];
+        assert_eq!(closing(&before, 0), None);
+        assert_eq!(
+            closing(&before, 1).expect("a step"),
+            "closing 1 connection (1 other: encrypted)"
+        );
+        assert_eq!(
+            closing(&before, 3).expect("a step"),
+            "closing 3 connections (2 other: encrypted; 1 that could not be carried or whose client left)"
+        );
+    }
 
     #[test]
     fn a_refusal_lists_the_oldest_work_and_counts_the_rest() {
