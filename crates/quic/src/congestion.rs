@@ -5,6 +5,9 @@
 //! loss rate or an ECN mark reduces the window as usual. quinn's BBR is no alternative: its estimate of the bandwidth
 //! never falls.
 //!
+//! After a reduction CUBIC needs seconds to fill a long path again. As in TCP Westwood, the window therefore stays at
+//! least at what the path delivers in its least round trip, which is the window that leaves no queue.
+//!
 //! Slow start is limited as in RFC 3742. It loses as many packets as its last round trip added, and quinn closes a
 //! connection when one stream has more than 1,024 gaps.
 
@@ -50,6 +53,32 @@ impl Tolerance {
     }
 }
 
+/// Measures the bandwidth-delay product of a long path over the last round trip. Pure.
+#[derive(Clone, Copy, Debug)]
+struct Delivery {
+    since: Instant,
+    acknowledged: u64,
+    product: u64,
+}
+
+impl Delivery {
+    const fn new(now: Instant) -> Self {
+        Self { since: now, acknowledged: 0, product: 0 }
+    }
+
+    fn acknowledge(&mut self, now: Instant, bytes: u64, least_rtt: Duration, rtt: Duration) {
+        let elapsed = now.saturating_duration_since(self.since);
+        if least_rtt >= LONG_PATH && elapsed >= rtt.max(least_rtt) {
+            let product =
+                u128::from(self.acknowledged) * least_rtt.as_micros() / elapsed.as_micros();
+            *self = Self { product: product.try_into().unwrap_or(0), ..Self::new(now) };
+        } else if least_rtt < LONG_PATH {
+            *self = Self::new(now);
+        }
+        self.acknowledged += bytes;
+    }
+}
+
 pub(crate) struct Factory(pub(crate) Arc<CubicConfig>);
 
 impl ControllerFactory for Factory {
@@ -57,6 +86,7 @@ impl ControllerFactory for Factory {
         Box::new(TolerantCubic {
             cubic: Arc::clone(&self.0).build(now, mtu),
             tolerance: Tolerance::NEW,
+            delivery: Delivery::new(now),
         })
     }
 }
@@ -64,6 +94,7 @@ impl ControllerFactory for Factory {
 struct TolerantCubic {
     cubic: Box<dyn Controller>,
     tolerance: Tolerance,
+    delivery: Delivery,
 }
 
 impl Controller for TolerantCubic {
@@ -77,12 +108,16 @@ impl Controller for TolerantCubic {
     ) {
         let window = self.cubic.window();
         self.tolerance.acknowledge(bytes, window, rtt.min(), rtt.get());
+        self.delivery.acknowledge(now, bytes, rtt.min(), rtt.get());
         // quinn's CUBIC counts bytes only in slow start.
         let growth = bytes * MAX_GROWTH / window.max(MAX_GROWTH);
         self.cubic.on_ack(now, sent, growth, app_limited, rtt);
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost: u64) {
+        if is_persistent {
+            self.delivery = Delivery::new(now);
+        }
         if is_persistent || !self.tolerance.tolerates(lost) {
             self.cubic.on_congestion_event(now, sent, is_persistent, lost);
         }
@@ -93,7 +128,7 @@ impl Controller for TolerantCubic {
     }
 
     fn window(&self) -> u64 {
-        self.cubic.window()
+        self.cubic.window().max(self.delivery.product)
     }
 
     fn initial_window(&self) -> u64 {
@@ -101,7 +136,7 @@ impl Controller for TolerantCubic {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        Box::new(Self { cubic: self.cubic.clone_box(), tolerance: self.tolerance })
+        Box::new(Self { cubic: self.cubic.clone_box(), ..*self })
     }
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {
@@ -124,6 +159,25 @@ mod tests {
             !tolerance.tolerates(lost)
         };
         (0..100).filter(|_| passes()).count()
+    }
+
+    /// The product after a second in which a packet is acknowledged every 100 µs, and then a pause.
+    fn product(least_ms: u64, rtt_ms: u64, pause_ms: u64) -> u64 {
+        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let mut delivery = Delivery::new(start);
+        let steady = (0..10_000).map(|it| Duration::from_micros(100) * it);
+        for at in steady.chain([ms(1000 + pause_ms)]) {
+            delivery.acknowledge(start + at, PACKET, ms(least_ms), ms(rtt_ms));
+        }
+        delivery.product
+    }
+
+    #[test]
+    fn the_window_keeps_what_a_long_path_delivers_without_a_queue() {
+        assert_eq!(product(80, 80, 0), 800 * PACKET);
+        assert_eq!(product(80, 160, 0), 800 * PACKET, "a queue is not counted");
+        assert_eq!(product(1, 1, 0), 0, "a short path");
+        assert!(product(80, 80, 60_000) < 2 * PACKET, "an old rate is forgotten");
     }
 
     #[test]
