@@ -1,4 +1,6 @@
 //! Splitting a command line into words as a POSIX shell does, without any expansion.
+//!
+//! `shlex` does not fit: it drops everything from a word that starts with `#`, which Compose passes on.
 
 /// The words, or what is not closed.
 pub(super) fn split(line: &str) -> Result<Vec<String>, &'static str> {
@@ -65,6 +67,7 @@ mod tests {
             ("'' \"\"", &["", ""]),
             ("x'y'\"z\"", &["xyz"]),
             ("  ", &[]),
+            ("bot --channel #ops -v", &["bot", "--channel", "#ops", "-v"]),
         ] {
             assert_eq!(split(line).expect(line), words, "{line}");
         }
