@@ -136,7 +136,7 @@ impl Drop for Folder {
         if self.remove.get()
             && let Err(error) = std::fs::remove_dir_all(&self.path)
         {
-            tracing::warn!(directory = %self.path.display(), %error, "cannot remove the demo directory");
+            tracing::warn!(folder = %self.path.display(), %error, "cannot remove the demo directory");
         }
     }
 }

@@ -110,7 +110,7 @@ async fn look_at_disks(cx: &Arc<Context>) {
     };
     let before = std::mem::replace(&mut *locked(&cx.health.trouble), trouble.clone());
     if let Some(trouble) = trouble.filter(|trouble| before.as_ref() != Some(trouble)) {
-        tracing::warn!(reason = trouble, "the storage needs attention");
+        tracing::warn!(trouble, "the storage needs attention");
     }
 }
 

@@ -100,7 +100,7 @@ impl Journal {
         let length = file.metadata().map_err(|e| failed("read", e))?.len();
         if length > totals.bytes {
             let torn = length - totals.bytes;
-            tracing::warn!(file = %path.display(), bytes = torn, "truncated an incomplete, unacknowledged last line");
+            tracing::warn!(file = %path.display(), torn, "truncated an incomplete, unacknowledged last line");
             file.set_len(totals.bytes).map_err(|e| failed("cut", e))?;
         }
         file.sync_all().map_err(|e| failed("sync", e))?;

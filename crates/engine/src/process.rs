@@ -285,7 +285,7 @@ impl Inner {
         }
         self.forget(exit.service);
         self.slots().remove(&exit.service);
-        tracing::info!(service = %exit.service, pid = exit.pid, status = %exit.how, requested = exit.asked, "service exited");
+        tracing::info!(service = %exit.service, pid = exit.pid, how = %exit.how, asked = exit.asked, "service exited");
         // Who listens from after a call's return on hears of nothing that was before.
         self.exits.send(exit.clone()).ok();
         running.exit.send_replace(Some(exit));

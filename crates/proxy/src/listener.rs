@@ -300,8 +300,8 @@ fn keep_alive(listener: &TcpListener) {
 /// Tells a client, as far as that can be done without waiting, that there is no room.
 fn turn_away(shared: &Shared, stream: &TcpStream, from: SocketAddr, kind: PortKind) {
     let told = kind == PortKind::Http && stream.try_write(FULL).is_ok();
-    if let Some(suppressed) = shared.log_limit.allow(shared.context.clock.boot()) {
-        tracing::warn!(%from, notified = told, suppressed, "connection refused: connection limit reached");
+    if let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot()) {
+        tracing::warn!(%from, told, held_back, "connection refused: connection limit reached");
     }
 }
 

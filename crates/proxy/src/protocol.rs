@@ -148,8 +148,8 @@ pub(crate) async fn serve(
     );
     if is_end {
         tracing::debug!(from, %protocol, "client disconnected: {error}");
-    } else if let Some(suppressed) = shared.log_limit.allow(shared.context.clock.boot()) {
-        tracing::info!(from, suppressed, %protocol, "client protocol error: {error}");
+    } else if let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot()) {
+        tracing::info!(from, held_back, %protocol, "client protocol error: {error}");
     }
 }
 

@@ -39,8 +39,8 @@ impl Default for Refusals {
 impl Refusals {
     /// Logs the refusal, or counts it for the next line.
     pub(crate) fn log(&self, now: BootTime, remote: SocketAddr, kind: Refusal, reason: &str) {
-        if let Some(suppressed) = self.0.allow(now, (remote.ip(), kind)) {
-            tracing::warn!(%remote, ?kind, suppressed, "refused a connection: {reason}");
+        if let Some(unsaid) = self.0.allow(now, (remote.ip(), kind)) {
+            tracing::warn!(%remote, ?kind, unsaid, "refused a connection: {reason}");
         }
     }
 }

@@ -355,7 +355,7 @@ impl Backend for DirBackend {
         // Page by page: snapshots and a promotion do not wait for it.
         let written = looks::write_out(&*self.open(volume, snapshot)?, b"", into)?;
         if written.left_out > 0 {
-            tracing::warn!(%volume, into = %into.display(), skipped = written.left_out, "devices are not exported");
+            tracing::warn!(%volume, into = %into.display(), left_out = written.left_out, "devices are not exported");
         }
         File::open(into)
             .and_then(|folder| Ok(rustix::fs::syncfs(folder)?))

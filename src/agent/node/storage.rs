@@ -82,7 +82,7 @@ impl Storage {
     pub(crate) fn close(pool: Pool) {
         let folder = pool.folder().to_owned();
         if let Err(error) = pool.detach() {
-            tracing::info!(directory = %folder.display(), "the volumes stay mounted: {error}");
+            tracing::info!(folder = %folder.display(), "the volumes stay mounted: {error}");
         }
     }
 }

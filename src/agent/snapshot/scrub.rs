@@ -266,7 +266,7 @@ impl Scrub<'_> {
             tracing::warn!(
                 volume = %self.spec.name,
                 node = %cx.name_of(node),
-                outcome = ?given_up,
+                ?given_up,
                 "cannot discard a damaged replica"
             );
             return false;

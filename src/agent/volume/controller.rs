@@ -176,7 +176,7 @@ impl Controller {
                 tracing::info!(
                     %volume,
                     why,
-                    retry_in = ?KEPT_RETRY,
+                    again_in = ?KEPT_RETRY,
                     "keeping a surplus replica for now"
                 );
                 self.kept.insert(volume, self.cx.now() + KEPT_RETRY);
@@ -189,7 +189,7 @@ impl Controller {
                 tracing::debug!(
                     %volume,
                     why,
-                    retry_in = ?ARCHIVE_RETRY,
+                    again_in = ?ARCHIVE_RETRY,
                     "keeping a surplus replica as an archive"
                 );
                 self.kept.insert(volume, self.cx.now() + ARCHIVE_RETRY);
@@ -201,7 +201,7 @@ impl Controller {
                     self.unwritable.remove(&volume);
                 }
                 let wait = self.retries.entry(volume).or_default().fail(self.cx.now());
-                tracing::warn!(%volume, %error, retry_in = ?wait, "a reconciliation step failed");
+                tracing::warn!(%volume, %error, again_in = ?wait, "a reconciliation step failed");
                 for service in self.cx.active_with(volume) {
                     self.failed(service.id, &error.to_string());
                 }

@@ -81,8 +81,8 @@ impl Dispatch {
         match self.handler(kind) {
             Some(handler) => handler.on_message(from, payload).await,
             None => {
-                if let Some(suppressed) = self.unhandled.allow(SystemClock.boot()) {
-                    tracing::warn!(%from, ?kind, suppressed, "dropped a message that has no handler");
+                if let Some(unsaid) = self.unhandled.allow(SystemClock.boot()) {
+                    tracing::warn!(%from, ?kind, unsaid, "dropped a message that has no handler");
                 }
             }
         }

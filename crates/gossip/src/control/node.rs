@@ -134,9 +134,9 @@ impl Control {
         if !self.wire.dispatch.admission.is_removed(peer) {
             return true;
         }
-        if let Some(suppressed) = self.removed.allow(SystemClock.boot()) {
+        if let Some(unsaid) = self.removed.allow(SystemClock.boot()) {
             tracing::warn!(
-                %peer, remote = %connection.remote_addr(), suppressed,
+                %peer, remote = %connection.remote_addr(), unsaid,
                 "refused a connection from a node that was removed from the cluster"
             );
         }
@@ -160,18 +160,18 @@ impl Control {
     fn join(&self, joiner: JoinerConnection, joins: &Arc<Joins>, work: &mut JoinSet<()>) {
         let remote = joiner.remote_addr();
         let Some(handler) = self.joiners.clone() else {
-            if let Some(suppressed) = self.turned_away.allow(SystemClock.boot()) {
+            if let Some(unsaid) = self.turned_away.allow(SystemClock.boot()) {
                 tracing::warn!(
-                    %remote, suppressed, "refused a join request: this node does not accept joins"
+                    %remote, unsaid, "refused a join request: this node does not accept joins"
                 );
             }
             joiner.refuse("this node does not accept joins: try another node");
             return;
         };
         let Some(place) = joins.take(remote.ip()) else {
-            if let Some(suppressed) = self.turned_away.allow(SystemClock.boot()) {
+            if let Some(unsaid) = self.turned_away.allow(SystemClock.boot()) {
                 tracing::warn!(
-                    %remote, suppressed, "refused a join request: too many concurrent requests"
+                    %remote, unsaid, "refused a join request: too many concurrent requests"
                 );
             }
             joiner.refuse("too many concurrent join requests: try again");
@@ -180,9 +180,9 @@ impl Control {
         let turned_away = Arc::clone(&self.turned_away);
         work.spawn(async move {
             if let Err(e) = admit(joiner, &*handler).await
-                && let Some(suppressed) = turned_away.allow(SystemClock.boot())
+                && let Some(unsaid) = turned_away.allow(SystemClock.boot())
             {
-                tracing::warn!(%remote, suppressed, "a join request failed: {e}");
+                tracing::warn!(%remote, unsaid, "a join request failed: {e}");
             }
             drop(place);
         });

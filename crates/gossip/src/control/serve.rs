@@ -177,7 +177,7 @@ impl Peer {
     fn complain(&self, offence: &str) {
         let offences = self.offences.fetch_add(1, Ordering::Relaxed) + 1;
         if offences.is_power_of_two() {
-            tracing::warn!(peer = %self.store, violations = offences, "refused a request: {offence}");
+            tracing::warn!(peer = %self.store, offences, "refused a request: {offence}");
         }
     }
 }

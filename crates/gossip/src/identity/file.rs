@@ -144,7 +144,7 @@ pub(super) fn make_private(folder: &Path) -> Result<(), IdentityError> {
     let mode = fs::metadata(folder).map_err(|e| fail("inspect", e))?.permissions().mode();
     if mode & 0o077 != 0 {
         tracing::warn!(
-            directory = %folder.display(),
+            folder = %folder.display(),
             mode = format_args!("{:03o}", mode & 0o777),
             "the state directory contains the cluster's keys and was accessible to other users: \
              restricting its permissions"

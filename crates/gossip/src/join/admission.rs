@@ -209,7 +209,7 @@ pub(super) struct Door {
     limiter: Limiter,
     wrong: BTreeMap<TokenId, u8>,
     quiet_since: Option<BootTime>,
-    suppressed: u64,
+    kept_quiet: u64,
 }
 
 impl Door {
@@ -253,11 +253,11 @@ impl Door {
             return Some(0);
         }
         if self.quiet_since.is_some_and(|since| now.saturating_since(since) < QUIET) {
-            self.suppressed += 1;
+            self.kept_quiet += 1;
             return None;
         }
         self.quiet_since = Some(now);
-        Some(std::mem::take(&mut self.suppressed))
+        Some(std::mem::take(&mut self.kept_quiet))
     }
 
     fn check_token(

@@ -188,9 +188,9 @@ impl Inner {
                 Answer { reply: Reply::Admitted(admission), recorded, try_at: Vec::new() }
             }
             Err(Turned { refusal, token }) => {
-                if let Some(suppressed) = door.log_line(&refusal, boot) {
+                if let Some(kept_quiet) = door.log_line(&refusal, boot) {
                     let token = token.map_or_else(|| "none".to_owned(), |t| t.to_string());
-                    tracing::warn!(%remote, token, reason = %refusal, suppressed, "a join was refused");
+                    tracing::warn!(%remote, token, reason = %refusal, kept_quiet, "a join was refused");
                 }
                 Answer { try_at: refusal.try_at(), ..Answer::refused(refusal.to_string()) }
             }

@@ -265,8 +265,8 @@ struct Inlet {
 
 impl Inlet {
     fn refuse(&self, from: StoreId, why: &dyn std::fmt::Display) {
-        if let Some(suppressed) = self.refused.allow(self.clock.boot()) {
-            tracing::warn!(%from, suppressed, "refused a lease packet: {why}");
+        if let Some(unsaid) = self.refused.allow(self.clock.boot()) {
+            tracing::warn!(%from, unsaid, "refused a lease packet: {why}");
         }
     }
 }

@@ -215,7 +215,7 @@ impl<'a> Driver<'a> {
             tracing::warn!(
                 states,
                 alarm = ALARM_STATES,
-                limit = MAX_STATES,
+                most = MAX_STATES,
                 "a membership gossip pool has many states, and every node restart adds one \
                  temporarily: check for nodes that restart repeatedly (`flocker events`) and for \
                  regions with too many nodes"

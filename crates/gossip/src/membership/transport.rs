@@ -236,7 +236,7 @@ impl Socket for Outlet {
         if bytes.len() > self.kind.max_frame() {
             tracing::error!(
                 bytes = bytes.len(),
-                limit = self.kind.max_frame(),
+                most = self.kind.max_frame(),
                 "the membership state no longer fits in a gossip message, so peers get no updates \
                  from this node: remove nodes that are gone, and check for nodes that restart \
                  repeatedly"

@@ -264,15 +264,15 @@ impl Session {
         if let (Some(service), true) = (service, failed) {
             service.count_failure();
         }
-        let Some(suppressed) = self.shared.log_limit.allow(self.shared.context.clock.boot()) else {
+        let Some(held_back) = self.shared.log_limit.allow(self.shared.context.clock.boot()) else {
             return;
         };
         let status = answer.status.as_u16();
         let (from, text) = (self.origin.shown(), &answer.text);
         if failed {
-            tracing::warn!(status, from, suppressed, "request failed: {text}");
+            tracing::warn!(status, from, held_back, "request failed: {text}");
         } else {
-            tracing::info!(status, from, suppressed, "request refused: {text}");
+            tracing::info!(status, from, held_back, "request refused: {text}");
         }
     }
 }

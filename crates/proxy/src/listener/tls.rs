@@ -40,8 +40,8 @@ async fn terminate(
         Ok(Err(error)) => error,
         Err(late) => late.into(),
     };
-    if let Some(suppressed) = shared.log_limit.allow(shared.context.clock.boot()) {
-        tracing::info!(from = origin.shown(), suppressed, %error, "TLS handshake with a client failed");
+    if let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot()) {
+        tracing::info!(from = origin.shown(), held_back, %error, "TLS handshake with a client failed");
     }
 }
 
@@ -89,8 +89,8 @@ pub(crate) async fn serve_tls(
         Ok(Err(error)) => (error.to_string(), error.alert()),
         Err(_late) => ("timed out waiting for the TLS hello".to_owned(), Vec::new()),
     };
-    if let Some(suppressed) = shared.log_limit.allow(shared.context.clock.boot()) {
-        tracing::info!(from = origin.shown(), suppressed, "TLS connection refused: {said}");
+    if let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot()) {
+        tracing::info!(from = origin.shown(), held_back, "TLS connection refused: {said}");
     }
     // A few bytes, which a fresh connection takes at once or never.
     if client.try_write(&alert).is_err() {

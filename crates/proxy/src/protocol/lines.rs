@@ -93,8 +93,8 @@ impl Client<'_> {
 
     /// Tells operators of a server that does not do its part, as often as clients may make them read.
     pub(super) fn blame(&self, fault: &io::Error) {
-        if let Some(suppressed) = self.shared.log_limit.allow(self.shared.context.clock.boot()) {
-            tracing::warn!(protocol = %self.listing.protocol, suppressed, "{fault}");
+        if let Some(held_back) = self.shared.log_limit.allow(self.shared.context.clock.boot()) {
+            tracing::warn!(protocol = %self.listing.protocol, held_back, "{fault}");
         }
     }
 

@@ -320,10 +320,10 @@ impl Connection<'_> {
         let has_left = reason.kind() == io::ErrorKind::UnexpectedEof && self.client.read.is_empty();
         if !has_left
             && !session.is_stateless()
-            && let Some(suppressed) = self.shared.log_limit.allow(self.shared.context.clock.boot())
+            && let Some(held_back) = self.shared.log_limit.allow(self.shared.context.clock.boot())
         {
             let (service, from) = (self.service.label(), self.origin.shown());
-            tracing::info!(%service, from, suppressed, %reason, "cannot resume a database session");
+            tracing::info!(%service, from, held_back, %reason, "cannot resume a database session");
         }
         let farewell = session.farewell();
         let said = async {

@@ -22,7 +22,7 @@ impl Volume {
         let left = self.path(&format!("{LEFT}{}", subvolume::info(&live)?.id));
         subvolume::rename(&live, &left)?;
         tracing::warn!(
-            volume = %self.id, directory = %left.display(),
+            volume = %self.id, folder = %left.display(),
             "a service created subvolumes in its volume, which are not replicated: keeping the \
              directory"
         );

@@ -154,7 +154,7 @@ impl Controller {
             .retain(|id, _| view.service(id).is_some() && (outcome.is_err() || *id != service));
         if let Err(error) = outcome {
             let wait = self.member_retries.entry(service).or_default().fail(self.cx.now());
-            tracing::warn!(%service, %error, retry_in = ?wait, "a service did not start");
+            tracing::warn!(%service, %error, again_in = ?wait, "a service did not start");
             self.failed(service, &error.to_string());
         }
     }
@@ -175,8 +175,8 @@ impl Controller {
         }
         tracing::info!(
             service = %exit.service,
-            status = %exit.how,
-            requested = exit.asked,
+            how = %exit.how,
+            asked = exit.asked,
             "a service exited"
         );
     }

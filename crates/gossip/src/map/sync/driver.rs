@@ -161,9 +161,9 @@ impl MapSync {
                 drop(self.replies.remove(&reply).map(|answer| answer.send(Err(why))));
             }
             Command::Warn { from, what, why } => {
-                if let Some(suppressed) = self.refusals.allow(self.map.inner.clock.boot(), from) {
+                if let Some(unsaid) = self.refusals.allow(self.map.inner.clock.boot(), from) {
                     tracing::warn!(
-                        %from, %why, suppressed, "refused {what} from a peer; nothing was changed"
+                        %from, %why, unsaid, "refused {what} from a peer; nothing was changed"
                     );
                 }
             }

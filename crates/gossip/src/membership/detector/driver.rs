@@ -97,8 +97,8 @@ impl Handler for Ear {
             // A full queue drops it: the sender asks again, and news are exchanged again.
             Some(message) => drop(self.inbox.try_send((from, message))),
             None => {
-                if let Some(suppressed) = self.refused.allow(self.clock.boot()) {
-                    tracing::warn!(%from, suppressed, "cannot read a failure detector message");
+                if let Some(more) = self.refused.allow(self.clock.boot()) {
+                    tracing::warn!(%from, more, "cannot read a failure detector message");
                 }
             }
         }
@@ -210,24 +210,24 @@ impl DetectorTask {
 
     /// Says why a member is suspected; that it is, the events of membership say.
     fn note(&self, report: Report) {
-        let Some(suppressed) = self.noted.allow(self.clock.boot()) else { return };
+        let Some(more) = self.noted.allow(self.clock.boot()) else { return };
         match report {
             Report::Convicted { store, by, why } => {
                 tracing::info!(
-                    node = %store, %by, ?why, suppressed, "the failure detector declared a node dead"
+                    node = %store, %by, ?why, more, "the failure detector declared a node dead"
                 );
             }
             Report::Returned { store } => {
                 tracing::info!(
-                    node = %store, suppressed, "a node reported to the failure detector that it is alive"
+                    node = %store, more, "a node reported to the failure detector that it is alive"
                 );
             }
             Report::Unheard { store } => {
-                tracing::info!(node = %store, suppressed, "a node is not responding to this node's probes");
+                tracing::info!(node = %store, more, "a node is not responding to this node's probes");
             }
             Report::Refuted { by, why } => {
                 tracing::warn!(
-                    %by, ?why, suppressed,
+                    %by, ?why, more,
                     "another node declared this node dead and was corrected: check for packet loss \
                      between the two, or for overload"
                 );

@@ -192,9 +192,9 @@ impl<'a, 'b> Login<'a, 'b> {
             Ok(()) => Ok(Ok(Other::Server(Box::new(server)))),
             Err(error) => {
                 let shared = &self.caller.shared;
-                if let Some(suppressed) = shared.log_limit.allow(shared.context.clock.boot()) {
+                if let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot()) {
                     let service = service.label();
-                    tracing::warn!(%service, %error, suppressed, "a service's SSH server is not responding");
+                    tracing::warn!(%service, %error, held_back, "a service's SSH server is not responding");
                 }
                 Ok(Err(refused("the service's SSH server did not respond correctly")))
             }
@@ -270,12 +270,12 @@ impl<'a, 'b> Login<'a, 'b> {
         if let Answer::Server(_, said) = &answer
             && said[0] == message::LOGIN_FAILED
             && said.last() == Some(&0)
-            && let Some(suppressed) = shared.log_limit.allow(shared.context.clock.boot())
+            && let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot())
         {
             let (user, line) = (self.user.escape_debug(), own.line());
             let text = "a service accepts a user's key but not the nodes' key: add this line to \
                 its authorized_keys";
-            tracing::warn!(%user, line, suppressed, "{text}");
+            tracing::warn!(%user, line, held_back, "{text}");
         }
         Ok(answer)
     }
