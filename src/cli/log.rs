@@ -29,6 +29,8 @@ struct Shared {
     said: Condvar,
     /// All of it was.
     written: Condvar,
+    /// JSON is read by programs, so it keeps its ids. Text shows names.
+    keeps_ids: bool,
 }
 
 #[derive(Debug, Default)]
@@ -58,7 +60,7 @@ impl Shared {
             let Waiting { mut text, left_out, .. } = std::mem::replace(&mut *waiting, next);
             drop(waiting);
             // Resolved on this thread, so that a task that logs never waits for the map.
-            if let Some(names) = LOG_NAMES.get() {
+            if let Some(names) = LOG_NAMES.get().filter(|_| !self.keeps_ids) {
                 text = names.resolve(&String::from_utf8_lossy(&text)).into_bytes();
             }
             if left_out > 0 {
@@ -114,8 +116,9 @@ impl<'a> MakeWriter<'a> for Lines {
     }
 }
 
-fn start(mut out: impl Write + Send + 'static) -> io::Result<Log> {
-    let shared = Arc::<Shared>::default();
+fn start(mut out: impl Write + Send + 'static, format: LogFormat) -> io::Result<Log> {
+    let shared =
+        Arc::new(Shared { keeps_ids: matches!(format, LogFormat::Json), ..Shared::default() });
     let theirs = Arc::clone(&shared);
     let builder = std::thread::Builder::new().name("log".to_owned());
     builder.spawn(move || theirs.write_all(&mut out))?;
@@ -128,7 +131,7 @@ pub(super) fn to_stderr(filter: &str, format: LogFormat, colour: bool) -> Result
         ApiError::new(ErrorCode::Usage, format!("invalid log filter: {error}"))
             .hint("specify a level such as 'info', or a filter such as 'info,flocker_gossip=debug'")
     })?;
-    let log = start(io::stderr());
+    let log = start(io::stderr(), format);
     let log = log.map_err(|error| ApiError::internal(format!("cannot start logging: {error}")))?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
@@ -169,7 +172,7 @@ mod tests {
     fn who_speaks_does_not_wait_for_the_disk_and_all_is_written_in_order() {
         let (go, told) = sync_channel(8);
         let (wrote, written) = sync_channel(8);
-        let log = start(Slow(told, wrote)).expect("starts");
+        let log = start(Slow(told, wrote), LogFormat::Text).expect("starts");
         let say = |line: &[u8]| Line(&log.0).write_all(line).expect("never fails");
         say(b"first\n");
         while !log.0.lock().writing {
@@ -190,7 +193,7 @@ mod tests {
     fn the_last_words_are_written_before_the_end() {
         let (go, told) = sync_channel(8);
         let (wrote, written) = sync_channel(8);
-        let log = start(Slow(told, wrote)).expect("starts");
+        let log = start(Slow(told, wrote), LogFormat::Text).expect("starts");
         Line(&log.0).write_all(b"last\n").expect("never fails");
         go.send(()).expect("is heard");
         drop(log);
@@ -201,7 +204,7 @@ mod tests {
     fn a_full_disk_ends_nothing() {
         let (_, told) = sync_channel(1);
         let (wrote, _) = sync_channel(1);
-        let log = start(Slow(told, wrote)).expect("starts");
+        let log = start(Slow(told, wrote), LogFormat::Text).expect("starts");
         (0..3).for_each(|_| Line(&log.0).write_all(b"lost\n").expect("never fails"));
     }
 }

@@ -63,7 +63,7 @@ impl NodeOperations for AgentOperations {
         }
         let mark = Removal { at: cx.clock.wall(), by: cx.me };
         edit(cx, vec![Edit::ChangeNode(store, NodeChange::Remove(mark))])?;
-        tracing::warn!(store = %store.short(), %name, force = request.force, "a node was removed from the cluster");
+        tracing::warn!(%store, %name, force = request.force, "a node was removed from the cluster");
         Ok(NodeRemoved { node: name, store, means: outcome.means })
     }
 

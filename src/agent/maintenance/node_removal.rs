@@ -96,7 +96,7 @@ impl NodeRemoval {
         let gone = |store: &StoreId| *store != self.cx.me && is_removed(view, *store);
         for (port, peers) in [("control", &self.cx.control_peers), ("data", &self.data_peers)] {
             for store in peers.connected().into_iter().filter(gone) {
-                tracing::warn!(node = %store, port, "dropped the connections to a removed node");
+                tracing::warn!(%store, port, "dropped the connections to a removed node");
                 peers.drop_peer(store);
             }
         }

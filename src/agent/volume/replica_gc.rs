@@ -112,7 +112,7 @@ pub(crate) async fn discard(
                 Ok(theirs) => elsewhere.extend(theirs.iter().map(|it| it.taken_at)),
                 Err(error) => {
                     tracing::debug!(
-                        replica = %copy,
+                        %copy,
                         %error,
                         "cannot get a replica's snapshot inventory"
                     );

@@ -40,21 +40,13 @@ impl Event {
         let Self { kind, store, name, incarnation, .. } = self;
         let incarnation = incarnation.0;
         match kind {
-            EventKind::Suspected => {
-                tracing::warn!(store = %store.short(), %name, "a node is suspected to be down")
-            }
-            EventKind::Left => {
-                tracing::info!(store = %store.short(), %name, "a node is shutting down on request")
-            }
-            EventKind::Joined => {
-                tracing::info!(store = %store.short(), %name, incarnation, "a node has joined")
-            }
+            EventKind::Suspected => tracing::warn!(%store, %name, "a node is suspected to be down"),
+            EventKind::Left => tracing::info!(%store, %name, "a node is shutting down on request"),
+            EventKind::Joined => tracing::info!(%store, %name, incarnation, "a node has joined"),
             EventKind::Restarted => {
-                tracing::info!(store = %store.short(), %name, incarnation, "a node has restarted");
+                tracing::info!(%store, %name, incarnation, "a node has restarted");
             }
-            EventKind::Returned => {
-                tracing::info!(store = %store.short(), %name, "a node is alive again")
-            }
+            EventKind::Returned => tracing::info!(%store, %name, "a node is alive again"),
         }
     }
 }

@@ -1,5 +1,5 @@
 //! SSH routed by user. The user name is encrypted, so the proxy terminates the client's SSH and
-//! opens its own to the service ([why](../../../../docs/adr/0027-ssh-ends-at-the-nodes.md)). Only
+//! opens its own to the service ([why](../../../../docs/adr/0027-ssh-termination.md)). Only
 //! the service's server decides who logs in. After the login, every message is relayed unchanged.
 //!
 //! ```text

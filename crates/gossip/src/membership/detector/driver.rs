@@ -214,16 +214,16 @@ impl DetectorTask {
         match report {
             Report::Convicted { store, by, why } => {
                 tracing::info!(
-                    node = %store, %by, ?why, more, "the failure detector declared a node dead"
+                    %store, %by, ?why, more, "the failure detector declared a node dead"
                 );
             }
             Report::Returned { store } => {
                 tracing::info!(
-                    node = %store, more, "a node reported to the failure detector that it is alive"
+                    %store, more, "a node reported to the failure detector that it is alive"
                 );
             }
             Report::Unheard { store } => {
-                tracing::info!(node = %store, more, "a node is not responding to this node's probes");
+                tracing::info!(%store, more, "a node is not responding to this node's probes");
             }
             Report::Refuted { by, why } => {
                 tracing::warn!(
