@@ -1,12 +1,8 @@
-//! CUBIC that tolerates random loss on long paths.
+//! CUBIC with a floor under its window on long paths.
 //!
-//! CUBIC takes every loss for congestion, so a path of 80 ms that loses one packet in a thousand carries less than
-//! 1 MiB/s. Here a loss is not passed on while the round trip shows no queue and little is lost. A queue, a higher
-//! loss rate or an ECN mark reduces the window as usual. quinn's BBR is no alternative: its estimate of the bandwidth
-//! never falls.
-//!
-//! After a reduction CUBIC needs seconds to fill a long path again. As in TCP Westwood, the window therefore stays at
-//! least at what the path delivers in its least round trip, which is the window that leaves no queue.
+//! CUBIC takes every loss for congestion and recovers slowly, so a path of 80 ms that loses one packet in a thousand
+//! carries less than 1 MiB/s. As in BBR, the floor follows the rate that the path delivers instead, and yields only to a
+//! queue, heavy loss or an ECN mark. quinn's own BBR is no alternative: its estimate of the bandwidth never falls.
 //!
 //! Slow start is limited as in RFC 3742. It loses as many packets as its last round trip added, and quinn closes a
 //! connection when one stream has more than 1,024 gaps.
@@ -20,62 +16,50 @@ use quinn_proto::RttEstimator;
 
 /// On shorter paths CUBIC recovers fast enough, and jitter hides queues.
 const LONG_PATH: Duration = Duration::from_millis(10);
-/// One byte in so many may be lost.
-const LOSS_RATIO: u64 = 100;
-/// The allowance of a small window: three datagrams on Ethernet.
+/// A round trip is congested if it loses more than one byte in so many.
+const LOSS_RATIO: u64 = 50;
+/// What any round trip may lose: three datagrams on Ethernet.
 const MIN_ALLOWANCE: u64 = 4500;
-/// The most that slow start adds to the window in one round trip: 546 of the smallest datagrams.
+/// The round trips after a congested one in which the floor does not probe for more bandwidth.
+const HOLD_ROUNDS: u8 = 8;
+/// The most that the window grows in one round trip: 546 of the smallest datagrams.
 const MAX_GROWTH: u64 = 640 << 10;
 
-/// Decides which losses are taken to be random. Pure.
-#[derive(Clone, Copy, Debug)]
-struct Tolerance {
-    /// Whether the path is long and has no queue.
-    is_clear: bool,
-    /// The bytes that may still be lost.
-    allowance: u64,
+/// What happened in one round trip.
+#[derive(Clone, Copy, Debug, Default)]
+struct Round {
+    delivered: u64,
+    lost: u64,
+    is_marked: bool,
+    /// Whether the sender ran out of data, so that the path may carry more than it delivered.
+    is_app_limited: bool,
 }
 
-impl Tolerance {
-    const NEW: Self = Self { is_clear: false, allowance: MIN_ALLOWANCE };
-
-    fn acknowledge(&mut self, bytes: u64, window: u64, least_rtt: Duration, rtt: Duration) {
-        self.is_clear = least_rtt >= LONG_PATH && rtt <= least_rtt + least_rtt / 4;
-        let most = (window / LOSS_RATIO).max(MIN_ALLOWANCE);
-        self.allowance = (self.allowance + bytes / LOSS_RATIO).min(most);
-    }
-
-    /// `lost` is 0 for an ECN mark.
-    fn tolerates(&mut self, lost: u64) -> bool {
-        let is_random = self.is_clear && (1..=self.allowance).contains(&lost);
-        self.allowance = self.allowance.saturating_sub(lost);
-        is_random
-    }
+/// The least window on a long path. Pure.
+#[derive(Clone, Copy, Debug, Default)]
+struct Floor {
+    window: u64,
+    hold: u8,
 }
 
-/// Measures the bandwidth-delay product of a long path over the last round trip. Pure.
-#[derive(Clone, Copy, Debug)]
-struct Delivery {
-    since: Instant,
-    acknowledged: u64,
-    product: u64,
-}
-
-impl Delivery {
-    const fn new(now: Instant) -> Self {
-        Self { since: now, acknowledged: 0, product: 0 }
-    }
-
-    fn acknowledge(&mut self, now: Instant, bytes: u64, least_rtt: Duration, rtt: Duration) {
-        let elapsed = now.saturating_duration_since(self.since);
-        if least_rtt >= LONG_PATH && elapsed >= rtt.max(least_rtt) {
-            let product =
-                u128::from(self.acknowledged) * least_rtt.as_micros() / elapsed.as_micros();
-            *self = Self { product: product.try_into().unwrap_or(0), ..Self::new(now) };
-        } else if least_rtt < LONG_PATH {
-            *self = Self::new(now);
+impl Floor {
+    /// `product` is the round's delivery rate times the least round trip: the window that would leave no queue.
+    fn after(self, round: Round, product: u64) -> Self {
+        let Self { window, hold } = self;
+        if round.is_marked || round.lost > (round.delivered / LOSS_RATIO).max(MIN_ALLOWANCE) {
+            return Self { window: product.max(window * 7 / 10), hold: HOLD_ROUNDS };
         }
-        self.acknowledged += bytes;
+        // This leaves a queue of half the least round trip.
+        let target = product + product / 2;
+        let base = window.max(product);
+        let window = if target < window {
+            if round.is_app_limited { window } else { target.max(window * 7 / 8) }
+        } else if hold > 0 {
+            base
+        } else {
+            target.min(base + (base / 4).min(MAX_GROWTH))
+        };
+        Self { window, hold: hold.saturating_sub(1) }
     }
 }
 
@@ -83,21 +67,23 @@ pub(crate) struct Factory(pub(crate) Arc<CubicConfig>);
 
 impl ControllerFactory for Factory {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
-        Box::new(TolerantCubic {
+        Box::new(FlooredCubic {
             cubic: Arc::clone(&self.0).build(now, mtu),
-            tolerance: Tolerance::NEW,
-            delivery: Delivery::new(now),
+            floor: Floor::default(),
+            round: Round::default(),
+            round_start: now,
         })
     }
 }
 
-struct TolerantCubic {
+struct FlooredCubic {
     cubic: Box<dyn Controller>,
-    tolerance: Tolerance,
-    delivery: Delivery,
+    floor: Floor,
+    round: Round,
+    round_start: Instant,
 }
 
-impl Controller for TolerantCubic {
+impl Controller for FlooredCubic {
     fn on_ack(
         &mut self,
         now: Instant,
@@ -106,21 +92,34 @@ impl Controller for TolerantCubic {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        let window = self.cubic.window();
-        self.tolerance.acknowledge(bytes, window, rtt.min(), rtt.get());
-        self.delivery.acknowledge(now, bytes, rtt.min(), rtt.get());
+        self.round.delivered += bytes;
+        self.round.is_app_limited |= app_limited;
+        // A round trip ends when a packet that was sent in it is acknowledged.
+        if sent > self.round_start {
+            let elapsed = now.saturating_duration_since(self.round_start).max(rtt.min());
+            let round = std::mem::take(&mut self.round);
+            self.round_start = now;
+            self.floor = if rtt.min() < LONG_PATH {
+                Floor::default()
+            } else {
+                let product =
+                    u128::from(round.delivered) * rtt.min().as_nanos() / elapsed.as_nanos();
+                self.floor.after(round, product.try_into().unwrap_or(0))
+            };
+        }
         // quinn's CUBIC counts bytes only in slow start.
-        let growth = bytes * MAX_GROWTH / window.max(MAX_GROWTH);
+        let growth = bytes * MAX_GROWTH / self.cubic.window().max(MAX_GROWTH);
         self.cubic.on_ack(now, sent, growth, app_limited, rtt);
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost: u64) {
+        self.round.lost += lost;
+        // quinn reports an ECN mark as a loss of no bytes.
+        self.round.is_marked |= lost == 0;
         if is_persistent {
-            self.delivery = Delivery::new(now);
+            (self.floor, self.round) = Default::default();
         }
-        if is_persistent || !self.tolerance.tolerates(lost) {
-            self.cubic.on_congestion_event(now, sent, is_persistent, lost);
-        }
+        self.cubic.on_congestion_event(now, sent, is_persistent, lost);
     }
 
     fn on_mtu_update(&mut self, mtu: u16) {
@@ -128,7 +127,7 @@ impl Controller for TolerantCubic {
     }
 
     fn window(&self) -> u64 {
-        self.cubic.window().max(self.delivery.product)
+        self.cubic.window().max(self.floor.window)
     }
 
     fn initial_window(&self) -> u64 {
@@ -148,45 +147,34 @@ impl Controller for TolerantCubic {
 mod tests {
     use super::*;
 
-    const PACKET: u64 = 1400;
+    const MIB: u64 = 1 << 20;
+    const CLEAN: Round = Round { delivered: MIB, lost: 0, is_marked: false, is_app_limited: false };
 
-    /// How many of 100 losses reach CUBIC, with so many packets acknowledged before each.
-    fn passed_on(least_ms: u64, rtt_ms: u64, between: u64, lost: u64) -> usize {
-        let (mut tolerance, ms) = (Tolerance::NEW, Duration::from_millis);
-        let mut passes = || {
-            (0..between)
-                .for_each(|_| tolerance.acknowledge(PACKET, 1 << 20, ms(least_ms), ms(rtt_ms)));
-            !tolerance.tolerates(lost)
-        };
-        (0..100).filter(|_| passes()).count()
+    /// The floor after so many such rounds on a path that holds `capacity` without a queue.
+    fn floor(from: u64, rounds: usize, round: Round, capacity: u64) -> u64 {
+        let next = |floor: Floor, _| floor.after(round, floor.window.min(capacity));
+        (0..rounds).fold(Floor { window: from, hold: 0 }, next).window
     }
 
-    /// The product after a second in which a packet is acknowledged every 100 µs, and then a pause.
-    fn product(least_ms: u64, rtt_ms: u64, pause_ms: u64) -> u64 {
-        let (start, ms) = (Instant::now(), Duration::from_millis);
-        let mut delivery = Delivery::new(start);
-        let steady = (0..10_000).map(|it| Duration::from_micros(100) * it);
-        for at in steady.chain([ms(1000 + pause_ms)]) {
-            delivery.acknowledge(start + at, PACKET, ms(least_ms), ms(rtt_ms));
+    #[test]
+    fn the_floor_settles_at_a_queue_of_half_the_round_trip() {
+        assert_eq!(floor(MIB / 8, 20, CLEAN, MIB), MIB * 3 / 2);
+        assert_eq!(floor(8 * MIB, 20, CLEAN, MIB), MIB * 3 / 2, "the bandwidth fell");
+        assert_eq!(floor(MIB / 8, 20, Round { lost: MIB / 100, ..CLEAN }, MIB), MIB * 3 / 2);
+        assert_eq!(floor(8 * MIB, 1, CLEAN, 99 * MIB), 8 * MIB + MAX_GROWTH);
+    }
+
+    #[test]
+    fn heavy_loss_and_ecn_marks_leave_no_queue_and_suspend_probing() {
+        for round in [Round { lost: MIB / 20, ..CLEAN }, Round { is_marked: true, ..CLEAN }] {
+            assert_eq!(floor(2 * MIB, 2, round, MIB), MIB);
+            let held = Floor::default().after(round, MIB);
+            assert_eq!(held.after(CLEAN, MIB).window, MIB);
         }
-        delivery.product
     }
 
     #[test]
-    fn the_window_keeps_what_a_long_path_delivers_without_a_queue() {
-        assert_eq!(product(80, 80, 0), 800 * PACKET);
-        assert_eq!(product(80, 160, 0), 800 * PACKET, "a queue is not counted");
-        assert_eq!(product(1, 1, 0), 0, "a short path");
-        assert!(product(80, 80, 60_000) < 2 * PACKET, "an old rate is forgotten");
-    }
-
-    #[test]
-    fn only_rare_loss_on_a_long_path_without_a_queue_is_tolerated() {
-        assert_eq!(passed_on(80, 85, 1000, PACKET), 0);
-        assert_eq!(passed_on(80, 110, 1000, PACKET), 100, "a queue");
-        assert_eq!(passed_on(1, 1, 1000, PACKET), 100, "a short path");
-        assert_eq!(passed_on(80, 80, 1000, 0), 100, "an ECN mark");
-        assert_eq!(passed_on(80, 80, 10_000, 20 * PACKET), 100, "a burst");
-        assert!(passed_on(80, 80, 50, PACKET) > 90, "a policer that drops 2%");
+    fn a_sender_without_data_keeps_its_floor() {
+        assert_eq!(floor(MIB, 20, Round { is_app_limited: true, ..CLEAN }, 1000), MIB);
     }
 }

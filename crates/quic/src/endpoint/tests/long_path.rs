@@ -1,6 +1,7 @@
 //! One stream over a long, fast path with a drop-tail queue, in virtual time and without sockets.
 
 use std::collections::VecDeque;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
@@ -19,6 +20,15 @@ struct Path {
     round_trip: Duration,
     /// A datagram that would wait longer is dropped.
     queue: Duration,
+    /// So many datagrams of a million are lost at random.
+    loss: u64,
+}
+
+#[derive(Debug)]
+struct Outcome {
+    took: Duration,
+    /// The share of the sender's datagrams that found the queue full, in per cent.
+    overflow: u64,
 }
 
 /// One end of the connection, and its direction of the path.
@@ -29,13 +39,22 @@ struct Host {
     free_at: Instant,
     /// Datagrams that it has sent, with the times of their arrival.
     in_flight: VecDeque<(Instant, BytesMut)>,
+    sent: u64,
+    overflowed: u64,
 }
 
 impl Host {
     fn new(now: Instant, server: Option<ServerConfig>) -> Self {
         let endpoint =
             quinn_proto::Endpoint::new(Arc::default(), server.map(Arc::new), true, Some([1; 32]));
-        Self { endpoint, connection: None, free_at: now, in_flight: VecDeque::new() }
+        Self {
+            endpoint,
+            connection: None,
+            free_at: now,
+            in_flight: VecDeque::new(),
+            sent: 0,
+            overflowed: 0,
+        }
     }
 
     fn receive(&mut self, now: Instant, from: &mut Self) {
@@ -64,7 +83,13 @@ impl Host {
         }
         let mut buffer = Vec::new();
         while let Some(transmit) = connection.poll_transmit(now, 1, &mut buffer) {
-            if transmit.size <= ETHERNET_PAYLOAD && self.free_at <= now + path.queue {
+            self.sent += 1;
+            let is_lost = BuildHasherDefault::<DefaultHasher>::new().hash_one(self.sent)
+                % 1_000_000
+                < path.loss;
+            if self.free_at > now + path.queue {
+                self.overflowed += 1;
+            } else if transmit.size <= ETHERNET_PAYLOAD && !is_lost {
                 let nanos = transmit.size as u64 * 1_000_000_000 / path.bytes_per_second;
                 self.free_at = self.free_at.max(now) + Duration::from_nanos(nanos);
                 let arrival = self.free_at + path.round_trip / 2;
@@ -102,12 +127,12 @@ impl Host {
     }
 }
 
-/// Sends so many bytes with the settings of a data endpoint, changed for the sender. Returns the time taken.
+/// Sends so many bytes with the settings of a data endpoint, changed for the sender.
 fn transfer(
     path: Path,
     length: usize,
     change: impl FnOnce(&mut TransportConfig),
-) -> Result<Duration, ConnectionError> {
+) -> Result<Outcome, ConnectionError> {
     let (ca, config) = (cluster(), EndpointConfig::data(loopback()));
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let transport = || config.transport(false, Lane::Bulk).expect("valid");
@@ -135,7 +160,7 @@ fn transfer(
         received += receiver.read(stream);
         receiver.send(now, path)?;
     }
-    Ok(elapsed)
+    Ok(Outcome { took: elapsed, overflow: sender.overflowed * 100 / sender.sent })
 }
 
 fn plain_cubic(transport: &mut TransportConfig) {
@@ -148,10 +173,25 @@ fn slow_start_leaves_fewer_gaps_than_quinn_allows() {
     for (bytes_per_second, queue, length) in
         [(25_000_000, 80, 24 << 20), (50_000_000, 20, 40 << 20)]
     {
-        let path = Path { bytes_per_second, round_trip: ms(80), queue: ms(queue) };
+        let path = Path { bytes_per_second, round_trip: ms(80), queue: ms(queue), loss: 0 };
         let error = transfer(path, length, plain_cubic).expect_err("doubling loses too much");
         assert!(error.to_string().contains("too many gaps"), "{path:?}: {error}");
-        let took = transfer(path, length, |_| {}).expect("it arrives");
+        let took = transfer(path, length, |_| {}).expect("it arrives").took;
         assert!(took < Duration::from_secs(3), "{path:?}: {took:?}");
     }
+}
+
+#[test]
+fn a_path_with_random_loss_is_filled_without_flooding_its_queue() {
+    let ms = Duration::from_millis;
+    // Six seconds at the path's rate.
+    let (bytes_per_second, length) = (4_000_000, 24_000_000);
+    for (queue, loss) in [(80, 1000), (20, 1000), (80, 5000), (20, 0)] {
+        let path = Path { bytes_per_second, round_trip: ms(80), queue: ms(queue), loss };
+        let outcome = transfer(path, length, |_| {}).expect("it arrives");
+        assert!(outcome.took < ms(8000) && outcome.overflow < 7, "{path:?}: {outcome:?}");
+    }
+    let path = Path { bytes_per_second, round_trip: ms(80), queue: ms(80), loss: 1000 };
+    let cubic = transfer(path, length, plain_cubic).expect("it arrives");
+    assert!(cubic.took > ms(12_000), "{cubic:?}");
 }
