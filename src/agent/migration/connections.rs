@@ -207,7 +207,7 @@ pub(crate) fn preview(cx: &Context, volume: VolumeId) -> Vec<ConnectionGroup> {
 
 /// A service's connections outside HTTP routes.
 fn groups_of(cx: &Context, service: ServiceId) -> Vec<ConnectionGroup> {
-    let name = name_of(cx, service).to_string();
+    let name = name_of(cx, service);
     let group = |(status, count): (ConnectionStatus, usize)| {
         let protocol = match status.kind {
             ConnectionKind::Postgres => "postgres",
