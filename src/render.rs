@@ -149,7 +149,7 @@ pub fn move_preview(preview: &crate::api::MovePreview) -> String {
     text += if groups.is_empty() { "  no open connections\n" } else { "  open connections\n" };
     for group in groups {
         let outcome = match group.outcome {
-            Carried => "transferred",
+            Carried => "carried",
             Awaited => "waited for",
             _ => "closed",
         };

@@ -90,6 +90,16 @@ pub(super) async fn with(
     Ok(all)
 }
 
+/// What a wait is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Goal {
+    Ready,
+    /// Ready, and past the time in which an update is monitored.
+    Updated,
+    /// Ready again after an automatic rollback.
+    Restored,
+}
+
 /// Waits until each service is as it is wanted, and tells what is waited for whenever that changes.
 pub(super) async fn wait(
     cx: &Arc<Context>,
@@ -97,7 +107,7 @@ pub(super) async fn wait(
     within: Duration,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<(), ApiError> {
-    wait_until(cx, wanted, (within, false), progress).await
+    wait_until(cx, wanted, (within, Goal::Ready), progress).await
 }
 
 /// The same, and until their updates have succeeded. After a rollback it waits for the previous definition
@@ -109,13 +119,15 @@ pub(super) async fn wait_for_updates(
     progress: &mpsc::Sender<Progress>,
 ) -> Result<(), ApiError> {
     let began = cx.now();
-    let Err(error) = wait_until(cx, wanted, (within, true), progress).await else { return Ok(()) };
+    let Err(error) = wait_until(cx, wanted, (within, Goal::Updated), progress).await else {
+        return Ok(());
+    };
     let view = cx.map_view();
     let current = wanted.iter().filter_map(|it| view.service(&it.id)).map(|it| it.spec.clone());
     let restored: Vec<_> =
         current.filter(|it| state::updates::rolled_back(&view, it).is_some()).collect();
     let left = within.saturating_sub(cx.now().saturating_since(began)).min(RESTORE_TIMEOUT);
-    match wait(cx, &restored, left, progress).await {
+    match wait_until(cx, &restored, (left, Goal::Restored), progress).await {
         Ok(()) => Err(error),
         Err(also) => {
             let message = format!("{}; the previous definition is {}", error.message, also.message);
@@ -147,7 +159,7 @@ fn check_updates<'a>(
 async fn wait_until(
     cx: &Arc<Context>,
     wanted: &[ServiceSpec],
-    (within, with_updates): (Duration, bool),
+    (within, goal): (Duration, Goal),
     progress: &mpsc::Sender<Progress>,
 ) -> Result<(), ApiError> {
     let began = cx.now();
@@ -170,7 +182,7 @@ async fn wait_until(
             }
         }
         let mut reasons = reasons(cx, left.values().map(|(spec, _)| *spec)).await;
-        if with_updates {
+        if goal == Goal::Updated {
             check_updates(cx, left.values().map(|(spec, _)| *spec), &mut reasons)?;
         }
         left.retain(|id, (spec, said)| match reasons.get(id) {
@@ -184,6 +196,8 @@ async fn wait_until(
             None => {
                 let text = if spec.stopped {
                     "is stopped"
+                } else if goal == Goal::Restored {
+                    "is back at its previous definition"
                 } else if cx.is_active(spec) {
                     "is ready"
                 } else {

@@ -94,9 +94,12 @@ async fn an_update_to_a_missing_image_is_rolled_back_so_replicas_can_take_over()
     cluster.up(&file("mistyped")).await;
 
     let request = ServiceRequest::Await { services: vec![name("app")], within_ms: 60_000 };
-    let waited = cluster.nodes[0].api.service(request, mpsc::channel(1).0).await;
-    let error = waited.expect_err("the update fails");
+    let (progress, mut lines) = mpsc::channel(1000);
+    let error =
+        cluster.nodes[0].api.service(request, progress).await.expect_err("the update fails");
     assert!(error.message.contains("rolled back"), "{error}");
+    let last = std::iter::from_fn(|| lines.try_recv().ok()).last().expect("progress");
+    assert_eq!(last.text, "is back at its previous definition");
     cluster.converge().await;
     for node in &cluster.nodes {
         assert_eq!(node.service("app").engine.container().expect("a container").image, "app");
