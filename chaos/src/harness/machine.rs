@@ -162,6 +162,15 @@ impl Machine {
         self.client("docker", arguments)
     }
 
+    /// Whether its Docker keeps images in containerd. Such a Docker is sent all layers of an image.
+    ///
+    /// # Errors
+    /// Docker does not answer.
+    pub fn has_containerd_store(&self) -> Result<bool> {
+        let driver = self.docker(&["info", "--format={{.DriverStatus}}"])?;
+        Ok(driver.contains("io.containerd.snapshotter"))
+    }
+
     /// Has a program that speaks with Docker do something there, to its end; answers what it printed.
     ///
     /// # Errors

@@ -117,11 +117,12 @@ async fn layers(fleet: &Fleet) -> Result<()> {
     let run = |s: &Status| s.services.iter().all(|it| it.state == ServiceState::Running);
     fleet.mesh.until(0, WITHIN, "all run with an image of one machine", run).await?;
     let began = SystemClock.boot();
+    let here = if machine.has_containerd_store()? { "here=0 of=2" } else { "here=1 of=2" };
     for host in [0, 2] {
         let left_out =
-            |line: &str| line.contains("layers were already present") && line.contains("here=1");
+            |line: &str| line.contains("layers were already present") && line.contains(here);
         while !fleet.mesh.nodes()[host].log().since(Mark::START)?.lines().any(left_out) {
-            ensure!(since(began) < millis(WITHIN), "{} got a layer that it had", HOSTS[host]);
+            ensure!(since(began) < millis(WITHIN), "{} did not log {here}", HOSTS[host]);
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }

@@ -36,7 +36,7 @@ async fn all(fleet: &mut Fleet) -> Result<()> {
     let mut wrong = project.command(&["deploy"]);
     wrong.env("IMAGE", IMAGE).env("DOCKER_CONFIG", &project.directory);
     let (_, warnings) = output(&mut wrong).await?;
-    ensure!(warnings.contains("unauthorized"), "{warnings}");
+    ensure!(warnings.to_lowercase().contains("unauthorized"), "{warnings}");
     log_in(&project, LOGINS[0])?;
     deploy(&project, IMAGE, &[]).await?;
     ensure!(project.flocker(&["secret", "ls", "--quiet"]).await?.is_empty(), "a login is stored");

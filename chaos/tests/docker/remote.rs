@@ -116,11 +116,14 @@ async fn deploy(laptop: &Laptop) -> Result<()> {
 fn send_image(laptop: &Laptop) -> Result<()> {
     let (local, site) = (&laptop.machines[2], fixture("remote/app/site"));
     let file = laptop.home().join("local.yaml");
-    write_plain(
-        &file,
-        b"services: {worker: {image: 'worker:1', stop_grace_period: 200ms}}",
-        0o600,
-    )?;
+    // The containerd store gives built images a digest too, so they look as if they were pulled.
+    let (policy, sending) = if local.has_containerd_store()? {
+        ("never", "sending image worker:1\n")
+    } else {
+        ("missing", "sending image worker:1 (1 of 2 layers)")
+    };
+    let service = format!("image: 'worker:1', pull_policy: {policy}, stop_grace_period: 200ms");
+    write_plain(&file, format!("services: {{worker: {{{service}}}}}").as_bytes(), 0o600)?;
     let deploy = |more: &[&str]| {
         let mut command =
             laptop.command(&["--host", MACHINES[0], "deploy", "-p", "local", "-f"])?;
@@ -139,7 +142,7 @@ fn send_image(laptop: &Laptop) -> Result<()> {
     socket("/run/away", "/run/docker.sock")?;
     ensure!(notes.contains("local images are not sent") && !notes.contains("error:"), "{notes}");
     let notes = deploy(&[])?;
-    ensure!(notes.contains("sending image worker:1 (1 of 2 layers)"), "{notes}");
+    ensure!(notes.contains(sending), "{notes}");
     ensure!(id(0)? == id(2)?, "{notes}");
     let notes = deploy(&[])?;
     ensure!(!notes.contains("sending") && !notes.contains("error:"), "{notes}");
