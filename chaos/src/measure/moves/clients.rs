@@ -104,7 +104,9 @@ impl Client {
                     Some(stream) => stream,
                     None => connect(*at).await?,
                 };
-                stream.write_all(format!("SET asked {number}\r\n").as_bytes()).await?;
+                // As client libraries send it. A session with inline commands is not carried.
+                let set = format!("*3\r\n$3\r\nSET\r\n$5\r\nasked\r\n$10\r\n{number:010}\r\n");
+                stream.write_all(set.as_bytes()).await?;
                 let mut answer = [0; 5];
                 within(stream.read_exact(&mut answer)).await?;
                 ensure!(&answer == b"+OK\r\n", "Redis refuses");
