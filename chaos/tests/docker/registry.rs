@@ -63,9 +63,12 @@ async fn push(fleet: &Fleet, project: &Project) -> Result<String> {
     machine.docker(&["tag", "busybox:debian", IMAGE])?;
     let push = || async { machine.docker(&["--config", &config, "push", IMAGE]) };
     eventually("the registry accepts the image", push).await?;
-    let digest = machine.docker(&["inspect", "--format={{index .RepoDigests 0}}", IMAGE])?;
+    // The containerd image store lists a digest for every name of the image.
+    let digests =
+        machine.docker(&["inspect", "--format={{range .RepoDigests}}{{.}} {{end}}", IMAGE])?;
+    let digest = digests.split_whitespace().find(|it| it.starts_with("localhost:5000/"));
     machine.docker(&["rmi", IMAGE])?;
-    Ok(digest.trim().to_owned())
+    Ok(digest.context("no digest from the registry")?.to_owned())
 }
 
 async fn deploy(project: &Project, image: &str, options: &[&str]) -> Result<()> {
