@@ -10,7 +10,7 @@ use std::time::Duration;
 use flocker_base::clock::millis;
 use flocker_base::{BootTime, Epoch, ServiceId, StoreId, VolumeId};
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
-use flocker_proxy::Drained;
+use flocker_proxy::{Drained, ProxyConfig};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::mpsc;
@@ -268,6 +268,8 @@ async fn switch(
     steps: &Steps<'_>,
     clearing: &mut Vec<Clearing>,
 ) -> Result<Switched, ApiError> {
+    // After that, held requests fail and the move is no success.
+    let hold_ends = cx.now() + ProxyConfig::default().max_hold;
     steps.lock.pause_reconcile();
     cx.settled(plan.volume.id).await;
     cx.docker_volumes.unused(&cx.name, &plan.volume)?;
@@ -297,7 +299,14 @@ async fn switch(
     let sent = copy_while_held(cx, plan);
     steps.run("last-snapshot", "sending the last snapshot", sent).await?;
     steps.run("release", "transferring the lease", release(cx, &plan.volume, plan.target)).await?;
-    let started = take_over(cx, &plan.volume, plan.target, !steps.is_leaving);
+    let started = async {
+        match take_over(cx, &plan.volume, plan.target, !steps.is_leaving).await {
+            Err(error) if !steps.is_leaving => {
+                handover::await_slow_start(cx, &plan.volume, plan.target, hold_ends, error).await
+            }
+            outcome => outcome,
+        }
+    };
     let epoch = steps.run("start", "starting the service on the target node", started).await?;
     cx.masters.learn(plan.volume.id, epoch, plan.target);
     cx.refresh_routes();

@@ -57,6 +57,7 @@ struct State {
     services: BTreeMap<ServiceId, Faked>,
     failures: BTreeMap<Operation, u32>,
     started: u32,
+    is_starting: bool,
     logs: BTreeMap<ServiceId, Vec<u8>>,
 }
 
@@ -82,6 +83,12 @@ impl FakeEngine {
     /// The next `times` calls of this operation fail.
     pub fn fail_next(&self, operation: Operation, times: u32) {
         self.state().failures.insert(operation, times);
+    }
+
+    /// While this is set, services run and are not ready.
+    pub fn set_starting(&self, is_starting: bool) {
+        self.state().is_starting = is_starting;
+        self.changed.send_replace(());
     }
 
     /// Adds to the service's log, which outlasts the service.
@@ -146,7 +153,7 @@ impl FakeEngine {
         let state = self.state();
         let faked = state.services.get(&service).ok_or(EngineError::NotHere { service })?;
         let never = faked.launch.command.first().is_some_and(|c| c == NEVER_READY);
-        Ok(!never && !faked.instance.frozen)
+        Ok(!never && !state.is_starting && !faked.instance.frozen)
     }
 }
 

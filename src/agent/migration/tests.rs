@@ -3,6 +3,7 @@
 use flocker_base::VolumeId;
 use tokio::sync::mpsc;
 
+use crate::agent::volume::handover::TAKEOVER_DEADLINE;
 use crate::agent::wiring::testing::{DATABASE, TestCluster, TestNode, eventually, name};
 use crate::api::{
     ApiError, Destination, ErrorCode, MoveReport, MoveRequest, Operations as _, StepState,
@@ -53,6 +54,22 @@ async fn a_move_brings_the_service_and_its_latest_writes_to_the_target() {
         .await;
     let branches = source.cx.backend.branches(volume).expect("lists the branches");
     assert!(branches.is_empty(), "writes were left behind: {branches:?}");
+}
+
+#[tokio::test]
+async fn a_move_waits_for_a_service_that_is_slow_to_start() {
+    let cluster = cluster().await;
+    let (volume, source, target) = written(&cluster).await;
+    target.engine.set_starting(true);
+    let slowly = async {
+        eventually("the target has the lease", async || target.cx.holds(volume)).await;
+        tokio::time::sleep(TAKEOVER_DEADLINE).await;
+        target.engine.set_starting(false);
+    };
+
+    let ((report, _), ()) = tokio::join!(move_db(source, target), slowly);
+    assert_eq!(Some(report.expect("moves").epoch), target.cx.holds(volume));
+    assert_eq!(target.read(volume, "table"), "rows");
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use flocker_base::{Epoch, Head, StoreId, VolumeId};
+use flocker_base::{BootTime, Epoch, Head, StoreId, VolumeId};
 use flocker_gossip::model::VolumeSpec;
 
 use super::eligibility::check_can_lead;
@@ -159,6 +159,32 @@ pub(crate) async fn take_over(
     match tokio::join!(history, call_peer(cx, by, &request, TAKEOVER_DEADLINE)).1? {
         Reply::Serving { epoch } => Ok(epoch),
         other => Err(ApiError::internal(format!("unexpected response: {other:?}"))),
+    }
+}
+
+/// Waits once more, until `deadline`, for a target that has the lease and whose service is only slow to start.
+/// `error` is what [`take_over`] returned.
+pub(crate) async fn await_slow_start(
+    cx: &Context,
+    volume: &VolumeSpec,
+    target: StoreId,
+    deadline: BootTime,
+    error: ApiError,
+) -> Result<Epoch, ApiError> {
+    let is_master = cx.masters.of(volume.id).is_some_and(|(_, master)| master == target);
+    let left = deadline.saturating_since(cx.now()).min(TAKEOVER_DEADLINE);
+    if error.code != ErrorCode::Internal || !is_master || !cx.is_live(target) || left.is_zero() {
+        return Err(error);
+    }
+    let request = Request::TakeOver { volume: volume.id, on_trial: true };
+    match call_peer(cx, target, &request, left).await {
+        Ok(Reply::Serving { epoch }) => Ok(epoch),
+        Err(failed) if failed.code == ErrorCode::CannotPlace => Err(failed),
+        _ => {
+            let name = cx.name_of(target);
+            Err(ApiError::internal(format!("the service did not become ready on {name} in time"))
+                .hint(error.hint))
+        }
     }
 }
 
