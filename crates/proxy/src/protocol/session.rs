@@ -227,7 +227,8 @@ impl Connection<'_> {
             return Box::pin(postgres::open(self, server)).await;
         }
         if from_server.is_empty() && redis::is_command(from_client) {
-            Box::pin(self.run(server, &mut redis::Redis::default(), Instant::now())).await;
+            let mut session = redis::Redis::new(Arc::clone(&self.service.sessions));
+            Box::pin(self.run(server, &mut session, Instant::now())).await;
         } else if from_server.is_empty()
             && history_of(&server).is_some()
             && http::is_request(from_client)

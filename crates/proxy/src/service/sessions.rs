@@ -1,6 +1,6 @@
 //! What the database sessions of one service share on this node.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
@@ -14,6 +14,8 @@ pub(crate) struct Sessions {
     aliases: Mutex<HashMap<Vec<u8>, Vec<u8>>>,
     /// The last salted SCRAM password, and the digest of what it was derived from. A pool derives it once.
     pub(crate) salted_password: Mutex<Option<([u8; 32], zeroize::Zeroizing<[u8; 32]>)>>,
+    /// Hashes of the newest `SCAN` cursors from the current Redis server. A pool uses one on any of its connections.
+    pub(crate) scan_cursors: Mutex<VecDeque<u64>>,
 }
 
 /// A session's entry among the aliases, removed when this is dropped.

@@ -1,4 +1,4 @@
-//! HTTP/1.1 on a port that is not a route, such as a published one. The bytes pass unchanged. A
+//! HTTP/1 on a port that is not a route, such as a published one. The bytes pass unchanged. A
 //! connection has no state between two requests, so it continues on the new server. An
 //! event stream ends between two events instead, and a WebSocket becomes a tunnel.
 
@@ -21,6 +21,8 @@ use crate::service::requests::RequestLine;
 const MAX_HEAD_BYTES: usize = 64 * 1024;
 const MAX_HEADERS: usize = 100;
 const MAX_PIPELINED: usize = 64;
+/// An unfinished line of this length is taken for a request line if it begins like one.
+const LONG_LINE_BYTES: usize = 512;
 const EVENTS_END: &str = "it is an event stream";
 
 /// What comes next from one side.
@@ -62,10 +64,14 @@ pub(super) struct Http {
     is_admitted: bool,
 }
 
-/// Whether a client's first bytes begin with an HTTP/1.1 request line.
+/// Whether a client's first bytes begin with an HTTP/1 request line.
 pub(super) fn is_request(bytes: &[u8]) -> bool {
     let line = bytes.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
-    line.ends_with(b" HTTP/1.1\r\n")
+    if line.ends_with(b"\n") || line.len() < LONG_LINE_BYTES {
+        return line.ends_with(b" HTTP/1.1\r\n") || line.ends_with(b" HTTP/1.0\r\n");
+    }
+    let methods = ["GET /", "HEAD /", "POST /", "PUT /", "PATCH /", "DELETE /", "OPTIONS /"];
+    methods.iter().any(|start| line.starts_with(start.as_bytes()))
 }
 
 fn values<'a>(headers: &'a [Header<'_>], name: &'a str) -> impl Iterator<Item = &'a [u8]> {
@@ -178,8 +184,10 @@ impl Http {
         let mut head = httparse::Response::new(&mut headers);
         let bytes = &bytes[..bytes.len().min(MAX_HEAD_BYTES)];
         let length = head_length(head.parse(bytes), bytes.len())?;
-        let is_last = head.version != Some(1)
-            || values(head.headers, "connection").any(|it| it.eq_ignore_ascii_case(b"close"));
+        let has = |option: &[u8]| {
+            values(head.headers, "connection").any(|it| it.eq_ignore_ascii_case(option))
+        };
+        let is_last = has(b"close") || head.version != Some(1) && !has(b"keep-alive");
         if head.code == Some(101) {
             self.is_websocket =
                 values(head.headers, "upgrade").any(|it| it.eq_ignore_ascii_case(b"websocket"));
@@ -353,6 +361,10 @@ mod tests {
         let exchanges = [
             ("GET / HTTP/1.1\r\n\r\n", &*download),
             ("HEAD / HTTP/1.1\r\n\r\n", "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n"),
+            (
+                "GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n",
+                "HTTP/1.0 200 OK\r\nConnection: Keep-Alive\r\nContent-Length: 2\r\n\r\nok",
+            ),
             (&upload, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 204 No Content\r\n\r\n"),
             (
                 "POST / HTTP/1.1\r\nContent-Length: 2\r\n\r\nhi",
@@ -367,6 +379,17 @@ mod tests {
                 assert_eq!(http.phase() == Phase::Idle, length == response.len(), "{response}");
                 assert_eq!(http.client(b"GET", true), Step::Hold);
             }
+        }
+    }
+
+    #[test]
+    fn both_versions_and_lines_longer_than_one_read_are_recognized() {
+        let long = format!("GET /callback?state={}", "a".repeat(1004));
+        for start in ["GET / HTTP/1.1\r\n", "POST /a HTTP/1.0\r\nHost", &long] {
+            assert!(is_request(start.as_bytes()), "{start}");
+        }
+        for start in ["GET /key\r\n", "GET /", &format!("{long}\r\n"), &"a".repeat(1024)] {
+            assert!(!is_request(start.as_bytes()), "{start}");
         }
     }
 }

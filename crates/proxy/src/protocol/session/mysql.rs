@@ -24,6 +24,7 @@ use crate::service::activity::{ConnectionKind, Obstacle};
 use crate::service::sessions::{Alias, Sessions};
 
 mod follower;
+mod keywords;
 mod lexer;
 mod state;
 mod statements;
@@ -317,6 +318,12 @@ impl Resume for Mysql<'_> {
         let (mut server, thread) = self.log_in(server).await?;
         std::mem::take(&mut self.saved).restore(&mut self.server(&mut server)).await?;
         self.prepare_again(&mut server).await?;
+        if let Some(command) = self.follower.set_option {
+            server.side.say(&packet(0, &command)).await?;
+            if !matches!(server.side.next(framed).await?.1[4..], [0 | 0xfe, ..]) {
+                return Err(obstacle("the new server refused its options"));
+            }
+        }
         self.ids.renumber(thread);
         self.follower.resumed();
         Ok(Some(server))

@@ -240,6 +240,10 @@ impl Resume for Postgres {
         (self.needs_password && password().is_none()).then_some(Obstacle::Password)
     }
 
+    fn is_pinned(&self) -> bool {
+        self.follower.settings.obstacle.is_some() || self.follower.is_unnamed_too_long
+    }
+
     async fn save(&mut self, server: &mut Backend) -> io::Result<()> {
         match self.login_obstacle() {
             Some(Obstacle::Password) => {

@@ -2,6 +2,7 @@
 //! which are repeated on the new server if the old one accepted them.
 
 use std::io;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 
@@ -10,14 +11,21 @@ use super::relay::Follower;
 use super::{Resume, obstacle};
 use crate::protocol::Backend;
 use crate::service::activity::ConnectionKind;
+use crate::service::sessions::Sessions;
 
 mod follower;
 mod resp;
 
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Redis(RedisFollower);
+
+impl Redis {
+    pub(super) fn new(sessions: Arc<Sessions>) -> Self {
+        Self(RedisFollower::new(sessions))
+    }
+}
 
 /// Whether a client's first bytes are a command.
 pub(super) fn is_command(bytes: &[u8]) -> bool {
@@ -44,6 +52,7 @@ impl Resume for Redis {
     }
 
     async fn save(&mut self, _server: &mut Backend) -> io::Result<()> {
+        self.0.suspended();
         self.0.obstacle.map_or(Ok(()), |reason| Err(obstacle(reason)))
     }
 

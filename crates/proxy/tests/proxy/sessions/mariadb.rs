@@ -135,3 +135,22 @@ pub(super) const PREPARED: [Case; 6] = [
 async fn prepared_statements_are_carried() {
     Cluster::start(&MARIADB).await.check(&PREPARED, preparing_client).await;
 }
+
+/// Connector/J switches several statements in one text on and off around a batch, with `COM_SET_OPTION`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_option_for_several_statements_is_carried() {
+    let script = r#"
+import pymysql, sys
+db = pymysql.connect(host="127.0.0.1", port=int(sys.argv[1]), user=sys.argv[2], password="secret")
+db._execute_command(pymysql.constants.COMMAND.COM_SET_OPTION, bytes(2))
+db._read_packet()
+for line in sys.stdin:
+    try:
+        with db.cursor() as cursor:
+            cursor.execute(line + "do 1")
+            print(cursor.fetchone()[0])
+    except pymysql.Error as error:
+        print("ERROR", error.args[0])"#;
+    let client = |port, user: &str| format!("/usr/bin/python3 -uc '{script}' {port} {user}");
+    Cluster::start(&MARIADB).await.check(&[("app", "", "select 7;", Some("7"))], client).await;
+}

@@ -23,6 +23,7 @@ CREATE SEQUENCE ids
 CREATE ROLE unknown LOGIN PASSWORD 'secret'; CREATE ROLE changed LOGIN PASSWORD 'secret'
 SET password_encryption = md5; CREATE ROLE hashed LOGIN PASSWORD 'secret'
 CREATE FUNCTION enter(t text) RETURNS text LANGUAGE sql AS $$SELECT set_config('hidden.tenant', t, false)$$
+CREATE FUNCTION prose() RETURNS text LANGUAGE sql AS $$SELECT 'It is not set correctly.'$$
 SQL"#,
     serve: r#"exec bin/postgres -F -D data -h "$HOST" -p "$PORT" -k ''"#,
     route: Some((Protocol::Postgres, "/postgres")),

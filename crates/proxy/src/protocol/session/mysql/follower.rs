@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::keywords::{self, EarlierResult, is, words};
 use super::lexer::Lexer;
 use super::statements::{
     COM_STMT_BULK_EXECUTE, COM_STMT_CLOSE, COM_STMT_EXECUTE, COM_STMT_FETCH, COM_STMT_PREPARE,
@@ -33,9 +34,6 @@ const COM_CHANGE_USER: u8 = 0x11;
 const COM_SET_OPTION: u8 = 0x1b;
 const COM_RESET_CONNECTION: u8 = 0x1f;
 
-/// A `SET` with a word that starts so can change the meaning of a statement's text.
-const PARSER_SETTINGS: [&str; 5] = ["sql_mode", "names", "charset", "character", "collation"];
-
 /// A `COM_STMT_PREPARE` whose response has not passed completely.
 struct Preparing {
     text: Option<Bytes>,
@@ -59,6 +57,8 @@ pub(super) struct MysqlFollower<'a> {
     preparing: Option<Preparing>,
     /// Only for a server that cannot be asked for them.
     pub(super) finds_variables: bool,
+    /// The last `COM_SET_OPTION`, which allows or forbids several statements in one text.
+    pub(super) set_option: Option<[u8; 3]>,
     passed_in_pause: u8,
     /// `SET TRANSACTION` has set up a transaction that has not begun.
     is_transaction_set_up: bool,
@@ -81,6 +81,7 @@ impl<'a> MysqlFollower<'a> {
             statements: Statements::new(capabilities),
             preparing: None,
             finds_variables: false,
+            set_option: None,
             passed_in_pause: 0,
             is_transaction_set_up: false,
             is_statement_lost: false,
@@ -134,50 +135,33 @@ impl<'a> MysqlFollower<'a> {
         // `EXECUTE IMMEDIATE` runs a literal.
         let runs_text = code.windows(9).any(|word| word.eq_ignore_ascii_case(b"immediate"));
         let text = if is_misread || runs_text { text } else { &code };
-        let words = text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
-        let mut words = words.filter(|word| !word.is_empty());
-        let (first, second) = (words.clone().next(), words.clone().nth(1));
-        let is = |word: Option<&[u8]>, name: &str| {
-            word.is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
-        };
+        let (first, second) = (words(text).next(), words(text).nth(1));
         let is_set = is(first, "set");
         self.is_transaction_set_up =
             is_set && (self.is_transaction_set_up || is(second, "transaction"));
-        let changes_parser =
-            |word: &[u8]| PARSER_SETTINGS.iter().any(|name| is(word.get(..name.len()), name));
         // There may be several statements in the text.
-        if !self.statements.open.is_empty()
-            && (is_set || is(first, "use") || text.contains(&b';'))
-            && words.clone().any(|word| is(Some(word), "use") || changes_parser(word))
-        {
-            self.statements.outdate();
-        }
-        // `FLUSH STATUS` resets the counters that reveal temporary tables, and its own.
-        if is(first, "flush")
-            || text.contains(&b';') && words.clone().any(|it| is(Some(it), "flush"))
-        {
-            self.obstacle = Some("it has used FLUSH");
+        if is_set || is(first, "use") || is(first, "flush") || text.contains(&b';') {
+            for word in keywords::outside_queries(text) {
+                if keywords::changes_parser(word) && !self.statements.open.is_empty() {
+                    self.statements.outdate();
+                }
+                // `FLUSH STATUS` resets the counters that reveal temporary tables, and its own.
+                if is(Some(word), "flush") {
+                    self.obstacle = Some("it has used FLUSH");
+                }
+            }
         }
         if is(first, "kill") {
-            let id = words.next_back().and_then(|id| std::str::from_utf8(id).ok()?.parse().ok());
+            let id = words(text).last().and_then(|id| std::str::from_utf8(id).ok()?.parse().ok());
             return self.check_kill(id);
         }
-        let mut previous = None;
-        for word in words.map(Some).take_while(|_| self.is_resumed) {
-            let reads_statement =
-                ["row_count", "warning_count", "error_count"].iter().any(|it| is(word, it))
-                    || is(previous, "show") && (is(word, "warnings") || is(word, "errors"))
-                    || is(previous, "get") && is(word, "diagnostics");
-            let reads_sequence = is(word, "lastval")
-                || is(word, "currval")
-                || is(previous, "previous") && is(word, "value");
-            if reads_statement && self.is_statement_lost
-                || reads_sequence
-                || is(word, "found_rows") && self.is_select_lost
-            {
-                return Err("it requested a result from the old server");
-            }
-            previous = word;
+        let is_lost = |result| match result {
+            EarlierResult::Statement => self.is_statement_lost,
+            EarlierResult::Select => self.is_select_lost,
+            EarlierResult::Sequence => true,
+        };
+        if self.is_resumed && keywords::earlier_results(text).any(is_lost) {
+            return Err("it requested a result from the old server");
         }
         self.is_statement_lost = false;
         self.is_select_lost &= !is(first, "select");
@@ -212,6 +196,7 @@ impl<'a> MysqlFollower<'a> {
             [COM_PROCESS_KILL, id @ ..] => {
                 self.check_kill(id.try_into().ok().map(u32::from_le_bytes))?;
             }
+            [COM_SET_OPTION, 0 | 1, 0] => self.set_option = payload.try_into().ok(),
             [COM_CHANGE_USER | COM_SET_OPTION, ..] => {
                 self.obstacle = Some("it changed its user or its options");
             }

@@ -46,6 +46,13 @@ fn word(text: &[u8]) -> (&[u8], &[u8]) {
     text.split_at(text.iter().position(|byte| !is_word(*byte)).unwrap_or(text.len()))
 }
 
+/// Whether the text ends with a word, and a space, after which no statement can begin.
+fn is_mid_sentence(text: &[u8]) -> bool {
+    let text = text.strip_suffix(b" ").unwrap_or_default();
+    let last = text.rsplit(|byte| !byte.is_ascii_alphabetic()).next().unwrap_or_default();
+    !["", "begin", "then", "else", "loop"].iter().any(|it| last.eq_ignore_ascii_case(it.as_bytes()))
+}
+
 /// Whether the last of these arguments is the literal `true`, which limits `set_config` to the transaction.
 fn is_local(arguments: &[u8]) -> bool {
     let (mut depth, mut in_string, mut last) = (0_u32, false, 0);
@@ -81,7 +88,7 @@ impl CustomSettings {
             }
             let (keyword, rest) = word(&text[at..text.len().min(at + MAX_LOOKAHEAD)]);
             if keyword.len() == 3 {
-                self.set(rest);
+                self.set(&text[at.saturating_sub(MAX_LOOKAHEAD)..at], rest);
             } else if keyword.eq_ignore_ascii_case(b"set_config") {
                 self.set_config(rest.strip_prefix(b"\"").unwrap_or(rest));
             } else if keyword.eq_ignore_ascii_case(b"setseed") {
@@ -90,7 +97,7 @@ impl CustomSettings {
         }
     }
 
-    fn set(&mut self, text: &[u8]) {
+    fn set(&mut self, before: &[u8], text: &[u8]) {
         let (mut first, mut rest) = word(text);
         let is_scope =
             first.eq_ignore_ascii_case(b"session") || first.eq_ignore_ascii_case(b"local");
@@ -109,7 +116,13 @@ impl CustomSettings {
             let (part, after) = word(behind);
             if part.is_empty() {
                 // Prose that ends a sentence, or a name that is put together at run time.
-                if matches!(behind.first(), Some(b'%' | b'\'')) && !first.is_empty() {
+                let is_computed = match behind {
+                    [b'\'', next @ ..] => {
+                        skip_space(next).starts_with(b"||") || !is_mid_sentence(before)
+                    }
+                    _ => behind.starts_with(b"%"),
+                };
+                if is_computed && !first.is_empty() {
                     self.obstacle = Some("it may have set a custom setting whose name is computed");
                 }
                 return;
@@ -181,6 +194,11 @@ mod tests {
             ("SELECT set_config('app.' || $1, $2, $3)", None),
             ("EXECUTE format('SET app.%I = 1', name)", None),
             ("SET \"app.it's\" = 1", None),
+            ("INSERT INTO t VALUES ('Your account is set up.', 1)", Some("")),
+            ("RAISE EXCEPTION 'not set correctly.'", Some("")),
+            ("EXECUTE 'SET app.' || name", None),
+            ("EXECUTE concat('SET app.', name)", None),
+            ("EXECUTE concat('DO $$BEGIN SET app.', name)", None),
             ("SELECT setseed(0.5)", None),
             ("LOAD 'auto_explain'", None),
         ];

@@ -29,7 +29,7 @@ UNION ALL SELECT 'statement', name, statement, parameter_types::pg_catalog.oid[]
 UNION ALL SELECT 'name', name, '', '' FROM pg_catalog.pg_settings WHERE source = 'session'
 UNION ALL SELECT 'source', pg_catalog.array_to_string(part, ''), '', '' FROM pg_catalog.pg_proc,
   pg_catalog.regexp_matches(CASE WHEN prosrc = '' THEN pg_catalog.pg_get_functiondef(oid) ELSE prosrc END,
-  '(?:set_config|[[:<:]]set[[:space:]]+(?:session[[:space:]]+)?[[:alnum:]_\"]+[.])[^;]*', 'gi') AS part
+  '(?:set_config|(?:[[:alpha:]]+ )?[[:<:]]set[[:space:]]+(?:session[[:space:]]+)?[[:alnum:]_\"]+[.])[^;]*', 'gi') AS part
   WHERE oid >= 10000
   AND pronamespace NOT IN ('pg_catalog'::pg_catalog.regnamespace, 'information_schema'::pg_catalog.regnamespace)";
 

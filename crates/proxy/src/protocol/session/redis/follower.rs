@@ -2,23 +2,28 @@
 //! commands have set its state.
 
 use std::collections::VecDeque;
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 use std::io;
+use std::sync::Arc;
 
+use flocker_base::sync::locked;
 use zeroize::Zeroizing;
 
 use super::resp::{self, Values};
 use crate::protocol::session::relay::{Follower, Phase, Step};
+use crate::service::sessions::Sessions;
 use crate::tunnel::drain::UNANSWERED;
 
 /// The most commands that make up a session's state.
 const MAX_SETUP: usize = 32;
 /// The most unanswered commands that have an effect on it.
-const MAX_PENDING: usize = 1024;
+const MAX_PENDING: usize = 8192;
 /// The most bytes that those may hold.
 const MAX_PENDING_BYTES: usize = 512 * 1024;
 /// The most scans that are remembered to have begun on the current server.
 const MAX_SCANS: usize = 64;
+/// The most cursors that are remembered for all sessions of a service.
+const MAX_CURSORS: usize = 1024;
 /// No command that matters here has a longer name.
 const MAX_NAME: usize = 16;
 
@@ -51,7 +56,8 @@ enum Effect {
     Scan {
         /// A hash of the command and its key.
         iteration: u64,
-        is_first: bool,
+        /// A hash of that and the cursor, unless the scan begins here.
+        cursor: Option<u64>,
     },
     /// Replies no longer match commands, or the session has state that cannot be restored.
     Unfollow,
@@ -68,6 +74,7 @@ impl Effect {
 
 #[derive(Debug, Default)]
 pub(super) struct RedisFollower {
+    sessions: Arc<Sessions>,
     commands: Values,
     replies: Values,
     sent: u64,
@@ -84,6 +91,10 @@ pub(super) struct RedisFollower {
     pub(super) is_server_checked: bool,
     pub(super) setup: Vec<Setup>,
     pub(super) obstacle: Option<&'static str>,
+}
+
+fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
 /// The effect of the command that these bytes begin with, once enough of it is there.
@@ -109,10 +120,9 @@ fn effect_of(bytes: &[u8]) -> io::Result<Option<Effect>> {
             let count = if name == b"SCAN" { 2 } else { 3 };
             let Some((words, _)) = resp::arguments(bytes, count)? else { return Ok(None) };
             let key = words.get(1).filter(|_| count == 3);
-            Effect::Scan {
-                iteration: BuildHasherDefault::<DefaultHasher>::default().hash_one((&*name, key)),
-                is_first: words.last().is_some_and(|cursor| *cursor == b"0"),
-            }
+            let iteration = hash((&*name, key));
+            let cursor = words.last().filter(|it| **it != b"0").map(|it| hash((iteration, it)));
+            Effect::Scan { iteration, cursor }
         }
         b"AUTH" | b"HELLO" | b"SELECT" | b"CLIENT" | b"READONLY" | b"READWRITE" => {
             let Some((words, length)) = resp::arguments(bytes, usize::MAX)? else {
@@ -145,17 +155,41 @@ fn setup_of(name: &[u8], words: &[&[u8]], command: &[u8]) -> Effect {
 }
 
 impl RedisFollower {
+    pub(super) fn new(sessions: Arc<Sessions>) -> Self {
+        Self { sessions, ..Self::default() }
+    }
+
+    /// The server is about to stop.
+    pub(super) fn suspended(&self) {
+        locked(&self.sessions.scan_cursors).clear();
+    }
+
+    /// Notes the cursor that the next reply begins with, if it answers a scan. `None` if more bytes are needed.
+    fn note_cursor(&self, reply: &[u8]) -> Option<()> {
+        if let Some((number, Effect::Scan { iteration, .. })) = self.pending.front()
+            && *number == self.answered
+            && reply.starts_with(b"*")
+            && let Ok(start) = resp::arguments(reply, 1)
+        {
+            let cursor = hash((iteration, start?.0[0]));
+            let mut cursors = locked(&self.sessions.scan_cursors);
+            cursors.truncate(MAX_CURSORS - 1);
+            cursors.push_front(cursor);
+        }
+        Some(())
+    }
+
     /// The session goes on with another server process.
     pub(super) fn resumed(&mut self) {
         (self.is_server_checked, self.fresh_scans) = (false, Some(VecDeque::new()));
     }
 
     /// Notes a step of a scan. Returns whether its cursor is the current server's.
-    fn scan(&mut self, iteration: u64, is_first: bool) -> bool {
+    fn scan(&mut self, iteration: u64, cursor: Option<u64>) -> bool {
         let Some(fresh) = &mut self.fresh_scans else { return true };
         let known = fresh.iter().position(|it| *it == iteration).and_then(|at| fresh.remove(at));
-        if known.is_none() && !is_first {
-            return false;
+        if let Some(cursor) = cursor.filter(|_| known.is_none()) {
+            return locked(&self.sessions.scan_cursors).contains(&cursor);
         }
         if fresh.len() == MAX_SCANS {
             fresh.pop_front();
@@ -205,10 +239,8 @@ impl RedisFollower {
         }
         match effect {
             Effect::None => {}
-            Effect::Scan { iteration, is_first } => {
-                if !self.scan(iteration, is_first) {
-                    return Err(Step::End("it is continuing a SCAN from the old server"));
-                }
+            Effect::Scan { iteration, cursor } if !self.scan(iteration, cursor) => {
+                return Err(Step::End("it is continuing a SCAN from the old server"));
             }
             _ if self.pending.len() >= MAX_PENDING => return Err(Step::Unfollow),
             _ if self.pending_bytes + effect.size() > MAX_PENDING_BYTES => {
@@ -246,6 +278,9 @@ impl Follower for RedisFollower {
         if self.replies.is_between() {
             if self.answered == self.sent {
                 return Step::Unfollow;
+            }
+            if self.note_cursor(bytes).is_none() {
+                return Step::Incomplete;
             }
             self.is_reply_error = resp::is_error(bytes);
         }
@@ -326,5 +361,24 @@ mod tests {
             assert!(is_sent(&mut follower, &format!("HSCAN {key} 0")));
             assert!(is_sent(&mut follower, "SCAN 17"), "the outer loop goes on");
         }
+    }
+
+    #[test]
+    fn a_pool_continues_a_scan_on_any_connection_until_the_next_move() {
+        let sessions = Arc::<Sessions>::default();
+        let [mut first, mut second] = [(); 2].map(|()| {
+            let mut follower = RedisFollower::new(Arc::clone(&sessions));
+            follower.resumed();
+            follower.is_server_checked = true;
+            follower
+        });
+        assert!(is_sent(&mut first, "SCAN 0"));
+        let reply = b"*2\r\n$2\r\n17\r\n*1\r\n$1\r\na\r\n";
+        assert_eq!(crate::protocol::session::relay::feed(reply, 3, |it| first.server(it)), None);
+        assert_eq!(first.phase(), Phase::Idle);
+        assert!(is_sent(&mut second, "SCAN 17"));
+        assert!(!is_sent(&mut second, "SCAN 5"), "this server did not return that cursor");
+        first.suspended();
+        assert!(!is_sent(&mut second, "SCAN 17"));
     }
 }

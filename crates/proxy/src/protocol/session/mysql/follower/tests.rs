@@ -27,6 +27,7 @@ fn text_in_literals_and_comments_does_not_end_a_session() {
         "insert into t values ('LOCK TABLES; show warnings, row_count(), found_rows(), lastval')",
         "/* @bob's row_count() **/ select 1 -- @bob's\n, 2 # @bob's",
         "select `it's @`, @@version_comment, @@session.x",
+        "select error_count, `row_count`, t.found_rows, lastval, currval, flush from t;",
         // The lengths in their packet headers are `@` and `'`.
         &format!("{:63}", "do 1"),
         &format!("{:38}", "do 1"),
@@ -39,7 +40,7 @@ fn text_in_literals_and_comments_does_not_end_a_session() {
 fn state_that_the_server_does_not_report_keeps_a_session_from_being_carried() {
     let ids = ServerIds::default();
     let commands: [&[u8]; 3] =
-        [b"\x03set transaction read only", b"\x11app\0", &[COM_SET_OPTION, 0, 0]];
+        [b"\x03set transaction read only", b"\x11app\0", &[COM_SET_OPTION, 2, 0]];
     for command in commands {
         let mut follower = MysqlFollower::new(Arc::default(), &ids, 0);
         assert_eq!(follower.command(command, command.len()), Ok(None));
@@ -50,6 +51,12 @@ fn state_that_the_server_does_not_report_keeps_a_session_from_being_carried() {
 #[test]
 fn code_beside_literals_and_comments_still_does() {
     for text in [
+        "select @@warning_count",
+        "select @@SESSION.error_count",
+        "show count(*) warnings",
+        "select lastval (s)",
+        "select s.currval",
+        "select 1; flush status",
         "SET@a=1",
         "set x='',@`a`=1",
         "select 1 INTO@'a'",
