@@ -77,7 +77,8 @@ async fn all(fleet: &mut Fleet) -> Result<()> {
     let read = ["run", "--rm", "--network=none", "-v", PLACE, IMAGE, "cat", "/tmp/words"];
     until("it wrote", || docker(fleet, 0, &read).is_ok_and(|said| said == "kept\n999\n")).await?;
 
-    // Nobody else gets it meanwhile: not after a restart of the agent, and no service of flocker's.
+    // Nobody else gets it meanwhile: not after `docker cp` or a restart of the agent, and no service of flocker's.
+    docker(fleet, 0, &["cp", "writer:/tmp/words", "-"])?;
     says(docker(fleet, 1, &read), "docker ps --filter volume=shop_data")?;
     let agent = fleet.mesh.node_mut(0)?;
     agent.stop().await?;

@@ -29,6 +29,8 @@ use flocker_chaos::workload::clients::{Clients, Load};
 use flocker_chaos::{millis, say};
 use rustix::process::{Pid, Signal, kill_process};
 
+mod thinning;
+
 const NODES: [(&str, &str); 3] = [("eu-1", "eu"), ("eu-2", "eu"), ("us-1", "us")];
 const STORAGE: [&str; 4] = ["--storage", "btrfs", "--pool-size", "512M"];
 const SNAPSHOT_EVERY: Duration = Duration::from_secs(1);
@@ -175,12 +177,12 @@ impl Drop for Stopped<'_> {
 }
 
 /// A mesh whose nodes have a ZFS each.
-async fn on_zfs(network: &Network) -> Result<(Mesh, Zfs)> {
+async fn on_zfs(network: &Network, size: usize) -> Result<(Mesh, Zfs)> {
     need("zfs-fuse", "zfs-fuse")?;
     let folder = tempfile::Builder::new().prefix("flocker-chaos-").tempdir()?;
     let binary = binary::flocker()?;
     let (mut nodes, mut daemons) = (Vec::new(), Vec::new());
-    for ((name, region), host) in NODES.into_iter().zip(1..) {
+    for ((name, region), host) in NODES.into_iter().take(size).zip(1..) {
         let daemon = Daemon::start(&folder.path().join(format!("{name}.disk"))).await?;
         let mut node = Node::new(name, region, network.address(host), folder.path(), &binary);
         node.set_launcher(daemon.launcher().map(Into::into).into());
@@ -335,7 +337,8 @@ async fn volumes_on_btrfs_move_fail_over_and_keep_their_tails() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn volumes_on_zfs_move_fail_over_and_keep_their_tails() {
     let network = Network::claim(3).expect("a network");
-    let (mut mesh, disks) = on_zfs(&network).await.expect("a mesh: needs root, zfs-fuse");
+    let (mut mesh, disks) =
+        on_zfs(&network, NODES.len()).await.expect("a mesh: needs root, zfs-fuse");
     check(&mut mesh, &disks).await;
 }
 

@@ -316,6 +316,14 @@ pub trait Backend: Send + Sync + Debug {
         Ok(VolumeSpace { live_bytes: usage.referenced_bytes, snapshot_bytes: usage.stored_bytes })
     }
 
+    /// The part of [`VolumeSpace::snapshot_bytes`] that stays when only the newest snapshot is kept.
+    ///
+    /// # Errors
+    /// [`BackendError::NoVolume`], or what the disk said.
+    fn newest_snapshot_bytes(&self, _volume: VolumeId) -> Result<u64> {
+        Ok(0)
+    }
+
     /// The space of the pool, or `None` if the backend has no pool. Cheap.
     ///
     /// # Errors

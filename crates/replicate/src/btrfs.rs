@@ -336,11 +336,7 @@ impl Backend for BtrfsBackend {
 
     fn pool_space(&self) -> Result<Option<PoolSpace>> {
         self.is_mounted()?;
-        let mut space = crate::fs::reserve::pool_space(&self.folder)?;
-        if let Some(backed) = pool::backed_bytes(&self.folder) {
-            space.free_bytes = space.free_bytes.min(backed.saturating_sub(space.used_bytes));
-        }
-        Ok(Some(space))
+        pool::space(&self.folder).map(Some)
     }
 
     fn reclaim(&self) -> Result<()> {

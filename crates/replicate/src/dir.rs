@@ -409,6 +409,10 @@ impl Backend for DirBackend {
         self.volume(volume)?.space()
     }
 
+    fn newest_snapshot_bytes(&self, volume: VolumeId) -> Result<u64> {
+        self.volume(volume)?.newest_snapshot_bytes()
+    }
+
     fn pool_space(&self) -> Result<Option<PoolSpace>> {
         is_there(&self.folder, &self.held)?;
         crate::fs::reserve::pool_space(&self.folder).map(Some)

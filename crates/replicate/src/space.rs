@@ -36,7 +36,7 @@ pub struct VolumeSpace {
 }
 
 impl PoolSpace {
-    const fn total(self) -> u64 {
+    pub(crate) const fn total(self) -> u64 {
         self.used_bytes.saturating_add(self.free_bytes)
     }
 

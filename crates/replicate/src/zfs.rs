@@ -475,6 +475,10 @@ impl Backend for ZfsBackend {
         self.pool.space().map(Some)
     }
 
+    fn reclaim(&self) -> Result<()> {
+        self.pool.reclaim()
+    }
+
     fn limit(&self, volume: VolumeId, bytes: Option<u64>) -> Result<()> {
         self.volume(volume)?.limit(bytes)
     }

@@ -14,7 +14,7 @@ use super::apply::{Apply, Origin};
 use super::record::{Live, Record};
 use super::stream::{self, Command, HEAD, OPENING, Time};
 use super::volume::Volume;
-use super::{checkpoint, subvolume};
+use super::{checkpoint, pool, subvolume};
 use crate::error::{BackendError, Result};
 use crate::fs::writeback::Writeback;
 use crate::fs::{failpoint, reserve};
@@ -191,7 +191,7 @@ impl Volume {
         let mut apply = Apply::open(&receiving, base.as_deref())
             .map_err(|e| BackendError::io("open", &receiving, e))?;
         let mut behind = Writeback::file_system(receiving.clone());
-        let mut roomy_at = partial.at;
+        let mut check_at = partial.at + reserve::STEP;
         let mut buffer = vec![0; BUFFER];
         let mut held = partial.rest.len();
         buffer[..held].copy_from_slice(&partial.rest);
@@ -223,9 +223,10 @@ impl Volume {
             if read == 0 {
                 break partial.check_end(&buffer[used..held]).map_err(|why| self.bad(why))?;
             }
-            if partial.at >= roomy_at + reserve::STEP {
-                reserve::has_room(&receiving, 0)?;
-                roomy_at = partial.at;
+            if partial.at >= check_at {
+                let whole = reserve::pool_space(&receiving)?.total();
+                let free = pool::space(&receiving)?.free_bytes;
+                check_at = partial.at + reserve::next_step(free, whole, &receiving)?;
             }
             (held, partial.at) = (held + read, partial.at + read as u64);
             behind.wrote(read);

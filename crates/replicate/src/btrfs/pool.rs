@@ -120,6 +120,11 @@ impl Pool {
             use_direct_io(&device, file);
         }
         // It may have been interrupted right after the file had grown.
+        Self::grown(folder)
+    }
+
+    /// The pool at this directory, grown to the size of its device.
+    fn grown(folder: &Path) -> Result<Self, PoolError> {
         run("btrfs", "btrfs-progs", "grow", folder, &|command| {
             command.args(["filesystem", "resize", "max"]).arg(folder)
         })?;
@@ -243,9 +248,18 @@ fn backing_file(device: &str) -> Option<PathBuf> {
     Some(shown.trim_end().into())
 }
 
+/// The space of the pool that holds this directory. A pool in a sparse file has no more than the disk below it.
+pub(super) fn space(folder: &Path) -> crate::error::Result<crate::space::PoolSpace> {
+    let mut space = crate::fs::reserve::pool_space(folder)?;
+    if let Some(backed) = backed_bytes(folder) {
+        space.free_bytes = space.free_bytes.min(backed.saturating_sub(space.used_bytes));
+    }
+    Ok(space)
+}
+
 /// The most that a pool in a sparse file can hold: what the file has, and what is free on the disk below it.
 /// `None` if the folder is not in such a pool.
-pub(super) fn backed_bytes(folder: &Path) -> Option<u64> {
+fn backed_bytes(folder: &Path) -> Option<u64> {
     let device = folder.ancestors().find_map(|it| mounted_at(it).ok().flatten())?;
     let file = backing_file(&device)?;
     let allocated = fs::metadata(&file).ok()?.blocks().saturating_mul(512);

@@ -35,7 +35,7 @@ impl Disk {
         Self::mount(tempfile::tempdir().expect("folder"), mebibytes)
     }
 
-    fn mount(folder: tempfile::TempDir, mebibytes: u64) -> Self {
+    pub(crate) fn mount(folder: tempfile::TempDir, mebibytes: u64) -> Self {
         let (file, at) = (folder.path().join("pool"), folder.path().join("mounted"));
         let pool = Pool::open(&file, mebibytes << 20, &at)
             .unwrap_or_else(|error| panic!("this test needs root and btrfs-progs: {error}"));

@@ -118,7 +118,7 @@ impl Volume {
                 sound.clear();
                 bytes = 0;
             }
-            pace(u64::from(len)).map_err(|e| BackendError::io("mend", self.path("packs"), e))?;
+            pace(u64::from(len)).map_err(|e| BackendError::io("repair", self.path("packs"), e))?;
         }
         let mut work = self.work();
         work.store.replace(&sound)?;

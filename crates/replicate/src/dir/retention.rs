@@ -16,6 +16,7 @@ use super::manifest::own;
 use super::reachable::{Needed, Twice};
 use super::scan;
 use super::state::{Kept, Live, State};
+use super::store::frame_len;
 use super::volume::{Volume, Work};
 use crate::error::{BackendError, Result};
 use crate::fs::beneath::Root;
@@ -190,6 +191,21 @@ impl Volume {
             Ok(once.map(|file| file.blocks * 512).sum())
         };
         Ok(VolumeSpace { live_bytes: allocated("live")?, snapshot_bytes: allocated("packs")? })
+    }
+
+    /// While the volume is busy, the last measurement stands in: thinning of other volumes must not wait.
+    pub(crate) fn newest_snapshot_bytes(&self) -> Result<u64> {
+        let mut measured = locked(&self.measured);
+        if let Ok(work) = self.work.try_lock()
+            && let Some(root) = self.state().newest().map(|kept| kept.root)
+            && measured.is_none_or(|(known, _)| known != root)
+        {
+            let mut needed = Needed::default();
+            own(needed.add_tree(&mut work.store.reader(), root, &mut Err), &self.path("packs"))?;
+            let places = needed.chunks.iter().filter_map(|hash| work.store.place(hash).ok());
+            *measured = Some((root, places.map(|it| frame_len(it.slot.header.stored)).sum()));
+        }
+        Ok(measured.map_or(0, |(_, bytes)| bytes))
     }
 
     pub(crate) fn limit(&self, bytes: Option<u64>) -> Result<()> {

@@ -48,6 +48,8 @@ pub(crate) struct Volume {
     pub(super) walk_micros: AtomicU64,
     /// The room of its snapshots, when that was last looked at.
     pub(super) stored_bytes: AtomicU64,
+    /// The root of the snapshot that was measured last, and the size of its chunks.
+    pub(super) measured: Mutex<Option<(ChunkHash, u64)>>,
     /// Snapshots that were found damaged when room was given back last.
     pub(super) damaged: Mutex<Vec<Head>>,
     /// Whether the links and attributes of special files are recorded.
@@ -127,6 +129,7 @@ impl Volume {
             clock,
             walk_micros: AtomicU64::new(0),
             stored_bytes: AtomicU64::new(stored_bytes),
+            measured: Mutex::default(),
             damaged: Mutex::default(),
             current_format,
         })

@@ -8,6 +8,8 @@ use crate::space::PoolSpace;
 
 /// Bytes after which it is looked anew whether there is room for more.
 pub(crate) const STEP: u64 = 4 * 1024 * 1024;
+/// The most that a stream writes between two measurements of a pool, where those are not cheap.
+const MAX_STEP: u64 = 16 * STEP;
 /// This part of a disk is left, but never more than is enough for the agent's own files and a moment of any service's.
 const LEFT_PART: u64 = 20;
 const MAX_LEFT: u64 = 256 * 1024 * 1024;
@@ -18,7 +20,7 @@ pub(crate) type Room = fn(&Path) -> Result<u64>;
 /// Without leaving others too little.
 pub(crate) fn room(path: &Path) -> Result<u64> {
     let (free, all) = of_disk(path)?;
-    Ok(free.saturating_sub((all / LEFT_PART).min(MAX_LEFT)))
+    Ok(above_floor(free, all))
 }
 
 /// All that there is, for what a service waits for.
@@ -38,6 +40,18 @@ fn of_disk(path: &Path) -> Result<(u64, u64)> {
     let disk = rustix::fs::statvfs(path).map_err(|e| BackendError::io("inspect", path, e))?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
     Ok((bytes(disk.f_bavail), bytes(disk.f_blocks)))
+}
+
+/// How much an incoming stream may write before the pool is measured again. An error if the pool is too full.
+pub(crate) fn next_step(free: u64, total: u64, path: &Path) -> Result<u64> {
+    match above_floor(free, total) {
+        0 => Err(BackendError::Full { action: "write more to", path: path.to_owned() }),
+        room => Ok((room / 16).clamp(STEP, MAX_STEP)),
+    }
+}
+
+fn above_floor(free: u64, total: u64) -> u64 {
+    free.saturating_sub((total / LEFT_PART).min(MAX_LEFT))
 }
 
 /// An error if there is no room for so many bytes more.

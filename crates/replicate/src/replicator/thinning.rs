@@ -116,7 +116,15 @@ impl Inner {
     async fn candidate(&self, volume: VolumeId, size: VolumeSpace) -> Option<Candidate> {
         let line = self.line(volume).await?;
         let protected = self.pins(volume).await?.into_values().flatten().collect();
-        Some(Candidate { volume, line, protected, snapshot_bytes: size.snapshot_bytes })
+        let snapshot_bytes = self.removable(volume, size).await.snapshot_bytes;
+        Some(Candidate { volume, line, protected, snapshot_bytes })
+    }
+
+    /// The size without the newest snapshot, which is never removed.
+    async fn removable(&self, volume: VolumeId, size: VolumeSpace) -> VolumeSpace {
+        let newest = blocking(&self.backend, move |backend| backend.newest_snapshot_bytes(volume));
+        let snapshot_bytes = size.snapshot_bytes.saturating_sub(newest.await.unwrap_or(0));
+        VolumeSpace { snapshot_bytes, ..size }
     }
 
     /// The last resort: removes the bases of replicas to which replication fails.
@@ -129,7 +137,7 @@ impl Inner {
         }
         // A full copy is expensive, so this is not decided on an old measurement.
         let size = blocking(&self.backend, move |backend| backend.volume_space(volume)).await;
-        size.ok().filter(|size| pool.must_release_bases(*size))?;
+        pool.must_release_bases(self.removable(volume, size.ok()?).await).then_some(())?;
         let mut pinned = self.pins(volume).await?;
         released.retain(|store| pinned.remove(store).is_some());
         let retention = Retention { rule: Rule::Newest(1), pinned };

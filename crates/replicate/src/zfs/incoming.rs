@@ -11,6 +11,7 @@ use super::record::Arriving;
 use super::stream::{self, RECORD};
 use super::volume::{Volume, Work};
 use crate::error::{BackendError, Result};
+use crate::fs::reserve;
 use crate::model::{SnapshotInfo, StreamHeader};
 
 /// Longest time that ZFS may take to make a stream that has ended durable.
@@ -102,6 +103,7 @@ impl Volume {
                     Fault::Input(source) if source.kind() != io::ErrorKind::InvalidData => {
                         self.cut(dataset, source)
                     }
+                    Fault::Space(error) => Err(error),
                     // What came is not what was sent.
                     fault => Err(self.bad(&fault.to_string())),
                 };
@@ -184,7 +186,7 @@ impl Volume {
         receiving: &mut Running,
     ) -> std::result::Result<(), Fault> {
         let mut piece = vec![0; RECORD + PIECE];
-        let mut held = 0;
+        let (mut held, mut unchecked) = (0, reserve::STEP);
         loop {
             let read = match input.read(&mut piece[held..]) {
                 Ok(0) => break,
@@ -192,6 +194,12 @@ impl Volume {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(Fault::Input(error)),
             };
+            if unchecked == 0 {
+                let pool = self.pool.space().map_err(Fault::Space)?;
+                unchecked = reserve::next_step(pool.free_bytes, pool.total(), self.root.as_ref())
+                    .map_err(Fault::Space)?;
+            }
+            unchecked = unchecked.saturating_sub(read as u64);
             let (here, keep) = (held + read, (held + read).min(RECORD));
             receiving.write(&piece[..here - keep]).map_err(Fault::Program)?;
             piece.copy_within(here - keep..here, 0);
@@ -271,6 +279,9 @@ enum Fault {
     /// It is no stream.
     #[error("{0}")]
     Form(&'static str),
+    /// The pool is too full, or cannot be measured.
+    #[error("{0}")]
+    Space(BackendError),
     /// The program takes no more.
     #[error("{0}")]
     Program(io::Error),

@@ -89,6 +89,20 @@ impl Pool {
         Ok(PoolSpace { used_bytes, free_bytes: self.number(&self.dataset, "available")? })
     }
 
+    /// Waits for up to 5 s while OpenZFS frees the blocks of destroyed snapshots in the background.
+    pub(crate) fn reclaim(&self) -> Result<()> {
+        let pool = self.dataset.split('/').next().unwrap_or_default();
+        let freeing = ["get", "-Hp", "-o", "value", "freeing", pool];
+        let pause = rustix::thread::Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
+        for _ in 0..25 {
+            if !self.abilities.modern || self.programs.zpool("inspect", &freeing)?.trim() == "0" {
+                break;
+            }
+            let _interrupted = rustix::thread::nanosleep(&pause);
+        }
+        Ok(())
+    }
+
     /// Sets properties of a dataset.
     pub(crate) fn set(&self, dataset: &str, properties: &[&str]) -> Result<()> {
         if self.abilities.modern {

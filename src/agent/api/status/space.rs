@@ -34,8 +34,8 @@ pub(super) fn low_pools(sources: &Sources) -> impl Iterator<Item = Attention> {
             (Severity::Warning, "snapshots will be removed early if it fills further")
         };
         let text = format!(
-            "the pool of node {} has {} MiB free of {} MiB: {effect}. Grow the pool, delete data \
-             or branches, or move services away",
+            "the pool of node {} has {} MiB free of {} MiB: {effect}. Grow the pool, delete data, \
+             branches or the snapshots of revisions, or move services away",
             node.name,
             pool.free_bytes >> 20,
             pool.used_bytes.saturating_add(pool.free_bytes) >> 20,

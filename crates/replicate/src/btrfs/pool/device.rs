@@ -36,7 +36,7 @@ impl Pool {
         fs::create_dir_all(folder).map_err(io)?;
         if let Some(source_name) = mounted_at(folder).map_err(io)? {
             if is_ours && fs::canonicalize(&source_name).ok() == device.canonicalize().ok() {
-                return Ok(Self { folder: folder.to_owned() });
+                return Self::grown(folder);
             }
             return Err(PoolError::Taken { path: folder.to_owned(), source_name });
         }
@@ -58,7 +58,7 @@ impl Pool {
         run("mount", "mount", "mount", folder, &|command| {
             command.args(["-t", "btrfs", "-o", "noatime,nodev", "--"]).args([device, folder])
         })?;
-        Ok(Self { folder: folder.to_owned() })
+        Self::grown(folder)
     }
 }
 
@@ -155,7 +155,11 @@ mod tests {
         let pool = Pool::open_device(&device.0, "one", false, &at).expect("is mounted already");
         pool.unmount().expect("unmounts");
         refuses(&device.0, "two", true, "contains data");
+        let larger = File::options().write(true).open(&file);
+        larger.and_then(|it| it.set_len(4 * POOL_MIN_BYTES)).expect("the disk grows");
+        Command::new("losetup").arg("--set-capacity").arg(&device.0).status().expect("losetup");
         let pool = Pool::open_device(&device.0, "one", true, &at).expect("mounts again");
+        assert!(crate::fs::reserve::all_room(&at).expect("space") > 2 * POOL_MIN_BYTES);
         assert!(at.join("kept").exists());
         pool.unmount().expect("unmounts");
     }

@@ -96,3 +96,38 @@ async fn a_base_stays_until_its_replica_fails_and_a_branch_stays_for_good() {
     assert_eq!(master.backend.branches(V).expect("branches").len(), 1);
     net.nodes.lock().expect("lock").clear();
 }
+
+#[tokio::test]
+async fn a_large_quiet_directory_keeps_the_history_that_takes_no_space() {
+    let (net, disk) = (Arc::new(Net::default()), Disk::new(256));
+    let backend = DirBackend::open(disk.path().join("node")).expect("dir");
+    let master = node_on(&net, 1, Arc::new(backend), None);
+    let live = master.lead(1);
+    master.replicator.inner.progress.send_replace(Arc::new([(V, Default::default())].into()));
+    rewrite(&live, 1, 8);
+    for text in ["a", "bb", "ccc"] {
+        put(&live, "note", text);
+        master.replicator.snapshot_now(V).await.expect("snapshot");
+    }
+    rustix::fs::syncfs(fs::File::open(&live).expect("open")).expect("sync");
+    fill(&disk, 24 * MIB);
+    assert!(master.backend.pool_space().expect("space").is_some_and(|it| it.is_in_reserve()));
+    assert_eq!((thin(&master).await, master.guids().len()), (Vec::new(), 3));
+    net.nodes.lock().expect("lock").clear();
+}
+
+#[tokio::test]
+async fn a_stream_does_not_fill_the_disk_below_a_sparse_pool() {
+    let (net, source, host) = (Arc::new(Net::default()), Disk::new(256), Disk::new(256));
+    let sparse = Disk::mount(tempfile::tempdir_in(host.path()).expect("a directory"), 1024);
+    let master = node_on(&net, 1, Arc::new(source.backend("node")), None);
+    let replica = node_on(&net, 2, Arc::new(sparse.backend("node")), None);
+    fill(&host, 40 * MIB);
+    rewrite(&master.lead(1), 1, 64);
+    let error = master.to(&replica).await.expect_err("it does not fit").to_string();
+    assert!(error.contains("write more to"), "{error}");
+    rewrite(&sparse.path(), 2, 1);
+    net.nodes.lock().expect("lock").clear();
+    let mut serving = std::mem::take(&mut *net.serving.lock().expect("lock"));
+    serving.shutdown().await;
+}
