@@ -71,6 +71,13 @@ pub(super) fn failed(view: &MapView, service: &ServiceSpec) -> Option<ApiError> 
     let next = match updates::rolled_back(view, current) {
         None if is_paused => format!("; to roll back: flocker rollback {name}"),
         None => return None,
+        Some(_)
+            if has_snapshot() && updates::ends_with_retry(updates::history(view, service.id)) =>
+        {
+            format!(
+                "; to find its data from before the first attempt: flocker rollback {name} --list"
+            )
+        }
         Some(_) if has_snapshot() => {
             format!("; to roll its data back too: flocker rollback {name} --data")
         }

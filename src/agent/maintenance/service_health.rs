@@ -1,6 +1,6 @@
 //! Finds the failures of services that no reconcile loop notices: a service with a volume that
-//! stops answering on its health path, and a stateless container that no node can run. A service
-//! with a volume that stays unhealthy is restarted.
+//! stops answering on its health path, one that does not become ready, and a stateless container that
+//! no node can run. A service with a volume that stays unhealthy is restarted.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,6 +22,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_FAILURES: u32 = 3;
 /// A service that has been unhealthy for this long is restarted.
 const RESTART_AFTER: Duration = Duration::from_secs(30);
+/// An instance that is not ready after this long is reported, unless its health check allows more.
+const SLOW_START: Duration = Duration::from_secs(90);
 const MAX_CONCURRENT_PROBES: usize = 32;
 
 /// Failed probes in a row, by service and process.
@@ -39,6 +41,7 @@ pub(super) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<(
             // This comes first, so that membership has had time to find the other nodes.
             tokio::time::sleep(PROBE_INTERVAL).await;
             report_missing_docker(&cx);
+            report_slow_starts(&cx, cx.now());
             failures = probe_all(&cx, &failures).await;
             unhealthy = restart_unhealthy(&cx, &unhealthy, cx.now());
         }
@@ -62,6 +65,33 @@ fn report_missing_docker(cx: &Context) {
     }
     let why = "no reachable node has a running Docker daemon: start dockerd on one";
     containers.for_each(|service| cx.events.failed(cx.clock.wall(), &cx.name, service, why));
+}
+
+/// The controllers leave such an instance running, because it may be initializing or migrating its data.
+fn report_slow_starts(cx: &Context, now: BootTime) {
+    let is_late = |since: BootTime, may_take| {
+        now.saturating_since(since.max(cx.started)) >= SLOW_START.max(may_take)
+    };
+    let is_stuck = |it: &&Instance| {
+        is_late(it.started, it.may_take)
+            && cx.holds(it.volume) == Some(it.epoch)
+            && !cx.readiness.has(it.service, it.epoch)
+            && cx.readiness.took(it.service).is_none()
+            && !cx.locks.is_paused(it.volume)
+    };
+    let instances = locked(&cx.instances).clone();
+    let mut late: Vec<_> = instances.iter().filter(is_stuck).map(|it| it.service).collect();
+    late.extend(locked(&cx.stateless.state).own.values().filter_map(|it| {
+        let is_starting = it.place.is_some() && !it.served && !it.ends;
+        (is_starting && is_late(it.since, it.may_take)).then_some(it.service)
+    }));
+    let view = cx.map_view();
+    let why = "it is running but has not become ready; it may be migrating data, or be stuck";
+    for service in late.iter().filter_map(|it| view.service(it)).map(|it| &it.spec) {
+        if !service.options().job && !service.stopped {
+            cx.events.failed(cx.clock.wall(), &cx.name, service, why);
+        }
+    }
 }
 
 /// Probes the services that have been ready. A port alone shows nothing: the kernel accepts
@@ -132,7 +162,7 @@ mod tests {
     use super::*;
     use crate::agent::wiring::testing::{DATABASE, TestCluster, eventually};
     use crate::api::{Operations as _, ServiceState};
-    use crate::engine::fake::Operation;
+    use crate::engine::fake::{NEVER_READY, Operation};
 
     #[tokio::test]
     async fn a_service_that_stops_answering_is_unhealthy_until_it_answers_again() {
@@ -176,5 +206,25 @@ mod tests {
         let status = cluster.nodes[0].api.status().await.expect("a status");
         let [entry] = &status.attention[..] else { panic!("{:?}", status.attention) };
         assert!(entry.text.contains("web") && entry.text.contains("Docker"), "{}", entry.text);
+    }
+
+    #[tokio::test]
+    async fn a_container_that_does_not_become_ready_is_reported() {
+        for volumes in ["[]", "['data:/data']"] {
+            let cluster = TestCluster::with_containers(1).await;
+            let app =
+                format!("image: app, command: [{NEVER_READY}], expose: [1], volumes: {volumes}");
+            cluster.up(&format!("services: {{app: {{{app}}}}}\nvolumes: {{data: }}")).await;
+            let node = &cluster.nodes[0];
+            let is_reported = async |after| {
+                report_slow_starts(&node.cx, node.cx.now() + after);
+                let attention = node.api.status().await.expect("a status").attention;
+                attention.iter().any(|it| it.text.contains("has not become ready"))
+            };
+            eventually("it runs", async || cluster.instances("app").await.pop()).await;
+            assert!(!is_reported(Duration::ZERO).await);
+            eventually("it is reported", async || is_reported(SLOW_START).await.then_some(()))
+                .await;
+        }
     }
 }

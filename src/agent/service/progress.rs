@@ -26,6 +26,7 @@ use crate::agent::deploy::project::unit;
 use crate::agent::rpc::Request;
 use crate::agent::state::lifecycle::{self, Run};
 use crate::agent::state::stateless::definition;
+use crate::agent::state::updates;
 use crate::engine::Exit;
 use crate::supervisor::Supervisor;
 
@@ -188,7 +189,7 @@ impl Reporter {
             .remove(&service)
             .filter(|(of, _)| *of == revision)
             .map_or(0, |(_, count)| count);
-        let Some(code) = lifecycle::final_code(&view, &spec, exit.how, failures) else {
+        let Some(code) = updates::final_code(&view, &spec, exit.how, failures) else {
             self.failures.insert(service, (revision, failures.saturating_add(1)));
             return self.decided(&exit);
         };

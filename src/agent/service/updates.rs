@@ -294,7 +294,7 @@ pub(crate) fn record_for(cx: &Context, amendment: &Amendment) -> Option<Edit> {
     } else {
         cx.stateless.places(|store| cx.incarnation_of(store)).get(&old.id).is_none_or(Vec::is_empty)
     };
-    let works = !is_down && !matches!(cx.phase(old), Phase::Exited(_));
+    let works = !is_down && cx.phase(old) == Phase::Active;
     updates::begin(&view, (old, &new), works, cx.clock.wall())
         .map(|it| Edit::PutProgress(Box::new(it)))
 }

@@ -151,8 +151,8 @@ fn is_met(view: &MapView, dependency: &Dependency) -> bool {
     !services.is_empty() && services.iter().all(reached)
 }
 
-/// The exit code, if this exit is the service's last. `failures` counts its earlier ones.
-pub(crate) fn final_code(
+/// The exit code, if the restart policy makes this exit the service's last. `failures` counts its earlier ones.
+pub(super) fn final_code(
     view: &MapView,
     service: &ServiceSpec,
     how: Ended,
@@ -168,11 +168,6 @@ pub(crate) fn final_code(
         RestartPolicy::Never => true,
     };
     is_final.then_some(code)
-}
-
-/// Whether this exit is a success, and so no failure to report.
-pub(crate) fn completes(view: &MapView, service: ServiceId, how: Ended) -> bool {
-    view.service(&service).is_some_and(|it| final_code(view, &it.spec, how, 0) == Some(0))
 }
 
 /// Whether only its image says that the service listens: it may be a worker that runs another command.

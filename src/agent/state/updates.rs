@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use flocker_base::sync::locked;
 use flocker_base::{ServiceId, StoreId, VolumeId, WallTime};
@@ -14,12 +15,15 @@ use flocker_replicate::Guid;
 use tokio::sync::Notify;
 
 use super::lifecycle::{self, Phase, revision};
+use crate::engine::Ended;
 
 /// The revisions that are kept of one service, and how many of those keep their snapshot.
 const MAX_REVISIONS: usize = 5;
 const MAX_SNAPSHOTS: usize = 3;
 /// Their size as JSON. A record of the map has to hold the values of concurrent writers too.
 const MAX_HISTORY_BYTES: usize = 48 << 10;
+/// An update that follows a failed one within this time counts as its retry.
+const RETRY_WINDOW: Duration = Duration::from_secs(24 * 3600);
 /// A start that fails this often fails the update. One failure may be the node's fault.
 const MAX_START_FAILURES: u32 = 2;
 
@@ -59,6 +63,23 @@ pub(crate) fn pending<'a>(view: &'a MapView, service: &ServiceSpec) -> Option<Pe
     Some(Pending { update, policy, failure: outcome.flatten() })
 }
 
+/// The exit code, if this exit is the service's last. No exit is while an update can still fail, not even with 0.
+pub(crate) fn final_code(
+    view: &MapView,
+    service: &ServiceSpec,
+    how: Ended,
+    failures: u32,
+) -> Option<i32> {
+    let can_fail = |it: Pending<'_>| it.policy.failure_action != FailureAction::Continue;
+    lifecycle::final_code(view, service, how, failures)
+        .filter(|_| !pending(view, service).is_some_and(can_fail))
+}
+
+/// Whether this exit is a success, and so no failure to report.
+pub(crate) fn completes(view: &MapView, service: ServiceId, how: Ended) -> bool {
+    view.service(&service).is_some_and(|it| final_code(view, &it.spec, how, 0) == Some(0))
+}
+
 /// The newest update with its failure, if it was rolled back and nothing has been deployed since.
 pub(crate) fn rolled_back<'a>(
     view: &'a MapView,
@@ -96,8 +117,14 @@ pub(crate) fn begin(
     works: bool,
     now: WallTime,
 ) -> Option<ServiceProgress> {
-    if is_same(old, new) || old.options().job || new.options().job {
+    if old.options().job || new.options().job {
         return None;
+    }
+    if is_same(old, new) {
+        // A restart changes the revision, and the update goes on under the new one.
+        let before = pending(view, old).filter(|it| it.update.revision != revision(new))?.update;
+        let update = Some(Update { revision: revision(new), ..before });
+        return Some(ServiceProgress { update, ..ServiceProgress::new(old.id) });
     }
     let mut history = history(view, old.id).to_vec();
     // A definition that has not proven itself is not one to return to.
@@ -106,6 +133,10 @@ pub(crate) fn begin(
         let number = history.last().map_or(0, |it| it.number).saturating_add(1);
         let keeps_volume = old.volume.is_some() && old.volume_id() == new.volume_id();
         let snapshot = if keeps_volume { RevisionSnapshot::Due } else { RevisionSnapshot::None };
+        // The first attempt may have damaged the data, so retries must not displace its snapshot.
+        if ends_with_retry(&history) {
+            history.pop_if(|it| is_same(&it.spec, old));
+        }
         history.push(Revision { number, replaced: now, spec: old.clone(), snapshot });
         // A rollback with data stops the service, and has yet to use one of the snapshots.
         trim(&mut history, if new.stopped { MAX_REVISIONS } else { MAX_SNAPSHOTS });
@@ -120,6 +151,13 @@ pub(crate) fn begin(
     };
     let empty = ServiceProgress::new(old.id);
     Some(ServiceProgress { update: Some(update), history: Some(history), ..empty })
+}
+
+/// Whether the newest revision was recorded soon after an update of the same definition had failed.
+pub(crate) fn ends_with_retry(history: &[Revision]) -> bool {
+    let [.., first, retry] = history else { return false };
+    is_same(&first.spec, &retry.spec)
+        && retry.replaced.saturating_since(first.replaced) < RETRY_WINDOW
 }
 
 fn trim(history: &mut Vec<Revision>, max_snapshots: usize) {

@@ -221,7 +221,7 @@ pub(super) async fn await_ready(cx: &Context, instance: &Instance) -> Result<boo
             Ok(true)
         }
         Err(EngineError::Ended { how, .. })
-            if lifecycle::completes(&cx.map_view(), instance.service, how) =>
+            if state::updates::completes(&cx.map_view(), instance.service, how) =>
         {
             Ok(true)
         }

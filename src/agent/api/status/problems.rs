@@ -47,7 +47,7 @@ pub(super) fn failing_services(
                 format!("service {name} has no healthy instance{reason}")
             }
             ServiceState::Starting if !reason.is_empty() => {
-                format!("service {name} is not ready after a failure{reason}")
+                format!("service {name} is not ready{reason}")
             }
             _ => return None,
         };

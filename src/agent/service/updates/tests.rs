@@ -160,3 +160,47 @@ async fn the_newest_revisions_and_their_snapshots_are_kept() {
     assert!(error.message.contains("no snapshot"), "{error}");
     assert_eq!(node.service("app").command, ["v7"]);
 }
+
+#[tokio::test]
+async fn an_update_that_exits_with_success_is_rolled_back() {
+    for kind in [STATELESS, STATEFUL] {
+        let kind = format!("restart: on-failure, {}", kind.replace("replicas: 2", "replicas: 1"));
+        let cluster = deployed(&kind).await;
+        cluster.up(&file(&kind, "v2", LONG)).await;
+        let (node, new) = new_instance(&cluster).await;
+        node.engine.exit(new.service, 0);
+        assert!(wait(&cluster).await.expect_err("it failed").message.contains("rolled back"));
+        cluster.until_state("app", ServiceState::Running).await;
+        assert_eq!(cluster.nodes[0].service("app").command, ["v1"]);
+    }
+}
+
+#[tokio::test]
+async fn an_update_is_still_on_trial_after_a_restart() {
+    let cluster = deployed(STATELESS).await;
+    cluster.up(&file(STATELESS, "v2", LONG)).await;
+    let (cx, service) = (&cluster.nodes[0].cx, cluster.nodes[0].service("app"));
+    let restarted = ServiceSpec { restarts: 1, ..service };
+    let amendment = Amendment::to(cx.map_view().service(&service.id).expect("listed"), &restarted);
+    let record = record_for(cx, &amendment).expect("the update goes on");
+    cx.map.edit([Edit::Amend(amendment), record]).expect("edits");
+    assert!(updates::pending(&cx.map_view(), &restarted).is_some_and(|it| it.update.reversible));
+}
+
+#[tokio::test]
+async fn retries_of_a_failing_update_keep_the_snapshot_from_before_the_first() {
+    let cluster = deployed(STATEFUL).await;
+    let (node, first) = cluster.running("app").await;
+    node.write(first.volume, "schema", "intact");
+    for attempt in 1..=4 {
+        cluster.up(&file(STATEFUL, "v2", LONG)).await;
+        let (node, new) = new_instance(&cluster).await;
+        node.write(first.volume, "schema", &format!("damaged {attempt}"));
+        node.engine.exit(new.service, 1);
+        let error = wait(&cluster).await.expect_err("it failed");
+        assert_eq!(error.hint.contains("first attempt"), attempt > 1, "{}", error.hint);
+        new_instance(&cluster).await;
+    }
+    roll_back(&cluster, Some(1), true).await.expect("rolls back with the data");
+    assert_eq!(cluster.running("app").await.0.read(first.volume, "schema"), "intact");
+}

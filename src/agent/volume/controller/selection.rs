@@ -9,7 +9,8 @@ use flocker_gossip::model::ServiceSpec;
 use super::Controller;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
-use crate::agent::state::lifecycle::{self, Phase};
+use crate::agent::state::lifecycle::Phase;
+use crate::agent::state::updates;
 use crate::agent::volume::group::{self, Focus, Member};
 use crate::agent::volume::queue::Next;
 use crate::agent::volume::reconcile::RunningInstance;
@@ -161,7 +162,7 @@ impl Controller {
 
     pub(super) fn exited(&mut self, exit: &Exit) {
         self.cx.readiness.forget(exit.service);
-        if !exit.asked && !lifecycle::completes(&self.cx.map_view(), exit.service, exit.how) {
+        if !exit.asked && !updates::completes(&self.cx.map_view(), exit.service, exit.how) {
             self.crashes.note(&self.cx, exit);
             let why = self.cx.health.oom_kills.explain(exit.how, self.cx.now());
             self.failed(exit.service, &why);

@@ -8,8 +8,8 @@ use flocker_base::sync::locked;
 
 use super::{Controller, STABLE};
 use crate::agent::context::error::StepError;
-use crate::agent::state::lifecycle;
 use crate::agent::state::stateless::definition;
+use crate::agent::state::updates;
 use crate::engine::Exit;
 
 /// After so many failures in a row others are to run the service.
@@ -60,7 +60,7 @@ impl Controller {
         };
         let Some(own) = gone else { return };
         let (cx, view) = (Arc::clone(&self.cx), self.cx.map_view());
-        let completes = lifecycle::completes(&view, own.service, exit.how);
+        let completes = updates::completes(&view, own.service, exit.how);
         let why = cx.health.oom_kills.explain(exit.how, cx.now());
         let current =
             view.service(&own.service).filter(|it| definition(&view, &it.spec) == own.definition);
