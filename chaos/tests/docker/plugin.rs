@@ -95,6 +95,8 @@ async fn all(fleet: &mut Fleet) -> Result<()> {
     })
     .await?;
     fleet.mesh.deploy_text(1, SERVICE).await?;
+    // A node that has just restarted may miss the push of a change, and pull it seconds later.
+    fleet.mesh.until(0, WITHIN, "the master knows the service", |s| !s.services.is_empty()).await?;
     tokio::time::sleep(Duration::from_secs(2)).await;
     let status = fleet.mesh.status(0).await?;
     let web = status.services.iter().find(|it| it.name.as_str() == "web").context("no service")?;
