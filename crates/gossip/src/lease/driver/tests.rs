@@ -146,6 +146,14 @@ async fn a_volume_is_won_handed_over_kept_across_a_restart_and_taken_over() {
     let won = until(&mut b, |event| matches!(event, LeaseEvent::Won { .. })).await;
     assert!(matches!(won, LeaseEvent::Won { epoch, .. } if epoch == second), "{won:?}");
 
+    // A and B are a quorum, so C may not have promised B anything yet.
+    let promised = async {
+        while c.leases.view(volume()).and_then(|it| it.grantee) != Some((b.store, second, true)) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, promised).await.expect("B reaches every voter");
+
     // Unplanned: C takes over once the promise to B has ended.
     b.shutdown.cancel();
     let dead = clock.boot();
