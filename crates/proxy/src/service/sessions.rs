@@ -14,8 +14,9 @@ pub(crate) struct Sessions {
     aliases: Mutex<HashMap<Vec<u8>, Vec<u8>>>,
     /// The last salted SCRAM password, and the digest of what it was derived from. A pool derives it once.
     pub(crate) salted_password: Mutex<Option<([u8; 32], zeroize::Zeroizing<[u8; 32]>)>>,
-    /// Hashes of the newest `SCAN` cursors from the current Redis server. A pool uses one on any of its connections.
-    pub(crate) scan_cursors: Mutex<VecDeque<u64>>,
+    /// Hashes of the cursors of unfinished Redis scans, and whether the current server returned each. A pool may use
+    /// one on any of its connections.
+    pub(crate) scan_cursors: Mutex<VecDeque<(u64, bool)>>,
 }
 
 /// A session's entry among the aliases, removed when this is dropped.

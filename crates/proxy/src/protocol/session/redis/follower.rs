@@ -161,7 +161,9 @@ impl RedisFollower {
 
     /// The server is about to stop.
     pub(super) fn suspended(&self) {
-        locked(&self.sessions.scan_cursors).clear();
+        locked(&self.sessions.scan_cursors)
+            .iter_mut()
+            .for_each(|(_, is_current)| *is_current = false);
     }
 
     /// Notes the cursor that the next reply begins with, if it answers a scan. `None` if more bytes are needed.
@@ -170,11 +172,12 @@ impl RedisFollower {
             && *number == self.answered
             && reply.starts_with(b"*")
             && let Ok(start) = resp::arguments(reply, 1)
+            && let [cursor] = start?.0[..]
+            && cursor != b"0"
         {
-            let cursor = hash((iteration, start?.0[0]));
             let mut cursors = locked(&self.sessions.scan_cursors);
             cursors.truncate(MAX_CURSORS - 1);
-            cursors.push_front(cursor);
+            cursors.push_front((hash((iteration, cursor)), true));
         }
         Some(())
     }
@@ -184,12 +187,20 @@ impl RedisFollower {
         (self.is_server_checked, self.fresh_scans) = (false, Some(VecDeque::new()));
     }
 
+    /// Uses up a cursor. Returns whether only the current server has returned it: two servers can return the same.
+    fn take_cursor(&self, cursor: u64) -> bool {
+        let mut cursors = locked(&self.sessions.scan_cursors);
+        let at = cursors.iter().position(|it| *it == (cursor, true));
+        at.and_then(|at| cursors.remove(at)).is_some() && !cursors.contains(&(cursor, false))
+    }
+
     /// Notes a step of a scan. Returns whether its cursor is the current server's.
     fn scan(&mut self, iteration: u64, cursor: Option<u64>) -> bool {
+        let is_current = cursor.is_some_and(|it| self.take_cursor(it));
         let Some(fresh) = &mut self.fresh_scans else { return true };
         let known = fresh.iter().position(|it| *it == iteration).and_then(|at| fresh.remove(at));
-        if let Some(cursor) = cursor.filter(|_| known.is_none()) {
-            return locked(&self.sessions.scan_cursors).contains(&cursor);
+        if cursor.is_some() && known.is_none() {
+            return is_current;
         }
         if fresh.len() == MAX_SCANS {
             fresh.pop_front();
@@ -372,13 +383,19 @@ mod tests {
             follower.is_server_checked = true;
             follower
         });
-        assert!(is_sent(&mut first, "SCAN 0"));
-        let reply = b"*2\r\n$2\r\n17\r\n*1\r\n$1\r\na\r\n";
-        assert_eq!(crate::protocol::session::relay::feed(reply, 3, |it| first.server(it)), None);
-        assert_eq!(first.phase(), Phase::Idle);
-        assert!(is_sent(&mut second, "SCAN 17"));
+        let begin_scan = |follower: &mut RedisFollower| {
+            assert!(is_sent(follower, "SCAN 0"));
+            let reply = b"*2\r\n$2\r\n17\r\n*1\r\n$1\r\na\r\n";
+            let stop = crate::protocol::session::relay::feed(reply, 3, |it| follower.server(it));
+            assert_eq!((stop, follower.phase()), (None, Phase::Idle));
+        };
+        begin_scan(&mut first);
         assert!(!is_sent(&mut second, "SCAN 5"), "this server did not return that cursor");
+        assert!(is_sent(&mut second, "SCAN 17"));
+        begin_scan(&mut first);
         first.suspended();
         assert!(!is_sent(&mut second, "SCAN 17"));
+        begin_scan(&mut first);
+        assert!(!is_sent(&mut second, "SCAN 17"), "it may be the old server's");
     }
 }
