@@ -195,9 +195,14 @@ impl Volume {
                 Err(error) => return Err(Fault::Input(error)),
             };
             if unchecked == 0 {
-                let pool = self.pool.space().map_err(Fault::Space)?;
-                unchecked = reserve::next_step(pool.free_bytes, pool.total(), self.root.as_ref())
-                    .map_err(Fault::Space)?;
+                unchecked = match self.pool.space() {
+                    Ok(pool) => {
+                        reserve::next_step(pool.free_bytes, pool.total(), self.root.as_ref())
+                            .map_err(Fault::Space)?
+                    }
+                    // That is no reason to discard what has arrived.
+                    Err(_unmeasured) => reserve::STEP,
+                };
             }
             unchecked = unchecked.saturating_sub(read as u64);
             let (here, keep) = (held + read, (held + read).min(RECORD));
@@ -279,7 +284,7 @@ enum Fault {
     /// It is no stream.
     #[error("{0}")]
     Form(&'static str),
-    /// The pool is too full, or cannot be measured.
+    /// The pool is too full.
     #[error("{0}")]
     Space(BackendError),
     /// The program takes no more.
