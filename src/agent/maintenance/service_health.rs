@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::agent::context::Context;
 use crate::agent::context::nodes::candidates;
+use crate::agent::state::readiness::NOT_READY_YET;
 use crate::engine::{EngineError, Instance};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -86,10 +87,9 @@ fn report_slow_starts(cx: &Context, now: BootTime) {
         (is_starting && is_late(it.since, it.may_take)).then_some(it.service)
     }));
     let view = cx.map_view();
-    let why = "it is running but has not become ready; it may be migrating data, or be stuck";
     for service in late.iter().filter_map(|it| view.service(it)).map(|it| &it.spec) {
         if !service.options().job && !service.stopped {
-            cx.events.failed(cx.clock.wall(), &cx.name, service, why);
+            cx.events.failed(cx.clock.wall(), &cx.name, service, NOT_READY_YET);
         }
     }
 }

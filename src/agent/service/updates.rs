@@ -24,6 +24,7 @@ mod trial;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::state::lifecycle::{self, Phase};
+use crate::agent::state::readiness::NOT_READY_YET;
 use crate::agent::state::stateless::{definition, id_of};
 use crate::agent::state::updates::{self, Pending};
 use crate::engine::{EngineError, docker};
@@ -290,7 +291,8 @@ pub(crate) fn record_for(cx: &Context, amendment: &Amendment) -> Option<Edit> {
         let is_ready = |it: &crate::engine::Instance| cx.readiness.has(it.service, it.epoch);
         let instances = locked(&cx.instances).clone();
         !instances.iter().any(|it| it.service == old.id && is_ready(it))
-            && (cx.readiness.failures(old.id) > 0 || !cx.events.failures_of(old.id).is_empty())
+            && (cx.readiness.failures(old.id) > 0
+                || cx.events.failures_of(old.id).iter().any(|it| it.text != NOT_READY_YET))
     } else {
         cx.stateless.places(|store| cx.incarnation_of(store)).get(&old.id).is_none_or(Vec::is_empty)
     };

@@ -17,6 +17,9 @@ use crate::engine::WantedAs;
 /// A service gets at most 2 to this times as long as at first to answer.
 const MAX_DOUBLED: u32 = 6;
 
+/// What status says of a slow start. It does not show that the definition is broken.
+pub(crate) const NOT_READY_YET: &str =
+    "it is running but has not become ready; it may be migrating data, or be stuck";
 /// This agent's.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 

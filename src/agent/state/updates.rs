@@ -70,7 +70,12 @@ pub(crate) fn final_code(
     how: Ended,
     failures: u32,
 ) -> Option<i32> {
-    let can_fail = |it: Pending<'_>| it.policy.failure_action != FailureAction::Continue;
+    let can_fail = |it: Pending<'_>| match it.policy.failure_action {
+        FailureAction::Rollback => true,
+        // A failed migration does not run on its volume more often than the restart policy allows.
+        FailureAction::Pause => service.volume.is_none() || how == Ended::Code(0),
+        FailureAction::Continue => false,
+    };
     lifecycle::final_code(view, service, how, failures)
         .filter(|_| !pending(view, service).is_some_and(can_fail))
 }
@@ -133,9 +138,10 @@ pub(crate) fn begin(
         let number = history.last().map_or(0, |it| it.number).saturating_add(1);
         let keeps_volume = old.volume.is_some() && old.volume_id() == new.volume_id();
         let snapshot = if keeps_volume { RevisionSnapshot::Due } else { RevisionSnapshot::None };
-        // The first attempt may have damaged the data, so retries must not displace its snapshot.
-        if ends_with_retry(&history) {
-            history.pop_if(|it| is_same(&it.spec, old));
+        // An early attempt may have damaged the data, so retries must not displace its snapshot.
+        let is_attempt = |it: &&Revision| is_retry(it, old, now);
+        if history.iter().rev().take_while(is_attempt).count() >= MAX_SNAPSHOTS {
+            history.pop();
         }
         history.push(Revision { number, replaced: now, spec: old.clone(), snapshot });
         // A rollback with data stops the service, and has yet to use one of the snapshots.
@@ -156,8 +162,11 @@ pub(crate) fn begin(
 /// Whether the newest revision was recorded soon after an update of the same definition had failed.
 pub(crate) fn ends_with_retry(history: &[Revision]) -> bool {
     let [.., first, retry] = history else { return false };
-    is_same(&first.spec, &retry.spec)
-        && retry.replaced.saturating_since(first.replaced) < RETRY_WINDOW
+    is_retry(first, &retry.spec, retry.replaced)
+}
+
+fn is_retry(of: &Revision, replaced: &ServiceSpec, at: WallTime) -> bool {
+    is_same(&of.spec, replaced) && at.saturating_since(of.replaced) < RETRY_WINDOW
 }
 
 fn trim(history: &mut Vec<Revision>, max_snapshots: usize) {

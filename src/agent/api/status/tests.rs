@@ -473,10 +473,7 @@ fn a_failing_update_and_a_crash_loop_are_reported_with_their_reason() {
         ]
     );
     sources.reports.get_mut(&store(2)).expect("it reports").instances[0].ready = false;
-    assert_eq!(
-        problems(&sources),
-        ["service tally is not ready (on eu-2: no image)"]
-    );
+    assert_eq!(problems(&sources), ["service tally is not ready (on eu-2: no image)"]);
 }
 
 #[test]

@@ -201,6 +201,8 @@ async fn retries_of_a_failing_update_keep_the_snapshot_from_before_the_first() {
         assert_eq!(error.hint.contains("first attempt"), attempt > 1, "{}", error.hint);
         new_instance(&cluster).await;
     }
+    let kept = node.api.revisions(name("app")).await.expect("lists").revisions;
+    assert_eq!(kept.iter().map(|it| it.number).collect::<Vec<_>>(), [4, 2, 1]);
     roll_back(&cluster, Some(1), true).await.expect("rolls back with the data");
     assert_eq!(cluster.running("app").await.0.read(first.volume, "schema"), "intact");
 }
