@@ -153,7 +153,12 @@ impl Capture<'_> {
         let mut all: Vec<Cached> = Vec::with_capacity(seen.len());
         // The first path of each file that has several, as an index into `all`.
         let mut linked: HashMap<(u64, u64), usize> = HashMap::new();
+        // The last path that vanished since the walk. Entries below it would have no parent.
+        let mut gone: Option<Vec<u8>> = None;
         for (number, (seen, known)) in seen.into_iter().zip(known).enumerate() {
+            if gone.as_ref().is_some_and(|prefix| seen.path.starts_with(prefix)) {
+                continue;
+            }
             let several = seen.kind == SeenKind::File && seen.signature.links > 1;
             let identity = (seen.signature.dev, seen.signature.ino);
             if let Some(first) = linked.get(&identity).filter(|_| several) {
@@ -174,16 +179,18 @@ impl Capture<'_> {
                         Some(taken) => taken,
                         None => self.take(&seen, known)?,
                     };
-                    match taken {
-                        Some(taken) => taken,
-                        None => continue,
-                    }
+                    let Some(taken) = taken else {
+                        gone = Some([&seen.path[..], b"/"].concat());
+                        continue;
+                    };
+                    taken
                 }
             };
             if let Kind::File { links, .. } = &mut taken.entry.kind {
                 *links = 1;
             }
-            if several {
+            // Another file may have taken this path since the walk.
+            if several && (taken.signature.dev, taken.signature.ino) == identity {
                 linked.insert(identity, all.len());
             }
             if let Some(places) = self.later.as_mut().filter(|_| later.contains(&number)) {

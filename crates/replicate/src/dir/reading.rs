@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use fastcdc::v2020::FastCDC;
 use flocker_base::{BootTime, Clock};
 use rustix::fs::{Mode, OFlags, SeekFrom, fstat, seek};
+use rustix::io::Errno;
 
 use super::capture::{Cached, Shared, older, settled};
 use super::chunk::{ChunkHash, DATA_AVERAGE, DATA_MAX, DATA_MIN};
@@ -197,6 +198,8 @@ impl<'a> Reading<'a> {
         match self.root.file(path, flags, Mode::empty()) {
             Ok(fd) => Ok(Some(File::from(fd))),
             Err(error) if vanished(&error) => Ok(None),
+            // A socket took its place.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::NXIO) => Ok(None),
             Err(error) => Err(BackendError::io("read", self.root.display(path), error)),
         }
     }
@@ -275,10 +278,11 @@ impl<'a> Reading<'a> {
         let mut size = 0;
         let sparse = signature.blocks.saturating_mul(512) < signature.size;
         while size < signature.size {
-            let (data, end) = match sparse.then(|| segment(file, size, signature.size)) {
-                Some(segment) => segment.map_err(failed)?,
-                None => (size, signature.size),
-            };
+            let (data, end) =
+                match sparse.then(|| segment(|to| seek(file, to), size, signature.size)) {
+                    Some(segment) => segment.map_err(failed)?,
+                    None => (size, signature.size),
+                };
             if data > size {
                 extents.push(Extent::Hole { len: data - size });
                 size = data;
@@ -370,19 +374,37 @@ fn fill(file: &File, buffer: &mut [u8], from: u64) -> io::Result<usize> {
     Ok(read)
 }
 
-/// The next stretch of data at or after this byte.
-fn segment(file: &File, from: u64, size: u64) -> io::Result<(u64, u64)> {
-    let data = match seek(file, SeekFrom::Data(from)) {
-        Ok(data) => data.min(size),
-        // Nothing but a hole is left.
-        Err(rustix::io::Errno::NXIO) => return Ok((size, size)),
-        Err(error) => return Err(error.into()),
+/// The next range of data at or after this byte, in a file of this size.
+fn segment(
+    seek: impl Fn(SeekFrom) -> rustix::io::Result<u64>,
+    from: u64,
+    size: u64,
+) -> io::Result<(u64, u64)> {
+    let next = |to| match seek(to) {
+        Ok(offset) => Ok(offset.min(size)),
+        // Only a hole is left, or the file has been truncated meanwhile.
+        Err(Errno::NXIO) => Ok(size),
+        Err(error) => Err(error),
     };
-    let end = seek(file, SeekFrom::Hole(data))?.min(size);
-    Ok((data, end))
+    let data = next(SeekFrom::Data(from))?;
+    Ok((data, next(SeekFrom::Hole(data))?))
 }
 
 enum ChunkError {
     Read(io::Error),
     Store(BackendError),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_is_truncated_between_two_seeks_is_read_to_its_new_end() {
+        let file = tempfile::tempfile().expect("a file");
+        file.write_all_at(&[1; 4096], 0).expect("writes");
+        let truncating = |to| seek(&file, to).inspect(|_| file.set_len(0).expect("truncates"));
+        assert_eq!(segment(truncating, 0, 8192).expect("a range"), (0, 8192));
+        assert_eq!(segment(truncating, 0, 8192).expect("a range"), (8192, 8192));
+    }
 }

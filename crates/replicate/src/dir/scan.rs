@@ -111,6 +111,8 @@ pub(crate) fn walk(root: &Root) -> Result<Vec<Seen>> {
                 }
             };
             children.sort_unstable_by(|a, b| b.path.cmp(&a.path));
+            // A name that is replaced during the listing can be listed twice.
+            children.dedup_by(|a, b| a.path == b.path);
             waiting.append(&mut children);
         }
         all.push(seen);

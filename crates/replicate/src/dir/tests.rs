@@ -1,6 +1,6 @@
 //! The `dir` backend: the conformance suite, and what is its own.
 
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, PermissionsExt, symlink};
 
 use super::*;
 use crate::backend::conformance;
@@ -274,27 +274,48 @@ fn a_service_is_thawed_even_if_the_snapshot_fails() {
     assert!(master.newest().is_none());
 }
 
+/// Repeats `change` until `count` snapshots have been taken and replicated, or one has failed.
+fn snapshot_during(master: &Fresh, count: u8, change: impl FnMut(u64)) {
+    let replica = fresh();
+    let taken = (1..=count).filter_map(|number| master.take(number));
+    std::thread::scope(|scope| {
+        let snapshots = scope.spawn(|| taken.for_each(|_| master.replicate(&replica)));
+        (1..u64::MAX).take_while(|_| !snapshots.is_finished()).for_each(change);
+    });
+}
+
+#[test]
+fn a_path_that_changes_its_type_fails_no_snapshot() {
+    use rustix::fs::{CWD, FileType, Mode, RenameFlags, mknodat, renameat_with};
+    let (master, live) = Fresh::master();
+    let path = |number: u64| live.join(number.to_string());
+    fs::write(path(0), "file").expect("write");
+    symlink("target", path(1)).expect("link");
+    mknodat(CWD, path(2), FileType::Socket, Mode::RWXU, 0).expect("socket");
+    mknodat(CWD, path(3), FileType::Fifo, Mode::RWXU, 0).expect("fifo");
+    fs::create_dir_all(path(4).join("inner")).expect("directory");
+    fs::write(path(4).join("inner/file"), "inner").expect("write");
+    snapshot_during(&master, 50, |round| {
+        renameat_with(CWD, path(0), CWD, path(1 + round % 4), RenameFlags::EXCHANGE).expect("swap");
+    });
+    let is_socket = |it: &_| fs::symlink_metadata(it).expect("stat").file_type().is_socket();
+    fs::remove_file((0..5).map(path).find(is_socket).expect("the socket")).expect("remove");
+    master.take(51);
+    let replica = fresh();
+    master.replicate(&replica);
+    trees::assert_same(&live, &replica.backend.promote(V).expect("promote"));
+}
+
 #[test]
 fn a_file_that_changes_while_it_is_read_does_no_harm() {
     let (master, live) = Fresh::master();
     let path = live.join("busy");
     fs::write(&path, noise(1, 3 << 20)).expect("write");
-    let stop = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            let mut round = 0;
-            while !stop.load(atomic::Ordering::SeqCst) {
-                round += 1;
-                let file = File::options().write(true).open(&path).expect("open");
-                let len = 1 << (10 + round % 12);
-                file.set_len(len).expect("truncate");
-                file.write_all_at(&noise(round, 100_000), len / 2).expect("write");
-            }
-        });
-        for number in 1..6 {
-            master.take(number);
-        }
-        stop.store(true, atomic::Ordering::SeqCst);
+    snapshot_during(&master, 5, |round| {
+        let file = File::options().write(true).open(&path).expect("open");
+        let len = 1 << (10 + round % 12);
+        file.set_len(len).expect("truncate");
+        file.write_all_at(&noise(round, 100_000), len / 2).expect("write");
     });
     let last = master.take(9);
     assert!(last.is_some() || master.newest().is_some());
