@@ -261,6 +261,26 @@ async fn a_service_outlives_its_agent_and_is_adopted() {
 }
 
 #[tokio::test]
+async fn the_next_agent_knows_which_services_have_been_ready() {
+    let folder = Sandbox::new();
+    let first = open(folder.path());
+    let served = launch(folder.path(), 1, &[exe().to_str().expect("text"), "tally"]);
+    let starting = launch(folder.path(), 2, &["sleep", "1000"]);
+    first.start(&starting).await.expect("starts");
+    first.start(&served).await.expect("starts");
+    first.ready(served.service, LIMIT).await.expect("it is ready");
+    let marker = format!("instances/{}.ready", served.service);
+    let marker = config(folder.path()).state_dir.join(marker);
+    until("the marker is written", || marker.exists()).await;
+    drop(first);
+    let second = open(folder.path());
+    assert_eq!([&served, &starting].map(|it| second.has_been_ready(it.service)), [true, false]);
+    for service in [served.service, starting.service] {
+        second.kill(service).await.expect("kills");
+    }
+}
+
+#[tokio::test]
 async fn a_record_whose_pid_was_used_again_touches_nothing() {
     let folder = Sandbox::new();
     let first = open(folder.path());

@@ -66,6 +66,7 @@ struct Faked {
     launch: Launch,
     instance: Instance,
     holds: Holds,
+    has_been_ready: bool,
 }
 
 impl FakeEngine {
@@ -150,10 +151,12 @@ impl FakeEngine {
 
     /// What the service would say now: `None` while frozen or never ready.
     fn serves(&self, service: ServiceId) -> Result<bool, EngineError> {
-        let state = self.state();
-        let faked = state.services.get(&service).ok_or(EngineError::NotHere { service })?;
+        let state = &mut *self.state();
+        let faked = state.services.get_mut(&service).ok_or(EngineError::NotHere { service })?;
         let never = faked.launch.command.first().is_some_and(|c| c == NEVER_READY);
-        Ok(!never && !state.is_starting && !faked.instance.frozen)
+        let serves = !never && !state.is_starting && !faked.instance.frozen;
+        faked.has_been_ready |= serves;
+        Ok(serves)
     }
 }
 
@@ -187,8 +190,12 @@ impl Engine for FakeEngine {
             unhealthy: false,
             may_take: Duration::ZERO,
         };
-        let faked =
-            Faked { launch: launch.clone(), instance: instance.clone(), holds: Holds::default() };
+        let faked = Faked {
+            launch: launch.clone(),
+            instance: instance.clone(),
+            holds: Holds::default(),
+            has_been_ready: false,
+        };
         state.services.insert(service, faked);
         Ok(instance)
     }
@@ -265,6 +272,10 @@ impl Engine for FakeEngine {
         tokio::time::timeout(deadline, serving).await.unwrap_or_else(|_| {
             Err(EngineError::NotReady { service, waited: deadline, reason: reason(), log })
         })
+    }
+
+    fn has_been_ready(&self, service: ServiceId) -> bool {
+        self.state().services.get(&service).is_some_and(|it| it.has_been_ready)
     }
 
     async fn run(

@@ -48,27 +48,20 @@ pub(super) fn start_limit(check: &HealthCheck) -> Duration {
     check.interval.saturating_mul(check.retries).saturating_add(check.start_period)
 }
 
-/// Nobody waits longer for a container to become healthy than so many times as long as it may take.
-const FAR_LONGER: u32 = 64;
-
 /// One container's tests.
 #[derive(Clone, Debug)]
 pub(super) struct Course {
     check: HealthCheck,
     started: BootTime,
-    /// Whether a test has passed since, or must have.
+    /// Whether a test has passed since.
     has_passed: bool,
     /// Failures in a row.
     failures: u32,
 }
 
 impl Course {
-    /// Of a container that was started then. One that this agent has found running, after far longer than it may take
-    /// to become healthy, was so under the agent before.
-    pub(super) fn new(check: HealthCheck, started: BootTime, found: Option<BootTime>) -> Self {
-        let ran = found.map(|found| found.saturating_since(started));
-        let has_passed =
-            ran.is_some_and(|ran| ran > start_limit(&check).saturating_mul(FAR_LONGER));
+    /// `has_passed` is true for a container that was healthy under an earlier agent.
+    pub(super) const fn new(check: HealthCheck, started: BootTime, has_passed: bool) -> Self {
         Self { check, started, has_passed, failures: 0 }
     }
 
@@ -133,7 +126,7 @@ mod tests {
 
     #[test]
     fn it_is_healthy_once_a_test_passes_and_unhealthy_after_so_many_failures() {
-        let mut course = Course::new(check(&["CMD", "x"]), at(0), None);
+        let mut course = Course::new(check(&["CMD", "x"]), at(0), false);
         assert!(matches!(course.at_first(), Health::Starting(_)));
         assert_eq!(course.pause(at(0), true), Duration::from_millis(100));
         for seconds in [1, 19, 39] {
@@ -153,23 +146,20 @@ mod tests {
 
     #[test]
     fn once_it_was_healthy_failures_count_though_it_might_still_start() {
-        let mut course = Course::new(check(&["CMD", "x"]), at(0), None);
+        let mut course = Course::new(check(&["CMD", "x"]), at(0), false);
         course.note(at(1), Ok(()));
         course.note(at(2), failed());
         assert_eq!(course.note(at(3), failed()), Health::Bad("no".to_owned()));
     }
 
     #[test]
-    fn one_that_has_run_for_long_was_healthy_and_a_test_that_was_not_run_is_made_up_for() {
-        let long = start_limit(&check(&[])).as_secs() * u64::from(FAR_LONGER);
-        let found = |after| Course::new(check(&["CMD", "x"]), at(0), Some(at(after)));
-        assert!(matches!(found(long).at_first(), Health::Starting(_)));
-        let mut course = found(long + 1);
+    fn an_adopted_container_stays_healthy_and_a_check_that_could_not_run_is_retried_soon() {
+        let mut course = Course::new(check(&["CMD", "x"]), at(0), true);
         assert_eq!(course.at_first(), Health::Good);
-        assert_eq!(course.pause(at(long + 1), false), SECOND);
-        assert_eq!(course.pause(at(long + 1), true), 10 * SECOND);
-        assert_eq!(course.note(at(long + 2), failed()), Health::Good);
-        assert_eq!(course.note(at(long + 12), failed()), Health::Bad("no".to_owned()));
+        assert_eq!(course.pause(at(1), false), SECOND);
+        assert_eq!(course.pause(at(1), true), 10 * SECOND);
+        assert_eq!(course.note(at(2), failed()), Health::Good);
+        assert_eq!(course.note(at(12), failed()), Health::Bad("no".to_owned()));
     }
 
     #[test]

@@ -386,6 +386,11 @@ pub trait Engine: Send + Sync {
     /// [`EngineError::NotHere`], [`EngineError::NotReady`] or [`EngineError::Ended`].
     async fn ready(&self, service: ServiceId, deadline: Duration) -> Result<(), EngineError>;
 
+    /// Whether [`Self::ready`] is known to have succeeded for the running instance, under this agent or an earlier one.
+    fn has_been_ready(&self, _service: ServiceId) -> bool {
+        false
+    }
+
     /// Runs a command in the service's place: with its environment and in its folder, or in its
     /// container. It is frozen and ends with the service, and is killed when the deadline is over.
     ///

@@ -157,7 +157,9 @@ impl ProcessEngine {
         let same_boot = record.boot == self.inner.boot;
         let cgroup = self.inner.enclosing(&record);
         match Running::adopt(record, cgroup).filter(|_| same_boot && is_whole) {
-            Some(running) => {
+            Some(mut running) => {
+                running.has_been_ready =
+                    running.record.is_marked_ready(&self.inner.config.records()).into();
                 if self.inner.cgroup(&running).is_some_and(|cgroup| cgroup.is_frozen()) {
                     running.hold_for_lease();
                 }
@@ -412,6 +414,10 @@ impl Engine for ProcessEngine {
 
     async fn ready(&self, service: ServiceId, deadline: Duration) -> Result<(), EngineError> {
         ready::ready(self, service, deadline).await
+    }
+
+    fn has_been_ready(&self, service: ServiceId) -> bool {
+        self.inner.running(service).is_ok_and(|it| it.has_been_ready.load(Ordering::Relaxed))
     }
 
     async fn run(

@@ -14,6 +14,7 @@ use super::{Launch, ProcessGroup, health};
 const VERSION: u8 = 1;
 const MAX_BYTES: usize = 1 << 20;
 const EXTENSION: &str = "instance";
+const READY_EXTENSION: &str = "ready";
 
 /// One started service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +51,25 @@ impl Record {
             .map_err(io::Error::other)
     }
 
+    /// Records that this process has been ready.
+    pub(super) fn mark_ready(&self, folder: &Path) -> io::Result<()> {
+        let marker = ready_path(folder, self.launch.service);
+        durable::write_plain(&marker, self.process_id().as_bytes(), 0o600).map_err(io::Error::other)
+    }
+
+    /// A marker that is unreadable, or belongs to another process, does not count.
+    pub(super) fn is_marked_ready(&self, folder: &Path) -> bool {
+        std::fs::read_to_string(ready_path(folder, self.launch.service))
+            .is_ok_and(|marker| marker == self.process_id())
+    }
+
+    fn process_id(&self) -> String {
+        format!("{} {} {}\n", self.boot, self.pid, self.start_ticks)
+    }
+
     pub(super) fn remove(folder: &Path, service: ServiceId) -> io::Result<()> {
+        // A marker that stays behind matches no later process.
+        std::fs::remove_file(ready_path(folder, service)).ok();
         match std::fs::remove_file(path(folder, service)) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
             _ => Ok(()),
@@ -81,6 +100,10 @@ impl Record {
 
 fn path(folder: &Path, service: ServiceId) -> PathBuf {
     folder.join(format!("{service}.{EXTENSION}"))
+}
+
+fn ready_path(folder: &Path, service: ServiceId) -> PathBuf {
+    path(folder, service).with_extension(READY_EXTENSION)
 }
 
 /// This boot's id, as the kernel tells it.
@@ -151,5 +174,19 @@ mod tests {
         Record::remove(folder.path(), service).expect("removes");
         Record::remove(folder.path(), service).expect("is gone already");
         assert_eq!(Record::load_all(folder.path()).expect("loads"), []);
+    }
+
+    #[test]
+    fn a_readiness_marker_counts_only_for_its_own_process() {
+        let folder = tempfile::tempdir().expect("folder");
+        let folder = folder.path();
+        assert!(!record().is_marked_ready(folder));
+        record().mark_ready(folder).expect("marks");
+        assert!(record().is_marked_ready(folder));
+        assert!(!Record { start_ticks: 100, ..record() }.is_marked_ready(folder));
+        assert!(!Record { boot: "c".to_owned(), ..record() }.is_marked_ready(folder));
+        assert_eq!(Record::load_all(folder).expect("loads"), []);
+        Record::remove(folder, record().launch.service).expect("removes");
+        assert!(!record().is_marked_ready(folder));
     }
 }

@@ -35,8 +35,6 @@ const REST_LIMIT: Duration = Duration::from_secs(5);
 
 pub(super) struct Running {
     pub(super) record: Record,
-    /// An agent before this one has started it.
-    pub(super) is_adopted: bool,
     handle: OwnedFd,
     /// Where its container is, if it attends one: frozen in its place, for the attendant's output
     /// must not stop.
@@ -44,6 +42,7 @@ pub(super) struct Running {
     family: Mutex<Family>,
     holds: Mutex<Holds>,
     pub(super) asked: AtomicBool,
+    pub(super) has_been_ready: AtomicBool,
     pub(super) health: watch::Sender<Health>,
     pub(super) exit: watch::Sender<Option<Exit>>,
 }
@@ -57,10 +56,10 @@ impl Running {
             container: boxed.map(Cgroup::container_box),
             family: Mutex::new(Family::new(record.group(), cgroup)),
             record,
-            is_adopted: false,
             handle,
             holds: Mutex::default(),
             asked: AtomicBool::new(false),
+            has_been_ready: AtomicBool::new(false),
             health: watch::Sender::new(health),
             exit: watch::Sender::new(None),
         }
@@ -76,7 +75,6 @@ impl Running {
             return None;
         }
         let mut running = Self::new(record, handle, cgroup);
-        running.is_adopted = true;
         running.holds = Mutex::new(Holds::in_doubt());
         if running.is_frozen() {
             running.hold_for_lease();

@@ -254,10 +254,15 @@ pub(super) async fn await_ready(cx: &Context, instance: &Instance) -> Result<boo
 }
 
 /// Whether stopping this instance could leave a half-initialized or half-migrated database in its volume. That
-/// cannot be ruled out for a job, for an update, nor for a container that an earlier agent started.
+/// cannot be ruled out for a job. Nor can it for an update or a container that an earlier agent started, until it has
+/// been ready.
 fn may_be_initializing(cx: &Context, instance: &Instance) -> bool {
     let view = cx.map_view();
     let Some(service) = view.service(&instance.service).map(|it| &it.spec) else { return false };
+    // Without Docker, no replacement can start.
+    if cx.engine.has_been_ready(service.id) && cx.docker.can_run(service) {
+        return service.options().job;
+    }
     if state::updates::pending(&view, service).is_some() {
         return true;
     }
@@ -291,4 +296,28 @@ pub(super) fn quiesce(cx: &Context, volume: VolumeId, services: &[ServiceId]) ->
         services => services.iter().map(freezer).collect(),
     };
     Arc::new(Writers { gate: Arc::clone(&cx.layout_gate), map: cx.map.clone(), volume, all })
+}
+
+#[cfg(test)]
+mod tests {
+    use flocker_base::BootTime;
+
+    use super::*;
+    use crate::agent::wiring::testing::TestCluster;
+    use crate::api::ServiceState;
+
+    #[tokio::test]
+    async fn a_container_of_an_earlier_agent_may_be_restarted_only_if_it_has_been_ready() {
+        let cluster = TestCluster::with_containers(1).await;
+        cluster.nodes[0].engine.set_starting(true);
+        let app = "image: app, expose: [1], volumes: ['data:/data']";
+        cluster.up(&format!("services: {{app: {{{app}}}}}\nvolumes: {{data: }}")).await;
+        let (node, instance) = cluster.running("app").await;
+        let adopted = Instance { started: BootTime::ZERO, ..instance };
+        assert!(may_be_initializing(&node.cx, &adopted));
+        node.engine.set_starting(false);
+        cluster.until_state("app", ServiceState::Running).await;
+        node.engine.set_starting(true);
+        assert!(!may_be_initializing(&node.cx, &adopted));
+    }
 }

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flocker_base::ServiceId;
@@ -38,9 +39,24 @@ pub(super) async fn ready(
         outcome = tokio::time::timeout(deadline, serves) => outcome.is_ok(),
     };
     if ready {
+        mark_ready(&engine.inner, running);
         return Ok(());
     }
     Err(EngineError::NotReady { service, waited: deadline, reason, log: log() })
+}
+
+/// Leaves a marker for the next agent. Held requests do not wait for the disk.
+fn mark_ready(inner: &Inner, running: Arc<Running>) {
+    if running.has_been_ready.swap(true, Ordering::Relaxed) {
+        return;
+    }
+    let folder = inner.config.records();
+    tokio::task::spawn_blocking(move || {
+        if let Err(error) = running.record.mark_ready(&folder) {
+            let service = &running.record.launch.name;
+            tracing::warn!(%service, %error, "cannot record that the service has been ready");
+        }
+    });
 }
 
 /// Waits until the container passes its test, if it has one.
@@ -82,8 +98,8 @@ async fn answers(inner: &Inner, running: &Running, mut say: impl FnMut(String)) 
 /// Tests a container for as long as it runs.
 pub(super) async fn test(inner: Arc<Inner>, running: Arc<Running>, check: HealthCheck) {
     let testing = async {
-        let found = running.is_adopted.then(|| inner.clock.boot());
-        let mut course = Course::new(check.clone(), running.record.started, found);
+        let has_passed = running.has_been_ready.load(Ordering::Relaxed);
+        let mut course = Course::new(check.clone(), running.record.started, has_passed);
         // A look at its port costs far less than a command in it.
         answers(&inner, &running, |why| drop(running.health.send_replace(Health::Starting(why))))
             .await;
