@@ -132,7 +132,7 @@ fn copies(volume: &VolumeStatus) -> String {
 pub(super) fn fails_over(volume: &VolumeStatus) -> String {
     match (volume.can_fail_over, &volume.why_not) {
         (true, _) => "yes".to_owned(),
-        (false, Some(why)) => format!("no: {}", values::clean(why)),
+        (false, Some(why)) => format!("no ({})", values::clean(why)),
         (false, None) => "no".to_owned(),
     }
 }

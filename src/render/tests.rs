@@ -185,7 +185,7 @@ fn nothing_known_is_shown_as_unknown_and_never_as_nought() {
     let text = status(&mesh, &Style { wide: true, ..Style::default() });
     for line in [
         "Cluster abababab as seen from eu-1 at ?, some data of unknown age",
-        "  ? tally-data  unknown, master ?, epoch ?, fails over by itself: no: no copy has been heard of",
+        "  ? tally-data  unknown, master ?, epoch ?, fails over by itself: no (no copy has been heard of)",
         "      ? eu-1  lag ?  snapshot ?",
     ] {
         assert!(text.lines().any(|found| found == line), "{line}\n{text}");

@@ -253,7 +253,10 @@ pub(in crate::cli) fn snapshot_ls() -> String {
 
 pub(in crate::cli) fn snapshot_create() -> String {
     page(
-        &[("Take a snapshot before an upgrade:", "flocker snapshot create pg")],
+        &[
+            ("Take a snapshot now; it expires like any other:", "flocker snapshot create pg"),
+            ("Keep the newest snapshot until you delete it:", "flocker volume clone pg pg-saved"),
+        ],
         &[NoAgent, NotFound, Fenced],
     )
 }

@@ -115,7 +115,7 @@ function link(section, name) {
 
 function volumeRow(volume) {
   const replicas = volume.replicas.filter((it) => it.node !== volume.master).map((it) => `${it.node} (${lag(it)})`);
-  const failover = volume.can_fail_over ? "yes" : element("span", "warn", `no: ${volume.why_not ?? "?"}`);
+  const failover = volume.can_fail_over ? "yes" : element("span", "warn", `no (${volume.why_not ?? "?"})`);
   return [link("snapshots", volume.name), mark(volume.state), volume.master, replicas.join(", ") || "none", failover];
 }
 
