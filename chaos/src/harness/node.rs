@@ -144,6 +144,11 @@ impl Node {
         self.options = options;
     }
 
+    /// Adds an option for its next start.
+    pub fn add_option(&mut self, name: &str, value: &str) {
+        self.options.extend([name.into(), value.into()]);
+    }
+
     /// Sets the program, with its arguments, that becomes the agent.
     pub fn set_launcher(&mut self, launcher: Vec<OsString>) {
         self.launcher = launcher;

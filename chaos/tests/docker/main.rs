@@ -16,4 +16,5 @@ mod reboots;
 mod redis;
 mod registry;
 mod remote;
+mod sessions;
 mod shop;

@@ -79,6 +79,8 @@ volumes:
     let lines = lines.map_err(|failure| anyhow::anyhow!("no count: {failure}"))?;
     let lines = String::from_utf8_lossy(&lines).into_owned();
     ensure!(lines.contains("\"count\":6"), "six lines were written, the service says {lines}");
+    let shown = mesh.nodes()[0].run(&["volume", "show", "data"]).await?;
+    ensure!(shown.contains("not replicated: file flags"), "no word of what a move drops: {shown}");
     by_hand(mesh).await?;
     mesh.judge_logs()
 }

@@ -17,6 +17,7 @@ pub fn http(bytes: &[u8]) {
     equivalence::request(bytes, &Origin::client(from, &ForwardedPolicy::Replace));
     equivalence::request(bytes, &Origin::Peer(StoreId::from_bytes([1; 16])));
     equivalence::response(bytes);
+    crate::http::grpc_stream::read_any(bytes);
 }
 
 /// What [`http()`] begins with.
@@ -28,7 +29,8 @@ pub fn http_seeds() -> Vec<Vec<u8>> {
     let told = b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\nconnection: x-a\r\nx-a: 1\r\n\r\nbody";
     let pieces =
         b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4;a=b\r\nbody\r\n0\r\nx: 1\r\n\r\n";
-    [&asked[..], sent_on, told, pieces].map(<[u8]>::to_vec).to_vec()
+    let grpc = b"\0\0\0\0\x02hi\x01\0\0\0\0";
+    [&asked[..], sent_on, told, pieces, grpc].map(<[u8]>::to_vec).to_vec()
 }
 
 /// FTP's control connection, from both sides.

@@ -20,7 +20,7 @@ use crate::service::gate::Pass;
 const QUIET: Duration = Duration::from_millis(200);
 
 /// Finds the ends of length-prefixed messages.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 struct Messages {
     /// How many of the five bytes before a message have been read.
     prefix: u8,
@@ -49,6 +49,15 @@ impl Messages {
     const fn is_between(&self) -> bool {
         self.has_any && self.prefix == 0
     }
+}
+
+/// Asserts that the ends of messages do not depend on how a body is split.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) fn read_any(bytes: &[u8]) {
+    let (mut whole, mut split) = (Messages::default(), Messages::default());
+    whole.note(bytes);
+    bytes.chunks(1).for_each(|byte| split.note(byte));
+    assert_eq!(whole, split);
 }
 
 #[derive(Debug)]

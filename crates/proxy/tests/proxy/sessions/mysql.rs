@@ -33,7 +33,7 @@ fn client(port: u16, user: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by scripts/test mysql"]
 async fn state_is_carried_or_its_session_ends() {
-    let cases: [Case; 16] = [
+    let cases: [Case; 18] = [
         ("app", "", "select current_user();", Some("app@%")),
         ("unknown", "", "select 1;", None),
         ("changed", "", "select 1;", None),
@@ -67,6 +67,8 @@ async fn state_is_carried_or_its_session_ends() {
         ("app", "set @a = 1;", "select 1;", None),
         ("app", "set timestamp = 1000;", "select 1;", None),
         ("app", "create temporary table u (a int);", "select 1;", None),
+        ("app", "create table v (a int);", "select 1;", None),
+        ("app", "create procedure q() do 1; call q();", "select 1;", None),
         ("app", "do get_lock('a', 0);", "select 1;", None),
         ("app", "prepare p from 'select 1';", "select 1;", None),
         ("app", "", "select row_count();", None),

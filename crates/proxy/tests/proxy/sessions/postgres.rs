@@ -118,6 +118,29 @@ async fn a_query_of_a_carried_session_can_be_cancelled() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn short_sessions_without_a_transaction_never_fail() {
+    let mut cluster = Cluster::start(&POSTGRES).await;
+    let over = cluster.directory.path().join("over");
+    let statements = [r#"-c "select 1""#; 3].join(r#" -c "\! sleep .02" "#);
+    let mut clients = [0, 2, 5].map(|way| {
+        let (psql, over) = (psql(cluster.port(way), "postgres"), over.display());
+        Session::open(&format!("sh -c 'until [ -e {over} ]; do {psql} {statements}; done'"))
+    });
+    for _ in 0..3 {
+        for client in &mut clients {
+            assert_eq!(client.line().await, "1");
+        }
+        assert_eq!(cluster.move_on(false).await.tunnels_cut, 0);
+    }
+    std::fs::create_dir(over).expect("a directory");
+    for mut client in clients {
+        while let Some(line) = client.output.next_line().await.expect("text") {
+            assert_eq!(line, "1");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pgbench_loses_and_doubles_nothing_in_any_mode() {
     let mut cluster = Cluster::start(&POSTGRES).await;
     let run = |way: usize, command: &str| {
