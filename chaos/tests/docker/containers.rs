@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use flocker::api::client::Client;
-use flocker::api::{Destination, InstanceStatus, MoveRequest, ServiceState, Status};
+use flocker::api::{Destination, MoveRequest, ServiceState, Status};
 use flocker_base::{BootTime, Clock as _, Head, Name, SystemClock};
 use flocker_chaos::harness::fleet::{self, Fleet};
 use flocker_chaos::harness::mesh::{running_on, settled, since};
@@ -82,19 +82,12 @@ async fn all(fleet: &mut Fleet) -> Result<()> {
     clients.sql("create table counter (number int primary key)")?;
     let writer = Writer::start(clients.clone());
     fleet.mesh.deploy_text(through, LINKED).await?;
-    let run = |s: &Status| {
-        let reports = s.services.iter().find(|it| it.name.as_str() == "reports");
-        let running = |it: &&InstanceStatus| it.state == ServiceState::Running;
-        reports.is_some_and(|it| it.instances.iter().filter(running).count() == HOSTS.len())
-    };
-    fleet.mesh.until(through, WELL_WITHIN, "those that link to it run", run).await?;
-    through_links(fleet, &clients, 0..HOSTS.len())?;
+    through_links(fleet, &clients).await?;
     no_way_without_a_link(fleet, &clients, master)?;
-    let was = master;
     let master = killed(fleet, &clients, &writer, master).await?;
-    through_links(fleet, &clients, (0..HOSTS.len()).filter(|host| *host != was))?;
+    through_links(fleet, &clients).await?;
     moved(fleet, &clients, &writer, master).await?;
-    through_links(fleet, &clients, (0..HOSTS.len()).filter(|host| *host != was))?;
+    through_links(fleet, &clients).await?;
     writer.stop()?;
     fleet.mesh.judge_logs()
 }
@@ -111,19 +104,26 @@ fn container(fleet: &Fleet, host: usize, service: &str) -> Result<String> {
     first.with_context(|| format!("{service} does not run on {}", HOSTS[host]))
 }
 
-/// Containers on each of these machines reach the database by their link, wherever it is.
-fn through_links(
-    fleet: &Fleet,
-    clients: &Clients,
-    hosts: impl Iterator<Item = usize>,
-) -> Result<()> {
+/// Whether each machine runs one linked instance, and no replacement for a dead machine's is left.
+fn one_on_each_host(status: &Status) -> bool {
+    let reports = status.services.iter().filter(|it| it.name.as_str() == "reports");
+    let instances = reports.flat_map(|it| &it.instances);
+    let mut found: Vec<_> = instances.map(|it| (it.node.as_str(), it.state)).collect();
+    found.sort_by_key(|(node, _)| *node);
+    found == HOSTS.map(|host| (host, ServiceState::Running))
+}
+
+/// Containers on each machine reach the database by their link, wherever it is.
+async fn through_links(fleet: &Fleet, clients: &Clients) -> Result<()> {
     let psql = clients.programs.join("psql").display().to_string();
-    for host in hosts {
+    for (host, name) in HOSTS.iter().enumerate() {
+        let what = "each machine runs one linked instance";
+        fleet.mesh.until(host, WELL_WITHIN, what, one_on_each_host).await?;
         let id = container(fleet, host, "reports")?;
         let ask = ["exec", &id, &psql, "-h", "database", "-U", "postgres", "-qtAX", "-c"];
         let ask = [&ask[..], &["select count(*) > 0 from counter"]].concat();
         let said = fleet.machine(host)?.docker(&ask)?;
-        ensure!(said.trim() == "t", "on {}: {said}", HOSTS[host]);
+        ensure!(said.trim() == "t", "on {name}: {said}");
     }
     say("containers on every machine reach the database by their link");
     Ok(())
