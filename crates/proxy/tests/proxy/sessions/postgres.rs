@@ -11,7 +11,7 @@ use super::{Case, Cluster, Recipe, Session};
 
 const POSTGRES: Recipe = Recipe {
     initialize: r#"
-        bin=$(printf '%s\n' /usr/lib/postgresql/*/bin | tail -n 1)
+        bin=${FLOCKER_POSTGRES_BIN:-$(printf '%s\n' /usr/lib/postgresql/*/bin | tail -n 1)}
         ln -s "$bin" bin
         bin/initdb --no-sync --username=postgres --locale=C --encoding=UTF8 data
         printf 'host all %s 127.0.0.0/8 %s\n' trusted trust hashed md5 clear password all scram-sha-256 >data/pg_hba.conf

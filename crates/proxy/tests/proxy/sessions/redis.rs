@@ -24,7 +24,11 @@ impl Client {
             let last_line = match *command {
                 "BLPOP nothing 0" => continue,
                 "SUBSCRIBE news" => ":1",
-                "HELLO 3" => "modules",
+                // The reply's length depends on the server's modules.
+                "HELLO 3" => {
+                    client.send("PING", 1).await;
+                    "+PONG"
+                }
                 _ => "",
             };
             loop {
