@@ -50,7 +50,7 @@ pub(super) fn can_fail_over(
     replicas.retain(|store| *store != master);
     if replicas.is_empty() {
         return by_design(format!(
-            "no other node holds a replica (flocker volume set {name} --replicas 1)"
+            "no other node holds a replica; add one with `flocker volume set {name} --replicas 1`"
         ));
     }
     let election = Election { sources, volume, voters, master };
