@@ -31,6 +31,7 @@ use crate::tunnel::drain::tracker::is_mysql_greeting;
 use crate::tunnel::resumable::Resumable;
 use crate::tunnel::{Kind, until_cut};
 
+mod follow_ups;
 mod http;
 pub(super) mod mysql;
 pub(super) mod postgres;

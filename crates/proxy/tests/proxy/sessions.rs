@@ -5,6 +5,7 @@ mod mysql;
 mod postgres;
 mod redis;
 
+use std::io::Write as _;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
@@ -163,6 +164,36 @@ impl Cluster {
     /// One of the ways in, each in turn.
     fn port(&self, way: usize) -> u16 {
         self.ports[way % self.ports.len()]
+    }
+
+    /// Moves six times while each client repeats its statements without a pause. They have to print `1` each time.
+    async fn check_repeated(&mut self, clients: &[(String, &str)]) {
+        let over = self.directory.path().join("over");
+        let mut sessions = tokio::task::JoinSet::new();
+        for (client, statements) in clients {
+            // Long lines keep few statements in the pipe.
+            let input =
+                format!("until [ -e {} ]; do echo \"{statements:>2000}\"; done", over.display());
+            let mut file = tempfile::NamedTempFile::new_in(&self.directory).expect("a file");
+            writeln!(file, "({input}; echo 'select 2;') | {client}").expect("a script");
+            let mut session = Session::open(&format!("sh {}", file.path().display()));
+            assert_eq!(session.line().await, "1");
+            sessions.spawn(async move {
+                loop {
+                    let line = session.line().await;
+                    if line != "1" {
+                        return line;
+                    }
+                }
+            });
+        }
+        for _ in 0..6 {
+            assert_eq!(self.move_on(false).await.tunnels_cut, 0);
+            // The next move is to find the clients at work.
+            tokio::time::sleep(Duration::from_millis(300)).await;
+        }
+        std::fs::create_dir(over).expect("a directory");
+        assert_eq!(sessions.join_all().await, vec!["2"; clients.len()]);
     }
 
     /// Opens a session for each case, moves twice, and checks what each then answers.

@@ -25,6 +25,7 @@ use crate::tunnel::drain::WHY;
 
 mod follower;
 mod login;
+mod sequences;
 mod settings;
 mod state;
 mod wire;
@@ -268,6 +269,7 @@ impl Resume for Postgres {
             return Ok(None);
         };
         std::mem::take(&mut self.saved).restore(&mut server.side).await?;
+        self.follower.follow_ups.resumed();
         self.alias = None;
         self.alias = self.key.clone().map(|shown| self.service.sessions.alias(shown, key));
         Ok(Some(server))
@@ -282,6 +284,7 @@ impl Resume for Postgres {
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) fn read_any(bytes: &[u8]) {
     super::relay::follow_any(bytes, PostgresFollower::default);
+    sequences::read_any(bytes);
     settings::read_any(bytes);
     if let Some(columns) = wire::columns(bytes) {
         assert!(columns.iter().map(Vec::len).sum::<usize>() <= bytes.len());

@@ -39,6 +39,11 @@ pub(super) trait Follower: Send {
     /// The service is being drained.
     fn drain(&mut self) {}
 
+    /// Whether the next request may read a result that only this server has.
+    fn expects_follow_up(&self) -> bool {
+        false
+    }
+
     /// Whether the connection has become a WebSocket. The follower holds all further bytes for a tunnel.
     fn is_websocket(&self) -> bool {
         false
@@ -280,6 +285,10 @@ impl Relay {
             let is_flushed = self.requests.is_flushed() && self.replies.is_flushed();
             let is_idle =
                 || is_flushed && server.read.is_empty() && follower.phase() == Phase::Idle;
+            let awaits_request = pause
+                && request.is_pending()
+                && follower.expects_follow_up()
+                && self.last_active.elapsed() < QUIET;
             let event = match (request, reply) {
                 _ if is_flushed && follower.is_websocket() => Event::Unfollowed,
                 (_, Poll::Ready(Step::End(reason))) => Event::End(reason),
@@ -289,7 +298,7 @@ impl Relay {
                 // The reply may have opened a transaction, which needs the held request.
                 (Poll::Ready(_), _) if has_replied => continue,
                 (Poll::Ready(Step::AwaitServer), _) if is_idle() => Event::AwaitServer,
-                _ if pause && is_idle() => Event::Idle,
+                _ if pause && !awaits_request && is_idle() => Event::Idle,
                 _ => return Poll::Pending,
             };
             return Poll::Ready(Ok(event));

@@ -154,3 +154,15 @@ for line in sys.stdin:
     let client = |port, user: &str| format!("/usr/bin/python3 -uc '{script}' {port} {user}");
     Cluster::start(&MARIADB).await.check(&[("app", "", "select 7;", Some("7"))], client).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_move_does_not_separate_a_statement_from_the_query_for_its_row_count() {
+    let mut cluster = Cluster::start(&MARIADB).await;
+    let found = "select sql_calc_found_rows * from seq_1_to_1 limit 0; select found_rows();";
+    let clients = [
+        (client(cluster.port(0), "app"), found),
+        (client(cluster.port(4), "app"), "insert into t values (); select row_count();"),
+        (preparing_client(cluster.port(2), "app"), found),
+    ];
+    cluster.check_repeated(&clients).await;
+}

@@ -218,3 +218,15 @@ async fn the_master_knows_what_each_session_does_and_waits_for_a_long_transactio
     assert!(tokio::join!(master.await_long_requests(service, super::PATIENCE), commits).0.is_ok());
     shows(&[(None, false, 2), (Some(Obstacle::Password), false, 1)]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_move_does_not_separate_an_insert_from_the_query_for_its_id() {
+    let mut cluster = Cluster::start(&POSTGRES).await;
+    let client = |way| psql(cluster.port(way), "postgres");
+    assert_eq!(Session::open(&client(0)).ask("create table t (id serial); select 1;").await, "1");
+    let clients = [
+        (client(0), "insert into t default values; deallocate all; select sign(lastval());"),
+        (client(4), "insert into t default values; select sign(currval('t_id_seq'));"),
+    ];
+    cluster.check_repeated(&clients).await;
+}

@@ -14,6 +14,7 @@ use super::statements::{
 use super::{COM_QUIT, Ids};
 use crate::codec::mysql::framed;
 use crate::protocol::mysql::sessions::translate_kill;
+use crate::protocol::session::follow_ups::{FollowUps, MAX_FOLLOW_UP_BYTES};
 use crate::protocol::session::relay::{Follower, Phase, QUIET, Step};
 use crate::service::sessions::Sessions;
 use crate::tunnel::drain::mysql::Mysql;
@@ -60,6 +61,7 @@ pub(super) struct MysqlFollower<'a> {
     /// The last `COM_SET_OPTION`, which allows or forbids several statements in one text.
     pub(super) set_option: Option<[u8; 3]>,
     passed_in_pause: u8,
+    follow_ups: FollowUps,
     /// `SET TRANSACTION` has set up a transaction that has not begun.
     is_transaction_set_up: bool,
     is_resumed: bool,
@@ -67,6 +69,21 @@ pub(super) struct MysqlFollower<'a> {
     is_statement_lost: bool,
     is_select_lost: bool,
     obstacle: Option<&'static str>,
+}
+
+/// Whether a command reads an earlier result, or is housekeeping that may come before one that does.
+fn is_follow_up(statements: &Statements, mut lexer: Lexer, payload: &[u8]) -> bool {
+    let mut reads = |text: &[u8]| {
+        text.len() <= MAX_FOLLOW_UP_BYTES && {
+            let code: Vec<u8> = text.iter().map(|byte| lexer.mask(*byte)).collect();
+            keywords::earlier_results(&code).next().is_some()
+        }
+    };
+    match payload {
+        [COM_QUERY | COM_STMT_PREPARE, text @ ..] => reads(text),
+        [COM_STMT_EXECUTE, ..] => statements.text(payload).is_some_and(|text| reads(&text)),
+        _ => matches!(payload, [COM_STMT_CLOSE | COM_STMT_RESET, ..]),
+    }
 }
 
 impl<'a> MysqlFollower<'a> {
@@ -83,6 +100,7 @@ impl<'a> MysqlFollower<'a> {
             finds_variables: false,
             set_option: None,
             passed_in_pause: 0,
+            follow_ups: FollowUps::default(),
             is_transaction_set_up: false,
             is_statement_lost: false,
             is_select_lost: false,
@@ -96,6 +114,7 @@ impl<'a> MysqlFollower<'a> {
         (self.is_statement_lost, self.is_select_lost, self.is_resumed) = (true, true, true);
         self.statements.are_renumbered |= !self.statements.open.is_empty();
         self.passed_in_pause = 0;
+        self.follow_ups.resumed();
     }
 
     /// What the session has done that keeps it from ever being carried.
@@ -137,8 +156,8 @@ impl<'a> MysqlFollower<'a> {
         let text = if is_misread || runs_text { text } else { &code };
         let (first, second) = (words(text).next(), words(text).nth(1));
         let is_set = is(first, "set");
-        self.is_transaction_set_up =
-            is_set && (self.is_transaction_set_up || is(second, "transaction"));
+        self.is_transaction_set_up = is_set && is(second, "transaction")
+            || self.is_transaction_set_up && keywords::begins_no_transaction(text);
         // There may be several statements in the text.
         if is_set || is(first, "use") || is(first, "flush") || text.contains(&b';') {
             for word in keywords::outside_queries(text) {
@@ -163,6 +182,10 @@ impl<'a> MysqlFollower<'a> {
         if self.is_resumed && keywords::earlier_results(text).any(is_lost) {
             return Err("it requested a result from the old server");
         }
+        self.follow_ups.are_used = self.follow_ups.are_used
+            || words(text).take(4).any(|word| is(Some(word), "sql_calc_found_rows"))
+            || text.len() <= MAX_FOLLOW_UP_BYTES
+                && keywords::earlier_results(text).next().is_some();
         self.is_statement_lost = false;
         self.is_select_lost &= !is(first, "select");
         Ok(())
@@ -217,6 +240,10 @@ impl<'a> MysqlFollower<'a> {
             return true;
         }
         if pause && self.tracker.ends_by_itself() {
+            let lexer = Lexer::new(self.tracker.is_backslash_plain);
+            if self.follow_ups.passes(|| is_follow_up(&self.statements, lexer, payload)) {
+                return false;
+            }
             if self.pin().is_none() || self.passed_in_pause >= MAX_PASSED_IN_PAUSE {
                 return true;
             }
@@ -324,6 +351,10 @@ impl Follower for MysqlFollower<'_> {
             Some(preparing) => self.prepared(preparing, &bytes[..length]),
             None => Step::Pass(length),
         }
+    }
+
+    fn expects_follow_up(&self) -> bool {
+        self.follow_ups.are_expected()
     }
 
     fn phase(&self) -> Phase {

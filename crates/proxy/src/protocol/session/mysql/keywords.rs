@@ -35,6 +35,13 @@ pub(super) fn outside_queries(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.split(|byte| *byte == b';').filter(move |it| !is_query(it)).flat_map(words)
 }
 
+/// Whether the statement leaves the options of a `SET TRANSACTION` for a later one.
+pub(super) fn begins_no_transaction(text: &[u8]) -> bool {
+    let first = words(text).next();
+    ["set", "show", "use", "do", "get"].iter().any(|it| is(first, it))
+        || is(first, "select") && !words(text).any(|word| is(Some(word), "from"))
+}
+
 pub(super) fn changes_parser(word: &[u8]) -> bool {
     is(Some(word), "use") || PARSER_SETTINGS.iter().any(|name| is(word.get(..name.len()), name))
 }

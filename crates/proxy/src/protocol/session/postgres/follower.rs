@@ -1,9 +1,11 @@
 //! Follows a PostgreSQL session for the state that the server cannot be asked for: the text of the
 //! unnamed statement, and the names of custom settings.
 
+use super::sequences::SequenceReaders;
 use super::settings::CustomSettings;
 use super::wire;
 use crate::protocol::session::MAX_STATE_BYTES;
+use crate::protocol::session::follow_ups::{FollowUps, MAX_FOLLOW_UP_BYTES};
 use crate::protocol::session::relay::{Follower, Phase, Step};
 use crate::tunnel::drain::tracker::{self, Tracker};
 use crate::tunnel::drain::{Speaker, Turn};
@@ -23,6 +25,8 @@ pub(super) struct PostgresFollower {
     pub(super) unnamed: Vec<u8>,
     pub(super) is_unnamed_too_long: bool,
     pub(super) settings: CustomSettings,
+    pub(super) follow_ups: FollowUps,
+    sequence_readers: SequenceReaders,
 }
 
 impl Default for PostgresFollower {
@@ -35,6 +39,8 @@ impl Default for PostgresFollower {
             unnamed: Vec::new(),
             is_unnamed_too_long: false,
             settings: CustomSettings::default(),
+            follow_ups: FollowUps::default(),
+            sequence_readers: SequenceReaders::default(),
         }
     }
 }
@@ -44,7 +50,9 @@ impl PostgresFollower {
     fn statement(&mut self, message: &[u8]) {
         let mut fields = message[5..].split(|byte| *byte == 0);
         let name = if message[0] == b'P' { fields.next() } else { None };
-        self.settings.scan(fields.next().unwrap_or_default());
+        let text = fields.next().unwrap_or_default();
+        self.settings.scan(text);
+        self.follow_ups.are_used |= self.sequence_readers.note(name, text);
         if name.is_none_or(<[u8]>::is_empty) {
             self.unnamed.clear();
             self.is_unnamed_too_long = name.is_some() && message.len() > MAX_UNNAMED_BYTES;
@@ -74,7 +82,14 @@ impl Follower for PostgresFollower {
                 Ok(None) => return Step::Incomplete,
             };
             if pause && self.unsynced == 0 && self.tracker.ends_by_itself() {
-                return Step::Hold;
+                if !self.follow_ups.are_expected() || length > MAX_FOLLOW_UP_BYTES {
+                    return Step::Hold;
+                }
+                let end = length + usize::from(kind == b'C');
+                let Some(body) = bytes.get(5..end) else { return Step::Incomplete };
+                if !self.follow_ups.passes(|| self.sequence_readers.is_follow_up(kind, body)) {
+                    return Step::Hold;
+                }
             }
             match (kind, bytes.get(..length)) {
                 (b'Q' | b'P', _) if length > MAX_STATE_BYTES => {
@@ -113,6 +128,10 @@ impl Follower for PostgresFollower {
         self.pass(Speaker::Service, bytes)
     }
 
+    fn expects_follow_up(&self) -> bool {
+        self.follow_ups.are_expected()
+    }
+
     fn phase(&self) -> Phase {
         let is_idle = self.unsynced == 0 && self.tracker.turn() == Turn::Between;
         if is_idle { Phase::Idle } else { Phase::Busy }
@@ -146,5 +165,24 @@ mod tests {
         assert_eq!(replied(&mut follower, b"1\0\0\0\x04t\0\0\0\x06\0\0"), Phase::Busy);
         assert_eq!(replied(&mut follower, b"n\0\0\0\x04"), Phase::Idle);
         assert_eq!(follower.unnamed, parse);
+    }
+
+    #[test]
+    fn a_pause_passes_a_prepared_follow_up_in_each_of_its_round_trips() {
+        let mut follower = PostgresFollower::default();
+        let mut round_trip = |request: &[u8], pause| {
+            let request = [request, &wire::message(b'S', &[])].concat();
+            feed(&request, 1, |it| follower.client(it, pause))
+                .or_else(|| feed(b"Z\0\0\0\x05I", 1, |it| follower.server(it)))
+        };
+        let parse = wire::parse(b"id", b"SELECT currval($1)", &[]);
+        let close = wire::message(b'C', &[b"Sid\0"]);
+        let run = [wire::message(b'B', &[b"\0id\0", &[0; 6]]), wire::message(b'E', &[&[0; 5]])];
+        assert_eq!(round_trip(&parse, false), None);
+        for request in [&close, &parse, &wire::describe(b"id"), &run.concat()] {
+            assert_eq!(round_trip(request, true), None, "{request:?}");
+        }
+        let new_work = [close, wire::parse(b"", b"BEGIN", &[])].concat();
+        assert_eq!(round_trip(&new_work, true), Some(Step::Hold));
     }
 }

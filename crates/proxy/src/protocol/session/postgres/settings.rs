@@ -18,7 +18,7 @@ pub(super) struct CustomSettings {
     pub(super) obstacle: Option<&'static str>,
 }
 
-const fn is_word(byte: u8) -> bool {
+pub(super) const fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..)
 }
 

@@ -74,3 +74,30 @@ fn code_beside_literals_and_comments_still_does() {
     let (ambiguous, no_backslash_escapes) = (r"select '\', @a:=1 -- '", 0x200);
     assert!(survives(ambiguous, 0) && !survives(ambiguous, no_backslash_escapes));
 }
+
+#[test]
+fn options_for_the_next_transaction_pin_a_session_until_one_begins() {
+    let ids = ServerIds::default();
+    for (text, is_pinned) in [
+        ("show warnings", true),
+        ("select 'from'", true),
+        ("begin", false),
+        ("select a from t", false),
+    ] {
+        let mut follower = MysqlFollower::new(Arc::default(), &ids, 0);
+        assert_eq!(follower.statement(b"set transaction read only"), Ok(()));
+        assert_eq!(follower.statement(text.as_bytes()), Ok(()));
+        assert_eq!(follower.pin().is_some(), is_pinned, "{text}");
+    }
+}
+
+#[test]
+fn a_pause_passes_only_the_follow_ups_of_a_session_that_uses_them() {
+    let ids = ServerIds::default();
+    let mut follower = MysqlFollower::new(Arc::default(), &ids, 0);
+    assert!(!follower.expects_follow_up());
+    assert_eq!(follower.statement(b"select sql_calc_found_rows a from t"), Ok(()));
+    assert!(follower.expects_follow_up());
+    assert!(!follower.holds(b"\x03select found_rows()", true));
+    assert!(follower.holds(b"\x03update t set a = 'show warnings'", true));
+}
