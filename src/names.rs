@@ -1,7 +1,7 @@
 //! Replaces the ids of nodes, volumes and services with their names in text that an operator reads.
 //! The library crates know only ids, so their errors and log lines pass through here.
 //!
-//! An id stays if the cluster map has no name for it, if it is part of a path, if it is quoted as
+//! An id stays if the placement map has no name for it, if it is part of a path, if it is quoted as
 //! input, or if it follows the word "store", which refers to the id itself.
 
 use std::sync::{Arc, OnceLock};
@@ -16,7 +16,7 @@ const ID_DIGITS: usize = 32;
 /// The names for this process's log. They are set once the agent has opened its map.
 pub(crate) static LOG_NAMES: OnceLock<Names> = OnceLock::new();
 
-/// The current names in the cluster map. The default knows none.
+/// The current names in the placement map. The default knows none.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Names(Option<watch::Receiver<Arc<MapView>>>);
 

@@ -50,7 +50,7 @@ pub(super) const STATUS: &str = "\
 Shows the cluster as seen from this node: problems and the commands that fix them, nodes by region, \
 volumes and their replicas, services, routes and running operations.
 
-The agent queries the live nodes and waits up to 150 ms, so the command works even if no other \
+The agent queries the live nodes and waits at most 2 s, so the command works even if no other \
 node responds, and reports that. Unknown values are shown as '?', never as 0. Lag is measured \
 from the newest snapshot that a replica has acknowledged as durable.
 

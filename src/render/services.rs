@@ -67,7 +67,7 @@ fn volume(it: &VolumeStatus) -> String {
         others.map(|copy| format!("{} {}", copy.node, of_replica(copy).1)).collect();
     let copies = if copies.is_empty() { "none".to_owned() } else { copies.join(", ") };
     let master = or_unknown(it.master.as_ref());
-    format!("  volume {}: master {master}, other copies: {copies}\n", it.name)
+    format!("  volume {}: master {master}, replicas: {copies}\n", it.name)
 }
 
 fn failed(it: &ServiceFailure) -> String {

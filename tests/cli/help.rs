@@ -99,3 +99,10 @@ async fn the_help_pages_are_as_reviewed() {
     assert_eq!((code, out.as_str()), (2, ""));
     assert!(err.contains("Usage: flocker"), "{err}");
 }
+
+#[tokio::test]
+async fn an_invalid_source_of_a_clone_gets_a_hint_of_one_line() {
+    let (code, _, error) = alone(&["volume", "clone", "a/b", "c"]).await;
+    assert_eq!(code, 2, "{error}");
+    assert!(error.contains("use VOLUME or VOLUME@SNAPSHOT, such as 'data@10m ago'"), "{error}");
+}

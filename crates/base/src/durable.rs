@@ -27,8 +27,7 @@ pub enum DurableError {
     },
     /// The content does not match its checksum, or is no state file at all.
     #[error(
-        "{} is damaged ({reason}): restore it from a backup, or move it aside to start as a new \
-         node",
+        "{} is damaged ({reason}): see 'A state file is damaged' in docs/TROUBLESHOOTING.md",
         path.display()
     )]
     Damaged {

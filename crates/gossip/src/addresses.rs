@@ -46,7 +46,7 @@ pub enum AddressError {
     /// An entry is not of a form that this binary reads.
     #[error(
         "cannot read the address book entry for store {0}: it is damaged or was written by a newer \
-         flocker; upgrade flocker, or restore the state directory from a backup"
+         flocker; upgrade flocker, or move the state directory aside and join as a new node"
     )]
     Entry(StoreId),
     /// The book is full.

@@ -73,8 +73,7 @@ pub enum IdentityError {
     Request(&'static str),
     /// Parts of an identity that do not belong together.
     #[error(
-        "the node identity is inconsistent: {0}; restore the state directory from a backup, or \
-         move it aside and join as a new node"
+        "the node identity is inconsistent: {0}; move the state directory aside and join as a new node"
     )]
     Inconsistent(&'static str),
     /// The state folder could not be made private.
@@ -103,7 +102,7 @@ pub enum IdentityError {
     )]
     NoKey,
     /// The identity's file has another form than its version says.
-    #[error("{} is not an identity file that this binary can read: restore it from a backup, or \
+    #[error("{} is not an identity file that this binary can read: upgrade flocker, or \
         move the state directory aside and join as a new node", .0.display())]
     Malformed(PathBuf),
 }

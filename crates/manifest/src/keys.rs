@@ -1,5 +1,5 @@
-//! Every key that a deployment file may have, and what it means. The reader and `flocker help deploy` go by this
-//! one list: a mapping is opened with a [`Known`] of it or not at all, so the help can't lack a key.
+//! The keys that `flocker help deploy` describes. The reader opens a mapping only with a [`Known`] of this list,
+//! so the help cannot lack one of its keys. The other keys of a Compose service are in `loader/service.rs`.
 
 /// The keys of one kind of mapping.
 #[derive(Debug)]
@@ -153,8 +153,8 @@ mappings! {
             ("certificate", "secret with the PEM certificate, chain and key that nodes use to \
                 terminate TLS for the routes; the service receives plaintext [https: the service \
                 terminates TLS; others: no TLS]"),
-            ("carry-sessions", "false: a move or restart ends its PostgreSQL, MariaDB and Redis sessions instead of \
-                resuming them on the new server [true]"),
+            ("carry-sessions", "false: a move or restart ends its PostgreSQL, MySQL, MariaDB and Redis sessions \
+                instead of resuming them on the new server [true]"),
             ("password-files", "for each database user, the path of the secret with its password, \
                 such as {app: /run/secrets/app}; used to resume that user's sessions [the image's \
                 standard variables]"),

@@ -190,13 +190,8 @@ async fn clone(context: &Context, args: VolumeClone) -> Result<(), Ended> {
         None => (args.from.as_str(), None),
     };
     let volume = Name::new(volume).map_err(|error| {
-        ApiError::new(ErrorCode::Usage, error.to_string()).hint(
-            "use VOLUME or VOLUME
-
-Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
-age ('10m ago'), as listed (3/17), by a prefix of its id, or as 'newest'. Specify a branch by \
-name.SHOT, such as 'data@10m ago'",
-        )
+        ApiError::new(ErrorCode::Usage, error.to_string())
+            .hint("use VOLUME or VOLUME@SNAPSHOT, such as 'data@10m ago'")
     })?;
     let (names, policy) = (args.names, args.policy.draft(None));
     change(context, VolumeRequest::Clone { volume, snapshot, names, policy }).await

@@ -25,8 +25,9 @@ pub(in crate::cli) const REBALANCE: &str = "\
 Moves services with volumes to their preferred nodes, and spreads them evenly across the nodes of \
 each region. Moves run one at a time, and each is listed with its reason.
 
-With --mode, only sets how a node reacts to sustained CPU or memory pressure: do nothing (off), \
-recommend a move (advise, the default), or make that move (auto). See docs/PLACEMENT.md.";
+With --mode, only sets how a node reacts to sustained CPU, memory or I/O pressure: do nothing (off), \
+recommend a move (advise), or make that move (auto). The default is auto, or advise in a cluster \
+upgraded from 0.1. See docs/PLACEMENT.md.";
 
 pub(in crate::cli) fn node_drain() -> String {
     page(

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use flocker_base::{Clock, StoreId};
+use flocker_base::Clock;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use hyper::{HeaderMap, Response, StatusCode};
 
@@ -91,12 +91,11 @@ impl ErrorResponse {
     }
 
     /// The node that had the request answers nobody, and the service is elsewhere.
-    pub(crate) fn lost(label: &str, node: Option<StoreId>) -> Self {
-        let node = node.map_or_else(|| "the node".to_owned(), |node| format!("node {node}"));
+    pub(crate) fn lost(label: &str) -> Self {
         Self::new(
             StatusCode::BAD_GATEWAY,
             format!(
-                "{node} stopped responding during the request, and service '{label}' now runs \
+                "a node stopped responding during the request, and service '{label}' now runs \
                  elsewhere; it may have acted on the request, so the request was not retried"
             ),
         )

@@ -203,7 +203,7 @@ impl<'a> Exchange<'a> {
                 Sent::Expired(what) => {
                     return Err(ErrorResponse::expired(&self.service.label(), what));
                 }
-                Sent::Lost => return Err(ErrorResponse::lost(&self.service.label(), node)),
+                Sent::Lost => return Err(ErrorResponse::lost(&self.service.label())),
             }
         }
     }

@@ -87,10 +87,7 @@ impl<S: Wire> Line<'_, S> {
                 Heard::Failed(error) => return Err(broken(&error)),
                 Heard::Gone => return Err(Trouble::Gone),
                 Heard::Lost => {
-                    return Err(Trouble::ErrorResponse(ErrorResponse::lost(
-                        &service.label(),
-                        sent.node,
-                    )));
+                    return Err(Trouble::ErrorResponse(ErrorResponse::lost(&service.label())));
                 }
                 Heard::Expired(what) => {
                     return Err(Trouble::ErrorResponse(ErrorResponse::expired(
