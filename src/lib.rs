@@ -16,7 +16,7 @@
 //! cli fuzzing
 //! demo
 //! agent render tally
-//! names style supervisor
+//! names style supervisor task
 //! ```
 
 pub mod agent;
@@ -29,6 +29,7 @@ pub mod render;
 pub mod style;
 pub mod supervisor;
 pub mod tally;
+mod task;
 
 pub use flocker_api as api;
 pub use flocker_engine as engine;

@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 /// What a task's future yields: `Ok` when it is done for good.
 pub type TaskResult = anyhow::Result<()>;
 type BoxedTask = Pin<Box<dyn Future<Output = TaskResult> + Send>>;
+type Factory = Box<dyn FnMut(CancellationToken) -> BoxedTask + Send>;
 
 /// How long to wait before a failed task is started again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,8 +146,13 @@ impl Supervisor {
         F: FnMut(CancellationToken) -> Fut + Send + 'static,
         Fut: Future<Output = TaskResult> + Send + 'static,
     {
+        self.spawn_boxed(name.into(), Box::new(move |stop| Box::pin(factory(stop))));
+    }
+
+    /// Not generic, so that it is compiled once and not for each task.
+    fn spawn_boxed(&self, name: String, factory: Factory) {
         let shared = Arc::new(Mutex::new(TaskState {
-            name: name.into(),
+            name,
             state: State::Running,
             since: self.clock.boot(),
             restarts: 0,
@@ -158,14 +164,13 @@ impl Supervisor {
             tracing::warn!(task = %lock(&shared).name, "not started: the agent is shutting down");
             return;
         }
-        let boxed = move |token| -> BoxedTask { Box::pin(factory(token)) };
         let keeper = Keeper {
             clock: Arc::clone(&self.clock),
             back_off: self.back_off,
             shared: Arc::clone(&shared),
             stop: stop.clone(),
         };
-        let handle = start(keeper.keep(boxed));
+        let handle = start(keeper.keep(factory));
         tasks.shown.push(Arc::clone(&shared));
         tasks.running.push(Task { shared, stop, handle });
     }
@@ -214,7 +219,7 @@ struct Keeper {
 }
 
 impl Keeper {
-    async fn keep(self, mut factory: impl FnMut(CancellationToken) -> BoxedTask + Send) {
+    async fn keep(self, mut factory: Factory) {
         let mut pause = None;
         loop {
             let started = self.clock.boot();

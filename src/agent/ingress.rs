@@ -24,6 +24,7 @@ mod redirect;
 
 use crate::agent::context::Context;
 use crate::agent::routing::acme;
+use crate::task::SpawnBoxed as _;
 
 /// The pause before a port that something else has is tried again.
 const RETRY: Duration = Duration::from_secs(1);
@@ -71,7 +72,7 @@ pub(crate) async fn run(
                     let (listening, stop) = (CancellationToken::new(), stop.clone());
                     let proxy = cx.proxy.clone();
                     open.insert(port, (what, listening.clone()));
-                    serving.spawn(async move {
+                    serving.spawn_boxed(async move {
                         match what {
                             Use::Service | Use::Callers(_) => {
                                 proxy.serve_port(port, listener, listening, stop).await;
@@ -89,7 +90,7 @@ pub(crate) async fn run(
         let some_closed = !locked(&cx.ingress.closed.routed).is_empty();
         tokio::select! {
             () = stop.cancelled() => break,
-            changed = map.changed() => changed.context("the cluster map was closed")?,
+            changed = map.changed() => changed.context("the placement map was closed")?,
             () = tokio::time::sleep(RETRY), if some_closed => {}
             Some(ended) = serving.join_next() => ended.context("a port listener failed")?,
         }

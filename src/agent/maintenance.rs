@@ -35,6 +35,7 @@ use crate::agent::migration::{relief, relocate};
 use crate::agent::rpc::{Reply, Request};
 use crate::agent::snapshot::clone;
 use crate::supervisor::Supervisor;
+use crate::task::spawn_blocking;
 use wall_clock::WallClockCheck;
 
 /// Time between two looks.
@@ -94,7 +95,7 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
 async fn clear_logs(cx: &Arc<Context>) {
     let known = cx.map_view().services().map(|service| service.spec.id).collect();
     let (engine, now) = (Arc::clone(&cx.engine), cx.clock.wall());
-    let cleared = tokio::task::spawn_blocking(move || engine.remove_logs(&known, now)).await;
+    let cleared = spawn_blocking(move || engine.remove_logs(&known, now)).await;
     if let Err(error) = cleared {
         tracing::warn!(%error, "cannot clean up old logs");
     }
@@ -103,7 +104,7 @@ async fn clear_logs(cx: &Arc<Context>) {
 /// Finds out whether the disks below the volumes need a person, for the status to say so.
 async fn look_at_disks(cx: &Arc<Context>) {
     let backend = Arc::clone(&cx.backend);
-    let trouble = match tokio::task::spawn_blocking(move || backend.trouble()).await {
+    let trouble = match spawn_blocking(move || backend.trouble()).await {
         Ok(Ok(trouble)) => trouble,
         Ok(Err(error)) => Some(error.to_string()),
         Err(error) => return tracing::warn!(%error, "cannot check the disks"),
@@ -138,7 +139,7 @@ async fn enable_current_format(cx: &Context, view: &MapView) {
     let mut nodes = view.nodes().filter(|it| it.spec.removal.is_none() && !it.spec.witness);
     if nodes.all(|node| is_upgraded(node.spec.store)) {
         let backend = Arc::clone(&cx.backend);
-        drop(tokio::task::spawn_blocking(move || backend.enable_current_format()).await);
+        drop(spawn_blocking(move || backend.enable_current_format()).await);
     }
 }
 
@@ -167,7 +168,7 @@ async fn limit(cx: &Arc<Context>, spec: &VolumeSpec, limits: &mut Limits) {
         return;
     }
     let backend = Arc::clone(&cx.backend);
-    let told = tokio::task::spawn_blocking(move || {
+    let told = spawn_blocking(move || {
         if backend.usage(id)?.limit_bytes == wanted { Ok(()) } else { backend.limit(id, wanted) }
     });
     match told.await {
@@ -231,7 +232,7 @@ async fn expire(cx: &Arc<Context>, spec: &VolumeSpec) {
     }
     let map = cx.map.clone();
     let edit = Edit::Amend(Amendment::deletion(&listed.written()));
-    match tokio::task::spawn_blocking(move || map.edit([edit])).await {
+    match spawn_blocking(move || map.edit([edit])).await {
         Ok(Ok(())) => {
             let text = format!(
                 "volume {} was purged from the trash: its retention period expired",
@@ -249,7 +250,7 @@ async fn expire(cx: &Arc<Context>, spec: &VolumeSpec) {
 /// Removes copies of volumes that went out of the trash for good.
 async fn sweep(cx: &Arc<Context>, view: &MapView) {
     let backend = Arc::clone(&cx.backend);
-    let Ok(Ok(held)) = tokio::task::spawn_blocking(move || backend.volumes()).await else { return };
+    let Ok(Ok(held)) = spawn_blocking(move || backend.volumes()).await else { return };
     for id in held.into_iter().filter(|id| view.volume(id).is_none()) {
         // A record that went otherwise, out of the quarantine for example, leaves its copies.
         let announced = view.placement(&id).filter(|p| p.state == PlacementState::Deleted);
@@ -258,8 +259,7 @@ async fn sweep(cx: &Arc<Context>, view: &MapView) {
             continue;
         }
         let backend = Arc::clone(&cx.backend);
-        let gone =
-            tokio::task::spawn_blocking(move || backend.destroy(id, &Destroy::Everything)).await;
+        let gone = spawn_blocking(move || backend.destroy(id, &Destroy::Everything)).await;
         match gone {
             Ok(Ok(())) => {
                 tracing::info!(volume = %id, "removed the local replica of a purged volume");

@@ -30,6 +30,7 @@ use crate::agent::context::Context;
 use crate::api::socket::ApiSocket;
 use crate::engine::docker;
 use crate::supervisor::Supervisor;
+use crate::task::{SpawnBoxed as _, spawn_blocking};
 use protocol::{Call, MAX_BYTES, Reply, Request};
 
 /// Time from one look whether there is a Docker to the next.
@@ -85,7 +86,7 @@ async fn forget_lost_mounts(cx: &Arc<Context>) {
     let (cx, before) = (Arc::clone(cx), cx.docker_volumes.mounts.all());
     tokio::time::sleep(START_TIMEOUT).await;
     let work = move || cx.docker_volumes.forget_lost_mounts(&*cx.backend, before);
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(work).await {
+    if let Ok(Err(error)) = spawn_blocking(work).await {
         tracing::warn!(%error, "cannot update the list of Docker's mounts");
     }
 }
@@ -128,7 +129,7 @@ async fn serve(cx: &Arc<Context>, socket: ApiSocket, stop: &CancellationToken) {
         tokio::select! {
             Some(_) = connections.join_next(), if !connections.is_empty() => {}
             accepted = socket.accept(), if !full => match accepted {
-                Ok(stream) => drop(connections.spawn(connection(Arc::clone(cx), stream))),
+                Ok(stream) => drop(connections.spawn_boxed(connection(Arc::clone(cx), stream))),
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection on the plugin socket");
                     tokio::time::sleep(LOOK_EVERY).await;

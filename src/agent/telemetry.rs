@@ -68,7 +68,7 @@ async fn run(
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             changed = members.changed() => changed.context("the membership service has stopped")?,
-            changed = map.changed() => changed.context("the cluster map was closed")?,
+            changed = map.changed() => changed.context("the placement map was closed")?,
         }
     }
 }

@@ -328,7 +328,7 @@ impl Server {
     }
 
     /// Reads a request's body within its limits.
-    async fn body<T: DeserializeOwned>(&self, request: Request) -> Result<T, ApiError> {
+    async fn bytes(&self, request: Request) -> Result<bytes::Bytes, ApiError> {
         let limit = self.config.max_request_bytes;
         let announced = request.body().size_hint().lower();
         if announced > u64::try_from(limit).unwrap_or(u64::MAX) {
@@ -337,7 +337,7 @@ impl Server {
             return Err(ApiError::new(ErrorCode::Usage, what));
         }
         let read = axum::body::to_bytes(request.into_body(), limit);
-        let bytes = timeout(self.config.body_deadline, read)
+        timeout(self.config.body_deadline, read)
             .await
             .map_err(|_elapsed| ApiError::new(ErrorCode::Usage, "timed out reading the request"))?
             .map_err(|error| {
@@ -345,8 +345,12 @@ impl Server {
                     ErrorCode::Usage,
                     format!("cannot read the request (limit {limit} bytes): {error}"),
                 )
-            })?;
-        serde_json::from_slice(&bytes).map_err(|error| {
+            })
+    }
+
+    /// Reads a request's body as JSON.
+    async fn body<T: DeserializeOwned>(&self, request: Request) -> Result<T, ApiError> {
+        serde_json::from_slice(&self.bytes(request).await?).map_err(|error| {
             ApiError::new(ErrorCode::Usage, format!("invalid request: {error}"))
                 .hint("the CLI and agent versions may differ: see 'flocker version'")
         })

@@ -6,11 +6,12 @@ use crate::agent::context::Context;
 use crate::agent::context::lookup::require_member;
 use crate::api::{ApiError, BundleReply, BundleRequest, ErrorCode};
 use crate::manifest::project::Storage;
+use crate::task::spawn_blocking;
 
 pub(super) async fn handle(cx: &Context, request: BundleRequest) -> Result<BundleReply, ApiError> {
     require_member(cx)?;
     let store = Arc::clone(&cx.bundles);
-    let done = tokio::task::spawn_blocking(move || match request {
+    let done = spawn_blocking(move || match request {
         BundleRequest::Find(id) => Ok(store.touch(&id)),
         BundleRequest::Append { id, offset, data } => {
             store.append(&id, offset, &data).map(|()| false)

@@ -46,7 +46,7 @@ pub(crate) async fn handle(cx: &Context, request: MapRequest) -> Result<MapReply
             let key = find(&view, &record)?;
             cx.map.admit_quarantined(&key).map_err(|e| of_map(&e))?;
             cx.wake.for_all();
-            settled(record, "admitted to the cluster map".to_owned())
+            settled(record, "admitted to the placement map".to_owned())
         }
         MapRequest::Drop { record } => {
             let key = find(&view, &record)?;

@@ -25,6 +25,7 @@ use crate::agent::state::locks::Operation;
 use crate::agent::state::stateless::definition;
 use crate::api::{Liveness, NodeStatus, OperationStatus};
 use crate::engine::Instance;
+use crate::task::spawn_blocking;
 
 /// Time for a peer to report, beside two round trips. A status is to be there within 200 ms where all are near.
 const REPORT_DEADLINE: Duration = Duration::from_millis(150);
@@ -224,7 +225,7 @@ fn copy_report(
 async fn add_branches(cx: &Arc<Context>, copies: &mut [CopyReport]) {
     let backend = Arc::clone(&cx.backend);
     let volumes: Vec<_> = copies.iter().filter(|c| c.head.is_some()).map(|c| c.volume).collect();
-    let read = tokio::task::spawn_blocking(move || {
+    let read = spawn_blocking(move || {
         let list = |volume: VolumeId| {
             let branches = backend.branches(volume)?;
             let heads = branches

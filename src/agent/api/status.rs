@@ -337,7 +337,7 @@ fn about_nodes(sources: &Sources, say: &mut impl FnMut(Severity, String, Option<
     for (store, _) in sources.reports.iter().filter(|(_, report)| report.disk_full) {
         let text = format!(
             "the disk of node {} is full: it cannot take over volumes or store changes to the \
-             cluster map",
+             placement map",
             sources.name(*store)
         );
         say(Severity::Critical, text, None);

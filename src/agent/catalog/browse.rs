@@ -21,6 +21,7 @@ use crate::agent::state::updates;
 use crate::api::{
     ApiError, DiffReport, EntryKind, FileChange, FileEntry, FilePath, FileRequest, Listing, Totals,
 };
+use crate::task::spawn_blocking;
 
 /// Most entries of a folder, and most differences, in one answer.
 const MAX_ENTRIES: usize = 10_000;
@@ -82,9 +83,7 @@ pub(crate) async fn with_tree<T: Send + 'static>(
 ) -> Result<T, ApiError> {
     let (all, runtime, volume) = (Arc::clone(cx), Handle::current(), found.volume.spec.id);
     let Known { info, nodes, .. } = found.snapshot.clone();
-    let task = tokio::task::spawn_blocking(move || {
-        work(&*open(&all, &runtime, volume, info.guid, &nodes)?)
-    });
+    let task = spawn_blocking(move || work(&*open(&all, &runtime, volume, info.guid, &nodes)?));
     let done = task
         .await
         .map_err(|e| ApiError::internal(format!("the operation was interrupted: {e}")))?;

@@ -15,6 +15,7 @@ use crate::agent::context::rpc_client::call_peer;
 use crate::agent::context::{Context, lookup};
 use crate::agent::rpc::{BranchInventory, Inventory, Reply, Request};
 use crate::api::ApiError;
+use crate::task::spawn_blocking;
 
 /// Snapshots in one answer: their JSON stays well within a frame.
 const PAGE: usize = 1000;
@@ -32,7 +33,7 @@ pub(crate) async fn own(
     before: Option<Head>,
 ) -> Result<Inventory, ApiError> {
     let backend = Arc::clone(&cx.backend);
-    let read = tokio::task::spawn_blocking(move || {
+    let read = spawn_blocking(move || {
         let mut snapshots = match backend.list(volume) {
             Ok(line) => line,
             Err(BackendError::NoVolume(_)) => return Ok(Inventory::default()),

@@ -20,7 +20,7 @@ pub(crate) enum StepError {
     Replicate(#[from] ReplicateError),
     #[error(transparent)]
     Promoted(#[from] PromotedError),
-    #[error("cannot write to the cluster map: {0}")]
+    #[error("cannot write to the placement map: {0}")]
     Map(#[from] MapError),
     #[error(transparent)]
     Lease(#[from] LeaseError),

@@ -20,6 +20,7 @@ use crate::agent::placement::instances::{self, Site};
 use crate::agent::placement::moves::{Cluster, Unit};
 use crate::agent::placement::repair::Presence;
 use crate::agent::takeover::Obstacle;
+use crate::task::spawn_blocking;
 
 pub(crate) fn rules_of<'a>(view: &'a MapView, service: &ServiceSpec) -> Option<&'a PlacementRules> {
     view.progress(&service.id)?.spec.rules.as_ref().filter(|it| !it.is_empty())
@@ -86,7 +87,7 @@ pub(crate) async fn record_move(cx: &Context, volume: VolumeId, moved: LastMove)
     if edits.is_empty() {
         return;
     }
-    let written = tokio::task::spawn_blocking(move || map.edit(edits)).await;
+    let written = spawn_blocking(move || map.edit(edits)).await;
     if !matches!(written, Ok(Ok(()))) {
         tracing::warn!(%volume, outcome = ?written, "cannot record a move");
     }

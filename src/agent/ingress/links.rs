@@ -24,6 +24,7 @@ use super::{RETRY, conntrack, local_route, redirect};
 use crate::agent::context::Context;
 use crate::agent::routing::networks::Networks;
 use crate::engine::netlink;
+use crate::task::{SpawnBoxed as _, spawn_blocking};
 
 /// A container may connect before its address is known here: it is looked for so often.
 const LOOKS: u32 = 10;
@@ -62,7 +63,7 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
         let mut trouble = None;
         // Containers run on while their Docker is away.
         if !taken && !wanted.is_empty() && cx.docker.answers() {
-            let done = tokio::task::spawn_blocking(|| local_route::take(Link::NETWORK, Link::BITS));
+            let done = spawn_blocking(|| local_route::take(Link::NETWORK, Link::BITS));
             match done.await.context("cannot assign the link addresses")? {
                 Ok(()) => taken = true,
                 Err(error) => {
@@ -79,7 +80,7 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
                 Ok(listener) => {
                     let listening = stop.child_token();
                     open.insert(*at, (*target, listening.clone()));
-                    serving.spawn(serve(Arc::clone(&cx), *target, listener, listening));
+                    serving.spawn_boxed(serve(Arc::clone(&cx), *target, listener, listening));
                 }
                 Err(error) => trouble = Some(format!("cannot listen on {at}: {error}")),
             }
@@ -87,7 +88,7 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
         cx.ingress.closed.note_links(trouble);
         tokio::select! {
             () = stop.cancelled() => break,
-            changed = map.changed() => changed.context("the cluster map was closed")?,
+            changed = map.changed() => changed.context("the placement map was closed")?,
             () = tokio::time::sleep(RETRY), if open.len() < wanted.len() => {}
             Some(ended) = serving.join_next() => ended.context("a link listener failed")?,
         }
@@ -198,7 +199,7 @@ async fn accept(
         };
         match accepted {
             Ok((client, from)) => {
-                connections.spawn(carry(Arc::clone(cx), target, client, from, stop.clone()));
+                connections.spawn_boxed(carry(Arc::clone(cx), target, client, from, stop.clone()));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a link connection; pausing");

@@ -33,7 +33,7 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
         }
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            changed = map.changed() => changed.context("the cluster map was closed")?,
+            changed = map.changed() => changed.context("the placement map was closed")?,
             () = tokio::time::sleep(CHECK_INTERVAL), if has_projects => {}
         }
     }

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::{RETRY, Use};
 use crate::agent::context::Context;
 use crate::agent::routing::networks::Networks;
+use crate::task::SpawnBoxed as _;
 
 const BACKLOG: i32 = 1024;
 
@@ -68,7 +69,7 @@ pub(crate) async fn run(
                     let listening = stop.child_token();
                     open.insert(socket, (target, listening.clone()));
                     let (cx, flows) = (Arc::clone(&cx), flows.clone());
-                    serving.spawn(serve(cx, flows, bound, target, listening, stop.clone()));
+                    serving.spawn_boxed(serve(cx, flows, bound, target, listening, stop.clone()));
                 }
                 // The address is another node's.
                 Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {}
@@ -78,7 +79,7 @@ pub(crate) async fn run(
         cx.ingress.closed.note_published(problems);
         tokio::select! {
             () = stop.cancelled() => break,
-            changed = map.changed() => changed.context("the cluster map was closed")?,
+            changed = map.changed() => changed.context("the placement map was closed")?,
             () = tokio::time::sleep(RETRY), if open.len() < sockets.len() => {}
             Some(ended) = serving.join_next() => ended.context("a port listener failed")?,
         }

@@ -11,6 +11,7 @@ use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::context::Context;
+use crate::task::spawn_blocking;
 
 /// Time between two writes that show whether the disk works.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -53,7 +54,7 @@ pub(super) async fn watch_disk(cx: Arc<Context>, stop: CancellationToken) -> Res
             _ = looks.tick() => {}
         }
         let backend = Arc::clone(&cx.backend);
-        let mut writing = tokio::task::spawn_blocking(move || backend.probe());
+        let mut writing = spawn_blocking(move || backend.probe());
         let wrote = tokio::select! {
             () = stop.cancelled() => return Ok(()),
             wrote = &mut writing => wrote,

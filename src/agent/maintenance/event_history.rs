@@ -14,6 +14,7 @@ use crate::agent::context::Context;
 use crate::agent::context::nodes::is_old_release;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::rpc::Request;
+use crate::task::spawn_blocking;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A crash loses the events of at most so many polls.
@@ -57,7 +58,7 @@ pub(super) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()>
         (before, polls) = (now, polls.wrapping_add(1));
         if (polls % POLLS_PER_SAVE == 0 || stop.is_cancelled()) && cx.events.is_unsaved() {
             let cx = Arc::clone(&cx);
-            tokio::task::spawn_blocking(move || cx.events.save()).await?;
+            spawn_blocking(move || cx.events.save()).await?;
         }
     }
     Ok(())

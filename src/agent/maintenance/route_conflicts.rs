@@ -12,6 +12,7 @@ use flocker_gossip::map::{Edit, Kind, MapView};
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::context::Context;
+use crate::task::spawn_blocking;
 
 /// Settles such conflicts as they appear, until told to stop.
 pub(super) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
@@ -21,7 +22,7 @@ pub(super) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<(
         let edits: Vec<Edit> = view.conflicts().filter_map(|it| settlement(&view, it)).collect();
         if !edits.is_empty() && !cx.removed.is_set() {
             let map = cx.map.clone();
-            if let Err(error) = tokio::task::spawn_blocking(move || map.edit(edits)).await? {
+            if let Err(error) = spawn_blocking(move || map.edit(edits)).await? {
                 tracing::warn!(%error, "cannot reassign a route after a service name conflict");
             }
         }

@@ -9,10 +9,10 @@ use anyhow::Result;
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Head, StoreId, VolumeId};
 use flocker_replicate::{PoolSpace, Thinned};
-use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::context::Context;
+use crate::task::spawn_blocking;
 
 const TICK: Duration = Duration::from_secs(1);
 /// The pool is checked every second for each GiB that is left before thinning, up to this limit.

@@ -29,6 +29,7 @@ use crate::agent::state::mounts::SnapshotMounts;
 use crate::agent::volume::{handover, services};
 use crate::api::ApiError;
 use crate::engine::{EngineError, Instance};
+use crate::task::{SpawnBoxed as _, spawn_blocking};
 
 /// Time for all of it: a service's grace, and to hand over or to stop what holds it.
 const DEADLINE: Duration = Duration::from_secs(55);
@@ -66,13 +67,13 @@ pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) -> Vec<VolumeLo
     cx.shutting_down.store(true, Ordering::Relaxed);
     let mut leaving = JoinSet::new();
     let many = Arc::clone(cx);
-    leaving.spawn(async move {
+    leaving.spawn_boxed(async move {
         executor::evacuate(&many, hand_over).await;
         None
     });
     if hand_over {
         let idle = Arc::clone(cx);
-        leaving.spawn(async move {
+        leaving.spawn_boxed(async move {
             drop(tokio::time::timeout(HANDOVER_TIMEOUT, save_idle(&idle)).await);
             None
         });
@@ -92,7 +93,7 @@ pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) -> Vec<VolumeLo
             // The services of a volume leave together.
             for instance in found.into_iter().filter(|it| seen.insert(it.volume)) {
                 let cx = Arc::clone(cx);
-                leaving.spawn(async move { evacuate_one(&cx, &instance, hand_over).await });
+                leaving.spawn_boxed(async move { evacuate_one(&cx, &instance, hand_over).await });
             }
             match leaving.join_next().await {
                 Some(Ok(lock)) => locks.extend(lock),
@@ -226,7 +227,7 @@ async fn save_idle(cx: &Context) {
     let mut idle = cx.promoted.volumes();
     idle.retain(|it| cx.holds(*it).is_some() && cx.instance_of(*it).is_none());
     let (backend, asked) = (Arc::clone(&cx.backend), idle.clone());
-    let changed = tokio::task::spawn_blocking(move || backend.changed(&asked)).await;
+    let changed = spawn_blocking(move || backend.changed(&asked)).await;
     // What can't be told of may have changed.
     let changed = changed.ok().and_then(Result::ok);
     let view = cx.map_view();

@@ -12,6 +12,7 @@ use flocker_gossip::model::{NodeFacts, PublicAddresses};
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::config::{Advertise, UpOptions};
+use crate::task::spawn_blocking;
 
 /// How often the machine's own address is read, where nobody fixed it.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -121,7 +122,7 @@ pub(crate) async fn follow(
         );
         let noted = book.clone();
         let learn = move || noted.learn(me, &moved.controls(), &moved.datas());
-        tokio::task::spawn_blocking(learn).await??;
+        spawn_blocking(learn).await??;
         membership.set_facts(&NodeFacts { control: moved.control, data: moved.data, ..said })?;
     }
 }

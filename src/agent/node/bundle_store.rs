@@ -21,11 +21,11 @@ use flocker_base::{StoreId, WallTime};
 use flocker_gossip::model::BundleId;
 use flocker_replicate::Transport;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::image_store::{read, write};
 use crate::engine::bundle;
+use crate::task::spawn_blocking;
 
 /// Time for a peer to answer, and for each piece of an archive.
 const PIECE_DEADLINE: Duration = Duration::from_secs(10);

@@ -9,6 +9,8 @@ use flocker_gossip::membership::Membership;
 use flocker_gossip::model::{Capacity, Load};
 use tokio_util::sync::CancellationToken;
 
+use crate::task::spawn_blocking;
+
 /// Time between two readings of the load.
 const READING: Duration = Duration::from_secs(30);
 
@@ -32,7 +34,7 @@ pub(crate) async fn announce_load(
             _ = readings.tick() => {
                 let folder = folder.to_owned();
                 // To ask a disk of its room may take as long as that is busy.
-                if let Some(load) = tokio::task::spawn_blocking(move || load(&folder)).await? {
+                if let Some(load) = spawn_blocking(move || load(&folder)).await? {
                     membership.set_load(load)?;
                 }
             }

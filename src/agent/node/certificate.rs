@@ -18,6 +18,7 @@ use super::external_ca;
 use super::state_dir::StateDir;
 use crate::agent::config::{OutsideFiles, UpOptions};
 use crate::api::{Attention, Severity};
+use crate::task::spawn_blocking;
 
 /// A certificate that could not be renewed and has less than this left is a danger.
 const DANGER: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -184,7 +185,7 @@ pub(crate) async fn run(certificate: Arc<Certificate>, stop: CancellationToken) 
         for command in core.step(clock.boot(), &Event::Due) {
             let Command::Look = command;
             let looker = Arc::clone(&certificate);
-            let well = tokio::task::spawn_blocking(move || looker.look()).await?;
+            let well = spawn_blocking(move || looker.look()).await?;
             core.step(clock.boot(), if well { &Event::Settled } else { &Event::Failed });
         }
     }

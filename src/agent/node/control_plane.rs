@@ -35,6 +35,7 @@ use super::setup::Setup;
 use super::state_dir::StateDir;
 use super::{capacity, last_contact, role};
 use crate::api::{ApiError, ErrorCode};
+use crate::task::{SpawnBoxed as _, spawn_blocking};
 
 /// What the rest of the agent uses of it.
 pub(crate) struct ControlPlane {
@@ -65,7 +66,7 @@ impl ControlThread {
     pub(crate) async fn stop(self) {
         self.stop.cancel();
         let thread = self.thread;
-        let joined = tokio::task::spawn_blocking(move || thread.join()).await;
+        let joined = spawn_blocking(move || thread.join()).await;
         if !matches!(joined, Ok(Ok(()))) {
             tracing::error!("the control plane's thread panicked");
         }
@@ -238,7 +239,7 @@ impl Builder {
         let member_events = membership.events();
         spawn_load(&mut work, &membership, setup.folder, stop);
         let (containers, m, t) = (setup.containers.clone(), membership.clone(), stop.clone());
-        work.spawn(async move { ("containers", containers.tell(m, t).await) });
+        work.spawn_boxed(async move { ("containers", containers.tell(m, t).await) });
         spawn_membership(&mut work, membership, map.clone(), control, stop);
         let members = spawn_list(&mut work, db.store_id(), members, &map, stop);
         let plane = ControlPlane {
@@ -282,7 +283,7 @@ fn facts(name: Name, region: Name, setup: &Setup) -> NodeFacts {
 
 fn spawn_load(work: &mut Work, membership: &Membership, folder: PathBuf, stop: &CancellationToken) {
     let (t, m) = (stop.clone(), membership.clone());
-    work.spawn(async move { ("load", capacity::announce_load(&m, &folder, t).await) });
+    work.spawn_boxed(async move { ("load", capacity::announce_load(&m, &folder, t).await) });
 }
 
 fn spawn_map_and_leases(
@@ -292,9 +293,9 @@ fn spawn_map_and_leases(
     stop: &CancellationToken,
 ) {
     let t = stop.clone();
-    work.spawn(async move { ("map", map_sync.run(t).await.map_err(Into::into)) });
+    work.spawn_boxed(async move { ("map", map_sync.run(t).await.map_err(Into::into)) });
     let t = stop.clone();
-    work.spawn(async move {
+    work.spawn_boxed(async move {
         driver.run(t).await;
         ("leases", Ok(()))
     });
@@ -310,9 +311,9 @@ fn spawn_seeking(
     stop: &CancellationToken,
 ) {
     let t = stop.clone();
-    work.spawn(async move { ("seeds", seeker.run(t).await.map_err(Into::into)) });
+    work.spawn_boxed(async move { ("seeds", seeker.run(t).await.map_err(Into::into)) });
     let follow = address::follow(advertised, membership.clone(), book.clone(), stop.clone());
-    work.spawn(async move { ("addresses", follow.await) });
+    work.spawn_boxed(async move { ("addresses", follow.await) });
 }
 
 /// The list of members, which names none that was removed.
@@ -325,7 +326,7 @@ fn spawn_list(
 ) -> watch::Receiver<Arc<View>> {
     let (shown, follow) = without_removed(me, members, map);
     let t = stop.clone();
-    work.spawn(async move {
+    work.spawn_boxed(async move {
         let ended = tokio::select! {
             ended = follow => ended,
             () = t.cancelled() => Ok(()),
@@ -343,22 +344,24 @@ fn spawn_membership(
     stop: &CancellationToken,
 ) {
     let (t, m, others) = (stop.clone(), map.clone(), membership.view());
-    work.spawn(async move { ("attendance", last_contact::note_contacts(m, others, t).await) });
+    work.spawn_boxed(
+        async move { ("attendance", last_contact::note_contacts(m, others, t).await) },
+    );
     // The endpoint ends after membership, which says goodbye over it.
     let until = CancellationToken::new();
     let endpoint = until.clone().drop_guard();
-    work.spawn(async move {
+    work.spawn_boxed(async move {
         control.run(until).await;
         ("endpoint", Ok(()))
     });
     let (t, m) = (stop.clone(), membership.clone());
-    work.spawn(async move {
+    work.spawn_boxed(async move {
         let result = m.run(t).await.map_err(Into::into);
         drop(endpoint);
         ("membership", result)
     });
     let t = stop.clone();
-    work.spawn(async move { ("announcer", announce_root(map, membership, t).await) });
+    work.spawn_boxed(async move { ("announcer", announce_root(map, membership, t).await) });
 }
 
 /// Starts to watch the members of the region, and the bridges while this node is one. Gives the
@@ -375,7 +378,7 @@ fn spawn_lookouts(
         let clock = Arc::clone(&setup.clock);
         let (lookout, handler) = lookout(scope, membership.clone(), Arc::clone(wire), clock, seed);
         let t = stop.clone();
-        work.spawn(async move {
+        work.spawn_boxed(async move {
             lookout.run(t).await;
             ("lookout", Ok(()))
         });
@@ -391,7 +394,7 @@ async fn announce_root(map: Map, membership: Membership, stop: CancellationToken
         membership.set_map_root(root)?;
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            changed = changes.changed() => changed.context("the cluster map was closed")?,
+            changed = changes.changed() => changed.context("the placement map was closed")?,
         }
     }
 }

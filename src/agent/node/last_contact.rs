@@ -10,6 +10,8 @@ use flocker_gossip::membership::{Liveness, View};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::task::spawn_blocking;
+
 /// Time from one look for a peer with the same map to the next.
 const NOTE_CONTACT_EVERY: Duration = Duration::from_secs(60);
 
@@ -31,7 +33,7 @@ pub(crate) async fn note_contacts(
         });
         if is_same {
             let map = map.clone();
-            tokio::task::spawn_blocking(move || map.note_contact_now()).await??;
+            spawn_blocking(move || map.note_contact_now()).await??;
         }
     }
 }

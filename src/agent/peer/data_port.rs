@@ -21,6 +21,7 @@ use crate::agent::node::data_dialer::{DataDialer, DataStream, StreamKind};
 use crate::agent::node::detour::{self, Header};
 use crate::agent::node::image_store::ImageStore;
 use crate::engine::Engine;
+use crate::task::SpawnBoxed as _;
 
 /// Time for a stream's first byte to come.
 const FIRST_BYTE_DEADLINE: Duration = Duration::from_secs(10);
@@ -98,7 +99,7 @@ pub(crate) async fn run(endpoint: Endpoint, peers: Peers, port: DataPort, stop: 
             },
             connection = peers.dialled() => connection,
         };
-        connections.spawn(serve(connection, Arc::clone(&services)));
+        connections.spawn_boxed(serve(connection, Arc::clone(&services)));
     }
 }
 
@@ -121,7 +122,7 @@ async fn serve(connection: Connection, services: Arc<DataPort>) {
             Ok(_) if !services.counts(&connection) => return,
             Ok((send, recv)) => {
                 let (services, connection) = (Arc::clone(&services), connection.clone());
-                streams.spawn(async move {
+                streams.spawn_boxed(async move {
                     serve_stream(&connection, DataStream { send, recv }, &services).await;
                 });
             }

@@ -27,6 +27,7 @@ use crate::agent::service::{images, progress, stateless};
 use crate::agent::snapshot::{operations, scrub, verify};
 use crate::agent::volume::{eligibility, pending_edits, replica_gc, services};
 use crate::api::{ApiError, ErrorCode, EventEntry, MoveRequest};
+use crate::task::spawn_blocking;
 
 /// How long this node may take to serve what it was asked to take over; less than what the asker
 /// waits, so that the answer is heard.
@@ -213,7 +214,7 @@ async fn take_over(
 async fn snapshots(cx: &Arc<Context>, volume: VolumeId) -> Result<Reply, ApiError> {
     require_master(cx, volume)?;
     let backend = Arc::clone(&cx.backend);
-    let listed = tokio::task::spawn_blocking(move || backend.list(volume)).await;
+    let listed = spawn_blocking(move || backend.list(volume)).await;
     let listed = listed.map_err(|e| ApiError::internal(e.to_string()))?;
     let listed = listed.map_err(|e| ApiError::internal(e.to_string()))?;
     let newest = listed.iter().rev().take(MAX_SNAPSHOTS).map(|s| s.guid).collect();

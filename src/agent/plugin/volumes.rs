@@ -20,6 +20,7 @@ use crate::agent::rpc::SnapshotCommand;
 use crate::agent::snapshot::{operations, trash};
 use crate::agent::state::docker_volumes::names;
 use crate::api::{ApiError, ErrorCode};
+use crate::task::spawn_blocking;
 
 /// Docker gives up on an answer after two minutes.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(100);
@@ -78,7 +79,7 @@ async fn activate(cx: &Arc<Context>) -> Reply {
         volumes.mounts.forget_repeats()?;
         volumes.forget_lost_mounts(&*cx.backend, volumes.mounts.all())
     };
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(work).await {
+    if let Ok(Err(error)) = spawn_blocking(work).await {
         tracing::warn!(%error, "cannot update the list of Docker's mounts");
     }
     Reply::activated()
@@ -126,7 +127,7 @@ async fn mountpoint(cx: &Arc<Context>, volume: VolumeId) -> String {
 
 async fn live(cx: &Arc<Context>, volume: VolumeId) -> Result<Option<PathBuf>, String> {
     let backend = Arc::clone(&cx.backend);
-    let live = tokio::task::spawn_blocking(move || backend.live(volume)).await;
+    let live = spawn_blocking(move || backend.live(volume)).await;
     live.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
@@ -134,7 +135,7 @@ async fn live(cx: &Arc<Context>, volume: VolumeId) -> Result<Option<PathBuf>, St
 async fn unmount(cx: &Arc<Context>, volume: VolumeId, id: String) -> Result<Reply, String> {
     let cx = Arc::clone(cx);
     let work = move || cx.docker_volumes.mounts.remove(volume, &id);
-    let done = tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?;
+    let done = spawn_blocking(work).await.map_err(|error| error.to_string())?;
     done.map(|()| Reply::default()).map_err(|error| format!("{error:#}"))
 }
 
@@ -253,7 +254,7 @@ async fn take(cx: &Arc<Context>, volume: &VolumeSpec, id: &str) -> Result<Option
     }
     let (shared, volume, id) = (Arc::clone(cx), volume.id, id.to_owned());
     // Whoever waits for it may be gone when it is done.
-    let counting = tokio::task::spawn_blocking(move || {
+    let counting = spawn_blocking(move || {
         shared.docker_volumes.mounts.add(volume, &id)?;
         anyhow::Ok(Counted { cx: shared, volume, id: Some(id) })
     });

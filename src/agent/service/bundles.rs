@@ -14,6 +14,7 @@ use crate::agent::context::replicas::replica_nodes;
 use crate::agent::state::stateless::definition;
 use crate::agent::state::{lifecycle, updates};
 use crate::supervisor::Supervisor;
+use crate::task::spawn_blocking;
 
 /// The least time between two looks at the map.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -132,7 +133,7 @@ async fn collect(cx: &Context) -> anyhow::Result<()> {
     let mounts = all.flat_map(|it| &it.options().mounts);
     let used: BTreeSet<BundleId> = mounts.filter_map(|it| it.bundle().cloned()).collect();
     let (store, now) = (Arc::clone(&cx.bundles), cx.clock.wall());
-    if let Err(error) = tokio::task::spawn_blocking(move || store.collect(&used, now)).await? {
+    if let Err(error) = spawn_blocking(move || store.collect(&used, now)).await? {
         tracing::warn!(%error, "cannot remove unused deployed files");
     }
     Ok(())

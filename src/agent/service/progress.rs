@@ -29,6 +29,7 @@ use crate::agent::state::stateless::definition;
 use crate::agent::state::updates;
 use crate::engine::Exit;
 use crate::supervisor::Supervisor;
+use crate::task::spawn_blocking;
 
 /// Time between two looks at the instances here.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -277,7 +278,7 @@ async fn update(cx: &Context, news: ServiceProgress) -> bool {
         return true;
     }
     let (map, edit) = (cx.map.clone(), Edit::PutProgress(Box::new(news)));
-    let written = tokio::task::spawn_blocking(move || map.edit([edit])).await;
+    let written = spawn_blocking(move || map.edit([edit])).await;
     if !matches!(written, Ok(Ok(()))) {
         tracing::debug!(%service, ?written, "cannot record a service's progress");
         return false;

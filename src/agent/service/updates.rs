@@ -14,7 +14,7 @@ use flocker_gossip::model::{
 };
 use flocker_proxy::Place;
 use tokio::net::{TcpStream, UnixStream};
-use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
+use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 #[cfg(test)]
@@ -29,6 +29,7 @@ use crate::agent::state::stateless::{definition, id_of};
 use crate::agent::state::updates::{self, Pending};
 use crate::engine::{EngineError, docker};
 use crate::supervisor::Supervisor;
+use crate::task::spawn_blocking;
 use trial::{Observation, Trial, Verdict};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);

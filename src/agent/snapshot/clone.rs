@@ -12,6 +12,7 @@ use super::operations::{blocking, spec};
 use crate::agent::context::Context;
 use crate::agent::context::error::of_map;
 use crate::api::{ApiError, VolumeChanged};
+use crate::task::spawn_blocking;
 
 pub(crate) async fn clone(
     cx: &Arc<Context>,
@@ -52,7 +53,7 @@ pub(crate) async fn clone(
 /// Notes of a volume that it is being made, or that it is no more.
 async fn note(cx: &Arc<Context>, id: VolumeId, of: Option<Guid>) -> Result<(), ApiError> {
     let noting = Arc::clone(cx);
-    let noted = tokio::task::spawn_blocking(move || noting.verification.clones.note(id, of)).await;
+    let noted = spawn_blocking(move || noting.verification.clones.note(id, of)).await;
     let noted = noted.map_err(|error| ApiError::internal(error.to_string()))?;
     noted
         .map(drop)

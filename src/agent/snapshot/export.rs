@@ -14,6 +14,7 @@ use crate::agent::context::{Context, lookup};
 use crate::api::{
     ApiError, ErrorCode, ExportRequest, Exported, FilePath, Progress, StepState, VolumeChanged,
 };
+use crate::task::spawn_blocking;
 
 /// Exports.
 pub(crate) async fn run(
@@ -36,10 +37,9 @@ pub(crate) async fn run(
     let backend = Arc::clone(&cx.backend);
     let ExportRequest { volume: name, branch, into } = request;
     let to = into.clone();
-    let found =
-        tokio::task::spawn_blocking(move || find(&*backend, volume, branch.as_deref(), &to))
-            .await
-            .map_err(|e| ApiError::internal(format!("the export was interrupted: {e}")))?;
+    let found = spawn_blocking(move || find(&*backend, volume, branch.as_deref(), &to))
+        .await
+        .map_err(|e| ApiError::internal(format!("the export was interrupted: {e}")))?;
     let done = async {
         let (snapshot, head) = found?;
         let text = format!("writing {head} of {name} to {}", into.display());
@@ -50,7 +50,7 @@ pub(crate) async fn run(
         let partial = into.with_file_name(format!(".flocker-export-{unique}"));
         let written = cx.replicator.export(volume, snapshot, partial.clone()).await;
         let to = into.clone();
-        let placing = tokio::task::spawn_blocking(move || {
+        let placing = spawn_blocking(move || {
             let placed = written.map_err(Failed::from).and_then(|()| place(&partial, &to));
             if placed.is_err() {
                 std::fs::remove_dir_all(&partial).ok();

@@ -16,6 +16,7 @@ use crate::agent::context::Context;
 use crate::agent::context::error::of_backend;
 use crate::agent::state::mounts::MountEntry;
 use crate::api::{ApiError, ErrorCode, VolumeChanged};
+use crate::task::spawn_blocking;
 
 /// Checks that a snapshot may be mounted at this folder.
 fn check_folder(at: &Path) -> Result<(), ApiError> {
@@ -45,7 +46,7 @@ pub(crate) async fn mount(
     at: PathBuf,
 ) -> Result<VolumeChanged, ApiError> {
     let (all, runtime) = (Arc::clone(cx), Handle::current());
-    let task = tokio::task::spawn_blocking(move || mount_here(&all, &runtime, &found, &at));
+    let task = spawn_blocking(move || mount_here(&all, &runtime, &found, &at));
     task.await.map_err(|e| ApiError::internal(format!("the operation was interrupted: {e}")))?
 }
 
@@ -92,7 +93,7 @@ fn mount_here(
 
 pub(crate) async fn unmount(cx: &Arc<Context>, at: PathBuf) -> Result<VolumeChanged, ApiError> {
     let cx = Arc::clone(cx);
-    let task = tokio::task::spawn_blocking(move || {
+    let task = spawn_blocking(move || {
         // The folder cannot be asked for its name if what it shows does not answer.
         let folder = at.parent().and_then(|parent| parent.canonicalize().ok());
         let whole = folder.zip(at.file_name()).map(|(folder, name)| folder.join(name));

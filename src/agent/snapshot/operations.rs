@@ -23,6 +23,7 @@ use crate::agent::service::updates;
 use crate::agent::state::locks::VolumeLock;
 use crate::agent::volume::services;
 use crate::api::{ApiError, ErrorCode, Progress, StepState, VolumeChanged};
+use crate::task::spawn_blocking;
 
 /// Time for a node to take an order or to say how it fares.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -162,7 +163,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce(&dyn Backend) -> Result<T, BackendError> + Send + 'static,
 ) -> Result<T, ApiError> {
     let backend = Arc::clone(&cx.backend);
-    let done = tokio::task::spawn_blocking(move || work(&*backend)).await;
+    let done = spawn_blocking(move || work(&*backend)).await;
     done.map_err(|e| ApiError::internal(format!("the operation was interrupted: {e}")))?
         .map_err(|e| of_backend(&e))
 }

@@ -27,6 +27,7 @@ use crate::agent::context::rpc_client::call_peer;
 use crate::agent::rpc::{Finding, Reply, Request, VerifyRequest};
 use crate::api::{ApiError, CopyCheck, ErrorCode};
 use crate::supervisor::Supervisor;
+use crate::task::spawn_blocking;
 use verdict::{Verdict, is_unmended, is_wrong, judge};
 
 /// Time between two looks for a volume whose turn it is.
@@ -338,7 +339,7 @@ impl Scrub<'_> {
         let was = cx.verification.unmended.of(volume).is_some();
         let wanted = replica_nodes(self.spec, cx.placement(volume).as_ref()).len();
         let snapshot = is_unmended(was, verdicts, wanted).then_some(self.snapshot);
-        tokio::task::spawn_blocking(move || cx.verification.unmended.note(volume, snapshot)).await?
+        spawn_blocking(move || cx.verification.unmended.note(volume, snapshot)).await?
     }
 }
 
@@ -356,8 +357,7 @@ pub(crate) async fn note(
     check: CopyCheck,
 ) -> Result<Reply, ApiError> {
     let noting = Arc::clone(cx);
-    let noted =
-        tokio::task::spawn_blocking(move || noting.verification.note(volume, Some(check))).await;
+    let noted = spawn_blocking(move || noting.verification.note(volume, Some(check))).await;
     noted
         .map_err(|error| ApiError::internal(error.to_string()))?
         .map_err(|error| ApiError::internal(error.to_string()))?;

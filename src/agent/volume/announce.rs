@@ -8,6 +8,7 @@ use flocker_gossip::model::{Placement, VolumeSpec};
 use super::reconcile::state_of;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
+use crate::task::spawn_blocking;
 
 pub(crate) async fn announce(
     cx: &Arc<Context>,
@@ -56,7 +57,7 @@ pub(crate) async fn publish_placement(
     };
     let map = cx.map.clone();
     // It waits for the disk.
-    tokio::task::spawn_blocking(move || map.place(placement)).await??;
+    spawn_blocking(move || map.place(placement)).await??;
     Ok(())
 }
 

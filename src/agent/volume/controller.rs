@@ -34,6 +34,7 @@ use crate::agent::context::error::StepError;
 use crate::agent::context::takeover::abstains;
 use crate::agent::placement::repair::Repair;
 use crate::engine::Instance;
+use crate::task::SpawnBoxed as _;
 
 /// The longest time between two passes when nothing wakes the loop.
 const PASS_EVERY: Duration = Duration::from_millis(250);
@@ -395,7 +396,7 @@ impl Controller {
             return;
         }
         let work = work(Arc::clone(&self.cx));
-        self.steps.spawn(async move { (volume, purpose, work.await) });
+        self.steps.spawn_boxed(async move { (volume, purpose, work.await) });
     }
 
     /// This node was removed from the cluster: it asks for nothing, sends nothing, and nothing runs

@@ -16,6 +16,7 @@ use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::replicas::failover_candidates;
 use crate::engine::EngineError;
+use crate::task::spawn_blocking;
 
 /// Time to fetch a fresher snapshot during an election.
 const FETCH_DEADLINE: Duration = Duration::from_secs(10);
@@ -86,10 +87,13 @@ async fn keep_unreplicated(
         guid: cx.guid(),
     };
     let (backend, id) = (Arc::clone(&cx.backend), volume.id);
-    let kept = tokio::task::spawn_blocking(move || {
-        if backend.exists(id)? { backend.demote(id, &keep) } else { Ok(None) }
-    })
-    .await??;
+    let kept =
+        spawn_blocking(
+            move || {
+                if backend.exists(id)? { backend.demote(id, &keep) } else { Ok(None) }
+            },
+        )
+        .await??;
     if let Some(branch) = kept {
         tracing::warn!(
             volume = %volume.name,
@@ -122,7 +126,7 @@ async fn step_down(cx: &Context, volume: &VolumeSpec, epoch: Epoch) -> Result<()
     }
     let wrote = !disk_dead && cx.promoted.epoch(volume.id) == Some(epoch) && {
         let (backend, id) = (Arc::clone(&cx.backend), volume.id);
-        let live = tokio::task::spawn_blocking(move || backend.live(id)).await?;
+        let live = spawn_blocking(move || backend.live(id)).await?;
         live.is_ok_and(|live| live.is_some())
     };
     if disk_dead {
@@ -156,7 +160,7 @@ async fn promote(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(
     let former = cx.promoted.epoch(volume);
     let knows_nothing = former.is_none() && cx.replicator.head(volume).is_none();
     let backend = Arc::clone(&cx.backend);
-    let is_there = tokio::task::spawn_blocking(move || backend.exists(volume)).await??;
+    let is_there = spawn_blocking(move || backend.exists(volume)).await??;
     if (knows_nothing || !is_there) && cx.placement(volume).is_some() {
         // It was given up meanwhile, or somebody removed it by hand: an empty folder must not take the place
         // of what others hold, nor stand for election with what it had.
@@ -175,7 +179,7 @@ async fn promote(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(
     // a writable copy without a note would lose its tail.
     cx.promoted.note(volume, epoch)?;
     let backend = Arc::clone(&cx.backend);
-    let promoted = tokio::task::spawn_blocking(move || {
+    let promoted = spawn_blocking(move || {
         if !is_there {
             backend.create(volume)?;
         }
@@ -198,7 +202,7 @@ async fn promote(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(
 /// A copy that is not writable has no tail: without the note it is made writable again, as soon as that can be.
 async fn unnote(cx: &Context, volume: VolumeId) -> Result<(), StepError> {
     let backend = Arc::clone(&cx.backend);
-    if matches!(tokio::task::spawn_blocking(move || backend.live(volume)).await?, Ok(None)) {
+    if matches!(spawn_blocking(move || backend.live(volume)).await?, Ok(None)) {
         cx.promoted.clear(volume)?;
     }
     Ok(())
@@ -214,7 +218,7 @@ async fn start(
     let unused = cx.docker_volumes.unused(&cx.name, spec);
     unused.map_err(|error| StepError::Unfit(format!("{}; {}", error.message, error.hint)))?;
     let backend = Arc::clone(&cx.backend);
-    let Some(folder) = tokio::task::spawn_blocking(move || backend.live(volume)).await?? else {
+    let Some(folder) = spawn_blocking(move || backend.live(volume)).await?? else {
         unnote(cx, volume).await?;
         return Err(BackendError::NotWritable(volume).into());
     };

@@ -19,6 +19,7 @@ use crate::agent::context::Context;
 use crate::agent::state::promoted::{Promoted, PromotedError};
 use crate::engine::{EngineError, Instance};
 use crate::supervisor::Supervisor;
+use crate::task::spawn_blocking;
 
 /// Time between two tries to end what was begun in a service that is frozen.
 const AGAIN: Duration = Duration::from_millis(200);
@@ -120,7 +121,7 @@ impl Hooks for OfVolume {
             return Ok(());
         }
         let (noting, volume) = (Arc::clone(&self.state), self.volume);
-        let noted = tokio::task::spawn_blocking(move || noting.notes.note(volume, running.epoch));
+        let noted = spawn_blocking(move || noting.notes.note(volume, running.epoch));
         noted.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
         if hooks.before.is_empty() {
             return Ok(());
@@ -173,7 +174,7 @@ async fn end(cx: &Context, state: &Arc<HookState>, volume: VolumeId) {
         }
     }
     let clearing = Arc::clone(state);
-    let cleared = tokio::task::spawn_blocking(move || clearing.notes.clear(volume)).await;
+    let cleared = spawn_blocking(move || clearing.notes.clear(volume)).await;
     if !matches!(cleared, Ok(Ok(()))) {
         tracing::warn!(%volume, ?cleared, "cannot remove the snapshot hook record");
     }

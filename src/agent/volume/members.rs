@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use flocker_base::Name;
 use flocker_gossip::model::{InitialContent, ServiceSpec, VolumePart, VolumeSpec};
-use tokio::task::spawn_blocking;
 
 use super::services;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::service::bundles;
 use crate::engine::layout::{self, Seed, Seeded};
+use crate::task::spawn_blocking;
 
 fn parts(service: &ServiceSpec) -> impl Iterator<Item = &VolumePart> {
     service.options().mounts.iter().filter_map(|mount| mount.part())

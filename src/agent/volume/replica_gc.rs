@@ -15,6 +15,7 @@ use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::rpc::{Reply, Request};
+use crate::task::spawn_blocking;
 
 /// Time for a master to say which snapshots it has.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -87,7 +88,7 @@ pub(crate) async fn discard(
             Err(error) => return Err(kept(&error)),
         };
     let backend = Arc::clone(&cx.backend);
-    let line = tokio::task::spawn_blocking(move || backend.list(id)).await??;
+    let line = spawn_blocking(move || backend.list(id)).await??;
     if cx.promoted.epoch(id).is_some() || cx.holds(id).is_some() {
         return Err(StepError::Kept(format!("{} is its master, or was and wrote to it", cx.name)));
     }
@@ -130,7 +131,7 @@ pub(crate) async fn discard(
         }
     }
     let (backend, mode) = (Arc::clone(&cx.backend), Destroy::OnlyIfHeldElsewhere(held));
-    let destroyed = tokio::task::spawn_blocking(move || backend.destroy(id, &mode)).await?;
+    let destroyed = spawn_blocking(move || backend.destroy(id, &mode)).await?;
     destroyed.map_err(|error| kept(&error))?;
     let text = format!(
         "the replica of {} on {} was discarded: {} and others have all its data",
@@ -151,7 +152,7 @@ async fn forget(cx: &Arc<Context>, volume: &VolumeSpec) -> Result<(), StepError>
     cx.leases.clear_local_head(id);
     // What was thought of it says nothing of one that comes later.
     let clearing = Arc::clone(cx);
-    let forgotten = tokio::task::spawn_blocking(move || {
+    let forgotten = spawn_blocking(move || {
         clearing.verification.note(id, None)?;
         clearing.verification.unmended.note(id, None)?;
         clearing.verification.archives.note(id, None)
@@ -170,9 +171,7 @@ async fn archive(
     first: &SnapshotInfo,
 ) -> StepError {
     let (noting, id) = (Arc::clone(cx), volume.id);
-    let noted =
-        tokio::task::spawn_blocking(move || noting.verification.archives.note(id, Some(newest)))
-            .await;
+    let noted = spawn_blocking(move || noting.verification.archives.note(id, Some(newest))).await;
     let text = format!(
         "the replica of {} on {} is kept for its older snapshots: no other replica has one \
          equivalent to {}",

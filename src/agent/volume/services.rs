@@ -20,6 +20,7 @@ use crate::agent::state::quiesce::Freezer;
 use crate::agent::state::{self, lifecycle, readiness};
 use crate::engine::docker::has_empty_part;
 use crate::engine::{Container, EngineError, Instance, Launch};
+use crate::task::spawn_blocking;
 
 /// How long one look at a starting service takes at most, so that a lost lease is noticed between
 /// two of them.
@@ -144,7 +145,7 @@ async fn start_as(
     members::prepare(cx, spec, service, &folder).await?;
     let launch = launch(cx, service.clone(), (volume, epoch), folder.clone())?;
     if let Some(container) = launch.container.clone()
-        && tokio::task::spawn_blocking(move || has_empty_part(&container, &folder)).await?
+        && spawn_blocking(move || has_empty_part(&container, &folder)).await?
     {
         cx.readiness.begin_initializing(service.id);
     }

@@ -32,6 +32,7 @@ use crate::agent::state::lifecycle::{self, Phase};
 use crate::agent::state::stateless::LocalInstance;
 use crate::agent::state::{self, readiness, updates};
 use crate::supervisor::Supervisor;
+use crate::task::SpawnBoxed as _;
 
 /// The longest time between two looks while there is something to look after.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -134,7 +135,7 @@ impl Controller {
         cx.stateless.runs(&running, now);
         for id in running.iter().map(|instance| instance.service) {
             if self.watched.insert(id) {
-                self.watches.spawn(executor::watch(Arc::clone(&cx), id));
+                self.watches.spawn_boxed(executor::watch(Arc::clone(&cx), id));
             }
         }
         let view = cx.map_view();
@@ -415,7 +416,7 @@ impl Controller {
             id
         };
         let (cx, spec) = (Arc::clone(cx), spec.clone());
-        self.steps.spawn(async move {
+        self.steps.spawn_boxed(async move {
             let service = spec.id;
             let started = executor::start(&cx, id, spec.clone()).await;
             if let Err(error) = &started {
@@ -433,7 +434,7 @@ impl Controller {
             own.ends = true;
         }
         let cx = Arc::clone(&self.cx);
-        self.steps.spawn(async move {
+        self.steps.spawn_boxed(async move {
             let stopped = executor::stop(&cx, id).await;
             if stopped.is_err()
                 && let Some(own) = locked(&cx.stateless.state).own.get_mut(&id)

@@ -17,6 +17,7 @@ use crate::agent::service::{bundles, secrets};
 use crate::agent::state::lifecycle;
 use crate::agent::state::stateless::{LocalInstance, definition, place_of};
 use crate::engine::{Container, EngineError, Launch, OneOf};
+use crate::task::{SpawnBoxed as _, spawn_blocking};
 
 /// Time between two looks at an instance that answers.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -41,7 +42,7 @@ pub(super) async fn start(
 ) -> Result<(), StepError> {
     let folder = cx.stateless.folder.join(id.to_string());
     let made = folder.clone();
-    tokio::task::spawn_blocking(move || make_empty(&made)).await??;
+    spawn_blocking(move || make_empty(&made)).await??;
     bundles::unpack_for(cx, &service).await?;
     let view = cx.map_view();
     let secrets = secrets::files(cx, &view, &service).map_err(StepError::Secrets)?;
@@ -139,7 +140,7 @@ async fn end(cx: &Context, id: ServiceId, grace: Duration) -> Result<(), StepErr
     }
     locked(&cx.stateless.state).own.remove(&id);
     let folder = cx.stateless.folder.join(id.to_string());
-    tokio::task::spawn_blocking(move || remove_folder(&folder)).await??;
+    spawn_blocking(move || remove_folder(&folder)).await??;
     Ok(())
 }
 
@@ -162,7 +163,7 @@ pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) {
     for id in left {
         let cx = Arc::clone(cx);
         let grace = grace(&cx, own(&cx, id)).min(LONGEST_GRACE);
-        ending.spawn(async move {
+        ending.spawn_boxed(async move {
             if let Err(error) = end(&cx, id, grace).await {
                 tracing::warn!(%error, "cannot stop an instance");
             }

@@ -16,6 +16,7 @@ use crate::agent::volume::queue::Next;
 use crate::agent::volume::reconcile::RunningInstance;
 use crate::agent::volume::services;
 use crate::engine::{EngineError, Exit, Instance};
+use crate::task::SpawnBoxed as _;
 
 /// The service that a volume's next step concerns.
 #[derive(Debug, Default)]
@@ -130,7 +131,7 @@ impl Controller {
             return;
         }
         let (cx, instance) = (Arc::clone(&self.cx), instance.clone());
-        self.watches.spawn(async move {
+        self.watches.spawn_boxed(async move {
             let outcome = services::await_ready(&cx, &instance).await.map(drop);
             (instance, outcome)
         });
