@@ -234,19 +234,8 @@ fn deployments() -> Vec<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-
     #[test]
-    fn every_target_holds_over_its_seeds_and_what_broke_it_once() {
-        let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/regressions");
-        assert!(folder.is_dir(), "{} is missing", folder.display());
-        for target in TARGETS {
-            (target.seeds)().iter().for_each(|seed| (target.run)(seed));
-            let Ok(files) = std::fs::read_dir(folder.join(target.name)) else { continue };
-            for file in files {
-                let input = std::fs::read(file.expect("an entry").path()).expect("an input");
-                (target.run)(&input);
-            }
-        }
+    fn targets_pass_on_seeds_regressions_and_mutations() {
+        flocker_quic::fuzzing::replay(super::TARGETS);
     }
 }

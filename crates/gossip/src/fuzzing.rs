@@ -29,4 +29,9 @@ pub const TARGETS: &[Target] = &[
 ];
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    #[test]
+    fn targets_pass_on_seeds_regressions_and_mutations() {
+        flocker_quic::fuzzing::replay(super::TARGETS);
+    }
+}

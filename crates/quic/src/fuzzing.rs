@@ -8,6 +8,10 @@ use crate::frame::{self, FrameError};
 use crate::identity::{server_name, store_of_certificate};
 use crate::testing;
 
+mod replay;
+
+pub use replay::replay;
+
 /// Something that reads bytes from outside.
 #[derive(Clone, Copy)]
 pub struct Target {
@@ -125,10 +129,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn good_input_passes_and_the_checks_can_fail() {
-        for target in TARGETS {
-            (target.seeds)().iter().for_each(|seed| (target.run)(seed));
-        }
+    fn targets_pass_on_seeds_regressions_and_mutations() {
+        replay(TARGETS);
+    }
+
+    #[test]
+    fn the_frame_check_can_fail() {
         let lie = std::panic::catch_unwind(|| check_frame(&[1, 0, 0, 0, 7], 8, Ok(b"8")));
         assert!(lie.is_err(), "other bytes than were sent");
     }

@@ -1,4 +1,4 @@
-//! The targets hold over good input, over input that once broke them, and over mutations of both.
+//! Runs fuzz targets in an ordinary test, without libFuzzer.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::*;
+use super::Target;
 
 /// Mutations of each input. The fuzzer itself makes millions.
 const MUTATIONS: u32 = 200;
@@ -42,11 +42,14 @@ fn mutate(input: &mut Vec<u8>, random: &mut StdRng) {
     }
 }
 
-#[test]
-fn every_target_holds_over_its_seeds_what_broke_it_once_and_mutations_of_both() {
-    for target in TARGETS {
+/// Runs each target on its seeds, on its inputs in `fuzz/regressions`, and on mutations of both.
+///
+/// # Panics
+/// If a target panics or has no seed.
+pub fn replay(targets: &[Target]) {
+    for target in targets {
         let seeds = (target.seeds)();
-        assert!(!seeds.is_empty(), "{} begins with nothing", target.name);
+        assert!(!seeds.is_empty(), "{} has no seed", target.name);
         let mut random = StdRng::seed_from_u64(7);
         for input in seeds.into_iter().chain(regressions(target)) {
             (target.run)(&input);

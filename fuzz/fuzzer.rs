@@ -4,6 +4,11 @@
 //! With `FLOCKER_FUZZ_SEEDS` it names the targets instead, a line each, and writes what each
 //! begins with, made from real messages, into the folder of that name, if it is not empty.
 #![no_main]
+#![expect(
+    clippy::disallowed_methods,
+    clippy::print_stdout,
+    reason = "seeds are not state files, and libFuzzer owns main"
+)]
 
 use std::path::Path;
 use std::sync::LazyLock;
