@@ -58,20 +58,21 @@ async fn all(fleet: &Fleet, cases: Vec<String>) -> Result<()> {
     }
     failed.extend(running.join_all().await.into_iter().flatten());
     failed.sort();
-    ensure!(failed.is_empty(), "these cases failed: {}", failed.join(", "));
+    ensure!(failed.is_empty(), "these cases failed:\n{}", failed.join("\n"));
     fleet.mesh.judge_logs()
 }
 
-/// Runs a case and prints its outcome. Returns its name if it failed.
+/// Runs a case and prints its outcome. A failure is also returned, so that its cause ends the log.
 async fn report(project: Project, launchers: Vec<Launcher>) -> Option<String> {
     let began = SystemClock.boot();
     let outcome = Box::pin(check(&project, &launchers)).await;
     let (name, seconds) = (project.name, since(began) / 1000);
-    match &outcome {
-        Ok(()) => say(&format!("{name}: passed in {seconds} s")),
-        Err(error) => say(&format!("{name}: FAILED after {seconds} s: {error:#}")),
-    }
-    outcome.is_err().then_some(name)
+    let line = match &outcome {
+        Ok(()) => format!("{name}: passed in {seconds} s"),
+        Err(error) => format!("{name}: FAILED after {seconds} s: {error:#}"),
+    };
+    say(&line);
+    outcome.is_err().then_some(line)
 }
 
 async fn check(project: &Project, launchers: &[Launcher]) -> Result<()> {
