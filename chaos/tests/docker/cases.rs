@@ -172,6 +172,7 @@ async fn everyday_keys(project: &Project) -> Result<()> {
     project.deploy().await?;
     let settings = "busybox hostname; busybox df -m /dev/shm | busybox awk 'NR == 2 {print $2}'";
     project.expect("tide_db", settings, "tides\n128\n").await?;
+    project.wait_for_postgres("tide_db").await?;
     project.exec("tide_db", "psql -c 'create table tides as select 7 as height'").await?;
 
     let visitor = "{image: 'postgres:debian', entrypoint: [sleep, '3600'], networks: [inner]}";

@@ -128,6 +128,13 @@ impl Project {
         Ok(())
     }
 
+    /// Without a health check, PostgreSQL counts as ready once it listens, shortly before it accepts logins.
+    /// The proxy waits for that, but a client inside the container does not.
+    pub(crate) async fn wait_for_postgres(&self, service: &str) -> Result<()> {
+        let is_ready = || self.exec(service, "pg_isready --host 127.0.0.1 --username postgres");
+        eventually("PostgreSQL accepts logins", is_ready).await.map(drop)
+    }
+
     pub(crate) async fn logs(&self, service: &str) -> Result<String> {
         self.flocker(&["service", "logs", &self.qualified(service)]).await
     }

@@ -66,6 +66,7 @@ async fn deploy(fleet: &Fleet) -> Result<Project> {
     if project.host_of("db").await? != SOURCE {
         project.move_to("db", SOURCE).await?;
     }
+    project.wait_for_postgres("db").await?;
     let users = "create user app password 'app'; create user unknown password 'unknown'";
     project.exec("db", &format!("psql --username postgres --command \"{users}\"")).await?;
     project.replicate("db").await?;
