@@ -86,10 +86,11 @@ impl Cgroups {
         Self { folder: mount.join(TOP).join(format!("{stem}.slice")), stem, version }
     }
 
-    /// Whether a group can be made, frozen and thawed here.
+    /// Whether a group can be created, frozen and thawed here. The probe lies outside the guard's
+    /// directory, where another process may remove an empty group at any time.
     fn works(&self) -> bool {
-        let name = format!("{}-probe_{}.slice", self.stem, std::process::id());
-        let probe = Cgroup { folder: self.folder.join(name), version: self.version };
+        let name = format!("{}-probe_{}", self.stem, rustix::thread::gettid().as_raw_nonzero());
+        let probe = Cgroup { folder: self.folder.with_file_name(name), version: self.version };
         if fs::create_dir_all(&probe.folder).is_err() {
             return false;
         }
@@ -124,8 +125,7 @@ impl Cgroups {
     /// What the system said.
     pub fn enclose(&self, group: &ProcessGroup) -> io::Result<Cgroup> {
         let cgroup = self.named(group);
-        make(&cgroup.folder)?;
-        let added = cgroup.say("cgroup.procs", &group.leader.to_string());
+        let added = cgroup.create_with(group.leader);
         // One that is there and empty would be frozen and killed in its place.
         added.inspect_err(|_why| cgroup.remove()).map(|()| cgroup)
     }
@@ -137,8 +137,8 @@ impl Cgroups {
     pub fn enclose_attendant(&self, group: &ProcessGroup) -> io::Result<Cgroup> {
         let cgroup = self.named(group);
         let attendant = cgroup.inner(ATTENDANT);
-        let made = make(&attendant.folder)
-            .and_then(|()| attendant.say("cgroup.procs", &group.leader.to_string()))
+        let made = attendant
+            .create_with(group.leader)
             .and_then(|()| fs::create_dir(cgroup.container_box().folder));
         made.inspect_err(|_why| cgroup.remove()).map(|()| cgroup)
     }
@@ -198,6 +198,12 @@ impl Cgroup {
     /// What the system said.
     pub fn add(&self, pid: u32) -> io::Result<()> {
         self.say("cgroup.procs", &pid.to_string())
+    }
+
+    /// Creates the group with this process in it. Until then it is empty, so a sweep may remove it.
+    fn create_with(&self, pid: u32) -> io::Result<()> {
+        let attempt = || make(&self.folder).and_then(|()| self.add(pid));
+        attempt().or_else(|_removed| attempt()).or_else(|_removed| attempt())
     }
 
     /// Begins to freeze it. [`Self::is_frozen`] says when it is.

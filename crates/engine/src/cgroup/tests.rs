@@ -122,3 +122,19 @@ fn what_comes_into_a_killed_groups_box_never_runs_until_it_is_forgotten() {
         assert!(!cgroups.folder.exists());
     }
 }
+
+/// An agent and its guard share the directory. They must choose the same hierarchy, and never none.
+#[test]
+fn concurrent_users_find_the_same_hierarchy_as_root() {
+    let guard = tempfile::tempdir().expect("a directory");
+    let expected = Cgroups::open(guard.path()).expect("needs root and a cgroup hierarchy");
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| {
+                for _ in 0..200 {
+                    assert_eq!(Cgroups::open(guard.path()).as_ref(), Some(&expected));
+                }
+            });
+        }
+    });
+}
