@@ -27,6 +27,7 @@ use tokio::sync::watch;
 
 pub mod admission;
 pub mod amendment;
+mod annotation;
 mod change;
 pub mod conflict;
 mod decisions;
@@ -52,6 +53,7 @@ pub mod typed;
 pub mod view;
 
 pub use amendment::Amendment;
+pub use annotation::Annotation;
 pub use edit::{Edit, NodeChange, TokenChange};
 pub use error::MapError;
 pub use key::{Kind, RecordKey};
@@ -234,9 +236,30 @@ impl Map {
     /// # Errors
     /// [`MapError`]; nothing has changed then.
     pub fn edit(&self, edits: impl AsRef<[Edit]>) -> Result<(), MapError> {
+        self.edit_annotated(edits.as_ref(), &[])
+    }
+
+    /// Makes these edits and changes these annotations, all or none, as [`Self::edit`] does.
+    ///
+    /// # Errors
+    /// [`MapError`]; nothing has changed then.
+    pub fn edit_annotated(
+        &self,
+        edits: &[Edit],
+        annotations: &[Annotation],
+    ) -> Result<(), MapError> {
         free_space::check(&*self.inner.config.disk)?;
         self.change(0, |draft| {
-            for edit in edits.as_ref() {
+            for annotation in annotations {
+                let key = annotation.record_key();
+                let present = draft.record(&key)?.map(|(record, _)| record);
+                let stamp = self.tick(draft)?;
+                let author = edit::Author { actor: self.inner.actor, stamp, view: &draft.view };
+                if let Some(record) = annotation.apply(present, &author)? {
+                    draft.put(&key, &record, &fit(&key, &record)?)?;
+                }
+            }
+            for edit in edits {
                 let key = edit.key();
                 let present = draft.record(&key)?;
                 let before = present.as_ref().map(|(_, bytes)| bytes.clone());

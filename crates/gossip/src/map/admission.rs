@@ -80,6 +80,7 @@ const fn is_intent(kind: Kind) -> bool {
             | Kind::SECRET
             | Kind::PROJECT
             | Kind::PROGRESS
+            | Kind::ANNOTATION
     )
 }
 

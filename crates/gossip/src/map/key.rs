@@ -30,6 +30,8 @@ impl Kind {
     pub const PROJECT: Self = Self(8);
     /// [`crate::model::ServiceProgress`].
     pub const PROGRESS: Self = Self(9);
+    /// [`super::Annotation`].
+    pub const ANNOTATION: Self = Self(10);
 
     const fn word(self) -> Option<&'static str> {
         match self {
@@ -42,6 +44,7 @@ impl Kind {
             Self::SECRET => Some("secret"),
             Self::PROJECT => Some("project"),
             Self::PROGRESS => Some("progress"),
+            Self::ANNOTATION => Some("annotation"),
             _ => None,
         }
     }

@@ -11,6 +11,7 @@ use crate::model::{
     VolumeMount, VolumePolicy, VolumeSpec, VoterConfig,
 };
 
+mod annotations;
 mod cost;
 mod disk;
 mod edits;

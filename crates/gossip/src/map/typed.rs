@@ -26,6 +26,12 @@ pub const NAME: FieldId = 1;
 /// The field that holds how many of a service run.
 pub const INSTANCES: FieldId = 16;
 
+/// The field that holds a service's volume.
+const VOLUME: FieldId = 4;
+
+/// Its value once the service has lost its volume. Releases before 0.3.0 cannot read it.
+const NO_VOLUME: &[u8] = &[0];
+
 /// The field that holds a container's options, as JSON.
 const OPTIONS: FieldId = 21;
 
@@ -104,6 +110,7 @@ pub(super) const fn emptied(kind: Kind, field: FieldId) -> Option<&'static [u8]>
     match (kind, field) {
         // Links, secrets and ports: no items. Whether a service is told whose connections it gets: no.
         (Kind::SERVICE, 18..=20) | (Kind::ROUTE, 4 | 5) => Some(&[0]),
+        (Kind::SERVICE, VOLUME) => Some(NO_VOLUME),
         (Kind::SERVICE, OPTIONS) => Some(b"{}"),
         (Kind::SERVICE, PIN) => Some(b"null"),
         _ => None,
@@ -284,7 +291,7 @@ impl Typed for ServiceSpec {
         put(&mut fields, 3, &self.environment);
         // An older version, which knows no service without a volume, runs none.
         if let Some(mount) = &self.volume {
-            put(&mut fields, 4, mount);
+            put(&mut fields, VOLUME, mount);
         }
         put(&mut fields, 5, &self.health_path);
         put(&mut fields, 6, &self.stop_grace);
@@ -331,7 +338,10 @@ impl Typed for ServiceSpec {
             name: get(fields, NAME)?,
             command: get(fields, 2)?,
             environment: get_or(fields, 3, BTreeMap::new())?,
-            volume: if fields.contains_key(&4) { Some(get(fields, 4)?) } else { None },
+            volume: match fields.get(&VOLUME) {
+                Some(bytes) if bytes != NO_VOLUME => Some(get(fields, VOLUME)?),
+                _ => None,
+            },
             health_path: get_or(fields, 5, None)?,
             stop_grace: get_or(fields, 6, Duration::from_secs(10))?,
             engine: match get(fields, 7)? {

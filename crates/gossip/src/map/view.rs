@@ -7,6 +7,7 @@ use std::sync::Arc;
 use flocker_base::{Name, ServiceId, StoreId, TokenId, VolumeId};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
+use super::annotation;
 use super::conflict::{Alarm, Conflict};
 use super::key::{Kind, RecordKey};
 use super::pending::Pending;
@@ -65,6 +66,7 @@ pub struct MapView {
     secrets: Table<SecretSpec>,
     projects: Table<ProjectSpec>,
     progress: Table<ServiceProgress>,
+    annotations: RedBlackTreeMapSync<String, Vec<u8>>,
     tokens: Table<TokenSpec>,
     nodes: Table<NodeSpec>,
     marks: RedBlackTreeMapSync<StoreId, NodeMarks>,
@@ -130,6 +132,18 @@ impl MapView {
         let from = (volume, ServiceId::from_bytes([0; 16]));
         let mounts = self.mounts.range(from..).take_while(move |(of, _)| *of == volume);
         mounts.filter_map(|(_, service)| self.service(service))
+    }
+
+    /// The value of an annotation.
+    #[must_use]
+    pub fn annotation(&self, key: &str) -> Option<&[u8]> {
+        self.annotations.get(key).map(Vec::as_slice)
+    }
+
+    /// The annotations whose keys start with `prefix`, in order, each with the rest of its key.
+    pub fn annotations(&self, prefix: String) -> impl Iterator<Item = (&str, &[u8])> {
+        let from = self.annotations.range(prefix.clone()..);
+        from.map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?, value.as_slice())))
     }
 
     /// What an operator has set on this node for placement.
@@ -267,6 +281,7 @@ impl MapView {
             (Kind::ROUTE, Record::Intent(it)) => show_in(&mut self.routes, key, it),
             (Kind::PROJECT, Record::Intent(it)) => show_in(&mut self.projects, key, it),
             (Kind::PROGRESS, Record::Intent(it)) => show_in(&mut self.progress, key, it),
+            (Kind::ANNOTATION, Record::Intent(it)) => self.show_annotation(key, it),
             (Kind::SECRET, Record::Intent(it)) => show_in(&mut self.secrets, key, it),
             (Kind::TOKEN, Record::Intent(it)) => show_in(&mut self.tokens, key, it),
             (Kind::NODE, Record::Intent(it)) => self.show_node(key, it),
@@ -282,6 +297,15 @@ impl MapView {
         if let Record::Intent(intent) = record {
             self.show_disputes(key, intent);
         }
+    }
+
+    fn show_annotation(&mut self, key: &RecordKey, intent: &Intent) -> Result<(), Unreadable> {
+        let name = std::str::from_utf8(key.id()).map_err(|_not_text| Unreadable::Key)?;
+        match annotation::value_of(intent) {
+            Some(value) => self.annotations.insert_mut(name.to_owned(), value),
+            None => drop(self.annotations.remove_mut(name)),
+        }
+        Ok(())
     }
 
     fn show_node(&mut self, key: &RecordKey, intent: &Intent) -> Result<(), Unreadable> {
@@ -319,8 +343,9 @@ impl MapView {
             }
             IntentState::Live(fields) => {
                 self.deleted.remove_mut(key);
-                // Agents write progress, and correct it themselves: there is nothing to decide.
-                for (field, register) in fields.iter().filter(|_| key.kind() != Kind::PROGRESS) {
+                // Agents write these kinds and correct them, so an operator has nothing to decide.
+                let is_automatic = matches!(key.kind(), Kind::PROGRESS | Kind::ANNOTATION);
+                for (field, register) in fields.iter().filter(|_| !is_automatic) {
                     if let Some(conflict) = Conflict::of(key, *field, register) {
                         self.conflicts.insert_mut((key.clone(), *field), Arc::new(conflict));
                     }
