@@ -37,6 +37,10 @@ impl Source for Outgoing {
         Box::new(both.map(|guid| self.from.keep(self.volume, guid)).collect::<Vec<_>>())
     }
 
+    fn named(&self) -> Vec<Guid> {
+        self.from.inner.named_pins(self.volume).map(|(_, named)| named).unwrap_or_default()
+    }
+
     fn is_usable(&self, base: Guid) -> bool {
         let (volume, to, inner) = (self.volume, self.to, &self.from.inner);
         let usable = inner.refusals().is_usable(inner.clock.boot(), (volume, to), base);

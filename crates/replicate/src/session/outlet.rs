@@ -27,6 +27,11 @@ pub(crate) trait Source: Sync {
 
     /// The peer has said what it makes of a stream on this base.
     fn ended(&self, base: Option<Guid>, ending: Ending);
+
+    /// The snapshots that the peer must not skip on its way to the newest.
+    fn named(&self) -> Vec<Guid> {
+        Vec::new()
+    }
 }
 
 /// What a peer made of a stream.

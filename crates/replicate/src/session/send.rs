@@ -110,6 +110,10 @@ pub(crate) async fn give<S: Stream>(
             return Err(SessionError::Ahead { volume, theirs, ours: newest.head });
         }
         let (base, mut to) = choose(&line, &held, partial.take());
+        // A candidate that fetches the newest snapshot for a failover has no time for others.
+        if to == newest.guid && matches!(right, Right::Master(..)) {
+            to = next_named(&line, &held, &source.named()).unwrap_or(to);
+        }
         let mut header = planner.plan(base, to).await?;
         if header.fault().is_some() {
             // The line of descent does not reach back to the stream that was cut.
@@ -179,6 +183,15 @@ fn choose(
     }
     let base = line.iter().rev().find(|info| holds(info.guid)).map(|info| info.guid);
     (base, line.last().map_or([0; 16], |info| info.guid))
+}
+
+/// The oldest named snapshot that the peer would skip, if its history is a part of this one.
+fn next_named(line: &[SnapshotInfo], held: &[Ancestor], named: &[Guid]) -> Option<Guid> {
+    let first_missing = match held.iter().max_by_key(|known| known.head) {
+        Some(newest) => line.iter().position(|info| info.guid == newest.guid)? + 1,
+        None => 0,
+    };
+    line[first_missing..].iter().map(|info| info.guid).find(|guid| named.contains(guid))
 }
 
 async fn send_one<S: Stream>(
