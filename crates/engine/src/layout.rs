@@ -5,12 +5,12 @@
 //!   .flocker-group/                      marks the layout, and remembers how members were populated
 //! ```
 //!
-//! Every change can be interrupted and repeated. None removes what a service wrote.
+//! Every change can be interrupted and repeated. Only [`remove_member`] removes what a service wrote.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use flocker_base::{Name, durable};
@@ -18,7 +18,8 @@ use flocker_model::BundleId;
 
 use crate::bundle;
 
-const PRIVATE: &str = ".flocker-group";
+/// The directory that marks a volume as a group.
+pub const PRIVATE: &str = ".flocker-group";
 /// Holds a plain volume's data while that becomes a member.
 const CONVERTING: &str = ".flocker-converting";
 
@@ -67,6 +68,48 @@ pub fn make_group(root: &Path, root_member: Option<&Name>) -> io::Result<()> {
         fs::rename(converting, root.join(member.as_str()))?;
     }
     File::open(root)?.sync_all()
+}
+
+/// Deletes a member's files, and the record of how it was populated. No container may have it
+/// mounted. The member that was the volume's root stays as an empty directory: it identifies the group.
+///
+/// # Errors
+/// If the file system fails.
+pub fn remove_member(root: &Path, member: &Name, was_root: bool) -> io::Result<()> {
+    let prefix = format!("{member}.");
+    for entry in fs::read_dir(root.join(PRIVATE))? {
+        let entry = entry?;
+        if entry.file_name().as_bytes().starts_with(prefix.as_bytes()) {
+            remove_entry(&entry.path())?;
+        }
+    }
+    let path = root.join(member.as_str());
+    discard(root, &path)?;
+    if was_root {
+        fs::create_dir(&path)?;
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
+    }
+    File::open(root)?.sync_all()
+}
+
+/// Deletes an entry of a group's root, if it exists. It never remains there half deleted.
+///
+/// # Errors
+/// If the file system fails.
+pub fn discard(root: &Path, entry: &Path) -> io::Result<()> {
+    let doomed = root.join(PRIVATE).join(".discarded");
+    remove_entry(&doomed)?;
+    match fs::rename(entry, &doomed) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        renamed => renamed.and_then(|()| remove_entry(&doomed)),
+    }
+}
+
+fn remove_entry(path: &Path) -> io::Result<()> {
+    match if is_directory(path) { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
 }
 
 /// Gives a directory the owner and mode of another.
@@ -194,8 +237,6 @@ fn fingerprint(root: &Path) -> io::Result<String> {
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "tests write a service's files")]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     fn name(text: &str) -> Name {

@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, mpsc};
 
 pub mod bundle;
+pub mod bundle_union;
 pub mod cgroup;
 pub mod docker;
 pub mod exec;
