@@ -57,6 +57,8 @@ pub struct Client {
     socket: PathBuf,
     deadline: Duration,
     dialer: Option<Arc<dyn Dialer>>,
+    /// The directory that deployments of projects report.
+    directory: Option<String>,
 }
 
 /// Whether a call that got no answer may be going on all the same.
@@ -70,7 +72,7 @@ impl Client {
     /// A client of the agent that listens on this socket. Each call ends within the deadline.
     #[must_use]
     pub const fn new(socket: PathBuf, deadline: Duration) -> Self {
-        Self { socket, deadline, dialer: None }
+        Self { socket, deadline, dialer: None, directory: None }
     }
 
     /// Takes its connections from a dialer. The socket's path then only names the agent in errors.

@@ -18,6 +18,7 @@ pub mod error;
 pub mod events;
 pub mod export;
 pub mod https;
+mod names;
 pub mod nodes;
 pub mod placement;
 pub mod projects;
@@ -44,6 +45,7 @@ pub use error::{ApiError, ErrorCode};
 pub use events::{EventEntry, EventList, EventQuery};
 pub use export::{ExportEvent, ExportRequest, Exported};
 pub use https::{HttpsHost, HttpsRequest, HttpsSettings, HttpsStatus};
+pub use names::{ClusterNames, ProjectNames, VolumeLocation};
 pub use nodes::{
     NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList, NodeOperations,
     NodeRemove, NodeRemoved, NodeState, NodeVolume,
@@ -81,7 +83,7 @@ pub use tokens::{
 pub use volumes::{
     BranchEntry, BranchList, CopyCheck, DiffReport, EntryKind, FileChange, FileEntry, FilePath,
     FileRequest, Listing, SnapshotEntry, SnapshotList, Totals, TrashList, TrashStatus,
-    VolumeChanged, VolumeCopy, VolumeDetails, VolumeEvent, VolumeReply, VolumeRequest,
+    VolumeChanged, VolumeCopy, VolumeDetails, VolumeEdit, VolumeEvent, VolumeReply, VolumeRequest,
 };
 
 use async_trait::async_trait;
@@ -133,6 +135,21 @@ pub trait Operations: TokenOperations + NodeOperations {
             ProjectOutcome::Deployed(self.deploy(deployment).await?)
         };
         Ok(ProjectReply { services, notes: Vec::new(), outcome })
+    }
+
+    /// As [`Self::deploy_project`], for a client that reports the project's directory. The agent
+    /// uses it to tell two applications of one name apart.
+    async fn deploy_project_from(
+        &self,
+        request: ProjectRequest,
+        _directory: Option<String>,
+    ) -> Result<ProjectReply, ApiError> {
+        self.deploy_project(request).await
+    }
+
+    /// What the names of each project stand for.
+    async fn names(&self) -> Result<ClusterNames, ApiError> {
+        Ok(ClusterNames::default())
     }
 
     /// Takes one step of uploading a bundle.
@@ -261,6 +278,15 @@ pub trait Operations: TokenOperations + NodeOperations {
         _request: VolumeRequest,
         _progress: mpsc::Sender<Progress>,
     ) -> Result<VolumeReply, ApiError> {
+        Err(ApiError::internal("this agent does not support volumes"))
+    }
+
+    /// Names a snapshot, or changes a member of a group. Progress is reported as in a move.
+    async fn edit_volume(
+        &self,
+        _request: VolumeEdit,
+        _progress: mpsc::Sender<Progress>,
+    ) -> Result<VolumeChanged, ApiError> {
         Err(ApiError::internal("this agent does not support volumes"))
     }
 

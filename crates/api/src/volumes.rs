@@ -12,8 +12,10 @@ use super::requests::Progress;
 use flocker_manifest::PolicyDraft;
 
 mod details;
+mod edit;
 
 pub use details::{CopyCheck, VolumeCopy, VolumeDetails};
+pub use edit::VolumeEdit;
 
 /// An operation on volumes. A snapshot is specified by its time, its epoch and sequence number, a
 /// prefix of its id, or a branch name.
@@ -283,7 +285,7 @@ pub struct SnapshotEntry {
     pub files: u64,
     /// The nodes that hold it.
     pub nodes: Vec<Name>,
-    /// The labels that mark it as a pre-update snapshot. Commands also accept these as names.
+    /// The names that a user or an update gave it. Commands accept them too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub labels: Vec<String>,
 }

@@ -132,14 +132,26 @@ pub fn name(options: &Options) -> Result<Name, LoadError> {
     name.filter(|_| log.errors() == 0).ok_or_else(|| LoadError::Invalid(log.finish()))
 }
 
+/// The directory of the project that these options select: that of its first file.
+///
+/// # Errors
+/// [`ManifestError::Missing`] if there is no Compose file here or above, or why `.env` cannot be read.
+pub fn directory(options: &Options) -> Result<PathBuf, ManifestError> {
+    Ok(directory_of(&compose_files(options)?, options))
+}
+
+fn directory_of(files: &[PathBuf], options: &Options) -> PathBuf {
+    let first = files.first().map(|first| options.directory.join(first)).unwrap_or_default();
+    normalize::clean(first.parent().unwrap_or(&options.directory))
+}
+
 /// The trees of the Compose files and the project's directory; `None` after an error.
 fn parse_all(
     options: &Options,
     files: &mut Files<'_>,
 ) -> Result<Option<(Vec<Node>, PathBuf)>, ManifestError> {
     let paths = compose_files(options)?;
-    let first = paths.first().map(|first| options.directory.join(first)).unwrap_or_default();
-    let directory = normalize::clean(first.parent().unwrap_or(&options.directory));
+    let directory = directory_of(&paths, options);
     let trees = paths.iter().map(|path| files.parse(path)).collect::<Result<Vec<_>, _>>()?;
     Ok(trees.into_iter().collect::<Option<_>>().map(|trees| (trees, directory)))
 }

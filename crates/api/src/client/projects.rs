@@ -8,6 +8,7 @@ use http::Method;
 use super::{Client, Effect};
 use crate::bundles::{BundleReply, BundleRequest};
 use crate::error::{ApiError, ErrorCode};
+use crate::names::ClusterNames;
 use crate::projects::{DownRequest, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest};
 use crate::requests::DeployReply;
 
@@ -19,6 +20,29 @@ const WITHOUT_PROJECT: &str = "the agent runs release 0.1, which has no projects
     through 'links'; restart the agent with this release";
 
 impl Client {
+    /// Reports this as the directory of the projects that the client deploys.
+    #[must_use]
+    pub fn deploying_from(self, directory: String) -> Self {
+        Self { directory: Some(directory), ..self }
+    }
+
+    /// What the names of each project stand for.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn names(&self) -> Result<ClusterNames, ApiError> {
+        // Release 0.2 lacks the first route, and release 0.1 the second too.
+        match self.call(Method::GET, "/v1/names", None::<&()>, Effect::Reads).await {
+            Err(error) if error.code == ErrorCode::NotFound => {}
+            names => return names,
+        }
+        match self.call(Method::GET, "/v1/projects", None::<&()>, Effect::Reads).await {
+            Ok(ProjectList { projects }) => Ok(ClusterNames::of(&projects)),
+            Err(error) if error.code == ErrorCode::NotFound => Ok(ClusterNames::default()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Deploys a project, or plans that. An agent of release 0.1 gets the plain deployment if the
     /// request needs nothing newer, and the reply has a warning that says so.
     ///
@@ -26,7 +50,12 @@ impl Client {
     /// As [`Self::status`].
     pub async fn deploy_project(&self, request: &ProjectRequest) -> Result<ProjectReply, ApiError> {
         let effect = if request.plan { Effect::Reads } else { Effect::Changes };
-        match self.call(Method::POST, "/v1/projects", Some(request), effect).await {
+        let mut path = "/v1/projects".to_owned();
+        if let Some(directory) = &self.directory {
+            path.push_str("?directory=");
+            path.extend(directory.bytes().map(|byte| format!("%{byte:02X}")));
+        }
+        match self.call(Method::POST, &path, Some(request), effect).await {
             Err(error) if is_unknown_route(&error) && fits_old_agent(request) => {
                 self.deploy_without_project(request).await
             }

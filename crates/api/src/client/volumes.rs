@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use http_body_util::BodyExt;
+use serde::Serialize;
 use tokio::time::timeout;
 
 use super::{Client, Effect, MAX_DOCUMENT};
 use crate::error::ApiError;
 use crate::requests::Progress;
-use crate::volumes::{FileRequest, VolumeEvent, VolumeReply, VolumeRequest};
+use crate::volumes::{FileRequest, VolumeEdit, VolumeEvent, VolumeReply, VolumeRequest};
 
 impl Client {
     /// Asks something of a volume and tells of each step. Dropping the future leaves what changes
@@ -19,9 +20,30 @@ impl Client {
     pub async fn volume(
         &self,
         request: &VolumeRequest,
+        on_step: impl FnMut(&Progress),
+    ) -> Result<VolumeReply, ApiError> {
+        self.follow_volume("/v1/volumes", request, on_step).await
+    }
+
+    /// Names a snapshot, or changes a member of a group. Steps are reported as by [`Self::volume`].
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn edit_volume(
+        &self,
+        request: &VolumeEdit,
+        on_step: impl FnMut(&Progress),
+    ) -> Result<VolumeReply, ApiError> {
+        self.follow_volume("/v1/volumes/edits", request, on_step).await
+    }
+
+    async fn follow_volume(
+        &self,
+        path: &str,
+        request: &impl Serialize,
         mut on_step: impl FnMut(&Progress),
     ) -> Result<VolumeReply, ApiError> {
-        self.follow("/v1/volumes", request, MAX_DOCUMENT, |event| match event {
+        self.follow(path, request, MAX_DOCUMENT, |event| match event {
             VolumeEvent::Step(step) => {
                 on_step(&step);
                 None

@@ -20,6 +20,7 @@ const READ: &[(&str, &str)] = &[
     ("GET", "/v1/nodes"),
     ("GET", "/v1/nodes/by/{node}"),
     ("GET", "/v1/projects"),
+    ("GET", "/v1/names"),
     ("POST", "/v1/forecasts"),
 ];
 
@@ -48,6 +49,7 @@ const ADMIN: &[(&str, &str)] = &[
     ("POST", "/v1/promotions"),
     ("POST", "/v1/map"),
     ("POST", "/v1/volumes"),
+    ("POST", "/v1/volumes/edits"),
     ("POST", "/v1/files"),
 ];
 

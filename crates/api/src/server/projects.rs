@@ -3,17 +3,28 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::{Query, Request, State};
 use axum::response::Response;
 use axum::routing::{get, post};
+use serde::Deserialize;
 
 use super::{Envelopeless, Server, Shared, answer};
+use crate::error::{ApiError, ErrorCode};
 use crate::projects::{DownRequest, ProjectRequest};
+
+/// The longest directory of a project, in bytes.
+const MAX_DIRECTORY: usize = 4096;
+
+#[derive(Deserialize)]
+struct DeployQuery {
+    directory: Option<String>,
+}
 
 pub(super) fn routes() -> Router<Arc<Server>> {
     Router::new()
         .route("/v1/projects", get(list).post(deploy))
         .route("/v1/projects/down", post(down))
+        .route("/v1/names", get(names))
         .route("/v1/bundles", post(bundle))
 }
 
@@ -28,16 +39,30 @@ async fn list(State(server): Shared) -> Response {
     answer(server.within_deadline(server.operations.projects()).await)
 }
 
-async fn deploy(State(server): Shared, request: Request) -> Response {
-    let body: ProjectRequest = match server.body(request).await {
-        Ok(body) => body,
-        Err(error) => return answer::<Envelopeless>(Err(error)),
-    };
-    if body.plan {
-        return answer(server.within_deadline(server.operations.deploy_project(body)).await);
+async fn names(State(server): Shared) -> Response {
+    answer(server.within_deadline(server.operations.names()).await)
+}
+
+fn directory(request: &Request) -> Result<Option<String>, ApiError> {
+    let usage = |text: String| ApiError::new(ErrorCode::Usage, text);
+    let query = Query::<DeployQuery>::try_from_uri(request.uri());
+    match query.map_err(|error| usage(error.to_string()))?.0.directory {
+        Some(directory) if directory.len() > MAX_DIRECTORY => {
+            Err(usage(format!("the project's directory is longer than {MAX_DIRECTORY} bytes")))
+        }
+        directory => Ok(directory),
     }
-    let operations = Arc::clone(&server.operations);
-    answer(server.to_the_end(async move { operations.deploy_project(body).await }).await)
+}
+
+async fn deploy(State(server): Shared, request: Request) -> Response {
+    let directory = directory(&request);
+    let (body, directory): (ProjectRequest, _) = match (server.body(request).await, directory) {
+        (Ok(body), Ok(directory)) => (body, directory),
+        (Err(error), _) | (_, Err(error)) => return answer::<Envelopeless>(Err(error)),
+    };
+    let (operations, is_plan) = (Arc::clone(&server.operations), body.plan);
+    let work = async move { operations.deploy_project_from(body, directory).await };
+    answer(if is_plan { server.within_deadline(work).await } else { server.to_the_end(work).await })
 }
 
 async fn down(State(server): Shared, request: Request) -> Response {

@@ -17,10 +17,13 @@ use tokio::sync::mpsc;
 
 use super::{Envelopeless, Role, Server, Shared, Told, answer, line};
 use crate::error::{ApiError, ErrorCode};
-use crate::volumes::{FileRequest, VolumeEvent, VolumeRequest};
+use crate::volumes::{FileRequest, VolumeEdit, VolumeEvent, VolumeReply, VolumeRequest};
 
 pub(super) fn routes() -> Router<Arc<Server>> {
-    Router::new().route("/v1/volumes", post(volume)).route("/v1/files", post(file))
+    Router::new()
+        .route("/v1/volumes", post(volume))
+        .route("/v1/volumes/edits", post(edit))
+        .route("/v1/files", post(file))
 }
 
 async fn volume(State(server): Shared, request: Request) -> Response {
@@ -41,10 +44,26 @@ async fn volume(State(server): Shared, request: Request) -> Response {
     }
     let operations = Arc::clone(&server.operations);
     let work = move |progress| async move { operations.volume(body, progress).await };
-    server.told(work, |told| match told {
-        Told::Step(step) => line(VolumeEvent::Step(step)),
-        Told::Ended(ended) => line(ended.map_or_else(VolumeEvent::Failed, VolumeEvent::Done)),
-    })
+    server.told(work, |told| line(event(told)))
+}
+
+async fn edit(State(server): Shared, request: Request) -> Response {
+    let body: VolumeEdit = match server.body(request).await {
+        Ok(body) => body,
+        Err(error) => return answer::<Envelopeless>(Err(error)),
+    };
+    let operations = Arc::clone(&server.operations);
+    let work = move |progress| async move {
+        operations.edit_volume(body, progress).await.map(VolumeReply::Changed)
+    };
+    server.told(work, |told| line(event(told)))
+}
+
+fn event(told: Told<VolumeReply>) -> VolumeEvent {
+    match told {
+        Told::Step(step) => VolumeEvent::Step(step),
+        Told::Ended(ended) => ended.map_or_else(VolumeEvent::Failed, VolumeEvent::Done),
+    }
 }
 
 /// Answers with the file's bytes. An error in the middle breaks the answer off.

@@ -41,6 +41,7 @@ const CALLS: &[(&str, &str, &str, Option<Generate>, Reply)] = &[
     ("GET", "/v1/nodes", "List nodes", None, Reply::Json(reply::<NodeList>)),
     ("GET", "/v1/nodes/by/{node}", "Show a node", None, Reply::Json(reply::<NodeDetails>)),
     ("GET", "/v1/projects", "List Compose projects", None, Reply::Json(reply::<ProjectList>)),
+    ("GET", "/v1/names", "What the names of each project stand for", None, Reply::Json(reply::<ClusterNames>)),
     ("POST", "/v1/forecasts", "Estimate a move", Some(request::<MoveRequest>), Reply::Json(reply::<MovePreview>)),
     ("GET", "/v1/tokens", "List join tokens", None, Reply::Json(reply::<TokenList>)),
     ("POST", "/v1/tokens", "Create a join token", Some(request::<TokenCreate>), Reply::Json(reply::<TokenCreated>)),
@@ -66,6 +67,7 @@ const CALLS: &[(&str, &str, &str, Option<Generate>, Reply)] = &[
     ("POST", "/v1/promotions", "Promote a replica", Some(request::<PromoteRequest>), Reply::Json(reply::<Promoted>)),
     ("POST", "/v1/map", "List and resolve conflicts", Some(request::<MapRequest>), Reply::Json(reply::<MapReply>)),
     ("POST", "/v1/volumes", "Manage volumes, snapshots and branches", Some(request::<VolumeRequest>), Reply::Lines(reply::<VolumeEvent>)),
+    ("POST", "/v1/volumes/edits", "Name a snapshot, or change a member of a group", Some(request::<VolumeEdit>), Reply::Lines(reply::<VolumeEvent>)),
     ("POST", "/v1/files", "Read a file of a snapshot", Some(request::<FileRequest>), Reply::Raw("application/octet-stream")),
     ("POST", "/v1/exports", "Export a snapshot to a directory of the node", Some(request::<ExportRequest>), Reply::Lines(reply::<ExportEvent>)),
 ];
@@ -112,6 +114,10 @@ fn operation(
         let schema = json!({"type": "string"});
         operation["parameters"] =
             json!([{"name": name, "in": "path", "required": true, "schema": schema}]);
+    }
+    if (*method, *path) == ("POST", "/v1/projects") {
+        operation["parameters"] =
+            json!([{"name": "directory", "in": "query", "schema": {"type": "string"}}]);
     }
     if *path == "/v1/events" {
         let query = serde_json::to_value(EventQuery::default()).expect("a query");
