@@ -71,6 +71,9 @@ mod telemetry;
 mod volume;
 mod wiring;
 
+#[cfg(test)]
+pub(crate) use wiring::testing;
+
 use crate::api::server::{ServerConfig, serve};
 use crate::api::socket::ApiSocket;
 use crate::api::{ApiError, ErrorCode};

@@ -22,6 +22,7 @@ mod defaults;
 mod error;
 mod help;
 mod log;
+mod names;
 pub mod options;
 mod output;
 mod progress;
@@ -138,6 +139,9 @@ fn run(context: &Context, command: Command) -> Result<ExitCode, Ended> {
     ) {
         context.require_local()?;
     }
+    if !command.takes_project() {
+        context.require_no_project()?;
+    }
     let done = |()| ExitCode::SUCCESS;
     match command {
         Command::Completion { shell } => commands::manuals::completion(shell).map(done),
@@ -186,7 +190,7 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
         Command::Status(args) => commands::status::run(context, &args).await,
         Command::Deploy(args) => deploy::deploy(context, &args).await,
         Command::Rollback(args) => commands::rollback::run(context, &args).await,
-        Command::Ps(args) => projects::ps(context, &args).await,
+        Command::Ps => projects::ps(context).await,
         Command::Logs(args) => projects::logs(context, &args).await,
         Command::Down(args) => projects::down(context, &args).await,
         Command::Service(args) => commands::service(context, &args).await,

@@ -28,13 +28,16 @@ mod moves;
 mod nodes;
 mod placement;
 mod project_clones;
+mod project_files;
 mod project_images;
+mod project_removal;
 mod projects;
 mod registry_logins;
 pub(crate) mod reports;
 mod revisions;
 pub(crate) mod rollout;
 mod routes;
+mod secret_updates;
 mod secrets;
 mod services;
 mod spec_diff;
@@ -48,21 +51,24 @@ use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_service, remote_master};
 use crate::agent::context::nodes::old_node;
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
+use crate::agent::deploy::project::history::History;
 use crate::agent::deploy::{self, Existing};
 use crate::agent::maintenance::node_removal;
 use crate::agent::migration::start::{mounted, resolve_move};
 use crate::agent::migration::{connections, estimate, promote};
 use crate::agent::rpc::{Reply, Request};
 use crate::agent::snapshot::export;
+use crate::agent::state::saved_secrets;
 use crate::agent::volume::pending_edits::{self, Outcome, waits};
 use crate::api::{
-    ApiError, AttachRequest, BundleReply, BundleRequest, ClusterStatus, DeployReply, DownRequest,
-    Duplex, ErrorCode, EventList, EventQuery, ExportRequest, Exported, FileRequest, Forecast,
-    HttpsRequest, HttpsStatus, MapReply, MapRequest, MovePreview, MoveReport, MoveRequest,
-    Operations, PlacementReport, PlacementRequest, PlanReply, Progress, ProjectList, ProjectReply,
-    ProjectRequest, PromoteRequest, Promoted, Removed, RevisionList, RollbackRequest, RouteChanged,
-    RouteRequest, SecretReply, SecretRequest, ServiceChanged, ServiceList, ServiceReply,
-    ServiceRequest, Status, Version, VolumeList, VolumeReply, VolumeRequest,
+    ApiError, AttachRequest, BundleReply, BundleRequest, ClusterNames, ClusterStatus, DeployReply,
+    DownRequest, Duplex, ErrorCode, EventList, EventQuery, ExportRequest, Exported, FileRequest,
+    Forecast, HttpsRequest, HttpsStatus, MapReply, MapRequest, MovePreview, MoveReport,
+    MoveRequest, Operations, PlacementReport, PlacementRequest, PlanReply, Progress, ProjectList,
+    ProjectReply, ProjectRequest, PromoteRequest, Promoted, Removed, RevisionList, RollbackRequest,
+    RouteChanged, RouteRequest, SecretReply, SecretRequest, ServiceChanged, ServiceList,
+    ServiceReply, ServiceRequest, Status, Version, VolumeChanged, VolumeEdit, VolumeList,
+    VolumeReply, VolumeRequest,
 };
 use crate::manifest::Deployment;
 use moves::move_service;
@@ -105,7 +111,8 @@ impl Operations for AgentOperations {
     }
 
     async fn deploy(&self, mut deployment: Deployment) -> Result<DeployReply, ApiError> {
-        let warnings = image_pins::pin(&self.cx, &mut deployment, false).await;
+        let mut warnings = deploy::check_volumes_stay(&deployment, &existing(&self.cx))?;
+        warnings.extend(image_pins::pin(&self.cx, &mut deployment, false).await);
         let applied = apply(&self.cx, &deployment, None, &BTreeMap::new(), &Rules::new()).await;
         let (mut reply, ruled) = applied?;
         placement::report(&ruled, &mut reply);
@@ -114,7 +121,19 @@ impl Operations for AgentOperations {
     }
 
     async fn deploy_project(&self, request: ProjectRequest) -> Result<ProjectReply, ApiError> {
-        Box::pin(projects::deploy(self, request)).await
+        self.deploy_project_from(request, None).await
+    }
+
+    async fn deploy_project_from(
+        &self,
+        request: ProjectRequest,
+        directory: Option<String>,
+    ) -> Result<ProjectReply, ApiError> {
+        Box::pin(projects::deploy(self, request, directory.as_deref())).await
+    }
+
+    async fn names(&self) -> Result<ClusterNames, ApiError> {
+        Ok(projects::names(&self.cx))
     }
 
     async fn bundle(&self, request: BundleRequest) -> Result<BundleReply, ApiError> {
@@ -126,12 +145,15 @@ impl Operations for AgentOperations {
     }
 
     async fn down(&self, request: DownRequest) -> Result<DeployReply, ApiError> {
-        Box::pin(projects::down(self, request)).await
+        Box::pin(project_removal::down(self, request)).await
     }
 
     async fn plan(&self, mut deployment: Deployment) -> Result<PlanReply, ApiError> {
+        let warnings = deploy::check_volumes_stay(&deployment, &existing(&self.cx))?;
         image_pins::pin(&self.cx, &mut deployment, true).await;
-        services::plan(&self.cx, &deployment, &Rules::new())
+        let mut reply = services::plan(&self.cx, &deployment, &Rules::new())?;
+        reply.warnings.extend(warnings);
+        Ok(reply)
     }
 
     async fn service(
@@ -175,10 +197,14 @@ impl Operations for AgentOperations {
     async fn remove_service(&self, service: Name) -> Result<Removed, ApiError> {
         let cx = &self.cx;
         lookup::require_member(cx)?;
-        lookup::require_unambiguous_service(cx, &service)?;
-        let removed = remove(cx, &find_service(cx, &service)?).await?;
-        let _turn = self.project_edits.lock().await;
-        projects::release(cx, &removed.service, removed.volume_kept.as_ref()).await?;
+        let (_turn, service) = (self.project_edits.lock().await, find_service(cx, &service)?);
+        let is_owner =
+            |project: &ProjectSpec| project.services.values().any(|own| *own == service.name);
+        if let Some(project) = projects::list(cx).projects.into_iter().find(is_owner) {
+            project_removal::remember_mounts(cx, &project.name).await?;
+        }
+        let removed = remove(cx, &service).await?;
+        project_removal::release(cx, &removed.service, removed.volume_kept.as_ref()).await?;
         Ok(removed)
     }
 
@@ -263,6 +289,14 @@ impl Operations for AgentOperations {
         Box::pin(volumes::run(self, request, progress)).await
     }
 
+    async fn edit_volume(
+        &self,
+        request: VolumeEdit,
+        progress: mpsc::Sender<Progress>,
+    ) -> Result<VolumeChanged, ApiError> {
+        Box::pin(volumes::edit(self, request, &progress)).await
+    }
+
     async fn file(
         &self,
         request: FileRequest,
@@ -281,9 +315,9 @@ impl Operations for AgentOperations {
 
 /// Plans a deployment and writes it. The project's record comes first, so that what is created has an owner.
 async fn apply(
-    cx: &Context,
+    cx: &Arc<Context>,
     deployment: &Deployment,
-    project: Option<&ProjectSpec>,
+    project: Option<(&ProjectSpec, &History)>,
     policies: &BTreeMap<Name, UpdatePolicy>,
     rules: &Rules,
 ) -> Result<(DeployReply, Vec<RuleChange>), ApiError> {
@@ -293,12 +327,12 @@ async fn apply(
     let (now, placer) = (cx.clock.wall(), placement::placer(cx, deployment, rules)?);
     let (secrets, mut changes) = secrets::deployed(cx, deployment)?;
     let plan = deploy::plan_with(deployment, &existing, placer, now, || cx.random10())?;
-    if let Some(project) = project {
-        projects::write(cx, project).await?;
+    if let Some((record, history)) = project {
+        projects::write(cx, record, Some(history)).await?;
     }
-    // Secrets come before those who read them.
-    secrets::write(cx, secrets)?;
     revisions::prepare(cx, deployment, policies)?;
+    // Secrets come before those who read them.
+    secret_updates::of_deployment(cx, secrets, deployment, &plan.services).await.write(cx)?;
     changes.extend(plan.changes);
     let ruled = placement::rule_changes(cx, (deployment, rules), &plan.services);
     placement::store(cx, &ruled)?;
@@ -384,8 +418,9 @@ async fn forget(cx: &Context, spec: &ServiceSpec) -> Result<Removed, ApiError> {
     cx.until_map(|map| map.service(&spec.id).is_none()).await;
     let progress = cx.map_view().progress(&spec.id).map(|_| Edit::DeleteProgress(spec.id));
     let edits = keys.iter().cloned().map(Edit::DeleteRoute).chain(progress).collect::<Vec<_>>();
-    if !edits.is_empty() {
-        cx.map.edit(edits).map_err(|e| ApiError::internal(e.to_string()))?;
+    let saved: Vec<_> = saved_secrets::of(&view, spec.id).map(|saved| saved.removal()).collect();
+    if !edits.is_empty() || !saved.is_empty() {
+        cx.map.edit_annotated(&edits, &saved).map_err(|e| ApiError::internal(e.to_string()))?;
     }
     cx.wake.for_all();
     let routes = keys.iter().map(RouteKey::to_string).collect();

@@ -23,6 +23,7 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
 
+pub(crate) mod capabilities;
 pub(crate) mod error;
 mod groups;
 pub(crate) mod lookup;

@@ -57,10 +57,57 @@ pub fn plan(
     now: WallTime,
     random: impl FnMut() -> [u8; 10],
 ) -> Result<Plan, ApiError> {
-    plan_with(deployment, existing, Placer::plain(candidates), now, random)
+    let warnings = check_volumes_stay(deployment, existing)?;
+    let mut plan = plan_with(deployment, existing, Placer::plain(candidates), now, random)?;
+    plan.shortfalls.extend(warnings);
+    Ok(plan)
 }
 
-/// The same under placement rules.
+/// Refuses to change the volume of a service that has one to itself: outside a project, nothing else
+/// would say that it starts empty. Returns a warning for each volume that a group's service leaves.
+pub(crate) fn check_volumes_stay(
+    deployment: &Deployment,
+    existing: &Existing,
+) -> Result<Vec<String>, ApiError> {
+    let mut warnings = Vec::new();
+    for (old, left) in volume_changes(deployment, existing)? {
+        if mounts_whole(old) || old.engine.container().is_none() {
+            return Err(fixed_volume(&old.name));
+        }
+        warnings.extend(left.map(|left| {
+            format!("service {} no longer uses volume {}, which is kept", old.name, left.name)
+        }));
+    }
+    Ok(warnings)
+}
+
+/// The services whose volume a deployment changes, each with the one that it leaves, if it has one.
+pub(crate) fn volume_changes<'a>(
+    deployment: &Deployment,
+    existing: &'a Existing,
+) -> Result<Vec<(&'a ServiceSpec, Option<&'a VolumeSpec>)>, ApiError> {
+    let changed = |draft: &ServiceDraft| {
+        let old = existing.services.get(&draft.name)?;
+        let left = existing.volumes.values().find(|volume| Some(volume.id) == old.volume_id());
+        (left.map(|left| &left.name) != draft.volume.as_ref()).then_some((old, left))
+    };
+    Ok(expand(deployment, existing)?.deployment.services.iter().filter_map(changed).collect())
+}
+
+/// Whether a service mounts its volume in the form of release 0.1.
+pub(crate) fn mounts_whole(service: &ServiceSpec) -> bool {
+    service.volume.as_ref().is_some_and(|mount| !mount.path.is_empty())
+}
+
+fn fixed_volume(service: &Name) -> ApiError {
+    bad(format!(
+        "service {service} is already deployed with a different volume or none, which cannot be \
+         changed"
+    ))
+    .hint(format!("remove it first: flocker service rm {service}"))
+}
+
+/// Plans as [`plan`] does, under placement rules. Services may change their volumes.
 pub(crate) fn plan_with(
     deployment: &Deployment,
     existing: &Existing,
@@ -114,13 +161,6 @@ pub(crate) fn plan_with(
         let instances = draft.instances.or(old.map(|s| s.instances)).unwrap_or(1);
         if volume.is_none() {
             placer.check_instances(draft, (id, instances))?;
-        }
-        let before = old.and_then(ServiceSpec::volume_id).filter(|it| volume != Some(*it));
-        if let Some(left) = existing.volumes.values().find(|it| before == Some(it.id)) {
-            plan.shortfalls.push(format!(
-                "service {} no longer uses volume {}, which is kept",
-                draft.name, left.name
-            ));
         }
         let new = service_spec(draft, id, volume);
         let new = ServiceSpec { engine, instances, member, stopped, restarts, ..new };
@@ -266,18 +306,8 @@ fn check_volume_free(
     volume: Option<VolumeId>,
     old: Option<&ServiceSpec>,
 ) -> Result<(), ApiError> {
-    // A container may gain a volume, and a group's member may lose its own. Any other change would most
-    // likely start a service on an empty volume by mistake.
-    let is_whole = |it: &ServiceSpec| it.volume.as_ref().is_some_and(|it| !it.path.is_empty());
-    let may_change =
-        |it: &ServiceSpec| !is_whole(it) && it.engine.container().is_some() && it.instances == 1;
-    if old.is_some_and(|s| s.volume_id() != volume && !may_change(s)) {
-        return Err(bad(format!(
-            "service {} is already deployed with a different volume or none, which cannot be \
-             changed",
-            draft.name
-        ))
-        .hint(format!("remove it first: flocker service rm {}", draft.name)));
+    if volume.is_some() && old.is_some_and(|old| old.volume.is_none() && old.instances > 1) {
+        return Err(fixed_volume(&draft.name));
     }
     // Only the services of a group, which have no path of their own, share a volume.
     let Some(mounted) = draft
@@ -289,7 +319,7 @@ fn check_volume_free(
     };
     let mut others = existing.services.values().filter(|s| s.name != draft.name);
     match others
-        .find(|s| s.volume_id() == volume && (is_whole(s) || s.engine.container().is_none()))
+        .find(|s| s.volume_id() == volume && (mounts_whole(s) || s.engine.container().is_none()))
     {
         Some(other) => Err(bad(format!(
             "volume {mounted} belongs to service {} and cannot be mounted twice",

@@ -12,6 +12,7 @@ use flocker_replicate::{Guid, SnapshotInfo, Usage, VolumeSpace};
 use serde::{Deserialize, Serialize};
 
 mod balance;
+mod members;
 mod report;
 mod service_report;
 
@@ -22,6 +23,7 @@ use crate::api::{
 };
 
 pub use balance::{BalanceReport, BalanceRequest, Headroom, Utilization};
+pub(crate) use members::{MemberRequest, ResetMembers};
 pub use report::{CopyReport, InstanceReport, ReplicaReport, Report, TakeoverReport};
 pub use service_report::{RunningReport, ServiceReport};
 

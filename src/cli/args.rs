@@ -19,6 +19,7 @@ pub(crate) mod snapshots;
 mod up;
 
 use super::help;
+use super::names::Spelled;
 use crate::style::ColourChoice;
 
 pub(super) use identity::{Identity, IdentityCsr};
@@ -64,6 +65,9 @@ pub(super) struct Global {
     /// Use this context's cluster instead of the current one.
     #[arg(long, global = true, value_name = "NAME")]
     pub(super) context: Option<String>,
+    /// The Compose project [default: that of the file in this directory].
+    #[arg(short, long, global = true, value_name = "PROJECT")]
+    pub(super) project_name: Option<String>,
     /// Output format: table, wide (adds ids and addresses) or json.
     #[arg(
         short,
@@ -137,7 +141,7 @@ pub(super) enum Command {
     Rollback(services::Rollback),
     /// List the services of a Compose project.
     #[command(long_about = help::PS, after_long_help = help::ps())]
-    Ps(projects::Ps),
+    Ps,
     /// Print the logs of a Compose project's services.
     #[command(long_about = help::PROJECT_LOGS, after_long_help = help::project_logs())]
     Logs(projects::ProjectLogs),
@@ -227,6 +231,19 @@ pub(super) enum Command {
     Tally,
 }
 
+impl Command {
+    /// Whether `-p` has a meaning for it.
+    pub(super) const fn takes_project(&self) -> bool {
+        match self {
+            Self::Deploy(_) | Self::Rollback(_) | Self::Ps | Self::Logs(_) | Self::Down(_) => true,
+            Self::Service(_) | Self::Secret(_) | Self::Move(_) | Self::Snapshot(_) => true,
+            Self::Volume(volume) => !matches!(volume, Volume::One(snapshots::Volume::Create(_))),
+            Self::Route(route) => !matches!(route, routes::Route::Rm(_)),
+            _ => false,
+        }
+    }
+}
+
 #[derive(Debug, Args)]
 pub(super) struct Status {
     /// Exit with 3 if a problem needs attention.
@@ -281,8 +298,8 @@ pub(super) struct VolumeLs {
 #[derive(Clone, Debug, Args)]
 pub(super) struct VolumePromote {
     /// The volume.
-    #[arg(value_name = "VOLUME")]
-    pub(super) volume: Name,
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
+    pub(super) volume: Spelled,
     /// The node whose replica becomes master [default: the node that receives this command].
     #[arg(long, value_name = "NODE")]
     pub(super) node: Option<Name>,
@@ -314,8 +331,8 @@ pub(super) struct VolumeExport {
 #[command(group(ArgGroup::new("destination").required(true).args(["to", "region"])))]
 pub(super) struct Move {
     /// The service.
-    #[arg(value_name = "SERVICE")]
-    pub(super) service: Name,
+    #[arg(value_name = "SERVICE", value_parser = Spelled::service)]
+    pub(super) service: Spelled,
     /// The destination node.
     #[arg(long, value_name = "NODE")]
     pub(super) to: Option<Name>,

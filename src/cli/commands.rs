@@ -27,6 +27,7 @@ pub(crate) mod placement;
 pub(crate) mod projects;
 pub(crate) mod rollback;
 pub(crate) mod routes;
+mod scope;
 pub(crate) mod secrets;
 pub(crate) mod services;
 pub(crate) mod snapshots;
@@ -36,6 +37,7 @@ pub(crate) mod up;
 
 use super::args::{self, Format, Global};
 use super::defaults;
+use super::names::Kind;
 use super::output::{self, Ended};
 use super::progress::Bar;
 use super::remote::contexts::Contexts;
@@ -47,6 +49,7 @@ use crate::api::{
     PromoteRequest, Schema, ServiceList, TrashList, Version,
 };
 use crate::style::Style;
+use scope::Use;
 
 /// Time for commands that only read.
 pub(super) const READING: Duration = Duration::from_secs(10);
@@ -65,6 +68,8 @@ pub(super) struct Context {
     flags: Choice,
     /// The agent on another machine, once it is connected.
     remote: Mutex<Option<Arc<Remote>>>,
+    /// The project that the command changes, once that is known.
+    project: Mutex<Option<Name>>,
 }
 
 impl Context {
@@ -74,7 +79,7 @@ impl Context {
         let style = Style::for_stdout(global.color, global.ascii, wide);
         let (host, context) = (global.host.clone(), global.context.clone());
         let flags = Choice { host, context, socket: socket_flag };
-        Self { global, style, flags, remote: Mutex::default() }
+        Self { global, style, flags, remote: Mutex::default(), project: Mutex::default() }
     }
 
     /// The agent that the user means.
@@ -88,6 +93,15 @@ impl Context {
             let text = "this command acts only on the local machine";
             return Err(ApiError::new(ErrorCode::Usage, text)
                 .hint("run it on the target machine, without --host or --context"));
+        }
+        Ok(())
+    }
+
+    /// Refuses `-p`, for a command that it would not restrict.
+    pub(super) fn require_no_project(&self) -> Result<(), ApiError> {
+        if self.global.project_name.is_some() {
+            let text = "this command is not about one project";
+            return Err(ApiError::new(ErrorCode::Usage, text).hint("omit -p"));
         }
         Ok(())
     }
@@ -116,9 +130,16 @@ impl Context {
         locked(&self.remote).clone()
     }
 
-    /// What a question begins with, so that it names the cluster of a remote command.
+    /// What a question begins with, so that it names its project, and the cluster of a remote command.
     pub(super) fn question_prefix(&self) -> String {
-        self.remote().map(|it| format!("On cluster {}: ", it.describe())).unwrap_or_default()
+        match (self.remote().map(|remote| remote.describe()), &*locked(&self.project)) {
+            (Some(cluster), Some(project)) => {
+                format!("On cluster {cluster}, in project {project}: ")
+            }
+            (Some(cluster), None) => format!("On cluster {cluster}: "),
+            (None, Some(project)) => format!("In project {project}: "),
+            (None, None) => String::new(),
+        }
     }
 
     pub(super) const fn style(&self) -> Style {
@@ -193,7 +214,8 @@ pub(super) async fn service(context: &Context, args: &args::Service) -> Result<(
     match args {
         args::Service::Ls => {
             let client = context.client(READING);
-            let list = unless_interrupted(client.services(), NOTHING_CHANGED).await?;
+            let mut list = unless_interrupted(client.services(), NOTHING_CHANGED).await?;
+            context.retain_own(&mut list.services, Kind::Service, |own| own.name.as_str()).await?;
             list_services(context, list)
         }
         args::Service::Show(one) => services::show(context, one).await,
@@ -219,14 +241,12 @@ fn list_services(context: &Context, list: ServiceList) -> Result<(), Ended> {
 }
 
 async fn remove_service(context: &Context, args: &args::services::ServiceRm) -> Result<(), Ended> {
+    let service: Name = context.name_of(&args.service, Use::Destroy).await?;
     if !args.yes {
-        confirm(
-            context,
-            &format!("Stop and remove service {}? Its volume is kept.", args.service),
-        )?;
+        confirm(context, &format!("Stop and remove service {service}? Its volume is kept."))?;
     }
     let client = context.client(CHANGING);
-    let removed = unless_interrupted(client.remove_service(&args.service), MAY_GO_ON).await?;
+    let removed = unless_interrupted(client.remove_service(&service), MAY_GO_ON).await?;
     if context.json() {
         output::document(removed)
     } else if context.quiet() {
@@ -264,7 +284,8 @@ pub(super) async fn volume(context: &Context, args: args::Volume) -> Result<(), 
         args::Volume::Ls(_) => {}
     }
     let client = context.client(READING);
-    let list = unless_interrupted(client.volumes(), NOTHING_CHANGED).await?;
+    let mut list = unless_interrupted(client.volumes(), NOTHING_CHANGED).await?;
+    context.retain_own(&mut list.volumes, Kind::Volume, |own| own.name.as_str()).await?;
     if context.json() {
         output::document(list)
     } else if context.quiet() {
@@ -276,7 +297,8 @@ pub(super) async fn volume(context: &Context, args: args::Volume) -> Result<(), 
 
 async fn trash(context: &Context) -> Result<(), Ended> {
     let client = context.client(READING);
-    let trash = unless_interrupted(client.status(), NOTHING_CHANGED).await?.trash;
+    let mut trash = unless_interrupted(client.status(), NOTHING_CHANGED).await?.trash;
+    context.retain_own(&mut trash, Kind::Volume, |own| own.name.as_str()).await?;
     if context.json() {
         output::document(TrashList { trash })
     } else if context.quiet() {
@@ -317,6 +339,7 @@ async fn export(context: &Context, args: &args::VolumeExport) -> Result<(), Ende
 
 async fn promote(context: &Context, args: &args::VolumePromote) -> Result<(), Ended> {
     let args::VolumePromote { volume, node, gone, .. } = args.clone();
+    let volume: Name = context.name_of(&volume, Use::Change).await?;
     if let Some(gone) = gone.as_ref().filter(|_| !args.yes) {
         confirm(
             context,
@@ -348,7 +371,8 @@ pub(super) async fn relocate(context: &Context, args: args::Move) -> Result<(), 
             return Err(error.hint("specify --to NODE or --region REGION").into());
         }
     };
-    let request = MoveRequest { service: args.service, to };
+    let usage = if args.dry_run { Use::Read } else { Use::Change };
+    let request = MoveRequest { service: context.name_of(&args.service, usage).await?, to };
     if args.dry_run {
         let client = context.client(FORECASTING);
         let found = unless_interrupted(client.preview_move(&request), NOTHING_CHANGED).await?;

@@ -34,7 +34,10 @@ pub(super) const ABOUT: &str = "\
 A masterless cluster of identical servers that runs services together with their volumes. Services \
 move on demand without failing a request, and fail over automatically when a node dies.
 
-Every node runs one agent ('flocker up') and accepts every command; there is no head node.";
+Every node runs one agent ('flocker up') and accepts every command; there is no head node.
+
+In a Compose project's directory, or with -p, commands take the names in its file. Elsewhere, and \
+after a leading '/', a name is the cluster-wide one.";
 
 pub(super) const UP: &str = "\
 Runs this machine's agent in the foreground until it is stopped (Ctrl-C, SIGTERM).

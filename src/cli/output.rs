@@ -1,6 +1,6 @@
 //! Where results go. A reader that went away ends the command quietly.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
 
 use serde::Serialize;
 
@@ -46,6 +46,11 @@ pub(super) fn document<T: Serialize + Schema>(body: T) -> Result<(), Ended> {
 /// Writes a line of progress or of an error. Nobody who reads it is no reason to stop.
 pub(super) fn note(text: &str) {
     super::progress::above(|| drop(writeln!(io::stderr().lock(), "{text}")));
+}
+
+/// Whether notes are read by a person.
+pub(super) fn has_terminal() -> bool {
+    io::stderr().is_terminal()
 }
 
 pub(super) fn written(outcome: io::Result<()>) -> Result<(), Ended> {

@@ -36,6 +36,7 @@ const COMMANDS: &[&[&str]] = &[
     &["volume", "branch", "drop"],
     &["snapshot", "ls"],
     &["snapshot", "create"],
+    &["snapshot", "name"],
     &["snapshot", "rm"],
     &["snapshot", "diff"],
     &["snapshot", "browse"],

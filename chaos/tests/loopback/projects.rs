@@ -56,14 +56,21 @@ async fn all(mesh: &Mesh) -> Result<()> {
     ensure!(flocker(mesh, "orchard", &["ps", "-q"]).await? == "db\n");
     ensure!(flocker(mesh, "orchard", &["ps", "-q", "-p", "harbour"]).await? == "harbour-db\n");
     flocker(mesh, "orchard", &["service", "show", "orchard-db"]).await?;
-    let ambiguous = flocker(mesh, "harbour", &["service", "rm", "db", "--yes"]).await;
+    let ambiguous = flocker(mesh, ".", &["service", "rm", "db", "--yes"]).await;
     let error = ambiguous.err().context("an ambiguous name is accepted")?.to_string();
-    ensure!(error.contains("harbour-db, orchard-db"), "{error}");
+    ensure!(error.contains("-p: harbour, orchard"), "{error}");
+    let stopped = flocker(mesh, "harbour", &["service", "stop", "DB"]).await?;
+    ensure!(stopped.starts_with("Project harbour\nservice harbour-db is stopped"), "{stopped}");
+    ensure!(words(mesh, "orchard").await? == "apple ");
+    flocker(mesh, "orchard", &["service", "start", "db", "-p", "harbour"]).await?;
+    flocker(mesh, "harbour", &["snapshot", "create", "data", "--name", "kept"]).await?;
+    let kept = flocker(mesh, "harbour", &["snapshot", "cat", "data", "kept", "words"]).await?;
+    ensure!(kept == "boat boat ", "the snapshot has {kept:?}");
 
     flocker(mesh, "orchard", &["down"]).await?;
     ensure!(flocker(mesh, "orchard", &["service", "ls", "-q"]).await? == "harbour-db\n");
     ensure!(deploy(mesh, "orchard", "pear").await? == "apple pear ");
-    ensure!(words(mesh, "harbour").await? == "boat ");
+    ensure!(words(mesh, "harbour").await? == "boat boat ");
 
     flocker(mesh, "harbour", &["down", "--volumes", "--yes"]).await?;
     let trash = flocker(mesh, "harbour", &["volume", "ls", "--trash", "-q"]).await?;

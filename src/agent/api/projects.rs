@@ -1,34 +1,37 @@
-//! Deploys, lists and takes down Compose projects. [`project::resolve`] decides; this module reads the
-//! map, inspects images and writes.
+//! Deploys and lists Compose projects. [`project::resolve`] decides; this module reads the map,
+//! inspects images and writes.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use flocker_base::Name;
 use flocker_gossip::map::{Edit, MapView};
-use flocker_gossip::model::{ProjectSpec, PullPolicy, ServiceSpec};
+use flocker_gossip::model::{ProjectSpec, PullPolicy};
 
-use super::placement;
 use super::project_images::inspect;
+use super::project_removal::remove_services;
 use super::{
-    AgentOperations, apply, bundles, existing, forget, image_pins, lifecycle, project_clones,
-    registry_logins, services,
+    AgentOperations, apply, bundles, existing, image_pins, lifecycle, placement, project_clones,
+    project_files, registry_logins, services,
 };
 use crate::agent::context::Context;
+use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::lookup::{remote_master, require_member};
 use crate::agent::context::nodes::old_node;
+use crate::agent::deploy::project::cloning::{self, Cloning};
+use crate::agent::deploy::project::history::History;
+use crate::agent::deploy::project::mounts::MountChange;
 use crate::agent::deploy::project::rules::{prefer_one_region, rules};
-use crate::agent::deploy::project::{self, ImageVolumes, Mesh, Resolved, cloning, endpoints, unit};
+use crate::agent::deploy::project::{
+    self, ImageVolumes, Mesh, Resolution, Resolved, application, endpoints, set_of, unit,
+};
+use crate::agent::deploy::{mounts_whole, volume_changes};
 use crate::agent::routing::networks::Networks;
-use crate::agent::snapshot::trash;
+use crate::agent::state;
 use crate::api::{
-    ApiError, Change, ChangeKind, ChangedRecord, DeployReply, DownRequest, ErrorCode,
+    ApiError, Change, ChangeKind, ChangedRecord, ClusterNames, ErrorCode, FieldChange, PlanReply,
     PlannedChange, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest, RouteStatus, Status,
 };
 use crate::manifest::Deployment;
-
-/// How long `down --volumes` keeps volumes in the trash.
-const TRASH_TIME: Duration = Duration::from_secs(7 * 86_400);
 
 pub(super) fn list(cx: &Context) -> ProjectList {
     let mut projects: Vec<_> = cx.map_view().projects().map(|it| it.spec.clone()).collect();
@@ -36,26 +39,121 @@ pub(super) fn list(cx: &Context) -> ProjectList {
     ProjectList { projects }
 }
 
-fn mesh(cx: &Context) -> Mesh {
-    let secrets = cx.map_view().secrets().map(|it| it.spec.name.clone()).collect();
-    Mesh { existing: existing(cx), secrets, projects: list(cx).projects, old_node: old_node(cx) }
+/// The cluster as a project is resolved against it. The volumes that `service rm` released count as
+/// their projects', unless `is_adopter` says that the project being deployed may take them.
+pub(super) fn mesh(cx: &Context, is_adopter: bool) -> Mesh {
+    let (view, existing, mut projects) = (cx.map_view(), existing(cx), list(cx).projects);
+    for index in (0..projects.len()).filter(|_| !is_adopter) {
+        let history = state::projects::history(&view, &projects[index].name).unwrap_or_default();
+        for name in history.released.into_iter().filter(|name| existing.volumes.contains_key(name))
+        {
+            if projects.iter().all(|project| project.volumes.values().all(|own| *own != name)) {
+                projects[index].volumes.entry(name.clone()).or_insert(name);
+            }
+        }
+    }
+    let secrets = view.secrets().map(|it| it.spec.name.clone()).collect();
+    Mesh { existing, secrets, projects, old_node: old_node(cx) }
+}
+
+pub(super) fn names(cx: &Context) -> ClusterNames {
+    let (view, mesh) = (cx.map_view(), mesh(cx, false));
+    let mut names = ClusterNames::of(&mesh.projects);
+    names.services = mesh.existing.services.into_keys().collect();
+    names.volumes = mesh.existing.volumes.into_keys().collect();
+    for project in &mut names.projects {
+        let history = state::projects::history(&view, &project.name).unwrap_or_default();
+        let recorded = project.volumes.clone();
+        let aliases = history.aliases.into_iter();
+        let aliases = aliases.filter_map(|(alias, key)| Some((alias, recorded.get(&key)?.clone())));
+        for (key, location) in aliases.chain(history.foreign) {
+            // The volume that had this key goes by its name from now on.
+            if let Some(hidden) = project.volumes.insert(key.clone(), location) {
+                let name = hidden
+                    .name
+                    .clone()
+                    .unwrap_or_else(|| project::default_name(&project.name, &key));
+                project.volumes.entry(name).or_insert(hidden);
+            }
+        }
+        project.directory = history.directory;
+    }
+    names
+}
+
+/// A request, and the cluster as it sees it.
+struct Setting<'a> {
+    mesh: Mesh,
+    cloning: Cloning,
+    /// That of the project's last deployment, or of its source if its volumes are being cloned.
+    history: Option<History>,
+    directory: Option<&'a str>,
+    warning: Option<String>,
+}
+
+impl<'a> Setting<'a> {
+    fn new(
+        cx: &Context,
+        request: &mut ProjectRequest,
+        directory: Option<&'a str>,
+    ) -> Result<Self, ApiError> {
+        let (view, project) = (cx.map_view(), &request.project);
+        // As in release 0.1, a file in another directory gets the volume of a removed service.
+        let is_nameless = !project.explicit_name && view.project(&project.name).is_none();
+        let mut mesh =
+            mesh(cx, request.clone_from.is_none() && request.adopt.unwrap_or(is_nameless));
+        let mut history = state::projects::history(&view, &project.name);
+        let warning =
+            application::check(request, directory, &mesh, &history.clone().unwrap_or_default())?;
+        let cloning = cloning::prepare(request, &mut mesh)?;
+        if let Some(source) = request.clone_from.as_ref().filter(|_| !cloning.volumes.is_empty()) {
+            let source = state::projects::history(&view, &source.project).unwrap_or_default();
+            history = Some(History { is_inherited: true, ..source });
+        }
+        Ok(Self { mesh, cloning, history, directory, warning })
+    }
+
+    fn resolve(
+        &self,
+        cx: &Context,
+        request: &ProjectRequest,
+        images: &ImageVolumes,
+    ) -> Result<Resolution, ApiError> {
+        let mut resolution =
+            project::resolve_after(self.history.as_ref(), request, &self.mesh, images)?;
+        let Resolved { deployment, warnings, .. } = &mut resolution.resolved;
+        let changes = volume_changes(deployment, &self.mesh.existing)?;
+        let loses_volume = |name: &Name| {
+            deployment.services.iter().any(|new| new.name == *name && new.volume.is_none())
+        };
+        if changes.iter().any(|(old, _)| {
+            mounts_whole(old) || old.engine.container().is_none() || loses_volume(&old.name)
+        }) {
+            capabilities::require(cx, Capability::VolumeChanges)?;
+        }
+        warnings.extend(self.cloning.warnings.iter().chain(&self.warning).cloned());
+        let known = || self.history.as_ref()?.directory.clone();
+        resolution.history.directory = self.directory.map(str::to_owned).or_else(known);
+        Ok(resolution)
+    }
 }
 
 pub(super) async fn deploy(
     ops: &AgentOperations,
     mut request: ProjectRequest,
+    directory: Option<&str>,
 ) -> Result<ProjectReply, ApiError> {
     let cx = &ops.cx;
     require_member(cx)?;
     let mut failed = BTreeMap::new();
     if !request.plan {
         // A project that is refused fetches nothing.
-        let (mut trial, mut mesh) = (request.clone(), mesh(cx));
-        let cloning = cloning::prepare(&mut trial, &mut mesh)?;
-        project_clones::snapshots(cx, &request, &cloning).await?;
+        let mut trial = request.clone();
+        let setting = Setting::new(cx, &mut trial, directory)?;
+        project_clones::snapshots(cx, &request, &setting.cloning).await?;
         registry_logins::check(&request.logins)?;
-        let trial =
-            project::resolve(&trial, &mesh, &inspect(cx, &request.project.deployment).await)?;
+        let images = inspect(cx, &request.project.deployment).await;
+        let trial = setting.resolve(cx, &trial, &images)?.resolved;
         services::plan(
             cx,
             &trial.deployment,
@@ -83,7 +181,7 @@ pub(super) async fn deploy(
         }
         images.entry(image).or_insert(Err(why));
     }
-    let mut reply = Box::pin(deploy_with(ops, &mut request, &images)).await?;
+    let mut reply = Box::pin(deploy_with(ops, &mut request, directory, &images)).await?;
     if let ProjectOutcome::Deployed(reply) = &mut reply.outcome {
         if request.keep_logins {
             reply.changes.extend(registry_logins::keep(cx, &request.logins)?);
@@ -96,22 +194,25 @@ pub(super) async fn deploy(
 async fn deploy_with(
     ops: &AgentOperations,
     request: &mut ProjectRequest,
+    directory: Option<&str>,
     images: &ImageVolumes,
 ) -> Result<ProjectReply, ApiError> {
     let cx = &ops.cx;
     let _turn = if request.plan { None } else { Some(ops.project_edits.lock().await) };
-    let mut mesh = mesh(cx);
-    let cloning = cloning::prepare(request, &mut mesh)?;
-    let Resolved { record, mut deployment, orphans, mut warnings, mut notes } =
-        project::resolve(request, &mesh, images)?;
-    warnings.extend(cloning.warnings.iter().cloned());
-    let clones = project_clones::snapshots(cx, request, &cloning).await?;
+    let setting = Setting::new(cx, request, directory)?;
+    let (mesh, last) = (&setting.mesh, setting.history.as_ref());
+    let kept = project_files::keep_missing(cx, request, directory, mesh, last).await?;
+    let Resolution { resolved, mut history, mounts } = setting.resolve(cx, request, images)?;
+    let Resolved { record, mut deployment, orphans, mut warnings, mut notes } = resolved;
+    history.checkouts = kept.checkouts;
+    warnings.extend(kept.warnings);
+    let clones = project_clones::snapshots(cx, request, &setting.cloning).await?;
     notes.extend(clones.iter().map(ToString::to_string));
     check_pins(cx, &deployment)?;
     warnings.extend(image_pins::pin(cx, &mut deployment, request.plan).await);
     let removed: Vec<&Name> = orphans.iter().map(unit).collect();
-    let ports = endpoints::port_changes(&mesh, &record, &removed);
-    let mut networks = endpoints::network_changes(&mesh, &record);
+    let ports = endpoints::port_changes(mesh, &record, &removed);
+    let mut networks = endpoints::network_changes(mesh, &record);
     let mut services = record.services.clone();
     services.retain(|_, name| deployment.services.iter().any(|it| it.name == *name));
     let mut rules = rules(&request.project, &record, &deployment)?;
@@ -134,28 +235,36 @@ async fn deploy_with(
             change: ChangeKind::Removed,
             fields: Vec::new(),
         }));
+        add_mounts(&mut reply, &mounts);
         return Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Planned(reply) });
     }
+    notes.extend(mounts.iter().filter_map(|MountChange { service, target, after, .. }| {
+        after
+            .as_ref()
+            .map(|(volume, content)| format!("service {service}: {target} ({volume}) is {content}"))
+    }));
     let cloned: Vec<String> = clones.iter().map(|it| it.name.to_string()).collect();
     if !clones.is_empty() {
         // The record comes first, so that an interrupted deployment can be repeated.
-        write(cx, &record).await?;
+        write(cx, &record, Some(&history)).await?;
         project_clones::create(cx, clones).await?;
     }
     let policies = request.project.updates.iter();
     let policies =
         policies.filter_map(|(key, it)| Some((services.get(key)?.clone(), *it))).collect();
-    let (mut reply, ruled) = apply(cx, &deployment, Some(&record), &policies, &rules).await?;
+    let (mut reply, ruled) =
+        apply(cx, &deployment, Some((&record, &history)), &policies, &rules).await?;
     lifecycle::rerun_exited(cx, &mut reply).await?;
     placement::report(&ruled, &mut reply);
-    for change in reply.changes.iter_mut().filter(|it| it.record == ChangedRecord::Service) {
-        if networks.contains_key(&change.name) {
-            change.change = ChangeKind::Changed;
-        }
-    }
-    for change in reply.changes.iter_mut().filter(|it| it.record == ChangedRecord::Volume) {
-        if cloned.contains(&change.name) {
-            change.change = ChangeKind::Created;
+    for change in &mut reply.changes {
+        match change.record {
+            ChangedRecord::Service if networks.contains_key(&change.name) => {
+                change.change = ChangeKind::Changed
+            }
+            ChangedRecord::Volume if cloned.contains(&change.name) => {
+                change.change = ChangeKind::Created
+            }
+            _ => {}
         }
     }
     reply.changes.extend(ports.into_iter().map(made));
@@ -164,6 +273,27 @@ async fn deploy_with(
         remove_services(cx, record, &orphans, &mut reply).await?;
     }
     Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Deployed(reply) })
+}
+
+/// Gives the plan of each service a line for each of its mounts whose data changes.
+fn add_mounts(plan: &mut PlanReply, mounts: &[MountChange]) {
+    for change in plan.changes.iter_mut().filter(|change| change.record == ChangedRecord::Service) {
+        let Ok(name) = Name::new(change.name.as_str()) else { continue };
+        let is_set = mounts.iter().all(|mount| mount.service != name);
+        let service = set_of(&name).filter(|_| is_set).unwrap_or(name);
+        for mount in mounts.iter().filter(|mount| mount.service == service) {
+            let after = match &mount.after {
+                Some((volume, content)) => format!("{volume}, {content}"),
+                None => "left behind".to_owned(),
+            };
+            let field = format!("data at {}", mount.target);
+            change.fields.push(FieldChange {
+                field,
+                before: mount.before.clone(),
+                after: Some(after),
+            });
+        }
+    }
 }
 
 /// A service is pinned to the node that deploys it, where its path is. Its volume must be there first.
@@ -187,79 +317,7 @@ fn check_pins(cx: &Context, deployment: &Deployment) -> Result<(), ApiError> {
     Ok(())
 }
 
-pub(super) async fn down(
-    ops: &AgentOperations,
-    request: DownRequest,
-) -> Result<DeployReply, ApiError> {
-    let cx = &ops.cx;
-    require_member(cx)?;
-    let _turn = ops.project_edits.lock().await;
-    let mesh = mesh(cx);
-    let Mesh { existing, projects, .. } = mesh.clone();
-    let (own, others): (Vec<_>, Vec<_>) =
-        projects.into_iter().partition(|it| it.name == request.project);
-    let mut record = own.into_iter().next().ok_or_else(|| {
-        ApiError::not_found(format!("there is no project {}", request.project))
-            .hint("deploy it first, or specify another project with -p")
-    })?;
-    // What another project claims too is left to that one.
-    for other in &others {
-        record.services.retain(|_, name| other.services.values().all(|it| it != name));
-        record.volumes.retain(|_, name| other.volumes.values().all(|it| it != name));
-        record.secrets.retain(|_, name| other.secrets.values().all(|it| it != name));
-    }
-    let is_own = |service: &&ServiceSpec| record.services.values().any(|it| it == unit(service));
-    let services: Vec<ServiceSpec> = existing.services.values().filter(is_own).cloned().collect();
-    project::check_unlinked(&services, existing.services.values())?;
-    let is_external = |key: &Name| record.volume_details.get(key).is_some_and(|it| it.external);
-    let mut volumes: BTreeSet<Name> = record.volumes.values().cloned().collect();
-    volumes.retain(|name| !record.volumes.iter().any(|(key, it)| it == name && is_external(key)));
-    let mut reply = DeployReply { changes: Vec::new(), warnings: Vec::new() };
-    let ports = endpoints::port_changes(&mesh, &record, &Vec::from_iter(record.services.values()));
-    remove_services(cx, record, &services, &mut reply).await?;
-    reply.changes.extend(ports.into_iter().filter(|it| it.change == ChangeKind::Removed).map(made));
-    for name in volumes.iter().filter(|it| request.volumes && existing.volumes.contains_key(*it)) {
-        match trash::remove(cx, name, TRASH_TIME, false).await {
-            Ok(done) if done.warnings.is_empty() => {
-                reply.changes.push(removal(ChangedRecord::Volume, name.to_string()));
-            }
-            Ok(done) => reply.warnings.extend(done.warnings),
-            Err(error) if error.code == ErrorCode::Busy => {
-                reply.warnings.push(format!("{error}, so it is kept"));
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(reply)
-}
-
-/// Removes services of a project and frees their names. If one cannot be removed now, the others still
-/// are, and its error is returned.
-async fn remove_services(
-    cx: &Context,
-    mut record: ProjectSpec,
-    services: &[ServiceSpec],
-    reply: &mut DeployReply,
-) -> Result<(), ApiError> {
-    let mut failure = None;
-    for service in services {
-        match forget(cx, service).await {
-            Ok(removed) => {
-                reply.changes.push(removal(ChangedRecord::Service, removed.service.to_string()));
-                let routes = removed.routes.into_iter();
-                reply.changes.extend(routes.map(|route| removal(ChangedRecord::Route, route)));
-            }
-            Err(error) => failure = failure.or(Some(error)),
-        }
-    }
-    let left: BTreeSet<Name> = cx.map_view().services().map(|it| unit(&it.spec).clone()).collect();
-    record.services.retain(|_, name| left.contains(name));
-    record.endpoints.retain(|key, _| record.services.contains_key(key));
-    write(cx, &record).await?;
-    failure.map_or(Ok(()), Err)
-}
-
-fn made(PlannedChange { record, name, change, .. }: PlannedChange) -> Change {
+pub(super) fn made(PlannedChange { record, name, change, .. }: PlannedChange) -> Change {
     Change { record, name, change }
 }
 
@@ -276,44 +334,26 @@ pub(super) fn add_published_ports(cx: &Context, status: &mut Status) {
     }
 }
 
-const fn removal(record: ChangedRecord, name: String) -> Change {
-    Change { record, name, change: ChangeKind::Removed }
-}
-
-/// After `service rm`, the plain names of the service and its volume belong to no project, so any file
-/// can use the volume again. Qualified names stay reserved: only the record leads to them.
-pub(super) async fn release(
+/// Writes a project's record if it differs, and with it the history of a deployment.
+pub(super) async fn write(
     cx: &Context,
-    service: &Name,
-    volume: Option<&Name>,
+    record: &ProjectSpec,
+    history: Option<&History>,
 ) -> Result<(), ApiError> {
-    for mut record in list(cx).projects {
-        if record.services.get(service) == Some(service) {
-            record.services.remove(service);
-            record.endpoints.remove(service);
-            let is_used = volume
-                .and_then(|it| {
-                    cx.map_view().volume_named(it).and_then(|it| cx.service_of(it.spec.id))
-                })
-                .is_some();
-            // Only the record knows where the members of a group are.
-            let details = &record.volume_details;
-            record.volumes.retain(|key, name| {
-                key != name || Some(key) != volume || is_used || details.contains_key(key)
-            });
-            write(cx, &record).await?;
-        }
-    }
-    Ok(())
-}
-
-/// Writes a project's record if it differs.
-pub(super) async fn write(cx: &Context, record: &ProjectSpec) -> Result<(), ApiError> {
     let is_written = |map: &MapView| map.project(&record.name).is_some_and(|it| it.spec == *record);
-    if !is_written(&cx.map_view()) {
-        let edits = vec![Edit::PutProject(record.clone())];
-        cx.map.edit(edits).map_err(|error| ApiError::internal(error.to_string()))?;
+    let known = state::projects::history(&cx.map_view(), &record.name);
+    let history = history.filter(|history| known.as_ref() != Some(*history));
+    if !is_written(&cx.map_view()) || history.is_some() {
+        let history =
+            history.map(|history| state::projects::store(&record.name, history)).transpose();
+        let history = history.map_err(|error| ApiError::internal(error.to_string()))?;
+        let written =
+            cx.map.edit_annotated(&[Edit::PutProject(record.clone())], history.as_slice());
+        written.map_err(|error| ApiError::internal(error.to_string()))?;
         cx.until_map(is_written).await;
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

@@ -12,6 +12,7 @@ use flocker_proxy::{Certificate, SshKey};
 
 use crate::agent::context::Context;
 use crate::agent::context::lookup::require_member;
+use crate::agent::state::saved_secrets;
 use crate::api::{
     ApiError, Change, ChangeKind, ChangedRecord, ErrorCode, SecretChanged, SecretList, SecretReply,
     SecretRequest, SecretStatus,
@@ -30,8 +31,8 @@ pub(crate) fn handle(cx: &Context, request: SecretRequest) -> Result<SecretReply
             for route in ending_tls(&view, &name) {
                 fits(&name, value.bytes(), &route.key)?;
             }
-            let (edit, change) = set(cx, &view, &name, &value)?;
-            write(cx, edit.into_iter().collect())?;
+            let (secret, change) = set(cx, &view, &name, &value)?;
+            replace(cx, &name, secret.map(Edit::PutSecret))?;
             (name, change)
         }
         SecretRequest::Remove { name } => {
@@ -42,12 +43,26 @@ pub(crate) fn handle(cx: &Context, request: SecretRequest) -> Result<SecretReply
                 return Err(ApiError::new(ErrorCode::Busy, text)
                     .hint("remove them first, or deploy them without the secret"));
             }
-            write(cx, vec![Edit::DeleteSecret(name.clone())])?;
+            replace(cx, &name, Some(Edit::DeleteSecret(name.clone())))?;
             (name, ChangeKind::Removed)
         }
     };
     let services = readers(&view, &name).collect();
     Ok(SecretReply::Changed(SecretChanged { secret: name, change, services }))
+}
+
+/// Sets or removes a secret. Its earlier values are forgotten: they may have leaked, so no rollback
+/// may bring them back.
+fn replace(cx: &Context, name: &SecretName, edit: Option<Edit>) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    let saved = saved_secrets::all(&view).filter(|saved| saved.name == *name);
+    let saved: Vec<_> = saved.map(|saved| saved.removal()).collect();
+    if edit.is_some() || !saved.is_empty() {
+        cx.map
+            .edit_annotated(edit.as_slice(), &saved)
+            .map_err(|e| ApiError::internal(e.to_string()))?;
+    }
+    Ok(())
 }
 
 /// Writes these edits, if there are any.
@@ -86,13 +101,13 @@ fn users(view: &MapView, name: &SecretName) -> Vec<String> {
     readers(view, name).chain(routed).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// The edit that gives a secret this value; none if it has it.
+/// The secret with this value; none if it has it already.
 fn set(
     cx: &Context,
     view: &MapView,
     name: &SecretName,
     value: &SecretValue,
-) -> Result<(Option<Edit>, ChangeKind), ApiError> {
+) -> Result<(Option<SecretSpec>, ChangeKind), ApiError> {
     let key = cx.certificate.sealing_key().map_err(no_key)?;
     let present = view.secret(name);
     // One that can't be opened any more is replaced like any other.
@@ -106,7 +121,7 @@ fn set(
     })?;
     let change = if present.is_some() { ChangeKind::Changed } else { ChangeKind::Created };
     let spec = SecretSpec { name: name.clone(), sealed, changed: cx.clock.wall() };
-    Ok((Some(Edit::PutSecret(spec)), change))
+    Ok((Some(spec), change))
 }
 
 fn no_key(why: String) -> ApiError {
@@ -125,7 +140,7 @@ fn unknown(view: &MapView, name: &SecretName) -> ApiError {
 pub(crate) fn deployed(
     cx: &Context,
     deployment: &Deployment,
-) -> Result<(Vec<Edit>, Vec<Change>), ApiError> {
+) -> Result<(Vec<SecretSpec>, Vec<Change>), ApiError> {
     let view = cx.map_view();
     let (mut edits, mut changes) = (Vec::new(), Vec::new());
     for SecretDraft { name, source } in &deployment.secrets {

@@ -12,7 +12,7 @@ use flocker_gossip::model::{VolumePolicy, VolumeSpec};
 use flocker_replicate::{Guid, tree};
 use tokio::sync::mpsc;
 
-use super::AgentOperations;
+use super::{AgentOperations, project_removal};
 use crate::agent::catalog::browse::{Found, browse, diff, find, with_tree};
 use crate::agent::catalog::inventory;
 use crate::agent::catalog::selector::{self, Catalog, Known, format_time, id};
@@ -20,11 +20,11 @@ use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_volume, master};
 use crate::agent::rpc::{Inventory, SnapshotCommand};
 use crate::agent::snapshot::export::write_out;
-use crate::agent::snapshot::{changed, delete, mount, operations, trash};
-use crate::agent::state::updates;
+use crate::agent::snapshot::{changed, delete, members, mount, naming, operations, trash};
+use crate::agent::state::groups;
 use crate::api::{
     ApiError, BranchEntry, BranchList, ErrorCode, FilePath, Operations, Progress, SnapshotEntry,
-    SnapshotList, VolumeChanged, VolumeCopy, VolumeDetails, VolumeReply, VolumeRequest,
+    SnapshotList, VolumeChanged, VolumeCopy, VolumeDetails, VolumeEdit, VolumeReply, VolumeRequest,
 };
 use crate::manifest::{Deployment, PolicyDraft, VolumeDraft, policy};
 
@@ -49,7 +49,6 @@ pub(crate) async fn run(
                 let text = "the trash retention period must be between 1 second and 10 years";
                 return Err(ApiError::new(ErrorCode::Usage, text).hint("for example: --keep 7d"));
             }
-            lookup::require_unambiguous_volume(cx, &volume)?;
             trash::remove(cx, &volume, Duration::from_millis(keep_ms), dry_run).await?
         }
         VolumeRequest::Undelete { volume, name } => trash::undelete(cx, &volume, name).await?,
@@ -84,7 +83,6 @@ pub(crate) async fn run(
         }
         VolumeRequest::Unmount { at } => mount::unmount(cx, at).await?,
         VolumeRequest::Rollback { volume, snapshot, dry_run } => {
-            lookup::require_unambiguous_volume(cx, &volume)?;
             rollback(cx, &volume, &snapshot, dry_run, &progress).await?
         }
         VolumeRequest::Show { volume } => {
@@ -105,6 +103,53 @@ pub(crate) async fn run(
         }
     };
     Ok(VolumeReply::Changed(done))
+}
+
+/// Names a snapshot, or changes a member of a group.
+pub(super) async fn edit(
+    ops: &AgentOperations,
+    request: VolumeEdit,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<VolumeChanged, ApiError> {
+    let cx = &ops.cx;
+    lookup::require_member(cx)?;
+    let group_with = |volume: &Name, member: &Name| {
+        let found = find_volume(cx, volume)?;
+        let is_member = groups::members(&cx.map_view(), found.spec.id).contains_key(member);
+        let none = || ApiError::not_found(format!("volume {volume} has no member {member}"));
+        is_member.then_some(found).ok_or_else(none)
+    };
+    match request {
+        VolumeEdit::NameSnapshot { volume, snapshot, name } => {
+            naming::name(cx, &volume, snapshot, &name, progress).await
+        }
+        VolumeEdit::RollBackMember { volume, member, snapshot, dry_run } => {
+            group_with(&volume, &member)?;
+            rollback_members(cx, &volume, vec![member], &snapshot, dry_run, progress).await
+        }
+        VolumeEdit::RemoveMember { volume, member, dry_run } => {
+            let _turn = ops.project_edits.lock().await;
+            let volume = group_with(&volume, &member)?;
+            project_removal::remove_members(cx, &volume.spec, vec![member], dry_run, progress).await
+        }
+        _ => Err(ApiError::new(ErrorCode::Usage, "this agent does not support the request")),
+    }
+}
+
+/// Rolls these members of a group back: the whole volume, if it has no others.
+pub(super) async fn rollback_members(
+    cx: &Arc<Context>,
+    volume: &Name,
+    members: Vec<Name>,
+    snapshot: &str,
+    dry_run: bool,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<VolumeChanged, ApiError> {
+    let id = find_volume(cx, volume)?.spec.id;
+    if groups::members(&cx.map_view(), id).keys().all(|member| members.contains(member)) {
+        return rollback(cx, volume, snapshot, dry_run, progress).await;
+    }
+    members::roll_back(cx, &find(cx, volume, snapshot).await?, members, dry_run, progress).await
 }
 
 async fn create(
@@ -204,6 +249,12 @@ async fn restore(
         return Err(ApiError::not_found(text)
             .hint(format!("list its files: flocker snapshot browse {name} {snapshot}")));
     };
+    let member = Name::new(shown.as_str()).ok().filter(|_| into.is_none());
+    if let Some(member) =
+        member.filter(|own| groups::members(&cx.map_view(), volume).contains_key(own))
+    {
+        return members::roll_back(cx, &found, vec![member], dry_run, progress).await;
+    }
     if dry_run {
         let what = if info.is_folder() { "the directory" } else { "the file" };
         let text = match into {
@@ -228,7 +279,7 @@ async fn restore(
     Ok(VolumeChanged { snapshot: Some(found.snapshot.name()), ..done })
 }
 
-pub(super) async fn rollback(
+async fn rollback(
     cx: &Arc<Context>,
     volume: &Name,
     snapshot: &str,
@@ -327,8 +378,7 @@ async fn snapshots(cx: &Arc<Context>, volume: Name, most: u32) -> Result<Snapsho
     let all = catalog.line.len();
     let most = usize::try_from(most).unwrap_or(usize::MAX).min(all);
     let newest = catalog.line.iter().rev().take(most);
-    let named = updates::snapshots(&cx.map_view(), spec.spec.id);
-    let snapshots = newest.map(|known| snapshot_entry(cx, known, &named)).collect();
+    let snapshots = newest.map(|known| snapshot_entry(cx, known, &catalog.names)).collect();
     Ok(SnapshotList { volume, snapshots, more: (all - most) as u64 })
 }
 
@@ -371,7 +421,7 @@ fn entries(cx: &Context, volume: &Name, catalog: &Catalog) -> Vec<BranchEntry> {
 /// Why a branch of this name was kept. Whoever sets one aside names it so.
 pub(crate) fn why(branch: &str) -> &'static str {
     if branch.starts_with("before-") {
-        "the state before a rollback"
+        "the state before a rollback or a removal"
     } else if branch.starts_with("by-hand-") {
         "manual writes to a replica"
     } else {

@@ -12,12 +12,12 @@ use flocker_replicate::{BackendError, FileInfo, FileKind, Guid, RemoteTree, Tree
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use super::inventory;
 use super::selector::{Known, choose};
+use super::{grouped, inventory};
 use crate::agent::context::Context;
 use crate::agent::context::error::of_backend;
 use crate::agent::context::lookup::find_volume;
-use crate::agent::state::updates;
+use crate::agent::state::groups;
 use crate::api::{
     ApiError, DiffReport, EntryKind, FileChange, FileEntry, FilePath, FileRequest, Listing, Totals,
 };
@@ -43,16 +43,27 @@ pub(crate) async fn find(
 ) -> Result<Found, ApiError> {
     let volume = find_volume(cx, volume)?;
     let (catalog, _) = inventory::gather(cx, volume.spec.id).await;
-    let named = updates::snapshots(&cx.map_view(), volume.spec.id);
-    let named =
-        named.iter().find(|(name, _)| name == snapshot).map(|(_, it)| super::selector::id(it));
-    let snapshot =
-        choose(named.as_deref().unwrap_or(snapshot), &volume.spec.name, &catalog, cx.clock.wall())?;
+    let snapshot = choose(snapshot, &volume.spec.name, &catalog, cx.clock.wall())?;
     Ok(Found { volume, snapshot })
 }
 
-/// Opens a snapshot, here if it is here. Blocks.
+/// Opens a snapshot in the layout that its volume has now. Blocks.
 pub(crate) fn open(
+    cx: &Context,
+    runtime: &Handle,
+    volume: VolumeId,
+    snapshot: Guid,
+    holders: &[StoreId],
+) -> Result<Box<dyn Tree>, BackendError> {
+    let tree = open_as_taken(cx, runtime, volume, snapshot, holders)?;
+    match groups::root_member(&cx.map_view(), volume) {
+        Some(member) => grouped::as_group(tree, &member),
+        None => Ok(tree),
+    }
+}
+
+/// Opens a snapshot as it was taken, on this node if it is here. Blocks.
+pub(crate) fn open_as_taken(
     cx: &Context,
     runtime: &Handle,
     volume: VolumeId,

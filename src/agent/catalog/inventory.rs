@@ -14,6 +14,7 @@ use crate::agent::context::replicas::replica_nodes;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::context::{Context, lookup};
 use crate::agent::rpc::{BranchInventory, Inventory, Reply, Request};
+use crate::agent::state::snapshot_names;
 use crate::api::ApiError;
 use crate::task::spawn_blocking;
 
@@ -126,7 +127,8 @@ pub(crate) async fn gather(
     let master = lookup::master(cx, volume).ok();
     let unheard = master.filter(|it| !answered.contains(it) && cx.is_live(*it));
     let unheard = unheard.map(|it| cx.name_of(it));
-    (Catalog { line: line.into_values().collect(), branches, silent, unheard }, holders)
+    let (line, names) = (line.into_values().collect(), snapshot_names::of(&view, volume));
+    (Catalog { line, branches, silent, unheard, names }, holders)
 }
 
 /// Those of these nodes that did not answer.

@@ -1,5 +1,5 @@
-//! Resolves a snapshot selector: a time, an age, an epoch and sequence number, an id prefix or a
-//! branch name. Pure.
+//! Resolves a snapshot selector: a time, an age, an epoch and sequence number, an id prefix, or
+//! the name of a snapshot or a branch. Pure.
 
 use std::time::{Duration, SystemTime};
 
@@ -24,6 +24,8 @@ pub(crate) struct Catalog {
     pub(crate) silent: Vec<StoreId>,
     /// The volume's master, if it lives and did not say what it has: it alone knows the newest.
     pub(crate) unheard: Option<Name>,
+    /// The names that users and updates gave to snapshots.
+    pub(crate) names: Vec<(String, Guid)>,
 }
 
 /// A snapshot and who holds it.
@@ -60,8 +62,12 @@ pub(crate) fn choose(
         return Ok(found);
     }
     let list = format!("list them: flocker snapshot ls {volume}");
-    let line = &catalog.line;
-    let is_newest = matches!(text, "newest" | "latest" | "now");
+    if let Some((_, guid)) = catalog.names.iter().find(|(name, _)| name == text) {
+        let lost = format!("no live node has snapshot {text} of {volume}");
+        return by_id(&id(guid), volume, catalog)
+            .map_err(|_none| ApiError::not_found(lost).hint(list));
+    }
+    let (line, is_newest) = (&catalog.line, is_newest(text));
     // What was taken before another snapshot is known as far as it is wanted.
     let may_be_newer = |at| line.last().is_none_or(|last| last.info.taken_at <= at);
     let wants_newer = is_newest || moment(text, now).is_some_and(may_be_newer);
@@ -92,6 +98,15 @@ pub(crate) fn choose(
         });
     }
     by_id(text, volume, catalog).map_err(|error| error.hint(list))
+}
+
+fn is_newest(text: &str) -> bool {
+    matches!(text, "newest" | "latest" | "now")
+}
+
+/// Whether this text selects a snapshot by its time, so that it cannot be a name.
+pub(crate) fn is_time(text: &str) -> bool {
+    is_newest(text) || moment(text, WallTime::default()).is_some()
 }
 
 fn branch(text: &str, volume: &Name, catalog: &Catalog) -> Result<Option<Known>, ApiError> {
@@ -251,7 +266,7 @@ mod tests {
             (store, branch("twice", 0xcd)),
             (StoreId::from_bytes([8; 16]), branch("twice", 0xce)),
         ];
-        Catalog { line: line.collect(), branches, silent: Vec::new(), unheard: None }
+        Catalog { line: line.collect(), branches, ..Catalog::default() }
     }
 
     fn chosen(text: &str) -> Result<u8, ErrorCode> {

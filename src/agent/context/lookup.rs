@@ -56,36 +56,6 @@ pub(crate) fn volume_named<'a>(
     view.volume_named(name).or_else(|| view.volume_named(qualified()?))
 }
 
-/// Refuses a plain name that several projects have for a service.
-pub(crate) fn require_unambiguous_service(cx: &Context, name: &Name) -> Result<(), ApiError> {
-    let view = cx.map_view();
-    unambiguous(&view, name, |it| &it.services, |it| view.service_named(it).is_some())
-}
-
-/// Refuses a plain name that several projects have for a volume.
-pub(crate) fn require_unambiguous_volume(cx: &Context, name: &Name) -> Result<(), ApiError> {
-    let view = cx.map_view();
-    unambiguous(&view, name, |it| &it.volumes, |it| view.volume_named(it).is_some())
-}
-
-fn unambiguous(
-    view: &MapView,
-    name: &Name,
-    table: Table,
-    exists: impl Fn(&Name) -> bool,
-) -> Result<(), ApiError> {
-    let users = view.projects().filter_map(|project| {
-        let own = table(&project.spec).get(name).filter(|it| exists(it))?;
-        Some(if own == name { format!("{}-{name}", project.spec.name) } else { own.to_string() })
-    });
-    let names: Vec<String> = users.collect();
-    if names.len() < 2 {
-        return Ok(());
-    }
-    Err(ApiError::new(ErrorCode::Usage, format!("several projects use the name {name}"))
-        .hint(format!("specify one of: {}", names.join(", "))))
-}
-
 pub(crate) fn find_volume(cx: &Context, name: &Name) -> Result<Arc<Listed<VolumeSpec>>, ApiError> {
     volume_named(&cx.map_view(), name).cloned().ok_or_else(|| {
         let error = ApiError::not_found(format!("there is no volume {name}"));

@@ -15,7 +15,7 @@ use crate::api::ApiError;
 pub(crate) async fn call_peer(
     cx: &Context,
     to: StoreId,
-    request: &Request,
+    request: &(impl serde::Serialize + Sync),
     deadline: Duration,
 ) -> Result<Reply, ApiError> {
     let bytes = rpc::encode(request).map_err(|e| ApiError::internal(e.to_string()))?;

@@ -9,22 +9,30 @@ use flocker_base::Name;
 use flocker_gossip::model::{ProjectSpec, SecretName, ServiceSpec};
 
 mod adoption;
+pub(crate) mod application;
 pub mod cloning;
 mod containers;
 pub mod endpoints;
 mod groups;
+pub(crate) mod history;
 mod homes;
+mod identity;
 mod image_volumes;
 mod layout;
+pub(crate) mod mounts;
 mod names;
-mod renamed;
 pub(crate) mod rules;
 
+pub(crate) use homes::set_of;
+pub(crate) use identity::default_name;
 pub use image_volumes::ImageVolumes;
 
-use super::{Existing, bad};
-use crate::api::{ApiError, ErrorCode, ProjectRequest};
+use super::{Existing, bad, mounts_whole};
+use crate::api::{ApiError, ErrorCode, ProjectRequest, VolumeLocation};
 use crate::manifest::{Deployment, SecretSource, ServiceDraft};
+use application::Fingerprint;
+use history::History;
+use mounts::{MountChange, Mounts};
 use names::{Usage, numbered};
 
 /// The state of the mesh that a project is resolved against.
@@ -55,10 +63,28 @@ pub struct Resolved {
     pub notes: Vec<String>,
 }
 
+/// A resolved project, and how it differs from its last deployment.
+#[derive(Clone, Debug)]
+pub(crate) struct Resolution {
+    pub(crate) resolved: Resolved,
+    /// What the next deployment is compared with.
+    pub(crate) history: History,
+    /// The mounts whose data changes.
+    pub(crate) mounts: Vec<MountChange>,
+}
+
 struct Resolver<'a> {
     request: &'a ProjectRequest,
     mesh: &'a Mesh,
+    history: &'a History,
     record: ProjectSpec,
+    /// What each service mounted before this deployment.
+    mounted: BTreeMap<Name, Mounts>,
+    /// The record's keys of the volumes that existed before this deployment.
+    existing_keys: BTreeSet<Name>,
+    volumes: identity::Volumes,
+    /// The volumes of other projects, by their keys in the record.
+    foreign: BTreeMap<Name, VolumeLocation>,
     /// The number of members of each set, by its name in the file.
     sets: BTreeMap<Name, u16>,
     warnings: Vec<String>,
@@ -74,14 +100,38 @@ pub fn resolve(
     mesh: &Mesh,
     images: &ImageVolumes,
 ) -> Result<Resolved, ApiError> {
+    resolve_after(None, request, mesh, images).map(|resolution| resolution.resolved)
+}
+
+/// Resolves a project as [`resolve`] does, given the history of its last deployment.
+pub(crate) fn resolve_after(
+    history: Option<&History>,
+    request: &ProjectRequest,
+    mesh: &Mesh,
+    images: &ImageVolumes,
+) -> Result<Resolution, ApiError> {
     let name = &request.project.name;
     let record = mesh.projects.iter().find(|it| it.name == *name).cloned();
     let record = record.unwrap_or_else(|| ProjectSpec::new(name.clone()));
-    let mut resolver =
-        Resolver { request, mesh, record, sets: BTreeMap::new(), warnings: Vec::new() };
+    let unknown = History { is_inherited: record.cloned_from.is_some(), ..History::default() };
+    let history = history.unwrap_or(&unknown);
+    let mut resolver = Resolver {
+        request,
+        mesh,
+        history,
+        mounted: mounts::deployed(&record, mesh, history),
+        record,
+        existing_keys: BTreeSet::new(),
+        volumes: identity::Volumes::default(),
+        foreign: BTreeMap::new(),
+        sets: BTreeMap::new(),
+        warnings: Vec::new(),
+    };
     let mut deployment = request.project.deployment.clone();
+    resolver.forget_removed_volumes();
     resolver.name_services(&deployment)?;
     resolver.add_image_volumes(&mut deployment, images);
+    resolver.identify_volumes(&mut deployment)?;
     let groups = resolver.form_groups(&mut deployment)?;
     resolver.complete_containers(&mut deployment)?;
     resolver.name_volumes(&deployment)?;
@@ -92,13 +142,12 @@ pub fn resolve(
     let notes = resolver.finish_groups(groups, &mut deployment);
     resolver.record_endpoints(&deployment)?;
     let orphans = resolver.orphans(&deployment)?;
-    Ok(Resolved {
-        record: resolver.record,
-        deployment,
-        orphans,
-        warnings: resolver.warnings,
-        notes,
-    })
+    let planned = resolver.planned_mounts(&deployment);
+    let mounts = resolver.compare_mounts(&planned, &orphans);
+    let history = resolver.next_history(planned);
+    let Resolver { record, warnings, .. } = resolver;
+    let resolved = Resolved { record, deployment, orphans, warnings, notes };
+    Ok(Resolution { resolved, history, mounts })
 }
 
 /// Refuses container options while a node cannot read them.
@@ -154,6 +203,23 @@ impl<'a> Resolver<'a> {
         self.record.services.values().any(|it| it == unit(service))
     }
 
+    /// Whether to adopt records of no project, if that is decided. A clone never does.
+    fn adopts(&self) -> Option<bool> {
+        if self.record.cloned_from.is_some() { Some(false) } else { self.request.adopt }
+    }
+
+    fn next_history(&self, mut mounts: BTreeMap<Name, Mounts>) -> History {
+        mounts.retain(|_, mounts| !mounts.is_empty());
+        let drafts = self.request.project.deployment.services.iter();
+        let services = drafts.map(|draft| (draft.name.clone(), Fingerprint::of_draft(draft)));
+        let (mut aliases, mut foreign) = (self.volumes.aliases.clone(), self.foreign.clone());
+        for (alias, key) in aliases.extract_if(.., |_, key| self.foreign.contains_key(key)) {
+            foreign.remove(&key);
+            foreign.insert(alias, self.foreign[&key].clone());
+        }
+        History { aliases, foreign, mounts, services: services.collect(), ..History::default() }
+    }
+
     fn name_services(&mut self, deployment: &Deployment) -> Result<(), ApiError> {
         let mesh = self.mesh;
         let in_file: Vec<&Name> = deployment.services.iter().map(|it| &it.name).collect();
@@ -192,7 +258,7 @@ impl<'a> Resolver<'a> {
         for &key in &in_file {
             let user = deployment.services.iter().find(|it| it.volume.as_ref() == Some(key));
             let members = user.and_then(|it| self.sets.get(&it.name)).copied();
-            let declared = self.request.project.deployment.volumes.iter().any(|it| it.name == *key);
+            let declared = self.volumes.declared.contains(key);
             let is_new = !self.record.volumes.contains_key(key);
             let usage = |name: &Name| {
                 let all = || with_members(name, members);
@@ -210,7 +276,7 @@ impl<'a> Resolver<'a> {
             let is_alone = user.is_some_and(|it| !it.volume_path.is_empty());
             let is_rival = |it: &&ServiceSpec| {
                 Some(&it.name) != wanted
-                    && (is_alone && layout::mounts_whole(it) || choice.adopted && !self.is_own(it))
+                    && (is_alone && mounts_whole(it) || choice.adopted && !self.is_own(it))
             };
             match (self.users(&choice.name).find(is_rival), wanted) {
                 (Some(other), Some(_)) if members.is_none() => {
@@ -228,9 +294,11 @@ impl<'a> Resolver<'a> {
                 _ => {}
             }
             self.warnings.extend(choice.warning);
+            self.existing_keys.extend(choice.adopted.then(|| key.clone()));
             // The members' volumes are listed too: they stay the project's when the set is gone.
             for (key, name) in with_members(key, members).zip(with_members(&choice.name, members)) {
-                if *self.record.volumes.entry(key.clone()).or_insert_with(|| name.clone()) != name {
+                let before = self.record.volumes.insert(key.clone(), name.clone());
+                if before.is_some_and(|before| before != name && self.exists(&before)) {
                     return Err(bad(format!("volume {key} would belong to a member of a set"))
                         .hint("give the set's volume another name"));
                 }
@@ -273,7 +341,7 @@ impl<'a> Resolver<'a> {
             let holder = existing.services.values().find(|it| Some(it.id) == id);
             let Some(holder) = holder.filter(|it| !self.is_own(it)) else { continue };
             let owner = self.service_owner(&holder.name);
-            if owner.is_none() && self.request.adopt != Some(false) {
+            if owner.is_none() && self.adopts() != Some(false) {
                 self.warnings.push(format!("{route} is reassigned from service {}", holder.name));
                 continue;
             }

@@ -89,6 +89,19 @@ impl BundleStore {
         keep(&self.directory.join(format!("{id}.upload")), id, &self.archive(id))
     }
 
+    /// Stores the archive that `write` derives from the bundle `from`, and returns its id. Blocks.
+    pub(crate) fn create(
+        &self,
+        from: &BundleId,
+        write: impl FnOnce(io::BufWriter<&File>) -> io::Result<()>,
+    ) -> io::Result<BundleId> {
+        let path = self.directory.join(format!("{from}.derived"));
+        let file = File::options().write(true).create(true).truncate(true).open(&path)?;
+        write(io::BufWriter::new(&file))?;
+        let id = bundle::identify(io::BufReader::new(File::open(&path)?))?;
+        keep(&path, &id, &self.archive(&id)).map(|()| id)
+    }
+
     /// Unpacks a bundle that is here. The caller has its turn.
     pub(crate) async fn unpack(&self, id: &BundleId) -> io::Result<()> {
         let (archive, directory) = (self.archive(id), self.directory.join(id.to_string()));

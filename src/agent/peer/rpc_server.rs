@@ -10,7 +10,7 @@ use flocker_base::{StoreId, VolumeId, WallTime};
 use flocker_gossip::control::Handler;
 use flocker_gossip::map::Edit;
 use futures_util::FutureExt as _;
-use futures_util::future::OptionFuture;
+use futures_util::future::{Either, OptionFuture};
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
@@ -22,9 +22,9 @@ use crate::agent::context::lookup::require_master;
 use crate::agent::context::takeover::own_condition;
 use crate::agent::migration::start::{resolve_move, start_move};
 use crate::agent::migration::{connections, estimate, promote, relief, rollback};
-use crate::agent::rpc::{self, Reply, Request};
+use crate::agent::rpc::{self, MemberRequest, Reply, Request};
 use crate::agent::service::{images, progress, stateless};
-use crate::agent::snapshot::{operations, scrub, verify};
+use crate::agent::snapshot::{members, operations, scrub, verify};
 use crate::agent::volume::{eligibility, pending_edits, replica_gc, services};
 use crate::api::{ApiError, ErrorCode, EventEntry, MoveRequest};
 use crate::task::spawn_blocking;
@@ -67,13 +67,24 @@ impl Handler for RpcServer {
         let Some(cx) = self.cx.get() else {
             return Err("this node is still starting: try again in a moment".to_owned());
         };
-        let request: Request = rpc::decode(&payload).map_err(|e| {
-            tracing::warn!(%from, error = %e, "cannot decode a request");
-            e.to_string()
+        let request = rpc::decode(&payload).map(Either::Left).or_else(|error| {
+            rpc::decode(&payload).map(Either::Right).map_err(|_neither| {
+                tracing::warn!(%from, %error, "cannot decode a request");
+                error.to_string()
+            })
         })?;
         let cx = Arc::clone(cx);
         let working = self.tasks.spawn_on(
-            async move { answer(&cx, from, request).await.unwrap_or_else(Reply::Refused) },
+            async move {
+                match request {
+                    Either::Left(request) => {
+                        answer(&cx, from, request).await.unwrap_or_else(Reply::Refused)
+                    }
+                    Either::Right(MemberRequest::ResetMembers(reset)) => {
+                        started(members::start(&cx, reset))
+                    }
+                }
+            },
             &self.runtime,
         );
         let reply = working.await.map_err(|e| format!("the request was interrupted: {e}"))?;

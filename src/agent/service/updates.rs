@@ -22,11 +22,13 @@ mod tests;
 mod trial;
 
 use crate::agent::context::Context;
+use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::error::StepError;
 use crate::agent::state::lifecycle::{self, Phase};
 use crate::agent::state::readiness::NOT_READY_YET;
 use crate::agent::state::stateless::{definition, id_of};
 use crate::agent::state::updates::{self, Pending};
+use crate::agent::state::{groups, saved_secrets, snapshot_names};
 use crate::engine::{EngineError, docker};
 use crate::supervisor::Supervisor;
 use crate::task::spawn_blocking;
@@ -72,9 +74,12 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
     stop.run_until_cancelled(work).await.unwrap_or(Ok(()))
 }
 
-/// Keeps the snapshots of revisions from being thinned out.
-fn keep_snapshots(cx: &Context, view: &MapView) {
+/// Keeps named snapshots from being thinned out.
+pub(crate) fn keep_snapshots(cx: &Context, view: &MapView) {
     let mut kept: BTreeMap<VolumeId, Vec<_>> = BTreeMap::new();
+    for (volume, _, id) in snapshot_names::all_given(view) {
+        kept.entry(volume).or_default().push(id);
+    }
     for revision in view.services().flat_map(|it| updates::history(view, it.spec.id)) {
         if let Some((volume, id)) = revision.spec.volume_id().zip(revision.snapshot.id()) {
             kept.entry(volume).or_default().push(id);
@@ -269,14 +274,21 @@ fn conclude(cx: &Context, id: ServiceId, update: Update, verdict: Verdict) -> Re
     let is_stateless_failure = failure.is_some() && service.volume.is_none();
     let instance = is_stateless_failure.then(|| (cx.me, new_instance_id(cx, &view, service)));
     record.outcome = Some(UpdateOutcome { update: update.id, failure, instance });
-    if let Some(previous) = updates::history(&view, id).last().filter(|_| rolls_back) {
+    let mut used = Vec::new();
+    if let Some(revision) = updates::history(&view, id).last().filter(|_| rolls_back)
+        && let Some(previous) = groups::restorable(&view, &revision.spec, service)
+    {
         let (name, stopped) = (service.name.clone(), service.stopped);
-        let previous = ServiceSpec { name, stopped, ..previous.spec.clone() };
+        let previous = ServiceSpec { name, stopped, ..previous };
         record.fallback = lifecycle::without_waiting(&previous).fallback;
+        let secrets = saved_secrets::to_restore(&view, revision, cx.clock.wall());
+        edits.extend(secrets.into_iter().map(Edit::PutSecret));
         edits.push(Edit::Amend(Amendment::to(listed, &previous)));
+        let saved = saved_secrets::of(&view, id).filter(|saved| saved.revision == revision.number);
+        used.extend(saved.map(|saved| saved.removal()));
     }
     edits.push(Edit::PutProgress(Box::new(record)));
-    cx.map.edit(edits)?;
+    cx.map.edit_annotated(&edits, &used)?;
     cx.update_failures.forget(id);
     cx.wake.for_all();
     Ok(())
@@ -297,7 +309,9 @@ pub(crate) fn record_for(cx: &Context, amendment: &Amendment) -> Option<Edit> {
     } else {
         cx.stateless.places(|store| cx.incarnation_of(store)).get(&old.id).is_none_or(Vec::is_empty)
     };
-    let works = !is_down && cx.phase(old) == Phase::Active;
+    let can_return = old.volume_id() == new.volume_id()
+        || capabilities::require(cx, Capability::VolumeChanges).is_ok();
+    let works = !is_down && cx.phase(old) == Phase::Active && can_return;
     updates::begin(&view, (old, &new), works, cx.clock.wall())
         .map(|it| Edit::PutProgress(Box::new(it)))
 }

@@ -7,12 +7,13 @@ use flocker_base::{Name, StoreId, WallTime};
 use flocker_replicate::tree;
 use tokio::sync::mpsc;
 
-use super::{changed, operations};
+use super::{changed, naming, operations};
 use crate::agent::catalog::inventory;
 use crate::agent::catalog::selector::{self, Catalog, Known, choose};
 use crate::agent::context::Context;
 use crate::agent::context::lookup::find_volume;
 use crate::agent::rpc::SnapshotCommand;
+use crate::agent::state::snapshot_names;
 use crate::api::{ApiError, ErrorCode, Progress, VolumeChanged};
 
 pub(crate) async fn drop_branch(
@@ -63,9 +64,28 @@ pub(crate) async fn remove_snapshot(
 ) -> Result<VolumeChanged, ApiError> {
     let spec = find_volume(cx, volume)?;
     let (catalog, _) = inventory::gather(cx, spec.spec.id).await;
-    let known = on_the_line(snapshot, volume, &catalog, cx.clock.wall())?;
+    let (id, known) = (spec.spec.id, on_the_line(snapshot, volume, &catalog, cx.clock.wall()));
+    let given = snapshot_names::given(&cx.map_view(), id);
+    let is_name = given.iter().any(|(name, _)| name == snapshot);
+    let is_shared =
+        |known: &Known| catalog.names.iter().filter(|(_, own)| *own == known.info.guid).count() > 1;
+    let is_newest = |known: &Known| catalog.line.last() == Some(known);
+    // The name goes even if its snapshot is lost, or has to stay.
+    if is_name && !known.as_ref().is_ok_and(|known| !is_shared(known) && !is_newest(known)) {
+        if !dry_run {
+            naming::store(cx, vec![snapshot_names::remove(id, snapshot)])?;
+        }
+        let done = if dry_run { "would be" } else { "was" };
+        let text = format!(
+            "the name {snapshot} {done} removed; a snapshot of {volume} without a name expires"
+        );
+        return Ok(VolumeChanged { dry_run, ..changed(volume, text) });
+    }
+    let known = known?;
+    let own_names: Vec<_> =
+        given.iter().filter(|(_, own)| *own == known.info.guid).map(|(name, _)| name).collect();
     let mut warnings = may_stay(&catalog, |node| cx.name_of(node));
-    let name = known.name();
+    let name = own_names.iter().fold(known.name(), |text, name| format!("{text} ({name})"));
     let names = |stores: &[StoreId]| {
         let names: Vec<_> = stores.iter().map(|s| cx.name_of(*s).to_string()).collect();
         names.join(", ")
@@ -87,6 +107,9 @@ pub(crate) async fn remove_snapshot(
     if gone.is_empty() {
         let text = format!("snapshot {name} of {volume} was not removed: {}", warnings.join("; "));
         return Err(ApiError::new(ErrorCode::Busy, text).hint("try again after the next snapshot"));
+    }
+    if !own_names.is_empty() {
+        naming::store(cx, own_names.iter().map(|name| snapshot_names::remove(id, name)).collect())?;
     }
     let text = format!("snapshot {name} of {volume} was removed on {}", names(&gone));
     Ok(VolumeChanged { warnings, ..changed(volume, text) })
@@ -153,7 +176,7 @@ mod tests {
             line: vec![Known { info: info(2), nodes: vec![store(1)], branch: None }],
             branches: vec![(store(1), branch)],
             silent: inventory::silent(&[store(1), store(2)], &[store(1)].into()),
-            unheard: None,
+            ..Catalog::default()
         }
     }
 

@@ -1,5 +1,4 @@
-//! Runs snapshot commands on the volume's master or on the node that holds the snapshot. A rollback
-//! or a restore always keeps the data that it replaces.
+//! Runs snapshot commands on the volume's master or on the node that holds the snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,21 +6,16 @@ use std::time::Duration;
 use flocker_base::clock::millis;
 use flocker_base::{StoreId, VolumeId};
 use flocker_gossip::model::VolumeSpec;
-use flocker_replicate::{Backend, BackendError, Guid, Keep, ReplicateError, tree};
-use tokio::runtime::Handle;
+use flocker_replicate::{Backend, BackendError, Guid, ReplicateError};
 use tokio::sync::mpsc;
 
-use super::{changed, clone, scrub, trash};
-use crate::agent::catalog::browse::open;
-use crate::agent::catalog::selector::format_time;
+use super::{changed, clone, restore, scrub, trash};
 use crate::agent::context::Context;
 use crate::agent::context::error::of_backend;
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::migration;
 use crate::agent::rpc::{Reply, Request, SnapshotCommand};
-use crate::agent::service::updates;
 use crate::agent::state::locks::VolumeLock;
-use crate::agent::volume::services;
 use crate::api::{ApiError, ErrorCode, Progress, StepState, VolumeChanged};
 use crate::task::spawn_blocking;
 
@@ -32,8 +26,6 @@ const WATCH_EVERY: Duration = Duration::from_millis(50);
 const WATCH_SELDOM: Duration = Duration::from_secs(1);
 /// How many such looks may fail one after the other.
 const PATIENCE: u32 = 100;
-/// Time for a service to serve again after its volume was taken back.
-const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Has a node carry it out, and tells its steps as they come.
 pub(crate) async fn run_on(
@@ -42,15 +34,34 @@ pub(crate) async fn run_on(
     order: SnapshotCommand,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<VolumeChanged, ApiError> {
-    let here = node == cx.me;
-    let operation = if here {
+    let operation = if node == cx.me {
         start(cx, order)
     } else {
-        match call_peer(cx, node, &Request::Order(order), RPC_TIMEOUT).await? {
-            Reply::Started { operation } => operation,
-            other => return Err(unexpected_reply(&other)),
-        }
+        start_on(cx, node, &Request::Order(order)).await?
     };
+    follow(cx, node, operation, progress).await
+}
+
+/// Starts an operation on another node, and returns its number.
+pub(super) async fn start_on(
+    cx: &Context,
+    node: StoreId,
+    request: &(impl serde::Serialize + Sync),
+) -> Result<u64, ApiError> {
+    match call_peer(cx, node, request, RPC_TIMEOUT).await? {
+        Reply::Started { operation } => Ok(operation),
+        other => Err(unexpected_reply(&other)),
+    }
+}
+
+/// Passes on the steps of an operation, and returns its outcome.
+pub(super) async fn follow(
+    cx: &Context,
+    node: StoreId,
+    operation: u64,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<VolumeChanged, ApiError> {
+    let here = node == cx.me;
     let (mut from, mut failures, mut pause) = (0_u32, 0, WATCH_EVERY);
     loop {
         let reply = if here {
@@ -92,8 +103,7 @@ pub(crate) fn start(cx: &Arc<Context>, order: SnapshotCommand) -> u64 {
     let cx = Arc::clone(cx);
     let orders = Arc::clone(&cx.snapshot_operations);
     orders.start(move |progress| async move {
-        let began = cx.now();
-        let told = StepReporter { cx: &cx, progress, began };
+        let told = StepReporter::new(&cx, progress);
         match order {
             SnapshotCommand::Snapshot { volume } => snapshot(&cx, volume).await,
             SnapshotCommand::Scrub { volume } => {
@@ -104,11 +114,10 @@ pub(crate) fn start(cx: &Arc<Context>, order: SnapshotCommand) -> u64 {
                 Ok(VolumeChanged { warnings: said, ..changed(&spec.name, text) })
             }
             SnapshotCommand::Rollback { volume, to } => {
-                Box::pin(rollback(&cx, volume, to, &told)).await
+                Box::pin(restore::rollback(&cx, volume, to, &told)).await
             }
             SnapshotCommand::Restore { volume, snapshot, holders, path } => {
-                told.step("restore", "copying files from the snapshot");
-                restore(&cx, volume, (snapshot, holders), path).await
+                Box::pin(restore::path(&cx, volume, (snapshot, holders), path, &told)).await
             }
             SnapshotCommand::Clone { volume, snapshot, names, policy } => {
                 clone::clone(&cx, volume, snapshot, names, &policy).await
@@ -123,15 +132,19 @@ pub(crate) fn start(cx: &Arc<Context>, order: SnapshotCommand) -> u64 {
     })
 }
 
-/// Where steps are told.
-struct StepReporter<'a> {
+/// Reports the steps of an operation.
+pub(super) struct StepReporter<'a> {
     cx: &'a Context,
     progress: mpsc::Sender<Progress>,
     began: flocker_base::BootTime,
 }
 
-impl StepReporter<'_> {
-    fn step(&self, step: &str, text: &str) {
+impl<'a> StepReporter<'a> {
+    pub(super) fn new(cx: &'a Context, progress: mpsc::Sender<Progress>) -> Self {
+        Self { cx, progress, began: cx.now() }
+    }
+
+    pub(super) fn step(&self, step: &str, text: &str) {
         let elapsed_ms = millis(self.cx.now().saturating_since(self.began));
         let (step, text) = (step.to_owned(), text.to_owned());
         let line = Progress { step, text, state: StepState::Started, elapsed_ms };
@@ -149,7 +162,7 @@ pub(crate) fn spec(cx: &Context, volume: VolumeId) -> Result<VolumeSpec, ApiErro
 }
 
 /// The epoch under which this node may work on the volume's live folder.
-fn leads(cx: &Context, volume: &VolumeSpec) -> Result<flocker_base::Epoch, ApiError> {
+pub(super) fn leads(cx: &Context, volume: &VolumeSpec) -> Result<flocker_base::Epoch, ApiError> {
     let epoch = cx.holds(volume.id).filter(|e| cx.promoted.epoch(volume.id) == Some(*e));
     epoch.ok_or_else(|| {
         let text = format!("{} is not currently the master of volume {}", cx.name, volume.name);
@@ -185,14 +198,18 @@ async fn snapshot(cx: &Arc<Context>, volume: VolumeId) -> Result<VolumeChanged, 
     };
     let kept = humantime::format_duration(volume.policy.keep.all);
     let expiry = |head| {
-        format!("snapshot {head} may expire after {kept}; to keep it, use 'flocker volume clone'")
+        format!("snapshot {head} may expire after {kept}; to keep it, use 'flocker snapshot name'")
     };
     let warnings = newest.iter().map(expiry).collect();
     Ok(VolumeChanged { snapshot: newest, warnings, ..changed(&volume.name, text) })
 }
 
-/// Takes the volume in hand.
-fn lock_volume(cx: &Context, volume: &VolumeSpec, text: String) -> Result<VolumeLock, ApiError> {
+/// Takes the volume's operation lock.
+pub(super) fn lock_volume(
+    cx: &Context,
+    volume: &VolumeSpec,
+    text: String,
+) -> Result<VolumeLock, ApiError> {
     cx.locks.acquire(volume.id, text, cx.now()).map_err(|other| {
         ApiError::new(ErrorCode::Busy, format!("{} is in progress ({})", other.text, other.step))
             .hint("wait for it to finish: flocker status")
@@ -232,139 +249,6 @@ async fn lend(
     };
     migration::move_idle_volume(cx, &lock, (&volume, to), unused).await?;
     Ok(changed(&volume.name, format!("{name} is now master of volume {}", volume.name)))
-}
-
-async fn rollback(
-    cx: &Arc<Context>,
-    volume: VolumeId,
-    to: Guid,
-    told: &StepReporter<'_>,
-) -> Result<VolumeChanged, ApiError> {
-    let volume = spec(cx, volume)?;
-    leads(cx, &volume)?;
-    let lock = lock_volume(cx, &volume, format!("roll back {}", volume.name))?;
-    lock.pause_reconcile();
-    cx.settled(volume.id).await;
-    cx.refresh_instances().await;
-    cx.docker_volumes.unused(&cx.name, &volume)?;
-    let service = cx.service_of(volume.id);
-    // What was removed a moment ago may run on.
-    if service.is_some() || cx.instance_of(volume.id).is_some() {
-        told.step("stop", "stopping the service; requests are held");
-        lock.set_step("stopping the service");
-        let stopped = services::stop_all(cx, volume.id).await;
-        stopped.map_err(|e| ApiError::internal(format!("cannot stop its service: {e}")))?;
-    }
-    cx.refresh_instances().await;
-    for service in cx.services_of(volume.id) {
-        // Afterwards it would hold the wrong data.
-        let taken = updates::snapshot_if_due(cx, &service).await;
-        taken.map_err(|error| ApiError::internal(error.to_string()))?;
-    }
-    told.step("roll-back", "rolling back the files");
-    lock.set_step("rolling back the files");
-    let done = back(cx, &volume, to).await;
-    let refreshed = cx.replicator.refresh(volume.id).await;
-    // Where nobody writes to it, nothing else would tell the replicas.
-    if done.is_ok()
-        && let Err(error) = cx.replicator.snapshot_as_is(volume.id).await
-    {
-        tracing::warn!(
-            volume = %volume.name,
-            %error,
-            "cannot snapshot the rolled-back volume; its replicas will be updated later"
-        );
-    }
-    drop(lock);
-    cx.wake.for_volume(volume.id);
-    let mut warnings = Vec::new();
-    if let Some(service) = service {
-        told.step("start", "starting the service again");
-        if cx.until_serving_here(volume.id, SERVE_TIMEOUT).await.is_none() {
-            warnings.push(format!(
-                "{} is not responding yet: see flocker status and the log of {}",
-                service.name, cx.name
-            ));
-        }
-    }
-    let (head, kept) = done?;
-    refreshed.map_err(|e| ApiError::internal(e.to_string()))?;
-    // Another may have taken it over meanwhile, with what it was before.
-    leads(cx, &volume)?;
-    let text = format!(
-        "volume {} was rolled back; its previous state is kept as branch {kept}",
-        volume.name
-    );
-    cx.events.add(cx.clock.wall(), "volume.rolled-back", volume.name.as_str(), text.clone());
-    let snapshot = Some(head);
-    Ok(VolumeChanged { snapshot, kept: Some(kept), warnings, ..changed(&volume.name, text) })
-}
-
-/// Answers the new snapshot, and the branch that keeps what was there.
-async fn back(
-    cx: &Arc<Context>,
-    volume: &VolumeSpec,
-    to: Guid,
-) -> Result<(String, String), ApiError> {
-    let epoch = leads(cx, volume)?;
-    let now = cx.clock.wall();
-    let name = format!("before-{}", moment(now));
-    let (keep, guid, id) = (Keep { name, epoch, now, guid: cx.guid() }, cx.guid(), volume.id);
-    blocking(cx, move |backend| {
-        let info = backend.rollback(id, to, guid, &keep)?;
-        let branches = backend.branches(id)?;
-        let holds = |branch: &&flocker_replicate::BranchInfo| {
-            branch.snapshots.iter().any(|snapshot| snapshot.guid == keep.guid)
-        };
-        let kept = branches.iter().find(holds).map_or(keep.name, |branch| branch.name.clone());
-        Ok((info.head.to_string(), kept))
-    })
-    .await
-}
-
-/// Now, fit for a name.
-fn moment(now: flocker_base::WallTime) -> String {
-    format_time(now).trim_end_matches('Z').replace(':', "-")
-}
-
-async fn restore(
-    cx: &Arc<Context>,
-    volume: VolumeId,
-    (snapshot, holders): (Guid, Vec<StoreId>),
-    path: Vec<u8>,
-) -> Result<VolumeChanged, ApiError> {
-    let volume = spec(cx, volume)?;
-    leads(cx, &volume)?;
-    let aside = format!("before-{}", moment(cx.clock.wall()));
-    let (id, shown) = (volume.id, tree::shown(&path));
-    let (all, runtime) = (Arc::clone(cx), Handle::current());
-    let restored = blocking(cx, move |backend| {
-        let tree = open(&all, &runtime, id, snapshot, &holders)?;
-        let live = backend.live(id)?.ok_or(BackendError::NotWritable(id))?;
-        let may = || {
-            let held = all.holds(id);
-            let leads =
-                held.is_some() && all.promoted.epoch(id) == held && !all.locks.is_paused(id);
-            leads.then_some(()).ok_or(BackendError::NotWritable(id))
-        };
-        tree::restore(&*tree, &path, &live, &aside, &may)
-    })
-    .await?;
-    // Had the lease ended meanwhile, the next master has not got it; a branch keeps it here.
-    leads(cx, &volume)?;
-    let kept = restored.kept.as_deref().map(tree::shown);
-    let text = match &kept {
-        None => format!("{shown} was restored in {}", volume.name),
-        Some(kept) => format!(
-            "{shown} was restored in {}; the previous version is kept as {kept}",
-            volume.name
-        ),
-    };
-    let mut warnings = Vec::new();
-    if restored.copied.left_out > 0 {
-        warnings.push(format!("{} sockets or devices were skipped", restored.copied.left_out));
-    }
-    Ok(VolumeChanged { kept, warnings, ..changed(&volume.name, text) })
 }
 
 async fn forget(

@@ -54,7 +54,7 @@ async fn run(cx: &Arc<Context>, ask: VerifyRequest) -> Finding {
     let reading = Reading { bytes_a_second: BYTES_A_SECOND, stop: cx.verification.stop.clone() };
     if !mend_from.is_empty() {
         let (all, runtime) = (Arc::clone(cx), Handle::current());
-        let good = move || browse::open(&all, &runtime, volume, snapshot, &mend_from);
+        let good = move || browse::open_as_taken(&all, &runtime, volume, snapshot, &mend_from);
         match cx.replicator.mend(volume, snapshot, good, reading.clone()).await {
             Ok(Some(pieces)) => tracing::info!(%volume, pieces, "repaired a damaged replica"),
             Ok(None) => {

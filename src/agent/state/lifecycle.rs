@@ -114,7 +114,7 @@ pub(crate) fn before_update(
 }
 
 /// Whether one definition can run on what the other has stored.
-pub(crate) fn same_data(a: &ServiceSpec, b: &ServiceSpec) -> bool {
+fn same_data(a: &ServiceSpec, b: &ServiceSpec) -> bool {
     a.volume_id() == b.volume_id() && a.options().root_member == b.options().root_member
 }
 

@@ -15,6 +15,7 @@ use flocker_replicate::Guid;
 use tokio::sync::Notify;
 
 use super::lifecycle::{self, Phase, revision};
+use super::{groups, saved_secrets};
 use crate::engine::Ended;
 
 /// The revisions that are kept of one service, and how many of those keep their snapshot.
@@ -53,6 +54,8 @@ pub(crate) fn pending<'a>(view: &'a MapView, service: &ServiceSpec) -> Option<Pe
     if outcome == Some(None)
         || update.revision != revision(service)
         || lifecycle::phase(view, service) == Phase::Exited(0)
+        // The rollback of a secret leaves the definition as it is.
+        || rolled_back(view, service).is_some()
     {
         return None;
     }
@@ -92,7 +95,9 @@ pub(crate) fn rolled_back<'a>(
 ) -> Option<(Update, &'a str)> {
     let (update, outcome) = latest(&view.progress(&service.id)?.spec)?;
     let (failure, previous) = (outcome??, history(view, service.id).last()?);
-    is_same(&previous.spec, service).then_some((update, failure))
+    let has_secrets = saved_secrets::of(view, service.id).all(|it| it.revision != previous.number);
+    let restored = groups::restorable(view, &previous.spec, service)?;
+    (has_secrets && is_same(&restored, service)).then_some((update, failure))
 }
 
 /// The node and id of the stateless instance whose failure caused that rollback.
@@ -131,11 +136,30 @@ pub(crate) fn begin(
         let update = Some(Update { revision: revision(new), ..before });
         return Some(ServiceProgress { update, ..ServiceProgress::new(old.id) });
     }
-    let mut history = history(view, old.id).to_vec();
-    // A definition that has not proven itself is not one to return to.
-    let unproven = pending(view, old).filter(|it| it.update.reversible);
-    if unproven.is_none() {
-        let number = history.last().map_or(0, |it| it.number).saturating_add(1);
+    Some(update(view, (old, new), works, now))
+}
+
+/// A definition that has not proven itself is not one to return to.
+fn is_unproven(view: &MapView, service: &ServiceSpec) -> bool {
+    pending(view, service).is_some_and(|it| it.update.reversible)
+}
+
+/// The number of the revision to which an update of this service would be rolled back.
+pub(crate) fn fallback_number(view: &MapView, service: &ServiceSpec) -> u32 {
+    let last = history(view, service.id).last().map_or(0, |it| it.number);
+    if is_unproven(view, service) { last } else { last.saturating_add(1) }
+}
+
+/// The record of an update. The two definitions are the same if only a secret changes.
+pub(crate) fn update(
+    view: &MapView,
+    (old, new): (&ServiceSpec, &ServiceSpec),
+    works: bool,
+    now: WallTime,
+) -> ServiceProgress {
+    let (mut history, is_unproven) = (history(view, old.id).to_vec(), is_unproven(view, old));
+    if !is_unproven {
+        let number = fallback_number(view, old);
         let keeps_volume = old.volume.is_some() && old.volume_id() == new.volume_id();
         let snapshot = if keeps_volume { RevisionSnapshot::Due } else { RevisionSnapshot::None };
         // An early attempt may have damaged the data, so retries must not displace its snapshot.
@@ -147,16 +171,19 @@ pub(crate) fn begin(
         // A rollback with data stops the service, and has yet to use one of the snapshots.
         trim(&mut history, if new.stopped { MAX_REVISIONS } else { MAX_SNAPSHOTS });
     }
-    let can_return = |it: &Revision| lifecycle::same_data(&it.spec, new) && !is_same(&it.spec, new);
+    let can_return = |it: &Revision| {
+        let earlier = groups::restorable(view, &it.spec, new);
+        earlier.is_some_and(|earlier| is_same(old, new) || !is_same(&earlier, new))
+    };
     let last = view.progress(&old.id).and_then(|it| it.spec.update).map_or(0, |it| it.id);
     let update = Update {
         // The time tells it apart from a concurrent update on another node.
         id: now.as_millis().max(last.saturating_add(1)),
         revision: revision(new),
-        reversible: (works || unproven.is_some()) && history.last().is_some_and(can_return),
+        reversible: (works || is_unproven) && history.last().is_some_and(can_return),
     };
     let empty = ServiceProgress::new(old.id);
-    Some(ServiceProgress { update: Some(update), history: Some(history), ..empty })
+    ServiceProgress { update: Some(update), history: Some(history), ..empty }
 }
 
 /// Whether the newest revision was recorded soon after an update of the same definition had failed.

@@ -15,6 +15,7 @@ use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::rpc::{Reply, Request};
+use crate::agent::state::snapshot_names;
 use crate::task::spawn_blocking;
 
 /// Time for a master to say which snapshots it has.
@@ -120,7 +121,13 @@ pub(crate) async fn discard(
                 }
             }
         }
-        if let Some(first) = alone(&line, &elsewhere, &volume.policy.keep, now) {
+        let named = snapshot_names::given(&cx.map_view(), id);
+        let is_irreplaceable = |info: &&SnapshotInfo| {
+            named.iter().any(|(_, guid)| *guid == info.guid)
+                && masters.iter().all(|theirs| theirs.guid != info.guid)
+        };
+        let named = || line.iter().find(is_irreplaceable);
+        if let Some(first) = alone(&line, &elsewhere, &volume.policy.keep, now).or_else(named) {
             return Err(match why {
                 Why::Unwanted => archive(cx, volume, newest.guid, first).await,
                 Why::Damaged => StepError::Kept(format!(

@@ -140,6 +140,7 @@ async fn start_as(
     if !images::await_for(cx, spec, service, epoch).await.map_err(StepError::Image)? {
         return Ok(());
     }
+    until_off_other_volumes(cx, service, volume).await;
     bundles::unpack_for(cx, service).await?;
     updates::snapshot_if_due(cx, service).await?;
     members::prepare(cx, spec, service, &folder).await?;
@@ -158,6 +159,21 @@ async fn start_as(
     let instance = started.inspect_err(|_| cx.runs.retain(|it| it != service.id))?;
     tracing::info!(service = %launch.name, pid = instance.pid, address = %instance.address, %epoch, "started");
     Ok(())
+}
+
+/// Waits while a service that has changed its volume is being stopped on the previous one here.
+async fn until_off_other_volumes(cx: &Context, service: &ServiceSpec, volume: VolumeId) {
+    let mut exits = cx.engine.exits();
+    let is_previous =
+        |instance: &Instance| instance.service == service.id && instance.volume != volume;
+    let stopped = async {
+        while cx.engine.instances().await.iter().any(is_previous) {
+            drop(exits.recv().await);
+        }
+    };
+    // If it still runs afterwards, the start fails and is retried.
+    let limit = DRAIN_DEADLINE + STOP_GRACE + service.stop_grace;
+    let _in_time = tokio::time::timeout(limit, stopped).await;
 }
 
 /// How the service is started with its volume.

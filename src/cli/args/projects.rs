@@ -1,22 +1,13 @@
-//! The arguments of `flocker ps`, `flocker logs` and `flocker down`.
+//! The arguments of `flocker logs` and `flocker down`.
 
 use clap::Args;
 
 use super::services::LogLines;
-
-#[derive(Debug, Args)]
-pub(in crate::cli) struct Ps {
-    /// The project [default: that of the Compose file in this directory].
-    #[arg(short, long = "project-name", value_name = "PROJECT")]
-    pub(in crate::cli) project: Option<String>,
-}
+use crate::cli::names::Spelled;
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Down {
-    /// The project [default: that of the Compose file in this directory].
-    #[arg(short, long = "project-name", value_name = "PROJECT")]
-    pub(in crate::cli) project: Option<String>,
-    /// Also move the project's volumes to the trash, for a week.
+    /// Also move the project's volumes to the trash, for a week. Bind mounts keep their data.
     #[arg(short, long)]
     pub(in crate::cli) volumes: bool,
     /// Do not prompt for confirmation before removing volumes.
@@ -27,11 +18,8 @@ pub(in crate::cli) struct Down {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct ProjectLogs {
     /// Services, by their names in the Compose file [default: all].
-    #[arg(value_name = "SERVICE")]
-    pub(in crate::cli) services: Vec<String>,
-    /// The project [default: that of the Compose file in this directory].
-    #[arg(short, long = "project-name", value_name = "PROJECT")]
-    pub(in crate::cli) project: Option<String>,
+    #[arg(value_name = "SERVICE", value_parser = Spelled::service)]
+    pub(in crate::cli) services: Vec<Spelled>,
     #[command(flatten)]
     pub(in crate::cli) lines: LogLines,
 }

@@ -1,10 +1,10 @@
 //! The arguments of `flocker route`.
 
 use clap::{Args, Subcommand};
-use flocker_base::{Name, ProxyProtocol};
-use flocker_gossip::model::SecretName;
+use flocker_base::ProxyProtocol;
 
 use crate::cli::help;
+use crate::cli::names::Spelled;
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Route {
@@ -25,12 +25,12 @@ pub(in crate::cli) struct Add {
     #[arg(value_name = "ROUTE")]
     pub(in crate::cli) route: String,
     /// The target service.
-    #[arg(value_name = "SERVICE")]
-    pub(in crate::cli) service: Name,
+    #[arg(value_name = "SERVICE", value_parser = Spelled::service)]
+    pub(in crate::cli) service: Spelled,
     /// The secret with the certificate, chain and key used to terminate TLS; for an ssh route, the
     /// secret with the host key.
-    #[arg(long, visible_alias = "ssh-key", value_name = "SECRET")]
-    pub(in crate::cli) certificate: Option<SecretName>,
+    #[arg(long, visible_alias = "ssh-key", value_name = "SECRET", value_parser = Spelled::secret)]
+    pub(in crate::cli) certificate: Option<Spelled>,
     /// Send the client's address to the service with this PROXY protocol version: v1 or v2.
     #[arg(long, value_name = "VERSION", num_args = 0..=1, require_equals = true, default_missing_value = "v2")]
     pub(in crate::cli) proxy_protocol: Option<ProxyProtocol>,

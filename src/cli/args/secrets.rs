@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use flocker_gossip::model::SecretName;
 
 use crate::cli::help;
+use crate::cli::names::Spelled;
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Secret {
@@ -23,8 +23,8 @@ pub(in crate::cli) enum Secret {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Set {
     /// The secret's name: 1 to 64 letters, digits, '.', '_' and '-'.
-    #[arg(value_name = "NAME")]
-    pub(in crate::cli) name: SecretName,
+    #[arg(value_name = "NAME", value_parser = Spelled::secret)]
+    pub(in crate::cli) name: Spelled,
     /// Read the value from this file, byte for byte; `-` is standard input.
     #[arg(long, value_name = "FILE", default_value = "-")]
     pub(in crate::cli) file: PathBuf,
@@ -33,6 +33,6 @@ pub(in crate::cli) struct Set {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Rm {
     /// The secret.
-    #[arg(value_name = "NAME")]
-    pub(in crate::cli) name: SecretName,
+    #[arg(value_name = "NAME", value_parser = Spelled::secret)]
+    pub(in crate::cli) name: Spelled,
 }

@@ -7,12 +7,11 @@ use clap::{Args, Subcommand};
 use flocker_base::Name;
 
 use crate::cli::help;
+use crate::cli::names::{Spelled, normalize};
 
 fn clone_source(text: &str) -> Result<crate::api::CloneSource, String> {
     let (project, at) = text.split_once('@').map_or((text, None), |(it, at)| (it, Some(at)));
-    let project = Name::new(project.to_ascii_lowercase().replace(['_', '.'], "-"));
-    let project = project.map_err(|error| error.to_string())?;
-    Ok(crate::api::CloneSource { project, at: at.map(str::to_owned) })
+    Ok(crate::api::CloneSource { project: normalize(project)?, at: at.map(str::to_owned) })
 }
 
 #[derive(Debug, Args)]
@@ -39,10 +38,11 @@ pub(in crate::cli) struct Deploy {
     /// Remove the project's services that are no longer in the files. Their volumes are kept.
     #[arg(long)]
     pub(in crate::cli) remove_orphans: bool,
-    /// Take over services and volumes of the same name that belong to no project.
+    /// Keep existing data where that is in doubt: adopt services and volumes that belong to no project,
+    /// update a project that seems to be another application, or follow a renamed directory.
     #[arg(long, conflicts_with = "no_adopt")]
     pub(in crate::cli) adopt: bool,
-    /// Do not adopt such services and volumes; create new ones for the project.
+    /// Leave such data alone: create new services and volumes, and use exactly the local files.
     #[arg(long)]
     pub(in crate::cli) no_adopt: bool,
     /// Start on clones of another project's volumes: of their newest snapshots, or of those at TIME, such as
@@ -68,8 +68,8 @@ pub(in crate::cli) struct Deploy {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Rollback {
     /// The service.
-    #[arg(value_name = "SERVICE")]
-    pub(in crate::cli) service: Name,
+    #[arg(value_name = "SERVICE", value_parser = Spelled::service)]
+    pub(in crate::cli) service: Spelled,
     /// The revision's number [default: the previous revision].
     #[arg(long, value_name = "REVISION")]
     pub(in crate::cli) to: Option<u32>,
@@ -121,22 +121,22 @@ pub(in crate::cli) enum Service {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct One {
     /// The service.
-    #[arg(value_name = "SERVICE")]
-    pub(in crate::cli) service: Name,
+    #[arg(value_name = "SERVICE", value_parser = Spelled::service)]
+    pub(in crate::cli) service: Spelled,
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Stats {
     /// The services [default: all].
-    #[arg(value_name = "SERVICE")]
-    pub(in crate::cli) services: Vec<Name>,
+    #[arg(value_name = "SERVICE", value_parser = Spelled::service)]
+    pub(in crate::cli) services: Vec<Spelled>,
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Scale {
     /// The service.
-    #[arg(value_name = "SERVICE")]
-    pub(in crate::cli) service: Name,
+    #[arg(value_name = "SERVICE", value_parser = Spelled::service)]
+    pub(in crate::cli) service: Spelled,
     /// The number of instances.
     #[arg(value_name = "COUNT")]
     pub(in crate::cli) count: u32,
@@ -145,8 +145,8 @@ pub(in crate::cli) struct Scale {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Logs {
     /// The service.
-    #[arg(value_name = "SERVICE")]
-    pub(in crate::cli) service: Name,
+    #[arg(value_name = "SERVICE", value_parser = Spelled::service)]
+    pub(in crate::cli) service: Spelled,
     #[command(flatten)]
     pub(in crate::cli) lines: LogLines,
     /// Read the log on this node [default: the service's current node].
@@ -185,8 +185,8 @@ fn tail(text: &str) -> Result<Tail, String> {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Exec {
     /// The service.
-    #[arg(value_name = "SERVICE")]
-    pub(in crate::cli) service: Name,
+    #[arg(value_name = "SERVICE", value_parser = Spelled::service)]
+    pub(in crate::cli) service: Spelled,
     /// Do not allocate a terminal; use pipes.
     #[arg(short = 'T', long)]
     pub(in crate::cli) no_tty: bool,
@@ -198,8 +198,8 @@ pub(in crate::cli) struct Exec {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct ServiceRm {
     /// The service.
-    #[arg(value_name = "SERVICE")]
-    pub(in crate::cli) service: Name,
+    #[arg(value_name = "SERVICE", value_parser = Spelled::service)]
+    pub(in crate::cli) service: Spelled,
     /// Do not prompt for confirmation.
     #[arg(short, long)]
     pub(in crate::cli) yes: bool,

@@ -7,6 +7,7 @@ use flocker_base::Name;
 use flocker_gossip::model::Failover;
 
 use crate::cli::help::snapshots;
+use crate::cli::names::{Spelled, normalize};
 use crate::manifest::PolicyDraft;
 use crate::manifest::policy::{MAX_REPLICAS, size};
 
@@ -66,7 +67,10 @@ pub(in crate::cli) enum Snapshot {
     Ls(SnapshotLs),
     /// Take a snapshot now.
     #[command(long_about = snapshots::SNAPSHOT_CREATE, after_long_help = snapshots::snapshot_create())]
-    Create(One),
+    Create(SnapshotCreate),
+    /// Give a snapshot a name, and keep it until it is removed.
+    #[command(long_about = snapshots::SNAPSHOT_NAME, after_long_help = snapshots::snapshot_name())]
+    Name(SnapshotName),
     /// Remove a snapshot from every node.
     #[command(visible_alias = "remove", long_about = snapshots::SNAPSHOT_RM, after_long_help = snapshots::snapshot_rm())]
     Rm(SnapshotChange),
@@ -140,14 +144,14 @@ impl Policy {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct One {
     /// The volume.
-    #[arg(value_name = "VOLUME")]
-    pub(in crate::cli) volume: Name,
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
+    pub(in crate::cli) volume: Spelled,
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct VolumeCreate {
     /// The volume's name.
-    #[arg(value_name = "NAME")]
+    #[arg(value_name = "NAME", value_parser = normalize)]
     pub(in crate::cli) name: Name,
     /// The size limit, such as `20GiB`, if the storage backend supports one.
     #[arg(long, value_name = "SIZE", value_parser = size)]
@@ -159,8 +163,8 @@ pub(in crate::cli) struct VolumeCreate {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct VolumeSet {
     /// The volume.
-    #[arg(value_name = "VOLUME")]
-    pub(in crate::cli) volume: Name,
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
+    pub(in crate::cli) volume: Spelled,
     #[command(flatten)]
     pub(in crate::cli) policy: Policy,
     /// Show what would change without changing anything.
@@ -171,8 +175,8 @@ pub(in crate::cli) struct VolumeSet {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct VolumeResize {
     /// The volume.
-    #[arg(value_name = "VOLUME")]
-    pub(in crate::cli) volume: Name,
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
+    pub(in crate::cli) volume: Spelled,
     /// The new limit, such as `20GiB`, or `none`.
     #[arg(value_name = "SIZE", value_parser = size)]
     pub(in crate::cli) size: u64,
@@ -181,8 +185,8 @@ pub(in crate::cli) struct VolumeResize {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct VolumeRm {
     /// The volume.
-    #[arg(value_name = "VOLUME")]
-    pub(in crate::cli) volume: Name,
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
+    pub(in crate::cli) volume: Spelled,
     /// How long the volume stays in the trash, from `1s` to `3650d`.
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = span)]
     pub(in crate::cli) keep: u64,
@@ -210,7 +214,7 @@ pub(in crate::cli) struct VolumeClone {
     #[arg(value_name = "VOLUME[@SNAPSHOT]")]
     pub(in crate::cli) from: String,
     /// The names of the new volumes.
-    #[arg(value_name = "NEWNAME", required = true)]
+    #[arg(value_name = "NEWNAME", required = true, value_parser = normalize)]
     pub(in crate::cli) names: Vec<Name>,
     #[command(flatten)]
     pub(in crate::cli) policy: Policy,
@@ -219,8 +223,8 @@ pub(in crate::cli) struct VolumeClone {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct VolumeDiff {
     /// The volume.
-    #[arg(value_name = "VOLUME")]
-    pub(in crate::cli) volume: Name,
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
+    pub(in crate::cli) volume: Spelled,
     /// The branch.
     #[arg(value_name = "BRANCH")]
     pub(in crate::cli) branch: String,
@@ -232,15 +236,15 @@ pub(in crate::cli) struct VolumeDiff {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct BranchLs {
     /// The volume [default: all].
-    #[arg(value_name = "VOLUME")]
-    pub(in crate::cli) volume: Option<Name>,
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
+    pub(in crate::cli) volume: Option<Spelled>,
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct BranchOne {
     /// The volume.
-    #[arg(value_name = "VOLUME")]
-    pub(in crate::cli) volume: Name,
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
+    pub(in crate::cli) volume: Spelled,
     /// The branch.
     #[arg(value_name = "BRANCH")]
     pub(in crate::cli) branch: String,
@@ -261,18 +265,41 @@ pub(in crate::cli) struct BranchDrop {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct SnapshotLs {
     /// The volume.
-    #[arg(value_name = "VOLUME")]
-    pub(in crate::cli) volume: Name,
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
+    pub(in crate::cli) volume: Spelled,
     /// Maximum number of snapshots to list, newest first.
     #[arg(long, value_name = "NUMBER", default_value_t = 50)]
     pub(in crate::cli) limit: u32,
 }
 
 #[derive(Debug, Args)]
+pub(in crate::cli) struct SnapshotCreate {
+    /// The volume.
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
+    pub(in crate::cli) volume: Spelled,
+    /// Give the snapshot this name, and keep it until it is removed.
+    #[arg(long, value_name = "NAME")]
+    pub(in crate::cli) name: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct SnapshotName {
+    /// The volume.
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
+    pub(in crate::cli) volume: Spelled,
+    /// The snapshot.
+    #[arg(value_name = "SNAPSHOT")]
+    pub(in crate::cli) snapshot: String,
+    /// Its name: 1 to 64 letters, digits, '.', '_' and '-'.
+    #[arg(value_name = "NAME")]
+    pub(in crate::cli) name: String,
+}
+
+#[derive(Debug, Args)]
 pub(in crate::cli) struct SnapshotChange {
     /// The volume.
-    #[arg(value_name = "VOLUME")]
-    pub(in crate::cli) volume: Name,
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
+    pub(in crate::cli) volume: Spelled,
     /// The snapshot.
     #[arg(value_name = "SNAPSHOT")]
     pub(in crate::cli) snapshot: String,
@@ -287,8 +314,8 @@ pub(in crate::cli) struct SnapshotChange {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct SnapshotDiff {
     /// The volume.
-    #[arg(value_name = "VOLUME")]
-    pub(in crate::cli) volume: Name,
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
+    pub(in crate::cli) volume: Spelled,
     /// The first snapshot, or a branch.
     #[arg(value_name = "FROM")]
     pub(in crate::cli) from: String,
@@ -303,8 +330,8 @@ pub(in crate::cli) struct SnapshotDiff {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct SnapshotBrowse {
     /// The volume.
-    #[arg(value_name = "VOLUME")]
-    pub(in crate::cli) volume: Name,
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
+    pub(in crate::cli) volume: Spelled,
     /// The snapshot, or a branch.
     #[arg(value_name = "SNAPSHOT")]
     pub(in crate::cli) snapshot: String,
@@ -316,8 +343,8 @@ pub(in crate::cli) struct SnapshotBrowse {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct SnapshotRestore {
     /// The volume.
-    #[arg(value_name = "VOLUME")]
-    pub(in crate::cli) volume: Name,
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
+    pub(in crate::cli) volume: Spelled,
     /// The snapshot, or a branch.
     #[arg(value_name = "SNAPSHOT")]
     pub(in crate::cli) snapshot: String,
@@ -335,8 +362,8 @@ pub(in crate::cli) struct SnapshotRestore {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct SnapshotMount {
     /// The volume.
-    #[arg(value_name = "VOLUME")]
-    pub(in crate::cli) volume: Name,
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
+    pub(in crate::cli) volume: Spelled,
     /// The snapshot, or a branch.
     #[arg(value_name = "SNAPSHOT")]
     pub(in crate::cli) snapshot: String,

@@ -8,6 +8,7 @@ mod logins;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use flocker_base::Name;
@@ -22,6 +23,7 @@ use crate::api::{
 use crate::cli::args::Move;
 use crate::cli::args::services::Deploy;
 use crate::cli::error;
+use crate::cli::names::Spelled;
 use crate::cli::output::{self, Ended};
 use crate::manifest::loader::{self, Build, Diagnostic, LoadError, Loaded, Options, Severity};
 use crate::manifest::project::{Project, Storage};
@@ -48,7 +50,11 @@ pub(in crate::cli) async fn deploy(context: &Context, args: &Deploy) -> Result<(
     let (loaded, diagnostics) = loader::load(&options).map_err(|error| refusal(context, error))?;
     report(context, &diagnostics);
     match loaded {
-        Loaded::Project(project, builds) => deploy_project(context, args, *project, builds).await,
+        Loaded::Project(project, builds) => {
+            let directory =
+                loader::directory(&options).map_err(|error| error::of_manifest(&error))?;
+            deploy_project(context, args, *project, builds, &directory).await
+        }
         Loaded::Version1(deployment) => {
             deploy_version1(context, args, deployment, BTreeMap::new()).await
         }
@@ -96,6 +102,7 @@ async fn deploy_project(
     args: &Deploy,
     mut project: Project,
     builds: Vec<Build>,
+    directory: &Path,
 ) -> Result<(), Ended> {
     if args.check {
         return check::show(
@@ -106,6 +113,7 @@ async fn deploy_project(
             builds,
         );
     }
+    context.announce(&project.name)?;
     let client = context.client(CHANGING);
     let sent = files::send(&mut project.storage, (!args.plan).then_some(&client), context.bar());
     unless_interrupted(sent, NOTHING_CHANGED).await?;
@@ -128,7 +136,7 @@ async fn deploy_project(
     let request = request(args, project).await?;
     let (limit, interrupted) =
         if args.plan { (READING, NOTHING_CHANGED) } else { (CHANGING, MAY_GO_ON) };
-    let client = context.client(limit);
+    let client = context.client(limit).deploying_from(directory.to_string_lossy().into_owned());
     let mut pulling = Vec::new();
     loop {
         let bar = context.bar();
@@ -262,7 +270,13 @@ async fn bring(context: &Context, places: Vec<(Name, Name)>) -> Result<(), Ended
         if !status.services.iter().any(is_there) {
             relocate(
                 context,
-                Move { service, to: Some(node), region: None, dry_run: false, force: false },
+                Move {
+                    service: Spelled::cluster_service(&service),
+                    to: Some(node),
+                    region: None,
+                    dry_run: false,
+                    force: false,
+                },
             )
             .await?;
         }

@@ -1,24 +1,27 @@
 //! `flocker ps`, `flocker logs` and `flocker down`.
 
 use flocker_base::Name;
-use flocker_model::{ProjectSpec, PublishedPort};
+use flocker_model::PublishedPort;
 use futures_util::{StreamExt as _, stream};
 
-use super::deploy::{options, refusal, show_changes};
+use super::deploy::show_changes;
 use super::services::print_log;
 use super::{
     CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, confirm, list_services,
     unless_interrupted,
 };
-use crate::api::{ApiError, DownRequest, ServiceList, ServiceState};
-use crate::cli::args::projects::{Down, ProjectLogs, Ps};
+use crate::api::{ApiError, ClusterNames, DownRequest, ServiceList, ServiceState};
+use crate::cli::args::projects::{Down, ProjectLogs};
+use crate::cli::names::{self, Kind, Scope};
 use crate::cli::output::{self, Ended};
-use crate::manifest::loader;
 
-pub(in crate::cli) async fn ps(context: &Context, args: &Ps) -> Result<(), Ended> {
-    let project = find(context, args.project.as_deref()).await?;
-    let list = services_of(context, &project).await?;
-    list_services(context, list)?;
+pub(in crate::cli) async fn ps(context: &Context) -> Result<(), Ended> {
+    let (name, all) = context.project().await?;
+    list_services(context, services_of(context, &name, &all).await?)?;
+    let list = unless_interrupted(context.client(READING).projects(), NOTHING_CHANGED).await?;
+    let Some(project) = list.projects.into_iter().find(|project| project.name == name) else {
+        return Ok(());
+    };
     let mut lines = String::new();
     for (key, endpoints) in &project.endpoints {
         let Some(name) = project.services.get(key) else { continue };
@@ -33,9 +36,10 @@ pub(in crate::cli) async fn ps(context: &Context, args: &Ps) -> Result<(), Ended
 }
 
 pub(in crate::cli) async fn down(context: &Context, args: &Down) -> Result<(), Ended> {
-    let project = find(context, args.project.as_deref()).await?.name;
+    let (project, _) = context.project().await?;
+    context.announce(&project)?;
     if args.volumes && !args.yes {
-        confirm(context, &format!("Remove project {project}, and move its volumes to the trash?"))?;
+        confirm(context, "Remove all services, and move their volumes to the trash?")?;
     }
     let (client, request) =
         (context.client(CHANGING), DownRequest { project, volumes: args.volumes });
@@ -44,18 +48,26 @@ pub(in crate::cli) async fn down(context: &Context, args: &Down) -> Result<(), E
 }
 
 pub(in crate::cli) async fn logs(context: &Context, args: &ProjectLogs) -> Result<(), Ended> {
-    let mut project = find(context, args.project.as_deref()).await?;
-    let asked: Vec<String> =
-        args.services.iter().map(|it| it.to_ascii_lowercase().replace(['_', '.'], "-")).collect();
-    let keys: Vec<&str> = project.services.keys().map(Name::as_str).collect();
-    if let Some(unknown) = asked.iter().find(|it| !keys.contains(&it.as_str())) {
-        let text = format!("project {} has no service {}", project.name, unknown.escape_debug());
-        return Err(ApiError::not_found(text)
-            .hint(format!("its services are: {}", keys.join(", ")))
-            .into());
+    let (project, all) = context.project().await?;
+    let mut services = services_of(context, &project, &all).await?.services;
+    let mut asked: Vec<Name> = Vec::new();
+    for spelled in &args.services {
+        let found = names::resolve(&all, &Scope::Named(project.clone()), spelled)?;
+        if found.project.as_ref() != Some(&project) {
+            let error = ApiError::not_found(format!("project {project} has no service {spelled}"));
+            return Err(error.hint("list its services: flocker ps").into());
+        }
+        asked.push(found.name()?);
     }
-    project.services.retain(|key, _| asked.is_empty() || asked.iter().any(|it| it == key.as_str()));
-    let services = services_of(context, &project).await?.services.into_iter();
+    // The name of a set stands for its members.
+    let is_asked = |service: &Name| {
+        let set = service.as_str().rsplit_once('-').map(|(set, _)| set);
+        asked.iter().any(|name| {
+            name == service || (Some(name.as_str()) == set && !all.services.contains(name))
+        })
+    };
+    services.retain(|service| asked.is_empty() || is_asked(&service.name));
+    let services = services.into_iter();
     // One that waits for its first start has no log.
     let names: Vec<Name> =
         services.filter(|it| it.state != ServiceState::Waiting).map(|it| it.name).collect();
@@ -66,31 +78,14 @@ pub(in crate::cli) async fn logs(context: &Context, args: &ProjectLogs) -> Resul
     stream::iter(each).buffer_unordered(at_once).collect::<Vec<_>>().await.into_iter().collect()
 }
 
-async fn services_of(context: &Context, project: &ProjectSpec) -> Result<ServiceList, Ended> {
+async fn services_of(
+    context: &Context,
+    project: &Name,
+    all: &ClusterNames,
+) -> Result<ServiceList, Ended> {
     let client = context.client(READING);
     let mut list = unless_interrupted(client.services(), NOTHING_CHANGED).await?;
-    // A set's member is `SET-N`, with the volume `VOLUME-N`.
-    let has = |name: &str| project.services.values().any(|it| it.as_str() == name);
-    list.services.retain(|service| {
-        let set = service.name.as_str().rsplit_once('-');
-        let volume = service.volume.as_ref();
-        let is_member = set.is_some_and(|(set, number)| has(set) && number.parse::<u16>().is_ok())
-            && project.volumes.values().any(|it| Some(it) == volume);
-        has(service.name.as_str()) || is_member
-    });
+    list.services
+        .retain(|service| names::belongs_to(all, project, Kind::Service, service.name.as_str()));
     Ok(list)
-}
-
-/// The project of this name, or that of the Compose file in the current directory.
-async fn find(context: &Context, given: Option<&str>) -> Result<ProjectSpec, Ended> {
-    let name = loader::name(&options(given)?).map_err(|error| refusal(context, error))?;
-    let list = unless_interrupted(context.client(READING).projects(), NOTHING_CHANGED).await?;
-    let names: Vec<&str> = list.projects.iter().map(|it| it.name.as_str()).collect();
-    let hint = match names.join(", ") {
-        names if names.is_empty() => "create one with 'flocker deploy'".to_owned(),
-        names => format!("specify one with -p: {names}"),
-    };
-    let project = list.projects.into_iter().find(|it| it.name == name);
-    project
-        .ok_or_else(|| ApiError::not_found(format!("project {name} not found")).hint(hint).into())
 }

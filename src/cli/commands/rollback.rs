@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use flocker_base::Name;
+
+use super::scope::Use;
 use super::services::show_changed;
 use super::{Context, MAY_GO_ON, NOTHING_CHANGED, READING, confirm, unless_interrupted};
 use crate::api::RollbackRequest;
@@ -12,7 +15,8 @@ use crate::cli::output::{self, Ended};
 const TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(in crate::cli) async fn run(context: &Context, args: &Rollback) -> Result<(), Ended> {
-    let service = args.service.clone();
+    let usage = if args.list { Use::Read } else { Use::Change };
+    let service: Name = context.name_of(&args.service, usage).await?;
     if args.list {
         let client = context.client(READING);
         let list = unless_interrupted(client.revisions(&service), NOTHING_CHANGED).await?;
@@ -26,8 +30,8 @@ pub(in crate::cli) async fn run(context: &Context, args: &Rollback) -> Result<()
         confirm(
             context,
             &format!(
-                "Restore the volume of {service} to its state before the update? This also \
-                 affects services that share it. Later writes are kept as a branch."
+                "Restore the volumes of {service} to their state before the update? This also \
+                 affects services that share them. Later writes are kept as a branch."
             ),
         )?;
     }

@@ -1,8 +1,10 @@
 //! `flocker route`.
 
+use super::scope::Use;
 use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, unless_interrupted};
 use crate::api::{ChangeKind, RouteChanged, RouteList, RouteRequest, RouteStatus};
 use crate::cli::args::routes::{Add, Route};
+use crate::cli::names::Kind;
 use crate::cli::output::{self, Ended};
 use crate::render::values;
 
@@ -10,6 +12,11 @@ pub(in crate::cli) async fn route(context: &Context, command: Route) -> Result<(
     let request = match command {
         Route::Ls => return list(context).await,
         Route::Add(Add { route, service, certificate, proxy_protocol: told, replace }) => {
+            let certificate = match certificate {
+                Some(secret) => Some(context.name_of(&secret, Use::Read).await?),
+                None => None,
+            };
+            let service = context.name_of(&service, Use::Change).await?;
             RouteRequest::Add { route, service, certificate, told, replace }
         }
         Route::Rm(rm) => RouteRequest::Remove { route: rm.route },
@@ -34,7 +41,8 @@ pub(in crate::cli) async fn route(context: &Context, command: Route) -> Result<(
 
 async fn list(context: &Context) -> Result<(), Ended> {
     let client = context.client(READING);
-    let status = unless_interrupted(client.status(), NOTHING_CHANGED).await?;
+    let mut status = unless_interrupted(client.status(), NOTHING_CHANGED).await?;
+    context.retain_own(&mut status.routes, Kind::Service, |route| route.service.as_str()).await?;
     if context.json() {
         output::document(RouteList { routes: status.routes })
     } else if context.quiet() {

@@ -6,12 +6,14 @@ use std::path::Path;
 use flocker_gossip::sealing::MAX_SECRET;
 use rustix::termios::{LocalModes, OptionalActions};
 
+use super::scope::Use;
 use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, unless_interrupted};
 use crate::api::{
     ApiError, ChangeKind, ErrorCode, SecretChanged, SecretList, SecretReply, SecretRequest,
 };
 use crate::cli::args::secrets::{Secret, Set};
 use crate::cli::error;
+use crate::cli::names::Kind;
 use crate::cli::output::{self, Ended};
 use crate::manifest::{self, ManifestError, SecretValue};
 
@@ -24,15 +26,24 @@ pub(in crate::cli) async fn secret(context: &Context, command: Secret) -> Result
             let asked = context.client(READING);
             let reply = unless_interrupted(asked.secret(&SecretRequest::List), NOTHING_CHANGED);
             match reply.await? {
-                SecretReply::Secrets(list) => show(context, list),
+                SecretReply::Secrets(mut list) => {
+                    context
+                        .retain_own(&mut list.secrets, Kind::Secret, |own| own.name.as_str())
+                        .await?;
+                    show(context, list)
+                }
                 SecretReply::Changed(_) => Err(nonsense()),
             }
         }
         Secret::Set(args) => {
             let value = value(&args)?;
-            change(context, SecretRequest::Set { name: args.name, value }).await
+            let name = context.name_of(&args.name, Use::Change).await?;
+            change(context, SecretRequest::Set { name, value }).await
         }
-        Secret::Rm(args) => change(context, SecretRequest::Remove { name: args.name }).await,
+        Secret::Rm(args) => {
+            let name = context.name_of(&args.name, Use::Change).await?;
+            change(context, SecretRequest::Remove { name }).await
+        }
     }
 }
 
@@ -78,7 +89,7 @@ fn nonsense() -> Ended {
 fn value(args: &Set) -> Result<SecretValue, ApiError> {
     let from_input = args.file == Path::new("-");
     let value = if from_input && io::stdin().is_terminal() {
-        typed(args.name.as_str())
+        typed(&args.name.to_string())
     } else if from_input {
         let limit = u64::try_from(MAX_SECRET).unwrap_or(u64::MAX).saturating_add(1);
         let mut bytes = Vec::new();

@@ -11,6 +11,7 @@ use tokio::io::AsyncWrite;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
+use super::scope::Use;
 use super::{Context, MAY_GO_ON, NOTHING_CHANGED, READING, unless_interrupted};
 use crate::api::attach::{Said, hear, say};
 use crate::api::client::Client;
@@ -18,6 +19,7 @@ use crate::api::{
     ApiError, AttachRequest, AttachTo, ErrorCode, Schema, ServiceReply, ServiceRequest,
 };
 use crate::cli::args::services::{Exec, LogLines, Logs, One, Scale, Stats, Tail};
+use crate::cli::names::Kind;
 use crate::cli::output::{self, Ended};
 use crate::engine::beside::{Input, Window};
 use crate::engine::{LogQuery, Order};
@@ -57,28 +59,29 @@ fn nonsense() -> Ended {
 }
 
 pub(in crate::cli) async fn restart(context: &Context, One { service }: &One) -> Result<(), Ended> {
-    let request = ServiceRequest::Restart { service: service.clone() };
+    let request = ServiceRequest::Restart { service: context.name_of(service, Use::Change).await? };
     change(context, &context.client(SETTLING), request).await
 }
 
 pub(in crate::cli) async fn stop(context: &Context, One { service }: &One) -> Result<(), Ended> {
-    let request = ServiceRequest::Stop { service: service.clone() };
+    let request = ServiceRequest::Stop { service: context.name_of(service, Use::Change).await? };
     change(context, &context.client(SETTLING), request).await
 }
 
 pub(in crate::cli) async fn start(context: &Context, One { service }: &One) -> Result<(), Ended> {
-    let request = ServiceRequest::Start { service: service.clone() };
+    let request = ServiceRequest::Start { service: context.name_of(service, Use::Change).await? };
     change(context, &context.client(SETTLING), request).await
 }
 
 pub(in crate::cli) async fn scale(context: &Context, args: &Scale) -> Result<(), Ended> {
-    let request = ServiceRequest::Scale { service: args.service.clone(), instances: args.count };
+    let service = context.name_of(&args.service, Use::Change).await?;
+    let request = ServiceRequest::Scale { service, instances: args.count };
     change(context, &context.client(SETTLING), request).await
 }
 
 pub(in crate::cli) async fn show(context: &Context, One { service }: &One) -> Result<(), Ended> {
     let client = context.client(READING);
-    let request = ServiceRequest::Show { service: service.clone() };
+    let request = ServiceRequest::Show { service: context.name_of(service, Use::Read).await? };
     match unless_interrupted(client.service(&request, |_| {}), NOTHING_CHANGED).await? {
         ServiceReply::Details(details) if context.json() => output::document(*details),
         ServiceReply::Details(details) => {
@@ -90,8 +93,16 @@ pub(in crate::cli) async fn show(context: &Context, One { service }: &One) -> Re
 
 pub(in crate::cli) async fn stats(context: &Context, args: &Stats) -> Result<(), Ended> {
     let client = context.client(READING);
-    let request = ServiceRequest::Stats { services: args.services.clone() };
-    match unless_interrupted(client.service(&request, |_| {}), NOTHING_CHANGED).await? {
+    let mut services = Vec::new();
+    for service in &args.services {
+        services.push(context.name_of(service, Use::Read).await?);
+    }
+    let request = ServiceRequest::Stats { services };
+    let mut reply = unless_interrupted(client.service(&request, |_| {}), NOTHING_CHANGED).await?;
+    if let ServiceReply::Stats(stats) = &mut reply {
+        context.retain_own(&mut stats.instances, Kind::Service, |own| own.service.as_str()).await?;
+    }
+    match reply {
         ServiceReply::Stats(stats) if context.json() => output::document(stats),
         ServiceReply::Stats(stats) => {
             for node in &stats.silent {
@@ -118,7 +129,8 @@ impl Schema for LogLine {
 }
 
 pub(in crate::cli) async fn logs(context: &Context, args: &Logs) -> Result<(), Ended> {
-    print_log(context, (args.service.clone(), args.node.clone()), &args.lines, None).await
+    let service = context.name_of(&args.service, Use::Read).await?;
+    print_log(context, (service, args.node.clone()), &args.lines, None).await
 }
 
 /// Prints a service's log. With `width`, each line follows the service's name in a column that wide.
@@ -213,7 +225,8 @@ pub(in crate::cli) async fn exec(context: &Context, args: &Exec) -> Result<(), E
     let terminal = has_terminal.then(window);
     let order = Order { command: args.command.clone(), terminal };
     let to = AttachTo::Command(order);
-    let request = AttachRequest { service: args.service.clone(), node: None, to };
+    let service = context.name_of(&args.service, Use::Enter).await?;
+    let request = AttachRequest { service, node: None, to };
     let stream = context.client(READING).attach(&request).await?;
     let (mut reader, writer) = tokio::io::split(stream);
     let system = |e: io::Error| ApiError::internal(format!("cannot use this terminal: {e}"));

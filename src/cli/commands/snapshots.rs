@@ -10,16 +10,19 @@ use std::time::Duration;
 use flocker_base::Name;
 use flocker_base::sync::locked;
 
+use super::scope::Use;
 use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, confirm, unless_interrupted};
 use crate::api::{
-    ApiError, ErrorCode, FilePath, FileRequest, Listing, Progress, VolumeChanged, VolumeReply,
-    VolumeRequest,
+    ApiError, ErrorCode, FilePath, FileRequest, Listing, Progress, VolumeChanged, VolumeEdit,
+    VolumeReply, VolumeRequest,
 };
 use crate::cli::args::snapshots::{
     Branch, BranchDrop, BranchLs, BranchOne, One, Snapshot, SnapshotBrowse, SnapshotChange,
-    SnapshotDiff, SnapshotLs, SnapshotMount, SnapshotRestore, SnapshotUnmount, Volume, VolumeClone,
-    VolumeCreate, VolumeDiff, VolumeResize, VolumeRm, VolumeSet, VolumeUndelete,
+    SnapshotCreate, SnapshotDiff, SnapshotLs, SnapshotMount, SnapshotName, SnapshotRestore,
+    SnapshotUnmount, Volume, VolumeClone, VolumeCreate, VolumeDiff, VolumeResize, VolumeRm,
+    VolumeSet, VolumeUndelete,
 };
+use crate::cli::names::{Kind, Resolved, Spelled};
 use crate::cli::output::{self, Ended};
 use crate::cli::remote;
 use crate::manifest::PolicyDraft;
@@ -32,10 +35,22 @@ const SILENT: Duration = Duration::from_secs(1);
 /// Entries of a folder asked for at a time.
 const PAGE: u32 = 5000;
 
-/// A path in a volume as people write it: with or without a slash at either end.
-fn inside(path: Option<PathBuf>) -> Result<FilePath, ApiError> {
+/// A request to either route about volumes.
+enum Request {
+    Plain(VolumeRequest),
+    Edit(VolumeEdit),
+}
+
+impl From<VolumeRequest> for Request {
+    fn from(request: VolumeRequest) -> Self {
+        Self::Plain(request)
+    }
+}
+
+/// The path in the replicated volume for one in a Compose volume, with or without a slash at either end.
+fn inside(volume: &Resolved, path: Option<PathBuf>) -> Result<FilePath, ApiError> {
     let bytes = path.unwrap_or_default().into_os_string().into_vec();
-    let mut parts = Vec::new();
+    let mut parts = Vec::from_iter(volume.member.as_ref().map(|member| member.as_str().as_bytes()));
     for part in bytes.split(|byte| *byte == b'/') {
         match part {
             b"" | b"." => {}
@@ -55,11 +70,16 @@ fn inside(path: Option<PathBuf>) -> Result<FilePath, ApiError> {
 /// Asks, and says what is being done if it takes long.
 async fn ask(
     context: &Context,
-    request: &VolumeRequest,
+    request: impl Into<Request>,
     after: &str,
 ) -> Result<VolumeReply, ApiError> {
     let (doing, client) = (Doing::default(), context.client(LONG));
-    let asking = client.volume(request, |step| doing.is(step));
+    let asking = async {
+        match request.into() {
+            Request::Plain(request) => client.volume(&request, |step| doing.is(step)).await,
+            Request::Edit(request) => client.edit_volume(&request, |step| doing.is(step)).await,
+        }
+    };
     doing.said_during(context, unless_interrupted(asking, after)).await
 }
 
@@ -104,8 +124,8 @@ fn nonsense() -> Ended {
 }
 
 /// Has something changed and says what was done.
-async fn change(context: &Context, request: VolumeRequest) -> Result<(), Ended> {
-    let VolumeReply::Changed(done) = ask(context, &request, MAY_GO_ON).await? else {
+async fn change(context: &Context, request: impl Into<Request>) -> Result<(), Ended> {
+    let VolumeReply::Changed(done) = ask(context, request, MAY_GO_ON).await? else {
         return Err(nonsense());
     };
     show_changed(context, done)
@@ -126,12 +146,12 @@ fn show_changed(context: &Context, done: VolumeChanged) -> Result<(), Ended> {
 async fn change_if_sure(
     context: &Context,
     sure: bool,
-    request: impl Fn(bool, Option<String>) -> VolumeRequest,
+    request: impl Fn(bool, Option<String>) -> Request,
 ) -> Result<(), Ended> {
     let mut seen = None;
     if !sure {
         let VolumeReply::Changed(VolumeChanged { text, snapshot, .. }) =
-            ask(context, &request(true, None), NOTHING_CHANGED).await?
+            ask(context, request(true, None), NOTHING_CHANGED).await?
         else {
             return Err(nonsense());
         };
@@ -147,28 +167,32 @@ pub(in crate::cli) async fn volume(context: &Context, command: Volume) -> Result
             change(context, VolumeRequest::Create { volume, policy: policy.draft(size) }).await
         }
         Volume::Set(VolumeSet { volume, policy, dry_run }) => {
-            let policy = policy.draft(None);
+            let (volume, policy) =
+                (context.name_of(&volume, Use::Change).await?, policy.draft(None));
             change(context, VolumeRequest::Set { volume, policy, dry_run }).await
         }
-        Volume::Scrub(One { volume }) => change(context, VolumeRequest::Scrub { volume }).await,
+        Volume::Scrub(One { volume }) => {
+            let volume = context.name_of(&volume, Use::Change).await?;
+            change(context, VolumeRequest::Scrub { volume }).await
+        }
         Volume::Resize(VolumeResize { volume, size }) => {
+            let volume = context.name_of(&volume, Use::Change).await?;
             let policy = PolicyDraft { size: Some(size), ..PolicyDraft::default() };
             change(context, VolumeRequest::Set { volume, policy, dry_run: false }).await
         }
-        Volume::Rm(VolumeRm { volume, keep: keep_ms, yes, dry_run }) => {
-            change_if_sure(context, yes || dry_run, |asks, _| VolumeRequest::Remove {
-                volume: volume.clone(),
-                keep_ms,
-                dry_run: dry_run || asks,
-            })
-            .await
-        }
+        Volume::Rm(args) => remove(context, args).await,
         Volume::Undelete(VolumeUndelete { volume, name }) => {
+            // What is not a name may be the end of an id.
+            let volume = match Spelled::volume(&volume) {
+                Ok(spelled) => context.name_of(&spelled, Use::Change).await?,
+                Err(_) => volume,
+            };
             change(context, VolumeRequest::Undelete { volume, name }).await
         }
         Volume::Clone(args) => clone(context, args).await,
         Volume::Show(One { volume }) => {
-            match ask(context, &VolumeRequest::Show { volume }, NOTHING_CHANGED).await? {
+            let volume = context.name_of(&volume, Use::Read).await?;
+            match ask(context, VolumeRequest::Show { volume }, NOTHING_CHANGED).await? {
                 VolumeReply::Details(details) if context.json() => output::document(*details),
                 VolumeReply::Details(details) => {
                     output::result(&crate::render::volume(&details, &context.style()))
@@ -177,11 +201,24 @@ pub(in crate::cli) async fn volume(context: &Context, command: Volume) -> Result
             }
         }
         Volume::Diff(VolumeDiff { volume, branch, limit: most }) => {
-            let to = Some(branch);
+            let (volume, to) = (context.name_of(&volume, Use::Read).await?, Some(branch));
             diff(context, VolumeRequest::Diff { volume, from: "newest".to_owned(), to, most }).await
         }
         Volume::Branch(command) => branch(context, command).await,
     }
+}
+
+async fn remove(context: &Context, args: VolumeRm) -> Result<(), Ended> {
+    let found = context.resolve(&args.volume, Use::Destroy).await?;
+    let volume: Name = found.name()?;
+    change_if_sure(context, args.yes || args.dry_run, |asks, _| {
+        let (volume, dry_run) = (volume.clone(), args.dry_run || asks);
+        match found.member.clone().filter(|_| found.has_siblings) {
+            Some(member) => Request::Edit(VolumeEdit::RemoveMember { volume, member, dry_run }),
+            None => VolumeRequest::Remove { volume, keep_ms: args.keep, dry_run }.into(),
+        }
+    })
+    .await
 }
 
 async fn clone(context: &Context, args: VolumeClone) -> Result<(), Ended> {
@@ -189,10 +226,11 @@ async fn clone(context: &Context, args: VolumeClone) -> Result<(), Ended> {
         Some((volume, snapshot)) => (volume, Some(snapshot.to_owned())),
         None => (args.from.as_str(), None),
     };
-    let volume = Name::new(volume).map_err(|error| {
-        ApiError::new(ErrorCode::Usage, error.to_string())
+    let volume = Spelled::volume(volume).map_err(|error| {
+        ApiError::new(ErrorCode::Usage, error)
             .hint("use VOLUME or VOLUME@SNAPSHOT, such as 'data@10m ago'")
     })?;
+    let volume = context.name_of(&volume, Use::Change).await?;
     let (names, policy) = (args.names, args.policy.draft(None));
     change(context, VolumeRequest::Clone { volume, snapshot, names, policy }).await
 }
@@ -200,20 +238,25 @@ async fn clone(context: &Context, args: VolumeClone) -> Result<(), Ended> {
 async fn branch(context: &Context, command: Branch) -> Result<(), Ended> {
     let (volume, one) = match command {
         Branch::Drop(BranchDrop { one: BranchOne { volume, branch }, yes, dry_run }) => {
-            return change_if_sure(context, yes || dry_run, |asks, _| VolumeRequest::DropBranch {
-                volume: volume.clone(),
-                branch: branch.clone(),
-                dry_run: dry_run || asks,
+            let volume: Name = context.name_of(&volume, Use::Change).await?;
+            return change_if_sure(context, yes || dry_run, |asks, _| {
+                let (volume, branch) = (volume.clone(), branch.clone());
+                VolumeRequest::DropBranch { volume, branch, dry_run: dry_run || asks }.into()
             })
             .await;
         }
         Branch::Ls(BranchLs { volume }) => (volume, None),
         Branch::Show(BranchOne { volume, branch }) => (Some(volume), Some(branch)),
     };
+    let volume = match volume {
+        Some(volume) => Some(context.name_of(&volume, Use::Read).await?),
+        None => None,
+    };
     let request = VolumeRequest::Branches { volume };
-    let VolumeReply::Branches(mut list) = ask(context, &request, NOTHING_CHANGED).await? else {
+    let VolumeReply::Branches(mut list) = ask(context, request, NOTHING_CHANGED).await? else {
         return Err(nonsense());
     };
+    context.retain_own(&mut list.branches, Kind::Volume, |branch| branch.volume.as_str()).await?;
     if let Some(one) = &one {
         list.branches.retain(|branch| branch.name == *one);
         if list.branches.is_empty() {
@@ -237,8 +280,9 @@ async fn branch(context: &Context, command: Branch) -> Result<(), Ended> {
 pub(in crate::cli) async fn snapshot(context: &Context, command: Snapshot) -> Result<(), Ended> {
     match command {
         Snapshot::Ls(SnapshotLs { volume, limit: most }) => {
+            let volume = context.resolve(&volume, Use::Read).await?.name()?;
             let request = VolumeRequest::Snapshots { volume, most };
-            match ask(context, &request, NOTHING_CHANGED).await? {
+            match ask(context, request, NOTHING_CHANGED).await? {
                 VolumeReply::Snapshots(list) if context.json() => output::document(list),
                 VolumeReply::Snapshots(list) if context.quiet() => {
                     let names = list.snapshots.iter().map(|it| format!("{}\n", it.name));
@@ -250,26 +294,34 @@ pub(in crate::cli) async fn snapshot(context: &Context, command: Snapshot) -> Re
                 _ => Err(nonsense()),
             }
         }
-        Snapshot::Create(One { volume }) => {
-            change(context, VolumeRequest::Snapshot { volume }).await
+        Snapshot::Create(SnapshotCreate { volume, name }) => {
+            let volume = context.resolve(&volume, Use::Change).await?.name()?;
+            let Some(name) = name else {
+                return change(context, VolumeRequest::Snapshot { volume }).await;
+            };
+            change(
+                context,
+                Request::Edit(VolumeEdit::NameSnapshot { volume, snapshot: None, name }),
+            )
+            .await
+        }
+        Snapshot::Name(SnapshotName { volume, snapshot, name }) => {
+            let (volume, snapshot) =
+                (context.resolve(&volume, Use::Change).await?.name()?, Some(snapshot));
+            change(context, Request::Edit(VolumeEdit::NameSnapshot { volume, snapshot, name }))
+                .await
         }
         Snapshot::Rm(SnapshotChange { volume, snapshot, yes, dry_run }) => {
-            change_if_sure(context, yes || dry_run, |asks, seen| VolumeRequest::RemoveSnapshot {
-                volume: volume.clone(),
-                snapshot: seen.unwrap_or_else(|| snapshot.clone()),
-                dry_run: dry_run || asks,
+            let volume: Name = context.name_of(&volume, Use::Change).await?;
+            change_if_sure(context, yes || dry_run, |asks, seen| {
+                let (volume, snapshot) = (volume.clone(), seen.unwrap_or_else(|| snapshot.clone()));
+                VolumeRequest::RemoveSnapshot { volume, snapshot, dry_run: dry_run || asks }.into()
             })
             .await
         }
-        Snapshot::Rollback(SnapshotChange { volume, snapshot, yes, dry_run }) => {
-            change_if_sure(context, yes || dry_run, |asks, seen| VolumeRequest::Rollback {
-                volume: volume.clone(),
-                snapshot: seen.unwrap_or_else(|| snapshot.clone()),
-                dry_run: dry_run || asks,
-            })
-            .await
-        }
+        Snapshot::Rollback(args) => roll_back(context, args).await,
         Snapshot::Diff(SnapshotDiff { volume, from, to, limit: most }) => {
+            let volume = context.name_of(&volume, Use::Read).await?;
             diff(context, VolumeRequest::Diff { volume, from, to, most }).await
         }
         Snapshot::Browse(args) => browse(context, args).await,
@@ -281,7 +333,7 @@ pub(in crate::cli) async fn snapshot(context: &Context, command: Snapshot) -> Re
             Err(ApiError::new(ErrorCode::Usage, text).hint(hint).into())
         }
         Snapshot::Mount(SnapshotMount { volume, snapshot, at }) => {
-            let at = absolute(at)?;
+            let (volume, at) = (context.name_of(&volume, Use::Read).await?, absolute(at)?);
             change(context, VolumeRequest::Mount { volume, snapshot, at }).await
         }
         Snapshot::Unmount(SnapshotUnmount { at }) => {
@@ -290,14 +342,33 @@ pub(in crate::cli) async fn snapshot(context: &Context, command: Snapshot) -> Re
     }
 }
 
+async fn roll_back(context: &Context, args: SnapshotChange) -> Result<(), Ended> {
+    let found = context.resolve(&args.volume, Use::Destroy).await?;
+    let volume: Name = found.name()?;
+    change_if_sure(context, args.yes || args.dry_run, |asks, seen| {
+        let (volume, dry_run) = (volume.clone(), args.dry_run || asks);
+        let snapshot = seen.unwrap_or_else(|| args.snapshot.clone());
+        match found.member.clone().filter(|_| found.has_siblings) {
+            Some(member) => {
+                Request::Edit(VolumeEdit::RollBackMember { volume, member, snapshot, dry_run })
+            }
+            None => VolumeRequest::Rollback { volume, snapshot, dry_run }.into(),
+        }
+    })
+    .await
+}
+
 async fn restore(context: &Context, args: SnapshotRestore) -> Result<(), Ended> {
     let SnapshotRestore { volume, snapshot, path, to, dry_run } = args;
-    let (path, to) = (inside(Some(path))?, to.map(absolute).transpose()?);
+    let found =
+        context.resolve(&volume, if to.is_some() { Use::Read } else { Use::Change }).await?;
+    let (volume, path) = (found.name()?, inside(&found, Some(path))?);
+    let to = to.map(absolute).transpose()?;
     let request = |into| VolumeRequest::Restore { volume, snapshot, path, into, dry_run };
     let Some((remote, to)) = context.remote().zip(to.clone()).filter(|_| !dry_run) else {
         return change(context, request(to)).await;
     };
-    let write = async |into| ask(context, &request(Some(into)), MAY_GO_ON).await;
+    let write = async |into| ask(context, request(Some(into)), MAY_GO_ON).await;
     let fetched = Box::pin(remote::files::fetch(&remote.session, &to, write)).await?;
     let (VolumeReply::Changed(mut done), there) = fetched else { return Err(nonsense()) };
     done.text = done.text.replace(&*there.to_string_lossy(), &to.to_string_lossy());
@@ -311,7 +382,7 @@ fn absolute(path: PathBuf) -> Result<PathBuf, ApiError> {
 }
 
 async fn diff(context: &Context, request: VolumeRequest) -> Result<(), Ended> {
-    match ask(context, &request, NOTHING_CHANGED).await? {
+    match ask(context, request, NOTHING_CHANGED).await? {
         VolumeReply::Diff(report) if context.json() => output::document(report),
         VolumeReply::Diff(report) => output::result(&crate::render::diff(&report, context.quiet())),
         _ => Err(nonsense()),
@@ -320,7 +391,8 @@ async fn diff(context: &Context, request: VolumeRequest) -> Result<(), Ended> {
 
 async fn browse(context: &Context, args: SnapshotBrowse) -> Result<(), Ended> {
     let SnapshotBrowse { volume, snapshot, path } = args;
-    let path = inside(path)?;
+    let found = context.resolve(&volume, Use::Read).await?;
+    let (volume, path): (Name, _) = (found.name()?, inside(&found, path)?);
     let mut after: Option<FilePath> = None;
     loop {
         let (volume, mut snapshot, path) = (volume.clone(), snapshot.clone(), path.clone());
@@ -331,7 +403,7 @@ async fn browse(context: &Context, args: SnapshotBrowse) -> Result<(), Ended> {
             after: after.clone(),
             most: PAGE,
         };
-        let VolumeReply::Listing(page) = ask(context, &request, NOTHING_CHANGED).await? else {
+        let VolumeReply::Listing(page) = ask(context, request, NOTHING_CHANGED).await? else {
             return Err(nonsense());
         };
         if !page.folder && !context.json() {

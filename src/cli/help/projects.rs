@@ -17,7 +17,8 @@ Stops and removes the services and routes of a Compose project. Its volumes and 
 and the next 'flocker deploy' of the project reuses them.
 
 With --volumes, the volumes are moved to the trash, where 'flocker volume undelete' can restore \
-them for a week.";
+them for a week. The data of bind mounts and external volumes is kept. A volume that shares a group \
+with those is removed from it, and kept in a branch.";
 
 pub(in crate::cli) fn ps() -> String {
     page(

@@ -69,7 +69,11 @@ name.";
 
 pub(in crate::cli) const SNAPSHOT_CREATE: &str = "\
 Takes a snapshot now, if data has changed since the last one. It is replicated and pruned like \
-any other snapshot.";
+any other snapshot, unless --name keeps it.";
+
+pub(in crate::cli) const SNAPSHOT_NAME: &str = "\
+Gives a snapshot a name that the other commands accept. Retention and a full disk no longer remove \
+it; 'flocker snapshot rm' does. New replicas get it too. A volume can have 100 names.";
 
 pub(in crate::cli) const SNAPSHOT_RM: &str = "\
 Removes a snapshot from every node that holds it, and frees its space. The newest snapshot cannot \
@@ -255,9 +259,16 @@ pub(in crate::cli) fn snapshot_create() -> String {
     page(
         &[
             ("Take a snapshot now; it expires like any other:", "flocker snapshot create pg"),
-            ("Keep the newest snapshot until you delete it:", "flocker volume clone pg pg-saved"),
+            ("Keep it until you remove it:", "flocker snapshot create pg --name before-v2"),
         ],
         &[NoAgent, NotFound, Fenced],
+    )
+}
+
+pub(in crate::cli) fn snapshot_name() -> String {
+    page(
+        &[("Keep the state of an hour ago:", "flocker snapshot name pg '1h ago' before-import")],
+        &[NoAgent, NotFound],
     )
 }
 

@@ -1,14 +1,17 @@
 //! Starts a project on clones of another's volumes. Pure.
 //!
-//! A clone must never write to its source's data, or receive its traffic. Its record names the source, so
-//! this holds in later deployments too.
+//! A clone must never reach the data or the services of another project, or receive its traffic. Its record
+//! names the source, so this holds in later deployments too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::Name;
 use flocker_gossip::model::{ProjectSpec, ProjectVolume, VolumeSpec};
 
-use super::{Mesh, bad, unit};
+use super::groups::has_volume;
+use super::homes::source_name;
+use super::identity::identity;
+use super::{Mesh, bad, set_of, unit};
 use crate::api::{ApiError, ProjectRequest};
 use crate::manifest::RouteDraft;
 use crate::manifest::project::{Project, VolumeSource};
@@ -105,7 +108,8 @@ fn clone_volumes(
     Ok(cloning)
 }
 
-/// Makes all volumes and networks the project's own, and leaves the source its routes and ports.
+/// Makes all volumes and networks the project's own, cuts its links to other services, and leaves
+/// others their routes and ports.
 fn isolate(project: &mut Project, from: &Name, mesh: &Mesh) -> Result<Vec<String>, ApiError> {
     if let Some(pinned) = project.deployment.services.iter().find(|it| it.engine.options().pinned) {
         return Err(bad(format!(
@@ -115,44 +119,101 @@ fn isolate(project: &mut Project, from: &Name, mesh: &Mesh) -> Result<Vec<String
         .hint("mount a volume there, or mount the path with ':ro'"));
     }
     let source = mesh.projects.iter().find(|it| it.name == *from);
-    let (mut warnings, mut left) = (Vec::new(), Vec::new());
-    project.storage.volumes.retain(|key, it| {
-        let (VolumeSource::Named(name) | VolumeSource::External(name)) = it else { return true };
-        let is_cloned = source.is_some_and(|it| it.volumes.contains_key(key));
+    let mut warnings = Vec::new();
+    for (key, volume) in &mut project.storage.volumes {
+        let Some(name) = source_name(volume).cloned() else { continue };
+        let is_cloned = source.is_some_and(|source| {
+            source.volumes.keys().any(|own| own == key || identity(source, own) == name)
+        });
         let how = if is_cloned { "a clone of it" } else { "its own, initially empty volume" };
         warnings.push(format!("a clone does not share volume {name}: it has {how}"));
-        false
-    });
-    let is_of_source = |route: &RouteDraft| {
-        let id = mesh.existing.routes.get(&route.key).map(|it| it.service);
-        let holder = mesh.existing.services.values().find(|it| Some(it.id) == id).map(unit);
-        source.is_some_and(|it| it.services.values().any(|it| Some(it) == holder))
-    };
-    let routes = project.deployment.routes.extract_if(.., |it| is_of_source(it));
-    left.extend(routes.map(|it| it.to_string()));
-    let taken = || source.into_iter().flat_map(|it| it.endpoints.values()).flat_map(|it| &it.ports);
-    let prefix = format!("{}_", project.name);
-    for endpoints in project.endpoints.values_mut() {
-        let ports = endpoints.ports.extract_if(.., |port| {
-            port.choose_up_to.is_none() && taken().any(|it| it.overlaps(port))
-        });
-        left.extend(ports.map(|it| it.to_string()));
-        for (network, aliases) in std::mem::take(&mut endpoints.networks) {
-            let mut own = network.clone();
-            if !network.starts_with(&prefix) {
-                warnings.push(format!("a clone does not share network {network}: it has its own"));
-                own.insert_str(0, &prefix);
-            }
-            endpoints.networks.entry(own).or_default().extend(aliases);
-        }
+        *volume = VolumeSource::Named(name);
     }
+    warnings.extend(cut_links(project));
+    warnings.extend(separate_networks(project, mesh));
+    let left = leave_addresses(project, mesh);
     if !left.is_empty() {
         warnings.push(format!(
-            "project {from} keeps {}: reach the clone with 'flocker route add'",
+            "project {from} or another keeps {}: reach the clone with 'flocker route add'",
             left.join(", ")
         ));
     }
     warnings.sort();
     warnings.dedup();
     Ok(warnings)
+}
+
+fn cut_links(project: &mut Project) -> Vec<String> {
+    let services = project.deployment.services.iter().map(|draft| &draft.name);
+    let own: BTreeSet<Name> = services.chain(&project.disabled_services).cloned().collect();
+    let with_instances =
+        project.deployment.services.iter().filter(|draft| draft.instances > Some(1));
+    let sets: BTreeSet<Name> =
+        with_instances.filter(|draft| has_volume(draft)).map(|set| set.name.clone()).collect();
+    let is_own = |target: &Name| {
+        own.contains(target) || set_of(target).is_some_and(|set| sets.contains(&set))
+    };
+    let mut warnings = Vec::new();
+    for draft in &mut project.deployment.services {
+        for (alias, target) in draft.links.extract_if(.., |_, target| !is_own(target)) {
+            warnings.push(format!(
+                "a clone does not reach {target}, which is outside its file: service {} has no link \
+                 {alias}",
+                draft.name
+            ));
+        }
+    }
+    warnings
+}
+
+fn separate_networks(project: &mut Project, mesh: &Mesh) -> Vec<String> {
+    let has = |record: &ProjectSpec, network: &String| {
+        record.endpoints.values().any(|endpoints| endpoints.networks.contains_key(network))
+    };
+    let (own, others): (Vec<_>, Vec<_>) =
+        mesh.projects.iter().partition(|record| record.name == project.name);
+    // A project that joins a network of the clone later has asked for it.
+    let is_foreign = |network: &String| {
+        !own.iter().any(|record| has(record, network))
+            && others.iter().any(|record| has(record, network))
+    };
+    let (prefix, mut warnings) = (format!("{}_", project.name), Vec::new());
+    for endpoints in project.endpoints.values_mut() {
+        for (network, aliases) in std::mem::take(&mut endpoints.networks) {
+            let mut name = network.clone();
+            while !name.starts_with(&prefix) || is_foreign(&name) {
+                name.insert_str(0, &prefix);
+            }
+            if name != network {
+                warnings.push(format!("a clone does not share network {network}: it has its own"));
+            }
+            endpoints.networks.entry(name).or_default().extend(aliases);
+        }
+    }
+    warnings
+}
+
+/// Removes the routes and published ports that others have, and returns them.
+fn leave_addresses(project: &mut Project, mesh: &Mesh) -> Vec<String> {
+    let (own, others): (Vec<_>, Vec<_>) =
+        mesh.projects.iter().partition(|record| record.name == project.name);
+    let is_taken = |route: &RouteDraft| {
+        let id = mesh.existing.routes.get(&route.key).map(|route| route.service);
+        let holder =
+            mesh.existing.services.values().find(|service| Some(service.id) == id).map(unit);
+        holder.is_some_and(|holder| {
+            own.iter().all(|own| own.services.values().all(|name| name != holder))
+        })
+    };
+    let routes = project.deployment.routes.extract_if(.., |route| is_taken(route));
+    let mut left: Vec<String> = routes.map(|route| route.to_string()).collect();
+    let taken =
+        || others.iter().flat_map(|other| other.endpoints.values()).flat_map(|own| &own.ports);
+    for endpoints in project.endpoints.values_mut() {
+        let ports = endpoints.ports.extract_if(.., |port| {
+            port.choose_up_to.is_none() && taken().any(|other| other.overlaps(port))
+        });
+        left.extend(ports.map(|port| port.to_string()));
+    }
+    left
 }

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use flocker_base::Name;
 use flocker_gossip::model::{Mount, MountSource, ServiceSpec, VolumePart};
 
-use super::homes::{Home, root_member};
+use super::homes::{Home, root_member, source_name};
 use super::layout::rewrite;
 use super::names::fit;
 use super::{Resolver, bad, unit};
-use crate::api::ApiError;
+use crate::api::{ApiError, VolumeLocation};
 use crate::manifest::project::VolumeSource;
 use crate::manifest::{Deployment, PolicyDraft, ServiceDraft};
 
@@ -62,7 +62,12 @@ pub(super) fn mount(draft: &mut ServiceDraft, key: Name, target: String, read_on
 impl Resolver<'_> {
     /// Whether the service mounts a volume of another project.
     pub(super) fn uses_foreign(&self, draft: &ServiceDraft) -> bool {
-        keys_of(draft).any(|key| self.home(key).is_some_and(|it| it.owner.is_some()))
+        let sources = &self.request.project.storage.volumes;
+        let is_own = |name: &Name| self.existing_keys.iter().any(|key| self.identity(key) == *name);
+        keys_of(draft).filter_map(|key| sources.get(key)).any(|source| {
+            !source_name(source).is_some_and(is_own)
+                && self.shared_home(source).is_some_and(|home| home.owner.is_some())
+        })
     }
 
     /// Rewrites the deployment so that it has one volume for each group.
@@ -70,8 +75,6 @@ impl Resolver<'_> {
         &mut self,
         deployment: &mut Deployment,
     ) -> Result<Vec<Group>, ApiError> {
-        self.forget_removed_volumes();
-        self.find_renamed(deployment)?;
         let mut components: Vec<Component> = Vec::new();
         let mut seeds: Vec<Component> = Vec::new();
         for (index, draft) in deployment.services.iter().enumerate() {
@@ -120,19 +123,6 @@ impl Resolver<'_> {
         groups
     }
 
-    /// A member of a group that is gone starts anew.
-    fn forget_removed_volumes(&mut self) {
-        let keys = self.record.volume_details.keys();
-        let gone: Vec<Name> = keys
-            .filter(|key| !self.record.volumes.get(*key).is_some_and(|it| self.exists(it)))
-            .cloned()
-            .collect();
-        for key in gone {
-            self.record.volumes.remove(&key);
-            self.record.volume_details.remove(&key);
-        }
-    }
-
     fn form(
         &mut self,
         component: Component,
@@ -144,7 +134,7 @@ impl Resolver<'_> {
             |names: &BTreeSet<Name>| names.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
         if homes.len() > 1 {
             return Err(bad(format!("the volumes {} are replicated separately, and this file would join them in one group", listed(homes)))
-                .hint("let each service use only one of them, or export one ('flocker volume export') and mount the copy by a relative path"));
+                .hint("let each service use only one of them; or mount a new volume in place of one, and fill it with 'flocker volume export' and 'flocker volume import'"));
         }
         let found: BTreeMap<&Name, Home> =
             keys.iter().filter_map(|key| Some((key, self.home(key)?))).collect();
@@ -171,8 +161,13 @@ impl Resolver<'_> {
                 .iter()
                 .find(|it| it.name == owner)
                 .and_then(|it| root_member(it, &volume));
-            let members =
+            let members: BTreeMap<Name, Option<Name>> =
                 found.iter().map(|(key, home)| ((*key).clone(), home.member.clone())).collect();
+            for (key, member) in &members {
+                let mut location = VolumeLocation::new(volume.clone(), member.clone());
+                location.owner = Some(owner.clone());
+                self.foreign.insert(key.clone(), location);
+            }
             for index in services {
                 rewrite(
                     &mut deployment.services[*index],
@@ -188,6 +183,7 @@ impl Resolver<'_> {
                 volume: Target::Foreign(volume),
             });
         }
+        self.existing_keys.extend(found.keys().map(|key| (*key).clone()));
         let leader = self.form_own(&component, &found, drafts, deployment)?;
         Ok(Group {
             services: component.services,

@@ -1,8 +1,11 @@
 //! Finds where the data of a project's volumes is in the mesh, and which services use it. Pure.
 
+use std::collections::BTreeSet;
+
 use flocker_base::Name;
 use flocker_gossip::model::{ProjectSpec, ServiceSpec};
 
+use super::identity::{default_name, identity};
 use super::names::numbered;
 use super::{Resolver, unit};
 use crate::manifest::Deployment;
@@ -36,6 +39,20 @@ pub(super) fn root_member(project: &ProjectSpec, volume: &Name) -> Option<Name> 
         .cloned()
 }
 
+/// The name that a file gives a volume.
+pub(super) const fn source_name(source: &VolumeSource) -> Option<&Name> {
+    match source {
+        VolumeSource::Named(name) | VolumeSource::External(name) => Some(name),
+        VolumeSource::Anonymous | VolumeSource::Local(_) => None,
+    }
+}
+
+/// The set's name, if this name has the form of a member's.
+pub(crate) fn set_of(member: &Name) -> Option<Name> {
+    let (set, number) = member.as_str().rsplit_once('-')?;
+    number.parse::<u16>().ok().and_then(|_| Name::new(set).ok())
+}
+
 impl<'a> Resolver<'a> {
     /// Whether the mesh has this volume, or a set's volumes of this name.
     pub(super) fn exists(&self, volume: &Name) -> bool {
@@ -44,50 +61,89 @@ impl<'a> Resolver<'a> {
             || numbered(volume, 1).is_some_and(|it| volumes.contains_key(&it))
     }
 
-    pub(super) fn source(&self, key: &Name) -> Option<&'a VolumeSource> {
-        self.request.project.storage.volumes.get(key)
+    /// Forgets the details of volumes that are gone, so that a member of a group starts anew.
+    pub(super) fn forget_removed_volumes(&mut self) {
+        let present = self.record.volumes.iter().filter(|(_, volume)| self.exists(volume));
+        let present: BTreeSet<Name> = present.map(|(key, _)| key.clone()).collect();
+        let ProjectSpec { volumes, volume_details, .. } = &mut self.record;
+        for (key, _) in volume_details.extract_if(.., |key, _| !present.contains(key)) {
+            volumes.remove(&key);
+        }
+        self.existing_keys = present;
     }
 
-    /// The mesh-wide name that the file gives a volume.
-    pub(super) fn given_name(&self, key: &Name) -> Option<&'a Name> {
-        match self.source(key)? {
-            VolumeSource::Named(name) | VolumeSource::External(name) => Some(name),
-            VolumeSource::Anonymous | VolumeSource::Local(_) => None,
-        }
+    /// Whether this key of the record is only that of a set's member.
+    pub(super) fn is_set_member(&self, key: &Name) -> bool {
+        let volume = self.record.volumes.get(key).and_then(set_of);
+        volume.is_some_and(|set| {
+            !self.mesh.existing.volumes.contains_key(&set)
+                && self.record.volumes.values().any(|own| *own == set)
+        })
+    }
+
+    pub(super) fn source(&self, key: &Name) -> Option<&VolumeSource> {
+        self.volumes.sources.get(key)
+    }
+
+    /// The cluster-wide name that the file gives a volume, if no other volume has it. A clone's
+    /// volumes are its own, whatever the file calls them.
+    pub(super) fn given_name(&self, key: &Name) -> Option<&Name> {
+        let is_free = |name: &&Name| {
+            let mut own = self.record.volumes.iter().filter(|(own, _)| *own != key);
+            self.volume_owner(name).is_none() && own.all(|(_, volume)| volume != *name)
+        };
+        source_name(self.source(key)?).filter(is_free).filter(|_| self.record.cloned_from.is_none())
     }
 
     pub(super) fn home(&self, key: &Name) -> Option<Home> {
-        let own = home_in(&self.record, key, None).filter(|it| self.exists(&it.volume));
-        let Some(name) = self.given_name(key) else {
+        let own = home_in(&self.record, key, None).filter(|home| self.exists(&home.volume));
+        own.or_else(|| match self.source(key) {
+            Some(source) => self.shared_home(source),
             // What release 0.1 deployed belongs to no project.
-            let is_adopted = self.source(key).is_none()
-                && self.request.adopt != Some(false)
-                && self.request.project.deployment.volumes.iter().any(|it| it.name == *key)
-                && self.volume_owner(key).is_none()
-                && self.record.volumes.values().all(|it| it != key)
-                && self.exists(key);
-            return own.or_else(|| {
-                is_adopted.then(|| Home { volume: key.clone(), member: None, owner: None })
-            });
-        };
-        let is_named = |project: &ProjectSpec, key: &Name, home: &Home| {
-            let details = project.volume_details.get(key).cloned().unwrap_or_default();
-            details.name.as_ref() == Some(name)
-                || (home.volume == *name && (home.member.is_none() || details.was_root))
-                || name.as_str() == format!("{}-{key}", project.name)
-        };
-        let others = self.mesh.projects.iter().filter(|it| it.name != self.record.name);
-        let mut theirs = others.flat_map(|project| {
-            let homes = project.volumes.keys().filter_map(move |key| {
-                Some((key, home_in(project, key, Some(project.name.clone()))?))
-            });
-            homes.filter(move |(key, home)| is_named(project, key, home)).map(|(_, home)| home)
+            None if self.adopts() != Some(false) && self.volumes.declared.contains(key) => {
+                self.unowned(key)
+            }
+            None => None,
+        })
+    }
+
+    fn unowned(&self, volume: &Name) -> Option<Home> {
+        let is_unowned = self.volume_owner(volume).is_none()
+            && self.record.volumes.values().all(|own| own != volume);
+        (is_unowned && self.exists(volume)).then(|| Home {
+            volume: volume.clone(),
+            member: None,
+            owner: None,
+        })
+    }
+
+    /// The volume outside this project that a `name` or `external` refers to.
+    pub(super) fn shared_home(&self, source: &VolumeSource) -> Option<Home> {
+        let name = source_name(source).filter(|_| self.record.cloned_from.is_none())?;
+        let others = self.mesh.projects.iter().filter(|other| other.name != self.record.name);
+        let volumes = others.flat_map(|project| {
+            let home =
+                move |key| Some((project, key, home_in(project, key, Some(project.name.clone()))?));
+            project.volumes.keys().filter_map(home)
         });
-        own.filter(|home| is_named(&self.record, key, home))
-            .or_else(|| theirs.find(|it| self.exists(&it.volume)))
-            .or_else(|| {
-                self.exists(name).then(|| Home { volume: name.clone(), member: None, owner: None })
+        let mut volumes = volumes.filter(|(_, _, home)| self.exists(&home.volume));
+        let named = volumes.clone().find(|(project, key, _)| {
+            project.cloned_from.is_none() && identity(project, key) == *name
+        });
+        // A `name` that happens to be another project's key means a new volume, as in Compose.
+        let is_meant = |home: &Home| {
+            matches!(source, VolumeSource::External(_))
+                || self.users(&home.volume).any(|user| self.is_own(user))
+        };
+        let found = named.or_else(|| {
+            volumes.find(|(project, key, home)| {
+                let is_root = home.member.is_none()
+                    || root_member(project, &home.volume).as_ref() == Some(*key);
+                (default_name(&project.name, key) == *name || (home.volume == *name && is_root))
+                    && is_meant(home)
             })
+        });
+        found.map(|(_, _, home)| home).or_else(|| self.unowned(name))
     }
 
     /// The services that have this volume today.

@@ -46,8 +46,8 @@ impl Resolver<'_> {
 
     fn kept_paths(&mut self, draft: &ServiceDraft, images: &ImageVolumes) -> Vec<String> {
         let Some(image) = draft.engine.container().map(|it| &it.image) else { return Vec::new() };
-        let (name, before) =
-            (&draft.name, self.record.image_volumes.get(&draft.name).cloned().unwrap_or_default());
+        let name = &draft.name;
+        let before = self.record.image_volumes.get(name).cloned().unwrap_or_default();
         let mut paths = match images.get(image) {
             Some(Ok(paths)) => paths.iter().map(|it| it.trim_end_matches('/').to_owned()).collect(),
             Some(Err(why)) if before.is_empty() => {
@@ -76,8 +76,11 @@ impl Resolver<'_> {
         } else {
             return paths;
         };
+        // As in Compose, a `VOLUME` takes over the volume that the file no longer mounts there.
+        let mounted = self.mounted.get(name).filter(|_| !several && !self.uses_foreign(draft));
+        let had_volume = |path: &String| mounted.and_then(|all| all.get(path)?.key()).is_some();
         let (kept, lost): (Vec<_>, Vec<_>) =
-            paths.into_iter().partition(|path| before.contains(path));
+            paths.into_iter().partition(|path| before.contains(path) || had_volume(path));
         self.warnings.extend(lost.iter().map(|path| {
             format!("service {name}: data at {path}, a VOLUME of image {image}, is not kept when the container restarts or moves: {why}")
         }));

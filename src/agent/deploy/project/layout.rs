@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::Name;
-use flocker_gossip::model::{
-    Failover, InitialContent, MountSource, ProjectVolume, ServiceSpec, VolumePart,
-};
+use flocker_gossip::model::{Failover, InitialContent, MountSource, ProjectVolume, VolumePart};
 
 use super::groups::{Component, mount};
-use super::homes::{Home, root_member};
+use super::homes::{Home, root_member, source_name};
+use super::identity::default_name;
 use super::names::fit;
 use super::{Resolver, bad};
+use crate::agent::deploy::mounts_whole;
 use crate::api::ApiError;
 use crate::manifest::project::{Origin, VolumeSource};
 use crate::manifest::{Deployment, PolicyDraft, ServiceDraft, VolumeDraft};
@@ -40,10 +40,10 @@ impl Resolver<'_> {
             .hint(format!("remove that service first: flocker service rm {}", other.name)));
         }
         let seeds = self.record_details(keys, found, has_members);
-        let leader = leader(component, found, drafts, deployment)?;
+        let leader = leader(component, found, &self.existing_keys, drafts, deployment)?;
         // A name that the file gives is not the project's to choose.
-        if let Some(given) = self.given_name(&leader) {
-            self.record.volumes.insert(leader.clone(), volume.unwrap_or(given).clone());
+        if let Some(given) = self.given_name(&leader).cloned() {
+            self.record.volumes.insert(leader.clone(), volume.cloned().unwrap_or(given));
         }
         let root =
             in_root.cloned().or_else(|| root_member(&self.record, volume?)).filter(|_| has_members);
@@ -102,8 +102,8 @@ impl Resolver<'_> {
                 .remove(key)
                 .filter(|_| found.contains_key(key))
                 .unwrap_or_default();
-            let mut seed = before.seed.clone();
-            if let Some(VolumeSource::Local(files)) = self.source(key)
+            let (mut seed, source) = (before.seed.clone(), self.source(key).cloned());
+            if let Some(VolumeSource::Local(files)) = &source
                 && let (Some(bundle), Origin::Path(path)) = (&files.bundle, &files.origin)
             {
                 if found.contains_key(key) && seed.as_ref() != Some(bundle) {
@@ -122,9 +122,13 @@ impl Resolver<'_> {
                 was_root: before.was_root
                     || (is_member && found.get(key).is_some_and(|it| it.member.is_none())),
                 seed,
-                path: self.request.project.storage.local_paths.get(key).cloned().or(before.path),
-                name: self.given_name(key).cloned(),
-                external: matches!(self.source(key), Some(VolumeSource::External(_))),
+                path: self.volumes.paths.get(key).cloned().or(before.path),
+                name: self.volumes.names.get(key).cloned().or(before.name).filter(|name| {
+                    source.as_ref().and_then(source_name).is_some()
+                        || *name != default_name(&self.record.name, key)
+                }),
+                external: matches!(source, Some(VolumeSource::External(_)))
+                    || (before.external && !self.volumes.declared.contains(key)),
             };
             self.record
                 .volume_details
@@ -138,6 +142,7 @@ impl Resolver<'_> {
 fn leader(
     Component { services, keys, .. }: &Component,
     found: &BTreeMap<&Name, Home>,
+    recorded: &BTreeSet<Name>,
     drafts: &BTreeMap<Name, PolicyDraft>,
     deployment: &Deployment,
 ) -> Result<Name, ApiError> {
@@ -145,7 +150,7 @@ fn leader(
     let generated = first
         .filter(|_| keys.len() > 1)
         .and_then(|it| Name::new(fit(&format!("{it}-volumes"))).ok())
-        .filter(|it| !drafts.contains_key(it));
+        .filter(|it| !drafts.contains_key(it) && !recorded.contains(it));
     let known = found.keys().next().map(|key| (*key).clone());
     let leader = known.or(generated).or_else(|| keys.first().cloned());
     leader.ok_or_else(|| ApiError::internal("a group without volumes"))
@@ -169,11 +174,6 @@ fn hook_runner(
         !draft.engine.options().job && members.chain(&draft.volume).any(has_hooks)
     };
     services.iter().find(writes).copied().filter(|_| services.len() > 1)
-}
-
-/// Whether a service mounts its volume in the form of release 0.1.
-pub(super) fn mounts_whole(service: &ServiceSpec) -> bool {
-    service.volume.as_ref().is_some_and(|it| !it.path.is_empty())
 }
 
 /// Points a service's mounts at where their volumes are in its group. If it `is_alone` there with one plain

@@ -70,7 +70,7 @@ impl<'a> Resolver<'a> {
             let adopted = match usage(&name) {
                 _ if table.values().any(|it| *it == name) => continue,
                 Usage::Free => false,
-                Usage::Unowned if self.request.adopt.unwrap_or(name == *key) => true,
+                Usage::Unowned if self.adopts().unwrap_or(name == *key) => true,
                 _ => continue,
             };
             // A clone is expected to have names of its own.

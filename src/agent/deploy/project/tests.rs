@@ -5,7 +5,7 @@ use flocker_gossip::model::{ContainerSpec, Endpoints, EngineKind, RouteKey, Secr
 
 use super::*;
 use crate::agent::deploy::tests::{deployment, name, nodes};
-use crate::agent::deploy::{Plan, plan};
+use crate::agent::deploy::{Placer, Plan, plan_with};
 use crate::agent::routing::networks::Networks;
 use crate::manifest::project::Project;
 use crate::manifest::{RouteDraft, SecretDraft, SecretValue};
@@ -24,7 +24,7 @@ struct World {
 impl World {
     fn write(&mut self, deployment: &Deployment) -> Result<Plan, ApiError> {
         let (existing, now) = (&mut self.mesh.existing, WallTime::from_millis(5));
-        let plan = plan(deployment, existing, &nodes(), now, || {
+        let plan = plan_with(deployment, existing, Placer::plain(&nodes()), now, || {
             self.ids += 1;
             [self.ids; 10]
         })?;

@@ -1,15 +1,18 @@
 //! A test cluster that takes Compose projects. Its Docker has every image, and the fake engine runs the
 //! containers.
 
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufStream};
 use tokio::net::UnixListener;
 
 use super::{TestCluster, TestNode, clock, eventually, name};
+use crate::agent::context::lookup;
 use crate::agent::migration::relocate;
 use crate::agent::service;
+use crate::agent::state::updates;
 use crate::api::{ApiError, Operations as _, ProjectReply, ProjectRequest, ServiceState};
 use crate::manifest::loader::{self, Loaded, Options};
 use crate::supervisor::{BackOff, Supervisor};
@@ -86,6 +89,17 @@ impl TestCluster {
         file: &str,
         change: impl FnOnce(&mut ProjectRequest),
     ) -> Result<ProjectReply, ApiError> {
+        self.try_up_from(project, "/srv/app", file, change).await
+    }
+
+    /// Deploys as a client in this directory would.
+    pub(crate) async fn try_up_from(
+        &self,
+        project: &str,
+        from: &str,
+        file: &str,
+        change: impl FnOnce(&mut ProjectRequest),
+    ) -> Result<ProjectReply, ApiError> {
         let directory = tempfile::tempdir().expect("a directory");
         flocker_base::durable::write_plain(
             &directory.path().join("compose.yaml"),
@@ -103,9 +117,79 @@ impl TestCluster {
         };
         let mut request = ProjectRequest::new(*project);
         change(&mut request);
-        let reply = self.nodes[0].api.deploy_project(request).await;
+        let reply = self.nodes[0].api.deploy_project_from(request, Some(from.to_owned())).await;
         self.converge().await;
         reply
+    }
+
+    /// From now on the images whose tag is `volume` declare a `VOLUME` at `/auto`.
+    pub(crate) fn declare_image_volumes(&mut self) {
+        const IMAGE: DockerAnswer =
+            (200, r#"{"Architecture":"any","Config":{"Volumes":{"/auto":{}}}}"#);
+        for node in 0..self.nodes.len() {
+            self.override_docker(node, |head| head.contains(":volume/json").then_some(IMAGE));
+        }
+    }
+
+    /// Waits until every service runs as the map defines it, and no update is pending.
+    pub(crate) async fn settle(&self) {
+        eventually("the services are up to date", async || {
+            self.converge().await;
+            let view = self.nodes[0].cx.map_view();
+            for service in view.services().map(|listed| &listed.spec) {
+                let running = self.instances(service.name.as_str()).await;
+                let is_current =
+                    |(node, instance): &(&TestNode, crate::engine::Instance)| match service
+                        .volume_id()
+                    {
+                        Some(volume) => {
+                            instance.volume == volume
+                                && node.cx.is_current(service)
+                                && node.cx.serves(volume).is_some()
+                                && lookup::master(&self.nodes[0].cx, volume).is_ok()
+                        }
+                        None => instance.one_of.is_some(),
+                    };
+                let is_settled = running.len() == usize::from(service.instances)
+                    && running.iter().all(is_current);
+                (is_settled && updates::pending(&view, service).is_none()).then_some(())?;
+            }
+            Some(())
+        })
+        .await;
+    }
+
+    /// The directories that a service's container has mounted, by target. As the engine does, it
+    /// creates those that are new.
+    pub(crate) fn mounts(&self, service: &str) -> BTreeMap<String, PathBuf> {
+        let service = self.nodes[0].service(service);
+        let Some(volume) = &service.volume else { return BTreeMap::new() };
+        let master = self.nodes.iter().find(|node| node.cx.holds(volume.volume).is_some());
+        let root =
+            master.and_then(|node| node.live(volume.volume)).expect("the volume has a master");
+        let whole = (!volume.path.is_empty()).then(|| (volume.path.clone(), root.clone()));
+        let parts = service.options().mounts.iter().filter_map(|mount| {
+            let part = mount.part()?;
+            let member = part.member.as_ref().map_or("", |member| member.as_str());
+            Some((mount.target.clone(), root.join(member).join(&part.subpath)))
+        });
+        let all: BTreeMap<_, _> = whole.into_iter().chain(parts).collect();
+        all.values().for_each(|source| std::fs::create_dir_all(source).expect("creates"));
+        all
+    }
+
+    /// The names of the files that a service sees at this target.
+    pub(crate) fn files(&self, service: &str, target: &str) -> Vec<String> {
+        let entries = std::fs::read_dir(&self.mounts(service)[target]).expect("lists");
+        let name = |entry: std::io::Result<std::fs::DirEntry>| {
+            entry.expect("an entry").file_name().into_string().expect("text")
+        };
+        entries.map(name).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Creates a file at this target, as the service would.
+    pub(crate) fn touch(&self, service: &str, target: &str, file: &str) {
+        std::fs::File::create_new(self.mounts(service)[target].join(file)).expect("creates");
     }
 
     /// Waits until the first node's status shows a service in this state.

@@ -98,3 +98,39 @@ fn what_cannot_be_cloned_is_refused() {
         assert!(error.message.contains(cause), "{error}");
     }
 }
+
+#[test]
+fn a_clone_reaches_nothing_of_a_third_project() {
+    let data = "services: {store: {image: s, expose: [1], networks: [n], ports: ['9000:1']}}\nnetworks: {n: {name: test_backend}}";
+    let file = "services: {web: {image: w, links: ['store:database'], external_links: ['store:other'], networks: [n]}}
+networks: {n: {external: true, name: test_backend}}";
+    let mut world = World::default();
+    deploy(&mut world, load("data", data)).expect("deploys");
+    deploy(&mut world, load("shop", file)).expect("deploys");
+    let store = world.service("store").id;
+    assert_eq!(world.container("web").links["database"].service, store);
+    let published = file.replace("image: w,", "image: w, ports: ['9000:80'],");
+    for request in [cloned("test", "shop", &published), load("test", &published)] {
+        let cloning = deploy(&mut world, request).expect("clones");
+        assert!(cloning.warnings.iter().any(|warning| warning.contains("does not reach store")));
+        assert!(world.container("test-web").links.is_empty());
+        assert!(world.names("test-web").values().all(|id| *id != store));
+        assert!(world.networks().reached_by(world.service("test-web").id).all(|id| id != store));
+    }
+}
+
+#[test]
+fn a_clone_adopts_nothing() {
+    let mut world = shop();
+    let file = format!(
+        "{}  extra: {{image: e, volumes: ['loose:/l']}}\nvolumes: {{loose: }}",
+        "services:\n"
+    );
+    world.write(&load("none", &file).project.deployment).expect("deploys outside any project");
+    let before = world.service("extra").clone();
+    deploy(&mut world, cloned("test", "shop", &file)).expect("clones");
+    assert_eq!(
+        (world.service("extra"), &*volume_of(&world, "test-extra")),
+        (&before, "test-loose")
+    );
+}

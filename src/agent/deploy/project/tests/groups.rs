@@ -125,7 +125,6 @@ fn what_would_hide_or_mix_data_is_refused() {
             &[("x", "'a:/a', 'b:/b'")],
             "service y mounts it directly",
         ),
-        (&[("x", "'a:/a'")], &[("x", "'b:/a'")], "cannot be changed"),
     ] {
         let mut world = World::default();
         world.up(before).expect("deploys");
@@ -253,16 +252,72 @@ fn a_relative_path_keeps_its_data_when_one_above_it_comes_or_goes() {
         ([("db", "'./data/db:/db'")], [("db", "'./data/db:/db'"), ("backup", "'./data:/all'")]);
     let mut world = World::default();
     world.up(&alone).expect("deploys");
-    assert!(
-        world
-            .up(&both)
-            .expect_err("refused")
-            .message
-            .contains("whose data is in volume local-data-db")
-    );
+    assert!(world.up(&both).expect_err("refused").message.contains("./data contains ./data/db"));
 
     let mut world = World::default();
     world.up(&both).expect("deploys");
     let (_, plan) = world.up(&alone).expect("deploys");
     assert!(plan.services.is_empty() && plan.volumes.is_empty(), "{plan:?}");
+}
+
+#[test]
+fn a_name_that_is_another_projects_key_means_a_new_volume() {
+    let mut world = World::default();
+    world.up(&[("db", "'a:/a'")]).expect("deploys");
+    let text = "services: {web: {image: i, volumes: ['v:/v']}}\nvolumes: {v: {name: a}}";
+    for _ in 0..2 {
+        world.deploy(&load("blog", text)).expect("deploys");
+        assert_eq!(world.mounts("web"), ["v:/v"]);
+    }
+}
+
+#[test]
+fn a_renamed_key_keeps_its_data_under_composes_name_for_it() {
+    for (other, mount) in [("", "a:/a"), (", /b", "db-volumes/a:/a")] {
+        let mut world = World::default();
+        world.up(&[("db", &format!("'a:/a'{other}"))]).expect("deploys");
+        let text = format!(
+            "services: {{db: {{image: i, volumes: ['c:/a'{other}]}}}}\nvolumes: {{c: {{name: shop_a}}}}"
+        );
+        let (resolved, plan) = world.deploy(&load("shop", &text)).expect("deploys");
+        assert!(plan.services.is_empty() && resolved.warnings.is_empty(), "{resolved:?}");
+        assert_eq!(world.mounts("db")[0], mount);
+    }
+}
+
+#[test]
+fn an_images_volume_takes_over_what_the_file_no_longer_mounts() {
+    let mut world = World::default();
+    world.images.insert("i".into(), Ok(vec!["/a".into()]));
+    world.up(&[("db", "'a:/a'")]).expect("deploys");
+    assert!(world.up(&[("db", "")]).expect("deploys").1.services.is_empty());
+}
+
+#[test]
+fn a_renamed_directory_needs_a_decision() {
+    for (adopt, mount) in [(true, "local-old/local-old:/d"), (false, "local-new/local-new:/d")] {
+        let mut world = World::default();
+        world.up(&[("db", "'./old:/d'")]).expect("deploys");
+        let request = load("shop", &file(&[("db", "'./new:/d'")]));
+        assert!(
+            world.deploy(&request).expect_err("refused").hint.contains("--adopt keeps that data")
+        );
+        let (resolved, _) = world
+            .deploy(&ProjectRequest { adopt: Some(adopt), ..request.clone() })
+            .expect("deploys");
+        assert_eq!(warns(&resolved, "left behind in volume ./old"), !adopt);
+        world.deploy(&request).expect("deploys without the flag from now on");
+        assert_eq!(world.mounts("db"), [mount]);
+    }
+}
+
+#[test]
+fn a_host_path_that_becomes_a_volume_is_named() {
+    let mut world = World::default();
+    world.up(&[("db", "'/srv/db:/d'")]).expect("deploys");
+    let (resolved, _) = world.up(&[("db", "'a:/d'")]).expect("deploys");
+    assert!(
+        warns(&resolved, "left behind in host path /srv/db; /d gets volume a, new and empty"),
+        "{resolved:?}"
+    );
 }
