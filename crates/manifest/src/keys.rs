@@ -1,11 +1,11 @@
-//! The keys that `flocker help deploy` describes. The reader opens a mapping only with a [`Known`] of this list,
-//! so the help cannot lack one of its keys. The other keys of a Compose service are in `loader/service.rs`.
+//! The keys that `flocker help deploy` describes: all those of `x-flocker` and of version 1 files, and the Compose keys
+//! that a file without a project may have.
 
 /// The keys of one kind of mapping.
 #[derive(Debug)]
 pub struct Known {
     groups: &'static [Group],
-    /// What Compose knows and we do not support, with what to do instead.
+    /// The keys of version 1 files that are not supported, with what to do instead.
     unsupported: &'static [(&'static str, &'static str)],
     /// Whether keys that begin with `x-` are left to whoever uses them, as Compose has it.
     extensions: bool,
@@ -16,7 +16,7 @@ pub struct Known {
 pub struct Group {
     /// What they are the keys of.
     pub title: &'static str,
-    /// Each with its meaning, its unit or form, and what holds without it.
+    /// Each key with its description, which ends with its default in brackets.
     pub keys: &'static [(&'static str, &'static str)],
 }
 
@@ -41,7 +41,7 @@ impl Known {
         (self.extensions && key.starts_with("x-")) || self.names().any(|known| known == key)
     }
 
-    /// What to do instead of using a key of Compose that we do not support.
+    /// What to do instead of using a key that is not supported.
     pub(super) fn instead_of(&self, key: &str) -> Option<&'static str> {
         self.unsupported.iter().find(|(name, _)| *name == key).map(|(_, instead)| *instead)
     }
@@ -57,9 +57,6 @@ macro_rules! mappings {
     };
 }
 
-const WITHOUT_NETWORKS: (&str, &str) =
-    ("networks", "services reach each other through 'links' and routes");
-
 mappings! {
     TOP = Known {
         groups: &[Group {
@@ -72,69 +69,53 @@ mappings! {
                 ("version", "has no effect"),
             ],
         }],
-        unsupported: &[
-            WITHOUT_NETWORKS,
-            ("configs", "put the file into the service's volume"),
-            ("include", "use a single file"),
-        ],
+        unsupported: &[],
         extensions: true,
     };
-    SERVICE = Known {
-        groups: &[
-            Group {
-                title: "A service",
-                keys: &[
-                    ("command", "program and arguments: a list, or a string that is split as in a \
-                        shell; a container defaults to its image's command [required without an \
-                        image]"),
-                    ("environment", "variables, as a mapping or a list of NAME=value; Flocker \
-                        sets FLOCKER_VOLUME, FLOCKER_MEMBER, FLOCKER_SECRETS, HOST and PORT; a \
-                        container may override the last two [none]"),
-                    ("volumes", "list of VOLUME:/path; a process can have one, at \
-                        $FLOCKER_VOLUME; a service without a volume runs on any node; a container \
-                        may also mount relative and absolute paths [none]"),
-                    ("stop_grace_period", "time between the stop request and the kill, up to 1h [10s]"),
-                    ("secrets", "list of secrets, provided as in-memory files: /run/secrets/NAME \
-                        for a container, $FLOCKER_SECRETS/NAME for a process; see below for the \
-                        long form [none]"),
-                    ("deploy", "number of instances: see below"),
-                    ("x-flocker", "Flocker's extensions to Compose: see below"),
-                ],
-            },
-            Group {
-                title: "A container service",
-                keys: &[
-                    ("image", "image, such as postgres:17; without one, the service runs as a \
-                        process of the agent's user and the other keys in this group are not \
-                        allowed"),
-                    ("entrypoint", "entrypoint, placed before the command [the image's]"),
-                    ("user", "user to run as: a name or ID, optionally followed by :GROUP [the image's]"),
-                    ("working_dir", "working directory [the image's]"),
-                    ("expose", "list of TCP ports that the service listens on: traffic goes to \
-                        its protocol's standard port if listed, otherwise to the first; '[]' for \
-                        none [the lowest that the image exposes]"),
-                    ("ports", "list of NODE_PORT:PORT: every node forwards that port to the \
-                        container [none]"),
-                    ("mem_limit", "memory limit in bytes, or with suffix k, m or g; at least 6m [no limit]"),
-                    ("cpus", "CPU limit, such as 0.5 [no limit]"),
-                    ("links", "list of SERVICE or SERVICE:ALIAS: the container reaches each by \
-                        that name, on its exposed port, wherever it runs [none]"),
-                    ("healthcheck", "command run in the container to check health and readiness: \
-                        see below [the image's]"),
-                ],
-            },
-        ],
-        unsupported: &[
-            ("build", "build the image first, and specify it in 'image'"),
-            ("env_file", "set the variables in 'environment'"),
-            ("restart", "a service is always restarted; remove the key"),
-            ("depends_on", "services start independently; remove the key"),
-            WITHOUT_NETWORKS,
-            ("scale", "set the number in 'deploy: {replicas: ...}'"),
-            ("container_name", "a service is named after its key"),
-        ],
-        extensions: false,
-    };
+    SERVICE = Known::only(&[
+        Group {
+            title: "A service",
+            keys: &[
+                ("command", "program and arguments: a list, or a string that is split as in a \
+                    shell; a container defaults to its image's command [required without an \
+                    image]"),
+                ("environment", "variables, as a mapping or a list of NAME=value; Flocker \
+                    sets FLOCKER_VOLUME, FLOCKER_MEMBER, FLOCKER_SECRETS, HOST and PORT; a \
+                    container may override the last two [none]"),
+                ("volumes", "list of VOLUME:/path; a process can have one, at \
+                    $FLOCKER_VOLUME; a service without a volume runs on any node; a container \
+                    may also mount relative and absolute paths [none]"),
+                ("stop_grace_period", "time between the stop request and the kill, up to 1h [10s]"),
+                ("secrets", "list of secrets, provided as in-memory files: /run/secrets/NAME \
+                    for a container, $FLOCKER_SECRETS/NAME for a process; see below for the \
+                    long form [none]"),
+                ("deploy", "number of instances: see below"),
+                ("x-flocker", "Flocker's extensions to Compose: see below"),
+            ],
+        },
+        Group {
+            title: "A container service",
+            keys: &[
+                ("image", "image, such as postgres:17; without one, the service runs as a \
+                    process of the agent's user and the other keys in this group are not \
+                    allowed"),
+                ("entrypoint", "entrypoint, placed before the command [the image's]"),
+                ("user", "user to run as: a name or ID, optionally followed by :GROUP [the image's]"),
+                ("working_dir", "working directory [the image's]"),
+                ("expose", "list of TCP ports that the service listens on: traffic goes to \
+                    its protocol's standard port if listed, otherwise to the first; '[]' for \
+                    none [the lowest that the image exposes]"),
+                ("ports", "list of NODE_PORT:PORT: every node forwards that port to the \
+                    container [none]"),
+                ("mem_limit", "memory limit in bytes, or with suffix k, m or g; at least 6m [no limit]"),
+                ("cpus", "CPU limit, such as 0.5 [no limit]"),
+                ("links", "list of SERVICE or SERVICE:ALIAS: the container reaches each by \
+                    that name, on its exposed port, wherever it runs [none]"),
+                ("healthcheck", "command run in the container to check health and readiness: \
+                    see below [the image's]"),
+            ],
+        },
+    ]);
     SERVICE_FLOCKER = Known::only(&[Group {
         title: "x-flocker of a service",
         keys: &[
@@ -164,57 +145,30 @@ mappings! {
                 list it [required for ssh routes]"),
         ],
     }]);
-    DEPLOY = Known {
-        groups: &[Group {
-            title: "deploy of a service",
-            keys: &[("replicas", "number of instances, 1 to 1000 [unchanged; 1 for a new service]")],
-        }],
-        unsupported: &[
-            ("mode", "set the number of instances in 'replicas'"),
-            ("endpoint_mode", "requests are balanced across all instances; remove the key"),
-            ("labels", "remove it"),
-            ("placement", "instances are spread across machines, zones and regions; remove the key"),
-            ("resources", "use 'mem_limit' and 'cpus'"),
-            ("restart_policy", "a service is always restarted; remove the key"),
-            ("rollback_config", "deploy the previous file again; remove the key"),
-            ("update_config", "instances are replaced one at a time; remove the key"),
+    DEPLOY = Known::only(&[Group {
+        title: "deploy of a service",
+        keys: &[("replicas", "number of instances, 1 to 1000 [unchanged; 1 for a new service]")],
+    }]);
+    HEALTHCHECK = Known::only(&[Group {
+        title: "healthcheck of a container",
+        keys: &[
+            ("test", "shell command, or a list that begins with CMD or CMD-SHELL [required]"),
+            ("interval", "time between checks after the first success, at least 100ms [30s]"),
+            ("timeout", "time after which a check fails, at least 100ms [30s]"),
+            ("retries", "consecutive failures that make the container unhealthy [3]"),
+            ("start_period", "time allowed for the first success, in addition to 'retries' \
+                intervals [0s]"),
+            ("disable", "true disables the image's health check [false]"),
         ],
-        extensions: false,
-    };
-    HEALTHCHECK = Known {
-        groups: &[Group {
-            title: "healthcheck of a container",
-            keys: &[
-                ("test", "shell command, or a list that begins with CMD or CMD-SHELL [required]"),
-                ("interval", "time between checks after the first success, 100ms to 1h [30s]"),
-                ("timeout", "time after which a check fails, 100ms to 1h [30s]"),
-                ("retries", "consecutive failures that make the container unhealthy, up to 255 [3]"),
-                ("start_period", "time allowed for the first success, in addition to 'retries' \
-                    intervals, up to 1h [0s]"),
-                ("disable", "true disables the image's health check [false]"),
-            ],
-        }],
-        unsupported: &[("start_interval", "the check repeats quickly until it first passes; remove the key")],
-        extensions: false,
-    };
-    MOUNT = Known {
-        groups: &[Group {
-            title: "volumes of a service, in the long form",
-            keys: &[
-                ("type", "volume, bind or tmpfs [volume]"),
-                ("source", "volume name"),
-                ("target", "mount path in the container"),
-            ],
-        }],
-        unsupported: &[
-            ("read_only", "a service owns its volume; remove the key"),
-            ("volume", "remove it"),
-            ("bind", "only volumes can be mounted"),
-            ("tmpfs", "only volumes can be mounted"),
-            ("consistency", "remove it"),
+    }]);
+    MOUNT = Known::only(&[Group {
+        title: "volumes of a service, in the long form",
+        keys: &[
+            ("type", "volume, bind or tmpfs [volume]"),
+            ("source", "volume name"),
+            ("target", "mount path in the container"),
         ],
-        extensions: false,
-    };
+    }]);
     SECRET_USE = Known::only(&[Group {
         title: "secrets of a service, in the long form",
         keys: &[
@@ -225,41 +179,23 @@ mappings! {
             ("mode", "file permissions, in octal [0444]"),
         ],
     }]);
-    SECRET = Known {
-        groups: &[Group {
-            title: "A secret",
-            keys: &[
-                ("external", "true: already set with 'flocker secret set'"),
-                ("file", "file to read the value from, relative to this file"),
-                ("environment", "environment variable to read the value from"),
-                ("name", "must match the key, if present"),
-            ],
-        }],
-        unsupported: &[
-            ("labels", "remove it"),
-            ("driver", "Flocker stores the secrets; remove the key"),
-            ("driver_opts", "Flocker stores the secrets; remove the key"),
-            ("template_driver", "templates are not supported; remove the key"),
+    SECRET = Known::only(&[Group {
+        title: "A secret",
+        keys: &[
+            ("external", "true: already set with 'flocker secret set'"),
+            ("file", "file to read the value from, relative to this file"),
+            ("environment", "environment variable to read the value from"),
+            ("name", "must match the key, if present"),
         ],
-        extensions: false,
-    };
-    VOLUME = Known {
-        groups: &[Group {
-            title: "A volume",
-            keys: &[
-                ("x-flocker", "replication and snapshot settings: see below [defaults, or the \
-                    current settings]"),
-                ("name", "must match the key, if present"),
-            ],
-        }],
-        unsupported: &[
-            ("driver", "Flocker manages every volume; remove the key"),
-            ("driver_opts", "set options in 'x-flocker'"),
-            ("external", "an existing volume of that name is reused; remove the key"),
-            ("labels", "remove it"),
+    }]);
+    VOLUME = Known::only(&[Group {
+        title: "A volume",
+        keys: &[
+            ("x-flocker", "replication and snapshot settings: see below [defaults, or the \
+                current settings]"),
+            ("name", "must match the key, if present"),
         ],
-        extensions: false,
-    };
+    }]);
     VOLUME_FLOCKER = Known::only(&[Group {
         title: "x-flocker of a volume",
         keys: &[

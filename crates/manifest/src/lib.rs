@@ -1,34 +1,25 @@
 //! Deployment files: the Compose format, with `x-flocker` for what Compose lacks.
 //!
-//! [`loader`] loads a Compose project as Docker Compose does. It builds on the strict reader of a single
-//! file, [`load`] and [`parse`], which takes a subset of the format:
+//! [`loader`] loads a Compose project as Docker Compose does. [`load`] and [`parse`] use the same reader for a single
+//! file without a project, and refuse what a [`Deployment`] cannot express. Both also read the files of Flocker's
+//! first version.
 //!
 //! ```text
-//!   bytes ─▶ yaml (tree with lines, bounded) ─▶ interpolate (${VAR}) ─▶ compose ─▶ Deployment
+//!   bytes ─▶ yaml (tree with lines, bounded) ─▶ interpolate (${VAR}) ─▶ loader ─▶ Project or Deployment
 //! ```
 //!
-//! The files of Flocker's first version are read as well (`version1`).
-//!
-//! There a key that is not understood is refused by name, never ignored. Reading a file has no effect
-//! and asks nobody: ids are the agent's to give.
+//! An unknown key is refused by name, never ignored. Reading has no side effects and contacts no agent, which is
+//! what assigns ids.
 
-mod compose;
-mod container;
-mod credentials;
-mod drain;
 mod error;
-mod instances;
 mod interpolate;
 pub mod keys;
-mod links;
 pub mod loader;
-mod mount;
 pub mod policy;
 pub mod project;
 mod read;
 pub mod route;
 mod secrets;
-mod version1;
 mod words;
 mod yaml;
 
@@ -38,7 +29,6 @@ use std::path::Path;
 use std::time::Duration;
 
 pub use error::{Fault, ManifestError};
-pub use instances::MAX_INSTANCES;
 pub use policy::PolicyDraft;
 pub use read::did_you_mean;
 pub use secrets::{SecretDraft, SecretSource, SecretValue, read_file};
@@ -49,6 +39,8 @@ use serde::{Deserialize, Serialize};
 
 /// Largest deployment file.
 pub const MAX_BYTES: usize = 1024 * 1024;
+/// The most instances of one service.
+pub const MAX_INSTANCES: u16 = 1_000;
 
 /// Reads a deployment file, with variables from this process's environment, and the files of its secrets.
 /// `-` is the standard input.
@@ -60,7 +52,9 @@ pub fn load(path: &Path) -> Result<Deployment, ManifestError> {
     let lookup = |variable: &str| std::env::var(variable).ok();
     let mut deployment = parse(&name, &bytes, &lookup).map_err(ManifestError::Wrong)?;
     let folder = path.parent().unwrap_or(path);
-    secrets::resolve(&mut deployment.secrets, &name, folder, &lookup)?;
+    for secret in &mut deployment.secrets {
+        secrets::resolve(secret, &name, folder, &lookup)?;
+    }
     Ok(deployment)
 }
 
@@ -120,16 +114,8 @@ pub fn parse(
     bytes: &[u8],
     lookup: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Deployment, Fault> {
-    let read = || {
-        let mut tree = tree(bytes)?;
-        if version1::is_it(&tree) {
-            // A dollar sign was one then.
-            return version1::applications(tree);
-        }
-        interpolate::tree(&mut tree, "", lookup)?;
-        compose::deployment(tree)
-    };
-    read().map_err(|problem| problem.in_file(file))
+    let deployment = tree(bytes).and_then(|tree| loader::single::deployment(tree, lookup));
+    deployment.map_err(|problem| problem.in_file(file))
 }
 
 /// Reads a `deployment.yml` of version 1: on which node, by its name or address, each service is to be.
@@ -137,7 +123,7 @@ pub fn parse(
 /// # Errors
 /// The first thing that is wrong.
 pub fn parse_places(file: &str, bytes: &[u8]) -> Result<BTreeMap<Name, String>, Fault> {
-    tree(bytes).and_then(version1::places).map_err(|problem| problem.in_file(file))
+    tree(bytes).and_then(loader::version1::places).map_err(|problem| problem.in_file(file))
 }
 
 fn tree(bytes: &[u8]) -> Result<yaml::Node, error::Problem> {

@@ -9,11 +9,14 @@
 
 mod build;
 mod configs;
+mod container;
 mod diagnostics;
 mod dotenv;
 mod environment;
+mod extension;
 mod files;
 mod hardware;
+mod health;
 mod lifecycle;
 mod merge;
 mod mounts;
@@ -21,12 +24,17 @@ mod networks;
 mod normalize;
 mod placement;
 mod ports;
+mod resources;
+mod routes;
+mod secrets;
 mod section;
 mod service;
 mod settings;
+pub(crate) mod single;
 mod storage;
 mod translate;
 mod update;
+pub(crate) mod version1;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -40,7 +48,7 @@ pub use diagnostics::{Diagnostic, Severity};
 use crate::error::Problem;
 use crate::project::Project;
 use crate::yaml::Node;
-use crate::{Deployment, ManifestError, interpolate, read, version1};
+use crate::{Deployment, ManifestError, interpolate, read};
 use diagnostics::Log;
 use files::Files;
 
@@ -132,7 +140,7 @@ pub fn name(options: &Options) -> Result<Name, LoadError> {
     name.filter(|_| log.errors() == 0).ok_or_else(|| LoadError::Invalid(log.finish()))
 }
 
-/// The trees of the Compose files and the project's directory; `None` after an error.
+/// The trees of the Compose files' documents, and the project's directory; `None` after an error.
 fn parse_all(
     options: &Options,
     files: &mut Files<'_>,
@@ -141,7 +149,8 @@ fn parse_all(
     let first = paths.first().map(|first| options.directory.join(first)).unwrap_or_default();
     let directory = normalize::clean(first.parent().unwrap_or(&options.directory));
     let trees = paths.iter().map(|path| files.parse(path)).collect::<Result<Vec<_>, _>>()?;
-    Ok(trees.into_iter().collect::<Option<_>>().map(|trees| (trees, directory)))
+    let trees = trees.into_iter().collect::<Option<Vec<_>>>();
+    Ok(trees.map(|trees| (trees.into_iter().flatten().collect(), directory)))
 }
 
 fn checked_name(written: &str) -> Result<Name, Problem> {
@@ -168,8 +177,11 @@ fn load_logged(options: &Options, log: &mut Log) -> Result<Option<Loaded>, Manif
     if let Some(listed) = variables.get("COMPOSE_PROFILES").filter(|_| profiles.is_empty()) {
         profiles.extend(listed.split(',').map(|profile| profile.trim().to_owned()));
     }
-    let context = translate::Context { name, explicit_name, variables, profiles, directory };
-    translate::project(tree, &context, &mut files)
+    let context = translate::Context { name, explicit_name, variables, directory };
+    let defined = translate::Definitions::read(tree, &profiles, files.log);
+    let (mut project, builds) = translate::project(&defined, &context, &mut files);
+    secrets::resolve(&mut project.deployment.secrets, &defined, &context, log)?;
+    Ok(Some(Loaded::Project(Box::new(project), builds)))
 }
 
 /// The files to merge: those given, those of `COMPOSE_FILE`, or the default ones of the nearest directory.

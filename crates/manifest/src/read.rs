@@ -1,55 +1,29 @@
-//! Reading single values out of the tree, and the keys of mappings.
+//! Reads single values of the tree.
 
+use std::fmt::Display;
+use std::ops::RangeInclusive;
+use std::str::FromStr;
 use std::time::Duration;
+
+use flocker_base::Name;
 
 use super::error::Problem;
 use super::keys::Known;
 use super::yaml::{Entry, Node, Value};
 
-/// The entries of a mapping all of whose keys are known.
-pub(super) struct Fields {
-    entries: Vec<Entry>,
-}
+pub(super) const DAY_MS: u64 = 86_400_000;
 
-impl Fields {
-    /// Refuses a key that is not known, by name.
-    pub(super) fn open(node: Node, path: &str, known: &Known) -> Result<Self, Problem> {
-        let entries = match node.value {
-            Value::Null => Vec::new(),
-            Value::Map(entries) => entries,
-            other => {
-                let what = format!("expected a mapping, not {}", other.kind());
-                return Err(Problem::new(node.line, path, what)
-                    .hint(format!("valid keys: {}", listed(known))));
-            }
-        };
-        for entry in &entries {
-            let key = entry.key.as_str();
-            if known.has(key) {
-                continue;
-            }
-            let full = below(path, &shown(key));
-            if let Some(instead) = known.instead_of(key) {
-                let what = format!("the key '{key}' is not supported");
-                return Err(Problem::new(entry.line, &full, what).hint(instead));
-            }
-            let what = format!("unknown key '{}'", shown(key));
-            let suggestion = did_you_mean(key, known.names());
-            return Err(Problem::new(entry.line, &full, what)
-                .hint(suggestion.unwrap_or_else(|| format!("valid keys: {}", listed(known)))));
-        }
-        Ok(Self { entries })
+/// Refuses the first key that `known` does not list.
+pub(super) fn check_keys(entries: &[Entry], path: &str, known: &Known) -> Result<(), Problem> {
+    let Some(entry) = entries.iter().find(|entry| !known.has(&entry.key)) else { return Ok(()) };
+    let key = shown(&entry.key);
+    let problem = |what: String| Problem::new(entry.line, &below(path, &key), what);
+    if let Some(instead) = known.instead_of(&entry.key) {
+        return Err(problem(format!("the key '{key}' is not supported")).hint(instead));
     }
-
-    /// Takes the entry of this key out.
-    pub(super) fn take(&mut self, key: &str) -> Option<Entry> {
-        let at = self.entries.iter().position(|entry| entry.key == key)?;
-        Some(self.entries.swap_remove(at))
-    }
-}
-
-fn listed(known: &Known) -> String {
-    known.names().collect::<Vec<_>>().join(", ")
+    let valid = || format!("valid keys: {}", known.names().collect::<Vec<_>>().join(", "));
+    let hint = did_you_mean(&key, known.names()).unwrap_or_else(valid);
+    Err(problem(format!("unknown key '{key}'")).hint(hint))
 }
 
 /// `did you mean 'X'?` for the most similar word, if one is similar.
@@ -109,14 +83,71 @@ pub(super) fn list(node: Node, path: &str) -> Result<Vec<Node>, Problem> {
     }
 }
 
-/// A small number.
-pub(super) fn count(node: &Node, path: &str, most: u8) -> Result<u8, Problem> {
+/// A whole number within a range.
+pub(super) fn count<T: FromStr + PartialOrd + Display>(
+    node: &Node,
+    path: &str,
+    range: RangeInclusive<T>,
+) -> Result<T, Problem> {
     let text = text(node, path)?;
-    match text.parse::<u8>() {
-        Ok(count) if count <= most => Ok(count),
-        _ => Err(Problem::new(node.line, path, format!("'{}' is not a valid number", shown(text)))
-            .hint(format!("use a whole number from 0 to {most}"))),
+    let (least, most) = range.into_inner();
+    text.parse().ok().filter(|count| least <= *count && *count <= most).ok_or_else(|| {
+        Problem::new(node.line, path, format!("'{}' is not a valid number", shown(text)))
+            .hint(format!("use a whole number from {least} to {most}"))
+    })
+}
+
+/// A size limit of a volume.
+pub(super) fn volume_size(node: &Node, path: &str) -> Result<u64, Problem> {
+    let text = text(node, path)?;
+    super::policy::size(text).map_err(|hint| {
+        Problem::new(node.line, path, format!("'{}' is not a valid size", shown(text))).hint(hint)
+    })
+}
+
+/// A program and its arguments: a list, or a string that is split as a shell would.
+pub(super) fn command(node: &Node, path: &str) -> Result<Vec<String>, Problem> {
+    let words = match node.as_str() {
+        Some(_) => super::words::split(text(node, path)?).map_err(|what| {
+            Problem::new(node.line, path, what).hint("close it, or write the command as a list")
+        })?,
+        None => {
+            let word = |item: &Node| text_or_empty(item, path).map(str::to_owned);
+            list(node.clone(), path)?.iter().map(word).collect::<Result<_, _>>()?
+        }
+    };
+    if words.first().is_none_or(String::is_empty) {
+        return Err(Problem::new(node.line, path, "the command is empty")
+            .hint("specify a program, such as: command: [flocker, tally]"));
     }
+    Ok(words)
+}
+
+/// A name that is valid in the cluster as it is written.
+pub(super) fn name(text: &str, line: usize, path: &str) -> Result<Name, Problem> {
+    Name::new(text).map_err(|error| Problem::new(line, path, error.to_string()))
+}
+
+/// The host name by which a service reaches another.
+pub(super) fn alias(text: &str, line: usize, path: &str) -> Result<String, Problem> {
+    if flocker_model::is_host_name(text) {
+        return Ok(text.to_owned());
+    }
+    let what = format!("'{}' is not a valid host name", shown(text));
+    Err(Problem::new(line, path, what).hint("use a name such as 'database'"))
+}
+
+/// The path of a mount in a container.
+pub(super) fn target(text: &str, line: usize, path: &str) -> Result<String, Problem> {
+    let is_valid = text.starts_with('/')
+        && text.len() <= 1024
+        && !text.split('/').any(|part| part == "..")
+        && !text.chars().any(char::is_control);
+    if is_valid {
+        return Ok(text.to_owned());
+    }
+    let what = format!("'{}' is not an absolute path", shown(text));
+    Err(Problem::new(line, path, what).hint("use a path such as '/data'"))
 }
 
 /// A span such as `5s` or `1m30s`, in milliseconds.

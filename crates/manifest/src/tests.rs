@@ -157,20 +157,21 @@ fn a_misspelt_key_is_named_with_the_right_one() {
 #[test]
 fn what_can_not_be_deployed_is_refused_with_its_place_and_a_hint() {
     for (from, to, says) in [
-        ("command: [flocker, tally]", "build: .", "'build' is not supported"),
+        ("command: [flocker, tally]", "build: .", "unknown key 'build'"),
         ("command: [flocker, tally]", "command: []", "the command is empty"),
         ("command: [flocker, tally]", "command: \"a 'b\"", "not closed"),
         ("    command: [flocker, tally]\n", "", "no 'command'"),
         ("['shop-data:/data']", "['shop-dta:/data']", "volume 'shop-dta' is not defined"),
-        ("['shop-data:/data']", "['./data:/data']", "is a host directory"),
+        ("['shop-data:/data']", "['./data:/data']", "requires a container"),
         ("['shop-data:/data']", "['shop-data:data']", "not an absolute path"),
         ("['shop-data:/data']", "['shop-data:/a/../b']", "not an absolute path"),
-        ("['shop-data:/data']", "['shop-data:/data:ro']", "mode 'ro'"),
-        ("['shop-data:/data']", "[a:/a, b:/b]", "exactly one volume"),
-        ("1m30s\n", "1m30s\n    deploy: {replicas: 0}\n", "not a valid number of instances"),
-        ("1m30s\n", "1m30s\n    deploy: {replicas: 1001}\n", "not a valid number of instances"),
-        ("1m30s\n", "1m30s\n    deploy: {mode: global}\n", "'mode' is not supported"),
-        ("engine: process", "instances: -1", "not a valid number of instances"),
+        ("['shop-data:/data']", "['shop-data:/data:ro']", "only one named volume"),
+        ("['shop-data:/data']", "[shop-data:/a, /b]", "one named volume"),
+        ("['shop-data:/data']", "[/b]", "one named volume"),
+        ("1m30s\n", "1m30s\n    deploy: {replicas: 0}\n", "not a valid number"),
+        ("1m30s\n", "1m30s\n    deploy: {replicas: 1001}\n", "not a valid number"),
+        ("1m30s\n", "1m30s\n    deploy: {mode: global}\n", "unknown key 'mode'"),
+        ("engine: process", "instances: -1", "not a valid number"),
         ("1m30s", "soon", "not a valid duration"),
         ("1m30s", "2days", "out of range"),
         ("500ms", "2h", "smaller than 'snapshot-every'"),
@@ -190,7 +191,7 @@ fn what_can_not_be_deployed_is_refused_with_its_place_and_a_hint() {
         ("http://Shop.example.com/", "http://sh op", "DNS name"),
         ("http://Shop.example.com/", "http://a', 'http://A", "also assigned to 'shop'"),
         ("GREETING: hello", "PORT: hello", "set by Flocker"),
-        ("GREETING: hello", "A-B: hello", "not a valid variable name"),
+        ("GREETING: hello", "A B: hello", "not a valid variable name"),
         ("${WHO:-world}", "${WHO}", "WHO is not set"),
         ("  shop:\n", "  Shop_1:\n", "not a valid name"),
         ("volumes:\n  shop-data:", "networks: {}\nvolumes:\n  shop-data:", "'networks'"),
@@ -207,11 +208,11 @@ fn what_can_not_be_deployed_is_refused_with_its_place_and_a_hint() {
 #[test]
 fn a_volume_has_one_service() {
     let text = "services:\n  a: {command: x, volumes: [v:/v]}\n  b: {command: x, volumes: [v:/v]}\nvolumes: {v: {}}\n";
-    let fault = read(text).expect_err("refused");
-    assert_eq!(
-        fault.to_string(),
-        "shop.yaml:3: services.b.volumes[0]: volume 'v' is also used by 'a'"
-    );
+    for (kind, path) in [("command", "services.a.volumes[0]"), ("image", "services.a.volumes")] {
+        let fault = read(&text.replace("command", kind)).expect_err("refused");
+        assert_eq!((fault.line, fault.path.as_str()), (2, path));
+        assert!(fault.what.contains("share"), "{fault}");
+    }
 }
 
 #[test]
@@ -223,7 +224,7 @@ fn files_that_are_no_text_or_too_large_are_refused() {
     let many: String =
         (0..1001).map(|i| format!("  s{i}: {{command: x, volumes: [v:/v]}}\n")).collect();
     let fault = read(&format!("services:\n{many}")).expect_err("refused");
-    assert!(fault.what.contains("too many"), "{fault}");
+    assert!(fault.what.contains("at most 1000 services"), "{fault}");
     assert!(matches!(load(Path::new("/no/such/file")), Err(ManifestError::Missing(_))));
 }
 
@@ -319,7 +320,8 @@ fn secrets_that_make_no_sense_are_refused() {
         ("{external: true}", "{external: true, file: a}", "exactly one source"),
         ("{external: true}", "", "exactly one source"),
         ("{external: true}", "{driver: x}", "'driver' is not supported"),
-        ("name: unused", "name: used", "must match its key"),
+        ("name: unused", "name: used", "named after its key"),
+        ("{external: true}", "{external: true, name: other}", "must match its key"),
     ] {
         let text = READER.replacen(from, to, 1);
         assert_ne!(text, READER, "{from}");

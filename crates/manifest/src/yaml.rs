@@ -15,6 +15,8 @@ const MAX_DEPTH: usize = 32;
 const MAX_NODES: usize = 100_000;
 /// Most bytes of text in scalars, aliases expanded.
 const MAX_TEXT: usize = 4 * 1024 * 1024;
+/// Most documents in one file.
+const MAX_DOCUMENTS: usize = 64;
 
 /// A node of the tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +81,11 @@ impl Node {
         if let Value::Scalar(text) = &self.value { Some(text) } else { None }
     }
 
+    /// The items, if this is a list.
+    pub(super) fn items(&self) -> &[Self] {
+        if let Value::List(items) = &self.value { items } else { &[] }
+    }
+
     /// The entries, if this is a mapping.
     pub(super) fn entries(&self) -> &[Entry] {
         if let Value::Map(entries) = &self.value { entries } else { &[] }
@@ -118,15 +125,21 @@ impl Value {
 
 /// The tree of a file with one YAML document.
 pub(super) fn parse(text: &str) -> Result<Node, Problem> {
-    build(text, None)
+    let mut documents = build(text, None)?;
+    if let Some(second) = documents.get(1) {
+        return Err(Problem::new(second.line, "", "a second document starts here")
+            .hint("put each deployment in its own file"));
+    }
+    Ok(documents.swap_remove(0))
 }
 
-/// The same, where the value of a key may have the tag `!reset` or `!override`.
-pub(super) fn parse_mergeable(text: &str) -> Result<Node, Problem> {
+/// The trees of a file's documents. The value of a key may have the tag `!reset` or `!override`.
+pub(super) fn parse_mergeable(text: &str) -> Result<Vec<Node>, Problem> {
     build(text, Some(HashMap::new()))
 }
 
-fn build(text: &str, merges: Option<HashMap<usize, Merge>>) -> Result<Node, Problem> {
+/// Returns at least one document.
+fn build(text: &str, merges: Option<HashMap<usize, Merge>>) -> Result<Vec<Node>, Problem> {
     let options = granit_parser::options! {
         emit_comments: false,
         flow_nesting_limit: MAX_DEPTH,
@@ -139,22 +152,23 @@ fn build(text: &str, merges: Option<HashMap<usize, Merge>>) -> Result<Node, Prob
         nodes: 0,
         text: 0,
     };
-    let mut root = None;
+    let mut documents = Vec::new();
     while let Some((event, span)) = builder.next()? {
         match event {
             Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd => {}
             Event::StreamEnd => break,
-            _ if root.is_some() => {
-                let line = span.start.line();
-                return Err(Problem::new(line, "", "a second document starts here")
-                    .hint("put each deployment in its own file"));
+            _ if documents.len() == MAX_DOCUMENTS => {
+                let what = format!("the file has more than {MAX_DOCUMENTS} documents");
+                return Err(Problem::new(span.start.line(), "", what).hint("merge some of them"));
             }
-            event => root = Some(builder.node(event, &span, 0)?),
+            event => documents.push(builder.node(event, &span, 0)?),
         }
     }
-    root.ok_or_else(|| {
-        Problem::new(0, "", "the file is empty").hint("define at least one service in 'services'")
-    })
+    if documents.is_empty() {
+        let hint = "define at least one service in 'services'";
+        return Err(Problem::new(0, "", "the file is empty").hint(hint));
+    }
+    Ok(documents)
 }
 
 struct Builder<'text> {

@@ -105,16 +105,15 @@ fn flags(
     for (key, flag) in [("no_cache", "no-cache"), ("pull", "pull")] {
         add(flag, Vec::from_iter(fields.flag(key, log).map(|value| value.to_string())));
     }
-    let platforms = Some(fields.texts("platforms", log).join(",")).filter(|it| !it.is_empty());
-    add("platform", Vec::from_iter(platform.or(platforms)));
+    // As with `docker compose up`, several platforms leave the choice to the daemon, which builds its own.
+    let only = <[String; 1]>::try_from(fields.texts("platforms", log)).ok().map(|[only]| only);
+    add("platform", Vec::from_iter(platform.or(only).filter(|name| !name.is_empty())));
     if let Some(entry) = fields.take("extra_hosts").filter(|it| !section::is_empty(&it.value)) {
         add(
             "add-host",
             log.check(settings::hosts(&entry.value, &fields.at("extra_hosts"))).unwrap_or_default(),
         );
     }
-    if let Some(entry) = fields.take("shm_size") {
-        let size = log.check(settings::bytes(&entry.value, &fields.at("shm_size")));
-        add("shm-size", Vec::from_iter(size.map(|size| size.to_string())));
-    }
+    let size = fields.value("shm_size", log, settings::bytes);
+    add("shm-size", Vec::from_iter(size.map(|size| size.to_string())));
 }

@@ -7,8 +7,8 @@ use super::mounts::{Source, Wanted};
 use super::section::{self, Section};
 use super::{Variables, normalize};
 use crate::project::{LocalFiles, Origin};
+use crate::read;
 use crate::yaml::Node;
-use crate::{mount, read};
 
 /// The configs that a service uses. Definitions that no service uses are not read.
 pub(super) fn read(
@@ -31,7 +31,7 @@ pub(super) fn read(
         };
         let origin = origin(&name, definition, variables, log)?;
         let target = Path::new("/").join(target.unwrap_or(name)).display().to_string();
-        let target = log.check(mount::target(&target, line, &path))?;
+        let target = log.check(read::target(&target, line, &path))?;
         let source = Source::Config(LocalFiles { ownership, ..LocalFiles::new(origin) });
         Some(Wanted { source, target, read_only: true, line, path })
     };

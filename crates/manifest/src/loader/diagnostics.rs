@@ -53,9 +53,15 @@ pub(super) struct Log {
     muted: BTreeSet<usize>,
     /// Likely causes of errors, reported only if there are errors.
     suspects: Vec<Problem>,
+    /// Whether a key without effect is an error, because nobody would see a note.
+    is_strict: bool,
 }
 
 impl Log {
+    pub(super) fn strict() -> Self {
+        Self { is_strict: true, ..Self::default() }
+    }
+
     /// Registers a file, and returns what to add to its lines to get positions.
     pub(super) fn add_file(&mut self, name: String) -> usize {
         self.files.push(name);
@@ -86,6 +92,16 @@ impl Log {
         self.found.push((Severity::Note, Problem::new(line, path, what)));
     }
 
+    /// Reports a key that has no effect, and why.
+    pub(super) fn ignore(&mut self, line: usize, path: &str, why: &str) {
+        let what = format!("has no effect: {why}");
+        if self.is_strict {
+            self.refuse(line, path, what, "remove it");
+        } else {
+            self.note(line, path, what);
+        }
+    }
+
     /// The value, or `None` once the error is reported.
     pub(super) fn check<T>(&mut self, result: Result<T, Problem>) -> Option<T> {
         result.map_err(|problem| self.error(problem)).ok()
@@ -97,6 +113,11 @@ impl Log {
 
     pub(super) fn suspect(&mut self, problem: Problem) {
         self.suspects.push(problem);
+    }
+
+    pub(super) fn first_error(self) -> Result<(), Problem> {
+        let errors = self.found.into_iter().filter(|(severity, _)| *severity == Severity::Error);
+        errors.map(|(_, problem)| problem).min_by_key(|problem| problem.line).map_or(Ok(()), Err)
     }
 
     pub(super) fn finish(mut self) -> Vec<Diagnostic> {

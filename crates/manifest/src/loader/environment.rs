@@ -3,10 +3,14 @@
 use std::path::Path;
 
 use super::files::Files;
-use super::section::{self, Section};
+use super::section::Section;
 use super::{Variables, dotenv};
-use crate::yaml::{Entry, Value};
-use crate::{ManifestError, compose, read};
+use crate::yaml::Value;
+use crate::{ManifestError, read};
+
+/// The variables that the engine sets for every service.
+const RESERVED: [&str; 5] =
+    ["HOST", "PORT", "FLOCKER_VOLUME", "FLOCKER_MEMBER", flocker_model::SECRETS_VARIABLE];
 
 pub(super) fn read(
     service: &mut Section,
@@ -26,9 +30,7 @@ pub(super) fn read(
         let mut fields = Section::open(item, &path, files.log);
         let file = fields.required("path", files.log);
         let required = fields.flag("required", files.log).unwrap_or(true);
-        let format = fields.take("format");
-        let format = format.map(|entry| read::choice(&entry.value, &path, &[("raw", ())]));
-        let raw = files.log.check(format.transpose()).flatten().is_some();
+        let raw = fields.choice("format", &[("raw", ())], files.log).is_some();
         fields.finish(files.log);
         let text = match file.map(|file| files.text(Path::new(&file))) {
             None => continue,
@@ -58,8 +60,12 @@ pub(super) fn read(
     found
 }
 
-/// Adds the labels of the service's `label_file` entries to its `labels`, which win.
-pub(super) fn label_files(service: &mut Section, project: &Variables, files: &mut Files<'_>) {
+/// The labels in the service's `label_file` entries.
+pub(super) fn label_files(
+    service: &mut Section,
+    project: &Variables,
+    files: &mut Files<'_>,
+) -> Variables {
     let (line, path) =
         (service.peek("label_file").map_or(0, |it| it.line), service.at("label_file"));
     let mut found = Variables::new();
@@ -72,26 +78,20 @@ pub(super) fn label_files(service: &mut Section, project: &Variables, files: &mu
             files.spend(line, found.values().map(String::len).sum());
         }
     }
-    if found.is_empty() {
-        return;
-    }
-    let own = service.take("labels");
-    let own = own.and_then(|it| files.log.check(section::pairs(&it.value, &service.at("labels"))));
-    found.extend(own.into_iter().flatten());
-    let entry =
-        |(key, value): (String, String)| Entry::new(key.as_str(), line, Value::Scalar(value));
-    service.put(Entry::new("labels", line, Value::Map(found.into_iter().map(entry).collect())));
+    found
 }
 
 /// Why a service cannot have a variable, and what to do.
-fn objection(name: &str, value: &str, is_container: bool) -> Option<(&'static str, &'static str)> {
+pub(super) fn objection(
+    name: &str,
+    value: &str,
+    is_container: bool,
+) -> Option<(&'static str, &'static str)> {
     if name.is_empty() || name.contains(|c: char| c == '=' || c.is_whitespace() || c.is_control()) {
         Some(("is not a valid variable name", "remove spaces and '=' from the name"))
     } else if value.contains('\0') {
         Some(("has a NUL byte in its value", "remove it"))
-    } else if compose::RESERVED.contains(&name)
-        && !(is_container && matches!(name, "HOST" | "PORT"))
-    {
+    } else if RESERVED.contains(&name) && !(is_container && matches!(name, "HOST" | "PORT")) {
         Some(("is set by Flocker", "remove it"))
     } else {
         None

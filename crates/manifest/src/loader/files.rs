@@ -7,7 +7,7 @@ use super::diagnostics::Log;
 use super::section::{self, Section};
 use super::{Variables, dotenv, merge, normalize};
 use crate::error::Problem;
-use crate::yaml::{self, Entry, Node, Value};
+use crate::yaml::{self, Node, Value};
 use crate::{ManifestError, interpolate, read};
 
 /// Most files that one project reads, environment files included.
@@ -65,8 +65,8 @@ impl<'a> Files<'a> {
         Ok(text)
     }
 
-    /// A Compose file's tree, as written; `None` after an error.
-    pub(super) fn parse(&mut self, path: &Path) -> Result<Option<Node>, ManifestError> {
+    /// The trees of a Compose file's documents, as written; `None` after an error.
+    pub(super) fn parse(&mut self, path: &Path) -> Result<Option<Vec<Node>>, ManifestError> {
         let Some((text, offset)) = self.text(path)? else { return Ok(None) };
         if let Some(index) = text.lines().position(|line| line.contains('\u{a0}')) {
             let what =
@@ -74,10 +74,11 @@ impl<'a> Files<'a> {
             let hint = "replace those in the file with ordinary spaces";
             self.log.suspect(Problem::new(offset + index + 1, "", what).hint(hint));
         }
-        let tree = yaml::parse_mergeable(&text);
-        let mut tree = self.log.check(tree.map_err(|it| Problem { line: it.line + offset, ..it }));
-        tree.iter_mut().for_each(|tree| shift(tree, offset));
-        Ok(tree.filter(|tree| self.spend(tree.line, weight(tree))))
+        let trees = yaml::parse_mergeable(&text);
+        let trees = trees.map_err(|problem| Problem { line: problem.line + offset, ..problem });
+        let Some(mut trees) = self.log.check(trees) else { return Ok(None) };
+        trees.iter_mut().for_each(|tree| shift(tree, offset));
+        Ok(trees.iter().all(|tree| self.spend(tree.line, weight(tree))).then_some(trees))
     }
 
     /// The variables of `env_files`, or else of the directory's `.env`, overridden by `outer`.
@@ -121,15 +122,13 @@ impl<'a> Files<'a> {
         let mut combined: Option<Node> = None;
         for mut tree in trees {
             self.prepare(&mut tree, directory, variables)?;
-            self.extend_services(&mut tree, directory, variables);
             if let Some(include) = tree.remove("include") {
                 for item in self.log.check(read::list(include.value, "include")).unwrap_or_default()
                 {
-                    let line = item.line;
-                    let included = self.include(item, directory, variables)?;
-                    self.import(&mut tree, included, line);
+                    tree = merge::onto_included(self.include(item, directory, variables)?, tree);
                 }
             }
+            self.extend_services(&mut tree, directory, variables);
             match &mut combined {
                 Some(base) => merge::merge(base, tree, &mut Vec::new()),
                 None => combined = Some(tree),
@@ -242,8 +241,11 @@ impl<'a> Files<'a> {
         let directory = file.as_deref().and_then(Path::parent).unwrap_or(scope.directory);
         let other = match other {
             Some(parsed) => {
-                let mut tree = self.referenced(parsed, line, path)??;
-                self.prepare(&mut tree, directory, scope.variables)?;
+                let mut tree = Node { line, value: Value::Null };
+                for mut document in self.referenced(parsed, line, path)?? {
+                    self.prepare(&mut document, directory, scope.variables)?;
+                    merge::merge(&mut tree, document, &mut Vec::new());
+                }
                 Some(tree.remove("services").map_or(tree, |entry| entry.value))
             }
             None => None,
@@ -286,7 +288,7 @@ impl<'a> Files<'a> {
         let mut trees = Vec::new();
         for file in &files {
             let parsed = self.parse(file);
-            trees.push(self.referenced(parsed, line, "include")??);
+            trees.extend(self.referenced(parsed, line, "include")??);
         }
         let variables = self.variables(&env_files, directory, outer);
         let variables = self.referenced(variables, line, "include")?;
@@ -294,28 +296,6 @@ impl<'a> Files<'a> {
         let tree = self.combine(trees, directory, &variables);
         self.including.pop();
         tree
-    }
-
-    /// Adds what an included project defines. One file may be included twice; a name is defined once.
-    fn import(&mut self, tree: &mut Node, mut included: Node, line: usize) {
-        included.remove("name");
-        for section in included.entries_mut().iter_mut().filter(|it| !it.key.starts_with("x-")) {
-            let (Some(own), Value::Map(entries)) =
-                (tree.get(&section.key), &mut section.value.value)
-            else {
-                continue;
-            };
-            entries.retain(|entry: &Entry| {
-                let Some(defined) = own.get(&entry.key) else { return true };
-                if !merge::same(defined, &entry.value) {
-                    let (section, name) = (read::shown(&section.key), read::shown(&entry.key));
-                    let what = format!("{section}.{name} of the included file is already defined");
-                    self.log.refuse(line, "include", what, "change it in an override file instead");
-                }
-                false
-            });
-        }
-        merge::merge(tree, included, &mut Vec::new());
     }
 }
 

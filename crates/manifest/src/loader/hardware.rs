@@ -6,7 +6,7 @@ use super::diagnostics::Log;
 use super::section::{self, Section};
 use super::settings::{bytes, integer};
 use crate::read;
-use crate::yaml::{Entry, Node, Value};
+use crate::yaml::{Node, Value};
 
 /// Key of `blkio_config`, field of `HostConfig`, and the key and field of each device's value.
 const DEVICE_LIMITS: &[(&str, &str, (&str, &str))] = &[
@@ -24,11 +24,13 @@ pub(super) fn read(
     log: &mut Log,
 ) -> Vec<(String, Json)> {
     let mut fields = block_io(service.section("blkio_config", log), log);
-    if service.peek("gpus").and_then(Node::as_str) == Some("all") {
-        let any = Node { line: service.line, value: Value::Map(Vec::new()) };
-        service.put(Entry::new("gpus", service.line, Value::List(vec![any])));
-    }
-    let gpus = service.items("gpus", log).into_iter().map(|it| (it, true));
+    let gpus = if service.peek("gpus").and_then(Node::as_str) == Some("all") {
+        service.take("gpus");
+        vec![(Node { line: service.line, value: Value::Null }, service.at("gpus"))]
+    } else {
+        service.items("gpus", log)
+    };
+    let gpus = gpus.into_iter().map(|item| (item, true));
     let all = reserved.into_iter().map(|it| (it, false)).chain(gpus);
     let requests: Vec<Json> = all
         .map(|((item, path), is_gpu)| request(Section::open(item, &path, log), is_gpu, log))
@@ -62,9 +64,7 @@ fn request(mut fields: Section, is_gpu: bool, log: &mut Log) -> Json {
         Some(entry) => log.check(integer(&entry.value, &fields.at("count"))),
     };
     let driver = fields.text("driver", log).unwrap_or_default();
-    let options = fields.take("options");
-    let options =
-        options.and_then(|it| log.check(section::pairs(&it.value, &fields.at("options"))));
+    let options = fields.value("options", log, section::pairs);
     fields.finish(log);
     json!({
         "Driver": driver,
@@ -76,8 +76,7 @@ fn request(mut fields: Section, is_gpu: bool, log: &mut Log) -> Json {
 }
 
 fn block_io(mut config: Section, log: &mut Log) -> Vec<(String, Json)> {
-    let weight = config.take("weight");
-    let weight = weight.and_then(|it| log.check(integer(&it.value, &config.at("weight"))));
+    let weight = config.value("weight", log, integer);
     let mut fields = Vec::from_iter(weight.map(|it| ("BlkioWeight".to_owned(), it.into())));
     for (key, field, (value_key, value_field)) in DEVICE_LIMITS {
         let mut devices = Vec::new();

@@ -9,9 +9,10 @@ use flocker_model::{
 
 use super::diagnostics::Log;
 use super::section::{self, Section};
+use super::service::Service;
 use super::translate::Definitions;
 use super::{name_of, service, update};
-use crate::compose::Service;
+use crate::error::Problem;
 use crate::read;
 use crate::yaml::Node;
 
@@ -109,13 +110,17 @@ fn dependencies(
                 "has no effect: connections wait while a dependency restarts",
             );
         }
-        let condition = fields
-            .take("condition")
-            .map(|it| read::choice(&it.value, &fields.at("condition"), &CONDITIONS));
-        let condition = log.check(condition.transpose()).flatten().unwrap_or(Condition::Started);
+        let condition = fields.choice("condition", &CONDITIONS, log).unwrap_or(Condition::Started);
         match (defined.services.get(&name), defined.disabled.contains(&name)) {
-            (Some(_), false) => found.extend(name_of(&name).map(|name| (name, condition))),
-            _ if !required => {}
+            (Some(_), false) => {
+                if !required && condition != Condition::Started {
+                    let what = "the service waits for this optional dependency even if it fails";
+                    let hint = "to start regardless, use 'condition: service_started'";
+                    log.warn(Problem::new(line, &fields.path, what).hint(hint));
+                }
+                found.extend(name_of(&name).map(|name| (name, condition)));
+            }
+            _ if !required || defined.scaled_to_zero.contains(&name) => {}
             (Some(_), true) => log.error(service::disabled(&name, line, &path)),
             (None, _) => {
                 log.error(section::undefined("service", &name, &defined.services, (line, &path)));

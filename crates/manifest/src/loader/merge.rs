@@ -33,6 +33,20 @@ pub(super) fn merge(base: &mut Node, over: Node, path: &mut Vec<String>) {
     }
 }
 
+/// Merges a file onto a project that it includes.
+pub(super) fn onto_included(mut included: Node, tree: Node) -> Node {
+    included.remove("name");
+    // A file that is included twice must not repeat the items of its lists.
+    for section in included.entries_mut() {
+        if let (Some(own), Value::Map(entries)) = (tree.get(&section.key), &mut section.value.value)
+        {
+            entries.retain(|entry| !own.get(&entry.key).is_some_and(|own| same(own, &entry.value)));
+        }
+    }
+    merge(&mut included, tree, &mut Vec::new());
+    included
+}
+
 fn merge_entries(old: &mut Vec<Entry>, new: Vec<Entry>, path: &mut Vec<String>) {
     let index: HashMap<String, usize> = old.iter().map(|it| it.key.clone()).zip(0..).collect();
     for entry in new {
@@ -91,7 +105,7 @@ pub(super) fn finish(node: &mut Node) {
 }
 
 /// Whether two trees are equal, wherever they were written.
-pub(super) fn same(a: &Node, b: &Node) -> bool {
+fn same(a: &Node, b: &Node) -> bool {
     match (&a.value, &b.value) {
         (Value::List(a), Value::List(b)) => {
             a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b))

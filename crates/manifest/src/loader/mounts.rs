@@ -11,8 +11,8 @@ use super::normalize::{self, BIND_OPTIONS, BIND_PATH};
 use super::section::{self, Section};
 use super::settings;
 use crate::project::LocalFiles;
+use crate::read;
 use crate::yaml::Node;
-use crate::{mount, read};
 
 /// The options of the short form that are passed to Docker with a path of the node.
 const BIND_FLAGS: [&str; 8] =
@@ -83,14 +83,13 @@ pub(super) fn read(
     for (item, path) in service.items("tmpfs", log) {
         let Some(text) = log.check(read::text(&item, &path)) else { continue };
         let (target, flags) = text.split_once(':').unwrap_or((text, ""));
-        tmpfs.extend(
-            log.check(mount::target(target, item.line, &path)).map(|it| (it, json!(flags))),
-        );
+        tmpfs
+            .extend(log.check(read::target(target, item.line, &path)).map(|it| (it, json!(flags))));
     }
     for (item, path) in service.items("volumes", log) {
         let line = item.line;
         let Some(item) = parse(item, &path, log) else { continue };
-        let Some(target) = log.check(mount::target(&item.target, line, &path)) else { continue };
+        let Some(target) = log.check(read::target(&item.target, line, &path)) else { continue };
         if item.kind == "tmpfs" {
             tmpfs.insert(target, json!(item.options.join(",")));
             continue;
@@ -241,12 +240,9 @@ fn long_form(mut fields: Section, log: &mut Log) -> Option<Item> {
     bind.refuse(&["recursive"], "remove it", log);
     bind.finish(log);
     let mut tmpfs = fields.section("tmpfs", log);
-    let size =
-        tmpfs.take("size").and_then(|it| log.check(settings::bytes(&it.value, &tmpfs.at("size"))));
+    let size = tmpfs.value("size", log, settings::bytes);
     options.extend(size.map(|size| format!("size={size}")));
-    let mode = tmpfs
-        .take("mode")
-        .and_then(|it| log.check(settings::integer(&it.value, &tmpfs.at("mode"))));
+    let mode = tmpfs.value("mode", log, settings::integer);
     options.extend(mode.map(|mode| format!("mode={mode:o}")));
     tmpfs.finish(log);
     fields.finish(log);

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::Name;
-use flocker_model::{Endpoints, NetworkMode};
+use flocker_model::{ContainerSpec, Endpoints, NetworkMode};
 
 use super::diagnostics::Log;
 use super::ports;
 use super::section::{self, Section};
 use crate::error::Problem;
+use crate::read;
 use crate::yaml::{Entry, Node};
-use crate::{links, read};
 
 /// The longest name of a network.
 const MAX_NETWORK_NAME: usize = 128;
@@ -19,9 +19,6 @@ const MAX_NETWORK_NAME: usize = 128;
 #[derive(Default)]
 pub(super) struct Membership {
     line: usize,
-    pub(super) mode: Option<NetworkMode>,
-    /// The service whose network stack it uses.
-    pub(super) network_of: Option<Name>,
     /// The keys of its networks in the file.
     pub(super) networks: BTreeSet<String>,
     pub(super) links: Vec<Link>,
@@ -84,6 +81,7 @@ pub(super) fn read(
     service: &mut Section,
     (project, written): (&str, &str),
     defined: &Node,
+    spec: &mut ContainerSpec,
     log: &mut Log,
 ) -> Membership {
     let mut names: BTreeSet<String> = service.text("container_name", log).into_iter().collect();
@@ -91,15 +89,16 @@ pub(super) fn read(
     names.remove("");
     let mut joined = joined(service, defined, log);
     let mut membership = Membership { line: service.line, ..Membership::default() };
+    let options = &mut spec.options;
     match service.located("network_mode", log).filter(|(mode, _)| !mode.is_empty()) {
         Some((_, line)) if !joined.is_empty() => {
             let what = "'network_mode' and 'networks' are mutually exclusive";
             log.refuse(line, &service.at("network_mode"), what, "remove one of the two");
         }
         Some((mode, line)) if mode.starts_with("service:") => {
-            membership.mode = Some(NetworkMode::Service);
-            membership.network_of = super::name_of(&mode["service:".len()..]);
-            if membership.network_of.is_none() {
+            options.network_mode = Some(NetworkMode::Service);
+            options.network_of = super::name_of(&mode["service:".len()..]);
+            if options.network_of.is_none() {
                 log.refuse(
                     line,
                     &service.at("network_mode"),
@@ -109,14 +108,14 @@ pub(super) fn read(
             }
         }
         Some((mode, line)) => {
-            membership.mode =
+            options.network_mode =
                 log.check(self::mode(&mode, line, &service.at("network_mode"))).flatten();
         }
         None if joined.is_empty() => drop(joined.insert("default".to_owned(), Vec::new())),
         None => {}
     }
     if !joined.is_empty() && joined.keys().all(|key| is_set(defined.get(key), "internal")) {
-        membership.mode = Some(NetworkMode::Internal);
+        options.network_mode = Some(NetworkMode::Internal);
     }
     let endpoints = &mut membership.endpoints;
     for (key, aliases) in joined {
@@ -125,10 +124,10 @@ pub(super) fn read(
         membership.networks.insert(key);
     }
     for name in endpoints.networks.values().flatten().collect::<BTreeSet<_>>() {
-        log.check(links::alias(name, service.line, &service.path));
+        log.check(read::alias(name, service.line, &service.path));
     }
     written.clone_into(&mut endpoints.name);
-    endpoints.ports = ports::read(service, membership.mode, log);
+    endpoints.ports = ports::read(service, spec, log);
     membership.links = links(service, "links", &mut endpoints.links, log);
     links(service, "external_links", &mut endpoints.links, log);
     membership
@@ -186,7 +185,7 @@ fn links(
     for (item, path) in service.items(key, log) {
         let Some(text) = log.check(read::text(&item, &path)) else { continue };
         let (target, alias) = text.split_once(':').unwrap_or((text, text));
-        let Some(alias) = log.check(links::alias(alias, item.line, &path)) else { continue };
+        let Some(alias) = log.check(read::alias(alias, item.line, &path)) else { continue };
         if aliases.insert(alias.clone(), target.to_owned()).is_some_and(|other| other != target) {
             log.refuse(
                 item.line,

@@ -122,7 +122,7 @@ fn list(node: &mut Node) {
 }
 
 /// A list of `KEY=value` or `KEY` as a mapping. The last of two equal keys wins.
-fn mapping(node: &mut Node) {
+pub(super) fn mapping(node: &mut Node) {
     let Value::List(items) = &node.value else { return };
     let (mut entries, mut index) = (Vec::new(), HashMap::new());
     for item in items {

@@ -1,4 +1,4 @@
-//! `deploy.placement`, and the reservations of `deploy.resources` that placement counts.
+//! `deploy.placement`.
 
 use std::str::FromStr;
 
@@ -6,11 +6,10 @@ use flocker_base::Name;
 use flocker_model::{PlacementRules, RebalanceMode, Resources, RuleError};
 
 use super::diagnostics::Log;
-use super::section::{self, Section};
-use super::settings;
+use super::section::Section;
 use crate::error::Problem;
 use crate::yaml::Node;
-use crate::{MAX_INSTANCES, container, read};
+use crate::{MAX_INSTANCES, read};
 
 const MODES: [(&str, RebalanceMode); 3] =
     [("off", RebalanceMode::Off), ("advise", RebalanceMode::Advise), ("auto", RebalanceMode::Auto)];
@@ -25,15 +24,8 @@ const ALWAYS_MET: [&str; 6] = [
     "node.platform.os!=windows",
 ];
 
-/// Leaves the reserved memory in `reservations`, because Docker gets it too.
-pub(super) fn read(
-    deploy: &mut Section,
-    reservations: &mut Section,
-    log: &mut Log,
-) -> PlacementRules {
-    let mut fields = deploy.section("placement", log);
-    let mut rules =
-        PlacementRules { reserves: reserves(reservations, log), ..PlacementRules::default() };
+pub(super) fn read(mut fields: Section, reserves: Resources, log: &mut Log) -> PlacementRules {
+    let mut rules = PlacementRules { reserves, ..PlacementRules::default() };
     for (item, path) in fields.items("constraints", log) {
         let compact = item.as_str().unwrap_or_default().replace(' ', "").to_ascii_lowercase();
         if ALWAYS_MET.contains(&compact.as_str()) {
@@ -48,15 +40,9 @@ pub(super) fn read(
         rules.spread.extend(spread.and_then(|it| log.check(rule(&it, &preference.at("spread")))));
         preference.finish(log);
     }
-    if let Some(entry) = fields.take("max_replicas_per_node") {
-        let path = fields.at("max_replicas_per_node");
-        let number = entry.value.as_str().and_then(|it| it.parse::<u16>().ok());
-        let number = number.filter(|it| *it <= MAX_INSTANCES).ok_or_else(|| {
-            section::invalid(&entry.value, &path, &format!("a number up to {MAX_INSTANCES}"), "1")
-        });
-        // Zero means no limit.
-        rules.max_per_node = log.check(number).filter(|it| *it > 0);
-    }
+    let count = |node: &Node, path: &str| read::count(node, path, 0..=MAX_INSTANCES);
+    // Zero means no limit.
+    rules.max_per_node = fields.value("max_replicas_per_node", log, count).filter(|most| *most > 0);
     let mut own = fields.section("x-flocker", log);
     for (item, path) in own.items("prefer", log) {
         rules.prefer.extend(log.check(rule(&item, &path)));
@@ -66,9 +52,7 @@ pub(super) fn read(
             services.extend(log.check(service(&item, &path)));
         }
     }
-    if let Some(entry) = own.take("rebalance") {
-        rules.rebalance = log.check(read::choice(&entry.value, &own.at("rebalance"), &MODES));
-    }
+    rules.rebalance = own.choice("rebalance", &MODES, log);
     own.finish(log);
     if let Err(error) = rules.check() {
         log.refuse(fields.line, &fields.path, error.to_string(), "remove a rule");
@@ -85,17 +69,5 @@ fn rule<T: FromStr<Err = RuleError>>(node: &Node, path: &str) -> Result<T, Probl
 
 fn service(node: &Node, path: &str) -> Result<Name, Problem> {
     let name = read::text(node, path)?.to_ascii_lowercase().replace(['_', '.'], "-");
-    Name::new(name).map_err(|error| Problem::new(node.line, path, error.to_string()))
-}
-
-fn reserves(reservations: &mut Section, log: &mut Log) -> Resources {
-    let is_zero = |node: &Node| node.as_str().is_some_and(|it| it.parse() == Ok(0.0));
-    let cpus = reservations.take("cpus").filter(|it| !is_zero(&it.value));
-    let cpus = cpus.and_then(|it| log.check(container::thousandths(&it, &reservations.at("cpus"))));
-    // An invalid size is reported as `mem_reservation`.
-    let memory = reservations.peek("memory").and_then(|it| settings::bytes(it, "").ok());
-    Resources {
-        cpu_milli: cpus.unwrap_or(0).into(),
-        memory: memory.and_then(|it| u64::try_from(it).ok()).unwrap_or(0),
-    }
+    read::name(&name, node.line, path)
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use flocker_model::{MAX_PUBLISHED_PORTS, NetworkMode, PublishedPort, Transport};
+use flocker_model::{ContainerSpec, MAX_PUBLISHED_PORTS, NetworkMode, PublishedPort, Transport};
 
 use super::diagnostics::Log;
 use super::section::{self, Section};
 use crate::error::Problem;
 use crate::read;
-use crate::yaml::{Entry, Node, Value};
+use crate::yaml::Node;
 
 /// The most ports that a container's definition lists. Its other ports are reached all the same.
 const MAX_DECLARED: usize = 16;
@@ -27,14 +27,13 @@ struct Port {
     path: String,
 }
 
-/// Leaves the container's declared TCP ports in `expose`, the main one first, and returns the published ports.
+/// Sets the container's main and declared TCP ports, and returns the published ports.
 pub(super) fn read(
     service: &mut Section,
-    mode: Option<NetworkMode>,
+    spec: &mut ContainerSpec,
     log: &mut Log,
 ) -> Vec<PublishedPort> {
-    let expose =
-        service.peek("expose").filter(|node| node.value != Value::Null).map(|node| node.line);
+    let (mode, has_expose) = (spec.options.network_mode, service.has("expose"));
     let mut parsed = |key| -> Vec<Port> {
         let items = service.items(key, log).into_iter();
         items.filter_map(|(item, path)| port(item, path, key == "expose", log)).collect()
@@ -42,11 +41,12 @@ pub(super) fn read(
     let (exposed, ports) = (parsed("expose"), parsed("ports"));
     let has_extension = service.peek("x-flocker").is_some();
     if matches!(mode, Some(NetworkMode::None | NetworkMode::Service)) {
-        service.put(Entry::new("expose", service.line, Value::List(Vec::new())));
-    } else if let Some(line) = expose.or(ports.first().map(|port| port.line)) {
-        let declared = declared(&exposed, &ports, has_extension).into_iter();
-        let items = declared.map(|port| Node::scalar(line, port.to_string())).collect();
-        service.put(Entry::new("expose", line, Value::List(items)));
+        spec.port = Some(0);
+    } else if has_expose || !ports.is_empty() {
+        let declared = declared(&exposed, &ports, has_extension);
+        // Port 0 means that it listens nowhere, whatever its image exposes.
+        spec.port = Some(declared.first().copied().unwrap_or(0));
+        spec.ports = if declared.len() > 1 { declared } else { Vec::new() };
     }
     let mut published = Vec::new();
     for port in &ports {

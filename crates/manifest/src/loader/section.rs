@@ -38,10 +38,48 @@ impl Section {
         Some(self.entries.remove(at)).filter(|entry| entry.value.value != Value::Null)
     }
 
-    /// Adds an entry for the strict reader, in place of any with the same key.
-    pub(super) fn put(&mut self, entry: Entry) {
-        self.entries.retain(|known| known.key != entry.key);
-        self.entries.push(entry);
+    /// Whether the key is there and has a value.
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.peek(key).is_some_and(|node| node.value != Value::Null)
+    }
+
+    /// Takes a key out and parses its value; `None` if it is absent or invalid.
+    pub(super) fn value<T>(
+        &mut self,
+        key: &'static str,
+        log: &mut Log,
+        parse: impl FnOnce(&Node, &str) -> Result<T, Problem>,
+    ) -> Option<T> {
+        let entry = self.take(key)?;
+        log.check(parse(&entry.value, &self.at(key)))
+    }
+
+    /// The value of a key, or of its synonym in another mapping. If both are set, they must agree.
+    pub(super) fn either<T: PartialEq>(
+        &mut self,
+        key: &'static str,
+        other: &mut Self,
+        synonym: &'static str,
+        log: &mut Log,
+        parse: impl Fn(&Node, &str) -> Result<T, Problem>,
+    ) -> Option<T> {
+        let line = self.peek(key).map_or(self.line, |node| node.line);
+        let (own, second) = (self.value(key, log, &parse), other.value(synonym, log, &parse));
+        if own.is_some() && second.is_some() && own != second {
+            let what = format!("{} sets a different value", other.at(synonym));
+            log.refuse(line, &self.at(key), what, "remove one of the two");
+        }
+        own.or(second)
+    }
+
+    /// One of a few words.
+    pub(super) fn choice<T: Copy>(
+        &mut self,
+        key: &'static str,
+        choices: &[(&str, T)],
+        log: &mut Log,
+    ) -> Option<T> {
+        self.value(key, log, |node, path| read::choice(node, path, choices))
     }
 
     /// The mapping below a key; an empty one if the key is absent.
@@ -61,7 +99,7 @@ impl Section {
     }
 
     pub(super) fn required(&mut self, key: &'static str, log: &mut Log) -> Option<String> {
-        if self.peek(key).is_none_or(|node| node.value == Value::Null) {
+        if !self.has(key) {
             log.refuse(self.line, &self.path, format!("'{key}' is missing"), "add it");
         }
         self.text(key, log)
@@ -69,13 +107,11 @@ impl Section {
 
     /// A list of single values, or one alone.
     pub(super) fn texts(&mut self, key: &'static str, log: &mut Log) -> Vec<String> {
-        let entry = self.take(key);
-        entry.and_then(|entry| log.check(texts(&entry.value, &self.at(key)))).unwrap_or_default()
+        self.value(key, log, texts).unwrap_or_default()
     }
 
     pub(super) fn flag(&mut self, key: &'static str, log: &mut Log) -> Option<bool> {
-        let entry = self.take(key)?;
-        log.check(flag(&entry.value, &self.at(key)))
+        self.value(key, log, flag)
     }
 
     /// The items of a list, each with its path.
@@ -95,7 +131,7 @@ impl Section {
     pub(super) fn ignore(&mut self, keys: &[&'static str], why: &str, log: &mut Log) {
         for key in keys {
             if let Some(entry) = self.take(key).filter(|entry| !is_empty(&entry.value)) {
-                log.note(entry.line, &self.at(key), format!("has no effect: {why}"));
+                log.ignore(entry.line, &self.at(key), why);
             }
         }
     }
@@ -117,36 +153,27 @@ impl Section {
 
     /// Reports the keys that are left as unknown, except extensions.
     pub(super) fn finish(self, log: &mut Log) {
-        self.keep(&[], log);
-    }
-
-    /// The same, but returns the keys that the strict reader knows.
-    pub(super) fn rest(self, known: &Known, log: &mut Log) -> Node {
-        self.keep(&known.names().collect::<Vec<_>>(), log)
-    }
-
-    fn keep(mut self, known: &[&'static str], log: &mut Log) -> Node {
-        self.entries.retain(|entry| {
-            if known.contains(&entry.key.as_str()) {
-                return true;
-            }
+        for entry in &self.entries {
             let key = read::shown(&entry.key);
-            let path = read::below(&self.path, &key);
-            if known.contains(&"x-flocker") && strsim::osa_distance(&key, "x-flocker") <= 2 {
-                log.refuse(
-                    entry.line,
-                    &path,
-                    format!("unknown key '{key}'"),
-                    "did you mean 'x-flocker'?",
-                );
-            } else if !key.starts_with("x-") {
-                let hint = read::did_you_mean(&key, known.iter().chain(&self.asked).copied());
-                let hint = hint.as_deref().unwrap_or("check its spelling and its indentation");
-                log.refuse(entry.line, &path, format!("unknown key '{key}'"), hint);
-            }
-            false
-        });
-        Node { line: self.line, value: Value::Map(self.entries) }
+            let is_typo =
+                self.asked.contains(&"x-flocker") && strsim::osa_distance(&key, "x-flocker") <= 2;
+            let hint = match read::did_you_mean(&key, self.asked.iter().copied()) {
+                _ if is_typo => "did you mean 'x-flocker'?".to_owned(),
+                _ if key.starts_with("x-") => continue,
+                Some(suggestion) => suggestion,
+                None => "check its spelling and its indentation".to_owned(),
+            };
+            log.refuse(entry.line, &self.at(&entry.key), format!("unknown key '{key}'"), &hint);
+        }
+    }
+
+    /// Finishes an `x-flocker` mapping, which has no extensions. `known` is its description in the help.
+    pub(super) fn finish_own(self, known: &Known, log: &mut Log) {
+        debug_assert!(self.asked.iter().all(|key| known.has(key)), "the help lacks a key");
+        debug_assert!(known.names().all(|key| self.asked.contains(&key)), "a key is not read");
+        for entry in self.entries.chunks(1) {
+            log.check(read::check_keys(entry, &self.path, known));
+        }
     }
 }
 
@@ -170,7 +197,7 @@ pub(super) fn is_empty(node: &Node) -> bool {
     }
 }
 
-fn entries(node: Node, path: &str) -> Result<Vec<Entry>, Problem> {
+pub(super) fn entries(node: Node, path: &str) -> Result<Vec<Entry>, Problem> {
     match node.value {
         Value::Null => Ok(Vec::new()),
         Value::Map(entries) => Ok(entries),

@@ -1,20 +1,28 @@
-//! One service. The keys that only Compose has are taken out or rewritten; the strict reader gets the rest.
+//! One service. Each of its keys is taken out by the module that reads it; those that remain are unknown.
+
+use std::collections::BTreeMap;
 
 use flocker_base::Name;
-use flocker_model::{ContainerOptions, EngineKind, PullPolicy};
+use flocker_model::{ContainerSpec, EngineKind};
 
-use super::build::{self, Build};
+use super::build::Build;
 use super::diagnostics::Log;
 use super::files::Files;
 use super::lifecycle::{self, Lifecycle};
 use super::networks::{self, Membership};
+use super::routes::Route;
 use super::section::{self, Section};
 use super::translate::{Context, Definitions};
-use super::{configs, environment, hardware, mounts, placement, settings};
+use super::{
+    configs, container, environment, extension, mounts, placement, resources, secrets, settings,
+};
 use crate::error::Problem;
-use crate::keys::{DEPLOY, HEALTHCHECK, SECRET_USE, SERVICE};
-use crate::yaml::{Entry, Node, Value};
-use crate::{compose, read};
+use crate::yaml::{Entry, Node};
+use crate::{MAX_INSTANCES, ServiceDraft, read};
+
+/// Compose's default `stop_grace_period`.
+const DEFAULT_GRACE_MS: u64 = 10_000;
+const MAX_GRACE_MS: u64 = 3_600_000;
 
 /// The keys that cannot be honoured, with what to do.
 const REFUSED: &[(&[&str], &str)] = &[
@@ -26,10 +34,47 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["models", "provider"], "run it as a service with an 'image'"),
 ];
 
-/// A service as translated.
+/// Keys that a process cannot have, with what it has instead.
+const CONTAINER_KEYS: &[(&[&str], &str)] = &[
+    (&["entrypoint"], ": put it at the start of 'command'"),
+    (&["expose", "ports"], ": a process listens on $HOST:$PORT, behind its 'x-flocker.routes'"),
+    (&["user"], ": processes run as the agent's user"),
+    (&["working_dir"], ": start the command with 'env -C DIR'"),
+    (&["mem_limit"], ": start the command with 'ulimit'"),
+    (&["cpus"], ": start the command with 'nice'"),
+    (&["healthcheck"], ": set a path in 'x-flocker.health'"),
+    (&["links", "external_links"], ": a process reaches other services through their routes"),
+    (&["networks", "network_mode", "container_name"], ""),
+];
+
+/// A service and its routes.
+pub(super) struct Service {
+    pub(super) draft: ServiceDraft,
+    pub(super) routes: Vec<Route>,
+}
+
+impl Service {
+    pub(super) const fn new(name: Name, engine: EngineKind) -> Self {
+        let draft = ServiceDraft {
+            name,
+            command: Vec::new(),
+            environment: BTreeMap::new(),
+            volume: None,
+            volume_path: String::new(),
+            health_path: None,
+            stop_grace_ms: DEFAULT_GRACE_MS,
+            engine,
+            instances: None,
+            links: BTreeMap::new(),
+            secrets: Vec::new(),
+        };
+        Self { draft, routes: Vec::new() }
+    }
+}
+
+/// A service, and those of its settings that depend on other services.
 pub(super) struct Translated {
-    /// `None` if an error left too little of it.
-    pub(super) service: Option<compose::Service>,
+    pub(super) service: Service,
     pub(super) mounts: mounts::Mounts,
     pub(super) lifecycle: Lifecycle,
     /// `None` for a process.
@@ -40,152 +85,98 @@ pub(super) struct Translated {
 pub(super) fn read(
     name: &Name,
     entry: &Entry,
-    (context, defined): (&Context, &Definitions),
+    context: &Context,
+    defined: &Definitions,
     files: &mut Files<'_>,
 ) -> Translated {
-    let path = format!("services.{}", read::shown(&entry.key));
+    let (line, path) = (entry.line, format!("services.{}", read::shown(&entry.key)));
     let errors = files.log.errors();
     let mut fields = Section::open(entry.value.clone(), &path, files.log);
-    fields.line = entry.line;
-    fields.take("profiles");
-    let (build, platform, pull_policy) = image(&mut fields, &entry.key, context, files.log);
-    let is_container = fields.peek("image").is_some();
-    let variables = environment::read(&mut fields, is_container, &context.variables, files);
-    environment::label_files(&mut fields, &context.variables, files);
+    fields.line = line;
+    let is_process =
+        fields.has("command") && fields.peek("image").is_none() && !fields.has("build");
+    let environment = environment::read(&mut fields, !is_process, &context.variables, files);
+    let labels = environment::label_files(&mut fields, &context.variables, files);
     let log = &mut *files.log;
+    skip_unused(&mut fields, is_process, log);
+
+    let (mut spec, build) = container::read(&mut fields, &entry.key, context, log);
+    let names = (context.written_name(), entry.key.as_str());
+    let membership = (!is_process)
+        .then(|| networks::read(&mut fields, names, &defined.networks, &mut spec, log));
+    settings::read(&mut fields, labels, &mut spec.options, log);
+    let configs = configs::read(&mut fields, &defined.configs, &context.variables, log);
+    let mounts = mounts::read(&mut fields, configs, &mut spec.options, log);
+
+    let mut deploy = fields.section("deploy", log);
+    let mut lifecycle = lifecycle::read(&mut fields, &mut deploy, defined, log);
+    let reserves = resources::read(&mut fields, deploy.section("resources", log), &mut spec, log);
+    lifecycle.placement = placement::read(deploy.section("placement", log), reserves, log);
+    spec.options.global = lifecycle.global;
+    let instances = fields.either("scale", &mut deploy, "replicas", log, instances);
+    deploy.ignore(&["endpoint_mode", "labels"], "it applies to Docker Swarm", log);
+    deploy.finish(log);
+
+    if is_process && spec != ContainerSpec::default() {
+        let what = "the service has container settings or mounts, but no 'image'";
+        log.refuse(line, &path, what, "add 'image', or remove them");
+    }
+    let lacks_image = !is_process && spec.image.is_empty();
+    let engine =
+        if is_process { EngineKind::Process } else { EngineKind::Container(Box::new(spec)) };
+    let mut service = Service::new(name.clone(), engine);
+    let draft = &mut service.draft;
+    let command = if is_process { read::command } else { container::words_or_none };
+    draft.command = fields.value("command", log, command).unwrap_or_default();
+    (draft.environment, draft.instances) = (environment, instances);
+    draft.secrets = secrets::uses(&mut fields, &defined.secrets, !is_process, log);
+    let grace = |node: &Node, path: &str| read::span(node, path, 0, MAX_GRACE_MS);
+    draft.stop_grace_ms = fields.value("stop_grace_period", log, grace).unwrap_or(DEFAULT_GRACE_MS);
+    extension::read(fields.section("x-flocker", log), &mut service, log);
+    fields.finish(log);
+    // After another error, such as a misspelt key, this one would only be its consequence.
+    if lacks_image && log.errors() == errors {
+        let also = if service.draft.command.is_empty() { " and no 'command'" } else { "" };
+        log.refuse(line, &path, format!("the service has no 'image'{also}"), "add one, or 'build'");
+    }
+    Translated { service, mounts, lifecycle, membership, build }
+}
+
+/// Takes out the keys that have no effect on this kind of service, or cannot be honoured.
+fn skip_unused(fields: &mut Section, is_process: bool, log: &mut Log) {
+    fields.take("profiles");
     for (keys, hint) in REFUSED {
         fields.refuse(keys, hint, log);
     }
     fields.ignore(&["attach", "develop"], "'flocker deploy' does not stay attached", log);
     fields.ignore(&["cpu_count", "cpu_percent", "isolation"], "it applies to Windows", log);
-    let (mut membership, mut clears_entrypoint) = (None, false);
-    let (lifecycle, devices) = deploy(&mut fields, defined, log);
-    if is_container {
-        let names = (context.written_name(), entry.key.as_str());
-        membership = Some(networks::read(&mut fields, names, &defined.networks, log));
-        clears_entrypoint = container_forms(&mut fields, log);
-    } else {
-        fields.refuse(
-            &["networks", "network_mode", "container_name", "external_links"],
-            "add 'image', or remove the key",
-            log,
-        );
+    for (keys, instead) in CONTAINER_KEYS.iter().filter(|_| is_process) {
+        keys.iter().for_each(|key| refuse_for_process(fields, key, instead, log));
     }
-    let mut options = settings::read(&mut fields, log);
-    options.host_config.extend(hardware::read(&mut fields, devices, log));
-    options.network_of = membership.as_ref().and_then(|it| it.network_of.clone());
-    options.network_mode = membership.as_ref().and_then(|it| it.mode);
-    (options.global, options.platform, options.pull_policy) =
-        (lifecycle.global, platform, pull_policy);
-    let configs = configs::read(&mut fields, &defined.configs, &context.variables, log);
-    let mounts = mounts::read(&mut fields, configs, &mut options, log);
-    secrets(&mut fields, &defined.secrets, log);
-    let rest = fields.rest(&SERVICE, log);
-    // A missing image or command usually follows from an earlier error, such as a misspelt key.
-    let is_readable = is_container || rest.get("command").is_some() || log.errors() == errors;
-    let mut service = is_readable.then(|| strict(name, entry.line, rest, &path, log)).flatten();
-    if let Some(service) = &mut service {
-        service.draft.environment = variables;
-        match &mut service.draft.engine {
-            EngineKind::Container(container) => {
-                options.drain = std::mem::take(&mut container.options.drain);
-                container.options = options;
-                if clears_entrypoint {
-                    container.entrypoint = Some(Vec::new());
-                }
-            }
-            _ if options == ContainerOptions::default() => {}
-            _ => {
-                let what = "the service has container settings or mounts, but no 'image'";
-                log.refuse(entry.line, &path, what, "add 'image', or remove them");
-            }
-        }
-    }
-    Translated { service, mounts, lifecycle, membership, build }
-}
-
-/// Runs the strict reader, and again without each key that it refuses, to find all errors.
-fn strict(
-    name: &Name,
-    line: usize,
-    mut rest: Node,
-    path: &str,
-    log: &mut Log,
-) -> Option<compose::Service> {
-    loop {
-        let problem =
-            match compose::service(name.clone(), Entry::new("", line, rest.value.clone()), path) {
-                Ok(service) => return Some(service),
-                Err(problem) => problem,
-            };
-        let below = problem.path.strip_prefix(path).unwrap_or_default();
-        let key = below.split(['.', '[']).nth(1).unwrap_or_default().to_owned();
-        log.error(problem);
-        rest.remove(&key)?;
-        if key == "image" || (rest.get("image").is_none() && rest.get("command").is_none()) {
-            return None;
-        }
+    // Compose refuses such a service. It often comes from a misspelt name in an override file.
+    if is_process && fields.peek("x-flocker").is_none() {
+        let what = "the service has no 'image', so its command runs on the node, in no container";
+        let hint = "check the service's name, and add 'image' or 'x-flocker: {engine: process}'";
+        log.warn(Problem::new(fields.line, &fields.path, what).hint(hint));
     }
 }
 
-/// Reads `build` and the keys that say where the image comes from, and names a built image in `image`.
-fn image(
-    service: &mut Section,
-    written: &str,
-    context: &Context,
+/// Refuses a key that only a container can have. `instead` is appended to the hint.
+pub(super) fn refuse_for_process(
+    fields: &mut Section,
+    key: &'static str,
+    instead: &str,
     log: &mut Log,
-) -> (Option<Build>, Option<String>, PullPolicy) {
-    let is_built = service.peek("build").is_some_and(|build| build.value != Value::Null);
-    let pull_policy = match service.located("pull_policy", log) {
-        None => PullPolicy::Missing,
-        Some((policy, line)) => match policy.as_str() {
-            "missing" | "if_not_present" | "build" => PullPolicy::Missing,
-            "never" => PullPolicy::Never,
-            _ if matches!(policy.as_str(), "always" | "refresh" | "daily" | "weekly")
-                || policy.starts_with("every_") =>
-            {
-                PullPolicy::Always
-            }
-            _ => {
-                let path = service.at("pull_policy");
-                log.error(section::invalid(
-                    &Node::scalar(line, policy),
-                    &path,
-                    "a pull policy",
-                    "always",
-                ));
-                PullPolicy::Missing
-            }
-        },
-    };
-    service.ignore(&["pull_refresh_after"], "the image is pulled at every deployment", log);
-    let platform = service.located("platform", log).filter(|(it, _)| !it.is_empty()).map(
-        |(platform, line)| {
-            if !platform.bytes().all(|it| it.is_ascii_alphanumeric() || b"/_.-".contains(&it)) {
-                log.error(section::invalid(
-                    &Node::scalar(line, platform.clone()),
-                    &service.at("platform"),
-                    "a platform",
-                    "linux/amd64",
-                ));
-            }
-            platform
-        },
-    );
-    let fields = service.section("build", log);
-    if !is_built {
-        return (None, platform, pull_policy);
+) {
+    if let Some(entry) = fields.take(key).filter(|entry| !section::is_empty(&entry.value)) {
+        let what = format!("'{key}' applies only to containers, and the service has no 'image'");
+        let hint = format!("add 'image', or remove the key{instead}");
+        log.refuse(entry.line, &fields.at(key), what, &hint);
     }
-    let (tag, line) =
-        service.located("image", log).filter(|(tag, _)| !tag.is_empty()).unwrap_or_else(|| {
-            (format!("{}-{}", context.written_name(), written.to_ascii_lowercase()), fields.line)
-        });
-    service.put(Entry::new("image", line, Value::Scalar(tag.clone())));
-    (
-        Some(build::read(fields, tag, platform.clone(), &context.directory, log)),
-        platform,
-        PullPolicy::Missing,
-    )
+}
+
+pub(super) fn instances(node: &Node, path: &str) -> Result<u16, Problem> {
+    read::count(node, path, 1..=MAX_INSTANCES)
 }
 
 /// The error for a reference to a service of an inactive profile.
@@ -196,108 +187,4 @@ pub(super) fn disabled(name: &str, line: usize, path: &str) -> Problem {
         format!("the service '{}' is in no active profile, or has no instances", read::shown(name)),
     )
     .hint("activate one of its profiles with --profile, or give it an instance")
-}
-
-/// Reads `scale`, `deploy` and the service's lifecycle. Limits move to the service's own keys for them.
-/// Also returns the devices that it reserves.
-fn deploy(
-    service: &mut Section,
-    defined: &Definitions,
-    log: &mut Log,
-) -> (Lifecycle, Vec<(Node, String)>) {
-    let mut deploy = service.section("deploy", log);
-    let mut lifecycle = lifecycle::read(service, &mut deploy, defined, log);
-    deploy.ignore(&["endpoint_mode", "labels"], "it applies to Docker Swarm", log);
-    let mut resources = deploy.section("resources", log);
-    let (mut limits, mut reservations) =
-        (resources.section("limits", log), resources.section("reservations", log));
-    lifecycle.placement = placement::read(&mut deploy, &mut reservations, log);
-    for (entry, key) in [
-        (limits.take("memory"), "mem_limit"),
-        (limits.take("cpus"), "cpus"),
-        (limits.take("pids"), "pids_limit"),
-        (reservations.take("memory"), "mem_reservation"),
-    ] {
-        entry.into_iter().for_each(|entry| set_once(service, key, entry, log));
-    }
-    reservations.ignore(&["generic_resources"], "it applies to Docker Swarm", log);
-    let devices = reservations.items("devices", log);
-    [limits, reservations, resources].into_iter().for_each(|fields| fields.finish(log));
-    if let Some(scale) = service.take("scale") {
-        set_once(&mut deploy, "replicas", scale, log);
-    }
-    let rest = deploy.rest(&DEPLOY, log);
-    service.put(Entry::new("deploy", rest.line, rest.value));
-    (lifecycle, devices)
-}
-
-/// Sets a key from its synonym. If both are there, they must agree.
-fn set_once(fields: &mut Section, key: &str, synonym: Entry, log: &mut Log) {
-    let amount = |node: &Node| settings::bytes(node, "").ok().filter(|_| key.starts_with("mem_"));
-    let number = |node: &Node| node.as_str()?.parse::<f64>().ok();
-    if let Some(own) = fields.peek(key)
-        && (amount(own), number(own).filter(|_| amount(own).is_none()))
-            != (amount(&synonym.value), number(&synonym.value).filter(|_| amount(own).is_none()))
-    {
-        let what = format!("'{}' sets a different value", synonym.key);
-        log.refuse(own.line, &fields.at(key), what, "remove one of the two");
-    }
-    fields.put(Entry { key: key.to_owned(), ..synonym });
-}
-
-/// Rewrites the forms that the strict reader does not take. Tells whether the image's entrypoint is cleared.
-fn container_forms(service: &mut Section, log: &mut Log) -> bool {
-    let is_blank = |node: &Node| match &node.value {
-        Value::List(items) => items.len() <= 1 && items.iter().all(section::is_empty),
-        _ => section::is_empty(node),
-    };
-    let clears_entrypoint =
-        service.peek("entrypoint").is_some_and(|it| it.value != Value::Null && is_blank(it));
-    for key in ["command", "entrypoint"] {
-        if service.peek(key).is_some_and(is_blank) {
-            service.take(key);
-        }
-    }
-    if service.peek("cpus").and_then(Node::as_str).is_some_and(|cpus| cpus.parse() == Ok(0.0)) {
-        service.take("cpus");
-    }
-    if let Some(entry) = service.take("mem_limit")
-        && let Some(bytes @ 1..) =
-            log.check(settings::bytes(&entry.value, &service.at("mem_limit")))
-    {
-        service.put(Entry::new("mem_limit", entry.line, Value::Scalar(bytes.to_string())));
-    }
-    let mut check = service.section("healthcheck", log);
-    check.ignore(&["start_interval"], "the test is repeated quickly until it first passes", log);
-    if check.flag("disable", log) == Some(true) {
-        check.put(Entry::new("disable", check.line, Value::Scalar("true".to_owned())));
-    } else if check.peek("test").is_none() {
-        let timing = ["interval", "timeout", "retries", "start_period"];
-        check.ignore(
-            &timing,
-            "without 'test', the image's check runs as the image defines it",
-            log,
-        );
-    }
-    let rest = check.rest(&HEALTHCHECK, log);
-    if !section::is_empty(&rest) {
-        service.put(Entry::new("healthcheck", rest.line, rest.value));
-    }
-    clears_entrypoint
-}
-
-/// Drops extensions from the service's `secrets`, and reports those that are not defined.
-fn secrets(service: &mut Section, defined: &Node, log: &mut Log) {
-    let mut kept = Vec::new();
-    for (item, path) in service.items("secrets", log) {
-        let item =
-            Section::open(section::long_form(item, "source"), &path, log).rest(&SECRET_USE, log);
-        match item.get("source").and_then(Node::as_str) {
-            Some(name) if defined.get(name).is_none() => {
-                log.error(section::undefined("secret", name, defined, (item.line, &path)));
-            }
-            _ => kept.push(item),
-        }
-    }
-    service.put(Entry::new("secrets", service.line, Value::List(kept)));
 }

@@ -3,6 +3,7 @@
 use flocker_model::ContainerOptions;
 use serde_json::{Value as Json, json};
 
+use super::Variables;
 use super::diagnostics::Log;
 use super::section::{self, Section, invalid};
 use crate::error::Problem;
@@ -42,13 +43,11 @@ const HOST_CONFIG: &[(&str, &str, Convert)] = &[
     ("group_add", "GroupAdd", list),
     ("init", "Init", flag),
     ("ipc", "IpcMode", namespace),
-    ("mem_reservation", "MemoryReservation", size),
     ("mem_swappiness", "MemorySwappiness", number),
     ("memswap_limit", "MemorySwap", size),
     ("oom_kill_disable", "OomKillDisable", flag),
     ("oom_score_adj", "OomScoreAdj", number),
     ("pid", "PidMode", namespace),
-    ("pids_limit", "PidsLimit", number),
     ("privileged", "Privileged", flag),
     ("read_only", "ReadonlyRootfs", flag),
     ("runtime", "Runtime", text),
@@ -61,9 +60,13 @@ const HOST_CONFIG: &[(&str, &str, Convert)] = &[
     ("uts", "UTSMode", text),
 ];
 
-/// Takes these keys out of a service.
-pub(super) fn read(service: &mut Section, log: &mut Log) -> ContainerOptions {
-    let mut options = ContainerOptions::default();
+/// Takes these keys out of a service. Its `labels` win over `file_labels`.
+pub(super) fn read(
+    service: &mut Section,
+    file_labels: Variables,
+    options: &mut ContainerOptions,
+    log: &mut Log,
+) {
     for (table, fields) in [(CONFIG, &mut options.config), (HOST_CONFIG, &mut options.host_config)]
     {
         for (key, field, convert) in table {
@@ -72,17 +75,20 @@ pub(super) fn read(service: &mut Section, log: &mut Log) -> ContainerOptions {
             fields.extend(value.map(|value| ((*field).to_owned(), value)));
         }
     }
+    for (key, value) in file_labels {
+        if let Json::Object(labels) = options.config.entry("Labels".to_owned()).or_insert(json!({}))
+        {
+            labels.entry(key).or_insert(value.into());
+        }
+    }
     let mut logging = service.section("logging", log);
     let driver = logging.text("driver", log);
-    let config = logging
-        .take("options")
-        .and_then(|it| log.check(mapping(&it.value, &logging.at("options"))));
+    let config = logging.value("options", log, mapping);
     logging.finish(log);
     if driver.is_some() || config.is_some() {
         let value = json!({"Type": driver.unwrap_or_default(), "Config": config.unwrap_or_else(|| json!({}))});
         options.host_config.insert("LogConfig".to_owned(), value);
     }
-    options
 }
 
 fn text(node: &Node, path: &str) -> Result<Json, Problem> {

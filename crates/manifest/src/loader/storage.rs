@@ -9,10 +9,10 @@ use serde_json::json;
 
 use super::diagnostics::Log;
 use super::mounts::{Mounts, Source, Wanted};
+use super::service::Service;
 use super::translate::Definitions;
 use super::volumes::Volumes;
 use super::{name_of, section, service};
-use crate::compose::Service;
 use crate::project::{self, FileMount, LocalFiles, Origin, Storage, VolumeSource};
 use crate::{ServiceDraft, VolumeDraft, read};
 

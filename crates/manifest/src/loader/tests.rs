@@ -6,8 +6,11 @@ use serde_json::json;
 use super::*;
 use crate::ServiceDraft;
 
+mod damaged;
+mod extension;
 mod placement;
 mod settings;
+mod single;
 mod storage;
 
 type Outcome = Result<(Project, Vec<Build>, Vec<String>), Vec<String>>;
@@ -316,6 +319,61 @@ fn extends_and_include_resolve_paths_beside_their_own_file() {
 }
 
 #[test]
+fn a_file_overrides_and_extends_what_it_includes() {
+    let own = "include: [first.yaml, second.yaml]
+services:
+  lamp: {environment: {A: own}, ports: ['2:2'], user: !reset null}
+  spare: {extends: lamp, ports: !reset []}
+";
+    let first =
+        "services: {lamp: {image: first, user: me, environment: [A=1, B=1], ports: ['1:1']}}";
+    let second = "services: {lamp: {image: second, working_dir: /second}}";
+    let project = project(&[("compose.yaml", own), ("first.yaml", first), ("second.yaml", second)]);
+    for name in ["lamp", "spare"] {
+        let container = service(&project, name).engine.container().expect("a container");
+        assert_eq!(json!([container.image, container.user]), json!(["first", null]));
+        assert_eq!(container.working_dir.as_deref(), Some("/second"));
+        assert_eq!(variables(&project, name), json!({"A": "own", "B": "1"}));
+    }
+    assert_eq!(ports(&project), ["tcp://:1 lamp:1", "tcp://:2 lamp:2"]);
+}
+
+#[test]
+fn a_file_that_is_included_twice_counts_once() {
+    let other = ("other.yaml", "services: {a: {image: a, gpus: [{count: 1}]}}");
+    let once = project(&[("compose.yaml", "include: [other.yaml]"), other]);
+    assert_eq!(project(&[("compose.yaml", "include: [other.yaml, other.yaml]"), other]), once);
+}
+
+#[test]
+fn the_documents_of_a_file_are_merged_in_order() {
+    let text = "name: one\nservices: {a: {image: a, environment: [A=1, B=1, C=1]}}\n---\n\
+                name: two\nservices: {a: {environment: {B: 2, C: !reset null}}}\n";
+    assert_eq!(project(&[("compose.yaml", text)]).name.as_str(), "two");
+    for main in [text, "include: [b.yaml]", "services: {a: {extends: {file: b.yaml, service: a}}}"]
+    {
+        let project = project(&[("compose.yaml", main), ("b.yaml", text)]);
+        assert_eq!(variables(&project, "a"), json!({"A": "1", "B": "2"}), "{main}");
+    }
+    let wrong = one(&format!("{text}---\nservices: {{a: {{cpus: many}}}}")).expect_err("refused");
+    assert!(wrong[0].starts_with("error: compose.yaml:7: services.a.cpus"), "{wrong:?}");
+    let many = one(&format!("{text}{}", "--- {}\n".repeat(63))).expect_err("refused");
+    assert!(many[0].contains("more than 64 documents"), "{many:?}");
+}
+
+#[test]
+fn a_command_without_an_image_draws_a_warning_unless_it_is_meant_as_a_process() {
+    let found = |keys: &str| one(&format!("services: {{a: {{command: x, {keys}}}}}"));
+    let (.., warnings) = found("").expect("loads");
+    assert!(
+        matches!(&warnings[..], [line] if line.starts_with("warning") && line.contains("on the node")),
+        "{warnings:?}"
+    );
+    assert_eq!(found("x-flocker: {engine: process}").expect("loads").2, [""; 0]);
+    assert!(found("image: ").expect_err("not a process")[0].contains("has no 'image'"));
+}
+
+#[test]
 fn services_of_other_profiles_are_left_out_with_their_volumes() {
     let text = "services: {a: {image: a}, b: {image: b, profiles: [debug], volumes: ['v:/v']}}\nvolumes: {v: }";
     let files = [("compose.yaml", text)];
@@ -341,6 +399,22 @@ fn a_build_is_an_argument_vector() {
         ["build", "--tag=b:1", "--file=/DIR/D", "--build-arg=A=x; y", "--target=t", "--", "/DIR"]
     );
     assert_eq!(service(&project, "a").engine.container().expect("a container").image, "my_shop-a");
+}
+
+#[test]
+fn a_build_is_for_one_platform() {
+    for (keys, expected) in [
+        ("build: {platforms: [linux/arm64]}", Some("--platform=linux/arm64")),
+        ("build: {platforms: [linux/amd64, linux/arm64]}", None),
+        (
+            "build: {platforms: [linux/amd64, linux/arm64]}, platform: linux/arm64",
+            Some("--platform=linux/arm64"),
+        ),
+    ] {
+        let (_, builds, _) = one(&format!("services: {{a: {{{keys}}}}}")).expect("loads");
+        let flag = builds[0].arguments.iter().find(|word| word.starts_with("--platform"));
+        assert_eq!(flag.map(String::as_str), expected, "{keys}");
+    }
 }
 
 #[test]
@@ -398,6 +472,10 @@ fn what_cannot_be_honoured_is_refused_with_advice() {
         ("deploy: {mode: replicated-job, replicas: 2}", "runs once"),
         ("deploy: {mode: global}, volumes: ['v:/a']", "a global service"),
         ("mem_limit: 1g, deploy: {resources: {limits: {memory: 2g}}}", "a different value"),
+        ("scale: 2, deploy: {replicas: 3}", "a different value"),
+        ("pids_limit: 2, deploy: {resources: {limits: {pids: 3}}}", "a different value"),
+        ("healthcheck: {test: [CMD-SHELL], interval: 1s}", "a test type and a command"),
+        ("x-flocker: {x-routes: []}", "unknown key 'x-routes'"),
         ("configs: [c]", "config 'c' is not defined"),
         ("pid: 'service:b'", "namespace"),
         ("environment: {FLOCKER_VOLUME: a}", "set by Flocker"),
@@ -422,7 +500,7 @@ fn what_cannot_be_honoured_is_refused_with_advice() {
 }
 
 #[test]
-fn what_the_strict_reader_accepts_keeps_its_meaning() {
+fn a_single_file_means_the_same_in_a_project() {
     let text = "
 name: Any Name
 services:

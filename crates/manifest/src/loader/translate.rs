@@ -9,21 +9,22 @@ use super::diagnostics::Log;
 use super::files::Files;
 use super::networks::{self, Membership};
 use super::section::{self, Section};
+use super::service::{self, Service};
 use super::volumes::Volumes;
-use super::{Loaded, Variables, lifecycle, name_of, service, storage};
-use crate::compose::{self, MAX_RECORDS, Service};
+use super::{Build, Variables, lifecycle, name_of, routes, secrets, storage};
 use crate::error::Problem;
-use crate::keys::SECRET;
 use crate::project::Project;
 use crate::yaml::{Entry, Node, Value};
-use crate::{ManifestError, SecretDraft, SecretSource, read, secrets};
+use crate::{Deployment, SecretDraft, read};
+
+/// The most services of one project; likewise volumes, networks and configs.
+pub(super) const MAX_RECORDS: usize = 1_000;
 
 /// What is known of a project apart from its tree.
 pub(super) struct Context {
     pub(super) name: Name,
     pub(super) explicit_name: bool,
     pub(super) variables: Variables,
-    pub(super) profiles: Vec<String>,
     pub(super) directory: PathBuf,
 }
 
@@ -43,10 +44,12 @@ pub(super) struct Definitions {
     pub(super) secrets: Node,
     /// The services of inactive profiles and those without instances, as written.
     pub(super) disabled: BTreeSet<String>,
+    /// Those of them that are in an active profile, but have no instances.
+    pub(super) scaled_to_zero: BTreeSet<String>,
 }
 
 impl Definitions {
-    fn read(tree: Node, profiles: &[String], log: &mut Log) -> Self {
+    pub(super) fn read(tree: Node, profiles: &[String], log: &mut Log) -> Self {
         let mut top = Section::open(tree, "", log);
         let _ = (top.take("name"), top.take("version"), top.take("include"));
         top.ignore(&["models"], "no service can use them", log);
@@ -65,14 +68,14 @@ impl Definitions {
             (section("networks", MAX_RECORDS), section("secrets", secrets::MAX_SECRETS));
         let configs = section("configs", MAX_RECORDS);
         top.finish(log);
-        let mut disabled = BTreeSet::new();
+        let (mut disabled, mut scaled_to_zero) = (BTreeSet::new(), BTreeSet::new());
         for entry in services.entries() {
             let path = format!("services.{}.profiles", read::shown(&entry.key));
             let own = entry.value.get("profiles").filter(|node| !section::is_empty(node));
             let own = own.and_then(|node| log.check(section::texts(node, &path)));
             if own.is_some_and(|own| !profiles.iter().any(|it| it == "*" || own.contains(it))) {
                 disabled.insert(entry.key.clone());
-            } else if let Some(zero) = scaled_to_zero(&entry.value) {
+            } else if let Some(zero) = zero_instances(&entry.value) {
                 let path = format!("services.{}", read::shown(&entry.key));
                 let hint = "if it is already deployed, stop it with 'flocker service stop'";
                 log.warn(
@@ -84,6 +87,7 @@ impl Definitions {
                     .hint(hint),
                 );
                 disabled.insert(entry.key.clone());
+                scaled_to_zero.insert(entry.key.clone());
             }
         }
         if services.entries().len() == disabled.len() && log.errors() == 0 {
@@ -94,7 +98,7 @@ impl Definitions {
             };
             log.refuse(services.line, "services", "there is no service to deploy", hint);
         }
-        Self { services, volumes, configs, networks, secrets, disabled }
+        Self { services, volumes, configs, networks, secrets, disabled, scaled_to_zero }
     }
 
     /// The volumes or secrets that only services of inactive profiles use.
@@ -114,20 +118,20 @@ impl Definitions {
     }
 }
 
-fn scaled_to_zero(service: &Node) -> Option<&Node> {
+fn zero_instances(service: &Node) -> Option<&Node> {
     let count = service.get("scale").or_else(|| service.get("deploy")?.get("replicas"));
     count.filter(|it| it.as_str() == Some("0"))
 }
 
+/// The project, with the values of its secrets still unread, and its builds. After an error they are incomplete.
 pub(super) fn project(
-    tree: Node,
+    defined: &Definitions,
     context: &Context,
     files: &mut Files<'_>,
-) -> Result<Option<Loaded>, ManifestError> {
-    let defined = Definitions::read(tree, &context.profiles, files.log);
-    let volumes = read_volumes(&defined, context, files.log);
+) -> (Project, Vec<Build>) {
+    let volumes = read_volumes(defined, context, files.log);
     let (mut mounts, mut lifecycles) = (BTreeMap::new(), BTreeMap::new());
-    let secrets = read_secrets(&defined, files.log);
+    let secrets = read_secrets(defined, files.log);
     let (mut services, mut memberships) = (BTreeMap::new(), BTreeMap::new());
     let (mut builds, mut disabled_services) = (Vec::new(), Vec::new());
     for (name, entry) in names(&defined.services, "services", files.log) {
@@ -135,16 +139,16 @@ pub(super) fn project(
             disabled_services.push(name);
             continue;
         }
-        let read = service::read(&name, entry, (context, &defined), files);
+        let read = service::read(&name, entry, context, defined, files);
         mounts.insert(name.clone(), read.mounts);
         lifecycles.insert(name.clone(), read.lifecycle);
         builds.extend(read.build);
         memberships.extend(read.membership.map(|membership| (name.clone(), membership)));
-        services.extend(read.service.map(|service| (name, service)));
+        services.insert(name, read.service);
     }
     let log = &mut *files.log;
     let (volumes, storage) =
-        storage::assign(&mut services, &mounts, volumes, (&defined, &context.directory), log);
+        storage::assign(&mut services, &mounts, volumes, (defined, &context.directory), log);
     let updates = lifecycles.iter().map(|(name, it)| (name.clone(), it.update)).collect();
     let placed = lifecycles.iter().filter(|(_, it)| !it.placement.is_empty());
     let placement = placed.map(|(name, it)| (name.clone(), it.placement.clone())).collect();
@@ -154,15 +158,16 @@ pub(super) fn project(
             networks::check(network, log);
         }
     }
-    link(&mut services, &memberships, &defined, log);
+    link(&mut services, &memberships, defined, log);
     let endpoints = networks::endpoints(memberships, log);
-    // A secret whose definition has an error is not reported again where it is used.
-    for Service { draft, .. } in services.values_mut() {
-        draft.secrets.retain(|used| secrets.iter().any(|secret| secret.name == used.secret));
-    }
-    let deployment = log.check(compose::combine(volumes, services, secrets));
-    let Some(mut deployment) = deployment else { return Ok(None) };
-    resolve_secrets(&mut deployment.secrets, &defined, context, log)?;
+    let routes =
+        routes::combine(services.values_mut().flat_map(|service| service.routes.drain(..)));
+    let deployment = Deployment {
+        volumes: volumes.into_values().collect(),
+        services: services.into_values().map(|service| service.draft).collect(),
+        routes: log.check(routes).unwrap_or_default(),
+        secrets,
+    };
     let (name, explicit_name) = (context.name.clone(), context.explicit_name);
     let project = Project {
         name,
@@ -174,40 +179,7 @@ pub(super) fn project(
         updates,
         placement,
     };
-    Ok(Some(Loaded::Project(Box::new(project), builds)))
-}
-
-/// Reads the secrets' values from their files and variables.
-fn resolve_secrets(
-    drafts: &mut [SecretDraft],
-    defined: &Definitions,
-    context: &Context,
-    log: &mut Log,
-) -> Result<(), ManifestError> {
-    let lookup = |name: &str| context.variables.get(name).cloned();
-    for secret in drafts.chunks_mut(1) {
-        let line = secret
-            .first()
-            .and_then(|it| defined.secrets.get(it.name.as_str()))
-            .map_or(0, |it| it.line);
-        if let [SecretDraft { name, source: SecretSource::Environment(variable) }] = &*secret
-            && lookup(variable).is_none()
-        {
-            let what = format!("the variable {} is not set", read::shown(variable));
-            let hint = "the deployment is refused unless an earlier one has stored the secret";
-            log.warn(Problem::new(line, &format!("secrets.{name}.environment"), what).hint(hint));
-            continue;
-        }
-        match secrets::resolve(secret, "", &context.directory, &lookup) {
-            Ok(()) => {}
-            Err(ManifestError::Wrong(fault)) => {
-                log.refuse(line, &fault.path, fault.what, &fault.hint);
-            }
-            Err(error) if log.errors() == 0 => return Err(error),
-            Err(error) => log.refuse(line, "secrets", error.to_string(), "check the path"),
-        }
-    }
-    Ok(())
+    (project, builds)
 }
 
 /// The entries of a section with their normalized names, which must differ.
@@ -245,25 +217,9 @@ fn read_volumes(defined: &Definitions, context: &Context, log: &mut Log) -> Volu
 }
 
 fn read_secrets(defined: &Definitions, log: &mut Log) -> Vec<SecretDraft> {
-    let (mut drafts, inactive) = (Vec::new(), defined.inactive("secrets"));
-    for entry in defined.secrets.entries().iter().filter(|it| !inactive.contains(it.key.as_str())) {
-        let path = format!("secrets.{}", read::shown(&entry.key));
-        let mut fields = Section::open(entry.value.clone(), &path, log);
-        fields.ignore(&["labels"], "secrets have no labels", log);
-        fields.refuse(
-            &["driver", "driver_opts", "template_driver"],
-            "Flocker stores the secret: remove the key",
-            log,
-        );
-        if fields.flag("external", log) == Some(true) {
-            fields.put(Entry::new("external", entry.line, Value::Scalar("true".to_owned())));
-        } else if fields.peek("name").and_then(Node::as_str) != Some(&entry.key) {
-            fields.ignore(&["name"], "the secret is named after its key", log);
-        }
-        let one = Entry::new(entry.key.as_str(), entry.line, fields.rest(&SECRET, log).value);
-        let section = Entry::new("secrets", entry.line, Value::Map(vec![one]));
-        drafts.extend(log.check(secrets::section(section)).unwrap_or_default());
-    }
+    let inactive = defined.inactive("secrets");
+    let active = defined.secrets.entries().iter().filter(|entry| !inactive.contains(&*entry.key));
+    let mut drafts: Vec<_> = active.filter_map(|entry| secrets::define(entry, log)).collect();
     drafts.sort_by(|a, b| a.name.cmp(&b.name));
     drafts
 }

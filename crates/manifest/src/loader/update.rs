@@ -18,18 +18,12 @@ const ORDERS: [(&str, bool); 2] = [("start-first", false), ("stop-first", true)]
 
 pub(super) fn read(deploy: &mut Section, log: &mut Log) -> UpdatePolicy {
     let (mut fields, mut policy) = (deploy.section("update_config", log), UpdatePolicy::default());
-    if let Some(entry) = fields.take("monitor") {
-        let millis = log.check(read::span(&entry.value, &fields.at("monitor"), 0, MAX_MONITOR_MS));
-        policy.monitor = millis.map_or(policy.monitor, Duration::from_millis);
-    }
-    if let Some(entry) = fields.take("failure_action") {
-        let action = read::choice(&entry.value, &fields.at("failure_action"), &ACTIONS);
-        policy.failure_action = log.check(action).unwrap_or(policy.failure_action);
-    }
-    if let Some(entry) = fields.take("order") {
-        let order = read::choice(&entry.value, &fields.at("order"), &ORDERS);
-        policy.stop_first = log.check(order).unwrap_or_default();
-    }
+    let monitor =
+        fields.value("monitor", log, |node, path| read::span(node, path, 0, MAX_MONITOR_MS));
+    policy.monitor = monitor.map_or(policy.monitor, Duration::from_millis);
+    let action = fields.choice("failure_action", &ACTIONS, log);
+    policy.failure_action = action.unwrap_or(policy.failure_action);
+    policy.stop_first = fields.choice("order", &ORDERS, log).unwrap_or(policy.stop_first);
     let why = "instances are replaced one at a time, each as soon as the previous one is ready";
     fields.ignore(&["parallelism", "delay"], why, log);
     fields.ignore(

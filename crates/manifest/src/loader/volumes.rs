@@ -3,15 +3,20 @@
 use std::collections::BTreeMap;
 
 use flocker_base::Name;
+use flocker_model::Failover;
 
 use super::diagnostics::Log;
 use super::name_of;
 use super::section::{self, Section};
-use crate::keys::VOLUME;
+use crate::keys::VOLUME_FLOCKER;
+use crate::policy::{self, HOOK_TIMES, MAX_REPLICAS};
 use crate::project::VolumeSource;
+use crate::read::{self, DAY_MS};
 use crate::yaml::{Entry, Value};
-use crate::{VolumeDraft, compose, read};
+use crate::{PolicyDraft, VolumeDraft};
 
+const FAILOVER: [(&str, Failover); 3] =
+    [("auto", Failover::Auto), ("in-region", Failover::InRegion), ("manual", Failover::Manual)];
 const REPLICATED: &str = "Flocker stores and replicates the volume: remove the key";
 
 /// The volumes that the files define.
@@ -36,15 +41,56 @@ impl Volumes {
         }
         let device = driver_options(fields.section("driver_opts", log), log);
         let source = source(&mut fields, entry, project, log);
-        let rest = Entry::new(key.as_str(), entry.line, fields.rest(&VOLUME, log).value);
-        let draft = log.check(compose::volume(key.clone(), rest, &path));
+        let mut draft = VolumeDraft::with_defaults(key.clone());
+        let own = fields.section("x-flocker", log);
+        let (line, path, errors) = (own.line, own.path.clone(), log.errors());
+        draft.policy = policy(own, log);
+        if let Err((what, hint)) = policy::check(&draft.policy())
+            && log.errors() == errors
+        {
+            log.refuse(line, &path, what, hint);
+        }
+        fields.finish(log);
         if let Some(device) = device {
             self.binds.insert(key, device);
             return;
         }
         self.sources.extend(source.map(|source| (key.clone(), source)));
-        self.drafts.insert(key.clone(), draft.unwrap_or_else(|| VolumeDraft::with_defaults(key)));
+        self.drafts.insert(key, draft);
     }
+}
+
+/// A volume's `x-flocker`.
+fn policy(mut fields: Section, log: &mut Log) -> PolicyDraft {
+    let [replicas, remote_replicas] = ["replicas", "remote-replicas"]
+        .map(|key| fields.value(key, log, |node, path| read::count(node, path, 0..=MAX_REPLICAS)));
+    let [before_snapshot, after_snapshot] = ["before-snapshot", "after-snapshot"].map(|key| {
+        // No value or an empty list removes the hook.
+        if fields.peek(key).is_some_and(|node| read::list(node.clone(), "") == Ok(Vec::new())) {
+            fields.take(key);
+            return Some(Vec::new());
+        }
+        fields.value(key, log, read::command)
+    });
+    let mut span =
+        |key, least, most| fields.value(key, log, |node, path| read::span(node, path, least, most));
+    let policy = PolicyDraft {
+        replicas,
+        remote_replicas,
+        before_snapshot,
+        after_snapshot,
+        hook_timeout_ms: span("hook-timeout", *HOOK_TIMES.start(), *HOOK_TIMES.end()),
+        snapshot_every_ms: span("snapshot-every", 100, DAY_MS),
+        lag_limit_ms: span("lag-limit", 100, 365 * DAY_MS),
+        keep_all_ms: span("keep-all", 0, 365 * DAY_MS),
+        keep_hourly_ms: span("keep-hourly", 0, 3650 * DAY_MS),
+        keep_daily_ms: span("keep-daily", 0, 3650 * DAY_MS),
+        failover: fields.choice("failover", &FAILOVER, log),
+        snapshot_anyway: fields.choice("hook-failure", &[("skip", false), ("snapshot", true)], log),
+        size: fields.value("size", log, read::volume_size),
+    };
+    fields.finish_own(&VOLUME_FLOCKER, log);
+    policy
 }
 
 /// The mesh's volume that `name` or `external` refers to.

@@ -33,7 +33,7 @@ fn malformed_and_contradictory_rules_are_errors() {
         ("{constraints: [node.zone == a], x-flocker: {prefer: [node.zone != a]}}", "contradicts"),
         ("{x-flocker: {near: [My_db], apart: [my-db]}}", "contradicts 'apart my-db'"),
         ("{preferences: [{pack: node.zone}]}", "'spread' is missing"),
-        ("{max_replicas_per_node: -1}", "is not a number up to 1000"),
+        ("{max_replicas_per_node: -1}", "from 0 to 1000"),
         ("{constraint: []}", "did you mean 'constraints'"),
     ] {
         let errors = with(&format!("{{placement: {placement}}}")).expect_err(placement);

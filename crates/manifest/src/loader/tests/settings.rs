@@ -53,6 +53,69 @@ fn a_service_without_instances_is_left_out() {
 }
 
 #[test]
+fn a_dependency_without_instances_is_skipped_and_one_of_another_profile_is_refused() {
+    let with = |keys: &str| {
+        one(&format!("services: {{a: {{image: a, depends_on: [b]}}, b: {{image: b, {keys}}}}}"))
+    };
+    let (project, ..) = with("scale: 0").expect("loads");
+    assert_eq!(service(&project, "a").engine.options().depends_on, []);
+    assert!(with("profiles: [debug]").expect_err("refused")[0].contains("no active profile"));
+}
+
+#[test]
+fn waiting_for_an_optional_dependency_draws_a_warning() {
+    for (condition, warnings) in [("service_started", 0), ("service_healthy", 1)] {
+        let text = format!(
+            "services: {{b: {{image: b}}, a: {{image: a, depends_on: {{b: {{condition: {condition}, required: false}}}}}}}}"
+        );
+        let (.., found) = one(&text).expect("loads");
+        assert_eq!(found.len(), warnings, "{found:?}");
+    }
+}
+
+#[test]
+fn every_form_of_a_health_check_is_read() {
+    let check = |keys: &str| {
+        let text = format!("services: {{a: {{image: a, healthcheck: {{{keys}}}}}}}");
+        let project = project(&[("compose.yaml", &text)]);
+        let check =
+            service(&project, "a").engine.container().expect("a container").check.as_ref()?;
+        let times =
+            [check.interval, check.timeout, check.start_period].map(|time| time.as_millis());
+        Some(format!("{} {times:?} {}", check.test.join("|"), check.retries))
+    };
+    for (keys, expected) in [
+        ("test: a b", "CMD-SHELL|a b [30000, 30000, 0] 3"),
+        ("test: [CMD-SHELL, a, -d], retries: 1000", "CMD-SHELL|a|-d [30000, 30000, 0] 1000"),
+        ("test: [CMD, a], interval: 0s, timeout: 1.5s", "CMD|a [30000, 1500, 0] 3"),
+        ("test: [CMD, a], interval: 10ms, start_period: 24h", "CMD|a [100, 30000, 86400000] 3"),
+        ("test: [NONE, a]", "NONE [30000, 30000, 0] 3"),
+        ("test: a, disable: true", "NONE [30000, 30000, 0] 3"),
+    ] {
+        assert_eq!(check(keys).as_deref(), Some(expected), "{keys}");
+    }
+    assert_eq!(check("test: []"), None);
+}
+
+#[test]
+fn a_limit_may_be_set_in_the_service_in_deploy_or_in_both() {
+    let own = "mem_limit: 1g, cpus: 0.5, pids_limit: 9, mem_reservation: 1k, scale: 2";
+    let deploy = "deploy: {replicas: 2, resources: {limits: {memory: 1024m, cpus: '0.50', pids: 9}, \
+                  reservations: {memory: 1024}}}";
+    for keys in [own, deploy, &format!("{own}, {deploy}")] {
+        let project =
+            project(&[("compose.yaml", &format!("services: {{a: {{image: a, {keys}}}}}"))]);
+        let draft = service(&project, "a");
+        let spec = draft.engine.container().expect("a container");
+        assert_eq!((spec.memory, spec.cpus, draft.instances), (Some(1 << 30), Some(500), Some(2)));
+        assert_eq!(
+            json!(spec.options.host_config),
+            json!({"PidsLimit": 9, "MemoryReservation": 1024})
+        );
+    }
+}
+
+#[test]
 fn variables_may_be_separated_by_carriage_returns() {
     let project = project(&[("compose.yaml", PANTRY), (".env", "A=1\rPASSWORD=kept\r")]);
     assert_eq!(variables(&project, "pantry"), json!({"PASSWORD": "kept"}));

@@ -2,59 +2,77 @@
 //! what a Compose file would: an external port is a route on every node, and a link leads to the service that has
 //! the external port.
 //!
-//! As ever, a key that is not understood is refused by name, never ignored.
+//! An unknown key is refused by name, never ignored.
 
 use std::collections::BTreeMap;
 
 use flocker_base::Name;
 use flocker_model::{ContainerSpec, EngineKind, RouteKey};
 
-use super::compose::{self, DEFAULT_GRACE_MS, Service};
-use super::credentials::Credentials;
-use super::error::Problem;
-use super::keys::{
-    APPLICATION, APPLICATION_LINK, APPLICATION_PORT, APPLICATION_VOLUME, APPLICATIONS, PLACES,
-    RESTART_POLICY,
+use super::routes::{self, Route};
+use super::service::Service;
+use super::translate::MAX_RECORDS;
+use super::{Variables, container, environment, normalize, resources, section};
+use crate::error::Problem;
+use crate::keys::{
+    APPLICATION, APPLICATION_LINK, APPLICATION_PORT, APPLICATION_VOLUME, APPLICATIONS, Known,
+    PLACES, RESTART_POLICY,
 };
-use super::read::{self, Fields};
-use super::yaml::{Entry, Node, Value};
-use super::{Deployment, ServiceDraft, VolumeDraft, container, policy};
+use crate::yaml::{Entry, Node, Value};
+use crate::{Deployment, RouteDraft, VolumeDraft, read};
+
+/// Checks that a node is a mapping of known keys.
+fn open(node: Node, path: &str, known: &Known) -> Result<Node, Problem> {
+    let (line, entries) = (node.line, section::entries(node, path)?);
+    read::check_keys(&entries, path, known)?;
+    Ok(Node { line, value: Value::Map(entries) })
+}
 
 /// Whether the tree is an `application.yml`.
 pub(super) fn is_it(root: &Node) -> bool {
-    matches!(&root.value, Value::Map(entries) if entries.iter().any(|it| it.key == "applications"))
+    root.get("applications").is_some()
 }
 
 /// Reads what runs.
 pub(super) fn applications(root: Node) -> Result<Deployment, Problem> {
-    let mut top = Fields::open(root, "", &APPLICATIONS)?;
+    let mut top = open(root, "", &APPLICATIONS)?;
     version(&mut top)?;
-    let Some(entry) = top.take("applications") else {
+    let Some(entry) = top.remove("applications") else {
         return Err(Problem::new(0, "applications", "the file defines no applications"));
     };
-    let applications = compose::named(entry, "applications", application)?;
+    let mut applications = BTreeMap::new();
+    for entry in section::entries(entry.value, "applications")? {
+        let path = format!("applications.{}", read::shown(&entry.key));
+        if applications.len() == MAX_RECORDS {
+            let what = format!("a file has at most {MAX_RECORDS} applications");
+            return Err(Problem::new(entry.line, &path, what).hint("split it"));
+        }
+        let name = read::name(&entry.key, entry.line, &path)?;
+        applications.insert(name.clone(), application(name, entry, &path)?);
+    }
     let reached: BTreeMap<u16, (Name, u16)> = applications
         .iter()
         .filter_map(|(name, it)| Some((it.port?.1, (name.clone(), it.port?.0))))
         .collect();
-    let (mut volumes, mut services) = (BTreeMap::new(), BTreeMap::new());
-    for (name, mut application) in applications {
+    let (mut deployment, mut routes) = (Deployment::default(), Vec::new());
+    for mut application in applications.into_values() {
         for link in application.links {
             let service = link.leads_to(&reached)?;
             application.service.draft.links.insert(link.alias, service);
         }
-        volumes.extend(application.volume.map(|volume| (name.clone(), volume)));
-        services.insert(name, application.service);
+        deployment.volumes.extend(application.volume);
+        deployment.services.push(application.service.draft);
+        routes.extend(application.service.routes);
     }
-    compose::combine(volumes, services, Vec::new())
+    Ok(Deployment { routes: routes::combine(routes.into_iter())?, ..deployment })
 }
 
 /// Reads where: the applications of each node, by its name or address.
-pub(super) fn places(root: Node) -> Result<BTreeMap<Name, String>, Problem> {
-    let mut top = Fields::open(root, "", &PLACES)?;
+pub(crate) fn places(root: Node) -> Result<BTreeMap<Name, String>, Problem> {
+    let mut top = open(root, "", &PLACES)?;
     version(&mut top)?;
     let mut places = BTreeMap::new();
-    let nodes = top.take("nodes").map(|entry| entry.value);
+    let nodes = top.remove("nodes").map(|entry| entry.value);
     let Some(Node { value: Value::Map(nodes), .. }) = nodes else {
         return Err(Problem::new(0, "nodes", "the file lists no nodes")
             .hint("write 'nodes: {10.1.0.1: [web]}'"));
@@ -63,8 +81,7 @@ pub(super) fn places(root: Node) -> Result<BTreeMap<Name, String>, Problem> {
         let path = format!("nodes.{}", read::shown(&node.key));
         for (index, item) in read::list(node.value, &path)?.into_iter().enumerate() {
             let path = format!("{path}[{index}]");
-            let name = Name::new(read::text(&item, &path)?)
-                .map_err(|error| Problem::new(item.line, &path, error.to_string()))?;
+            let name = read::name(read::text(&item, &path)?, item.line, &path)?;
             if let Some(other) = places.insert(name, node.key.clone()) {
                 let what = format!("the application is also assigned to {}", read::shown(&other));
                 return Err(Problem::new(item.line, &path, what).hint("assign it to one node"));
@@ -74,8 +91,8 @@ pub(super) fn places(root: Node) -> Result<BTreeMap<Name, String>, Problem> {
     Ok(places)
 }
 
-fn version(top: &mut Fields) -> Result<(), Problem> {
-    let Some(entry) = top.take("version") else { return Ok(()) };
+fn version(top: &mut Node) -> Result<(), Problem> {
+    let Some(entry) = top.remove("version") else { return Ok(()) };
     read::choice(&entry.value, "version", &[("1", ())])
 }
 
@@ -115,87 +132,82 @@ impl Link {
 fn application(name: Name, entry: Entry, path: &str) -> Result<Application, Problem> {
     let line = entry.line;
     let below = |key: &str| format!("{path}.{key}");
-    let mut fields = Fields::open(entry.value, path, &APPLICATION)?;
-    let Some(image) = fields.take("image") else {
+    let mut fields = open(entry.value, path, &APPLICATION)?;
+    let Some(image) = fields.remove("image") else {
         return Err(Problem::new(line, path, "the application has no 'image'"));
     };
-    let (port, routes) = match fields.take("ports") {
-        Some(entry) => ports(entry, &below("ports"))?,
+    let (port, routes) = match fields.remove("ports") {
+        Some(entry) => ports(&name, entry, &below("ports"))?,
         None => (None, Vec::new()),
     };
     let spec = ContainerSpec {
-        image: container::image_name(&image, &below("image"))?,
+        image: container::image(&image.value, &below("image"))?,
         port: port.map(|(internal, _)| internal),
-        memory: match fields.take("mem_limit") {
-            Some(entry) => Some(container::bytes(&entry, &below("mem_limit"))?),
+        memory: match fields.remove("mem_limit") {
+            Some(entry) => resources::memory(&entry.value, &below("mem_limit"))?,
             None => None,
         },
         ..ContainerSpec::default()
     };
-    let command = fields.take("command_line");
-    let command = command.map(|entry| compose::words(entry, &below("command_line")));
-    let environment = fields.take("environment");
-    let environment =
-        environment.map(|entry| compose::variables(entry, &below("environment"))).transpose()?;
-    if let Some(entry) = fields.take("restart_policy") {
+    let mut service = Service::new(name.clone(), EngineKind::Container(Box::new(spec)));
+    if let Some(entry) = fields.remove("command_line") {
+        service.draft.command = read::command(&entry.value, &below("command_line"))?;
+    }
+    if let Some(entry) = fields.remove("environment") {
+        service.draft.environment = variables(entry.value, &below("environment"))?;
+    }
+    if let Some(entry) = fields.remove("restart_policy") {
         let path = below("restart_policy");
-        let mut fields = Fields::open(entry.value, &path, &RESTART_POLICY)?;
-        if let Some(entry) = fields.take("name") {
+        let mut fields = open(entry.value, &path, &RESTART_POLICY)?;
+        if let Some(entry) = fields.remove("name") {
             read::choice(&entry.value, &format!("{path}.name"), &[("always", ())])?;
         }
     }
-    let links = fields.take("links").map(|entry| links(entry, &below("links"))).transpose()?;
-    let volume = fields.take("volume").map(|entry| volume(&name, entry, &below("volume")));
+    let links = fields.remove("links").map(|entry| links(entry, &below("links"))).transpose()?;
+    let volume = fields.remove("volume").map(|entry| volume(&name, entry, &below("volume")));
     let (volume, volume_path) = volume.transpose()?.unzip();
-    let draft = ServiceDraft {
-        name: name.clone(),
-        command: command.transpose()?.unwrap_or_default(),
-        environment: environment.unwrap_or_default(),
-        volume: volume.is_some().then_some(name),
-        volume_path: volume_path.unwrap_or_default(),
-        health_path: None,
-        stop_grace_ms: DEFAULT_GRACE_MS,
-        engine: EngineKind::Container(Box::new(spec)),
-        instances: None,
-        links: BTreeMap::new(),
-        secrets: Vec::new(),
-    };
-    let mount = (line, path.to_owned());
-    let service = Service {
-        draft,
-        mount,
-        secrets_line: line,
-        routes,
-        credentials: Credentials::default(),
-        told: None,
-    };
+    service.draft.volume = volume.is_some().then_some(name);
+    service.draft.volume_path = volume_path.unwrap_or_default();
+    service.routes = routes;
     Ok(Application { service, volume, port, links: links.unwrap_or_default() })
+}
+
+fn variables(mut node: Node, path: &str) -> Result<Variables, Problem> {
+    normalize::mapping(&mut node);
+    let variable = |entry: Entry| {
+        let path = read::below(path, &read::shown(&entry.key));
+        let value = read::text(&entry.value, &path)?.to_owned();
+        match environment::objection(&entry.key, &value, false) {
+            Some((what, hint)) => {
+                Err(Problem::new(entry.line, &path, format!("the name {what}")).hint(hint))
+            }
+            None => Ok((entry.key, value)),
+        }
+    };
+    section::entries(node, path)?.into_iter().map(variable).collect()
 }
 
 /// The volume and where the application sees it.
 fn volume(name: &Name, entry: Entry, path: &str) -> Result<(VolumeDraft, String), Problem> {
     let line = entry.line;
-    let mut fields = Fields::open(entry.value, path, &APPLICATION_VOLUME)?;
+    let mut fields = open(entry.value, path, &APPLICATION_VOLUME)?;
     let mut volume = VolumeDraft::with_defaults(name.clone());
-    if let Some(entry) = fields.take("maximum_size") {
-        let path = format!("{path}.maximum_size");
-        let text = read::text(&entry.value, &path)?;
-        let what = format!("'{}' is not a valid size", read::shown(text));
-        let wrong = |hint| Problem::new(entry.line, &path, what).hint(hint);
-        volume.policy.size = Some(policy::size(text).map_err(wrong)?);
+    if let Some(entry) = fields.remove("maximum_size") {
+        volume.policy.size =
+            Some(read::volume_size(&entry.value, &format!("{path}.maximum_size"))?);
     }
-    let Some(entry) = fields.take("mountpoint") else {
+    let Some(entry) = fields.remove("mountpoint") else {
         return Err(Problem::new(line, path, "the volume has no 'mountpoint'"));
     };
     let path = format!("{path}.mountpoint");
     let target = read::text(&entry.value, &path)?;
-    Ok((volume, super::mount::target(target, entry.line, &path)?))
+    Ok((volume, read::target(target, entry.line, &path)?))
 }
 
-type Ports = (Option<(u16, u16)>, Vec<(RouteKey, usize, String)>);
+type Ports = (Option<(u16, u16)>, Vec<Route>);
 
 /// The one port that it is reached at, and its route.
-fn ports(entry: Entry, path: &str) -> Result<Ports, Problem> {
+fn ports(name: &Name, entry: Entry, path: &str) -> Result<Ports, Problem> {
     let mut items = read::list(entry.value, path)?.into_iter();
     let Some(item) = items.next() else { return Ok((None, Vec::new())) };
     if let Some(second) = items.next() {
@@ -204,14 +216,16 @@ fn ports(entry: Entry, path: &str) -> Result<Ports, Problem> {
             .hint("remove ports that are used only inside the application"));
     }
     let (line, path) = (item.line, format!("{path}[0]"));
-    let mut fields = Fields::open(item, &path, &APPLICATION_PORT)?;
+    let mut fields = open(item, &path, &APPLICATION_PORT)?;
     let internal = port(&mut fields, "internal", line, &path)?;
     let external = port(&mut fields, "external", line, &path)?;
-    Ok((Some((internal, external)), vec![(RouteKey::TcpPort(external), line, path)]))
+    let key = RouteKey::TcpPort(external);
+    let draft = RouteDraft { key, service: name.clone(), certificate: None, told: None };
+    Ok((Some((internal, external)), vec![Route { draft, line, path }]))
 }
 
-fn port(fields: &mut Fields, key: &str, line: usize, path: &str) -> Result<u16, Problem> {
-    let number = match fields.take(key) {
+fn port(fields: &mut Node, key: &str, line: usize, path: &str) -> Result<u16, Problem> {
+    let number = match fields.remove(key) {
         Some(entry) => read::text(&entry.value, &format!("{path}.{key}"))?.parse().ok(),
         None => None,
     };
@@ -224,13 +238,13 @@ fn port(fields: &mut Fields, key: &str, line: usize, path: &str) -> Result<u16, 
 fn links(entry: Entry, path: &str) -> Result<Vec<Link>, Problem> {
     let read = |(index, item): (usize, Node)| {
         let (line, path) = (item.line, format!("{path}[{index}]"));
-        let mut fields = Fields::open(item, &path, &APPLICATION_LINK)?;
+        let mut fields = open(item, &path, &APPLICATION_LINK)?;
         let local = port(&mut fields, "local_port", line, &path)?;
         let remote = port(&mut fields, "remote_port", line, &path)?;
-        let Some(alias) = fields.take("alias") else {
+        let Some(alias) = fields.remove("alias") else {
             return Err(Problem::new(line, &path, "the link has no 'alias'"));
         };
-        let alias = super::links::alias(read::text(&alias.value, &path)?, line, &path)?;
+        let alias = read::alias(read::text(&alias.value, &path)?, line, &path)?;
         Ok(Link { line, path, alias, local, remote })
     };
     read::list(entry.value, path)?.into_iter().enumerate().map(read).collect()
@@ -238,8 +252,8 @@ fn links(entry: Entry, path: &str) -> Result<Vec<Link>, Problem> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Fault, parse, parse_places};
     use super::*;
+    use crate::{Fault, parse, parse_places};
 
     const SHOP: &str = r#"
 "version": 1

@@ -1,0 +1,94 @@
+//! The routes in a service's `x-flocker`, with the secrets that nodes present to their clients.
+
+use std::collections::BTreeMap;
+
+use flocker_base::{Name, ProxyProtocol};
+use flocker_model::RouteKey;
+
+use super::diagnostics::Log;
+use super::section::Section;
+use crate::error::Problem;
+use crate::route::{self, is_ssh, may_be_tls};
+use crate::{RouteDraft, read, secrets};
+
+const PROXY_PROTOCOLS: [(&str, Option<ProxyProtocol>); 4] = [
+    ("v1", Some(ProxyProtocol::V1)),
+    ("v2", Some(ProxyProtocol::V2)),
+    ("true", Some(ProxyProtocol::V2)),
+    ("false", None),
+];
+const ADD_SSH_KEY: &str = "create one with 'ssh-keygen -t ed25519 -N \"\" -f cluster', store it \
+    with 'flocker secret set cluster-ssh < cluster', and add 'ssh-key: cluster-ssh' next to 'routes'";
+
+/// A route, and where it is written.
+pub(super) struct Route {
+    pub(super) draft: RouteDraft,
+    pub(super) line: usize,
+    pub(super) path: String,
+}
+
+pub(super) fn read(fields: &mut Section, service: &Name, log: &mut Log) -> Vec<Route> {
+    let told = fields.choice("proxy-protocol", &PROXY_PROTOCOLS, log).flatten();
+    let (errors, mut routes) = (log.errors(), Vec::new());
+    for (item, path) in fields.items("routes", log) {
+        let Some(key) = log.check(route::read(&item, &path)) else { continue };
+        let draft = RouteDraft { key, service: service.clone(), certificate: None, told };
+        routes.push(Route { draft, line: item.line, path });
+    }
+    let is_complete = log.errors() == errors;
+    let mut secret = |key, applies: fn(&RouteKey) -> bool, example: &str| {
+        fields.value(key, log, |node, path| {
+            if is_complete && !routes.iter().any(|route| applies(&route.draft.key)) {
+                return Err(Problem::new(node.line, path, "no route uses this setting")
+                    .hint(format!("add one such as '{example}' to 'routes'")));
+            }
+            secrets::name(read::text(node, path)?, node.line, path)
+        })
+    };
+    let certificate = secret("certificate", may_be_tls, "https://shop.example.com");
+    let ssh_key = secret("ssh-key", is_ssh, "ssh://anna@");
+    for Route { draft, line, path } in &mut routes {
+        let key = &draft.key;
+        let tls = certificate.as_ref().filter(|_| may_be_tls(key));
+        draft.certificate = if is_ssh(key) { ssh_key.clone() } else { tls.cloned() };
+        if draft.certificate.is_none() && is_ssh(key) {
+            log.refuse(
+                *line,
+                path,
+                format!("{key} requires an SSH key for the nodes"),
+                ADD_SSH_KEY,
+            );
+        } else if draft.certificate.is_none() && route::needs_certificate(key) {
+            let what = format!("route {key} uses TLS but has no certificate");
+            log.refuse(*line, path, what, "add 'certificate: SECRET' next to 'routes'");
+        }
+    }
+    routes
+}
+
+/// The routes of all services, ordered by address. They must not conflict.
+pub(super) fn combine(routes: impl Iterator<Item = Route>) -> Result<Vec<RouteDraft>, Problem> {
+    let mut all: BTreeMap<RouteKey, RouteDraft> = BTreeMap::new();
+    for Route { draft, line, path } in routes {
+        let (key, problem) = (&draft.key, |what: String| Problem::new(line, &path, what));
+        if let Some(other) = route::contested(key, all.keys()) {
+            let what = format!("route {key} uses the same port as {other}");
+            return Err(problem(what).hint("change the port of one of them"));
+        }
+        // An SSH client sees the host key before it names the user.
+        let has_other_key = |other: &&RouteDraft| {
+            is_ssh(key) && other.key.port() == key.port() && other.certificate != draft.certificate
+        };
+        if let Some(other) = all.values().find(has_other_key) {
+            let what = format!("clients of {key} and {other} would see two different host keys");
+            return Err(problem(what)
+                .hint("use the same 'ssh-key', or another port, such as 'ssh://anna@:2222'"));
+        }
+        if let Some(other) = all.get(key) {
+            let what = format!("route {key} is also assigned to '{}'", other.service);
+            return Err(problem(what).hint("assign each route once"));
+        }
+        all.insert(key.clone(), draft);
+    }
+    Ok(all.into_values().collect())
+}

@@ -1,0 +1,35 @@
+//! A service's `x-flocker`.
+
+use flocker_model::DrainOptions;
+
+use super::*;
+
+fn with(kind: &str, keys: &str) -> Outcome {
+    one(&format!(
+        "services: {{a: {{{kind}, secrets: [app], x-flocker: {{{keys}}}}}}}\n\
+         secrets: {{app: {{external: true}}}}"
+    ))
+}
+
+#[test]
+fn the_settings_for_moves_apply_to_containers() {
+    let all = "carry-sessions: false, drain-timeout: 2m, password-files: {anna: /run/secrets/app}";
+    let password_files = [("anna".to_owned(), "/run/secrets/app".to_owned())].into();
+    let expected = DrainOptions { ends_sessions: true, password_files, timeout_ms: Some(120_000) };
+    let (project, ..) = with("image: a", all).expect("loads");
+    assert_eq!(service(&project, "a").engine.options().drain, expected);
+    let errors = with("command: a", all).expect_err("a process");
+    assert_eq!(errors.iter().filter(|line| line.contains("only to containers")).count(), 3);
+}
+
+#[test]
+fn one_run_reports_every_error_of_the_extension() {
+    for password_files in ["[a]", "{a: /etc/shadow}"] {
+        let keys = format!(
+            "carry-sessions: maybe, drain-timeout: 11m, password-files: {password_files}, \
+             health: up, routes: [nowhere], helth: /"
+        );
+        let errors = with("image: a", &keys).expect_err("refused");
+        assert_eq!(errors.len(), 6, "{errors:#?}");
+    }
+}
