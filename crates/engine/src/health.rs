@@ -1,8 +1,8 @@
-//! How a container fares by the test that its service or its image names: a pure core that takes in how each run
-//! went, and says what follows and when to run it again.
+//! A container's health according to its health check: a pure core that takes the outcome of each test, and returns
+//! the health and the time until the next test.
 //!
-//! A test that passes makes it healthy. Until the first does, it is run soon again, so that what has started is
-//! noticed early; failures count then only when the container has had all the time that it may take.
+//! Until a test first passes, tests are repeated quickly so that a start is noticed early, and failures count only
+//! after [`start_limit`].
 
 use std::time::Duration;
 
@@ -13,6 +13,8 @@ use flocker_model::HealthCheck;
 const WHILE_STARTING: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(5)];
 /// The longest pause after a test that could not be run.
 const MADE_UP_FOR: Duration = Duration::from_secs(1);
+/// The `retries` of a check that sets none, as in Docker.
+const DEFAULT_RETRIES: u32 = 3;
 
 /// How a container fares.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,20 +34,25 @@ impl Health {
     }
 }
 
-/// What is run in a container to test it; nothing if it is not to be tested.
+/// The command of a test; `None` if the check is disabled.
 pub(super) fn command(check: &HealthCheck) -> Option<Vec<String>> {
-    match check.test.split_first()? {
-        (kind, words) if kind == "CMD" && !words.is_empty() => Some(words.to_vec()),
-        (kind, [line]) if kind == "CMD-SHELL" => {
-            Some(vec!["/bin/sh".to_owned(), "-c".to_owned(), line.clone()])
-        }
-        _ => None,
-    }
+    let (kind, words) = check.test.split_first().filter(|(_, words)| !words.is_empty())?;
+    let shell: &[&str] = match kind.as_str() {
+        "CMD" => &[],
+        // As in Docker, the first word is the script, and the others are `$0`, `$1` and so on.
+        "CMD-SHELL" => &["/bin/sh", "-c"],
+        _ => return None,
+    };
+    Some(shell.iter().map(|word| (*word).to_owned()).chain(words.iter().cloned()).collect())
+}
+
+const fn retries(check: &HealthCheck) -> u32 {
+    if check.retries == 0 { DEFAULT_RETRIES } else { check.retries }
 }
 
 /// The longest that a container may take until its test passes.
 pub(super) fn start_limit(check: &HealthCheck) -> Duration {
-    check.interval.saturating_mul(check.retries).saturating_add(check.start_period)
+    check.interval.saturating_mul(retries(check)).saturating_add(check.start_period)
 }
 
 /// One container's tests.
@@ -81,7 +88,7 @@ impl Course {
             return if is_late { Health::Bad(why) } else { Health::Starting(why) };
         }
         self.failures = self.failures.saturating_add(1);
-        if self.failures < self.check.retries { Health::Good } else { Health::Bad(why) }
+        if self.failures < retries(&self.check) { Health::Good } else { Health::Bad(why) }
     }
 
     /// Time until the next test, after one that was run or could not be.
@@ -163,12 +170,22 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_for_the_containers_own_shell() {
-        let said = |test: &[&str]| command(&check(test)).map(|words| words.join(" "));
-        assert_eq!(said(&["CMD", "a", "b c"]).as_deref(), Some("a b c"));
-        assert_eq!(said(&["CMD-SHELL", "a b"]).as_deref(), Some("/bin/sh -c a b"));
-        for none in [&["NONE"][..], &["CMD"], &[], &["a", "b"]] {
-            assert_eq!(said(none), None, "{none:?}");
+    fn zero_retries_stand_for_dockers_default() {
+        let check = HealthCheck { retries: 0, ..check(&["CMD", "x"]) };
+        assert_eq!(start_limit(&check), 50 * SECOND);
+        let mut course = Course::new(check, at(0), true);
+        let health = [1, 2, 3].map(|seconds| course.note(at(seconds), failed()));
+        assert_eq!(health, [Health::Good, Health::Good, Health::Bad("no".to_owned())]);
+    }
+
+    #[test]
+    fn every_form_of_a_test_runs_as_in_docker() {
+        let run = |test: &[&str]| command(&check(test)).map(|words| words.join("|"));
+        assert_eq!(run(&["CMD", "a", "b c"]).as_deref(), Some("a|b c"));
+        assert_eq!(run(&["CMD-SHELL", "a b"]).as_deref(), Some("/bin/sh|-c|a b"));
+        assert_eq!(run(&["CMD-SHELL", "a", "-d", "b"]).as_deref(), Some("/bin/sh|-c|a|-d|b"));
+        for none in [&["NONE"][..], &["NONE", "a"], &["CMD"], &[], &["a", "b"]] {
+            assert_eq!(run(none), None, "{none:?}");
         }
     }
 }
