@@ -20,12 +20,15 @@ use crate::engine::ProcessGroup;
 use crate::guard::wire::{self, Extension, Phase, Protected, WireError};
 use crate::manifest::{self, Deployment, SecretValue};
 
+mod compose;
+
 /// The targets of this crate.
 pub const TARGETS: &[Target] = &[
     Target { name: "agent", run: agent, seeds: agents },
     Target { name: "guard", run: guard, seeds: guards },
     Target { name: "api", run: api, seeds: documents },
     Target { name: "manifest", run: deployment, seeds: deployments },
+    Target { name: "compose", run: compose::load, seeds: compose::seeds },
     Target { name: "btrfs", run: btrfs::read, seeds: btrfs::seeds },
     Target { name: "http", run: callers::http, seeds: callers::http_seeds },
     Target { name: "ftp", run: callers::ftp, seeds: callers::ftp_seeds },
