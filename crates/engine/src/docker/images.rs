@@ -247,15 +247,17 @@ impl LocalImages {
         platform: Option<&str>,
         login: Option<Login>,
     ) -> Result<(), String> {
-        let client = connect(&self.0).await?;
-        let credentials = login.map(|it| it.credentials(registry::of(image)));
+        let mut client = connect(&self.0).await?;
+        if let Some(login) = login {
+            client = login.authorize(client, registry::of(image));
+        }
         let from_image = Some(with_tag(image));
         let options = CreateImageOptions {
             from_image,
             platform: platform.unwrap_or_default().to_owned(),
             ..Default::default()
         };
-        let mut said = Box::pin(client.create_image(Some(options), None, credentials));
+        let mut said = Box::pin(client.create_image(Some(options), None, None));
         while let Some(said) = said.next().await {
             said.map_err(|error| words(&error))?;
         }

@@ -1,7 +1,8 @@
 //! Registries, and the logins that Docker pulls with.
 
-use bollard::auth::DockerCredentials;
+use data_encoding::BASE64URL;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 /// The registry of images whose names have none.
 pub const DEFAULT: &str = "docker.io";
@@ -35,23 +36,40 @@ pub enum Login {
 }
 
 impl Login {
-    pub(super) fn credentials(self, registry: &str) -> DockerCredentials {
-        let serveraddress = Some(registry.to_owned());
-        let base = DockerCredentials { serveraddress, ..DockerCredentials::default() };
-        match self {
-            Self::Password { username, password } => {
-                DockerCredentials { username: Some(username), password: Some(password), ..base }
+    /// A client that sends this login with its requests. bollard would encode it with the standard Base64
+    /// alphabet, and Docker pulls anonymously if it cannot decode the header with the URL-safe one.
+    pub(super) fn authorize(&self, client: bollard::Docker, registry: &str) -> bollard::Docker {
+        let header = self.header(registry);
+        client.with_request_modifier(move |mut request| {
+            if let Ok(value) = header.parse() {
+                request.headers_mut().insert("x-registry-auth", value);
             }
-            Self::Token { identitytoken } => {
-                DockerCredentials { identitytoken: Some(identitytoken), ..base }
-            }
-        }
+            request
+        })
+    }
+
+    fn header(&self, registry: &str) -> String {
+        let mut login = json!(self);
+        login["serveraddress"] = registry.into();
+        BASE64URL.encode(login.to_string().as_bytes())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_login_is_encoded_with_the_url_safe_alphabet() {
+        let password = "~~~>>>???äöü";
+        let login = Login::Password { username: "anna".to_owned(), password: password.to_owned() };
+        let decoded = BASE64URL.decode(login.header("r.test").as_bytes()).expect("URL-safe Base64");
+        let sent: serde_json::Value = serde_json::from_slice(&decoded).expect("JSON");
+        assert_eq!(
+            sent,
+            json!({"username": "anna", "password": password, "serveraddress": "r.test"})
+        );
+    }
 
     #[test]
     fn only_a_first_component_that_looks_like_a_host_is_a_registry() {
