@@ -72,6 +72,15 @@ pub trait Tree: Send + Sync + Debug {
         Ok(Vec::new())
     }
 
+    /// For the device at this path: whether it is a block device, and its major and minor number. `None`
+    /// for anything else, and where that is not known.
+    ///
+    /// # Errors
+    /// As [`Tree::look`].
+    fn device(&self, _path: &[u8]) -> Result<Option<(bool, u32, u32)>> {
+        Ok(None)
+    }
+
     /// Gives an empty file all bytes of this one without copying any. `false` where that cannot be done:
     /// the file is empty still.
     fn share(&self, _file: &[u8], _to: &File) -> bool {

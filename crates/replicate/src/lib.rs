@@ -12,7 +12,7 @@
 //!
 //! ```layers
 //! replicator tree
-//! session dir btrfs zfs remote_tree
+//! session dir btrfs zfs remote_tree transfer
 //! backend
 //! file_tree
 //! fs
@@ -43,6 +43,7 @@ pub mod replicator;
 pub mod retention;
 pub mod session;
 pub mod space;
+pub mod transfer;
 pub mod transport;
 pub mod tree;
 pub mod zfs;
@@ -64,7 +65,7 @@ pub use model::{
 pub use remote_tree::RemoteTree;
 pub use replicator::{
     BeingRead, Deferred, Heads, Limits, Reading, ReplicateError, Replicator, ReplicatorConfig,
-    ScheduleConfig, Thinned,
+    ScheduleConfig, SnapshotPause, Thinned,
 };
 pub use retention::{Retention, Rule, Scale};
 pub use session::{SessionConfig, SessionError};

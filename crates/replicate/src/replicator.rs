@@ -10,7 +10,7 @@
 //! One snapshot of a volume is taken at a time and one stream goes to a replica at a time, whoever
 //! asks. A newer incoming stream for a volume takes the place of an older one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -36,6 +36,7 @@ mod driver;
 mod error;
 mod incoming;
 mod limits;
+mod pausing;
 mod pruning;
 mod rejected_bases;
 mod relay;
@@ -54,6 +55,7 @@ pub use error::ReplicateError;
 use flocker_base::sync::locked;
 use incoming::Incoming;
 pub use limits::Limits;
+pub use pausing::SnapshotPause;
 use schedule::Event;
 pub use schedule::ScheduleConfig;
 pub use thinning::Thinned;
@@ -120,6 +122,8 @@ struct Inner {
     readied: TaskTracker,
     incoming: Incoming,
     refusals: Mutex<rejected_bases::Refusals>,
+    /// The volumes of which no snapshot is taken for now.
+    paused: Mutex<HashSet<VolumeId>>,
     /// Snapshots that are being read whole.
     read: Mutex<Vec<(VolumeId, Guid)>>,
     /// For each volume: the target of its last move, the snapshot sent there, and when its protection ends.
@@ -198,6 +202,7 @@ impl Replicator {
             readied: TaskTracker::new(),
             incoming: Incoming::default(),
             refusals: Mutex::default(),
+            paused: Mutex::default(),
             read: Mutex::default(),
             move_bases: Mutex::default(),
         };

@@ -130,6 +130,16 @@ impl Tree for SnapshotTree {
         })
     }
 
+    fn device(&self, path: &[u8]) -> Result<Option<(bool, u32, u32)>> {
+        let entry = self.with(|reader| {
+            self.entry(reader, path)?.map(|entry| self.whole(reader, entry)).transpose()
+        })?;
+        Ok(match entry.map(|entry| entry.kind) {
+            Some(Kind::Device { block, major, minor }) => Some((block, major, minor)),
+            _ => None,
+        })
+    }
+
     fn list(&self, folder: &[u8], after: Option<&[u8]>, most: usize) -> Result<Vec<FileInfo>> {
         self.with(|reader| {
             let found = self.entry(reader, folder)?.filter(|entry| entry.kind == Kind::Folder);

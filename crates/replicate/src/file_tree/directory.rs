@@ -142,6 +142,19 @@ impl Tree for FolderTree {
         Ok(piece)
     }
 
+    fn device(&self, path: &[u8]) -> Result<Option<(bool, u32, u32)>> {
+        let Some((parent, name)) = split(path).filter(|_| check_path(path).is_ok()) else {
+            return Ok(None);
+        };
+        let Some(folder) = self.folder(parent)? else { return Ok(None) };
+        let stat = statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW)
+            .map_err(|error| self.failed("inspect", path, error))?;
+        let kind = FileType::from_raw_mode(stat.st_mode);
+        let (major, minor) = (rustix::fs::major(stat.st_rdev), rustix::fs::minor(stat.st_rdev));
+        let is_block = kind == FileType::BlockDevice;
+        Ok((is_block || kind == FileType::CharacterDevice).then_some((is_block, major, minor)))
+    }
+
     fn share(&self, path: &[u8], to: &File) -> bool {
         self.opened(path).is_ok_and(|file| file.is_some_and(|file| reflink::share(file, to)))
     }

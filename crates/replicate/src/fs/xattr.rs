@@ -28,7 +28,7 @@ pub(crate) fn removed(outcome: rustix::io::Result<()>) -> rustix::io::Result<()>
         .or_else(|error| matches!(error, Errno::NODATA | Errno::NOTSUP).then_some(()).ok_or(error))
 }
 
-fn is_kept(name: &[u8]) -> bool {
+pub(crate) fn is_kept(name: &[u8]) -> bool {
     name.starts_with(b"user.") || is_privileged(name) || LISTS.contains(&name)
 }
 

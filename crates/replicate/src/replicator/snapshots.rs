@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use flocker_base::sync::locked;
 use flocker_base::{Epoch, VolumeId};
 use tokio::sync::oneshot;
 
@@ -78,6 +79,9 @@ impl Inner {
         let _turn = turn.lock().await;
         let not_master = || ReplicateError::NotMaster(volume);
         let epoch = self.fence.may_write(volume).ok_or_else(not_master)?;
+        if locked(&self.paused).contains(&volume) {
+            return Ok((None, self.refresh(volume).await?));
+        }
         let (now, guid) = (self.clock.wall(), self.guid());
         let quiesce = self.quiesce(volume, epoch);
         let taken = blocking(&self.backend, move |backend| {

@@ -74,6 +74,10 @@ impl Tree for CloneTree {
         self.tree.attributes(path)
     }
 
+    fn device(&self, path: &[u8]) -> Result<Option<(bool, u32, u32)>> {
+        self.tree.device(path)
+    }
+
     fn share(&self, file: &[u8], to: &File) -> bool {
         self.tree.share(file, to)
     }
