@@ -242,7 +242,7 @@ impl Agent {
         telemetry::spawn(&agent.supervisor, &agent.cx, options.metrics, api::mesh_status);
         plugin::spawn(&agent.supervisor, &agent.cx);
         hooks::spawn(&agent.supervisor, &agent.cx, hook_state);
-        for spawn in [maintenance::spawn, scrub::spawn, service::spawn] {
+        for spawn in [maintenance::spawn, scrub::spawn, service::spawn, snapshot::endpoint::spawn] {
             spawn(&agent.supervisor, &agent.cx);
         }
         Ok(agent)

@@ -16,6 +16,7 @@
 //! cli fuzzing
 //! demo
 //! agent render tally
+//! transfer
 //! names style supervisor task
 //! ```
 
@@ -30,6 +31,7 @@ pub mod style;
 pub mod supervisor;
 pub mod tally;
 mod task;
+mod transfer;
 
 pub use flocker_api as api;
 pub use flocker_engine as engine;

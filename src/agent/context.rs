@@ -112,6 +112,8 @@ pub(crate) struct Context {
     pub(crate) snapshot_mounts: SnapshotMounts,
     /// What is done here with snapshots.
     pub(crate) snapshot_operations: Arc<OperationLog<VolumeChanged>>,
+    /// The directory that records the Compose projects which are stopped for a takeover.
+    pub(crate) takeover_journals: std::path::PathBuf,
     pub(crate) readiness: Readiness,
     pub(crate) runs: Runs,
     pub(crate) update_failures: UpdateFailures,

@@ -1,11 +1,13 @@
-//! Operations on snapshots and branches: take, restore, roll back, clone, mount, export, delete and
+//! Operations on snapshots and branches: take, restore, roll back, clone, mount, import, export, delete and
 //! scrub, and the trash for volumes.
 
 use flocker_base::Name;
 
 pub(crate) mod clone;
 pub(crate) mod delete;
+pub(crate) mod endpoint;
 pub(crate) mod export;
+mod import;
 pub(crate) mod mount;
 pub(crate) mod operations;
 pub(crate) mod scrub;

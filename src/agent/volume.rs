@@ -27,4 +27,5 @@ pub mod reconcile;
 mod repair;
 pub(crate) mod replica_gc;
 pub(crate) mod services;
+pub(crate) mod staging;
 mod triggers;

@@ -105,6 +105,7 @@ pub(crate) async fn build_context<G>(
         balance: Mutex::default(),
         snapshot_mounts: mounts::SnapshotMounts::none(state_dir.db.store_id()),
         snapshot_operations: Arc::default(),
+        takeover_journals: state_dir.folder.join("takeovers"),
         readiness: readiness::Readiness::default(),
         runs: state::lifecycle::Runs::default(),
         update_failures: state::updates::UpdateFailures::default(),

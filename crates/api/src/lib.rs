@@ -89,8 +89,12 @@ use bytes::Bytes;
 use flocker_base::Name;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
 use flocker_manifest::Deployment;
+
+/// The protocol that `POST /v1/transfers` upgrades to. It is private to the `flocker` command.
+pub const TRANSFER_PROTOCOL: &str = "flocker-transfer";
 
 /// What the API can be asked to do. The agent implements it; tests use a fake.
 ///
@@ -228,6 +232,15 @@ pub trait Operations: TokenOperations + NodeOperations {
         request: ExportRequest,
         progress: mpsc::Sender<Progress>,
     ) -> Result<Exported, ApiError>;
+
+    /// Whether [`Self::transfer`] is implemented. If not, the API has no such route.
+    fn accepts_transfers(&self) -> bool {
+        false
+    }
+
+    /// Imports, exports or takes over files, as the command line asks on this stream. It undoes unfinished
+    /// work when the caller goes away or `stop` is cancelled.
+    async fn transfer(&self, _stream: Box<dyn Duplex>, _stop: CancellationToken) {}
 
     /// Makes a copy of a volume its master because a person says so.
     async fn promote(&self, request: PromoteRequest) -> Result<Promoted, ApiError>;

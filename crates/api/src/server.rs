@@ -41,6 +41,7 @@ mod progress;
 mod projects;
 mod services;
 mod tls;
+mod transfers;
 mod volumes;
 
 pub use access::Role;
@@ -172,6 +173,7 @@ fn router(server: Arc<Server>) -> Router {
         .merge(members::routes())
         .merge(projects::routes())
         .merge(services::routes())
+        .merge(transfers::routes())
         .merge(volumes::routes())
         .fallback(no_such_call)
         .method_not_allowed_fallback(no_such_call)

@@ -9,7 +9,7 @@
 //!                 what is left over  └ SIGTERM ──▶ its first process
 //! ```
 //!
-//! No container is touched that does not carry this guard's label.
+//! No container is touched that does not carry this guard's label, except through [`inventory`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -27,6 +27,7 @@ mod create;
 pub(super) mod exec;
 pub(super) mod gc;
 pub mod images;
+pub mod inventory;
 mod layers;
 mod mounts;
 mod nested;

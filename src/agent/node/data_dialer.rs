@@ -44,12 +44,14 @@ pub(crate) enum StreamKind {
     Detour = 9,
     /// Passed on from another node.
     Detoured = 10,
+    /// An import, an export or a takeover. Unknown to release 0.2.
+    Transfer = 11,
 }
 
 impl StreamKind {
     /// Whether much may come of it, for which nobody waits at that moment: requests go before it.
     const fn is_bulk(self) -> bool {
-        matches!(self, Self::Replicate | Self::Look | Self::Image | Self::Bundle)
+        matches!(self, Self::Replicate | Self::Look | Self::Image | Self::Bundle | Self::Transfer)
     }
 
     /// Has a connection carry a stream of this use as it should.
@@ -71,6 +73,7 @@ impl StreamKind {
             6 => Some(Self::Udp),
             9 => Some(Self::Detour),
             10 => Some(Self::Detoured),
+            11 => Some(Self::Transfer),
             _ => None,
         }
     }
@@ -211,6 +214,11 @@ impl DataDialer {
     /// To read logs of services that run elsewhere, and to run commands beside them.
     pub(crate) async fn attach(&self, to: StoreId) -> io::Result<impl Duplex + use<>> {
         self.open(to, StreamKind::Attach).await
+    }
+
+    /// To import, export and take over files.
+    pub(crate) async fn transfer(&self, to: StoreId) -> io::Result<impl Duplex + use<>> {
+        self.open(to, StreamKind::Transfer).await
     }
 
     /// To ask peers for deployed files.

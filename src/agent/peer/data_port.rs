@@ -7,20 +7,16 @@ use std::time::Duration;
 
 use flocker_base::StoreId;
 use flocker_gossip::control::Admission;
-use flocker_proxy::Proxy;
 use flocker_quic::{Accepted, CloseCode, Connection, Endpoint, Peers, REMOVED};
-use flocker_replicate::{Backend, Replicator};
 use tokio::io::AsyncReadExt as _;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::api::exec;
 use crate::agent::context::Context;
-use crate::agent::node::bundle_store::BundleStore;
-use crate::agent::node::data_dialer::{DataDialer, DataStream, StreamKind};
+use crate::agent::node::data_dialer::{DataStream, StreamKind};
 use crate::agent::node::detour::{self, Header};
-use crate::agent::node::image_store::ImageStore;
-use crate::engine::Engine;
+use crate::agent::snapshot::endpoint;
 use crate::task::SpawnBoxed as _;
 
 /// Time for a stream's first byte to come.
@@ -28,28 +24,13 @@ const FIRST_BYTE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Who takes what arrives on the data port, and from whom nothing is taken.
 pub(crate) struct DataPort {
-    replicator: Replicator,
-    backend: Arc<dyn Backend>,
-    proxy: Proxy,
-    images: Arc<ImageStore>,
-    bundles: Arc<BundleStore>,
-    engine: Arc<dyn Engine>,
+    cx: Arc<Context>,
     admission: Arc<dyn Admission>,
-    dialer: DataDialer,
 }
 
 impl DataPort {
-    pub(crate) fn of(cx: &Context, admission: &Arc<dyn Admission>) -> Self {
-        Self {
-            replicator: cx.replicator.clone(),
-            backend: Arc::clone(&cx.backend),
-            proxy: cx.proxy.clone(),
-            images: Arc::clone(&cx.images),
-            bundles: Arc::clone(&cx.bundles),
-            engine: Arc::clone(&cx.engine),
-            admission: Arc::clone(admission),
-            dialer: cx.dialer.clone(),
-        }
+    pub(crate) fn of(cx: &Arc<Context>, admission: &Arc<dyn Admission>) -> Self {
+        Self { cx: Arc::clone(cx), admission: Arc::clone(admission) }
     }
 
     /// Whether the peer is of the cluster; if it was removed, its connection is closed.
@@ -177,7 +158,7 @@ async fn serve_detour(
     }
     header.kind.unwrap_or(first).prepare(connection, &stream.send);
     if first == StreamKind::Detour {
-        let onward = services.dialer.pass_on(connection.peer(), header).await?;
+        let onward = services.cx.dialer.pass_on(connection.peer(), header).await?;
         detour::splice(stream, onward).await;
         return Ok(());
     }
@@ -190,11 +171,11 @@ async fn serve_detour(
 
 async fn dispatch(from: StoreId, kind: StreamKind, mut stream: DataStream, services: &DataPort) {
     match kind {
-        StreamKind::Replicate => services.replicator.serve(from, Box::new(stream)).await,
-        StreamKind::Forward => services.proxy.serve_forwarded(from, Box::new(stream)).await,
-        StreamKind::Udp => services.proxy.serve_forwarded_udp(Box::new(stream)).await,
+        StreamKind::Replicate => services.cx.replicator.serve(from, Box::new(stream)).await,
+        StreamKind::Forward => services.cx.proxy.serve_forwarded(from, Box::new(stream)).await,
+        StreamKind::Udp => services.cx.proxy.serve_forwarded_udp(Box::new(stream)).await,
         StreamKind::Look => {
-            let (backend, replicator) = (Arc::clone(&services.backend), &services.replicator);
+            let (backend, replicator) = (Arc::clone(&services.cx.backend), &services.cx.replicator);
             let keep = |volume, snapshot| replicator.keep(volume, snapshot);
             let served = flocker_replicate::tree::serve(backend, keep, Box::new(stream));
             if let Err(error) = served.await {
@@ -206,16 +187,17 @@ async fn dispatch(from: StoreId, kind: StreamKind, mut stream: DataStream, servi
             }
         }
         StreamKind::Bundle => {
-            if let Err(error) = services.bundles.serve(&mut stream).await {
+            if let Err(error) = services.cx.bundles.serve(&mut stream).await {
                 tracing::debug!(%from, %error, "cannot send a bundle");
             }
         }
         StreamKind::Image => {
-            if let Err(error) = services.images.serve(&mut stream).await {
+            if let Err(error) = services.cx.images.serve(&mut stream).await {
                 tracing::debug!(%from, %error, "cannot send an image");
             }
         }
-        StreamKind::Attach => exec::serve(&*services.engine, stream).await,
+        StreamKind::Transfer => endpoint::serve_peer(&services.cx, from, stream),
+        StreamKind::Attach => exec::serve(&*services.cx.engine, stream).await,
         StreamKind::Detour | StreamKind::Detoured => stream.send.reset(CloseCode::Protocol),
     }
 }

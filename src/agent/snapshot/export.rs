@@ -1,20 +1,25 @@
-//! Copies a snapshot or a branch, or part of one, to a new path. It never overwrites an existing
+//! Copies a snapshot or a branch, or part of one, to a new path or over a link. It never overwrites an existing
 //! path, and a whole export gets its name only when it is complete.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use flocker_base::{Head, VolumeId};
+use flocker_base::{Head, Name, VolumeId};
+use flocker_replicate::transfer::{TransferError, send_snapshot};
 use flocker_replicate::{Backend, BackendError, Guid, tree};
 use tokio::sync::mpsc;
 
 use super::changed;
+use super::operations::blocking;
 use crate::agent::catalog::browse::{Found, with_tree};
+use crate::agent::context::error::of_backend;
 use crate::agent::context::{Context, lookup};
 use crate::api::{
     ApiError, ErrorCode, ExportRequest, Exported, FilePath, Progress, StepState, VolumeChanged,
 };
 use crate::task::spawn_blocking;
+use crate::transfer::link::Link;
+use crate::transfer::of_transfer;
 
 /// Exports.
 pub(crate) async fn run(
@@ -159,4 +164,40 @@ pub(crate) async fn write_out(
     }
     let snapshot = Some(found.snapshot.name());
     Ok(VolumeChanged { snapshot, warnings, ..changed(&found.volume.spec.name, text) })
+}
+
+/// Sends a snapshot of this node over a link. Without one, it takes a snapshot first.
+pub(super) async fn stream(
+    cx: &Arc<Context>,
+    link: &mut Link,
+    volume: VolumeId,
+    member: Option<Name>,
+    snapshot: Option<Guid>,
+) -> Result<Option<Head>, ApiError> {
+    let (snapshot, head) = match snapshot {
+        Some(snapshot) => (snapshot, None),
+        None => {
+            let taken = Box::pin(cx.replicator.snapshot_now(volume)).await;
+            taken
+                .map_err(|error| ApiError::internal(format!("cannot take a snapshot: {error}")))?;
+            let newest = blocking(cx, move |backend| Ok(backend.list(volume)?.pop())).await?;
+            let newest = newest.ok_or_else(|| ApiError::not_found("the volume has no snapshot"))?;
+            (newest.guid, Some(newest.head))
+        }
+    };
+    let _kept = cx.replicator.keep(volume, snapshot);
+    let (backend, services) = (Arc::clone(&cx.backend), cx.services_of(volume));
+    let root_member = services.iter().find_map(|service| service.options().root_member.clone());
+    let sent = link.send_stream(move |out| {
+        let tree = backend.open(volume, snapshot)?;
+        // A snapshot from before the volume became a group has that member in its root.
+        let was_root = member == root_member && tree.look(b".flocker-group")?.is_none();
+        let top = member.as_ref().filter(|_| !was_root).map_or("", Name::as_str);
+        send_snapshot(&*tree, top.as_bytes(), out)
+    });
+    match sent.await? {
+        Ok(_) => Ok(head),
+        Err(TransferError::Snapshot(error)) => Err(of_backend(&error)),
+        Err(error) => Err(of_transfer(&error)),
+    }
 }

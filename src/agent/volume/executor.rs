@@ -11,7 +11,7 @@ use futures_util::future::OptionFuture;
 
 use super::announce::{announce, still_held};
 use super::reconcile::Step;
-use super::{handover, replica_gc, services};
+use super::{handover, replica_gc, services, staging};
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::replicas::failover_candidates;
@@ -222,6 +222,13 @@ async fn start(
         unnote(cx, volume).await?;
         return Err(BackendError::NotWritable(volume).into());
     };
+    let root = folder.clone();
+    if spawn_blocking(move || staging::is_incomplete(&root)).await? {
+        return Err(StepError::Unfit(format!(
+            "volume {} holds an unfinished import: import again, or roll it back",
+            spec.name
+        )));
+    }
     Box::pin(services::start(cx, (spec, epoch), service, folder)).await
 }
 

@@ -49,6 +49,8 @@ pub(in crate::cli) struct Deploy {
     /// `1h ago`. That project keeps its routes and ports.
     #[arg(long, value_name = "PROJECT[@TIME]", value_parser = clone_source, conflicts_with = "adopt")]
     pub(in crate::cli) clone_from: Option<crate::api::CloneSource>,
+    #[command(flatten)]
+    pub(in crate::cli) takeover: super::transfers::Takeover,
     /// Store your Docker logins for these images as secrets of the cluster, so that any node can pull later.
     #[arg(long, conflicts_with_all = ["plan", "check"])]
     pub(in crate::cli) keep_login: bool,

@@ -5,6 +5,9 @@ mod check;
 mod files;
 mod local_images;
 mod logins;
+mod takeover;
+
+pub(super) use local_images::local_docker_socket;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,8 +19,8 @@ use flocker_model::{EngineKind, ImagePin};
 use super::services::change;
 use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, relocate, unless_interrupted};
 use crate::api::{
-    ApiError, DeployReply, ErrorCode, NodeStatus, PlanReply, ProjectOutcome, ProjectRequest,
-    ServiceRequest, ServiceStatus,
+    ApiError, DeployReply, ErrorCode, NodeStatus, PlanReply, ProjectOutcome, ProjectReply,
+    ProjectRequest, ServiceRequest, ServiceStatus,
 };
 use crate::cli::args::Move;
 use crate::cli::args::services::Deploy;
@@ -107,8 +110,9 @@ async fn deploy_project(
         );
     }
     let client = context.client(CHANGING);
-    let sent = files::send(&mut project.storage, (!args.plan).then_some(&client), context.bar());
-    unless_interrupted(sent, NOTHING_CHANGED).await?;
+    let found = Box::pin(takeover::inspect(context, args, &project)).await?;
+    let sent = files::send(context, &mut project.storage, (!args.plan).then_some(&client), &found);
+    let local = unless_interrupted(sent, NOTHING_CHANGED).await?;
     let sent = local_images::send(context, &project.deployment, &builds, args.plan);
     unless_interrupted(Box::pin(sent), NOTHING_CHANGED).await?;
     for image in &builds {
@@ -126,35 +130,41 @@ async fn deploy_project(
         }
     }
     let request = request(args, project).await?;
+    let is_takeover = found.is_found || !local.is_empty();
+    let reply = if is_takeover {
+        Box::pin(takeover::deploy(context, args, request, local)).await?
+    } else {
+        send(context, &request).await?
+    };
+    for note in reply.notes.iter().filter(|_| !context.quiet()) {
+        output::note(&format!("note: {}", clean(note)));
+    }
+    match reply.outcome {
+        ProjectOutcome::Planned(plan) => return show_plan(context, plan),
+        ProjectOutcome::Deployed(changes) => show_changes(context, changes)?,
+        ProjectOutcome::Fetching(_) => {
+            return Err(ApiError::internal("nothing was deployed").into());
+        }
+    }
+    let waiting = wait(context, reply.services.into_values().collect());
+    match (args.wait, is_takeover) {
+        (false, _) => Ok(()),
+        (true, false) => waiting.await,
+        (true, true) => takeover::unless_terminated(waiting).await,
+    }
+}
+
+/// Repeats the request while the agent is fetching images.
+async fn send(context: &Context, request: &ProjectRequest) -> Result<ProjectReply, ApiError> {
     let (limit, interrupted) =
-        if args.plan { (READING, NOTHING_CHANGED) } else { (CHANGING, MAY_GO_ON) };
-    let client = context.client(limit);
-    let mut pulling = Vec::new();
+        if request.plan { (READING, NOTHING_CHANGED) } else { (CHANGING, MAY_GO_ON) };
+    let (client, bar) = (context.client(limit), context.bar());
     loop {
-        let bar = context.bar();
-        if !pulling.is_empty() {
-            bar.show(&format!("waiting for {} image(s)", pulling.len()));
-        }
-        let reply = unless_interrupted(client.deploy_project(&request), interrupted).await?;
-        drop(bar);
-        for note in reply.notes.iter().filter(|_| !context.quiet()) {
-            output::note(&format!("note: {}", clean(note)));
-        }
-        match reply.outcome {
-            ProjectOutcome::Fetching(_) if context.quiet() => {}
-            ProjectOutcome::Fetching(images) => {
-                output::note(&format!("pulling {}", clean(&images.join(", "))));
-                pulling = images;
-            }
-            ProjectOutcome::Planned(plan) => return show_plan(context, plan),
-            ProjectOutcome::Deployed(changes) => {
-                show_changes(context, changes)?;
-                return if args.wait {
-                    wait(context, reply.services.into_values().collect()).await
-                } else {
-                    Ok(())
-                };
-            }
+        let reply = unless_interrupted(client.deploy_project(request), interrupted).await?;
+        let ProjectOutcome::Fetching(images) = &reply.outcome else { return Ok(reply) };
+        if !context.quiet() {
+            output::note(&format!("pulling {}", clean(&images.join(", "))));
+            bar.show(&format!("waiting for {} image(s)", images.len()));
         }
     }
 }
@@ -182,10 +192,12 @@ async fn deploy_version1(
     deployment: Deployment,
     places: BTreeMap<Name, String>,
 ) -> Result<(), Ended> {
-    let flags = [args.remove_orphans, args.adopt, args.no_adopt, args.keep_login];
-    if args.project_name.is_some() || args.clone_from.is_some() || flags.contains(&true) {
+    let flags =
+        [args.remove_orphans, args.adopt, args.no_adopt, args.keep_login, args.takeover.take_over];
+    let has_source = args.clone_from.is_some() || args.takeover.take_over_from.is_some();
+    if args.project_name.is_some() || has_source || flags.contains(&true) {
         let what = "Flocker 1 files do not belong to a project";
-        let hint = "omit -p, --remove-orphans, --adopt, --no-adopt, --clone-from and --keep-login";
+        let hint = "omit -p, --remove-orphans, --adopt, --no-adopt, --clone-from, --take-over and --keep-login";
         return Err(ApiError::new(ErrorCode::Usage, what).hint(hint).into());
     }
     if args.check {

@@ -3,7 +3,9 @@
 use std::fmt::Write as _;
 
 use super::page;
-use crate::api::ErrorCode::{BadManifest, CannotPlace, Changes, FileMissing, NoAgent, TimedOut};
+use crate::api::ErrorCode::{
+    BadManifest, Busy, CannotPlace, Changes, FileMissing, NoAgent, TimedOut,
+};
 use crate::manifest::keys::{self, Group};
 
 /// Columns of a line, as of every help page.
@@ -60,6 +62,10 @@ changed. With --check, the files are only loaded.
 A service with 'build' is built first with the 'docker' command, which must be connected to the \
 Docker daemon of a node.
 
+The first deployment of a project looks for Docker Compose's containers and volumes on the nodes \
+and on this machine, and copies their data. If Docker Compose is running the project, that needs \
+--take-over.
+
 Flocker 1's application.yml is also accepted, with its deployment.yml as the second file.";
 
 /// The keys that mean what they mean to Docker Compose, and those that are refused.
@@ -93,9 +99,10 @@ pub(in crate::cli) fn deploy() -> String {
             ("Deploy a file:", "flocker deploy shop.yaml"),
             ("Preview the changes:", "flocker deploy shop.yaml --plan"),
             ("Wait until all services are ready:", "flocker deploy shop.yaml --wait --timeout 2m"),
+            ("Replace the running Docker Compose application:", "flocker deploy --take-over"),
             ("Set a variable:", "VERSION=7 flocker deploy shop.yaml"),
         ],
-        &[NoAgent, TimedOut, CannotPlace, BadManifest, FileMissing, Changes],
+        &[NoAgent, TimedOut, CannotPlace, BadManifest, FileMissing, Busy, Changes],
     ));
     text
 }

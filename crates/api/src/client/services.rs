@@ -5,6 +5,7 @@ use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
 
 use super::{Client, Effect, MAX_DOCUMENT, Reply};
+use crate::TRANSFER_PROTOCOL;
 use crate::attach::{AttachRequest, Duplex, PROTOCOL};
 use crate::connections::MovePreview;
 use crate::error::ApiError;
@@ -121,9 +122,25 @@ impl Client {
     /// # Errors
     /// As [`Self::status`]; what the service or the command is refused for comes as a word.
     pub async fn attach(&self, request: &AttachRequest) -> Result<impl Duplex + use<>, ApiError> {
+        self.upgrade("/v1/attach", Some(request), PROTOCOL).await
+    }
+
+    /// Opens a stream of [`TRANSFER_PROTOCOL`]. The deadline is for the beginning alone.
+    ///
+    /// # Errors
+    /// As [`Self::status`]; `NotFound` if the agent is older than release 0.3.
+    pub async fn transfer(&self) -> Result<impl Duplex + use<>, ApiError> {
+        self.upgrade("/v1/transfers", None, TRANSFER_PROTOCOL).await
+    }
+
+    async fn upgrade(
+        &self,
+        path: &str,
+        body: Option<&AttachRequest>,
+        protocol: &str,
+    ) -> Result<TokioIo<hyper::upgrade::Upgraded>, ApiError> {
         let attaching = async {
-            let body = Some(request);
-            let reply = self.exchange(Method::POST, "/v1/attach", body, Some(PROTOCOL)).await?;
+            let reply = self.exchange(Method::POST, path, body, Some(protocol)).await?;
             if reply.response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 return Err(self.refusal(reply).await);
             }

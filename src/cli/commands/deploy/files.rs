@@ -1,29 +1,54 @@
 //! Packs the local files that a project mounts, and uploads those that the agent lacks.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read as _, Seek as _};
 
+use flocker_base::Name;
 use flocker_model::BundleId;
 
 use crate::api::bundles::MAX_CHUNK;
 use crate::api::client::Client;
 use crate::api::{ApiError, BundleRequest, ErrorCode};
+use crate::cli::commands::Context;
+use crate::cli::output;
 use crate::cli::progress::Bar;
 use crate::engine::bundle::{self, Ownership};
 use crate::manifest::project::{LocalFiles, Origin, Storage, VolumeSource};
+use crate::render::values::clean;
+use crate::transfer::messages::Inspection;
 
-/// Gives each of the project's local files its bundle id. With a client, the agent gets the bundles.
+/// Gives the project's local files their bundle ids. With a client, the agent gets the bundles. Returns the
+/// keys of the writable paths that are to be copied into their volumes instead: all of them in a takeover,
+/// and in any first deployment those that are too large for a bundle.
 pub(super) async fn send(
+    context: &Context,
     storage: &mut Storage,
     client: Option<&Client>,
-    bar: Bar,
-) -> Result<(), ApiError> {
+    found: &Inspection,
+) -> Result<BTreeSet<Name>, ApiError> {
     let volumes =
-        storage.volumes.values().filter(|it| matches!(it, VolumeSource::Local(_))).count();
-    let mut packed: Vec<LocalFiles> = Vec::new();
+        storage.volumes.iter().filter(|(_, source)| matches!(source, VolumeSource::Local(_)));
+    let keys: Vec<Name> = volumes.map(|(key, _)| key.clone()).collect();
+    let (bar, mut packed, mut streamed) =
+        (context.bar(), Vec::<LocalFiles>::new(), BTreeSet::new());
     for (index, files) in storage.local_files().enumerate() {
-        if index < volumes && is_missing(&files.origin) {
-            continue;
+        match (keys.get(index), &files.origin) {
+            (Some(_), origin) if is_missing(origin) => continue,
+            (Some(key), Origin::Path(path)) if found.filled.contains(key) => {
+                if !context.quiet() {
+                    let path = clean(&path.display().to_string());
+                    output::note(&format!(
+                        "note: {path} is not sent: volume {key} has its own data"
+                    ));
+                }
+                continue;
+            }
+            (Some(key), _) if found.is_found => {
+                streamed.insert(key.clone());
+                continue;
+            }
+            _ => {}
         }
         if let Some(same) =
             packed.iter().find(|it| (&it.origin, it.ownership) == (&files.origin, files.ownership))
@@ -36,6 +61,12 @@ pub(super) async fn send(
             .await
             .map_err(io::Error::other)
             .flatten();
+        if let (Err(error), Some(key), true) = (&done, keys.get(index), found.is_first)
+            && error.kind() == io::ErrorKind::FileTooLarge
+        {
+            streamed.insert(key.clone());
+            continue;
+        }
         let (id, archive) = done.map_err(|error| refusal(&error))?;
         if let Some(client) = client {
             upload(client, &id, archive, &bar).await?;
@@ -43,7 +74,7 @@ pub(super) async fn send(
         files.bundle = Some(id);
         packed.push(files.clone());
     }
-    Ok(())
+    Ok(streamed)
 }
 
 fn is_missing(origin: &Origin) -> bool {

@@ -24,7 +24,7 @@ pub(super) async fn send(
     is_plan: bool,
 ) -> Result<(), ApiError> {
     let Some(remote) = context.remote() else { return Ok(()) };
-    let Some(local) = local_docker().await else { return Ok(()) };
+    let Some(local) = local_docker_socket().await.map(LocalImages) else { return Ok(()) };
     let containers = deployment.services.iter().filter_map(|it| it.engine.container());
     let containers = containers.filter(|it| builds.iter().all(|build| build.tag != it.image));
     let mut candidates = Vec::new();
@@ -85,10 +85,10 @@ pub(super) async fn send(
 }
 
 /// The daemon that the user's `docker` command uses, if that is on a local socket.
-async fn local_docker() -> Option<LocalImages> {
+pub(in crate::cli) async fn local_docker_socket() -> Option<PathBuf> {
     let arguments = ["context", "inspect", "--format={{.Endpoints.docker.Host}}"];
     let host = build::output(None, &arguments).await.ok()?;
-    Some(LocalImages(PathBuf::from(host.strip_prefix("unix://")?)))
+    Some(PathBuf::from(host.strip_prefix("unix://")?))
 }
 
 /// The name as Docker writes it in an image's digests: without the default registry and namespace.

@@ -17,7 +17,7 @@ enum Reply {
     /// A document on each line; the last is the outcome.
     Lines(Generate),
     Raw(&'static str),
-    Upgrade,
+    Upgrade(&'static str),
 }
 
 fn request<T: JsonSchema>(generator: &mut SchemaGenerator) -> Value {
@@ -57,7 +57,7 @@ const CALLS: &[(&str, &str, &str, Option<Generate>, Reply)] = &[
     ("DELETE", "/v1/services/{name}", "Remove a service", None, Reply::Json(reply::<Removed>)),
     ("POST", "/v1/revisions", "List a service's revisions", Some(request::<Name>), Reply::Json(reply::<RevisionList>)),
     ("POST", "/v1/rollbacks", "Roll a service back", Some(request::<RollbackRequest>), Reply::Lines(reply::<ServiceEvent>)),
-    ("POST", "/v1/attach", "Read a log or run a command", Some(request::<AttachRequest>), Reply::Upgrade),
+    ("POST", "/v1/attach", "Read a log or run a command", Some(request::<AttachRequest>), Reply::Upgrade(attach::PROTOCOL)),
     ("POST", "/v1/secrets", "List, set or remove secrets", Some(request::<SecretRequest>), Reply::Json(reply::<SecretReply>)),
     ("POST", "/v1/https", "Manage automatic HTTPS", Some(request::<HttpsRequest>), Reply::Json(reply::<HttpsStatus>)),
     ("POST", "/v1/routes", "Add or remove a route", Some(request::<RouteRequest>), Reply::Json(reply::<RouteChanged>)),
@@ -68,6 +68,7 @@ const CALLS: &[(&str, &str, &str, Option<Generate>, Reply)] = &[
     ("POST", "/v1/volumes", "Manage volumes, snapshots and branches", Some(request::<VolumeRequest>), Reply::Lines(reply::<VolumeEvent>)),
     ("POST", "/v1/files", "Read a file of a snapshot", Some(request::<FileRequest>), Reply::Raw("application/octet-stream")),
     ("POST", "/v1/exports", "Export a snapshot to a directory of the node", Some(request::<ExportRequest>), Reply::Lines(reply::<ExportEvent>)),
+    ("POST", "/v1/transfers", "Import, export or take over files, for the flocker command", None, Reply::Upgrade(TRANSFER_PROTOCOL)),
 ];
 
 fn operation(
@@ -87,8 +88,8 @@ fn operation(
             )
         }
         Reply::Raw(kind) => ("200", json!({"description": "Success", "content": {*kind: {}}})),
-        Reply::Upgrade => {
-            ("101", json!({"description": format!("Upgraded to {}", attach::PROTOCOL)}))
+        Reply::Upgrade(protocol) => {
+            ("101", json!({"description": format!("Upgraded to {protocol}")}))
         }
     };
     let error = content("application/json", &(reply::<ApiError> as Generate));
@@ -149,17 +150,18 @@ fn the_description_is_that_of_the_types() {
 }
 
 #[test]
-fn every_route_is_described_and_only_exports_have_no_role() {
+fn every_route_is_described_and_only_exports_and_transfers_have_no_role() {
     let sources = [
         include_str!("../../server.rs"),
         include_str!("../members.rs"),
         include_str!("../projects.rs"),
         include_str!("../services.rs"),
+        include_str!("../transfers.rs"),
         include_str!("../volumes.rs"),
     ];
     let routes = sources.iter().flat_map(|it| it.split(".route(\"").skip(1));
     let routes: BTreeSet<&str> = routes.filter_map(|it| it.split('"').next()).collect();
     assert_eq!(routes, CALLS.iter().map(|it| it.1).collect());
     let local = CALLS.iter().filter(|it| required(it.0, it.1).is_none());
-    assert_eq!(local.map(|it| it.1).collect::<Vec<_>>(), ["/v1/exports"]);
+    assert_eq!(local.map(|it| it.1).collect::<Vec<_>>(), ["/v1/exports", "/v1/transfers"]);
 }

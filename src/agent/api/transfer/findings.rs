@@ -1,0 +1,317 @@
+//! Judges what Docker Compose has of a project on each machine: whether to take it over, to refuse the
+//! deployment, or to warn. Pure.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use flocker_base::{Name, StoreId};
+use serde_json::Value;
+
+use super::Site;
+use crate::api::{ApiError, ErrorCode};
+use crate::engine::docker::inventory::{Container, Volume};
+use crate::manifest::project::Project;
+use crate::transfer::compose::{Survey, docker_name, local_paths, normalized, writes_to};
+use crate::transfer::messages::{Place, THIS_MACHINE, TakeoverOptions};
+
+/// Paths that many containers share, and that hold no application's data.
+const SYSTEM_PATHS: [&str; 5] = ["/dev", "/proc", "/run", "/sys", "/var/run"];
+
+/// What the cluster has of a project.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// Neither services nor data.
+    New,
+    /// Data, but no services.
+    Down,
+    Deployed,
+}
+
+/// A machine that was searched.
+#[derive(Clone, Debug)]
+pub(super) struct Machine {
+    pub(super) site: Site,
+    pub(super) name: String,
+    /// Whether the command line runs on it. It may be a node too.
+    pub(super) is_clients: bool,
+    pub(super) survey: Survey,
+}
+
+pub(super) struct Case<'a> {
+    pub(super) project: &'a Project,
+    pub(super) standing: Standing,
+    /// The keys of the volumes to look for.
+    pub(super) keys: &'a BTreeSet<Name>,
+    pub(super) options: &'a TakeoverOptions,
+    pub(super) is_plan: bool,
+    /// The deploying node, which host paths refer to.
+    pub(super) here: StoreId,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Verdict {
+    /// The machine to take the project over from.
+    pub(super) machine: Option<Machine>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// The Docker volumes that the file's volume `key` can stand for.
+pub(super) fn volumes_for<'a>(
+    project: &Project,
+    key: &Name,
+    survey: &'a Survey,
+) -> Vec<&'a Volume> {
+    let Some(name) = docker_name(project, key) else { return Vec::new() };
+    let is_labelled = |volume: &Volume| {
+        !project.storage.volumes.contains_key(key)
+            && normalized(&volume.project) == project.name.as_str()
+            && normalized(&volume.key) == key.as_str()
+    };
+    // Project `a` with `b-c` and project `a-b` with `c` have the same spelling here.
+    let is_named = |volume: &Volume| {
+        normalized(&volume.name) == name
+            && (volume.project.is_empty() || project.storage.volumes.contains_key(key))
+    };
+    let readable = survey.volumes.iter().filter(|volume| volume.path.is_some());
+    readable.filter(|volume| is_labelled(volume) || is_named(volume)).collect()
+}
+
+/// The host paths that pin the project's services, each with the service's image.
+pub(super) fn pinned_paths(project: &Project) -> Vec<(PathBuf, &str)> {
+    let containers =
+        project.deployment.services.iter().filter_map(|draft| draft.engine.container());
+    let mut paths = Vec::new();
+    for container in containers.filter(|container| container.options.pinned) {
+        let binds = container.options.host_config.get("Binds").and_then(Value::as_array);
+        for bind in binds.into_iter().flatten().filter_map(Value::as_str) {
+            if let [source, _, mode] = bind.split(':').collect::<Vec<_>>()[..]
+                && mode.starts_with("rw")
+                && !source.ends_with(".sock")
+                && !SYSTEM_PATHS.iter().any(|system| Path::new(source).starts_with(system))
+            {
+                paths.push((PathBuf::from(source), container.image.as_str()));
+            }
+        }
+    }
+    paths
+}
+
+fn names<'a>(containers: impl IntoIterator<Item = &'a Container>) -> String {
+    containers.into_iter().map(|container| container.name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+pub(super) fn running(survey: &Survey) -> Option<String> {
+    Some(names(survey.containers.iter().filter(|container| container.is_running)))
+        .filter(|names| !names.is_empty())
+}
+
+impl Case<'_> {
+    pub(super) fn judge(&self, machines: &[Machine]) -> Result<Verdict, ApiError> {
+        let mut verdict = Verdict::default();
+        let is_asked = |machine: &&Machine| {
+            let from = self.options.from.as_ref();
+            from.is_none_or(|from| {
+                *from == machine.name || (from == THIS_MACHINE && machine.is_clients)
+            })
+        };
+        let candidates = machines.iter().filter(is_asked).filter(|machine| self.is_on(machine));
+        let candidates: Vec<&Machine> = candidates.filter(|_| !self.options.is_declined).collect();
+        match (self.standing, &candidates[..], &self.options.from) {
+            (Standing::New, [], Some(from)) => {
+                let text =
+                    format!("Docker Compose has no project {} on '{from}'", self.project.name);
+                return Err(ApiError::not_found(text).hint("give the project's name there with -p"));
+            }
+            (Standing::New, [], None) => {
+                for machine in machines
+                    .iter()
+                    .filter(|machine| machine.is_clients && !self.options.is_declined)
+                {
+                    self.check_relative_paths(machine, &mut verdict.warnings)?;
+                }
+                if self.options.may_stop {
+                    let text = format!(
+                        "Docker Compose has no containers or volumes of project {}",
+                        self.project.name
+                    );
+                    return Err(ApiError::not_found(text)
+                        .hint("give the project's name there with -p, or omit --take-over"));
+                }
+            }
+            (Standing::New, [machine], _) => {
+                self.check_takeover(machine, &mut verdict.warnings)?;
+                verdict.machine = Some((*machine).clone());
+            }
+            (Standing::New, several, _) => return Err(self.ambiguous(several)),
+            (Standing::Down | Standing::Deployed, ..) => {
+                for machine in candidates {
+                    self.check_ignored(machine, &mut verdict.warnings)?;
+                }
+            }
+        }
+        if let Some(own) = machines.iter().find(|machine| machine.site == Site::Node(self.here)) {
+            let is_stopped = verdict.machine.as_ref().is_some_and(|chosen| chosen.site == own.site);
+            self.check_writers(own, is_stopped, &mut verdict.warnings)?;
+        }
+        Ok(verdict)
+    }
+
+    /// Whether the machine has a container of one of the file's services, or one of its volumes.
+    fn is_on(&self, machine: &Machine) -> bool {
+        let services = &self.project.deployment.services;
+        let in_file = |container: &Container| {
+            services.iter().any(|draft| draft.name.as_str() == normalized(&container.service))
+        };
+        machine.survey.containers.iter().any(in_file)
+            || self
+                .keys
+                .iter()
+                .any(|key| !volumes_for(self.project, key, &machine.survey).is_empty())
+    }
+
+    fn ambiguous(&self, machines: &[&Machine]) -> ApiError {
+        let name = |machine: &&Machine| match machine.site {
+            Site::Client => format!("this machine ('{THIS_MACHINE}')"),
+            Site::Node(_) => machine.name.clone(),
+        };
+        let all = machines.iter().map(name).collect::<Vec<_>>().join(", ");
+        let text =
+            format!("Docker Compose has project {} on several machines: {all}", self.project.name);
+        ApiError::new(ErrorCode::Usage, text)
+            .hint("choose one with --take-over-from MACHINE, or start empty with --no-take-over")
+    }
+
+    /// A plan shows as a warning what a deployment is refused for.
+    fn refuse(&self, error: ApiError, warnings: &mut Vec<String>) -> Result<(), ApiError> {
+        warnings.push(format!("{}; {}", error.message, error.hint));
+        if self.is_plan { Ok(()) } else { Err(error) }
+    }
+
+    fn is_running(&self, machine: &Machine) -> Option<ApiError> {
+        let (project, on, all) = (&self.project.name, &machine.name, running(&machine.survey)?);
+        let text = format!("Docker Compose is running project {project} on {on} ({all})");
+        Some(ApiError::new(ErrorCode::Busy, text))
+    }
+
+    fn check_takeover(
+        &self,
+        machine: &Machine,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), ApiError> {
+        let (survey, on) = (&machine.survey, &machine.name);
+        let spellings: BTreeSet<&str> =
+            survey.containers.iter().map(|c| c.project.as_str()).collect();
+        if spellings.len() > 1 {
+            let all = Vec::from_iter(spellings).join(" and ");
+            let text = format!("Docker Compose's projects {all} on {on} have the same name here");
+            return Err(ApiError::new(ErrorCode::Usage, text).hint(
+                "deploy with --no-take-over, and then use 'flocker volume import --from-docker'",
+            ));
+        }
+        let mounts = || survey.containers.iter().flat_map(|container| &container.mounts);
+        let mut paths = pinned_paths(self.project).into_iter().map(|(path, _)| path);
+        if machine.site != Site::Node(self.here)
+            && let Some(path) = paths.find(|path| mounts().any(|mount| mount.source == *path))
+        {
+            let text = format!(
+                "Docker Compose keeps data in {} on {on}, but the service would use that path of the \
+                 node that gets this command",
+                path.display()
+            );
+            return Err(ApiError::new(ErrorCode::CannotPlace, text).hint(format!(
+                "replace the path with a named volume in the file, and its data is copied into that; \
+                 or deploy through an agent on {on}"
+            )));
+        }
+        match self.is_running(machine).filter(|_| !self.options.may_stop) {
+            Some(error) => self.refuse(
+                error.hint(
+                    "--take-over copies its data while it runs, stops it, copies the rest and starts \
+                     it here; --no-take-over leaves it alone and starts empty",
+                ),
+                warnings,
+            ),
+            None => Ok(()),
+        }
+    }
+
+    /// A project that has data never takes over again.
+    fn check_ignored(&self, machine: &Machine, warnings: &mut Vec<String>) -> Result<(), ApiError> {
+        for key in self.keys {
+            warnings.extend(volumes_for(self.project, key, &machine.survey).iter().map(|volume| {
+                format!(
+                    "Docker volume {} on {} is not copied into volume {key}, because project {} \
+                     already has data here; 'flocker volume import --from-docker' copies it",
+                    volume.name, machine.name, self.project.name
+                )
+            }));
+        }
+        match self.is_running(machine).filter(|_| self.standing == Standing::Down) {
+            Some(error) => self.refuse(
+                error.hint(
+                    "the cluster has data of its own for it. To start on that, stop Docker Compose or \
+                     add --no-take-over; to take over again, first run 'flocker down --volumes'",
+                ),
+                warnings,
+            ),
+            None => Ok(()),
+        }
+    }
+
+    /// A path that another project's container writes to cannot be copied consistently.
+    fn check_relative_paths(
+        &self,
+        machine: &Machine,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), ApiError> {
+        for place in local_paths(self.project) {
+            if let Some(writer) =
+                machine.survey.others.iter().find(|other| writes_to(other, &place))
+            {
+                let name = &writer.name;
+                let error = ApiError::new(
+                    ErrorCode::Busy,
+                    format!("the container {name} is writing to {place}"),
+                );
+                let hint = "stop it first, give its project's name with -p, or copy the path anyway with --no-take-over";
+                self.refuse(error.hint(hint), warnings)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses to start a second instance of a program on the host path that another one writes to.
+    fn check_writers(
+        &self,
+        own: &Machine,
+        is_stopped: bool,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), ApiError> {
+        let (survey, on) = (&own.survey, &own.name);
+        for (path, image) in pinned_paths(self.project) {
+            let place = Place::Path(path);
+            let members =
+                survey.containers.iter().filter(|_| !is_stopped).map(|member| (member, true));
+            let others = survey.others.iter().filter(|other| !other.is_flockers);
+            let others =
+                others.map(|other| (other, other.image == image && !self.options.is_declined));
+            for (writer, is_twin) in members.chain(others).filter(|(c, _)| writes_to(c, &place)) {
+                let name = &writer.name;
+                let text = format!("the container {name} on {on} is writing to {place}");
+                if is_twin {
+                    let error = ApiError::new(
+                        ErrorCode::Busy,
+                        format!("{text}, and a second writer could corrupt it"),
+                    );
+                    self.refuse(
+                        error.hint(format!("stop it first: docker stop {name}")),
+                        warnings,
+                    )?;
+                } else {
+                    warnings.push(format!("{text} too"));
+                }
+            }
+        }
+        Ok(())
+    }
+}

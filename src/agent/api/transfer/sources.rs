@@ -1,0 +1,270 @@
+//! Says what each volume of a project is filled from. Pure.
+//!
+//! A volume gets what Docker Compose's container of the same service has at the same path. Without such a
+//! container, it gets the Docker volume that Compose would mount, or the relative path of the file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use flocker_base::Name;
+use flocker_gossip::model::ProjectSpec;
+
+use super::Site;
+use super::findings::{Machine, volumes_for};
+use crate::agent::deploy::project::{ImageVolumes, Resolved};
+use crate::api::{ApiError, ErrorCode};
+use crate::engine::docker::inventory::Container;
+use crate::manifest::ServiceDraft;
+use crate::manifest::project::{Origin, Project, VolumeSource};
+use crate::transfer::compose::{Survey, normalized, place_of, writes_to};
+use crate::transfer::messages::Place;
+
+/// One tree to copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Copy {
+    pub(super) site: Site,
+    pub(super) place: Place,
+    /// The cluster's volume, and the path in it.
+    pub(super) volume: Name,
+    pub(super) path: String,
+    /// Whether that path is in a member of a group.
+    pub(super) is_member: bool,
+    /// The mounts that show it, as the plan names them.
+    pub(super) mounts: Vec<String>,
+}
+
+/// Where a service mounts a volume.
+#[derive(Clone, Debug)]
+struct Use {
+    service: Name,
+    target: PathBuf,
+    subpath: String,
+    /// The `VOLUME` paths of its image.
+    image_volumes: Vec<PathBuf>,
+}
+
+/// A volume of the file, or its copy for one member of a set.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Slot {
+    volume: Name,
+    key: Name,
+    number: Option<u16>,
+}
+
+pub(super) struct Sources<'a> {
+    pub(super) project: &'a Project,
+    pub(super) resolved: &'a Resolved,
+    pub(super) images: &'a ImageVolumes,
+    pub(super) machine: Option<&'a Machine>,
+    /// The writable relative paths that the client can send.
+    pub(super) local: &'a BTreeSet<Name>,
+}
+
+fn is_member(record: &ProjectSpec, key: &Name) -> bool {
+    record.volume_details.get(key).is_some_and(|details| details.is_member)
+}
+
+impl Sources<'_> {
+    /// The copies, each after those that it lies in, and a warning for what is not copied.
+    pub(super) fn plan(&self) -> Result<(Vec<Copy>, Vec<String>), ApiError> {
+        let (mut copies, mut warnings, slots) = (Vec::new(), Vec::new(), self.slots());
+        for (slot, uses) in &slots {
+            let mount = |used: &Use| {
+                format!("service {}: {} (volume {})", used.service, used.target.display(), slot.key)
+            };
+            let mut mounts: Vec<String> = uses.iter().map(mount).collect();
+            mounts.extend(uses.is_empty().then(|| format!("volume {}", slot.key)));
+            let is_member = is_member(&self.resolved.record, &slot.key);
+            let path = if is_member { slot.key.to_string() } else { String::new() };
+            match self.source(slot, uses)? {
+                Some((site, place)) => {
+                    let volume = slot.volume.clone();
+                    copies.push(Copy { site, place, volume, path: path.clone(), is_member, mounts });
+                }
+                None => warnings.extend(self.project.storage.local_paths.get(&slot.key).map(|path| {
+                    format!("'{path}' is not on this machine, and no container of Docker Compose mounts it")
+                }).filter(|_| self.machine.is_some())),
+            }
+            copies.extend(uses.iter().flat_map(|used| self.nested(slot, used, &path, &slots)));
+        }
+        if let Some(machine) = self.machine {
+            check_other_writers(machine, &copies)?;
+            warnings.extend(left_behind(machine, &copies));
+        }
+        Ok((copies, warnings))
+    }
+
+    fn slots(&self) -> BTreeMap<Slot, Vec<Use>> {
+        let Resolved { record, deployment, .. } = self.resolved;
+        let keys_of = |volume: &Name| {
+            let keys = record.volumes.iter().filter(|(_, name)| *name == volume);
+            keys.map(|(key, _)| key.clone()).collect::<Vec<_>>()
+        };
+        let mut slots: BTreeMap<Slot, Vec<Use>> = BTreeMap::new();
+        for draft in &deployment.services {
+            let service = record.services.iter().find(|(_, name)| **name == draft.name);
+            let (Some((service, _)), Some(volume)) = (service, &draft.volume) else { continue };
+            let keys = keys_of(volume);
+            let numbers: Vec<Option<u16>> = match draft.instances {
+                Some(size @ 2..) => (1..=size).map(Some).collect(),
+                _ => vec![None],
+            };
+            for (member, used) in self.uses(service, draft) {
+                let is_meant = |key: &&Name| member.map_or(!is_member(record, key), |m| m == *key);
+                let Some(key) = keys.iter().find(is_meant) else { continue };
+                for &number in &numbers {
+                    let numbered = number.and_then(|n| Name::new(format!("{volume}-{n}")).ok());
+                    let volume = numbered.unwrap_or_else(|| volume.clone());
+                    slots
+                        .entry(Slot { volume, key: key.clone(), number })
+                        .or_default()
+                        .push(used.clone());
+                }
+            }
+        }
+        for volume in deployment.volumes.iter().map(|draft| &draft.name) {
+            if deployment.services.iter().all(|draft| draft.volume.as_ref() != Some(volume)) {
+                let slot = |key| (Slot { volume: volume.clone(), key, number: None }, Vec::new());
+                slots.extend(keys_of(volume).into_iter().map(slot));
+            }
+        }
+        slots
+    }
+
+    /// A service's mounts of its volume, each with its member.
+    fn uses<'a>(&self, service: &Name, draft: &'a ServiceDraft) -> Vec<(Option<&'a Name>, Use)> {
+        let image =
+            draft.engine.container().and_then(|container| self.images.get(&container.image));
+        let image_volumes: Vec<PathBuf> =
+            image.into_iter().flatten().flatten().map(Into::into).collect();
+        let used = |target: &str, subpath: &str| Use {
+            service: service.clone(),
+            target: target.into(),
+            subpath: subpath.to_owned(),
+            image_volumes: image_volumes.clone(),
+        };
+        let whole = (!draft.volume_path.is_empty()).then(|| (None, used(&draft.volume_path, "")));
+        let parts = draft.engine.options().mounts.iter().filter_map(|mount| {
+            let part = mount.part()?;
+            Some((part.member.as_ref(), used(&mount.target, &part.subpath)))
+        });
+        whole.into_iter().chain(parts).collect()
+    }
+
+    /// Docker Compose's container for a service, or for a member of its set.
+    fn container(&self, service: &Name, number: Option<u16>) -> Option<&Container> {
+        let all = self.machine?.survey.containers.iter();
+        let mut all: Vec<&Container> =
+            all.filter(|c| normalized(&c.service) == service.as_str()).collect();
+        all.sort_by_key(|container| (container.number, !container.is_running));
+        all.dedup_by_key(|container| container.number);
+        all.get(usize::from(number.unwrap_or(1)) - 1).copied()
+    }
+
+    fn source(&self, slot: &Slot, uses: &[Use]) -> Result<Option<(Site, Place)>, ApiError> {
+        if let Some(machine) = self.machine {
+            let mut places: Vec<Place> = Vec::new();
+            for used in uses {
+                let mounts =
+                    self.container(&used.service, slot.number).into_iter().flat_map(|c| &c.mounts);
+                // A bind mount of a subdirectory does not lead to the whole volume.
+                let mut mounts =
+                    mounts.filter(|mount| mount.volume.is_some() || used.subpath.is_empty());
+                let place = mounts.find(|mount| mount.target == used.target).map(place_of);
+                places.extend(place.filter(|place| !places.contains(place)));
+            }
+            if places.is_empty() {
+                let named = volumes_for(self.project, &slot.key, &machine.survey);
+                places.extend(named.iter().map(|volume| Place::DockerVolume(volume.name.clone())));
+            }
+            match &places[..] {
+                [] => {}
+                [place] => return Ok(Some((machine.site, place.clone()))),
+                [one, other, ..] => {
+                    let (key, on) = (&slot.key, &machine.name);
+                    let text =
+                        format!("volume {key} could be filled from {one} or from {other} on {on}");
+                    return Err(ApiError::new(ErrorCode::Usage, text)
+                        .hint("deploy with --no-take-over, and then use 'flocker volume import'"));
+                }
+            }
+        }
+        Ok(match self.project.storage.volumes.get(&slot.key) {
+            Some(VolumeSource::Local(files)) if self.local.contains(&slot.key) => {
+                match &files.origin {
+                    Origin::Path(path) => Some((Site::Client, Place::Path(path.clone()))),
+                    Origin::Content(_) => None,
+                }
+            }
+            _ => None,
+        })
+    }
+
+    /// Docker gives an image's `VOLUME` below a mount an anonymous volume. Here it is a directory of that mount.
+    fn nested(
+        &self,
+        slot: &Slot,
+        used: &Use,
+        path: &str,
+        slots: &BTreeMap<Slot, Vec<Use>>,
+    ) -> Vec<Copy> {
+        let own = || slots.values().flatten().filter(|other| other.service == used.service);
+        let is_innermost = |target: &Path| {
+            let around = own().filter(|other| target.starts_with(&other.target));
+            around.map(|other| &other.target).max() == Some(&used.target) && target != used.target
+        };
+        let mounts = self.container(&used.service, slot.number).into_iter().flat_map(|c| &c.mounts);
+        let mounts = mounts.filter(|mount| {
+            mount.volume.is_some()
+                && used.image_volumes.contains(&mount.target)
+                && is_innermost(&mount.target)
+        });
+        let copies = mounts.filter_map(|mount| {
+            let below = mount.target.strip_prefix(&used.target).ok()?.to_str()?;
+            let parts = [path, &used.subpath, below].into_iter().filter(|part| !part.is_empty());
+            let (service, target, key) = (&used.service, mount.target.display(), &slot.key);
+            Some(Copy {
+                site: self.machine?.site,
+                place: place_of(mount),
+                volume: slot.volume.clone(),
+                path: parts.collect::<Vec<_>>().join("/"),
+                is_member: !path.is_empty(),
+                mounts: vec![format!("service {service}: {target} (volume {key})")],
+            })
+        });
+        copies.collect()
+    }
+}
+
+/// The copy would be neither consistent nor complete.
+fn check_other_writers(machine: &Machine, copies: &[Copy]) -> Result<(), ApiError> {
+    for Copy { place, .. } in copies.iter().filter(|copy| copy.site == machine.site) {
+        if let Some(other) = machine.survey.others.iter().find(|other| writes_to(other, place)) {
+            let (name, on) = (&other.name, &machine.name);
+            let text = format!(
+                "the container {name} on {on} writes to {place}, and is not part of the project"
+            );
+            return Err(ApiError::new(ErrorCode::Busy, text)
+                .hint(format!("stop it first: docker stop {name}")));
+        }
+    }
+    Ok(())
+}
+
+fn left_behind(machine: &Machine, copies: &[Copy]) -> Vec<String> {
+    let Survey { volumes, containers, .. } = &machine.survey;
+    let mounts = || containers.iter().flat_map(|container| &container.mounts);
+    let left = volumes.iter().filter(|volume| {
+        let place = Place::DockerVolume(volume.name.clone());
+        (!volume.project.is_empty() || mounts().any(|mount| place_of(mount) == place))
+            && volume.is_plain
+            && copies.iter().all(|copy| copy.place != place)
+    });
+    let text = |name| {
+        format!(
+            "Docker volume {name} on {} is left behind: no volume of the deployment stands for it",
+            machine.name
+        )
+    };
+    left.map(|volume| text(&volume.name)).collect()
+}

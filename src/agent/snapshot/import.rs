@@ -1,0 +1,348 @@
+//! Imports files into a volume on its master. Meanwhile the volume is locked, no service runs on it, and
+//! no snapshot is taken unless it is asked for. Previous data is kept as a branch.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::{Epoch, Name, VolumeId};
+use flocker_gossip::model::VolumeSpec;
+use flocker_replicate::transfer::{Totals, TransferError, unpack};
+use flocker_replicate::{BackendError, Keep, PoolSpace, SnapshotPause};
+use indicatif::HumanBytes;
+
+use super::operations::{blocking, spec};
+use crate::agent::catalog::selector::format_time;
+use crate::agent::context::Context;
+use crate::agent::state::locks::VolumeLock;
+use crate::agent::volume::{services, staging};
+use crate::api::{ApiError, ErrorCode};
+use crate::engine::layout;
+use crate::transfer::link::{Link, on_thread};
+use crate::transfer::messages::{Import, Mode};
+use crate::transfer::of_transfer;
+
+/// Time for a new volume to become writable on its master.
+const WRITABLE_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// An import in progress. It ends with [`Session::commit`] or [`Session::abort`].
+pub(super) struct Session {
+    cx: Arc<Context>,
+    volume: VolumeSpec,
+    epoch: Epoch,
+    mode: Mode,
+    root: PathBuf,
+    /// The branch that has the previous data.
+    kept: Option<String>,
+    // In this order: snapshots resume before services can start.
+    pause: Option<SnapshotPause>,
+    lock: VolumeLock,
+}
+
+/// The epoch under which this node may write to the volume.
+fn epoch_of(cx: &Context, volume: VolumeId) -> Option<Epoch> {
+    cx.holds(volume).filter(|epoch| cx.promoted.epoch(volume) == Some(*epoch))
+}
+
+fn not_master(cx: &Context) -> ApiError {
+    ApiError::new(ErrorCode::Fenced, format!("{} is not the master of the volume", cx.name))
+        .hint("try again in a moment: flocker status")
+}
+
+/// Waits until this node is the volume's master, and returns the epoch and the live directory.
+pub(super) async fn writable(cx: &Context, volume: VolumeId) -> Result<(Epoch, PathBuf), ApiError> {
+    let waiting = async {
+        loop {
+            // A volume with a service is announced only once that is ready.
+            let is_settled = cx.placement(volume).is_some() || cx.service_of(volume).is_some();
+            if let Some(epoch) = epoch_of(cx, volume).filter(|_| is_settled)
+                && let Ok(Some(root)) = blocking(cx, move |backend| backend.live(volume)).await
+            {
+                return (epoch, root);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(WRITABLE_TIMEOUT, waiting).await.map_err(|_elapsed| not_master(cx))
+}
+
+pub(super) async fn on_disk<T: Send + 'static>(
+    root: &Path,
+    work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> Result<T, ApiError> {
+    let root = root.to_owned();
+    on_thread(move || work(&root))
+        .await?
+        .map_err(|error| ApiError::internal(format!("cannot access the volume's files: {error}")))
+}
+
+/// The free space that an import still needs when `pending` bytes are to come and `written` have come.
+/// The `dir` backend stores everything a second time, for its snapshots.
+fn needed(backend: &str, pending: u64, written: u64) -> u64 {
+    let second_copy = if backend == "dir" { pending.saturating_add(written) } else { 0 };
+    pending.saturating_add(second_copy)
+}
+
+fn fits(pool: Option<PoolSpace>, needed: u64) -> bool {
+    pool.is_none_or(|pool| pool.free_bytes >= needed.saturating_add(pool.reserve()))
+}
+
+fn too_small(cx: &Context, detail: &str) -> ApiError {
+    ApiError::new(ErrorCode::CannotPlace, format!("the pool of {} is too small: {detail}", cx.name))
+        .hint("free space in it or enlarge it; 'flocker node ls -o wide' shows each pool")
+}
+
+fn check_limit(volume: &VolumeSpec, bytes: u64) -> Result<(), ApiError> {
+    let Some(limit) = volume.policy.size_limit.filter(|limit| bytes > *limit) else {
+        return Ok(());
+    };
+    let (name, limit) = (&volume.name, HumanBytes(limit));
+    let text = format!("the files exceed the size limit of volume {name}, which is {limit}");
+    Err(ApiError::new(ErrorCode::CannotPlace, text).hint("raise its 'size'"))
+}
+
+async fn check_space(cx: &Context, pending: u64, written: u64) -> Result<(), ApiError> {
+    let pool = blocking(cx, |backend| backend.pool_space()).await?;
+    let needed = needed(cx.backend.name(), pending, written);
+    let Some(pool) = pool.filter(|_| !fits(pool, needed)) else { return Ok(()) };
+    let [needed, free, reserve] = [needed, pool.free_bytes, pool.reserve()].map(HumanBytes);
+    Err(too_small(
+        cx,
+        &format!("{needed} and a reserve of {reserve} are needed, and {free} is free"),
+    ))
+}
+
+impl Session {
+    pub(super) async fn open(cx: &Arc<Context>, import: Import) -> Result<Self, ApiError> {
+        let (epoch, root) = writable(cx, import.volume).await?;
+        let volume = spec(cx, import.volume)?;
+        check_limit(&volume, import.bytes)?;
+        check_space(cx, import.pool_bytes, 0).await?;
+        let text = format!("import into {}", volume.name);
+        let lock = cx.locks.acquire(volume.id, text, cx.now()).map_err(|other| {
+            ApiError::new(
+                ErrorCode::Busy,
+                format!("{} is in progress ({})", other.text, other.step),
+            )
+            .hint("wait for it to finish: flocker status")
+        })?;
+        lock.pause_reconcile();
+        cx.settled(volume.id).await;
+        let (cx, mode) = (Arc::clone(cx), import.mode);
+        let mut session = Self { cx, volume, epoch, mode, root, kept: None, pause: None, lock };
+        session.stop_services().await?;
+        match session.mode.clone() {
+            Mode::Fill { is_group, root_member } => {
+                session.begin_fill(is_group, root_member).await?
+            }
+            Mode::Replace { member, .. } => {
+                if let Err(error) = session.begin_replacement(member).await {
+                    session.abort().await;
+                    return Err(error);
+                }
+            }
+        }
+        session.lock.set_step("receiving files");
+        Ok(session)
+    }
+
+    async fn stop_services(&self) -> Result<(), ApiError> {
+        let (cx, volume) = (&self.cx, &self.volume);
+        cx.refresh_instances().await;
+        cx.docker_volumes.unused(&cx.name, volume)?;
+        let active = cx.active_with(volume.id);
+        let may_stop = matches!(self.mode, Mode::Replace { restart: true, .. });
+        if let Some(service) = active.first().filter(|_| !may_stop) {
+            let text = format!("volume {} is in use by the service {}", volume.name, service.name);
+            return Err(ApiError::new(ErrorCode::Busy, text)
+                .hint("add --restart to stop its services during the import, or stop them first"));
+        }
+        let stopped = services::stop_all(cx, volume.id).await;
+        cx.refresh_instances().await;
+        stopped.map_err(|error| ApiError::internal(format!("cannot stop its service: {error}")))
+    }
+
+    async fn begin_fill(
+        &mut self,
+        is_group: bool,
+        root_member: Option<Name>,
+    ) -> Result<(), ApiError> {
+        if on_disk(&self.root, |root| staging::has_data(root, None)).await? {
+            let text = format!("volume {} already has data", self.volume.name);
+            return Err(ApiError::new(ErrorCode::Busy, text));
+        }
+        self.pause().await;
+        on_disk(&self.root, move |root| staging::begin_fill(root, is_group, root_member.as_ref()))
+            .await
+    }
+
+    async fn begin_replacement(&mut self, member: Option<Name>) -> Result<(), ApiError> {
+        let asked = member.clone();
+        let has_data = on_disk(&self.root, move |root| {
+            staging::discard_replacement(root)?;
+            Ok(staging::is_incomplete(root) || staging::has_data(root, asked.as_ref())?)
+        });
+        if has_data.await? {
+            self.keep().await?;
+        } else {
+            self.pause().await;
+        }
+        let services = self.cx.services_of(self.volume.id);
+        let root_member = services.iter().find_map(|service| service.options().root_member.clone());
+        on_disk(&self.root, move |root| {
+            if member.is_some() && !layout::is_complete(root) {
+                layout::make_group(root, root_member.as_ref())?;
+            }
+            staging::begin_replacement(root, member.as_ref())
+        })
+        .await
+    }
+
+    /// Keeps the current state as a branch, by rolling back to a snapshot of it.
+    async fn keep(&mut self) -> Result<(), ApiError> {
+        self.snapshot().await?;
+        self.pause().await;
+        let (cx, volume, now) = (&self.cx, self.volume.id, self.cx.clock.wall());
+        let name =
+            format!("before-import-{}", format_time(now).trim_end_matches('Z').replace(':', "-"));
+        let (keep, guid) = (Keep { name, epoch: self.epoch, now, guid: cx.guid() }, cx.guid());
+        let kept = blocking(cx, move |backend| {
+            let newest = backend.list(volume)?.pop().ok_or(BackendError::NotWritable(volume))?;
+            backend.rollback(volume, newest.guid, guid, &keep)?;
+            let mut branches = backend.branches(volume)?.into_iter();
+            let branch =
+                branches.find(|branch| branch.snapshots.iter().any(|s| s.guid == keep.guid));
+            let root = backend.live(volume)?.ok_or(BackendError::NotWritable(volume))?;
+            Ok((branch.map_or(keep.name, |branch| branch.name), root))
+        });
+        let (branch, root) = kept.await?;
+        (self.kept, self.root) = (Some(branch), root);
+        cx.replicator.refresh(volume).await.map(drop).map_err(|e| ApiError::internal(e.to_string()))
+    }
+
+    pub(super) async fn pause(&mut self) {
+        self.pause = Some(self.cx.replicator.pause_snapshots(self.volume.id).await);
+    }
+
+    /// Ends the pause, and takes a snapshot.
+    pub(super) async fn snapshot(&mut self) -> Result<(), ApiError> {
+        on_disk(&self.root, |root| Ok(rustix::fs::syncfs(std::fs::File::open(root)?)?)).await?;
+        self.pause = None;
+        let taken = self.cx.replicator.snapshot_as_is(self.volume.id).await;
+        taken
+            .map(drop)
+            .map_err(|error| ApiError::internal(format!("cannot take a snapshot: {error}")))
+    }
+
+    /// Takes one pass. In [`Mode::Fill`] it goes to `path` in the volume.
+    pub(super) async fn receive(&self, link: &mut Link, path: String) -> Result<Totals, ApiError> {
+        let is_staged = matches!(self.mode, Mode::Replace { .. });
+        let path = if is_staged { staging::CONTENT.to_owned() } else { path };
+        let (cx, root, volume) = (Arc::clone(&self.cx), self.root.clone(), self.volume.id);
+        let (epoch, limit) = (self.epoch, self.volume.policy.size_limit);
+        let unpacking = link.receive_stream(move |input| {
+            let mut reached = 0;
+            let mut check = |written| {
+                reached = written;
+                if epoch_of(&cx, volume) != Some(epoch) {
+                    return Err(BackendError::NotWritable(volume).into());
+                }
+                let has_room =
+                    fits(cx.backend.pool_space()?, needed(cx.backend.name(), 0, written));
+                let is_in_limit = limit.is_none_or(|limit| written <= limit);
+                if has_room && is_in_limit { Ok(()) } else { Err(TransferError::Full) }
+            };
+            (unpack(input, &root, &path, &mut check), reached)
+        });
+        let (unpacked, reached) = unpacking.await?;
+        self.require_lease()?;
+        match unpacked {
+            Ok(totals) => {
+                check_limit(&self.volume, totals.bytes)?;
+                check_space(&self.cx, 0, totals.bytes).await.map(|()| totals)
+            }
+            Err(TransferError::Full) => {
+                check_limit(&self.volume, reached)?;
+                Err(too_small(&self.cx, &format!("it was full after {}", HumanBytes(reached))))
+            }
+            Err(error) => Err(of_transfer(&error)),
+        }
+    }
+
+    fn require_lease(&self) -> Result<(), ApiError> {
+        let holds = epoch_of(&self.cx, self.volume.id) == Some(self.epoch);
+        if holds { Ok(()) } else { Err(not_master(&self.cx)) }
+    }
+
+    async fn check(&self) -> Result<(), ApiError> {
+        self.require_lease()?;
+        if matches!(self.mode, Mode::Replace { member: None, .. })
+            && let Some(why) = on_disk(&self.root, |root| Ok(staging::misfit(root))).await?
+        {
+            let text = format!("cannot replace all of volume {}: {why}", self.volume.name);
+            return Err(ApiError::new(ErrorCode::Usage, text));
+        }
+        Ok(())
+    }
+
+    /// Makes the files the volume's, and returns the branch that has the previous ones.
+    pub(super) async fn commit(mut self) -> Result<Option<String>, ApiError> {
+        if let Err(error) = self.check().await {
+            self.abort().await;
+            return Err(error);
+        }
+        let name = self.volume.name.clone();
+        match self.mode.clone() {
+            Mode::Fill { .. } => on_disk(&self.root, staging::finish_fill).await?,
+            Mode::Replace { member, .. } => {
+                let replaced =
+                    on_disk(&self.root, move |root| staging::replace(root, member.as_ref()));
+                let back = |branch| {
+                    format!(
+                        "return to the previous data: flocker snapshot rollback {name} {branch}"
+                    )
+                };
+                let hint = self.kept.as_ref().map_or_else(|| "import again".to_owned(), back);
+                replaced.await.map_err(|error| error.hint(hint))?;
+                self.snapshot().await?;
+            }
+        }
+        self.require_lease()?;
+        let text = format!("files were imported into volume {name}");
+        self.cx.events.add(self.cx.clock.wall(), "volume.imported", name.as_str(), text);
+        Ok(self.kept)
+    }
+
+    /// Removes what was received.
+    pub(super) async fn abort(self) {
+        let undo = match self.mode {
+            Mode::Fill { .. } => staging::clear,
+            Mode::Replace { .. } => staging::discard_replacement,
+        };
+        let (volume, mut undone) = (self.volume.id, on_disk(&self.root, undo).await);
+        if let (Ok(()), Some(branch)) = (&undone, self.kept) {
+            undone = blocking(&self.cx, move |backend| backend.drop_branch(volume, &branch)).await;
+        }
+        if let Err(error) = undone {
+            tracing::warn!(volume = %self.volume.name, %error, "cannot clean up after a failed import");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_import_leaves_the_reserve_free_and_counts_twice_on_dir() {
+        const GIB: u64 = 1 << 30;
+        let pool = Some(PoolSpace { used_bytes: 5 * GIB, free_bytes: 5 * GIB });
+        assert!(fits(pool, needed("btrfs", 4 * GIB, 0)));
+        assert!(!fits(pool, needed("btrfs", 4 * GIB + 1, 0)));
+        assert!(fits(pool, needed("dir", 2 * GIB, 0)));
+        assert!(!fits(pool, needed("dir", 2 * GIB, 1)));
+        assert!(!fits(pool, needed("dir", u64::MAX, u64::MAX)));
+    }
+}

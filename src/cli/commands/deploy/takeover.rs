@@ -1,0 +1,66 @@
+//! The part of `flocker deploy` that concerns Docker Compose. The agent decides; this machine is one of
+//! those that it searches and reads.
+
+use std::collections::BTreeSet;
+
+use flocker_base::Name;
+use flocker_base::clock::millis;
+
+use super::WAITING;
+use crate::api::{ApiError, ErrorCode, ProjectReply, ProjectRequest};
+use crate::cli::args::services::Deploy;
+use crate::cli::commands::{Context, transfers};
+use crate::cli::output::Ended;
+use crate::manifest::project::Project;
+use crate::transfer::machine::Grant;
+use crate::transfer::messages::{Inspection, Request, TakeoverOptions};
+
+fn options(args: &Deploy) -> TakeoverOptions {
+    TakeoverOptions {
+        may_stop: args.takeover.take_over,
+        is_declined: args.takeover.no_take_over || args.clone_from.is_some(),
+        from: args.takeover.take_over_from.clone(),
+    }
+}
+
+/// Has the agent look for the project under Docker Compose. An older agent finds nothing.
+pub(super) async fn inspect(
+    context: &Context,
+    args: &Deploy,
+    project: &Project,
+) -> Result<Inspection, ApiError> {
+    let options = options(args);
+    let Some(stream) = transfers::open(context).await? else {
+        let is_asked = options.may_stop || options.from.is_some();
+        return if is_asked { Err(transfers::too_old()) } else { Ok(Inspection::default()) };
+    };
+    let request = Request::Inspect { project: project.clone(), is_plan: args.plan, options };
+    let found: Inspection =
+        transfers::run(context, stream, request, Grant::for_project(project)).await?;
+    Ok(Inspection { is_first: found.is_first && args.clone_from.is_none(), ..found })
+}
+
+/// Deploys, or plans, a project whose volumes are filled first. `local` are the relative paths to send.
+pub(super) async fn deploy(
+    context: &Context,
+    args: &Deploy,
+    request: ProjectRequest,
+    local: BTreeSet<Name>,
+) -> Result<ProjectReply, ApiError> {
+    let stream = transfers::open(context).await?.ok_or_else(transfers::too_old)?;
+    let (grant, ready_within_ms) =
+        (Grant::for_project(&request.project), millis(context.timeout().unwrap_or(WAITING)));
+    let request = Request::TakeOver { request, options: options(args), local, ready_within_ms };
+    transfers::run(context, stream, request, grant).await
+}
+
+/// A takeover has installed signal handlers, so what follows it has to watch them.
+pub(super) async fn unless_terminated(
+    work: impl Future<Output = Result<(), Ended>>,
+) -> Result<(), Ended> {
+    let mut termination = transfers::Termination::listen()?;
+    tokio::select! {
+        done = work => done,
+        () = termination.requested() => Err(ApiError::new(ErrorCode::Interrupted, "interrupted").into()),
+    }
+}

@@ -1,0 +1,212 @@
+//! Finds, stops and restarts the containers of a Compose project on one machine.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use flocker_base::{Name, durable};
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use super::messages::{Place, Query};
+use super::of_docker;
+use crate::api::ApiError;
+use crate::engine::docker::inventory::{Container, Daemon, Mount, Volume};
+use crate::manifest::project::{Origin, Project, VolumeSource};
+
+/// A start is tried so often, at this interval: the agent may still have a published port.
+const START_ATTEMPTS: u32 = 40;
+const START_INTERVAL: Duration = Duration::from_millis(500);
+const JOURNAL_VERSION: u8 = 1;
+const MAX_JOURNAL_BYTES: usize = 16 << 20;
+
+/// What a machine's Docker has of a project.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Survey {
+    /// Tells this Docker from others.
+    pub(crate) daemon: String,
+    pub(crate) containers: Vec<Container>,
+    /// The running containers that are not the project's.
+    pub(crate) others: Vec<Container>,
+    /// The volumes that have the project's label or a name that was asked for, or that its containers mount.
+    pub(crate) volumes: Vec<Volume>,
+}
+
+/// A name of Compose or Docker, as the loader spells it.
+pub(crate) fn normalized(name: &str) -> String {
+    name.to_ascii_lowercase().replace(['_', '.'], "-")
+}
+
+/// The name that a Docker volume without Compose's labels has for this key.
+pub(crate) fn docker_name(project: &Project, key: &Name) -> Option<String> {
+    match project.storage.volumes.get(key) {
+        None => Some(format!("{}-{key}", project.name)),
+        Some(VolumeSource::Named(name) | VolumeSource::External(name)) => Some(name.to_string()),
+        Some(_) => None,
+    }
+}
+
+/// The project's writable relative paths.
+pub(crate) fn local_paths(project: &Project) -> Vec<Place> {
+    let paths = project.storage.volumes.values().filter_map(|source| match source {
+        VolumeSource::Local(files) => match &files.origin {
+            Origin::Path(path) => Some(Place::Path(path.clone())),
+            Origin::Content(_) => None,
+        },
+        _ => None,
+    });
+    paths.collect()
+}
+
+/// What a mount shows.
+pub(crate) fn place_of(mount: &Mount) -> Place {
+    mount.volume.clone().map_or_else(|| Place::Path(mount.source.clone()), Place::DockerVolume)
+}
+
+pub(crate) fn writes_to(container: &Container, place: &Place) -> bool {
+    container.is_running
+        && container.mounts.iter().any(|mount| mount.is_writable && place_of(mount) == *place)
+}
+
+pub(super) async fn survey(docker: &Daemon, query: &Query) -> Result<Survey, ApiError> {
+    let (daemon, all, mut volumes) =
+        tokio::try_join!(docker.identity(), docker.containers(), docker.volumes())
+            .map_err(of_docker)?;
+    let is_project = |label: &str| normalized(label) == query.project.as_str();
+    let (containers, mut others): (Vec<_>, Vec<_>) =
+        all.into_iter().partition(|container| is_project(&container.project));
+    others.retain(|container| container.is_running);
+    volumes.retain(|volume| {
+        let mut mounts = containers.iter().flat_map(|container| &container.mounts);
+        is_project(&volume.project)
+            || query.names.contains(&normalized(&volume.name))
+            || mounts.any(|mount| mount.volume.as_ref() == Some(&volume.name))
+    });
+    Ok(Survey { daemon, containers, others, volumes })
+}
+
+/// How to undo the stop of a project.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Stopped {
+    /// The containers that ran. None depends on one of its own layer or of a later one.
+    pub(crate) layers: Vec<Vec<Container>>,
+    /// The containers whose restart policy was `always`.
+    pub(crate) restarted_at_boot: Vec<Container>,
+}
+
+impl Stopped {
+    /// Reads what stopping the project involves.
+    pub(super) async fn plan(docker: &Daemon, project: &Name) -> Result<Self, ApiError> {
+        let mut containers = docker.containers().await.map_err(of_docker)?;
+        containers.retain(|container| normalized(&container.project) == project.as_str());
+        let mut restarted_at_boot = Vec::new();
+        for container in &containers {
+            if docker.restarts_always(&container.id).await.map_err(of_docker)? {
+                restarted_at_boot.push(container.clone());
+            }
+        }
+        Ok(Self { layers: layers(&containers), restarted_at_boot })
+    }
+
+    /// Stops the containers, dependents first. None of them starts again at the next boot.
+    pub(super) async fn stop(&self, docker: &Daemon) -> Result<(), ApiError> {
+        for container in &self.restarted_at_boot {
+            docker.set_restarts_always(&container.id, false).await.map_err(of_docker)?;
+        }
+        for layer in self.layers.iter().rev() {
+            let stopped = join_all(layer.iter().map(|container| docker.stop(&container.id))).await;
+            for (container, stopped) in layer.iter().zip(stopped) {
+                stopped.map_err(|error| {
+                    ApiError::internal(format!("cannot stop {}: {error}", container.name))
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts as many of them as it can, and returns the first error.
+    pub(super) async fn restart(&self, docker: &Daemon) -> Result<(), ApiError> {
+        let mut outcome = Ok(());
+        for layer in &self.layers {
+            let started = join_all(layer.iter().map(|container| start(docker, container))).await;
+            outcome = outcome.and(started.into_iter().collect());
+        }
+        for container in &self.restarted_at_boot {
+            let restored = docker.set_restarts_always(&container.id, true).await;
+            outcome = outcome.and(restored.map_err(of_docker));
+        }
+        outcome
+    }
+
+    pub(super) fn save(&self, journal: &Path) -> Result<(), ApiError> {
+        let save = || -> anyhow::Result<()> {
+            journal.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+            Ok(durable::write(journal, JOURNAL_VERSION, &serde_json::to_vec(self)?)?)
+        };
+        save().map_err(|error| {
+            ApiError::internal(format!("cannot write {}: {error}", journal.display()))
+        })
+    }
+}
+
+async fn start(docker: &Daemon, container: &Container) -> Result<(), ApiError> {
+    let mut attempts = 1..START_ATTEMPTS;
+    while let Err(error) = docker.start(&container.id).await {
+        if attempts.next().is_none() {
+            return Err(ApiError::internal(format!("cannot start {}: {error}", container.name)));
+        }
+        tokio::time::sleep(START_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Restarts the project in a journal that an earlier agent has left.
+pub(crate) async fn recover(socket: &Path, journal: &Path) -> anyhow::Result<()> {
+    if let Some((_, content)) = durable::read(journal, JOURNAL_VERSION, MAX_JOURNAL_BYTES)? {
+        let (stopped, docker) = (serde_json::from_slice(&content)?, Daemon::connect(socket).await?);
+        // A container that cannot be started now must not be started days later.
+        std::fs::remove_file(journal)?;
+        Stopped::restart(&stopped, &docker).await?;
+    }
+    Ok(())
+}
+
+/// The running containers in the order of `depends_on`.
+fn layers(containers: &[Container]) -> Vec<Vec<Container>> {
+    let mut depths: BTreeMap<&str, usize> = BTreeMap::new();
+    // No chain is longer than that, and a cycle ends there.
+    for _ in containers {
+        for container in containers {
+            let below = container.depends_on.iter().filter_map(|name| depths.get(name.as_str()));
+            let depth = below.max().map_or(0, |depth| depth + 1);
+            depths.insert(&container.service, depth);
+        }
+    }
+    let mut layers: BTreeMap<usize, Vec<Container>> = BTreeMap::new();
+    for container in containers.iter().filter(|container| container.is_running) {
+        layers.entry(depths[container.service.as_str()]).or_default().push(container.clone());
+    }
+    layers.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn running_containers_are_ordered_by_their_dependencies() {
+        let containers: Vec<Container> = serde_json::from_value(json!([
+            {"service": "web", "is_running": true, "depends_on": ["migrate"]},
+            {"service": "migrate", "depends_on": ["db"]},
+            {"service": "db", "is_running": true},
+            {"service": "cache", "is_running": true},
+        ]))
+        .unwrap();
+        let services = |layer: Vec<Container>| layer.into_iter().map(|c| c.service).collect();
+        let order: Vec<Vec<String>> = layers(&containers).into_iter().map(services).collect();
+        assert_eq!(order, [vec!["db", "cache"], vec!["web"]]);
+    }
+}

@@ -1,0 +1,213 @@
+//! The messages of a transfer. They are JSON, so that different releases can read each other's.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::PathBuf;
+
+use flocker_base::{Head, Name, VolumeId};
+use flocker_replicate::Guid;
+use flocker_replicate::transfer::Totals;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::api::{ApiError, Progress, ProjectRequest, Schema};
+use crate::manifest::project::Project;
+
+/// A reply, or the outcome of a request. Whoever asked knows its type.
+pub(crate) type Outcome = Result<Value, ApiError>;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Message {
+    /// Each command gets one reply, and the next is sent only after that.
+    Command(Command),
+    Reply(Outcome),
+    /// Ends the current command early, if it still runs.
+    Cancel,
+    Signal(Signal),
+}
+
+/// What passes between the command line and the coordinator, apart from commands.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Signal {
+    /// The first message of the command line.
+    Request(Box<Request>),
+    /// The user has pressed Ctrl-C.
+    Interrupt,
+    Step(Progress),
+    /// `total` is zero if it is unknown.
+    Bytes {
+        text: String,
+        done: u64,
+        total: u64,
+    },
+    Note(String),
+    Warning(String),
+    /// The last message of the coordinator.
+    Done(Outcome),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Looks for Docker Compose before a deployment. Returns an [`Inspection`].
+    Inspect { project: Project, is_plan: bool, options: TakeoverOptions },
+    /// Deploys a project on Docker Compose's data. Returns a [`crate::api::ProjectReply`].
+    TakeOver {
+        request: ProjectRequest,
+        options: TakeoverOptions,
+        /// The writable relative paths that exist on the client's machine and have no bundle.
+        local: BTreeSet<Name>,
+        ready_within_ms: u64,
+    },
+    /// Returns a [`Transferred`].
+    Import { volume: Name, member: Option<Name>, from: Location, restart: bool },
+    /// Exports the current state, or a snapshot or branch. Returns a [`Transferred`].
+    Export { volume: Name, member: Option<Name>, snapshot: Option<String>, to: Location },
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct TakeoverOptions {
+    /// Whether a running application may be stopped.
+    pub(crate) may_stop: bool,
+    /// Whether to ignore Docker Compose's data.
+    pub(crate) is_declined: bool,
+    /// The only machine to search: a node's name, or [`THIS_MACHINE`].
+    pub(crate) from: Option<String>,
+}
+
+/// How the user names the machine that the command line runs on.
+pub(crate) const THIS_MACHINE: &str = ".";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Inspection {
+    /// Whether the project has no data yet, so that its volumes can be filled.
+    pub(crate) is_first: bool,
+    /// Whether there is something to take over.
+    pub(crate) is_found: bool,
+    /// The volumes of writable relative paths that no bundle would be applied to.
+    pub(crate) filled: BTreeSet<Name>,
+}
+
+/// Where files are read or written, outside the cluster's volumes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Place {
+    Path(PathBuf),
+    DockerVolume(String),
+    /// The tar archive that the command line has opened.
+    Archive,
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Path(path) => path.display().fmt(f),
+            Self::DockerVolume(name) => write!(f, "Docker volume {name}"),
+            Self::Archive => f.write_str("a tar archive"),
+        }
+    }
+}
+
+/// A place on the client's machine, or on a node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Location {
+    pub(crate) place: Place,
+    pub(crate) node: Option<Name>,
+}
+
+/// The result of an import or an export.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Transferred {
+    pub(crate) volume: Name,
+    pub(crate) member: Option<Name>,
+    /// The source of an import or the destination of an export, for people.
+    pub(crate) place: String,
+    pub(crate) files: u64,
+    pub(crate) bytes: u64,
+    /// The snapshot that was exported.
+    pub(crate) head: Option<Head>,
+    /// The branch or Docker volume that keeps what was replaced.
+    pub(crate) kept: Option<String>,
+}
+
+impl Schema for Transferred {
+    const SCHEMA: &'static str = "flocker.transferred/1";
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Command {
+    Machine(MachineCommand),
+    Volume(VolumeCommand),
+}
+
+/// For a node or for the client's machine.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum MachineCommand {
+    /// Returns the identity of its Docker, if it has one.
+    Identify,
+    /// Returns a [`super::compose::Survey`], if it has a Docker.
+    Survey(Query),
+    /// Returns [`Totals`]. With `is_idle`, no running container may write there.
+    Measure { place: Place, is_idle: bool },
+    /// Streams what has changed since the previous command with this number, and returns [`Totals`].
+    Send { number: usize, place: Place, is_last: bool },
+    /// Takes a stream, and returns [`Written`]. A single file in an archive is called `name`.
+    Receive { place: Place, name: Name },
+    /// Stops a Compose project until the link closes. Returns [`super::compose::Stopped`].
+    Stop(Name),
+    /// The project stays stopped when the link closes.
+    HandOver,
+    /// Undoes `Stop`.
+    Restart,
+}
+
+/// What a survey looks for.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Query {
+    pub(crate) project: Name,
+    /// The names of volumes that may lack the project's label.
+    pub(crate) names: BTreeSet<String>,
+}
+
+/// For a node that has the volume.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum VolumeCommand {
+    /// Returns whether the master has files in the volume, or in this member.
+    HasData { volume: VolumeId, member: Option<Name> },
+    /// Waits until the volume's removed services have stopped.
+    AwaitStopped(VolumeId),
+    /// Locks the volume for an import.
+    Open(Import),
+    /// Takes one pass for this path below the import's root, and returns [`Totals`].
+    Receive(String),
+    /// Takes a snapshot and sends it to the replicas. Returns warnings.
+    Replicate(VolumeId),
+    /// Completes the import, and returns the branch that keeps the previous data, if there was any.
+    Commit,
+    /// Undoes an import that is not complete.
+    Abort,
+    /// Streams a snapshot, by default a new one, and returns its head.
+    Export { volume: VolumeId, member: Option<Name>, snapshot: Option<Guid> },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Import {
+    pub(crate) volume: VolumeId,
+    pub(crate) mode: Mode,
+    /// The bytes that are expected for this volume, and for all volumes of its node.
+    pub(crate) bytes: u64,
+    pub(crate) pool_bytes: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Mode {
+    /// Writes into a volume that has no data, in any number of passes.
+    Fill { is_group: bool, root_member: Option<Name> },
+    /// Replaces the volume's files, or one member's. With `restart`, running services are stopped meanwhile.
+    Replace { member: Option<Name>, restart: bool },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Written {
+    pub(crate) totals: Totals,
+    /// The Docker volume that has the destination's previous files.
+    pub(crate) kept: Option<String>,
+}
