@@ -41,6 +41,7 @@ mod spec_diff;
 pub(crate) mod stats;
 pub mod status;
 pub(crate) mod tokens;
+mod transfer;
 mod volumes;
 
 use crate::agent::catalog::browse;
@@ -253,6 +254,14 @@ impl Operations for AgentOperations {
         progress: mpsc::Sender<Progress>,
     ) -> Result<Exported, ApiError> {
         export::run(&self.cx, request, &progress).await
+    }
+
+    fn accepts_transfers(&self) -> bool {
+        true
+    }
+
+    async fn transfer(&self, stream: Box<dyn Duplex>, stop: tokio_util::sync::CancellationToken) {
+        Box::pin(transfer::serve(self, stream, stop)).await;
     }
 
     async fn volume(

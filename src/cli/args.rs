@@ -16,6 +16,7 @@ pub(super) mod routes;
 pub(super) mod secrets;
 pub(super) mod services;
 pub(crate) mod snapshots;
+pub(super) mod transfers;
 mod up;
 
 use super::help;
@@ -263,9 +264,12 @@ pub(super) enum Volume {
     Ls(VolumeLs),
     #[command(flatten)]
     One(snapshots::Volume),
-    /// Export a volume's newest snapshot or a branch to a new directory.
+    /// Replace a volume's files with a directory, a tar archive or a Docker volume.
+    #[command(long_about = help::VOLUME_IMPORT, after_long_help = help::volume_import())]
+    Import(transfers::VolumeImport),
+    /// Export a volume to a new directory, a tar archive or a Docker volume.
     #[command(long_about = help::VOLUME_EXPORT, after_long_help = help::volume_export())]
-    Export(VolumeExport),
+    Export(transfers::VolumeExport),
     /// Promote a replica to master when automatic failover is not possible.
     #[command(long_about = help::VOLUME_PROMOTE, after_long_help = help::volume_promote())]
     Promote(VolumePromote),
@@ -295,19 +299,6 @@ pub(super) struct VolumePromote {
     /// Do not prompt for confirmation.
     #[arg(long, short)]
     pub(super) yes: bool,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct VolumeExport {
-    /// The volume.
-    #[arg(value_name = "VOLUME")]
-    pub(super) volume: Name,
-    /// The branch to export [default: the newest snapshot].
-    #[arg(long, value_name = "BRANCH")]
-    pub(super) branch: Option<String>,
-    /// The directory to create.
-    #[arg(long, value_name = "DIR")]
-    pub(super) to: PathBuf,
 }
 
 #[derive(Debug, Args)]

@@ -31,6 +31,7 @@ pub(crate) mod secrets;
 pub(crate) mod services;
 pub(crate) mod snapshots;
 pub(crate) mod status;
+mod transfers;
 pub(crate) mod ui;
 pub(crate) mod up;
 
@@ -43,8 +44,8 @@ use super::remote::target::{self, Choice, Target};
 use super::remote::{self, Remote};
 use crate::api::client::Client;
 use crate::api::{
-    ApiError, Destination, ErrorCode, ExportRequest, Exported, MoveEvent, MoveRequest, Progress,
-    PromoteRequest, Schema, ServiceList, TrashList, Version,
+    ApiError, Destination, ErrorCode, MoveEvent, MoveRequest, Progress, PromoteRequest, Schema,
+    ServiceList, TrashList, Version,
 };
 use crate::style::Style;
 
@@ -257,7 +258,12 @@ pub(super) fn confirm(context: &Context, question: &str) -> Result<(), ApiError>
 
 pub(super) async fn volume(context: &Context, args: args::Volume) -> Result<(), Ended> {
     match args {
-        args::Volume::Export(args) => return export(context, &args).await,
+        args::Volume::Import(args) => {
+            return transfers::import(context, &args, (args.volume.clone(), None)).await;
+        }
+        args::Volume::Export(args) => {
+            return transfers::export(context, &args, (args.volume.clone(), None)).await;
+        }
         args::Volume::Promote(args) => return promote(context, &args).await,
         args::Volume::One(command) => return snapshots::volume(context, command).await,
         args::Volume::Ls(args::VolumeLs { trash: true }) => return trash(context).await,
@@ -283,35 +289,6 @@ async fn trash(context: &Context) -> Result<(), Ended> {
         output::result(&names(trash.iter().map(|volume| &volume.name)))
     } else {
         output::result(&crate::render::trash(&trash, &context.style))
-    }
-}
-
-async fn export(context: &Context, args: &args::VolumeExport) -> Result<(), Ended> {
-    // The agent's working folder is not the caller's.
-    let into = std::path::absolute(&args.to).map_err(|error| {
-        ApiError::new(ErrorCode::Usage, format!("cannot use {}: {error}", args.to.display()))
-    })?;
-    let write = async |into| {
-        let (volume, branch) = (args.volume.clone(), args.branch.clone());
-        let request = ExportRequest { volume, branch, into };
-        let (doing, client) = (snapshots::Doing::default(), context.client(snapshots::LONG));
-        let exporting = client.export(&request, |step| doing.is(step));
-        doing.said_during(context, unless_interrupted(exporting, MAY_GO_ON)).await
-    };
-    let exported = match context.remote() {
-        Some(remote) => {
-            let (exported, _) =
-                Box::pin(remote::files::fetch(&remote.session, &into, write)).await?;
-            Exported { into, ..exported }
-        }
-        None => write(into).await?,
-    };
-    if context.json() {
-        output::document(exported)
-    } else if context.quiet() {
-        Ok(())
-    } else {
-        output::result(&format!("exported {} to {}\n", exported.head, exported.into.display()))
     }
 }
 

@@ -17,10 +17,12 @@ mod routes;
 mod secrets;
 mod services;
 pub(crate) mod snapshots;
+mod transfers;
 
 use crate::api::ErrorCode;
 
 pub(super) use deploy::*;
+pub(super) use transfers::{VOLUME_EXPORT, VOLUME_IMPORT, volume_export, volume_import};
 
 pub(super) use nodes::*;
 pub(super) use placement::*;
@@ -86,11 +88,6 @@ the progress output but does not cancel the move.";
 pub(super) const VOLUME_LS: &str = "\
 Lists volumes with their master, epoch, replicas and lag, and whether they can fail over \
 automatically. With -q, prints only the names, one per line.";
-
-pub(super) const VOLUME_EXPORT: &str = "\
-Exports a volume's newest snapshot to a new directory. With --branch, exports a branch instead, \
-such as the unreplicated writes of a former master. Only data on this node is read, so run the \
-command on the node where 'flocker status' shows the branch. Nothing in the cluster changes.";
 
 pub(super) const IDENTITY_CSR: &str = "\
 Creates this node's key if it does not exist, and writes a certificate signing request (PKCS #10, \
@@ -225,19 +222,6 @@ pub(super) fn volume_promote() -> String {
             ),
         ],
         &[NoAgent, NotFound, Fenced, CannotPlace],
-    )
-}
-
-pub(super) fn volume_export() -> String {
-    page(
-        &[
-            (
-                "Export the unreplicated writes of a failed master:",
-                "flocker volume export data --branch tail-eu-2-3 --to ./lost",
-            ),
-            ("Export the newest snapshot on this node:", "flocker volume export data --to ./data"),
-        ],
-        &[NoAgent, NotFound],
     )
 }
 

@@ -36,7 +36,7 @@ pub(super) fn list(cx: &Context) -> ProjectList {
     ProjectList { projects }
 }
 
-fn mesh(cx: &Context) -> Mesh {
+pub(super) fn mesh(cx: &Context) -> Mesh {
     let secrets = cx.map_view().secrets().map(|it| it.spec.name.clone()).collect();
     Mesh { existing: existing(cx), secrets, projects: list(cx).projects, old_node: old_node(cx) }
 }
