@@ -38,6 +38,7 @@ pub struct Node {
     name: String,
     region: String,
     address: Ipv4Addr,
+    http_port: u16,
     folder: PathBuf,
     binary: PathBuf,
     environment: Vec<(String, OsString)>,
@@ -55,6 +56,7 @@ impl Node {
             name: name.to_owned(),
             region: region.to_owned(),
             address,
+            http_port: HTTP_PORT,
             folder: mesh.join(name),
             binary: binary.to_owned(),
             environment: Vec::new(),
@@ -98,7 +100,12 @@ impl Node {
     /// Its proxy.
     #[must_use]
     pub fn http(&self) -> SocketAddr {
-        SocketAddr::new(IpAddr::V4(self.address), HTTP_PORT)
+        SocketAddr::new(IpAddr::V4(self.address), self.http_port)
+    }
+
+    /// Sets the port of its proxy, from its next start on.
+    pub const fn set_http_port(&mut self, port: u16) {
+        self.http_port = port;
     }
 
     /// A client of its API.

@@ -3,7 +3,7 @@
 //! no request may fail. Then the database's host is killed, and the survivors serve every post and upload.
 
 use std::cell::Cell;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -19,6 +19,7 @@ use crate::project::{HOSTS, Project, fixture};
 
 mod browser;
 mod redmine;
+mod takeover;
 mod wordpress;
 
 /// The database's service in both files.
@@ -47,14 +48,18 @@ struct Post {
     upload: String,
 }
 
-/// The file belongs to its authors, so it lies beside the checkout. `scripts/test` skips this test without it.
-#[test]
-fn wordpress_moves_and_fails_over() {
+/// The file belongs to its authors, so it lies beside the checkout. `scripts/test` skips its tests without it.
+fn wordpress_source() -> PathBuf {
     let files = std::env::var_os("FLOCKER_COMPOSE_FILES");
     let files = files.unwrap_or_else(|| "../shared/compose/real".into());
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(files).join("hub/wordpress");
     assert!(source.is_dir(), "no directory {}: set FLOCKER_COMPOSE_FILES", source.display());
-    run::<WordPress>(&source);
+    source
+}
+
+#[test]
+fn wordpress_moves_and_fails_over() {
+    run::<WordPress>(&wordpress_source());
 }
 
 #[test]
@@ -69,15 +74,20 @@ fn run<A: Application>(source: &Path) {
         .expect("it holds");
 }
 
-async fn scenario<A: Application>(fleet: &mut Fleet, source: &Path) -> Result<()> {
-    let began = SystemClock.boot();
-    let done = |what: &str| say(&format!("{:>4} s: {what}", since(began) / 1000));
+fn load_images<A: Application>(fleet: &Fleet) -> Result<()> {
     for (image, tag) in A::IMAGES {
         fleet.load(&[image])?;
         for host in 0..HOSTS.len() {
             fleet.machine(host)?.docker(&["tag", &format!("{image}:debian"), tag])?;
         }
     }
+    Ok(())
+}
+
+async fn scenario<A: Application>(fleet: &mut Fleet, source: &Path) -> Result<()> {
+    let began = SystemClock.boot();
+    let done = |what: &str| say(&format!("{:>4} s: {what}", since(began) / 1000));
+    load_images::<A>(fleet)?;
     done("loaded the images");
     let mut project = Project::copy_of(fleet, source).await?;
     project.flocker(&["deploy", "--wait"]).await?;

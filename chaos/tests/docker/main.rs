@@ -18,3 +18,4 @@ mod registry;
 mod remote;
 mod sessions;
 mod shop;
+mod transfers;

@@ -82,8 +82,17 @@ impl Project {
 
     /// `flocker` with these arguments. It inherits no variable that a Compose file could read.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
+        self.program(&self.binary, arguments)
+    }
+
+    /// Runs Docker Compose on the project, with the Docker of the current host.
+    pub(crate) async fn compose(&self, arguments: &[&str]) -> Result<String> {
+        Ok(output(&mut self.program(Path::new("docker-compose"), arguments)).await?.0)
+    }
+
+    fn program(&self, program: &Path, arguments: &[&str]) -> Command {
         let (agent, docker) = &self.sockets[self.host];
-        let mut command = Command::new(&self.binary);
+        let mut command = Command::new(program);
         command
             .args(arguments)
             .current_dir(&self.directory)
@@ -172,6 +181,11 @@ impl Project {
             Ok(())
         })
         .await
+    }
+
+    /// The same project, with commands sent to another host.
+    pub(crate) fn on(&self, host: usize) -> Self {
+        Self { host, ..self.clone() }
     }
 
     /// Moves a service to the next host, and returns that.
