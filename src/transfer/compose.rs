@@ -70,9 +70,17 @@ pub(crate) fn writes_to(container: &Container, place: &Place) -> bool {
 }
 
 pub(super) async fn survey(docker: &Daemon, query: &Query) -> Result<Survey, ApiError> {
-    let (daemon, all, mut volumes) =
+    let (daemon, mut all, mut volumes) =
         tokio::try_join!(docker.identity(), docker.containers(), docker.volumes())
             .map_err(of_docker)?;
+    // A volume that is bound to a path is that path, as it is for the loader.
+    for mount in all.iter_mut().flat_map(|container| &mut container.mounts) {
+        let mut bound = volumes.iter().filter(|volume| !volume.is_plain);
+        let volume = bound.find(|volume| mount.volume.as_ref() == Some(&volume.name));
+        if let Some(path) = volume.and_then(|volume| volume.path.clone()) {
+            (mount.volume, mount.source) = (None, path);
+        }
+    }
     let is_project = |label: &str| normalized(label) == query.project.as_str();
     let (containers, mut others): (Vec<_>, Vec<_>) =
         all.into_iter().partition(|container| is_project(&container.project));

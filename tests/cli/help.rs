@@ -22,6 +22,8 @@ const COMMANDS: &[&[&str]] = &[
     &["service", "rm"],
     &["volume", "ls"],
     &["volume", "promote"],
+    &["volume", "import"],
+    &["volume", "export"],
     &["volume", "create"],
     &["volume", "show"],
     &["volume", "set"],

@@ -36,8 +36,8 @@ async fn scenario(fleet: &mut Fleet) -> Result<()> {
             .await
     };
 
-    project.write("broken.yaml", "services: {app: {command: [sh, -c, 'exit 3']}}")?;
-    let failed = deploy(&["-f", "compose.yaml", "-f", "broken.yaml"]).await;
+    project.write("broken.yaml", "services: {app: {healthcheck: {test: [CMD, 'false']}, command: [sh, -c, 'sleep 2; exit 3']}}")?;
+    let failed = deploy(&["-f", "compose.yaml", "-f", "broken.yaml", "--timeout", "10s"]).await;
     let failed = failed.err().context("a service that exits was taken for ready")?;
     ensure!(failed.to_string().contains("runs under Docker Compose"), "{failed}");
     ensure!(elsewhere.compose(&list).await? == listed, "the original has changed");

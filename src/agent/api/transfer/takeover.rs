@@ -22,6 +22,7 @@ use super::findings::{Machine, Standing, running};
 use super::sources::Copy;
 use super::{Coordinator, End, Site, WORK_TIMEOUT, master, shortcomings, unless};
 use crate::agent::api::{projects, rollout};
+use crate::agent::context::lookup::find_volume;
 use crate::agent::deploy::project::unit;
 use crate::agent::snapshot::endpoint::REPLICATE_TIMEOUT;
 use crate::api::{
@@ -30,7 +31,7 @@ use crate::api::{
 };
 use crate::transfer::compose::{Stopped, normalized};
 use crate::transfer::messages::{
-    Command, Import, MachineCommand, Mode, Signal, TakeoverOptions, VolumeCommand,
+    Command, Import, MachineCommand, Signal, TakeoverOptions, VolumeCommand,
 };
 use preparation::Prepared;
 
@@ -81,7 +82,8 @@ impl Coordinator {
         let preparing = Box::pin(self.prepare(&request, machine.as_ref(), local));
         let prepared = unless(abandoned, preparing).await?;
         if request.plan {
-            let mut reply = Box::pin(projects::deploy(&self.ops, prepared.request)).await?;
+            let mut reply = Box::pin(projects::deploy(&self.ops, prepared.request.clone())).await?;
+            prepared.remove_superseded(&mut reply.notes);
             reply.notes.extend(prepared.notes);
             return Ok(reply);
         }
@@ -131,6 +133,7 @@ impl Coordinator {
                 break reply;
             }
         };
+        prepared.remove_superseded(&mut reply.notes);
         let interrupted = self.interrupted.clone();
         unless(interrupted.clone(), self.await_ready(&reply, &stopped, ready_within)).await?;
         // The services have taken over, so nothing from here on is undone.
@@ -174,7 +177,7 @@ impl Coordinator {
     ) -> Result<(), ApiError> {
         let mut volumes: BTreeMap<&Name, (VolumeSpec, StoreId, u64)> = BTreeMap::new();
         for Task { copy, size, .. } in &prepared.tasks {
-            let listed = crate::agent::context::lookup::find_volume(&self.cx, &copy.volume)?;
+            let listed = find_volume(&self.cx, &copy.volume)?;
             let master = master(&self.cx, listed.spec.id)?;
             volumes.entry(&copy.volume).or_insert_with(|| (listed.spec.clone(), master, 0)).2 +=
                 size.bytes;
@@ -182,7 +185,7 @@ impl Coordinator {
         for (name, (spec, node, bytes)) in &volumes {
             let pool_bytes =
                 volumes.values().filter(|other| other.1 == *node).map(|other| other.2).sum();
-            let mode: Mode = prepared.mode(name);
+            let mode = prepared.mode(name);
             let open =
                 VolumeCommand::Open(Import { volume: spec.id, mode, bytes: *bytes, pool_bytes });
             let target = self.open(Site::Node(*node)).await?;
@@ -302,6 +305,7 @@ impl Coordinator {
                 user.signals.send(Signal::Step(step)).await;
             }
         };
-        tokio::join!(waiting, reporting).0
+        // The usual hint refers to services that are about to be removed.
+        tokio::join!(waiting, reporting).0.map_err(|error| error.hint(""))
     }
 }

@@ -43,6 +43,12 @@ pub(super) struct Prepared {
 }
 
 impl Prepared {
+    /// Removes what the deployment says of the mounts that are filled.
+    pub(super) fn remove_superseded(&self, notes: &mut Vec<String>) {
+        let mounts = || self.tasks.iter().flat_map(|task| &task.copy.mounts);
+        notes.retain(|note| mounts().all(|mount| !note.starts_with(&format!("{mount} is "))));
+    }
+
     /// How a volume is laid out.
     pub(super) fn mode(&self, volume: &Name) -> Mode {
         let record = &self.resolved.record;

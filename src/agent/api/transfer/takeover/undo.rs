@@ -12,6 +12,7 @@ use super::super::{Coordinator, Site, WORK_TIMEOUT, master};
 use super::Progress;
 use crate::agent::api::projects;
 use crate::agent::context::error::of_map;
+use crate::agent::context::lookup::find_volume;
 use crate::agent::snapshot::trash;
 use crate::api::{ApiError, DownRequest, StepState};
 use crate::transfer::messages::{Command, MachineCommand, VolumeCommand};
@@ -109,8 +110,8 @@ impl Coordinator {
         for name in committed.chain(&progress.created).collect::<BTreeSet<_>>() {
             let is_mere_copy = !progress.is_deployed && progress.created.contains(name);
             let keep = if is_mere_copy { KEEP_COPY } else { KEEP_WRITTEN };
-            match trash::remove(&self.cx, name, keep, false).await {
-                Ok(removed) => self.user.warn(removed.warnings).await,
+            match self.remove_volume(name, keep).await {
+                Ok(warnings) => self.user.warn(warnings).await,
                 Err(error) => outcome = outcome.and(Err(error)),
             }
         }
@@ -123,7 +124,22 @@ impl Coordinator {
                 .map
                 .edit(vec![Edit::DeleteProject(project.clone())])
                 .map_err(|error| of_map(&error))?;
+            self.cx.until_map(|map| map.project(project).is_none()).await;
         }
         outcome
+    }
+
+    /// Only a working master is asked. A pending edit could remove the volume after the next attempt has filled it.
+    async fn remove_volume(
+        &mut self,
+        name: &Name,
+        keep: Duration,
+    ) -> Result<Vec<String>, ApiError> {
+        let volume = find_volume(&self.cx, name)?.spec.id;
+        let end = self.open(Site::Node(master(&self.cx, volume)?)).await?;
+        let probe = Command::Volume(VolumeCommand::HasData { volume, member: None });
+        self.links[end].ask::<bool>(probe, WORK_TIMEOUT).await?;
+        self.cx.until_map(|map| map.placement(&volume).is_some()).await;
+        Ok(trash::remove(&self.cx, name, keep, false).await?.warnings)
     }
 }

@@ -89,12 +89,18 @@ async fn a_failed_import_changes_nothing() {
     let (whole, source) =
         (export(&cluster, "data", None, None).await, tempfile::tempdir().unwrap());
     write(&source.path().join("large"), &"x".repeat(17 << 20));
+    let mut oversized = Vec::new();
+    let mut scanner = flocker_replicate::transfer::Scanner::new(source.path().into());
+    let mut stream = Vec::new();
+    scanner.send(&mut stream, flocker_base::WallTime::default(), true).unwrap();
+    flocker_replicate::transfer::write_tar(&mut stream.as_slice(), "", &mut oversized).unwrap();
     let mut damaged = whole.clone();
     damaged[whole.len() - 1] = 1;
     for (grant, why) in [
         (archive(&whole[..whole.len() - 1024]), "truncated"),
         (archive(&damaged), "damaged"),
         (directory(source.path()), "size limit"),
+        (archive(&oversized), "size limit"),
         (directory(&source.path().join("missing")), "cannot read"),
     ] {
         let error = import(&cluster, grant, None, true).await.outcome.unwrap_err();
