@@ -44,6 +44,7 @@ mod spec_diff;
 pub(crate) mod stats;
 pub mod status;
 pub(crate) mod tokens;
+mod transfer;
 mod volumes;
 
 use crate::agent::catalog::browse;
@@ -129,7 +130,8 @@ impl Operations for AgentOperations {
         request: ProjectRequest,
         directory: Option<String>,
     ) -> Result<ProjectReply, ApiError> {
-        Box::pin(projects::deploy(self, request, directory.as_deref())).await
+        let origin = projects::Origin { directory: directory.as_deref(), mounts: None };
+        Box::pin(projects::deploy(self, request, origin)).await
     }
 
     async fn names(&self) -> Result<ClusterNames, ApiError> {
@@ -279,6 +281,14 @@ impl Operations for AgentOperations {
         progress: mpsc::Sender<Progress>,
     ) -> Result<Exported, ApiError> {
         export::run(&self.cx, request, &progress).await
+    }
+
+    fn accepts_transfers(&self) -> bool {
+        true
+    }
+
+    async fn transfer(&self, stream: Box<dyn Duplex>, stop: tokio_util::sync::CancellationToken) {
+        Box::pin(transfer::serve(self, stream, stop)).await;
     }
 
     async fn volume(

@@ -81,6 +81,15 @@ pub(super) fn names(cx: &Context) -> ClusterNames {
     names
 }
 
+/// What the caller knows of a deployment, beyond its request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Origin<'a> {
+    /// The project's directory on the client's machine.
+    pub(super) directory: Option<&'a str>,
+    /// What to report of the mounts, if the caller fills the volumes itself.
+    pub(super) mounts: Option<&'a [MountChange]>,
+}
+
 /// A request, and the cluster as it sees it.
 struct Setting<'a> {
     mesh: Mesh,
@@ -138,10 +147,20 @@ impl<'a> Setting<'a> {
     }
 }
 
+/// Resolves a request as its deployment would, and changes nothing.
+pub(super) fn preview(
+    cx: &Context,
+    mut request: ProjectRequest,
+    directory: Option<&str>,
+    images: &ImageVolumes,
+) -> Result<Resolution, ApiError> {
+    Setting::new(cx, &mut request, directory)?.resolve(cx, &request, images)
+}
+
 pub(super) async fn deploy(
     ops: &AgentOperations,
     mut request: ProjectRequest,
-    directory: Option<&str>,
+    origin: Origin<'_>,
 ) -> Result<ProjectReply, ApiError> {
     let cx = &ops.cx;
     require_member(cx)?;
@@ -149,7 +168,7 @@ pub(super) async fn deploy(
     if !request.plan {
         // A project that is refused fetches nothing.
         let mut trial = request.clone();
-        let setting = Setting::new(cx, &mut trial, directory)?;
+        let setting = Setting::new(cx, &mut trial, origin.directory)?;
         project_clones::snapshots(cx, &request, &setting.cloning).await?;
         registry_logins::check(&request.logins)?;
         let images = inspect(cx, &request.project.deployment).await;
@@ -181,7 +200,7 @@ pub(super) async fn deploy(
         }
         images.entry(image).or_insert(Err(why));
     }
-    let mut reply = Box::pin(deploy_with(ops, &mut request, directory, &images)).await?;
+    let mut reply = Box::pin(deploy_with(ops, &mut request, origin, &images)).await?;
     if let ProjectOutcome::Deployed(reply) = &mut reply.outcome {
         if request.keep_logins {
             reply.changes.extend(registry_logins::keep(cx, &request.logins)?);
@@ -194,7 +213,7 @@ pub(super) async fn deploy(
 async fn deploy_with(
     ops: &AgentOperations,
     request: &mut ProjectRequest,
-    directory: Option<&str>,
+    Origin { directory, mounts: reported }: Origin<'_>,
     images: &ImageVolumes,
 ) -> Result<ProjectReply, ApiError> {
     let cx = &ops.cx;
@@ -204,6 +223,7 @@ async fn deploy_with(
     let kept = project_files::keep_missing(cx, request, directory, mesh, last).await?;
     let Resolution { resolved, mut history, mounts } = setting.resolve(cx, request, images)?;
     let Resolved { record, mut deployment, orphans, mut warnings, mut notes } = resolved;
+    let mounts = reported.unwrap_or(&mounts);
     history.checkouts = kept.checkouts;
     warnings.extend(kept.warnings);
     let clones = project_clones::snapshots(cx, request, &setting.cloning).await?;
@@ -235,14 +255,10 @@ async fn deploy_with(
             change: ChangeKind::Removed,
             fields: Vec::new(),
         }));
-        add_mounts(&mut reply, &mounts);
+        add_mounts(&mut reply, mounts);
         return Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Planned(reply) });
     }
-    notes.extend(mounts.iter().filter_map(|MountChange { service, target, after, .. }| {
-        after
-            .as_ref()
-            .map(|(volume, content)| format!("service {service}: {target} ({volume}) is {content}"))
-    }));
+    notes.extend(mounts.iter().filter_map(MountChange::note));
     let cloned: Vec<String> = clones.iter().map(|it| it.name.to_string()).collect();
     if !clones.is_empty() {
         // The record comes first, so that an interrupted deployment can be repeated.

@@ -27,3 +27,8 @@ pub(crate) fn store(project: &Name, history: &History) -> serde_json::Result<Ann
     }
     Ok(Annotation::set(key(project), value))
 }
+
+/// The change that removes a history.
+pub(crate) fn forget(project: &Name) -> Annotation {
+    Annotation::remove(key(project))
+}

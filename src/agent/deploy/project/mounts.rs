@@ -39,6 +39,14 @@ pub(crate) struct MountChange {
     pub(crate) after: Option<(String, Content)>,
 }
 
+impl MountChange {
+    /// Says what the service will find at the path, if it mounts anything there.
+    pub(crate) fn note(&self) -> Option<String> {
+        let (volume, content) = self.after.as_ref()?;
+        Some(format!("service {}: {} ({volume}) is {content}", self.service, self.target))
+    }
+}
+
 /// What a service finds in a volume after a deployment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Content {
