@@ -22,6 +22,7 @@ use crate::routing::certificate::{self, Certificate};
 use crate::routing::table::{AcmeHost, Callers, DefaultRoute, Place, RouteTable, host_key};
 use crate::service::Service;
 use crate::service::balancer::Balancer;
+use crate::service::barrier::Barrier;
 use crate::service::continuity::Continuity;
 use crate::service::gate::core::Limits;
 use crate::service::gate::{Gate, Probe};
@@ -392,6 +393,23 @@ impl Shared {
     pub(crate) fn service_or_other(&self, id: ServiceId) -> Option<Arc<Service>> {
         let table = self.table.load();
         table.services.get(&id).or_else(|| table.others.get(&id)).cloned()
+    }
+
+    /// The barrier that connections to a service's local instance wait at, if there is one. It opens in due time.
+    pub(crate) fn barrier(self: &Arc<Self>, service: &Service) -> Option<Arc<Barrier>> {
+        let barrier = service.barrier(self.config.max_hold)?;
+        if barrier.needs_watcher() {
+            let (shared, watched) = (Arc::clone(self), Arc::clone(&barrier));
+            let (id, label) = (service.id, service.label());
+            self.context.tasks.spawn(async move {
+                let on_data_lost = || {
+                    tracing::warn!(service = %label, "the server restarted without all of its data; closing its sessions");
+                    shared.continuity.interrupt(id);
+                };
+                shared.context.closing.run_until_cancelled(watched.watch(on_data_lost)).await;
+            });
+        }
+        Some(barrier)
     }
 
     /// The service, remembered from now on even if the routes do not name it.

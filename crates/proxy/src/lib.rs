@@ -39,6 +39,7 @@
 //!   nothing of it was sent; a peer's goes to an instance on this node or back to the peer.
 //! - An idle connection is reused only for the very place (address and epoch) it was made for.
 //! - A database session is resumed only at an idle point, and only on data with the same [`History`].
+//! - A drain that is refused has ended no database session.
 //! - This crate knows nothing of gossip or leases: it believes the [`RouteTable`] it is given.
 
 mod codec;
@@ -61,10 +62,11 @@ mod upstream;
 pub use codec::ssh::key::{SshKey, SshKeyError};
 pub use config::{ConfigError, ForwardedPolicy, ProxyConfig, TrustedNet};
 pub use io::stream::Stream;
-pub use proxy::Proxy;
+pub use proxy::{Discontinuity, Proxy};
 pub use routing::certificate::{Certificate, CertificateError, MAX_PEM_BYTES};
 pub use routing::table::{AcmeHost, Callers, DefaultRoute, Place, RouteTable};
 pub use service::activity::{ConnectionKind, ConnectionStatus, Obstacle, Work};
+pub use service::barrier::Returning;
 pub use service::continuity::{History, SessionPolicy};
 pub use service::settle::Settled;
 pub use service::stats::RouteStats;

@@ -270,8 +270,9 @@ impl<'a> Client<'a> {
         let port = service.port_for(&ports);
         let is_resumable =
             matches!(self.listing.protocol, Protocol::Mysql | Protocol::Ftp | Protocol::Ftps);
-        let target = tcp::Target { port, early: 0, is_resumable, poll: None };
-        let reached = tcp::reach(shared, service, origin, self.socket(), target, self.shutdown);
+        let target = tcp::Target { port, is_resumable, ..tcp::Target::default() };
+        let reached =
+            tcp::reach(shared, service, origin, Some(self.socket()), target, self.shutdown);
         let mut reached = match reached.await.ok_or(io::ErrorKind::ConnectionAborted)? {
             Ok(tunnel) => Backend::of(tunnel),
             Err(answer) => return Ok(Err(answer)),

@@ -18,7 +18,9 @@ use crate::listener::{self, PortKind};
 use crate::protocol;
 use crate::routing::table::{AcmeHost, DefaultRoute, Place, RouteTable, host_key};
 use crate::service::activity::{ConnectionStatus, Work};
+use crate::service::barrier::Returning;
 use crate::service::continuity::{History, SessionPolicy};
+use crate::service::drain::Terms;
 use crate::service::settle::Settled;
 use crate::service::stats::RouteStats;
 use crate::service::{Drained, ServiceStats, Unfinished};
@@ -30,6 +32,19 @@ use crate::upstream::dial::Dial;
 pub struct Proxy {
     shared: Arc<Shared>,
     protocols: Arc<protocol::State>,
+}
+
+/// See [`Proxy::discontinue`].
+#[derive(Debug)]
+pub struct Discontinuity {
+    shared: Arc<Shared>,
+    volume: VolumeId,
+}
+
+impl Drop for Discontinuity {
+    fn drop(&mut self) {
+        self.shared.continuity.end_discontinuity(self.volume);
+    }
 }
 
 impl Proxy {
@@ -175,8 +190,8 @@ impl Proxy {
     /// The same, but cuts nothing. Cancel safe.
     ///
     /// # Errors
-    /// If work is still in progress at the deadline. It goes on; each of its connections still ends, or is
-    /// carried, when it is next idle.
+    /// If work is still in progress at the deadline. It goes on, and every database session stays open. Other
+    /// connections have been ended only if that work began during the drain.
     pub async fn try_drain(
         &self,
         service: ServiceId,
@@ -190,38 +205,72 @@ impl Proxy {
         &self,
         service: ServiceId,
         deadline: Duration,
-        spared: bool,
+        is_sparing: bool,
     ) -> (Drained, Unfinished) {
+        let ends_sessions = self.shared.continuity.is_discontinued(service);
         let service = self.shared.remembered(service);
-        let until = tokio::time::Instant::now() + deadline;
-        let (carried_before, streams_before) =
-            (service.sessions.carried(), service.streams_ended());
-        let (_ending, tunnels) = (service.end_streams(), service.count_tunnels());
-        let (in_flight, mut tunnels_cut) =
-            tokio::join!(service.gate.drain(deadline), service.end_tunnels(deadline, spared));
-        // What was in flight may have become a tunnel since.
-        let rest = until.saturating_duration_since(tokio::time::Instant::now());
-        if !rest.is_zero() {
-            tunnels_cut += service.end_tunnels(rest, spared).await;
+        Box::pin(service.drain(Terms { deadline, is_sparing, ends_sessions })).await
+    }
+
+    /// Has the node of each database session try its login and read its state, so that [`Proxy::connections`] says
+    /// what a drain would do. It ends nothing. Call it before [`Proxy::hold`]. Cancel safe.
+    ///
+    /// # Errors
+    /// The sessions whose server or node has not responded within `limit`.
+    pub async fn inspect_sessions(
+        &self,
+        service: ServiceId,
+        limit: Duration,
+    ) -> Result<(), Vec<Work>> {
+        let Some(service) = self.shared.service_or_other(service) else { return Ok(()) };
+        if service.gate.serves_here()
+            && let Some(barrier) = self.shared.barrier(&service)
+        {
+            drop(tokio::time::timeout(limit, barrier.opened.cancelled()).await);
         }
-        let carried = service.sessions.carried() - carried_before;
-        let mut tunnels_ended = tunnels().saturating_sub(carried).max(tunnels_cut);
-        tunnels_ended += service.streams_ended() - streams_before;
-        let answers = service.gate.answered().min(in_flight);
-        let answers_ended = if answers == in_flight && !spared { answers } else { 0 };
-        if answers_ended > 0 {
-            service.end_answers();
+        let late = service.inspect(limit).await;
+        if late.is_empty() { Ok(()) } else { Err(late) }
+    }
+
+    /// The sessions of the last drain that must be restored before any other connection reaches the service's next
+    /// server. This node waits for them itself; pass the result to a successor's [`Proxy::expect_sessions`].
+    #[must_use]
+    pub fn returning_sessions(&self, service: ServiceId) -> Option<Returning> {
+        self.shared.service_or_other(service)?.returning()
+    }
+
+    /// Says which sessions the service's next server on this node waits for. It has no effect once that serves.
+    pub fn expect_sessions(&self, service: ServiceId, returning: Option<Returning>) {
+        let service = self.shared.remembered(service);
+        if !service.gate.serves_here() {
+            service.expect(returning);
         }
-        let places = service.gate.places();
-        places.iter().flat_map(|it| it.routes()).for_each(|route| route.pool().close_unused());
-        let requests = in_flight - answers;
-        let (left, cut) = if spared { (tunnels_cut, 0) } else { (0, tunnels_cut + answers_ended) };
-        service.ended[0].fetch_add(tunnels_ended + answers_ended - left, Relaxed);
-        service.ended[1].fetch_add(cut, Relaxed);
-        (
-            Drained { in_flight_left: requests, answers_ended, tunnels_ended, tunnels_cut },
-            Unfinished { requests, responses: answers, connections: tunnels_cut },
-        )
+    }
+
+    /// Declares that the volume's data will not continue where its servers stop. Drains end their sessions while the
+    /// result lives, and no session that began before it is dropped resumes.
+    #[must_use]
+    pub fn discontinue(&self, volume: VolumeId) -> Discontinuity {
+        self.shared.continuity.begin_discontinuity(volume);
+        Discontinuity { shared: Arc::clone(&self.shared), volume }
+    }
+
+    /// Ends the database sessions that the last drain suspended, because their server did not stop in order.
+    /// Returns how many they are.
+    pub fn abandon_sessions(&self, service: ServiceId) -> usize {
+        let Some(service) = self.shared.service_or_other(service) else { return 0 };
+        let count = service.sessions.last_suspended.swap(0, Relaxed);
+        if count > 0 {
+            self.shared.continuity.interrupt(service.id);
+            service.ended[0].fetch_add(count, Relaxed);
+        }
+        count
+    }
+
+    /// How many suspended database sessions of this node's clients could not be resumed.
+    #[must_use]
+    pub fn sessions_lost(&self, service: ServiceId) -> usize {
+        self.shared.service_or_other(service).map_or(0, |it| it.sessions.lost.load(Relaxed))
     }
 
     /// Waits until the service's requests, transactions and file transfers have ended, and then for those that began

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use flocker_base::sync::locked;
 use flocker_base::{ProxyProtocol, ServiceId};
 use hyper::header::HeaderValue;
@@ -18,11 +18,15 @@ use crate::routing::table::Place;
 
 pub(crate) mod activity;
 pub(crate) mod balancer;
+pub(crate) mod barrier;
 pub(crate) mod continuity;
+pub(crate) mod drain;
 pub(crate) mod gate;
 pub(crate) mod mysql_greeting;
+pub(crate) mod orders;
 pub(crate) mod pattern;
 pub(crate) mod requests;
+pub(crate) mod scripts;
 pub(crate) mod sessions;
 pub(crate) mod settle;
 pub(crate) mod stats;
@@ -86,6 +90,7 @@ pub(crate) struct Service {
     pub(crate) mysql: mysql_greeting::GreetingCache,
     pub(crate) sessions: Arc<sessions::Sessions>,
     pub(crate) activities: activity::Activities,
+    barrier: ArcSwapOption<barrier::Barrier>,
     /// Whether it runs in several places at a time.
     shared: AtomicBool,
     /// The ports of its instances, if there are several.
@@ -161,6 +166,7 @@ impl Service {
             mysql: mysql_greeting::GreetingCache::default(),
             sessions: Arc::default(),
             activities: activity::Activities::default(),
+            barrier: ArcSwapOption::empty(),
             shared: AtomicBool::new(false),
             exposed: ArcSwap::default(),
             apart: AtomicBool::new(false),
@@ -265,7 +271,8 @@ impl Service {
         }
         let OfPlace { asked, cut, awaited } = of_place;
         let awaited = [Arc::clone(&self.awaited), awaited];
-        let (count, activity) = (Arc::clone(&self.tunnels), self.activities.connection(client));
+        let (count, cut) = (Arc::clone(&self.tunnels), cut.child_token());
+        let activity = self.activities.connection(client, cut.clone());
         let mut slot = TunnelSlot { count, awaited, is_awaited: false, asked, cut, activity };
         slot.wait_for();
         slot
@@ -292,7 +299,15 @@ impl Service {
     /// Has the tunnels to one of several places end, and cuts those that have not within this time.
     pub(crate) async fn end_tunnels_to(&self, place: Place, within: Duration) {
         let Some(OfPlace { asked, cut, awaited }) = self.places().remove(&place) else { return };
-        end(&asked, cut, &awaited, within, || false).await;
+        asked.cancel();
+        // Dropped before its time, it cuts them as well.
+        let _cut = cut.drop_guard();
+        let over = async {
+            while awaited.load(Relaxed) > 0 {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        };
+        drop(tokio::time::timeout(within, over).await);
     }
 
     fn ends(&self) -> MutexGuard<'_, Ends> {
@@ -310,7 +325,7 @@ impl Service {
     }
 
     /// Ends event streams, each at its next event boundary, until the result is dropped.
-    pub(crate) fn end_streams(&self) -> impl Drop {
+    fn end_streams(&self) -> impl Drop {
         self.ends().streams.cancel();
         Renewal(self, |ends| ends.streams = CancellationToken::new())
     }
@@ -329,29 +344,9 @@ impl Service {
     }
 
     /// Returns a function that counts the tunnels that are open now and those that open until it is called.
-    pub(crate) fn count_tunnels(&self) -> impl Fn() -> usize {
+    fn count_tunnels(&self) -> impl Fn() -> usize {
         let (before, open) = (self.tunnels_opened.load(Relaxed), self.tunnels.load(Relaxed));
         move || open + self.tunnels_opened.load(Relaxed).wrapping_sub(before)
-    }
-
-    /// Asks the open tunnels to end, and cuts those that have not within this time, unless they are to be `spared`.
-    /// Returns how many did not end.
-    pub(crate) async fn end_tunnels(&self, within: Duration, spared: bool) -> usize {
-        // Renewed only afterwards: a tunnel that opens meanwhile is asked to end too.
-        let Ends { asked, cut, .. } = self.ends().clone();
-        let _renewal = Renewal(self, |ends| {
-            ends.asked = CancellationToken::new();
-            // A later drain must be able to cut what this one has spared.
-            if ends.cut.is_cancelled() {
-                ends.cut = CancellationToken::new();
-            }
-        });
-        let at_deadline = if spared { CancellationToken::new() } else { cut.clone() };
-        let left = end(&asked, at_deadline, &self.awaited, within, || self.expects_login()).await;
-        if left == 0 {
-            cut.cancel();
-        }
-        left
     }
 
     pub(crate) fn stats(&self) -> ServiceStats {
@@ -381,27 +376,6 @@ impl Drop for Renewal<'_> {
     }
 }
 
-/// Asks tunnels to end, and cuts them after this time. How many were still waited for then.
-async fn end(
-    asked: &CancellationToken,
-    cut: CancellationToken,
-    awaited: &AtomicUsize,
-    within: Duration,
-    expects_more: impl Fn() -> bool,
-) -> usize {
-    asked.cancel();
-    // Dropped before its time, it cuts them as well.
-    let _cut = cut.drop_guard();
-    let over = async {
-        // One may pass from either to the other between two looks.
-        while awaited.load(Relaxed) > 0 || expects_more() || awaited.load(Relaxed) > 0 {
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    };
-    drop(tokio::time::timeout(within, over).await);
-    awaited.load(Relaxed)
-}
-
 impl TunnelSlot {
     /// Its end is waited for no longer: its client has not logged in, and may take its time.
     fn let_be(&mut self) {
@@ -424,6 +398,7 @@ impl TunnelSlot {
 
 impl Drop for TunnelSlot {
     fn drop(&mut self) {
+        self.activity.set_answer(orders::Answer::default());
         self.let_be();
         self.count.fetch_sub(1, Relaxed);
     }

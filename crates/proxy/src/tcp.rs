@@ -9,7 +9,7 @@ use hyper::Request;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::codec::http_headers::{self, HISTORY, Origin, POLL, PORT, Wants};
+use crate::codec::http_headers::{self, HISTORY, ORDERS, Origin, POLL, PORT, Wants};
 use crate::codec::proxy_protocol;
 use crate::context::Shared;
 use crate::http::error_response::ErrorResponse;
@@ -41,8 +41,9 @@ pub(crate) async fn carry(
     port: Option<u16>,
     shutdown: &CancellationToken,
 ) {
-    let target = Target { port, early: early.len() as u64, is_resumable: false, poll: None };
-    let reached = reach(Arc::clone(&shared), &service, origin, &client, target, shutdown).await;
+    let target = Target { port, early: early.len() as u64, ..Target::default() };
+    let reached =
+        reach(Arc::clone(&shared), &service, origin, Some(&client), target, shutdown).await;
     // There is no word for a refusal that every protocol knows: the connection is closed.
     if let Some(Ok(tunnel)) = reached {
         tunnel::run_plain(client, early, tunnel, shared.config.tunnel_idle, shutdown).await;
@@ -50,7 +51,7 @@ pub(crate) async fn carry(
 }
 
 /// What a connection asks of a service.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Target {
     /// Without one, the service's main port.
     pub(crate) port: Option<u16>,
@@ -60,6 +61,8 @@ pub(crate) struct Target {
     pub(crate) is_resumable: bool,
     /// The connection is for an HTTP request with this pattern, and waits while a move holds those.
     pub(crate) poll: Option<Pattern>,
+    /// The round of the drain whose barrier waits for this session.
+    pub(crate) returning: Option<u32>,
 }
 
 /// Makes the way to a service's instance for a client's connection. Nothing if the client went away, or the proxy
@@ -68,8 +71,8 @@ pub(crate) async fn reach(
     shared: Arc<Shared>,
     service: &Arc<Service>,
     origin: Origin,
-    client: &TcpStream,
-    Target { port, early, is_resumable, poll }: Target,
+    client: Option<&TcpStream>,
+    Target { port, early, is_resumable, poll, returning }: Target,
     shutdown: &CancellationToken,
 ) -> Option<Result<Tunnel, ErrorResponse>> {
     service.count_request();
@@ -82,6 +85,9 @@ pub(crate) async fn reach(
     }
     if is_resumable && shared.continuity.is_enabled(service.id) {
         request.headers_mut().insert(HISTORY, 0.into());
+    }
+    if is_resumable {
+        request.headers_mut().insert(ORDERS, returning.unwrap_or(0).into());
     }
     if let Some(Pattern(pattern)) = poll {
         request.headers_mut().insert(POLL, pattern.into());
@@ -105,8 +111,9 @@ pub(crate) async fn reach(
 
 /// Ends if the client's connection fails while nothing is read from it. One that has merely said all
 /// that it has to say may still wait for an answer.
-async fn broken(client: &TcpStream) {
-    if client.peek(&mut [0]).await.is_ok() {
-        std::future::pending::<()>().await;
+async fn broken(client: Option<&TcpStream>) {
+    match client {
+        Some(client) if client.peek(&mut [0]).await.is_err() => {}
+        _ => std::future::pending().await,
     }
 }

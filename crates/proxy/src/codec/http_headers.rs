@@ -28,6 +28,9 @@ pub(crate) const HISTORY: HeaderName = HeaderName::from_static("flocker-history"
 /// On a request for a plain connection: the pattern of the HTTP request that it is for. On the response: the filter of
 /// the patterns that a move holds. See [`crate::service::pattern`].
 pub(crate) const POLL: HeaderName = HeaderName::from_static("flocker-poll");
+/// On a request for a plain connection: the sender takes orders, and its session returns from the drain with this
+/// round, or 0. On the response: the receiver gives orders, and this is the first. See [`crate::service::orders`].
+pub(crate) const ORDERS: HeaderName = HeaderName::from_static("flocker-orders");
 /// On a response: nothing of the request was acted on.
 pub(crate) const REFUSED: HeaderName = HeaderName::from_static("flocker-refused");
 

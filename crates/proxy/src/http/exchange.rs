@@ -13,7 +13,7 @@ use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, EXPECT, HeaderName, HeaderVa
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, Uri, Version};
 
 use crate::codec::http_headers::{
-    self, HISTORY, HOPS, INSTANCE, POLL, PORT, REFUSED, SERVICE, Wants,
+    self, HISTORY, HOPS, INSTANCE, ORDERS, POLL, PORT, REFUSED, SERVICE, Wants,
 };
 use crate::http::error_response::ErrorResponse;
 use crate::http::event_stream::is_event_stream;
@@ -22,8 +22,10 @@ use crate::http::session::Session;
 use crate::io::deadlines::Phase;
 use crate::routing::table::Place;
 use crate::service::Service;
+use crate::service::activity::Activity;
 use crate::service::gate::Pass;
 use crate::service::gate::core::Refusal;
+use crate::service::orders::Order;
 use crate::service::pattern::{Pattern, PatternFilter};
 use crate::service::requests::RequestLine;
 use crate::tunnel::resumable::{self, Resumable};
@@ -221,6 +223,11 @@ impl<'a> Exchange<'a> {
         let undeclared =
             wanted.filter(|port| declared.is_none() && self.service.is_apart() && !is_main(*port));
         let port = declared.or(undeclared);
+        let round = number(request.headers(), ORDERS);
+        let barrier = self.session.shared.barrier(&self.service);
+        if let Some(barrier) = barrier.as_ref().filter(|it| round != Some(it.round().into())) {
+            barrier.opened.cancelled().await;
+        }
         match pass.route().pool().open(port).await {
             Ok((io, _slot)) => {
                 let mut response = Response::new(ResponseBody::Full(None));
@@ -235,7 +242,14 @@ impl<'a> Exchange<'a> {
                         .headers_mut()
                         .insert(INSTANCE, http_headers::value(&address.to_string()));
                 }
-                self.carry(io, Bytes::new(), &pass, None, kind);
+                let is_reachable =
+                    matches!(kind, Kind::ForPeer(_)) || !self.session.origin.is_peer();
+                let activity = self.carry(io, Bytes::new(), &pass, None, kind);
+                if round.is_some() && is_reachable && !self.service.is_shared() {
+                    activity.coordinate();
+                    barrier.inspect(|barrier| _ = barrier.admit(&activity));
+                    response.headers_mut().insert(ORDERS, activity.order().to_word().into());
+                }
                 Ok(Attempt::Done(response))
             }
             Err(error) if error.is_limit() => Err(self.busy(&error)),
@@ -416,12 +430,14 @@ impl<'a> Exchange<'a> {
             _ if upgrade.eq_ignore_ascii_case(b"websocket") => Kind::WebSocket,
             _ => Kind::Plain,
         };
-        self.carry(io, early, pass, instance, kind);
-        if let Some(tunnel @ Tunnel { kind: Kind::Resumable(_), .. }) =
-            &*locked(&self.session.tunnel)
-            && let Some(filter) = number(response.headers(), POLL)
-        {
-            tunnel.slot.activity.set_held_filter(PatternFilter(filter));
+        let is_resumable = matches!(kind, Kind::Resumable(_));
+        let activity = self.carry(io, early, pass, instance, kind);
+        if is_resumable && let Some(filter) = number(response.headers(), POLL) {
+            activity.set_held_filter(PatternFilter(filter));
+        }
+        if is_resumable && let Some(order) = number(response.headers(), ORDERS) {
+            activity.set_order(Order::from_word(order));
+            activity.coordinate();
         }
         let (mut head, _) = response.into_parts();
         head.extensions.clear();
@@ -436,12 +452,14 @@ impl<'a> Exchange<'a> {
         pass: &Pass,
         instance: Option<HeaderValue>,
         kind: Kind,
-    ) {
+    ) -> Arc<Activity> {
         let route = Arc::clone(pass.route());
         let slot = self.service.tunnel(route.place(), self.client);
+        let activity = Arc::clone(&slot.activity);
         let tunnel =
             Tunnel { io, early, slot, route, instance, is_file: false, protocol: None, kind };
         *locked(&self.session.tunnel) = Some(resumable::unframe(tunnel));
+        activity
     }
 
     /// The connection failed after the request had gone out.

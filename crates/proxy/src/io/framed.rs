@@ -2,6 +2,7 @@
 //! big-endian `u16` length and that many bytes. Length 0 is a half-close, and `0xffff` the signal.
 //! `0xfeNN` says that the connection's status is now the byte `NN`, and `0xfdNN` that `NN` bytes follow which
 //! describe its work. From the service's node, those bytes are the filter of the long polls that a move holds.
+//! `0xfc08` and eight bytes are an order from the service's node, or the answer to one; both sides have agreed on those.
 
 use std::io;
 use std::pin::Pin;
@@ -17,6 +18,7 @@ const END: u16 = 0;
 const SIGNAL: u16 = u16::MAX;
 const STATUS: u8 = 0xfe;
 const DETAIL: u8 = 0xfd;
+const WORD: u8 = 0xfc;
 const MAX_FRAME: u16 = 32 * 1024;
 const READ_BYTES: usize = 16 * 1024;
 
@@ -35,6 +37,8 @@ pub(crate) struct Framed<S> {
     /// Once it is cancelled, the next flush sends the signal.
     send: Option<CancellationToken>,
     report: Report,
+    /// The order or answer that was sent last.
+    sent_word: u64,
 }
 
 /// A connection's status, as the byte that travels. It is 0 at first.
@@ -47,6 +51,11 @@ pub(crate) trait Status: std::fmt::Debug + Send + Sync {
     /// A value that travels the other way. It is 0 at first.
     fn load_filter(&self) -> u64;
     fn store_filter(&self, filter: u64);
+    /// An order travels with the filter, and its answer with the status. Both are 0 at first.
+    fn load_order(&self) -> u64;
+    fn store_order(&self, order: u64);
+    fn load_answer(&self) -> u64;
+    fn store_answer(&self, answer: u64);
 }
 
 /// Which way the status travels.
@@ -77,6 +86,7 @@ impl<S> Framed<S> {
             received,
             send: Some(send),
             report,
+            sent_word: 0,
         }
     }
 
@@ -118,12 +128,18 @@ impl<S: AsyncRead + Unpin> AsyncRead for Framed<S> {
                 this.left -= length;
                 break;
             }
-            if let (0, [DETAIL, length, rest @ ..]) = (this.left, &this.incoming[..]) {
+            if let (0, [kind @ (DETAIL | WORD), length, rest @ ..]) =
+                (this.left, &this.incoming[..])
+            {
                 if let Some(detail) = rest.get(..usize::from(*length)) {
-                    match (&this.report, detail.try_into().map(u64::from_be_bytes)) {
-                        (Report::Receive(status, _), _) => status.store_detail(detail),
-                        (Report::Send(status, _), Ok(filter)) => status.store_filter(filter),
-                        (Report::Send(..), Err(_)) => {}
+                    match (*kind, &this.report, detail.try_into().map(u64::from_be_bytes)) {
+                        (DETAIL, Report::Receive(status, _), _) => status.store_detail(detail),
+                        (DETAIL, Report::Send(status, _), Ok(filter)) => {
+                            status.store_filter(filter)
+                        }
+                        (_, Report::Receive(status, _), Ok(answer)) => status.store_answer(answer),
+                        (_, Report::Send(status, _), Ok(order)) => status.store_order(order),
+                        (.., Err(_)) => {}
                     }
                     this.incoming.advance(2 + detail.len());
                     continue;
@@ -189,6 +205,14 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Framed<S> {
             this.outgoing.put_slice(&[DETAIL, 8]);
             this.outgoing.put_u64(*sent);
         }
+        let word = match &this.report {
+            Report::Send(status, _) => status.load_answer(),
+            Report::Receive(status, _) => status.load_order(),
+        };
+        if !this.has_sent_end && std::mem::replace(&mut this.sent_word, word) != word {
+            this.outgoing.put_slice(&[WORD, 8]);
+            this.outgoing.put_u64(word);
+        }
         ready!(this.poll_send(cx))?;
         Pin::new(&mut this.io).poll_flush(cx)
     }
@@ -223,6 +247,14 @@ pub(crate) fn read_any(bytes: &[u8]) {
             0
         }
         fn store_filter(&self, _: u64) {}
+        fn load_order(&self) -> u64 {
+            0
+        }
+        fn store_order(&self, _: u64) {}
+        fn load_answer(&self) -> u64 {
+            0
+        }
+        fn store_answer(&self, _: u64) {}
     }
 
     let read = |at: usize| {

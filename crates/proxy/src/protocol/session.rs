@@ -2,8 +2,8 @@
 //!
 //! The node that has the client follows the session. In a drain it waits for an idle point, saves
 //! the session's state and closes the connection to the server, but not to the client. It then logs
-//! in to the next server and restores the state. Nothing that the client sent is ever sent again,
-//! and any doubt closes the client's connection.
+//! in to the next server and restores the state. A client sees either the server that it would have
+//! seen without the move, or a closed connection. Where the node cannot know, it closes.
 
 use std::io;
 use std::sync::Arc;
@@ -11,41 +11,37 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
-use hyper::StatusCode;
-use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
-use self::relay::{Event, Follower, Phase, Relay};
+use self::probe::Probe;
+use self::relay::Follower;
 use super::{Backend, ClientIo, Side, socket_of};
 use crate::codec::http_headers::Origin;
 use crate::context::Shared;
 use crate::http::error_response::ErrorResponse;
-use crate::service::activity::{ConnectionKind, ConnectionStatus, Obstacle};
+use crate::service::activity::{ConnectionKind, Obstacle};
 use crate::service::pattern::Pattern;
 use crate::service::{LOGIN, Service};
 use crate::tcp;
+use crate::tunnel::Kind;
 use crate::tunnel::drain::tracker::is_mysql_greeting;
-use crate::tunnel::resumable::Resumable;
-use crate::tunnel::{Kind, until_cut};
 
+mod carry;
+mod driver;
 mod follow_ups;
 mod http;
 pub(super) mod mysql;
 pub(super) mod postgres;
+mod probe;
+mod progress;
 mod redis;
 mod relay;
 
 /// The most state that is kept for a suspended session.
 const MAX_STATE_BYTES: usize = 1024 * 1024;
-/// Time for the old server to report a session's state.
-const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A session whose client is silent resumes after this, so that idle pools do not delay busy clients.
-const RESUME_AFTER: Duration = Duration::from_secs(1);
-/// Time for a client to take the message that ends its session.
-const FAREWELL_TIMEOUT: Duration = Duration::from_millis(100);
 /// The shortest and longest pause between two attempts at a server that is starting.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(5), Duration::from_secs(1)];
 
@@ -70,6 +66,14 @@ pub(super) struct Connection<'a> {
     pub(super) introduction: Bytes,
     pub(super) client: Side<ClientIo>,
     pub(super) shutdown: &'a CancellationToken,
+}
+
+/// What reading a session's state came to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Saved {
+    Done,
+    /// It has to be read again later.
+    NotYet,
 }
 
 /// One protocol's way to move a session from one server to the next.
@@ -104,11 +108,76 @@ trait Resume: Send {
         None
     }
 
-    /// Reads the idle session's state from its server and logs out. An error says why it cannot be carried.
-    async fn save(&mut self, server: &mut Backend) -> io::Result<()>;
+    /// A hash that sessions share if one trial login stands for them all.
+    fn account(&self) -> u64 {
+        0
+    }
+
+    /// A trial login on a connection of its own.
+    fn probe(&self) -> Option<Probe> {
+        None
+    }
+
+    /// Whether an inspection may call [`Self::save`], which the client must not notice.
+    fn is_inspectable(&self, _is_quiet: bool) -> bool {
+        false
+    }
+
+    /// Whether its state is to be read at the next idle point, because work that a move waits for may have ended.
+    fn wants_inspection(&self) -> bool {
+        false
+    }
+
+    /// Whether it has long work in progress between its requests, such as a cursor.
+    fn has_work(&self) -> bool {
+        false
+    }
+
+    /// Whether it waits for messages, and would miss some if others reached the new server before it.
+    fn listens(&self) -> bool {
+        false
+    }
+
+    /// Reads the idle session's state from its server. The session can go on afterwards, also after an [`obstacle`].
+    async fn save(
+        &mut self,
+        _server: &mut Backend,
+        _client: &mut Side<ClientIo>,
+    ) -> io::Result<Saved> {
+        Ok(Saved::Done)
+    }
+
+    /// The last checks, once all sessions have paused for the drain with this round. Returns whether the new server
+    /// has to wait for this one.
+    async fn leave(&mut self, _server: &mut Backend, _round: u32) -> io::Result<bool> {
+        Ok(self.listens())
+    }
+
+    /// Has the server send whatever it still has for the client, and logs out. The rest of its replies is relayed.
+    async fn log_out(
+        &mut self,
+        _server: &mut Backend,
+        _client: &mut Side<ClientIo>,
+    ) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Logs in to a new server and restores the state. `None` if the server is still starting.
-    async fn restore(&mut self, server: Backend) -> io::Result<Option<Backend>>;
+    async fn restore(
+        &mut self,
+        server: Backend,
+        client: &mut Side<ClientIo>,
+    ) -> io::Result<Option<Backend>>;
+
+    /// Whether the server that it was restored on lacks data that the old one had.
+    fn has_lost_data(&self) -> bool {
+        false
+    }
+
+    /// Subscribes again, and repeats a blocked command. The replies are relayed.
+    async fn reissue(&mut self, _server: &mut Backend) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Whether the server accepts commands. Called when the follower returns [`relay::Step::AwaitServer`].
     async fn is_ready(&mut self, _server: &mut Backend) -> io::Result<bool> {
@@ -160,21 +229,13 @@ fn retry_pause(began: Instant) -> Duration {
     (began.elapsed() / 8).clamp(RETRY_PAUSES[0], RETRY_PAUSES[1])
 }
 
-/// An error that ends a session.
+/// An error that says why a session cannot be carried. Its connection to the server is still in order.
 fn obstacle(reason: impl Into<String>) -> io::Error {
-    io::Error::other(reason.into())
+    io::Error::new(io::ErrorKind::Unsupported, reason.into())
 }
 
-fn status_of(
-    session: &mut dyn Resume,
-    relay: &Relay,
-    obstacle: Option<Obstacle>,
-) -> ConnectionStatus {
-    let is_pinned = session.is_pinned() || matches!(session.follower().phase(), Phase::Unless(..));
-    let kind = session.kind();
-    // Redis commands are short. A client that pipelines them may be never idle until a drain holds it.
-    let is_busy = relay.is_busy() && kind != ConnectionKind::Redis;
-    ConnectionStatus { kind, obstacle: obstacle.or(is_pinned.then_some(Obstacle::State)), is_busy }
+fn is_obstacle(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::Unsupported
 }
 
 const fn history_of(server: &Backend) -> Option<u64> {
@@ -184,41 +245,67 @@ const fn history_of(server: &Backend) -> Option<u64> {
     }
 }
 
-impl Connection<'_> {
-    /// Connects to the service, waiting at its gate if need be.
-    async fn dial(&mut self) -> io::Result<Result<Backend, ErrorResponse>> {
-        self.dial_for(None).await
-    }
+/// Makes connections to a service in a client's name.
+struct Dialer {
+    shared: Arc<Shared>,
+    service: Arc<Service>,
+    origin: Origin,
+    port: Option<u16>,
+    introduction: Bytes,
+    shutdown: CancellationToken,
+}
 
-    /// The same, but it first waits while a move holds long polls with this pattern.
-    async fn dial_for(
-        &mut self,
+impl Dialer {
+    /// Gives up if `client` fails. See [`tcp::Target`] for the rest.
+    async fn dial(
+        self,
+        client: Option<&TcpStream>,
         poll: Option<Pattern>,
+        returning: Option<u32>,
     ) -> io::Result<Result<Backend, ErrorResponse>> {
-        let (shared, origin) = (Arc::clone(&self.shared), self.origin.clone());
-        let target = tcp::Target { port: self.port, early: 0, is_resumable: true, poll };
-        let client = socket_of(&self.client.io);
-        let reached = tcp::reach(shared, &self.service, origin, client, target, self.shutdown);
+        let Self { shared, service, origin, port, introduction, shutdown } = self;
+        let target = tcp::Target { port, early: 0, is_resumable: true, poll, returning };
+        let reached = tcp::reach(shared, &service, origin, client, target, &shutdown);
         let mut server = match reached.await.ok_or(io::ErrorKind::ConnectionAborted)? {
             Ok(tunnel) => Backend::of(tunnel),
             Err(refusal) => return Ok(Err(refusal)),
         };
-        if !self.introduction.is_empty() {
-            server.side.say(&self.introduction).await?;
+        if !introduction.is_empty() {
+            server.side.say(&introduction).await?;
         }
         Ok(Ok(server))
     }
+}
+
+impl Connection<'_> {
+    /// Connects to the service, waiting at its gate if need be.
+    async fn dial(&mut self) -> io::Result<Result<Backend, ErrorResponse>> {
+        self.dialer().dial(Some(socket_of(&self.client.io)), None, None).await
+    }
+
+    fn dialer(&self) -> Dialer {
+        Dialer {
+            shared: Arc::clone(&self.shared),
+            service: Arc::clone(&self.service),
+            origin: self.origin.clone(),
+            port: self.port,
+            introduction: self.introduction.clone(),
+            shutdown: self.shutdown.clone(),
+        }
+    }
 
     async fn recognize(mut self) -> io::Result<()> {
-        let server = loop {
+        let began = Instant::now();
+        let (server, held) = loop {
             // There is no word for a refusal that every protocol knows: the connection is closed.
             let Ok(mut server) = self.dial().await? else { return Ok(()) };
+            let held = began.elapsed();
             let is_drained = self.first_bytes(&mut server).await?;
             // A connection that has carried nothing has nothing to lose.
             if !is_drained || history_of(&server).is_none() {
-                break server;
+                break (server, held);
             }
-            self.let_go(server).await;
+            self.announce_suspension(&mut server).await;
         };
         let (from_client, from_server) = (&self.client.read, &server.side.read);
         if from_client.is_empty() && is_mysql_greeting(from_server) {
@@ -228,6 +315,9 @@ impl Connection<'_> {
             return Box::pin(postgres::open(self, server)).await;
         }
         if from_server.is_empty() && redis::is_command(from_client) {
+            if held >= driver::LONG_HOLD && self.has_client_left() {
+                return Ok(());
+            }
             let mut session = redis::Redis::new(Arc::clone(&self.service.sessions));
             Box::pin(self.run(server, &mut session, Instant::now())).await;
         } else if from_server.is_empty()
@@ -267,155 +357,6 @@ impl Connection<'_> {
     async fn tunnel(self, server: Backend) {
         let idle = self.shared.config.tunnel_idle;
         Box::pin(server.relay(self.client, None, idle, self.shutdown)).await;
-    }
-
-    /// Relays a session whose client logged in at `began`, through any number of moves.
-    async fn run(mut self, mut server: Backend, session: &mut dyn Resume, began: Instant) {
-        let mut relay =
-            Relay::new((!session.is_stateless()).then_some(began), self.shared.config.tunnel_idle);
-        let mut login_obstacle = None;
-        let reason = loop {
-            server.slot.wait_for();
-            let disabled = history_of(&server).is_none().then_some(Obstacle::Disabled);
-            let status = status_of(session, &relay, disabled.or(login_obstacle.flatten()));
-            if status != server.slot.activity.status() {
-                server.slot.activity.describe(session.detail());
-                server.slot.activity.set(status);
-                relay.flush_to_server();
-            }
-            let (cut, route) = (server.slot.cut.clone(), Arc::clone(&server.route));
-            let mut event = Event::Closed;
-            let relayed = async {
-                event = relay.run(&mut self.client, &mut server, session.follower()).await?;
-                Ok(())
-            };
-            until_cut(relayed, &cut, &route, self.shutdown).await;
-            let next = match event {
-                Event::Closed => return,
-                Event::Report => {
-                    // Not earlier: it may open a secret, and many sessions are over by now.
-                    login_obstacle.get_or_insert_with(|| session.login_obstacle());
-                    continue;
-                }
-                Event::Unfollowed => {
-                    server.slot.activity.describe(&[]);
-                    server.slot.activity.set(ConnectionStatus::default());
-                    if session.follower().is_websocket() {
-                        server.kind = Kind::WebSocket;
-                    }
-                    return self.tunnel(server).await;
-                }
-                Event::End(reason) => Err(obstacle(reason)),
-                Event::AwaitServer if session.poll().is_some() => {
-                    drop(server);
-                    Box::pin(self.resume(session, None)).await
-                }
-                Event::AwaitServer => self.await_server(server, session).await,
-                Event::Idle => Box::pin(self.carry(server, session)).await,
-            };
-            match next {
-                Ok(next) => server = next,
-                Err(reason) => break reason,
-            }
-        };
-        tracing::debug!(%reason, "session ended");
-        let has_left = reason.kind() == io::ErrorKind::UnexpectedEof && self.client.read.is_empty();
-        if !has_left
-            && !session.is_stateless()
-            && let Some(held_back) = self.shared.log_limit.allow(self.shared.context.clock.boot())
-        {
-            let (service, from) = (self.service.label(), self.origin.shown());
-            tracing::info!(%service, from, held_back, %reason, "cannot resume a database session");
-        }
-        let farewell = session.farewell();
-        let said = async {
-            self.client.say(&farewell).await?;
-            self.client.io.shutdown().await
-        };
-        drop(timeout(FAREWELL_TIMEOUT, said).await);
-    }
-
-    /// Waits until a server that is loading its data accepts commands, at most as long as a request is held.
-    async fn await_server(
-        &mut self,
-        mut server: Backend,
-        session: &mut dyn Resume,
-    ) -> io::Result<Backend> {
-        let (began, config) = (Instant::now(), &self.shared.config);
-        let (cut, route) = (server.slot.cut.clone(), Arc::clone(&server.route));
-        let mut is_over = false;
-        let waiting = async {
-            while !timeout(config.response_timeout, session.is_ready(&mut server)).await??
-                && began.elapsed() < config.max_hold
-            {
-                sleep(retry_pause(began)).await;
-            }
-            is_over = true;
-            Ok(())
-        };
-        until_cut(waiting, &cut, &route, self.shutdown).await;
-        if is_over { Ok(server) } else { Err(obstacle("the server did not respond")) }
-    }
-
-    /// Takes an idle session from a server that is being drained to the next one.
-    async fn carry(&mut self, mut old: Backend, session: &mut dyn Resume) -> io::Result<Backend> {
-        let history = history_of(&old)
-            .ok_or_else(|| obstacle("session resumption is disabled for the service"))?;
-        timeout(SAVE_TIMEOUT, session.save(&mut old)).await??;
-        self.let_go(old).await;
-        if self.client.read.is_empty() {
-            tokio::select! {
-                more = self.client.more() => more?,
-                () = sleep(RESUME_AFTER), if !session.is_stateless() => {}
-                () = sleep(self.shared.config.idle_timeout) => return Err(io::ErrorKind::TimedOut.into()),
-                () = self.shutdown.cancelled() => return Err(obstacle("this node is shutting down")),
-            }
-        }
-        self.resume(session, Some(history)).await
-    }
-
-    /// Connects a session to the service again. One with state needs a server with the same `history`.
-    async fn resume(
-        &mut self,
-        session: &mut dyn Resume,
-        history: Option<u64>,
-    ) -> io::Result<Backend> {
-        let mut first_attempt = None;
-        loop {
-            match self.dial_for(session.poll()).await? {
-                Ok(server) if history_of(&server) != history && !session.is_stateless() => {
-                    return Err(obstacle("the volume has failed over"));
-                }
-                Ok(server) => {
-                    let restored = timeout(self.shared.config.max_hold, session.restore(server));
-                    let restored = self.shutdown.run_until_cancelled(restored).await;
-                    if let Some(server) =
-                        restored.ok_or_else(|| obstacle("this node is shutting down"))???
-                    {
-                        return Ok(server);
-                    }
-                }
-                // The old node may stop while it holds the connection.
-                Err(refusal) if refusal.status == StatusCode::BAD_GATEWAY => {}
-                Err(refusal) => return Err(obstacle(refusal.text)),
-            }
-            let began = *first_attempt.get_or_insert_with(Instant::now);
-            if began.elapsed() >= self.shared.config.max_hold {
-                return Err(obstacle("the new server did not accept a login in time"));
-            }
-            sleep(retry_pause(began)).await;
-        }
-    }
-
-    /// Closes the connection to a server and has the drain count the session as carried.
-    async fn let_go(&mut self, mut server: Backend) {
-        match &server.kind {
-            Kind::Resumable(Resumable { suspended: Some(suspended), .. }) => {
-                suspended.cancel();
-                drop(timeout(SAVE_TIMEOUT, server.side.io.flush()).await);
-            }
-            _ => self.service.sessions.count_carried(),
-        }
     }
 }
 

@@ -3,15 +3,19 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use flocker_base::sync::locked;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
+use super::barrier::Barrier;
+use super::orders::{Action, Answer, Order, Stage, Tally};
 use super::pattern::{Pattern, PatternFilter};
 use super::requests::{self, MAX_DETAIL_BYTES, Requests};
 use super::settle::HeldPolls;
@@ -52,6 +56,10 @@ pub enum Obstacle {
     Login,
     /// It has state that cannot be restored.
     State,
+    /// The server refuses the password that the node would log in with.
+    Refused,
+    /// The server keeps data that a restart loses, or does not say whether it does.
+    Volatile,
 }
 
 /// What a connection is doing.
@@ -60,7 +68,7 @@ pub enum Obstacle {
 pub struct ConnectionStatus {
     /// Its protocol.
     pub kind: ConnectionKind,
-    /// What is known to keep it from being carried. The server is asked for more only in a drain.
+    /// What is known to keep it from being carried. The server is asked for more only in an inspection or a drain.
     pub obstacle: Option<Obstacle>,
     /// Whether a long request or transaction is in progress.
     pub is_busy: bool,
@@ -71,9 +79,17 @@ impl ConnectionStatus {
         use ConnectionKind::{Http, Mysql, Other, Postgres, Redis, Stream};
         [Other, Postgres, Mysql, Redis, Http, Stream]
     };
-    const OBSTACLES: [Option<Obstacle>; 5] = {
-        use Obstacle::{Disabled, Login, Password, State};
-        [None, Some(Disabled), Some(Password), Some(Login), Some(State)]
+    const OBSTACLES: [Option<Obstacle>; 7] = {
+        use Obstacle::{Disabled, Login, Password, Refused, State, Volatile};
+        [
+            None,
+            Some(Disabled),
+            Some(Password),
+            Some(Login),
+            Some(State),
+            Some(Refused),
+            Some(Volatile),
+        ]
     };
 
     /// Bits 0 to 2 are the kind, bits 3 to 5 the obstacle, and bit 6 says whether it is busy.
@@ -114,6 +130,9 @@ pub(crate) struct Activities {
     /// Those that have ended are removed when it is full.
     connections: Mutex<Vec<Weak<Activity>>>,
     pub(super) held_polls: ArcSwapOption<HeldPolls>,
+    /// The order of the drain in progress, which new connections get too. It changes under the lock.
+    order: AtomicU64,
+    pub(super) tally: Arc<Tally>,
 }
 
 /// One connection.
@@ -124,7 +143,18 @@ pub(crate) struct Activity {
     state: Mutex<State>,
     /// The [`PatternFilter`] of the requests that must not be sent on this connection, because a move may hold them.
     held_filter: AtomicU64,
-    pub(crate) filter_changed: Notify,
+    /// Whether the service's node gives orders on this connection. Release 0.2 neither gives nor takes any.
+    is_coordinated: AtomicBool,
+    order: AtomicU64,
+    answer: AtomicU64,
+    tally: Arc<Tally>,
+    barrier: OnceLock<Weak<Barrier>>,
+    /// A transaction is open or a command unanswered, on a connection that takes no orders.
+    pub(crate) is_mid_work: AtomicBool,
+    /// Ends the connection now.
+    pub(super) cut: CancellationToken,
+    /// The filter or the order has changed.
+    pub(crate) changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -159,11 +189,17 @@ pub(crate) struct Piece<'a> {
 }
 
 impl Activities {
-    pub(crate) fn connection(&self, client: Option<IpAddr>) -> Arc<Activity> {
-        let activity = Arc::new(Activity { client, ..Activity::default() });
+    pub(crate) fn connection(
+        &self,
+        client: Option<IpAddr>,
+        cut: CancellationToken,
+    ) -> Arc<Activity> {
+        let tally = Arc::clone(&self.tally);
+        let activity = Arc::new(Activity { client, cut, tally, ..Activity::default() });
         let mut all = locked(&self.connections);
         // Under the lock, so that a hold that begins now either is seen here or finds the connection.
         activity.held_filter.store(self.held_filter().0, Relaxed);
+        activity.order.store(self.order.load(Relaxed), SeqCst);
         if all.len() == all.capacity() {
             all.retain(|it| it.strong_count() > 0);
             let room = all.len() * 2 + 8;
@@ -175,6 +211,29 @@ impl Activities {
         activity
     }
 
+    /// Gives an order of a drain to all connections, and to those that open until the next one.
+    pub(super) fn direct(&self, order: Order) {
+        let all = locked(&self.connections);
+        self.order.store(if order.action == Action::Run { 0 } else { order.to_word() }, Relaxed);
+        all.iter().filter_map(Weak::upgrade).for_each(|connection| connection.set_order(order));
+    }
+
+    /// Gives an order to the running sessions and returns them. During a drain it does nothing.
+    pub(super) fn ask(&self, order: Order) -> Vec<Weak<Activity>> {
+        let all = locked(&self.connections);
+        let is_asked = |connection: &&Weak<Activity>| {
+            connection.upgrade().is_some_and(|session| {
+                let is_running = session.takes_orders()
+                    && matches!(session.order().action, Action::Run | Action::Inspect);
+                if is_running {
+                    session.set_order(order);
+                }
+                is_running
+            })
+        };
+        all.iter().filter(is_asked).cloned().collect()
+    }
+
     pub(super) fn live(&self) -> Vec<Arc<Activity>> {
         locked(&self.connections).iter().filter_map(Weak::upgrade).collect()
     }
@@ -182,9 +241,9 @@ impl Activities {
     /// How many connections have each status.
     pub(crate) fn census(&self) -> Vec<(ConnectionStatus, usize)> {
         let mut counts = BTreeMap::new();
-        for activity in self.live() {
+        for activity in self.live().iter().filter(|it| it.answer().stage != Stage::Quit) {
             let mut status = activity.status();
-            status.is_busy |= activity.is_transfer();
+            status.is_busy |= activity.is_transfer() || activity.is_being_inspected();
             *counts.entry(status).or_default() += 1;
         }
         counts.into_iter().collect()
@@ -263,7 +322,67 @@ impl Activity {
 
     pub(crate) fn set_held_filter(&self, filter: PatternFilter) {
         self.held_filter.store(filter.0, Relaxed);
-        self.filter_changed.notify_one();
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn coordinate(&self) {
+        self.is_coordinated.store(true, SeqCst);
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn is_coordinated(&self) -> bool {
+        self.is_coordinated.load(SeqCst)
+    }
+
+    pub(crate) fn order(&self) -> Order {
+        Order::from_word(if self.is_coordinated() { self.order.load(SeqCst) } else { 0 })
+    }
+
+    pub(crate) fn set_order(&self, order: Order) {
+        self.order.store(order.to_word(), SeqCst);
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn answer(&self) -> Answer {
+        Answer::from_word(self.answer.load(SeqCst))
+    }
+
+    /// Returns whether it is a new answer, which has to be sent.
+    pub(crate) fn set_answer(&self, answer: Answer) -> bool {
+        let word = answer.to_word();
+        let is_new = self.is_coordinated() && self.answer.swap(word, SeqCst) != word;
+        if is_new {
+            self.tally.count(answer.stage);
+            self.barrier.get().and_then(Weak::upgrade).inspect(|barrier| barrier.hear(answer));
+        }
+        is_new
+    }
+
+    pub(super) fn join(&self, barrier: &Arc<Barrier>) {
+        self.barrier.get_or_init(|| Arc::downgrade(barrier));
+    }
+
+    pub(super) fn takes_orders(&self) -> bool {
+        !matches!(self.answer().stage, Stage::Unfollowed | Stage::Quit)
+    }
+
+    /// Whether an inspection still waits for it.
+    pub(super) fn is_being_inspected(&self) -> bool {
+        let (order, answer) = (self.order(), self.answer());
+        let is_done = answer == order.answer(Stage::Inspected)
+            || answer == order.answer(Stage::Probed) && self.status().is_busy;
+        order.action == Action::Inspect && self.takes_orders() && !is_done
+    }
+
+    /// Whether it takes no orders, and is in the middle of a transfer, a transaction or a command.
+    pub(super) fn is_working(&self) -> bool {
+        !self.takes_orders()
+            && (self.is_mid_work.load(Relaxed) || self.busy_since(Instant::now()).is_some())
+    }
+
+    pub(super) fn as_work(&self, age: Duration) -> Work {
+        let detail = locked(&self.state).detail.escape_ascii().to_string();
+        Work { kind: self.status().kind, client: self.client, detail, age }
     }
 
     /// Only a connection whose protocol is not followed is judged by its traffic.
@@ -324,6 +443,22 @@ impl framed::Status for Activity {
     fn store_filter(&self, filter: u64) {
         self.set_held_filter(PatternFilter(filter));
     }
+
+    fn load_order(&self) -> u64 {
+        self.order().to_word()
+    }
+
+    fn store_order(&self, order: u64) {
+        self.set_order(Order::from_word(order));
+    }
+
+    fn load_answer(&self) -> u64 {
+        self.answer().to_word()
+    }
+
+    fn store_answer(&self, answer: u64) {
+        self.set_answer(Answer::from_word(answer));
+    }
 }
 
 #[cfg(test)]
@@ -334,7 +469,7 @@ mod tests {
     #[test]
     fn every_status_survives_the_wire_and_is_counted_while_it_lasts() {
         let all = Activities::default();
-        let activity = all.connection(None);
+        let activity = all.connection(None, CancellationToken::new());
         for kind in ConnectionStatus::KINDS {
             for obstacle in ConnectionStatus::OBSTACLES {
                 let status = ConnectionStatus { kind, obstacle, is_busy: obstacle.is_some() };
@@ -353,7 +488,10 @@ mod tests {
         let _requests = [&b"/a\x1b[2J\"\xff?token=secret"[..], &[b'/'; 999]]
             .map(|target| all.requests.enter(None, RequestLine::new(b"GET", target)));
         for _ in 0..1000 {
-            drop((all.requests.enter(None, RequestLine::default()), all.connection(None)));
+            drop((
+                all.requests.enter(None, RequestLine::default()),
+                all.connection(None, CancellationToken::new()),
+            ));
         }
         let details: Vec<_> = all.work().into_iter().map(|it| it.detail).collect();
         assert_eq!(details, [r#"GET /a\x1b[2J\"\xff"#, &format!("GET {}", "/".repeat(116))]);

@@ -1,8 +1,9 @@
 //! Tells a planned move from a failover. The data of a volume has a history with a random id, which
 //! a master passes on only with a complete copy, and only for the very next epoch. Any other epoch
-//! starts a new history, and a session never resumes in another history than its own.
+//! starts a new history, and so does whatever takes data back. A session
+//! never resumes in another history than its own.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -38,6 +39,12 @@ pub struct History {
 pub(crate) struct Continuity {
     policy: OnceLock<Arc<dyn SessionPolicy>>,
     histories: Mutex<HashMap<VolumeId, History>>,
+    /// The volumes whose services are being stopped so that their files can be replaced.
+    discontinued: Mutex<HashSet<VolumeId>>,
+}
+
+fn random_id() -> Option<u64> {
+    Some(u64::from_ne_bytes(generate(&SystemRandom::new()).ok()?.expose()))
 }
 
 impl Continuity {
@@ -68,9 +75,36 @@ impl Continuity {
         if let Some(known) = histories.get(&volume).filter(|known| known.epoch >= epoch) {
             return (known.epoch == epoch).then_some(known.id);
         }
-        let id = u64::from_ne_bytes(generate(&SystemRandom::new()).ok()?.expose());
+        let id = random_id()?;
         histories.insert(volume, History { epoch, id });
         Some(id)
+    }
+
+    /// Starts a new history for the service's volume: no session of the old one resumes.
+    pub(crate) fn interrupt(&self, service: ServiceId) {
+        self.policy.get().and_then(|policy| policy.volume(service)).inspect(|it| self.renew(*it));
+    }
+
+    fn renew(&self, volume: VolumeId) {
+        if let Some(history) = locked(&self.histories).get_mut(&volume) {
+            history.id = random_id().unwrap_or(history.id.wrapping_add(1));
+        }
+    }
+
+    /// Until [`Self::end_discontinuity`], drains of the volume's services carry no session.
+    pub(crate) fn begin_discontinuity(&self, volume: VolumeId) {
+        locked(&self.discontinued).insert(volume);
+    }
+
+    /// Also ends the sessions that were suspended earlier, or by a node that takes no orders.
+    pub(crate) fn end_discontinuity(&self, volume: VolumeId) {
+        self.renew(volume);
+        locked(&self.discontinued).remove(&volume);
+    }
+
+    pub(crate) fn is_discontinued(&self, service: ServiceId) -> bool {
+        let volume = self.policy.get().and_then(|policy| policy.volume(service));
+        volume.is_some_and(|volume| locked(&self.discontinued).contains(&volume))
     }
 
     /// This node keeps the history too: it may get the next epoch itself if the move fails.

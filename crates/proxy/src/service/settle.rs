@@ -214,7 +214,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_poll_outside_a_route_is_awaited_although_it_is_reported_late() {
         let (all, is_held) = (Activities::default(), std::cell::Cell::new(false));
-        let (connection, kind) = (all.connection(None), ConnectionKind::Http);
+        let (connection, kind) =
+            (all.connection(None, CancellationToken::new()), ConnectionKind::Http);
         connection.describe(b"GET /poll");
         let polls = async {
             for _ in 0..3 {
@@ -231,9 +232,9 @@ mod tests {
             sleep(SECOND).await;
             let settled = all.settle(30 * SECOND).await.expect("it ends");
             assert!(is_held.get(), "a poll is still in progress");
-            assert!(!all.connection(None).held_filter().is_empty());
+            assert!(!all.connection(None, CancellationToken::new()).held_filter().is_empty());
             drop(settled);
-            assert!(all.connection(None).held_filter().is_empty());
+            assert!(all.connection(None, CancellationToken::new()).held_filter().is_empty());
         };
         tokio::join!(polls, wait);
     }

@@ -2,6 +2,7 @@
 //! database, between commands for IMAP, and for any other protocol after a short silence outside a transfer.
 
 use std::io;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -119,6 +120,9 @@ impl<'a> DrainTracker<'a> {
             self.slot.activity.note_greeting(said);
         }
         state.hear(speaker, said);
+        let is_mid_work =
+            matches!((state.turn(), speaker), (Turn::Open, _) | (Turn::Running, Speaker::Client));
+        self.slot.activity.is_mid_work.store(is_mid_work, Relaxed);
     }
 
     /// Notes what was said and has been passed on already. An error if the conversation ends with it.
@@ -158,6 +162,7 @@ impl<'a> DrainTracker<'a> {
     pub(crate) fn note_hung_up(&self) {
         let mut state = self.state();
         (state.tongue, state.is_answered) = (None, true);
+        self.slot.activity.is_mid_work.store(false, Relaxed);
     }
 
     /// Whether all that is said has to be looked at, to know whose turn it is.

@@ -8,6 +8,7 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 
 use flocker_base::sync::locked;
+use futures_util::FutureExt as _;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio_util::sync::CancellationToken;
 
@@ -81,8 +82,8 @@ where
     let back = async {
         let mut buffer = vec![0; BUFFER_BYTES];
         let mut asked = LazyPoll::new(Box::pin(slot.asked.cancelled()));
-        let next_change = || LazyPoll::new(Box::pin(slot.activity.filter_changed.notified()));
-        let (mut filter_changed, mut is_first) = (next_change(), true);
+        let next_change = || LazyPoll::new(Box::pin(slot.activity.changed.notified()));
+        let (mut changed, mut is_first) = (next_change(), true);
         loop {
             let read = tokio::select! {
                 biased;
@@ -90,9 +91,13 @@ where
                     draining.cancel();
                     0
                 }
-                () = &mut filter_changed => {
-                    filter_changed = next_change();
-                    0
+                () = &mut changed => {
+                    changed = next_change();
+                    // A reply that has begun goes before an order, so that the session does not look idle.
+                    match from_service.read(&mut buffer).now_or_never().transpose()? {
+                        Some(0) => return poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_shutdown(cx)).await,
+                        read => read.unwrap_or(0),
+                    }
                 }
                 read = from_service.read(&mut buffer) => match read? {
                     0 => return poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_shutdown(cx)).await,

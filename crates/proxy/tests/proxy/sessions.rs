@@ -1,5 +1,6 @@
 //! Database sessions through moves, with real servers and their own client programs.
 
+mod differential;
 mod mariadb;
 mod mysql;
 mod postgres;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::{Protocol, ServiceId, VolumeId};
-use flocker_proxy::{Callers, Drained, Place, SessionPolicy};
+use flocker_proxy::{Callers, Drained, Obstacle, Place, Proxy, SessionPolicy};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -140,18 +141,50 @@ impl Cluster {
 
     /// Moves the server to the next node. With `fails`, the old node dies before it hands the volume over.
     async fn move_on(&mut self, fails: bool) -> Drained {
-        let old = self.nodes[self.master].clone();
-        old.proxy.hold(SERVICE);
-        let drained = old.proxy.drain(SERVICE, Duration::from_secs(5)).await;
+        self.inspect().await;
+        let drained = self.drain_and_stop().await;
+        self.take_over(fails).await;
+        drained
+    }
+
+    fn master(&self) -> &Proxy {
+        &self.nodes[self.master].proxy
+    }
+
+    /// What a dry run would list: for each connection, its obstacle and whether it is waited for.
+    async fn inspect(&self) -> Vec<(Option<Obstacle>, bool)> {
+        assert_eq!(self.master().inspect_sessions(SERVICE, PATIENCE).await, Ok(()));
+        let groups = self.master().connections(SERVICE).into_iter();
+        groups.flat_map(|(status, count)| vec![(status.obstacle, status.is_busy); count]).collect()
+    }
+
+    async fn drain_and_stop(&mut self) -> Drained {
+        self.master().hold(SERVICE);
+        let drained = self.master().drain(SERVICE, PATIENCE).await;
         self.stop();
         self.server.take().expect("a server").wait().await.expect("it ends");
+        drained
+    }
+
+    async fn take_over(&mut self, fails: bool) {
+        let old = self.master().clone();
         (self.master, self.epoch) = ((self.master + 1) % 3, self.epoch + 1);
-        if let Some(history) = old.proxy.hand_over_history(VOLUME).filter(|_| !fails) {
-            self.nodes[self.master].proxy.inherit_history(VOLUME, history);
+        if let Some(history) = old.hand_over_history(VOLUME).filter(|_| !fails) {
+            self.master().inherit_history(VOLUME, history);
+            self.master().expect_sessions(SERVICE, old.returning_sessions(SERVICE));
         }
         self.serve().await;
-        old.proxy.release(SERVICE);
-        drained
+        old.expect_sessions(SERVICE, None);
+        old.release(SERVICE);
+    }
+
+    /// Begins a move that has to be refused.
+    async fn refuse_move(&self) {
+        self.master().hold(SERVICE);
+        let drained = self.master().try_drain(SERVICE, Duration::from_secs(1)).await;
+        self.master().release(SERVICE);
+        assert!(drained.is_err(), "{drained:?}");
+        assert_eq!(self.master().connections_ended(SERVICE), [0, 0]);
     }
 
     fn stop(&self) {

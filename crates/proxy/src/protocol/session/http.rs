@@ -13,7 +13,7 @@ use httparse::{EMPTY_HEADER, Header, Status};
 use super::Resume;
 use super::relay::{Follower, Phase, Step};
 use crate::http::event_stream::{Events, is_event_stream};
-use crate::protocol::Backend;
+use crate::protocol::{Backend, ClientIo, Side};
 use crate::service::activity::{Activity, ConnectionKind};
 use crate::service::pattern::Pattern;
 use crate::service::requests::RequestLine;
@@ -271,7 +271,11 @@ impl Follower for Http {
         step.unwrap_or_else(|step| step)
     }
 
-    fn drain(&mut self) {
+    fn is_stream(&self) -> bool {
+        self.events.is_some()
+    }
+
+    fn end_stream(&mut self) {
         self.is_draining = true;
     }
 
@@ -314,11 +318,11 @@ impl Resume for Http {
         true
     }
 
-    async fn save(&mut self, _server: &mut Backend) -> io::Result<()> {
-        Ok(())
-    }
-
-    async fn restore(&mut self, server: Backend) -> io::Result<Option<Backend>> {
+    async fn restore(
+        &mut self,
+        server: Backend,
+        _: &mut Side<ClientIo>,
+    ) -> io::Result<Option<Backend>> {
         (self.is_draining, self.is_admitted) = (false, self.poll.take().is_some());
         self.activity = Arc::downgrade(&server.slot.activity);
         Ok(Some(server))
@@ -344,7 +348,7 @@ mod tests {
             feed(format!("{head}7\r\ndata: a\r\n").as_bytes(), 3, |it| http.server(it)),
             None
         );
-        http.drain();
+        http.end_stream();
         assert_eq!((http.phase(), http.is_busy()), (Phase::Busy, false));
         let chunk = b"9\r\n\n\ndata: b\r\n";
         assert_eq!(http.server(&chunk[..9]), Step::Incomplete);

@@ -1,8 +1,9 @@
 //! MySQL and MariaDB sessions. The client logs in by itself. The servers listen only once they
 //! accept logins, so there is no starting server to wait for.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use flocker_base::Protocol;
@@ -11,27 +12,33 @@ use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
 use self::follower::MysqlFollower;
+pub(in crate::protocol) use self::ids::Ids;
+use self::ids::ServerIds;
 use self::state::{Dialect, Server, State};
 use self::statements::{COM_STMT_PREPARE, Response};
+use super::probe::Probe;
 use super::relay::Follower;
-use super::{Connection, Resume, login_deadline, obstacle};
+use super::{Connection, Resume, Saved, login_deadline, obstacle};
 use crate::codec::mysql::{self, Answer, Greeting, HIDDEN, Login, NATIVE, SHA2, framed, packet};
 use crate::context::Shared;
-use crate::protocol::Backend;
 use crate::protocol::mysql::{NEEDS_PASSWORD, PROVEN, inner_tls};
+use crate::protocol::{Backend, ClientIo, Side};
 use crate::service::Service;
 use crate::service::activity::{ConnectionKind, Obstacle};
-use crate::service::sessions::{Alias, Sessions};
 
 mod follower;
+mod ids;
 mod keywords;
 mod lexer;
 mod state;
 mod statements;
 
 const COM_QUIT: u8 = 1;
+/// Errors that refuse an account, not a connection.
+const ACCESS_DENIED: [u16; 5] = [1045, 1698, 1862, 3118, 4151];
 
 /// A login that the server has accepted.
+#[derive(Clone)]
 pub(in crate::protocol) struct Account {
     pub(in crate::protocol) login: Login,
     pub(in crate::protocol) greeting: Arc<Greeting>,
@@ -41,32 +48,6 @@ pub(in crate::protocol) struct Account {
     pub(in crate::protocol) needs_password: bool,
     /// Whether the proxy speaks TLS to the server.
     pub(in crate::protocol) is_within_tls: bool,
-}
-
-/// The connection ids that clients know, which `KILL` names.
-pub(in crate::protocol) trait Ids: Sync {
-    /// Notes the id that a new server has given this session.
-    fn renumber(&self, id: u32);
-
-    /// The server's id for the session whose client knows this one, if it is to be translated.
-    fn translate(&self, _shown: u32) -> Option<u32> {
-        None
-    }
-}
-
-/// The client knows the first server's id for its connection, which a new server may give to another.
-#[derive(Default)]
-struct ServerIds {
-    sessions: Arc<Sessions>,
-    shown: u32,
-    alias: OnceLock<Alias>,
-}
-
-impl Ids for ServerIds {
-    fn renumber(&self, _id: u32) {
-        self.alias
-            .get_or_init(|| self.sessions.alias(self.shown.to_le_bytes().to_vec(), Vec::new()));
-    }
 }
 
 struct Mysql<'a> {
@@ -96,7 +77,7 @@ pub(super) async fn log_in(mut connection: Connection<'_>, mut server: Backend) 
         return Ok(());
     };
     let (sessions, shown) = (Arc::clone(&connection.service.sessions), account.greeting.thread);
-    let ids = ServerIds { sessions, shown, alias: OnceLock::new() };
+    let ids = ServerIds::new(sessions, shown, connection.origin.client_ip(|| None));
     run(connection, server, (account, Instant::now()), &ids).await;
     Ok(())
 }
@@ -162,8 +143,7 @@ pub(in crate::protocol) async fn run(
 ) {
     let (shared, service) = (Arc::clone(&connection.shared), Arc::clone(&connection.service));
     let dialect = Dialect::of(&account.greeting.version);
-    let mut follower =
-        MysqlFollower::new(Arc::clone(&service.sessions), ids, account.login.capabilities);
+    let mut follower = MysqlFollower::new(ids, account.login.capabilities);
     follower.finds_variables = dialect == Dialect::Mysql;
     let mut session =
         Mysql { shared, service, account, dialect, ids, follower, saved: State::default() };
@@ -209,15 +189,16 @@ impl Mysql<'_> {
     const fn server<'b>(&self, backend: &'b mut Backend) -> Server<'b> {
         Server::new(&mut backend.side, self.dialect, self.account.login.capabilities)
     }
+}
 
+impl Account {
     /// A server that has just started has no cache for `caching_sha2_password`, and needs the password itself.
     fn needs_tls(&self) -> bool {
-        let Account { plugin, needs_password, is_within_tls, .. } = &self.account;
-        *is_within_tls || *needs_password && plugin == SHA2.as_bytes()
+        self.is_within_tls || self.needs_password && self.plugin == SHA2.as_bytes()
     }
 
-    async fn log_in(&self, mut server: Backend) -> io::Result<(Backend, u32)> {
-        let (login, needs_tls) = (&self.account.login, self.needs_tls());
+    async fn log_in(&self, mut server: Backend, password: &[u8]) -> io::Result<(Backend, u32)> {
+        let (login, needs_tls) = (&self.login, self.needs_tls());
         let (_, said) = server.side.next(framed).await?;
         let greeting = Greeting::read(&said[4..]).filter(|greeting| login.suits(greeting));
         let greeting = greeting.ok_or_else(|| {
@@ -236,19 +217,27 @@ impl Mysql<'_> {
             let reply = match payload {
                 [0, ..] => return Ok((server, greeting.thread)),
                 _ if payload == PROVEN => continue,
-                _ if payload == NEEDS_PASSWORD && needs_tls => {
-                    Some([&self.password()[..], &[0]].concat())
-                }
-                _ => proof(payload, &self.password()),
+                _ if payload == NEEDS_PASSWORD && needs_tls => Some([password, &[0]].concat()),
+                _ => proof(payload, password),
             };
             let Some(reply) = reply.map(Zeroizing::new) else {
                 let code = mysql::refused(payload).map_or(0, |(code, _)| code);
-                return Err(obstacle(format!("the new server refused the login (error {code})")));
+                let kind = if ACCESS_DENIED.contains(&code) {
+                    io::ErrorKind::PermissionDenied
+                } else {
+                    io::ErrorKind::Other
+                };
+                return Err(io::Error::new(
+                    kind,
+                    format!("the server refused the login (error {code})"),
+                ));
             };
             server.side.say(&Zeroizing::new(packet(number.wrapping_add(1), &reply))).await?;
         }
     }
+}
 
+impl Mysql<'_> {
     /// Prepares the session's statements on a new server.
     async fn prepare_again(&mut self, server: &mut Backend) -> io::Result<()> {
         let differs = || obstacle("a prepared statement differs on the new server");
@@ -287,7 +276,7 @@ impl Resume for Mysql<'_> {
         let Account { login, greeting, plugin, needs_password, .. } = &self.account;
         if ![NATIVE, SHA2].iter().any(|known| known.as_bytes() == plugin)
             || login.capabilities & mysql::PLUGIN_AUTH == 0
-            || self.needs_tls() && greeting.capabilities & mysql::TLS == 0
+            || self.account.needs_tls() && greeting.capabilities & mysql::TLS == 0
         {
             return Some(Obstacle::Login);
         }
@@ -295,28 +284,65 @@ impl Resume for Mysql<'_> {
     }
 
     fn is_pinned(&self) -> bool {
-        self.follower.obstacle().is_some()
+        self.follower.obstacle().is_some() || self.follower.follow_ups.holds_lock
     }
 
-    async fn save(&mut self, server: &mut Backend) -> io::Result<()> {
-        match self.login_obstacle() {
-            Some(Obstacle::Password) => {
-                let user = self.account.login.user.escape_ascii();
-                return Err(obstacle(format!("no password is known for user \"{user}\"")));
-            }
-            Some(_) => return Err(obstacle("the authentication method is not supported")),
-            None => {}
-        }
+    fn account(&self) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::default().hash_one(&self.account.login.user)
+    }
+
+    fn probe(&self) -> Option<Probe> {
+        let (account, password, dialect) = (self.account.clone(), self.password(), self.dialect);
+        Some(Box::new(move |server| {
+            Box::pin(async move {
+                let (mut backend, _) = account.log_in(server, &password).await?;
+                let mut server =
+                    Server::new(&mut backend.side, dialect, account.login.capabilities);
+                let is_volatile = state::has_memory_tables(&mut server).await?;
+                backend.side.say(&packet(0, &[COM_QUIT])).await?;
+                Ok(is_volatile.then_some(Obstacle::Volatile))
+            })
+        }))
+    }
+
+    /// The node's queries replace what `ROW_COUNT()` and the like would read.
+    fn is_inspectable(&self, is_quiet: bool) -> bool {
+        is_quiet && !self.follower.follow_ups.are_used
+    }
+
+    async fn save(&mut self, server: &mut Backend, _: &mut Side<ClientIo>) -> io::Result<Saved> {
         if let Some(reason) = self.follower.obstacle() {
             return Err(obstacle(reason));
         }
-        self.saved = State::read(&mut self.server(server)).await?;
+        self.follower.lose_results();
+        self.saved = match State::read(&mut self.server(server)).await {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(Saved::NotYet),
+            state => state?,
+        };
+        Ok(Saved::Done)
+    }
+
+    async fn leave(&mut self, server: &mut Backend, _round: u32) -> io::Result<bool> {
+        state::release_locks(&mut self.server(server)).await?;
+        self.ids.suspend();
+        Ok(false)
+    }
+
+    async fn log_out(&mut self, server: &mut Backend, _: &mut Side<ClientIo>) -> io::Result<()> {
         server.side.say(&packet(0, &[COM_QUIT])).await
     }
 
-    async fn restore(&mut self, server: Backend) -> io::Result<Option<Backend>> {
-        let (mut server, thread) = self.log_in(server).await?;
-        std::mem::take(&mut self.saved).restore(&mut self.server(&mut server)).await?;
+    async fn restore(
+        &mut self,
+        server: Backend,
+        _: &mut Side<ClientIo>,
+    ) -> io::Result<Option<Backend>> {
+        let (mut server, thread) = self.account.log_in(server, &self.password()).await?;
+        match self.saved.restore(&mut self.server(&mut server)).await {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(None),
+            restored => restored?,
+        }
+        self.saved = State::default();
         self.prepare_again(&mut server).await?;
         if let Some(command) = self.follower.set_option {
             server.side.say(&packet(0, &command)).await?;
@@ -348,7 +374,7 @@ pub(in crate::protocol) fn read_any(bytes: &[u8]) {
         }
     }
     super::relay::follow_any(bytes, || {
-        let mut follower = MysqlFollower::new(Arc::default(), &ids, 0);
+        let mut follower = MysqlFollower::new(&ids, 0);
         follower.finds_variables = true;
         follower.resumed();
         follower

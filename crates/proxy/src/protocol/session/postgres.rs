@@ -1,7 +1,9 @@
 //! PostgreSQL sessions. The client logs in by itself; a server that is starting refuses that, and
 //! the proxy tries again for the client meanwhile.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -9,24 +11,29 @@ use bytes::Bytes;
 use flocker_base::Protocol;
 use tokio::time::{Instant, sleep};
 
-use self::follower::PostgresFollower;
+use self::dialogue::Dialogue;
+use self::follower::{Cursor, PostgresFollower, conforming_strings};
 use self::state::State;
+use super::probe::Probe;
 use super::relay::Follower;
-use super::{Connection, Resume, login_deadline, obstacle, retry_pause};
+use super::{Connection, Resume, Saved, login_deadline, retry_pause};
 use crate::codec::postgres::{
     CANCEL, CANNOT_CONNECT_NOW, KeyFinder, Opening, fatal, is_too_early, opening,
 };
 use crate::context::Shared;
-use crate::protocol::{Backend, is_end};
+use crate::protocol::{Backend, ClientIo, Side, is_end};
 use crate::service::Service;
 use crate::service::activity::{ConnectionKind, Obstacle};
 use crate::service::sessions::Alias;
 use crate::tunnel::drain::WHY;
 
+mod dialogue;
 mod follower;
+mod lexer;
 mod login;
 mod sequences;
 mod settings;
+mod stale;
 mod state;
 mod wire;
 
@@ -52,6 +59,7 @@ enum Login {
     Accepted {
         key: Option<Vec<u8>>,
         needs_password: bool,
+        has_conforming_strings: bool,
     },
     /// One side hung up.
     Over,
@@ -67,7 +75,9 @@ pub(super) fn is_opening(bytes: &[u8]) -> bool {
 /// The request that cancels a query of the session whose client knows this key.
 pub(in crate::protocol) fn cancel_request(service: &Service, key: &[u8]) -> Vec<u8> {
     let current = service.sessions.resolve(key);
-    let body = [&CANCEL.to_be_bytes(), current.as_deref().unwrap_or(key)].concat();
+    let body =
+        [&CANCEL.to_be_bytes()[..], current.as_ref().map_or(key, |alias| &alias.current[..])]
+            .concat();
     wire::message(0, &[&body]).split_off(1)
 }
 
@@ -119,6 +129,7 @@ pub(in crate::protocol) async fn start<T>(
     note_key: impl FnOnce(&[u8]) -> T,
 ) -> io::Result<()> {
     let mut first_attempt = None;
+    let mut follower = PostgresFollower::default();
     let (server, key, needs_password) = loop {
         let dialed = match connected.take() {
             Some(server) => Ok(server),
@@ -131,12 +142,14 @@ pub(in crate::protocol) async fn start<T>(
                 return connection.client.say(&fatal(CANNOT_CONNECT_NOW, &text)).await;
             }
         };
-        connection.service.begin_login(&mut server.slot);
         server.side.say(startup).await?;
         let began = *first_attempt.get_or_insert_with(Instant::now);
         let may_wait = began.elapsed() < connection.shared.config.max_hold;
         match relay_login(&mut connection, &mut server, may_wait).await? {
-            Login::Accepted { key, needs_password } => break (server, key, needs_password),
+            Login::Accepted { key, needs_password, has_conforming_strings } => {
+                follower.has_conforming_strings = has_conforming_strings;
+                break (server, key, needs_password);
+            }
             Login::Over => {
                 connection.tunnel(server).await;
                 return Ok(());
@@ -154,7 +167,7 @@ pub(in crate::protocol) async fn start<T>(
         needs_password,
         key,
         alias: None,
-        follower: PostgresFollower::default(),
+        follower,
         saved: State::default(),
     };
     Box::pin(connection.run(server, &mut session, Instant::now())).await;
@@ -167,20 +180,29 @@ async fn relay_login(
     server: &mut Backend,
     mut may_wait: bool,
 ) -> io::Result<Login> {
-    let Connection { client, shared, shutdown, .. } = connection;
+    let Connection { client, shared, service, shutdown, .. } = connection;
     let (mut finder, mut needs_password) = (KeyFinder::default(), None);
-    let (limit, drained) = (sleep(shared.config.login_timeout), login_deadline(server));
-    tokio::pin!(limit, drained);
+    let mut has_conforming_strings = true;
+    let mut limit = pin!(sleep(shared.config.login_timeout));
+    // A drain waits for a slow server, but only a moment for a client, which may be a person typing.
+    let mut is_clients_turn = false;
     while !finder.is_ready {
         // A client may send its first query early. It waits until the follower can see it.
         while let Some((b'p', length)) = wire::whole(&client.read)? {
             server.side.say(&client.read.split_to(length)).await?;
+            is_clients_turn = false;
         }
+        if is_clients_turn {
+            service.begin_login(&mut server.slot);
+        } else {
+            server.slot.wait_for();
+        }
+        let drained = login_deadline(server);
         let more = tokio::select! {
             more = client.more() => more,
             more = server.side.more() => more,
             () = &mut limit => Err(io::ErrorKind::TimedOut.into()),
-            () = &mut drained => Err(io::ErrorKind::ConnectionAborted.into()),
+            () = drained, if is_clients_turn => Err(io::ErrorKind::ConnectionAborted.into()),
             () = server.route.until_lost() => Err(io::ErrorKind::ConnectionAborted.into()),
             () = shutdown.cancelled() => Err(io::ErrorKind::ConnectionAborted.into()),
         };
@@ -205,17 +227,32 @@ async fn relay_login(
             let message = server.side.read.split_to(length);
             if kind == b'R' {
                 needs_password.get_or_insert(message != TRUSTED);
+                // All but `AuthenticationOk` and `AuthenticationSASLFinal` ask for something.
+                is_clients_turn = !matches!(message.get(8), Some(0 | 12));
             }
+            has_conforming_strings = conforming_strings(&message).unwrap_or(has_conforming_strings);
             finder.look(&message);
             said.extend_from_slice(&message);
         }
         if finder.is_ready {
-            // From the moment in which the client knows it is let in.
             server.slot.wait_for();
         }
         client.say(&said).await?;
     }
-    Ok(Login::Accepted { key: finder.key, needs_password: needs_password != Some(false) })
+    let needs_password = needs_password != Some(false);
+    Ok(Login::Accepted { key: finder.key, needs_password, has_conforming_strings })
+}
+
+/// The node's own login. Returns the new session's cancel key; `None` if the server is still starting.
+async fn log_in(
+    (shared, service): (&Shared, &Service),
+    (user, startup): (&str, &[u8]),
+    server: &mut Backend,
+) -> io::Result<Option<Vec<u8>>> {
+    let password = shared.continuity.password(service.id, Protocol::Postgres, user);
+    let password = password.as_ref().map(|password| &password[..]);
+    let account = login::Account { user, password, sessions: &service.sessions };
+    account.log_in(&mut server.side, startup).await
 }
 
 #[async_trait]
@@ -242,35 +279,83 @@ impl Resume for Postgres {
     }
 
     fn is_pinned(&self) -> bool {
-        self.follower.settings.obstacle.is_some() || self.follower.is_unnamed_too_long
+        self.follower.settings.hindrance().is_some()
     }
 
-    async fn save(&mut self, server: &mut Backend) -> io::Result<()> {
-        match self.login_obstacle() {
-            Some(Obstacle::Password) => {
-                return Err(obstacle(format!("no password is known for user {:?}", self.user)));
-            }
-            Some(_) => return Err(obstacle("it is a replication connection")),
-            None => {}
+    fn account(&self) -> u64 {
+        let mut fields = self.startup.get(8..).unwrap_or_default().split(|byte| *byte == 0);
+        let database = fields.find(|field| *field == b"database").and_then(|_| fields.next());
+        BuildHasherDefault::<DefaultHasher>::default().hash_one((&self.user, database))
+    }
+
+    fn probe(&self) -> Option<Probe> {
+        let (user, startup) = (self.user.clone(), self.startup.clone());
+        let (shared, service) = (Arc::clone(&self.shared), Arc::clone(&self.service));
+        Some(Box::new(|mut server| {
+            Box::pin(async move {
+                log_in((&shared, &service), (&user, &startup), &mut server).await?;
+                server.side.say(&wire::message(b'X', &[])).await.map(|()| None)
+            })
+        }))
+    }
+
+    fn is_inspectable(&self, _is_quiet: bool) -> bool {
+        true
+    }
+
+    fn wants_inspection(&self) -> bool {
+        self.follower.cursor == Cursor::Uncertain
+    }
+
+    fn has_work(&self) -> bool {
+        self.follower.cursor != Cursor::None
+    }
+
+    fn listens(&self) -> bool {
+        self.saved.listens()
+    }
+
+    async fn save(
+        &mut self,
+        server: &mut Backend,
+        client: &mut Side<ClientIo>,
+    ) -> io::Result<Saved> {
+        if self.login_obstacle() == Some(Obstacle::State) {
+            return Ok(Saved::Done);
         }
-        self.saved = State::read(&mut server.side, &self.follower).await?;
+        let mut dialogue = Dialogue { server: &mut server.side, client, passes: b"AS" };
+        match self.saved.read(&mut dialogue, &mut self.follower).await {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(Saved::NotYet),
+            saved => saved,
+        }
+    }
+
+    async fn log_out(
+        &mut self,
+        server: &mut Backend,
+        client: &mut Side<ClientIo>,
+    ) -> io::Result<()> {
+        if self.listens() {
+            // The server sends pending notifications before it says that it is ready.
+            Dialogue { server: &mut server.side, client, passes: b"A" }.ask(wire::SYNC).await?;
+        }
         server.side.say(&wire::message(b'X', &[])).await
     }
 
-    async fn restore(&mut self, mut server: Backend) -> io::Result<Option<Backend>> {
-        let continuity = &self.shared.continuity;
-        let password = continuity.password(self.service.id, Protocol::Postgres, &self.user);
-        let account = login::Account {
-            user: &self.user,
-            password: password.as_ref().map(|password| &password[..]),
-            sessions: &self.service.sessions,
+    async fn restore(
+        &mut self,
+        mut server: Backend,
+        client: &mut Side<ClientIo>,
+    ) -> io::Result<Option<Backend>> {
+        let logged_in =
+            log_in((&self.shared, &self.service), (&self.user, &self.startup), &mut server);
+        let Some(key) = logged_in.await? else { return Ok(None) };
+        let mut dialogue = Dialogue { server: &mut server.side, client, passes: b"A" };
+        self.follower.stale = match self.saved.restore(&mut dialogue).await {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(None),
+            stale => stale?,
         };
-        let Some(key) = account.log_in(&mut server.side, &self.startup).await? else {
-            return Ok(None);
-        };
-        std::mem::take(&mut self.saved).restore(&mut server.side).await?;
-        self.follower.follow_ups.resumed();
-        self.alias = None;
+        (self.saved, self.follower.is_resumed) = (State::default(), true);
         self.alias = self.key.clone().map(|shown| self.service.sessions.alias(shown, key));
         Ok(Some(server))
     }
@@ -284,6 +369,13 @@ impl Resume for Postgres {
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) fn read_any(bytes: &[u8]) {
     super::relay::follow_any(bytes, PostgresFollower::default);
+    super::relay::follow_any(bytes, || {
+        let mut follower = PostgresFollower::default();
+        (follower.is_resumed, follower.cursor) = (true, Cursor::Open);
+        follower.stale.insert(Vec::new(), stale::Stale::Changed);
+        follower
+    });
+    assert!(wire::row_type(bytes).len() <= bytes.len());
     sequences::read_any(bytes);
     settings::read_any(bytes);
     if let Some(columns) = wire::columns(bytes) {

@@ -1,29 +1,79 @@
 //! Redis and Valkey sessions. Their state is the commands that set it, such as `AUTH` and `SELECT`,
 //! which are repeated on the new server if the old one accepted them.
+//!
+//! In each drain one session of each node is its *keeper*. It returns first, loads the node's scripts, and checks that
+//! the new server has the old one's keys.
 
 use std::io;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use flocker_base::sync::locked;
+use tokio::io::AsyncWriteExt as _;
 
 use self::follower::RedisFollower;
+use self::persistence::Keyspace;
+use super::probe::Probe;
 use super::relay::Follower;
 use super::{Resume, obstacle};
-use crate::protocol::Backend;
+use crate::protocol::{Backend, ClientIo, Side};
 use crate::service::activity::ConnectionKind;
 use crate::service::sessions::Sessions;
 
+mod commands;
 mod follower;
+mod persistence;
 mod resp;
+mod scans;
+mod scripts;
+mod subscriptions;
 
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 #[derive(Debug)]
-pub(super) struct Redis(RedisFollower);
+pub(super) struct Redis {
+    follower: RedisFollower,
+    is_keeper: bool,
+    /// What a keeper has seen on the old server.
+    keyspace: Option<Keyspace>,
+    has_lost_data: bool,
+    /// It is on a new server, which may lack its scripts.
+    needs_scripts: bool,
+}
 
 impl Redis {
     pub(super) fn new(sessions: Arc<Sessions>) -> Self {
-        Self(RedisFollower::new(sessions))
+        let follower = RedisFollower::new(sessions);
+        Self {
+            follower,
+            is_keeper: false,
+            keyspace: None,
+            has_lost_data: false,
+            needs_scripts: false,
+        }
+    }
+
+    fn logins(&self) -> impl Iterator<Item = &zeroize::Zeroizing<Vec<u8>>> {
+        self.follower.setup.iter().filter(|setup| setup.key.is_none()).map(|setup| &setup.command)
+    }
+
+    /// Returns whether the server has loaded its data.
+    async fn check_server(&mut self, server: &mut Backend) -> io::Result<bool> {
+        let reply = call(server, PING).await?;
+        if reply.starts_with(b"-DENIED") || reply.starts_with(b"-ERR max number of clients") {
+            // The server refuses the connection, and the client is to hear why.
+            server.side.read.extend_from_slice(&reply);
+            return Ok(true);
+        }
+        self.follower.is_authenticated = !reply.starts_with(b"-NOAUTH");
+        Ok(!reply.starts_with(b"-LOADING"))
+    }
+
+    async fn restore_scripts(&mut self, server: &mut Backend) -> io::Result<()> {
+        if self.follower.is_authenticated && std::mem::take(&mut self.needs_scripts) {
+            self.follower.scripts.restore(server, &self.follower.sessions).await?;
+        }
+        Ok(())
     }
 }
 
@@ -40,7 +90,7 @@ async fn call(server: &mut Backend, command: &[u8]) -> io::Result<bytes::Bytes> 
 #[async_trait]
 impl Resume for Redis {
     fn follower(&mut self) -> &mut dyn Follower {
-        &mut self.0
+        &mut self.follower
     }
 
     fn kind(&self) -> ConnectionKind {
@@ -48,16 +98,56 @@ impl Resume for Redis {
     }
 
     fn is_pinned(&self) -> bool {
-        self.0.obstacle.is_some()
+        self.follower.obstacle().is_some()
     }
 
-    async fn save(&mut self, _server: &mut Backend) -> io::Result<()> {
-        self.0.suspended();
-        self.0.obstacle.map_or(Ok(()), |reason| Err(obstacle(reason)))
+    fn account(&self) -> u64 {
+        commands::hash(self.logins().map(|login| &login[..]).collect::<Vec<_>>())
     }
 
-    async fn restore(&mut self, mut server: Backend) -> io::Result<Option<Backend>> {
-        for setup in &self.0.setup {
+    fn probe(&self) -> Option<Probe> {
+        let logins = self.follower.is_authenticated.then(|| self.logins().cloned().collect())?;
+        Some(Box::new(|server| Box::pin(persistence::probe(server, logins))))
+    }
+
+    fn listens(&self) -> bool {
+        self.follower.listens()
+    }
+
+    async fn leave(&mut self, server: &mut Backend, round: u32) -> io::Result<bool> {
+        if let Some(reason) = self.follower.obstacle() {
+            return Err(obstacle(reason));
+        }
+        let sessions = Arc::clone(&self.follower.sessions);
+        self.is_keeper = server.slot.activity.is_coordinated()
+            && self.follower.is_authenticated
+            && !self.listens()
+            && std::mem::replace(&mut *locked(&sessions.keeper_round), round) != round;
+        if self.is_keeper {
+            scripts::prune(server, &sessions).await?;
+            self.keyspace = Keyspace::read(server).await?;
+        }
+        Ok(self.is_keeper || self.listens())
+    }
+
+    async fn log_out(&mut self, server: &mut Backend, _: &mut Side<ClientIo>) -> io::Result<()> {
+        scans::outdate_cursors(&self.follower.sessions);
+        if self.follower.is_blocked() {
+            self.follower.withdraw();
+            server.side.io.shutdown().await
+        } else if self.listens() {
+            server.side.say(self.follower.ping()).await
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn restore(
+        &mut self,
+        mut server: Backend,
+        _: &mut Side<ClientIo>,
+    ) -> io::Result<Option<Backend>> {
+        for setup in &self.follower.setup {
             let reply = call(&mut server, &setup.command).await?;
             if reply.starts_with(b"-LOADING") {
                 return Ok(None);
@@ -68,19 +158,41 @@ impl Resume for Redis {
                 ));
             }
         }
-        self.0.resumed();
+        self.follower.resumed();
+        self.needs_scripts = true;
+        if self.is_keeper || self.listens() {
+            if !self.check_server(&mut server).await? {
+                return Ok(None);
+            }
+            if !self.follower.subscriptions.is_empty() || self.is_keeper {
+                self.restore_scripts(&mut server).await?;
+                // Another node's keeper may load more, so a keeper looks again before its first command.
+                self.needs_scripts = self.is_keeper;
+            }
+        }
+        if let Some(before) = self.keyspace.take() {
+            let after = Keyspace::read(&mut server).await?;
+            self.has_lost_data = after.is_some_and(|after| after.differs_from(&before));
+        }
         Ok(Some(server))
+    }
+
+    fn has_lost_data(&self) -> bool {
+        self.has_lost_data
+    }
+
+    async fn reissue(&mut self, server: &mut Backend) -> io::Result<()> {
+        server.side.say(&self.follower.reissue()).await
     }
 
     /// A server that loads its data accepts connections and logins, and refuses most other commands.
     async fn is_ready(&mut self, server: &mut Backend) -> io::Result<bool> {
-        self.0.is_server_checked = true;
-        let reply = call(server, PING).await?;
-        if reply.starts_with(b"-DENIED") || reply.starts_with(b"-ERR max number of clients") {
-            // The server refuses the connection, and the client is to hear why.
-            server.side.read.extend_from_slice(&reply);
+        self.follower.is_server_checked = true;
+        let is_ready = self.check_server(server).await?;
+        if is_ready && server.side.read.is_empty() {
+            self.restore_scripts(server).await?;
         }
-        Ok(!reply.starts_with(b"-LOADING"))
+        Ok(is_ready)
     }
 }
 

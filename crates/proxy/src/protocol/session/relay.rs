@@ -4,19 +4,22 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Buf as _;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 use tokio_util::io::poll_read_buf;
 
 use crate::io::lazy_poll::LazyPoll;
 use crate::protocol::{Backend, ClientIo, Side};
-use crate::tunnel::drain::FIRST_QUESTION;
+use crate::tunnel::drain::{FIRST_QUESTION, UNANSWERED};
 
 const READ_BYTES: usize = 16 * 1024;
+/// So much is read behind a blocked command, to notice if the client leaves.
+const MAX_READ_AHEAD: usize = 4 * READ_BYTES;
 /// A client that has been silent for this long is not in the middle of a burst of statements.
 pub(super) const QUIET: Duration = Duration::from_millis(100);
 /// A session this young may be about to end by itself, which needs no password and loses no state.
@@ -36,8 +39,36 @@ pub(super) trait Follower: Send {
 
     fn phase(&self) -> Phase;
 
-    /// The service is being drained.
-    fn drain(&mut self) {}
+    /// Whether the response is an endless stream, which cannot pause.
+    fn is_stream(&self) -> bool {
+        false
+    }
+
+    /// The stream is to end.
+    fn end_stream(&mut self) {}
+
+    /// An inspection or a drain begins.
+    fn begin_round(&mut self) {}
+
+    /// Whether the server waits for an event before it replies, and the request can be repeated on another.
+    fn is_blocked(&self) -> bool {
+        false
+    }
+
+    /// Whether a request that was passed has yet to be answered. A session does not end before that.
+    fn awaits_reply(&self) -> bool {
+        false
+    }
+
+    /// Whether a reply is outstanding that the client must not see.
+    fn expects_own_reply(&self) -> bool {
+        false
+    }
+
+    /// Whether these bytes, at which the follower has stopped, are the client's logout.
+    fn is_logout(&self, _bytes: &[u8]) -> bool {
+        false
+    }
 
     /// Whether the next request may read a result that only this server has.
     fn expects_follow_up(&self) -> bool {
@@ -84,18 +115,30 @@ pub(super) enum Phase {
     Unless(Duration, &'static str),
 }
 
+/// What becomes of the client's requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    Open,
+    /// Those that can wait are held, until [`Event::Idle`] or [`Event::Stuck`].
+    Pausing,
+    /// All are held.
+    Paused,
+    /// All are held, until [`Event::Idle`] says that no reply is on its way.
+    Settling,
+}
+
 /// Why relaying has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Event {
-    /// The service is being drained, and the session is idle.
     Idle,
+    /// It has been silent for long, and is not idle for this reason.
+    Stuck(&'static str),
     AwaitServer,
     /// The session's status may have changed.
     Report,
     /// Also when a side has hung up. What was read and not passed on is still in its buffer.
     Unfollowed,
     End(&'static str),
-    Closed,
 }
 
 /// One direction.
@@ -106,7 +149,8 @@ struct Flow {
     needs_flush: bool,
     /// Whether anything was written since this was last cleared.
     has_moved: bool,
-    has_ever_moved: bool,
+    writes: u64,
+    has_ended: bool,
 }
 
 /// Both directions of one session.
@@ -120,6 +164,10 @@ pub(super) struct Relay {
     idle_timeout: Duration,
     /// When the request or transaction in progress began.
     busy_since: Option<Instant>,
+    /// Whether the master pauses all sessions before any leaves. Otherwise a blocked command may be served just then.
+    is_coordinated: bool,
+    /// Why the follower has refused a request. The replies to earlier ones still pass.
+    refusal: Option<&'static str>,
 }
 
 impl Flow {
@@ -165,7 +213,7 @@ impl Flow {
                 }
                 from.read.advance(written);
                 self.passed -= written;
-                (self.needs_flush, self.has_moved, self.has_ever_moved) = (true, true, true);
+                (self.needs_flush, self.has_moved, self.writes) = (true, true, self.writes + 1);
             }
             if self.needs_flush {
                 ready!(Pin::new(&mut *to).poll_flush(cx))?;
@@ -180,6 +228,7 @@ impl Flow {
             }
             from.read.reserve(READ_BYTES);
             if ready!(poll_read_buf(Pin::new(&mut from.io), cx, &mut from.read))? == 0 {
+                self.has_ended = true;
                 return Poll::Ready(Ok(Step::Unfollow));
             }
         }
@@ -196,6 +245,8 @@ impl Relay {
             last_active: began.unwrap_or_else(Instant::now),
             idle_timeout,
             busy_since: None,
+            is_coordinated: false,
+            refusal: None,
         }
     }
 
@@ -209,96 +260,169 @@ impl Relay {
         self.requests.needs_flush = true;
     }
 
-    /// Relays until the driver has something to do.
+    /// Changes whenever something is sent to the server.
+    pub(super) const fn requests_sent(&self) -> u64 {
+        self.requests.writes
+    }
+
+    pub(super) fn is_quiet(&self) -> bool {
+        self.last_active.elapsed() >= QUIET
+    }
+
+    pub(super) const fn has_client_closed(&self) -> bool {
+        self.requests.has_ended
+    }
+
+    /// Whether the server has closed its connection, and the client has all that it sent. It is true only once.
+    pub(super) fn take_server_close(&mut self, server: &Backend) -> bool {
+        std::mem::take(&mut self.replies.has_ended) && server.side.read.is_empty()
+    }
+
+    fn phase(&self, follower: &dyn Follower) -> Phase {
+        match follower.phase() {
+            Phase::Idle if !self.is_coordinated && follower.is_blocked() => {
+                Phase::Unless(UNANSWERED, "it is waiting in a blocking command")
+            }
+            phase => phase,
+        }
+    }
+
+    /// Relays until the driver has something to do. Cancel safe.
     pub(super) async fn run(
         &mut self,
         client: &mut Side<ClientIo>,
         server: &mut Backend,
         follower: &mut dyn Follower,
+        mode: Mode,
     ) -> io::Result<Event> {
-        let asked = server.slot.asked.clone();
-        if !asked.is_cancelled() {
-            let (was_active, was_busy) =
-                (self.last_active, self.is_busy().then_some(self.busy_since));
-            if was_active.elapsed() >= self.idle_timeout {
-                return Err(io::ErrorKind::TimedOut.into());
+        let (asked, activity) = (server.slot.asked.clone(), Arc::clone(&server.slot.activity));
+        self.is_coordinated = activity.is_coordinated();
+        let (was_active, was_busy) = (self.last_active, self.is_busy().then_some(self.busy_since));
+        let quiet = was_active.elapsed();
+        if quiet >= self.idle_timeout {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        let patience = if self.requests.writes > 0 { QUIET } else { FIRST_QUESTION };
+        let is_young = self.began.is_some_and(|began| began.elapsed() < YOUNG) && quiet < patience;
+        // An active session reports at intervals, and a silent one when it stops being so.
+        let is_silent = quiet >= LONG;
+        let heeds_drain = mode == Mode::Open && (!self.is_coordinated || follower.is_stream());
+        let (mode, wait) = match (mode, self.phase(follower)) {
+            (Mode::Pausing, Phase::Unless(limit, reason))
+                if quiet >= limit && self.replies.is_flushed() =>
+            {
+                return Ok(Event::Stuck(reason));
             }
-            // An active session reports at intervals, and a silent one when it stops being so.
-            let is_silent = was_active.elapsed() >= LONG;
-            let deadline =
-                if is_silent { was_active + self.idle_timeout } else { Instant::now() + LONG };
-            let interrupted = pin!(asked.run_until_cancelled(sleep_until(deadline)));
-            let relayed = poll_fn(|cx| {
-                let event = self.poll(cx, client, server, follower, false);
-                let has_changed = is_silent && self.last_active != was_active
-                    || was_busy.is_some_and(|since| since != self.busy_since);
-                if event.is_pending() && has_changed {
-                    Poll::Ready(Ok(Event::Report))
-                } else {
-                    event
-                }
-            });
-            return tokio::select! {
-                biased;
-                event = relayed => event,
-                _ = LazyPoll::new(interrupted) => Ok(Event::Report),
-            };
-        }
-        follower.drain();
-        let quiet = self.last_active.elapsed();
-        let patience = if self.requests.has_ever_moved { QUIET } else { FIRST_QUESTION };
-        let pause = self.began.is_none_or(|began| began.elapsed() >= YOUNG) || quiet >= patience;
-        if let Phase::Unless(limit, reason) = follower.phase()
-            && quiet >= limit
-            && self.replies.is_flushed()
-        {
-            return Ok(Event::End(reason));
-        }
+            (Mode::Pausing, _) if is_young => (Mode::Open, TICK),
+            (Mode::Pausing, _) => (mode, if quiet < FIRST_QUESTION { TICK } else { QUIET }),
+            _ => (mode, if is_silent { self.idle_timeout - quiet } else { LONG }),
+        };
+        let interrupted = pin!(async {
+            tokio::select! {
+                () = sleep(wait) => {}
+                () = activity.changed.notified() => {}
+                () = asked.cancelled(), if heeds_drain => {}
+            }
+        });
+        let relayed = poll_fn(|cx| {
+            let event = self.poll(cx, client, server, follower, mode);
+            let has_changed = is_silent && self.last_active != was_active
+                || was_busy.is_some_and(|since| since != self.busy_since);
+            if event.is_pending() && has_changed { Poll::Ready(Ok(Event::Report)) } else { event }
+        });
         tokio::select! {
             biased;
-            event = poll_fn(|cx| self.poll(cx, client, server, follower, pause)) => event,
-            () = sleep(TICK) => Ok(Event::Report),
+            event = relayed => event,
+            () = LazyPoll::new(interrupted) => Ok(Event::Report),
         }
+    }
+
+    /// Moves the client's bytes. Behind a blocked command it reads on, because the server has to learn if the client
+    /// leaves: it would hand a job to nobody.
+    fn poll_requests(
+        &mut self,
+        cx: &mut Context<'_>,
+        client: &mut Side<ClientIo>,
+        server: &mut Backend,
+        follower: &mut dyn Follower,
+        mode: Mode,
+    ) -> Poll<io::Result<Step>> {
+        let follow = |bytes: &[u8]| {
+            let step = match (self.refusal, mode) {
+                (Some(reason), _) => Step::End(reason),
+                (_, Mode::Open | Mode::Pausing) => follower.client(bytes, mode == Mode::Pausing),
+                (_, Mode::Paused | Mode::Settling) => Step::Hold,
+            };
+            if let Step::End(reason) = step {
+                self.refusal = Some(reason);
+            }
+            step
+        };
+        let step = ready!(self.requests.poll(cx, client, &mut server.side.io, follow))?;
+        if step == Step::Unfollow && follower.expects_own_reply() {
+            return Poll::Ready(Ok(Step::Hold));
+        }
+        while step == Step::Hold && follower.is_blocked() && client.read.len() < MAX_READ_AHEAD {
+            client.read.reserve(READ_BYTES);
+            match poll_read_buf(Pin::new(&mut client.io), cx, &mut client.read)? {
+                Poll::Ready(0) => {
+                    client.read.clear();
+                    self.requests.has_ended = true;
+                    return Poll::Ready(Ok(Step::Unfollow));
+                }
+                Poll::Ready(_) => {}
+                Poll::Pending => break,
+            }
+        }
+        Poll::Ready(Ok(step))
     }
 
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
         client: &mut Side<ClientIo>,
-        Backend { side: server, .. }: &mut Backend,
+        backend: &mut Backend,
         follower: &mut dyn Follower,
-        pause: bool,
+        mode: Mode,
     ) -> Poll<io::Result<Event>> {
         loop {
-            let request =
-                self.requests.poll(cx, client, &mut server.io, |it| follower.client(it, pause))?;
+            let request = self.poll_requests(cx, client, backend, follower, mode)?;
             if request == Poll::Ready(Step::Unfollow) {
                 return Poll::Ready(Ok(Event::Unfollowed));
             }
-            let reply = self.replies.poll(cx, server, &mut client.io, |it| follower.server(it))?;
-            let has_replied = std::mem::take(&mut self.replies.has_moved);
+            let (server, mut has_heard) = (&mut backend.side, false);
+            let reply = self.replies.poll(cx, server, &mut client.io, |bytes| {
+                let step = follower.server(bytes);
+                has_heard |= matches!(step, Step::Pass(_) | Step::Replace(..));
+                step
+            })?;
+            let has_replied = std::mem::take(&mut self.replies.has_moved) || has_heard;
             if std::mem::take(&mut self.requests.has_moved) || has_replied {
                 self.last_active = Instant::now();
                 let since = self.busy_since.unwrap_or(self.last_active);
                 self.busy_since = follower.is_busy().then_some(since);
             }
             let is_flushed = self.requests.is_flushed() && self.replies.is_flushed();
-            let is_idle =
-                || is_flushed && server.read.is_empty() && follower.phase() == Phase::Idle;
-            let awaits_request = pause
-                && request.is_pending()
-                && follower.expects_follow_up()
-                && self.last_active.elapsed() < QUIET;
-            let event = match (request, reply) {
+            let is_at_rest = is_flushed && server.read.is_empty();
+            let awaits_request = || {
+                request.is_pending()
+                    && follower.expects_follow_up()
+                    && self.last_active.elapsed() < QUIET
+            };
+            let is_idle = || is_at_rest && self.phase(follower) == Phase::Idle;
+            let event = match (&request, reply) {
                 _ if is_flushed && follower.is_websocket() => Event::Unfollowed,
                 (_, Poll::Ready(Step::End(reason))) => Event::End(reason),
                 (_, Poll::Ready(Step::Hold)) => return Poll::Pending,
                 (_, Poll::Ready(_)) => Event::Unfollowed,
-                (Poll::Ready(Step::End(reason)), _) => Event::End(reason),
+                (Poll::Ready(Step::End(reason)), _) if is_at_rest && !follower.awaits_reply() => {
+                    Event::End(reason)
+                }
                 // The reply may have opened a transaction, which needs the held request.
                 (Poll::Ready(_), _) if has_replied => continue,
                 (Poll::Ready(Step::AwaitServer), _) if is_idle() => Event::AwaitServer,
-                _ if pause && !awaits_request && is_idle() => Event::Idle,
+                _ if mode == Mode::Pausing && !awaits_request() && is_idle() => Event::Idle,
+                _ if mode == Mode::Settling && is_at_rest && !follower.is_busy() => Event::Idle,
                 _ => return Poll::Pending,
             };
             return Poll::Ready(Ok(event));

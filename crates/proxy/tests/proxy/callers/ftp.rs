@@ -454,6 +454,8 @@ async fn a_drain_waits_for_an_upload_and_its_confirmation() {
         data.write_all(b" and half").await.expect("write");
         drop(data);
         assert!(client.hear().await.starts_with("226 "));
+        client.expect("NOOP", "2").await;
+        there.proxy.try_drain(SERVICE, Duration::from_secs(30)).await.expect("it is idle");
         assert!(client.hear().await.starts_with("421 "));
         assert_eq!(*server.file.lock().expect("lock"), b"half and half");
         eventually("all is over", || there.proxy.stats(SERVICE).tunnels == 0).await;

@@ -189,13 +189,13 @@ async fn a_drain_ends_a_session_between_transactions_and_not_within_one() {
         eventually("there are no others", || there.stats(SERVICE).tunnels == 2).await;
         there.hold(SERVICE);
         let working = async {
-            assert_eq!(take(&mut done).await, None, "it ends, and without a word");
             for (text, answer) in [("UPDATE", WITHIN), ("COMMIT", BETWEEN)] {
                 // A conversation that nobody follows would end at such a silence.
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 query(&mut busy, text, answer).await;
             }
-            assert_eq!(take(&mut busy).await, None, "now this one ends as well");
+            assert_eq!(take(&mut busy).await, None, "it ends, and without a word");
+            assert_eq!(take(&mut done).await, None, "so does the other");
         };
         let (drained, ()) = tokio::join!(there.drain(SERVICE, PATIENCE), working);
         assert_eq!(drained, Drained { tunnels_ended: 2, ..Drained::default() });

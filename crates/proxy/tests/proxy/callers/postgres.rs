@@ -147,10 +147,12 @@ async fn a_client_of_a_link_waits_for_a_server_that_starts() {
 async fn a_client_that_has_not_logged_in_is_waited_for_only_for_a_moment() {
     let mesh = Mesh::new();
     let node = mesh.node(1, config()).await;
-    // It has asked for a password, say.
+    // It asks for a password.
     let silent = raw_backend(&mesh, |_, mut stream| async move {
         let mut said = [0; 64];
-        while matches!(stream.read(&mut said).await, Ok(1..)) {}
+        while matches!(stream.read(&mut said).await, Ok(1..)) {
+            stream.write_all(b"R\0\0\0\x08\0\0\0\x03").await.expect("write");
+        }
     });
     node.proxy.set_routes(&called(
         Protocol::Postgres,

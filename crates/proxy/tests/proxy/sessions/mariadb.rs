@@ -1,17 +1,21 @@
 //! MariaDB, with its own client and with Perl's driver for prepared statements.
 
-use flocker_base::Protocol;
+use std::time::Duration;
 
-use super::{Case, Cluster, Recipe};
+use flocker_base::Protocol;
+use flocker_proxy::Obstacle;
+
+use super::{Case, Cluster, Recipe, Session};
 
 /// Each has its own directory for temporary files, because a starting server deletes those of any other.
-const MARIADB: Recipe = Recipe {
+pub(super) const MARIADB: Recipe = Recipe {
     initialize: r#"
         mariadb-install-db --no-defaults --tmpdir="$PWD" --datadir="$PWD/data" --skip-test-db --innodb-log-file-size=4M
         cat >users.sql <<'SQL'
 CREATE DATABASE IF NOT EXISTS shop;
 CREATE DATABASE IF NOT EXISTS other;
 CREATE TABLE IF NOT EXISTS shop.t (id int AUTO_INCREMENT PRIMARY KEY) AUTO_INCREMENT = 41;
+CREATE TABLE IF NOT EXISTS shop.rows (seed bigint, id int, n int, note text, PRIMARY KEY (seed, id));
 CREATE DEFINER = app@'%' PROCEDURE IF NOT EXISTS shop.hide() CREATE TEMPORARY TABLE shop.hidden (a int);
 GRANT ALL ON *.* TO app IDENTIFIED BY 'secret', unknown IDENTIFIED BY 'secret', changed IDENTIFIED BY 'secret';
 CREATE USER IF NOT EXISTS trusted;
@@ -165,4 +169,33 @@ async fn a_move_does_not_separate_a_statement_from_the_query_for_its_row_count()
         (preparing_client(cluster.port(2), "app"), found),
     ];
     cluster.check_repeated(&clients).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_id_from_the_new_process_list_means_what_it_says_and_memory_tables_end_sessions() {
+    let mut cluster = Cluster::start(&MARIADB).await;
+    let mut pool = [(); 4].map(|()| Session::open(&client(cluster.port(2), "app")));
+    for session in &mut pool {
+        assert_eq!(session.ask("select 1;").await, "1");
+    }
+    cluster.move_on(false).await;
+    let mut admin = Session::open(&client(cluster.port(2), "trusted"));
+    let statements = pool.each_mut().map(|session| session.ask("select sleep(600);"));
+    let kills = async {
+        let running = "from information_schema.processlist where info like 'select sleep%';";
+        while admin.ask(&format!("select count(*) {running}")).await != "4" {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        for id in admin.ask(&format!("select group_concat(id) {running}")).await.split(',') {
+            assert_eq!(admin.ask(&format!("kill query {id}; select 2;")).await, "2");
+        }
+    };
+    for answer in tokio::join!(futures_util::future::join_all(statements), kills).0 {
+        assert!(answer == "1" || answer.contains("ERROR 1317"), "{answer}");
+    }
+    assert_eq!(admin.ask("create table m (a int) engine = memory; select 1;").await, "1");
+    let found = cluster.inspect().await;
+    assert!(found.contains(&(Some(Obstacle::Volatile), false)), "{found:?}");
+    cluster.move_on(false).await;
+    assert!(super::is_lost(&admin.ask("select 1;").await));
 }

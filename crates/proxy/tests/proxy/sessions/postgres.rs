@@ -9,7 +9,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::{Case, Cluster, Recipe, Session};
 
-const POSTGRES: Recipe = Recipe {
+pub(super) const POSTGRES: Recipe = Recipe {
     initialize: r#"
         bin=${FLOCKER_POSTGRES_BIN:-$(printf '%s\n' /usr/lib/postgresql/*/bin | tail -n 1)}
         ln -s "$bin" bin
@@ -19,10 +19,11 @@ const POSTGRES: Recipe = Recipe {
 ALTER ROLE postgres PASSWORD 'secret'
 CREATE ROLE trusted LOGIN; CREATE ROLE clear LOGIN PASSWORD 'secret'; CREATE ROLE guest
 CREATE ROLE altered LOGIN PASSWORD 'secret'; CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'secret'
-CREATE SEQUENCE ids
+CREATE SEQUENCE ids; GRANT ALL ON SCHEMA public TO trusted
 CREATE ROLE unknown LOGIN PASSWORD 'secret'; CREATE ROLE changed LOGIN PASSWORD 'secret'
 SET password_encryption = md5; CREATE ROLE hashed LOGIN PASSWORD 'secret'
 CREATE FUNCTION enter(t text) RETURNS text LANGUAGE sql AS $$SELECT set_config('hidden.tenant', t, false)$$
+CREATE VIEW entering AS SELECT set_config('viewed.tenant', '8', false); GRANT SELECT ON entering TO PUBLIC
 CREATE FUNCTION prose() RETURNS text LANGUAGE sql AS $$SELECT 'It is not set correctly.'$$
 SQL"#,
     serve: r#"exec bin/postgres -F -D data -h "$HOST" -p "$PORT" -k ''"#,
@@ -40,7 +41,7 @@ fn psql(port: u16, user: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_is_carried_or_its_session_ends() {
-    let cases: [Case; 25] = [
+    let cases: [Case; 27] = [
         ("postgres", "", "select current_user;", Some("postgres")),
         ("trusted", "", "select current_user;", Some("trusted")),
         ("hashed", "", "select current_user;", Some("hashed")),
@@ -67,8 +68,20 @@ async fn state_is_carried_or_its_session_ends() {
         ("postgres", "create temp table t ();", "select 1;", None),
         ("postgres", "create temp table t (); drop table t;", "select 1;", Some("1")),
         ("postgres", "select pg_advisory_lock(1) \\gset\n", "select 1;", None),
-        ("postgres", "listen news;", "select 1;", None),
-        ("postgres", "declare c cursor with hold for select 1;", "select 1;", None),
+        ("postgres", "listen \"News\";", "select pg_listening_channels();", Some("News")),
+        (
+            "postgres",
+            "select * from entering \\gset\n",
+            "select current_setting('viewed' || '.tenant');",
+            Some("8"),
+        ),
+        (
+            "postgres",
+            "select 'Set password.' || 'Lettuces set seed' || 'Das Set prüfen. Danke' as a \\gset\n",
+            "select 1;",
+            Some("1"),
+        ),
+        ("postgres", "set statement_timeout = '9s';", "show statement_timeout;", Some("9s")),
         ("postgres", "prepare p as select 1;", "select 1;", None),
         ("postgres", "load 'plpgsql';", "select 1;", None),
         ("postgres", "select setseed(0.5) \\gset\n", "select 1;", None),
@@ -80,12 +93,7 @@ async fn state_is_carried_or_its_session_ends() {
         ),
         ("altered", "alter role altered set work_mem = '9MB';", "select 1;", None),
         ("replicator", "", "select 1;", None),
-        (
-            "postgres",
-            "select nextval('ids') \\gset\n",
-            "select lastval();",
-            Some("ERROR:  lastval is not yet defined in this session"),
-        ),
+        ("postgres", "select nextval('ids') \\gset\n", "select lastval();", None),
     ];
     Cluster::start(&POSTGRES).await.check(&cases, psql).await;
 }
@@ -229,4 +237,51 @@ async fn a_move_does_not_separate_an_insert_from_the_query_for_its_id() {
         (client(4), "insert into t default values; select sign(currval('t_id_seq'));"),
     ];
     cluster.check_repeated(&clients).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_inspection_finds_what_would_end_a_session_and_a_refused_move_ends_none() {
+    let mut cluster = Cluster::start(&POSTGRES).await;
+    let mut sessions = Vec::new();
+    for (way, (user, setup)) in [
+        ("postgres", "declare c cursor with hold for select 7; declare d cursor with hold for select 8; close d;"),
+        ("postgres", "create temp table t ();"),
+        ("changed", ""),
+        ("postgres", "listen news;"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        sessions.push(Session::open(&psql(cluster.port(way + 1), user)));
+        assert_eq!(sessions[way].ask(&format!("{setup} select 1;")).await, "1");
+    }
+    let ending = [(Some(Obstacle::State), false), (Some(Obstacle::Refused), false)];
+    assert_eq!(cluster.inspect().await, [[(None, false), (None, true)], ending].concat());
+    cluster.refuse_move().await;
+    assert_eq!(sessions[0].ask("fetch c;").await, "7");
+    for session in &mut sessions {
+        assert_eq!(session.ask("close all; select 1;").await, "1");
+    }
+    assert_eq!(cluster.inspect().await, [[(None, false); 2], ending].concat());
+    assert_eq!(cluster.move_on(false).await.tunnels_ended, 2);
+    assert_eq!(cluster.nodes[0].proxy.sessions_carried(crate::harness::SERVICE), 2);
+    for (session, is_carried) in sessions.iter_mut().zip([true, false, false, true]) {
+        assert_eq!(session.ask("select 1;").await == "1", is_carried);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_server_makes_a_move_wait_and_ends_no_session() {
+    let mut cluster = Cluster::start(&POSTGRES).await;
+    let mut session = Session::open(&psql(cluster.port(1), "postgres"));
+    let id = session.ask("select pg_backend_pid();").await.parse().ok().and_then(Pid::from_raw);
+    let signal = |signal| kill_process(id.expect("a process"), signal).expect("a signal");
+    signal(Signal::STOP);
+    let inspected =
+        cluster.master().inspect_sessions(crate::harness::SERVICE, Duration::from_secs(1)).await;
+    cluster.refuse_move().await;
+    signal(Signal::CONT);
+    assert_eq!(inspected.expect_err("it is silent").len(), 1);
+    assert_eq!(cluster.move_on(false).await.tunnels_ended, 0);
+    assert_eq!(session.ask("select 1;").await, "1");
 }

@@ -1,9 +1,13 @@
 //! Redis, with a client that never reconnects.
 
+use std::time::Duration;
+
+use flocker_proxy::Obstacle;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use super::{Cluster, PATIENCE, Recipe};
+use super::{Cluster, PATIENCE, Recipe, VOLUME};
+use crate::harness::SERVICE;
 
 /// It loads its keys slowly, and accepts connections meanwhile.
 const REDIS: Recipe = Recipe {
@@ -12,6 +16,15 @@ const REDIS: Recipe = Recipe {
         --rdbcompression no --key-load-delay 2000 --loading-process-events-interval-bytes 1024"#,
     route: None,
 };
+
+const VOLATILE: Recipe = Recipe {
+    serve: r#"exec redis-server --bind "$HOST" --port "$PORT" --requirepass secret --save ''"#,
+    ..REDIS
+};
+
+/// A script and its digest.
+const SCRIPT: [&str; 2] =
+    ["return(redis.call('INCR',KEYS[1]))", "6a935716be7afd629d740d55c8ec5faf2298e9d5"];
 
 struct Client(BufReader<TcpStream>);
 
@@ -22,8 +35,7 @@ impl Client {
         for command in ["AUTH secret"].iter().chain(setup) {
             client.send(command, 1).await;
             let last_line = match *command {
-                "BLPOP nothing 0" => continue,
-                "SUBSCRIBE news" => ":1",
+                "SUBSCRIBE news" | "SUBSCRIBE __keyevent@0__:expired" => ":1",
                 // The reply's length depends on the server's modules.
                 "HELLO 3" => {
                     client.send("PING", 1).await;
@@ -78,8 +90,8 @@ async fn state_is_carried_or_its_session_ends() {
         (&["CLIENT SETNAME anna"], "CLIENT GETNAME", "anna"),
         (&["WATCH k", "MULTI", "INCR n", "EXEC"], "GET n", "1"),
         (&["HELLO 3"], "GET nothing", "_"),
-        (&["SUBSCRIBE news"], "PING", ""),
-        (&["BLPOP nothing 0"], "PING", ""),
+        (&["SUBSCRIBE __keyevent@0__:expired"], "PING", ""),
+        (&["CONFIG SET slowlog-max-len 9"], "PING", ""),
         (&["WATCH k"], "PING", ""),
         (&["MULTI", "SELECT 3", "EXEC"], "PING", ""),
         (&["CLIENT TRACKING on"], "PING", ""),
@@ -138,4 +150,167 @@ async fn pipelined_commands_run_once_each() {
         over.cancel();
     };
     tokio::join!(futures_util::future::join_all(clients), moves);
+}
+
+/// Waits until so many clients are blocked.
+async fn await_blocked(client: &mut Client, count: usize) {
+    let script = "return(redis.call('INFO','clients'):match('blocked_clients:(%d+)'))";
+    while client.call(&format!("EVAL {script} 0")).await != count.to_string() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_script_runs_by_its_digest_in_a_transaction_or_its_session_ends() {
+    let mut cluster = Cluster::start(&REDIS).await;
+    let [text, digest] = SCRIPT;
+    let mut sender = Client::connect(cluster.port(1), &[&format!("EVAL {text} 1 n")]).await;
+    let mut user = Client::connect(cluster.port(2), &[&format!("EVALSHA {digest} 1 n")]).await;
+    cluster.move_on(false).await;
+    for (client, expected) in [(&mut user, ":3"), (&mut sender, ":4")] {
+        assert_eq!(client.call("MULTI").await, "+OK");
+        assert_eq!(client.call(&format!("EVALSHA {digest} 1 n")).await, "+QUEUED");
+        assert_eq!(client.call("EXEC").await, expected);
+    }
+    drop(sender);
+    cluster.move_on(false).await;
+    assert_eq!(user.call("MULTI").await, "+OK");
+    assert_eq!(user.call(&format!("EVALSHA {digest} 1 n")).await, "", "no node has its text");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_held_command_is_dropped_if_its_client_has_gone() {
+    let mut cluster = Cluster::start(&REDIS).await;
+    let mut watcher = Client::connect(cluster.port(0), &["RPUSH waiting job"]).await;
+    let mut clients = Vec::new();
+    for way in 0..4 {
+        clients.push(Client::connect(cluster.port(way), &["PING"]).await);
+    }
+    clients[3].send("BLMOVE later taken LEFT LEFT 0", 1).await;
+    await_blocked(&mut watcher, 1).await;
+    cluster.drain_and_stop().await;
+    for (client, command) in
+        clients.iter_mut().zip(["BRPOP waiting 2", "RPUSH new job", "LPOP waiting"])
+    {
+        client.send(command, 1).await;
+    }
+    drop(clients);
+    cluster.take_over(false).await;
+    assert_eq!(watcher.call("RPUSH later job").await, ":1");
+    // The next move waits for whatever the others have sent.
+    cluster.move_on(false).await;
+    for (list, length) in [("waiting", ":1"), ("new", ":0"), ("later", ":1")] {
+        assert_eq!(watcher.call(&format!("LLEN {list}")).await, length, "{list}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blocked_workers_and_subscribers_miss_nothing() {
+    let mut cluster = Cluster::start(&REDIS).await;
+    let (mut workers, mut subscribers) = (tokio::task::JoinSet::new(), tokio::task::JoinSet::new());
+    for way in 0..30 {
+        let mut worker = Client::connect(cluster.port(way), &[]).await;
+        workers.spawn(async move {
+            let mut jobs = Vec::new();
+            loop {
+                assert_eq!(worker.call("BLPOP jobs 0").await, "jobs");
+                match worker.reply().await.parse::<u32>() {
+                    Ok(job) => jobs.push(job),
+                    Err(_) => return jobs,
+                }
+            }
+        });
+    }
+    for (way, setup) in
+        [&["SUBSCRIBE news"][..], &["HELLO 3", "SUBSCRIBE news"]].repeat(2).iter().enumerate()
+    {
+        let mut subscriber = Client::connect(cluster.port(way), setup).await;
+        subscribers.spawn(async move {
+            let mut messages = Vec::new();
+            loop {
+                match &*subscriber.reply().await {
+                    "end" | "" => return messages,
+                    line => messages.extend(line.parse::<u32>()),
+                }
+            }
+        });
+    }
+    let (mut producer, over) =
+        (Client::connect(cluster.port(1), &[]).await, std::cell::Cell::new(false));
+    let produce = async {
+        let mut count = 0;
+        while !over.get() {
+            assert_eq!(producer.call(&format!("PUBLISH news {count}")).await, ":4");
+            assert!(producer.call(&format!("RPUSH jobs {count}")).await.starts_with(':'));
+            count += 1;
+        }
+        producer.call("PUBLISH news end").await;
+        producer.call(&format!("RPUSH jobs{}", " end".repeat(30))).await;
+        Vec::from_iter(0..count)
+    };
+    let moves = async {
+        for _ in 0..4 {
+            assert_eq!(cluster.move_on(false).await.tunnels_ended, 0);
+        }
+        over.set(true);
+    };
+    let sent = tokio::join!(produce, moves).0;
+    let mut done = workers.join_all().await.concat();
+    done.sort_unstable();
+    assert_eq!(done, sent);
+    assert_eq!(subscribers.join_all().await, vec![sent; 4]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_move_ends_nothing() {
+    let cluster = Cluster::start(&REDIS).await;
+    let mut busy = Client::connect(cluster.port(0), &["MULTI"]).await;
+    let mut pinned = Client::connect(cluster.port(1), &["MULTI", "SELECT 1", "EXEC"]).await;
+    let mut unread = Client::connect(cluster.port(2), &["CLIENT TRACKING on"]).await;
+    let mut worker = Client::connect(cluster.port(2), &[]).await;
+    worker.send("BLPOP jobs 0", 1).await;
+    cluster.refuse_move().await;
+    assert_eq!(busy.call("DISCARD").await, "+OK");
+    assert_eq!(pinned.call("PING").await, "+PONG");
+    assert_eq!(unread.call("RPUSH jobs a").await, ":1");
+    assert_eq!(worker.reply().await, "jobs");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_session_ends_when_the_data_goes_back() {
+    #[derive(Clone, Copy, Debug)]
+    enum Cause {
+        Rollback,
+        Kill,
+        NoPersistence,
+        MissingFile,
+    }
+    for cause in [Cause::Rollback, Cause::Kill, Cause::NoPersistence, Cause::MissingFile] {
+        let is_volatile = matches!(cause, Cause::NoPersistence);
+        let mut cluster = Cluster::start(if is_volatile { &VOLATILE } else { &REDIS }).await;
+        let mut clients = Vec::new();
+        for (way, command) in ["INCR n", "INCR n", "INCR n", "SUBSCRIBE news"].iter().enumerate() {
+            clients.push(Client::connect(cluster.port(way), &[command]).await);
+        }
+        assert_eq!(
+            cluster.inspect().await,
+            [(is_volatile.then_some(Obstacle::Volatile), false); 4]
+        );
+        let rollback =
+            matches!(cause, Cause::Rollback).then(|| cluster.master().discontinue(VOLUME));
+        let ended = cluster.drain_and_stop().await.tunnels_ended;
+        assert_eq!(ended, if is_volatile || rollback.is_some() { 4 } else { 0 }, "{cause:?}");
+        match cause {
+            Cause::Kill => assert_eq!(cluster.master().abandon_sessions(SERVICE), 4),
+            Cause::MissingFile => {
+                std::fs::remove_file(cluster.directory.path().join("dump.rdb")).expect("a dump")
+            }
+            _ => drop(rollback),
+        }
+        cluster.take_over(false).await;
+        for client in &mut clients {
+            assert_eq!(client.call("PING").await, "", "{cause:?}");
+        }
+        assert_eq!(Client::connect(cluster.port(0), &[]).await.call("PING").await, "+PONG");
+    }
 }

@@ -1,8 +1,6 @@
 //! Follows a MySQL session for the state that the server cannot be asked for: prepared statements,
 //! and what one statement leaves for the next. It translates the ids of statements and connections.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use super::keywords::{self, EarlierResult, is, words};
@@ -16,7 +14,6 @@ use crate::codec::mysql::framed;
 use crate::protocol::mysql::sessions::translate_kill;
 use crate::protocol::session::follow_ups::{FollowUps, MAX_FOLLOW_UP_BYTES};
 use crate::protocol::session::relay::{Follower, Phase, QUIET, Step};
-use crate::service::sessions::Sessions;
 use crate::tunnel::drain::mysql::Mysql;
 use crate::tunnel::drain::tracker::{Lost, Tracker as _};
 use crate::tunnel::drain::{Speaker, Turn};
@@ -30,6 +27,7 @@ const MAX_PASSED_IN_PAUSE: u8 = 8;
 
 const COM_INIT_DB: u8 = 0x02;
 const COM_QUERY: u8 = 0x03;
+const COM_PROCESS_INFO: u8 = 0x0a;
 const COM_PROCESS_KILL: u8 = 0x0c;
 const COM_CHANGE_USER: u8 = 0x11;
 const COM_SET_OPTION: u8 = 0x1b;
@@ -46,7 +44,6 @@ type Replacement = Option<(usize, Vec<u8>)>;
 
 pub(super) struct MysqlFollower<'a> {
     tracker: Mysql,
-    sessions: Arc<Sessions>,
     ids: &'a dyn Ids,
     /// What is still to come of the client's current packet.
     left: usize,
@@ -61,11 +58,11 @@ pub(super) struct MysqlFollower<'a> {
     /// The last `COM_SET_OPTION`, which allows or forbids several statements in one text.
     pub(super) set_option: Option<[u8; 3]>,
     passed_in_pause: u8,
-    follow_ups: FollowUps,
+    pub(super) follow_ups: FollowUps,
     /// `SET TRANSACTION` has set up a transaction that has not begun.
     is_transaction_set_up: bool,
     is_resumed: bool,
-    /// The last statement, and the last `SELECT`, ran on another server.
+    /// The last statement, and the last `SELECT`, were followed by a move or by the node's own queries.
     is_statement_lost: bool,
     is_select_lost: bool,
     obstacle: Option<&'static str>,
@@ -87,10 +84,9 @@ fn is_follow_up(statements: &Statements, mut lexer: Lexer, payload: &[u8]) -> bo
 }
 
 impl<'a> MysqlFollower<'a> {
-    pub(super) fn new(sessions: Arc<Sessions>, ids: &'a dyn Ids, capabilities: u32) -> Self {
+    pub(super) fn new(ids: &'a dyn Ids, capabilities: u32) -> Self {
         Self {
             tracker: Mysql::default(),
-            sessions,
             ids,
             left: 0,
             header_left: 0,
@@ -111,10 +107,14 @@ impl<'a> MysqlFollower<'a> {
 
     /// The session goes on with another server process.
     pub(super) fn resumed(&mut self) {
-        (self.is_statement_lost, self.is_select_lost, self.is_resumed) = (true, true, true);
+        self.is_resumed = true;
         self.statements.are_renumbered |= !self.statements.open.is_empty();
-        self.passed_in_pause = 0;
-        self.follow_ups.resumed();
+        self.lose_results();
+    }
+
+    /// The server no longer has what the client's last statement left behind.
+    pub(super) const fn lose_results(&mut self) {
+        (self.is_statement_lost, self.is_select_lost) = (true, true);
     }
 
     /// What the session has done that keeps it from ever being carried.
@@ -140,8 +140,8 @@ impl<'a> MysqlFollower<'a> {
     }
 
     fn check_kill(&self, id: Option<u32>) -> Result<(), &'static str> {
-        match id.and_then(|id| self.sessions.resolve(&id.to_le_bytes())) {
-            Some(_) => Err("its KILL refers to a connection on the old server"),
+        match id.filter(|id| self.ids.is_ambiguous(*id)) {
+            Some(_) => Err("its KILL may refer to a connection on the old server"),
             None => Ok(()),
         }
     }
@@ -174,12 +174,24 @@ impl<'a> MysqlFollower<'a> {
             let id = words(text).last().and_then(|id| std::str::from_utf8(id).ok()?.parse().ok());
             return self.check_kill(id);
         }
+        for word in words(text).map(Some) {
+            if is(word, "processlist") || is(word, "connection_id") {
+                self.ids.note_listing();
+            } else if is(word, "get_lock")
+                || is(word, "release_lock")
+                || is(word, "release_all_locks")
+            {
+                self.follow_ups.holds_lock = is(word, "get_lock");
+            }
+        }
         let is_lost = |result| match result {
             EarlierResult::Statement => self.is_statement_lost,
             EarlierResult::Select => self.is_select_lost,
-            EarlierResult::Sequence => true,
+            EarlierResult::Sequence => self.is_resumed,
         };
-        if self.is_resumed && keywords::earlier_results(text).any(is_lost) {
+        if (self.is_resumed || self.is_select_lost || self.is_statement_lost)
+            && keywords::earlier_results(text).any(is_lost)
+        {
             return Err("it requested a result from the old server");
         }
         self.follow_ups.are_used = self.follow_ups.are_used
@@ -215,7 +227,11 @@ impl<'a> MysqlFollower<'a> {
                 return self.statements.command(payload);
             }
             [COM_INIT_DB, ..] => self.statements.outdate(),
-            [COM_RESET_CONNECTION] => self.statements.close_all(),
+            [COM_PROCESS_INFO] => self.ids.note_listing(),
+            [COM_RESET_CONNECTION] => {
+                self.follow_ups.holds_lock = false;
+                self.statements.close_all();
+            }
             [COM_PROCESS_KILL, id @ ..] => {
                 self.check_kill(id.try_into().ok().map(u32::from_le_bytes))?;
             }
@@ -310,6 +326,7 @@ impl Follower for MysqlFollower<'_> {
                 if self.holds(payload, pause) {
                     return Step::Hold;
                 }
+                self.ids.set_running(true);
                 self.obstacle = self.obstacle();
                 let is_text = matches!(payload, [COM_QUERY | COM_STMT_PREPARE, ..]);
                 self.lexer = (is_text && self.finds_variables)
@@ -347,10 +364,24 @@ impl Follower for MysqlFollower<'_> {
         if self.tracker.hear(Speaker::Service, &bytes[..length]).is_err() {
             return self.lost();
         }
+        self.ids.set_running(self.tracker.turn() == Turn::Running);
         match self.preparing.take() {
             Some(preparing) => self.prepared(preparing, &bytes[..length]),
             None => Step::Pass(length),
         }
+    }
+
+    fn begin_round(&mut self) {
+        self.passed_in_pause = 0;
+        self.follow_ups.renew();
+    }
+
+    fn awaits_reply(&self) -> bool {
+        self.left == 0 && self.tracker.turn() == Turn::Running && !self.tracker.expects_data()
+    }
+
+    fn is_logout(&self, bytes: &[u8]) -> bool {
+        bytes == [1, 0, 0, 0, COM_QUIT]
     }
 
     fn expects_follow_up(&self) -> bool {

@@ -14,8 +14,7 @@ use crate::tunnel::drain::tracker::Tracker as _;
 use crate::tunnel::drain::{Speaker, Turn};
 use crate::upstream::connection::UpstreamIo;
 
-/// One row, which is null or says why the session ends. The counters include what stored routines did. The session
-/// is closed in any case, so its named locks can be counted by releasing them.
+/// One row, which is null or says why the session ends. The counters include what stored routines did.
 const OBSTACLE: &str = "\
 SELECT CAST(CASE WHEN @@in_transaction THEN 'it is in a transaction'
 WHEN ABS(UNIX_TIMESTAMP(SYSDATE(6)) - @@timestamp) > 2 THEN 'it has set its timestamp'
@@ -24,8 +23,7 @@ WHEN EXISTS (SELECT 1 FROM information_schema.USER_VARIABLES WHERE VARIABLE_VALU
 WHEN EXISTS (SELECT 1 FROM information_schema.SESSION_STATUS WHERE VARIABLE_VALUE <> '0' AND VARIABLE_NAME IN (
   'COM_CREATE_TEMPORARY_TABLE', 'COM_CREATE_SEQUENCE', 'COM_LOCK_TABLES', 'COM_FLUSH', 'COM_BACKUP', 'COM_BACKUP_LOCK',
   'COM_PREPARE_SQL', 'COM_HA_OPEN', 'COM_XA_START'))
-  THEN 'it has used temporary tables, table locks, PREPARE, HANDLER or XA'
-WHEN RELEASE_ALL_LOCKS() > 0 THEN 'it holds a named lock' END AS BINARY) LIMIT 1";
+  THEN 'it has used temporary tables, table locks, PREPARE, HANDLER or XA' END AS BINARY) LIMIT 1";
 
 /// Rows of a name, a value and a type. Binary, so that the session's character set does not change them.
 const VARIABLES: &str = "\
@@ -42,7 +40,7 @@ SELECT CAST(DATABASE() AS BINARY), CAST(CURRENT_ROLE() AS BINARY), CAST(CURRENT_
 /// MySQL's forms of these. It does not count temporary tables separately, and a procedure may set user variables.
 const MYSQL_OBSTACLE: &str = "\
 SELECT CAST(CASE WHEN ABS(UNIX_TIMESTAMP(SYSDATE(6)) - @@timestamp) > 2 THEN 'it has set its timestamp'
-WHEN RELEASE_ALL_LOCKS() > 0 THEN 'it holds a named lock' END AS BINARY) LIMIT 1";
+END AS BINARY) LIMIT 1";
 const MYSQL_COUNTERS: &str = "\
 SHOW SESSION STATUS WHERE Variable_name IN ('Com_create_table', 'Com_call_procedure', 'Com_lock_tables',
   'Com_lock_instance', 'Com_flush', 'Com_prepare_sql', 'Com_ha_open', 'Com_xa_start') AND Value <> '0'";
@@ -55,6 +53,17 @@ WHERE VARIABLE_NAME NOT IN ('timestamp', 'pseudo_thread_id', 'rand_seed1', 'rand
   'character_set_database', 'collation_database', 'warning_count', 'error_count')
 LIMIT 10000";
 
+/// A server does not list named locks, but counts them when it releases them. One row if there were any.
+const RELEASE_LOCKS: &str =
+    "SELECT 1 FROM (SELECT RELEASE_ALL_LOCKS() AS n LIMIT 1) AS locks WHERE n > 0 LIMIT 1";
+
+/// One row if the account sees a table that a restart empties.
+const MEMORY_TABLES: &str = "\
+SELECT 1 FROM information_schema.TABLES WHERE ENGINE = 'MEMORY' AND TABLE_TYPE = 'BASE TABLE'
+AND TABLE_SCHEMA NOT IN ('information_schema', 'performance_schema', 'mysql', 'sys') LIMIT 1";
+
+/// Errors that say that the session's own limit has stopped a query.
+const INTERRUPTED: [u16; 4] = [1205, 1317, 1969, 3024];
 /// Errors that say that a session cannot have set a variable.
 const NOT_SETTABLE: [u16; 3] = [1229, 1238, 1621];
 
@@ -122,7 +131,20 @@ async fn query(server: &mut Server<'_>, text: &[u8]) -> io::Result<Vec<Row>> {
     Ok(attempt(server, text).await?.map_err(failed)?.0)
 }
 
+/// The session is about to end in any case.
+pub(super) async fn release_locks(server: &mut Server<'_>) -> io::Result<()> {
+    let locks = query(server, RELEASE_LOCKS.as_bytes()).await?;
+    if locks.is_empty() { Ok(()) } else { Err(obstacle("it holds a named lock")) }
+}
+
+pub(super) async fn has_memory_tables(server: &mut Server<'_>) -> io::Result<bool> {
+    Ok(!query(server, MEMORY_TABLES.as_bytes()).await?.is_empty())
+}
+
 fn failed(code: u16) -> io::Error {
+    if INTERRUPTED.contains(&code) {
+        return io::ErrorKind::Interrupted.into();
+    }
     obstacle(format!("reading or setting its state failed (error {code})"))
 }
 
@@ -131,7 +153,7 @@ async fn attempt(
     server: &mut Server<'_>,
     text: &[u8],
 ) -> io::Result<Result<(Vec<Row>, bool), u16>> {
-    let malformed = || obstacle("malformed result");
+    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "malformed result");
     let (request, mut tracker) =
         (packet(0, &[server.query_prefix, text].concat()), Mysql::default());
     tracker.hear(Speaker::Client, &request).map_err(|_lost| malformed())?;
@@ -142,7 +164,7 @@ async fn attempt(
         tracker.hear(Speaker::Service, &said).map_err(|_lost| malformed())?;
         size += said.len();
         match (&said[4..], &mut definitions) {
-            _ if size > MAX_STATE_BYTES => return Err(obstacle("its state is too large")),
+            _ if size > MAX_STATE_BYTES => {}
             // A progress report, or the end of a list.
             ([0xff, 0xff, 0xff, ..] | [0xfe, ..], _) => {}
             (error @ [0xff, ..], _) => {
@@ -152,6 +174,9 @@ async fn attempt(
             (_, Some(left @ 1..)) => *left -= 1,
             (row, Some(0)) => rows.push(columns(row).ok_or_else(malformed)?),
         }
+    }
+    if size > MAX_STATE_BYTES {
+        return Err(obstacle("its state is too large"));
     }
     rows.sort();
     Ok(Ok((rows, tracker.turn() == Turn::Open)))
@@ -216,9 +241,9 @@ impl State {
         Ok(Self { variables, identity: query(server, IDENTITY.as_bytes()).await? })
     }
 
-    pub(super) async fn restore(self, server: &mut Server<'_>) -> io::Result<()> {
+    pub(super) async fn restore(&self, server: &mut Server<'_>) -> io::Result<()> {
         let fresh = Self::current(server).await?;
-        if fresh == self {
+        if fresh == *self {
             return Ok(());
         }
         if let ([database, role, _], [fresh_database, fresh_role, _]) =

@@ -2,16 +2,34 @@
 //! unnamed statement, and the names of custom settings.
 
 use super::sequences::SequenceReaders;
-use super::settings::CustomSettings;
+use super::settings::{CustomSettings, Search};
+use super::stale::{self, StaleStatements};
 use super::wire;
-use crate::protocol::session::MAX_STATE_BYTES;
 use crate::protocol::session::follow_ups::{FollowUps, MAX_FOLLOW_UP_BYTES};
 use crate::protocol::session::relay::{Follower, Phase, Step};
 use crate::tunnel::drain::tracker::{self, Tracker};
 use crate::tunnel::drain::{Speaker, Turn};
 
-/// The longest `Parse` of the unnamed statement that is kept.
-const MAX_UNNAMED_BYTES: usize = 64 * 1024;
+/// A longer statement is searched as it passes, and is not kept if it is the unnamed one.
+const MAX_WHOLE_BYTES: usize = 64 * 1024;
+/// So much of any other message is looked at.
+const HEAD_BYTES: usize = 2048;
+
+/// Whether the session has a cursor `WITH HOLD`, according to its server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Cursor {
+    #[default]
+    None,
+    Open,
+    /// It had one, and the server has to be asked again.
+    Uncertain,
+}
+
+/// The value of `standard_conforming_strings`, if this message reports it.
+pub(super) fn conforming_strings(message: &[u8]) -> Option<bool> {
+    let body = message.strip_prefix(b"S")?.get(4..)?;
+    Some(body.strip_prefix(b"standard_conforming_strings\0")? == b"on\0")
+}
 
 #[derive(Debug)]
 pub(super) struct PostgresFollower {
@@ -25,6 +43,12 @@ pub(super) struct PostgresFollower {
     pub(super) unnamed: Vec<u8>,
     pub(super) is_unnamed_too_long: bool,
     pub(super) settings: CustomSettings,
+    /// Reads the client's current message, if that is a long statement.
+    search: Option<Box<Search>>,
+    pub(super) has_conforming_strings: bool,
+    pub(super) stale: StaleStatements,
+    pub(super) cursor: Cursor,
+    pub(super) is_resumed: bool,
     pub(super) follow_ups: FollowUps,
     sequence_readers: SequenceReaders,
 }
@@ -39,6 +63,11 @@ impl Default for PostgresFollower {
             unnamed: Vec::new(),
             is_unnamed_too_long: false,
             settings: CustomSettings::default(),
+            search: None,
+            has_conforming_strings: true,
+            stale: StaleStatements::new(),
+            cursor: Cursor::None,
+            is_resumed: false,
             follow_ups: FollowUps::default(),
             sequence_readers: SequenceReaders::default(),
         }
@@ -46,20 +75,104 @@ impl Default for PostgresFollower {
 }
 
 impl PostgresFollower {
-    /// Notes a whole `Query` or `Parse`.
-    fn statement(&mut self, message: &[u8]) {
+    /// Notes a `Query` or `Parse`, or the start of a long one.
+    fn statement(&mut self, message: &[u8], is_whole: bool) {
         let mut fields = message[5..].split(|byte| *byte == 0);
         let name = if message[0] == b'P' { fields.next() } else { None };
-        let text = fields.next().unwrap_or_default();
-        self.settings.scan(text);
+        let text = fields.next().filter(|_| is_whole).unwrap_or_default();
+        self.settings.scan(text, !self.has_conforming_strings);
         self.follow_ups.are_used |= self.sequence_readers.note(name, text);
         if name.is_none_or(<[u8]>::is_empty) {
             self.unnamed.clear();
-            self.is_unnamed_too_long = name.is_some() && message.len() > MAX_UNNAMED_BYTES;
-            if name.is_some() && !self.is_unnamed_too_long {
+            self.is_unnamed_too_long = name.is_some() && !is_whole;
+            if name.is_some() && is_whole {
                 self.unnamed.extend_from_slice(message);
             }
         }
+    }
+
+    /// Notes the message that these bytes begin with, or says what else becomes of it.
+    fn begin_request(&mut self, bytes: &[u8], pause: bool) -> Result<(), Step> {
+        let (kind, length) = match wire::header(bytes) {
+            Ok(Some((b'X', _))) | Err(_) => return Err(Step::Unfollow),
+            Ok(header) => header.ok_or(Step::Incomplete)?,
+        };
+        let is_statement = matches!(kind, b'Q' | b'P');
+        let seen = match is_statement {
+            true if length <= MAX_WHOLE_BYTES => length,
+            false if self.stale.is_empty() => 5,
+            _ => length.min(HEAD_BYTES),
+        };
+        let head = bytes.get(..seen).ok_or(Step::Incomplete)?;
+        if pause
+            && self.unsynced == 0
+            && self.cursor != Cursor::Open
+            && self.tracker.ends_by_itself()
+        {
+            if !self.follow_ups.are_expected() || length > MAX_FOLLOW_UP_BYTES {
+                return Err(Step::Hold);
+            }
+            let body = bytes.get(5..length + usize::from(kind == b'C')).ok_or(Step::Incomplete)?;
+            if !self.follow_ups.passes(|| self.sequence_readers.is_follow_up(kind, body)) {
+                return Err(Step::Hold);
+            }
+        }
+        let mut guard = Vec::new();
+        if !self.stale.is_empty() {
+            guard = stale::guard(&mut self.stale, kind, &head[5..]).map_err(Step::End)?;
+        }
+        if is_statement {
+            self.statement(head, seen == length);
+        }
+        match kind {
+            b'P' | b'D' | b'C' => self.unsynced += 1,
+            b'S' | b'Q' | b'F' => self.unsynced = 0,
+            _ => {}
+        }
+        self.client_left = length;
+        if is_statement && seen < length {
+            self.search = Some(Box::new(Search::new(!self.has_conforming_strings)));
+        } else if guard.is_empty() {
+            return Ok(());
+        }
+        Err(match self.pass(Speaker::Client, &head[..5]) {
+            Step::Pass(5) if !guard.is_empty() => Step::Replace(5, [&guard, &head[..5]].concat()),
+            step => step,
+        })
+    }
+
+    /// The same for the server.
+    fn begin_reply(&mut self, bytes: &[u8]) -> Result<(), Step> {
+        let (kind, length) =
+            wire::header(bytes).or(Err(Step::Unfollow))?.ok_or(Step::Incomplete)?;
+        let matters = kind == b'S'
+            || kind == b'E' && self.is_resumed
+            || kind == b'C' && self.cursor == Cursor::Open;
+        if matters && length <= HEAD_BYTES {
+            let message = bytes.get(..length).ok_or(Step::Incomplete)?;
+            match kind {
+                // The tracker needs no errors.
+                b'E' => stale::translate(message).map_or(Ok(()), Err)?,
+                b'C' if message[5..].starts_with(b"CLOSE")
+                    || message[5..].starts_with(b"DISCARD") =>
+                {
+                    self.cursor = Cursor::Uncertain;
+                }
+                _ => {
+                    self.has_conforming_strings =
+                        conforming_strings(message).unwrap_or(self.has_conforming_strings)
+                }
+            }
+        }
+        // Once every `Sync` has its answer, these answer what came behind the last one.
+        if self.unsynced > 0
+            && matches!(kind, b'1' | b'3' | b'T' | b'n')
+            && self.tracker.turn() != Turn::Running
+        {
+            self.unsynced -= 1;
+        }
+        self.server_left = length;
+        Ok(())
     }
 
     fn pass(&mut self, speaker: Speaker, bytes: &[u8]) -> Step {
@@ -75,57 +188,37 @@ impl PostgresFollower {
 
 impl Follower for PostgresFollower {
     fn client(&mut self, bytes: &[u8], pause: bool) -> Step {
-        if self.client_left == 0 {
-            let (kind, length) = match wire::header(bytes) {
-                Ok(Some((b'X', _))) | Err(_) => return Step::Unfollow,
-                Ok(Some(header)) => header,
-                Ok(None) => return Step::Incomplete,
-            };
-            if pause && self.unsynced == 0 && self.tracker.ends_by_itself() {
-                if !self.follow_ups.are_expected() || length > MAX_FOLLOW_UP_BYTES {
-                    return Step::Hold;
-                }
-                let end = length + usize::from(kind == b'C');
-                let Some(body) = bytes.get(5..end) else { return Step::Incomplete };
-                if !self.follow_ups.passes(|| self.sequence_readers.is_follow_up(kind, body)) {
-                    return Step::Hold;
-                }
-            }
-            match (kind, bytes.get(..length)) {
-                (b'Q' | b'P', _) if length > MAX_STATE_BYTES => {
-                    self.settings.obstacle = Some("it sent a statement too long to inspect");
-                }
-                (b'Q' | b'P', None) => return Step::Incomplete,
-                (b'Q' | b'P', Some(message)) => self.statement(message),
-                _ => {}
-            }
-            match kind {
-                b'P' | b'D' | b'C' => self.unsynced += 1,
-                b'S' | b'Q' | b'F' => self.unsynced = 0,
-                _ => {}
-            }
-            self.client_left = length;
+        if self.client_left == 0
+            && let Err(step) = self.begin_request(bytes, pause)
+        {
+            return step;
+        }
+        if let Some(search) = &mut self.search {
+            search.read(&bytes[..bytes.len().min(self.client_left)], &mut self.settings);
+            self.search.take_if(|_| bytes.len() >= self.client_left);
         }
         self.pass(Speaker::Client, bytes)
     }
 
     fn server(&mut self, bytes: &[u8]) -> Step {
-        if self.server_left == 0 {
-            let (kind, length) = match wire::header(bytes) {
-                Ok(Some(header)) => header,
-                Ok(None) => return Step::Incomplete,
-                Err(_) => return Step::Unfollow,
-            };
-            // Once every `Sync` has its answer, these answer what came behind the last one.
-            if self.unsynced > 0
-                && matches!(kind, b'1' | b'3' | b'T' | b'n')
-                && self.tracker.turn() != Turn::Running
-            {
-                self.unsynced -= 1;
-            }
-            self.server_left = length;
+        if self.server_left == 0
+            && let Err(step) = self.begin_reply(bytes)
+        {
+            return step;
         }
         self.pass(Speaker::Service, bytes)
+    }
+
+    fn begin_round(&mut self) {
+        self.follow_ups.renew();
+        // A function may have closed it.
+        if self.cursor == Cursor::Open {
+            self.cursor = Cursor::Uncertain;
+        }
+    }
+
+    fn is_logout(&self, bytes: &[u8]) -> bool {
+        bytes.starts_with(b"X")
     }
 
     fn expects_follow_up(&self) -> bool {
@@ -134,7 +227,7 @@ impl Follower for PostgresFollower {
 
     fn phase(&self) -> Phase {
         let is_idle = self.unsynced == 0 && self.tracker.turn() == Turn::Between;
-        if is_idle { Phase::Idle } else { Phase::Busy }
+        if is_idle && self.cursor != Cursor::Open { Phase::Idle } else { Phase::Busy }
     }
 }
 
@@ -150,7 +243,7 @@ mod tests {
             assert_eq!(feed(replies, 2, |it| follower.server(it)), None);
             follower.phase()
         };
-        let (begin, commit) = (wire::query("BEGIN"), wire::query("COMMIT"));
+        let (begin, commit) = (wire::query(b"BEGIN"), wire::query(b"COMMIT"));
         assert_eq!(follower.client(&begin, true), Step::Hold);
         assert_eq!(follower.client(&begin, false), Step::Pass(begin.len()));
         assert_eq!(follower.client(&commit, true), Step::Hold);
@@ -165,6 +258,22 @@ mod tests {
         assert_eq!(replied(&mut follower, b"1\0\0\0\x04t\0\0\0\x06\0\0"), Phase::Busy);
         assert_eq!(replied(&mut follower, b"n\0\0\0\x04"), Phase::Idle);
         assert_eq!(follower.unnamed, parse);
+    }
+
+    #[test]
+    fn a_long_statement_is_searched_as_it_passes() {
+        let mut follower = PostgresFollower::default();
+        let text =
+            format!("INSERT INTO t VALUES ('{}'); SET a.b = 1", "; Set seed. ".repeat(100_000));
+        assert_eq!(
+            feed(&wire::query(text.as_bytes()), 9999, |it| follower.client(it, false)),
+            None
+        );
+        assert_eq!(
+            (follower.settings.hindrance(), follower.settings.names()),
+            (None, ["a.b"].into())
+        );
+        assert!(follower.search.is_none());
     }
 
     #[test]

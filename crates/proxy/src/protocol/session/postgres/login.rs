@@ -92,7 +92,9 @@ impl Account<'_> {
     }
 
     fn password(&self) -> io::Result<&[u8]> {
-        self.password.ok_or_else(|| obstacle("the new server requires a password"))
+        let missing =
+            || io::Error::new(io::ErrorKind::PermissionDenied, "the server requires a password");
+        self.password.ok_or_else(missing)
     }
 
     async fn scram(&self, server: &mut Side<UpstreamIo>) -> io::Result<()> {
@@ -152,5 +154,9 @@ async fn scram_step(server: &mut Side<UpstreamIo>, step: u8) -> io::Result<Vec<u
 }
 
 fn refused(body: &[u8]) -> io::Error {
-    obstacle(format!("the new server refused the login (SQLSTATE {})", wire::error_code(body)))
+    let code = wire::error_code(body);
+    // Class 28 is "invalid authorization specification".
+    let kind =
+        if code.starts_with("28") { io::ErrorKind::PermissionDenied } else { io::ErrorKind::Other };
+    io::Error::new(kind, format!("the server refused the login (SQLSTATE {code})"))
 }

@@ -2,11 +2,10 @@
 
 use std::collections::VecDeque;
 
-use super::settings::is_word;
+use super::lexer::is_word;
+use super::wire::significant;
 
 const MAX_STATEMENTS: usize = 16;
-/// The server ignores the rest of a name.
-const MAX_NAME_BYTES: usize = 63;
 
 /// The names of the latest prepared statements that call `lastval` or `currval`.
 #[derive(Debug, Default)]
@@ -19,10 +18,6 @@ fn reads_sequence(text: &[u8]) -> bool {
             it.eq_ignore_ascii_case(b"lastval") || it.eq_ignore_ascii_case(b"currval")
         })
     })
-}
-
-fn significant(name: &[u8]) -> &[u8] {
-    &name[..name.len().min(MAX_NAME_BYTES)]
 }
 
 impl SequenceReaders {

@@ -4,7 +4,7 @@
 use std::io;
 
 /// The longest line, and the longest command that is read whole.
-const MAX_BYTES: usize = 16 * 1024;
+pub(super) const MAX_BYTES: usize = 16 * 1024;
 
 fn malformed() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "invalid or unsupported RESP value")
@@ -60,7 +60,8 @@ impl Values {
                 }
                 [b'*' | b'~', digits @ ..] => number(digits)?,
                 [b'%', digits @ ..] => number(digits)?.saturating_mul(2),
-                // Pushes and attributes among them.
+                [b'>', digits @ ..] if self.missing == 0 => number(digits)?,
+                // Attributes among them.
                 _ => return Err(malformed()),
             };
             self.missing = self.missing.saturating_sub(1).saturating_add(nested);
@@ -79,6 +80,30 @@ pub(super) fn whole(bytes: &[u8]) -> io::Result<Option<((), usize)>> {
 
 /// The first words of a command, at most `count`, and how many bytes they end behind.
 pub(super) fn arguments(bytes: &[u8], count: usize) -> io::Result<Option<(Vec<&[u8]>, usize)>> {
+    strings(bytes, b'*', count, MAX_BYTES)
+}
+
+/// A command with these words.
+pub(super) fn command(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
+    for word in words.iter().map(AsRef::as_ref) {
+        bytes.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+    }
+    bytes
+}
+
+/// How many words the command has that these bytes begin with.
+pub(super) fn word_count(bytes: &[u8]) -> io::Result<usize> {
+    number(line(bytes)?.and_then(|(line, _)| line.get(1..)).ok_or_else(malformed)?)
+}
+
+/// Like [`arguments`], for an aggregate of this type whose first strings end within `limit` bytes.
+pub(super) fn strings(
+    bytes: &[u8],
+    aggregate: u8,
+    count: usize,
+    limit: usize,
+) -> io::Result<Option<(Vec<&[u8]>, usize)>> {
     let length_of = |at: usize, kind: u8| match line(&bytes[at..])? {
         Some(([first, digits @ ..], length)) if *first == kind => {
             Ok(Some((number(digits)?, length)))
@@ -86,7 +111,7 @@ pub(super) fn arguments(bytes: &[u8], count: usize) -> io::Result<Option<(Vec<&[
         Some(_) => Err(malformed()),
         None => Ok(None),
     };
-    let Some((all, mut at)) = length_of(0, b'*')? else { return Ok(None) };
+    let Some((all, mut at)) = length_of(0, aggregate)? else { return Ok(None) };
     if all == 0 {
         return Err(malformed());
     }
@@ -95,7 +120,7 @@ pub(super) fn arguments(bytes: &[u8], count: usize) -> io::Result<Option<(Vec<&[
         let Some((length, header)) = length_of(at, b'$')? else { return Ok(None) };
         let start = at + header;
         at = start.saturating_add(length).saturating_add(2);
-        if at > MAX_BYTES {
+        if at > limit {
             return Err(malformed());
         }
         let Some(word) = bytes.get(start..at) else { return Ok(None) };

@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::codec::mysql::packet;
-use crate::protocol::session::mysql::ServerIds;
+use crate::protocol::session::mysql::ids::ServerIds;
 use crate::protocol::session::relay::feed;
 
 /// Whether a resumed session survives this statement and can be carried again. `status` is the server's before it.
 fn survives(text: &str, status: u16) -> bool {
     let ids = ServerIds::default();
-    let mut follower = MysqlFollower::new(Arc::default(), &ids, 0);
+    let mut follower = MysqlFollower::new(&ids, 0);
     follower.finds_variables = true;
     let ok = packet(1, &[&[0; 3], &status.to_le_bytes()[..], &[0; 2]].concat());
     ["do 1", text, "do 1"].iter().all(|text| {
@@ -42,7 +42,7 @@ fn state_that_the_server_does_not_report_keeps_a_session_from_being_carried() {
     let commands: [&[u8]; 3] =
         [b"\x03set transaction read only", b"\x11app\0", &[COM_SET_OPTION, 2, 0]];
     for command in commands {
-        let mut follower = MysqlFollower::new(Arc::default(), &ids, 0);
+        let mut follower = MysqlFollower::new(&ids, 0);
         assert_eq!(follower.command(command, command.len()), Ok(None));
         assert!(follower.obstacle().or(follower.pin()).is_some(), "{command:?}");
     }
@@ -84,7 +84,7 @@ fn options_for_the_next_transaction_pin_a_session_until_one_begins() {
         ("begin", false),
         ("select a from t", false),
     ] {
-        let mut follower = MysqlFollower::new(Arc::default(), &ids, 0);
+        let mut follower = MysqlFollower::new(&ids, 0);
         assert_eq!(follower.statement(b"set transaction read only"), Ok(()));
         assert_eq!(follower.statement(text.as_bytes()), Ok(()));
         assert_eq!(follower.pin().is_some(), is_pinned, "{text}");
@@ -94,7 +94,7 @@ fn options_for_the_next_transaction_pin_a_session_until_one_begins() {
 #[test]
 fn a_pause_passes_only_the_follow_ups_of_a_session_that_uses_them() {
     let ids = ServerIds::default();
-    let mut follower = MysqlFollower::new(Arc::default(), &ids, 0);
+    let mut follower = MysqlFollower::new(&ids, 0);
     assert!(!follower.expects_follow_up());
     assert_eq!(follower.statement(b"select sql_calc_found_rows a from t"), Ok(()));
     assert!(follower.expects_follow_up());
