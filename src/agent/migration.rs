@@ -11,8 +11,7 @@ use flocker_base::clock::millis;
 use flocker_base::{BootTime, Epoch, ServiceId, StoreId, VolumeId};
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 use flocker_proxy::{Drained, ProxyConfig};
-use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
 pub(crate) mod connections;
@@ -25,8 +24,8 @@ pub(crate) mod relocate;
 pub(crate) mod rollback;
 pub(crate) mod shedding;
 pub(crate) mod start;
+mod stop;
 
-use crate::agent::config::LONGEST_GRACE;
 use crate::agent::context::Context;
 use crate::agent::context::replicas::replica_nodes;
 use crate::agent::state::lifecycle::Phase;
@@ -35,8 +34,8 @@ use crate::agent::volume::eligibility::check_can_lead;
 use crate::agent::volume::handover::{self, bring_up_to_date, release, take_over};
 use crate::agent::volume::{announce, services};
 use crate::api::{ApiError, ErrorCode, MoveReport, Progress, StepState};
-use crate::engine::EngineError;
 use prepare::{have_container, have_image};
+use stop::{Clearing, stop, until_cleared};
 
 /// Time for a full first copy.
 const COPY_DEADLINE: Duration = Duration::from_secs(600);
@@ -48,14 +47,13 @@ const ROUNDS: u32 = 6;
 const PREPARE_TIMEOUTS: [Duration; 2] = [COPY_DEADLINE, Duration::from_secs(10)];
 /// The same when this agent ends: it has little time, and the service is to end in order within it.
 const THERE_WITHIN_LEAVING: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(2)];
+const INSPECTION_WITHIN_LEAVING: Duration = Duration::from_secs(1);
 /// Time for the requests in flight to finish.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(5);
 /// Time for the last snapshot to be durable at the target.
 const LAST_DEADLINE: Duration = Duration::from_secs(10);
 /// A target that has fallen silent is taken for gone if it can't be reached anew within this time.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time for the engine to clear up after a service of which nothing runs any more.
-const CLEARING_LIMIT: Duration = Duration::from_secs(2);
 /// Time for the service to serve here again after a failed move.
 const UNDO_DEADLINE: Duration = Duration::from_secs(20);
 
@@ -102,19 +100,21 @@ pub(crate) async fn run(
     let switched = switch(cx, plan, &steps, &mut clearing).await;
     drop(settled);
     let now = cx.clock.boot();
-    connections::report_carried(&steps, plan.volume.id, carried);
+    let abandoned = switched.as_ref().map_or(0, |switched| switched.abandoned);
+    connections::report_carried(&steps, plan.volume.id, carried + abandoned);
     drop(steps);
     until_cleared(cx, clearing).await;
     drop(lock);
     match switched {
-        Ok(Switched { epoch, drained }) => Ok(MoveReport {
+        Ok(Switched { epoch, drained, .. }) => Ok(MoveReport {
             service: plan.service.name.clone(),
             from: cx.name.clone(),
             to: cx.name_of(plan.target),
             epoch,
             pause_ms: millis(now - held_at),
             elapsed_ms: millis(now - began),
-            ended: drained.iter().map(|it| it.tunnels_ended + it.answers_ended).sum(),
+            ended: drained.iter().map(|it| it.tunnels_ended + it.answers_ended).sum::<usize>()
+                + abandoned,
             cut: drained.iter().map(|it| it.tunnels_cut + it.answers_ended).sum(),
         }),
         Err(error) => {
@@ -150,6 +150,10 @@ pub(crate) async fn run_at_shutdown(
         drain_within: DRAIN_DEADLINE,
     };
     prepare(cx, plan, &steps, THERE_WITHIN_LEAVING).await?;
+    drop(
+        tokio::time::timeout(INSPECTION_WITHIN_LEAVING, connections::inspected(cx, plan.volume.id))
+            .await,
+    );
     let mut clearing = Vec::new();
     let switched = switch(cx, plan, &steps, &mut clearing).await;
     until_cleared(cx, clearing).await;
@@ -161,27 +165,8 @@ struct Switched {
     epoch: Epoch,
     /// Connections and answers that were ended for it.
     drained: Vec<Drained>,
-}
-
-/// What is left to do after a service's end, by its engine alone. Nobody waits for it but who is to start it here.
-type Clearing = (ServiceId, BoxFuture<'static, Result<(), EngineError>>);
-
-async fn until_cleared(cx: &Context, all: Vec<Clearing>) {
-    let one = async |(service, clearing): Clearing| {
-        let ended = match tokio::time::timeout(CLEARING_LIMIT, clearing).await {
-            Ok(ended) => ended,
-            // The guard holds still what has no lease any more, and it could not end by itself.
-            Err(_late) => cx.engine.kill(service).await.map(drop),
-        };
-        if let Err(error) = ended {
-            tracing::warn!(%error, %service, "cannot clean up the moved service on this node");
-        }
-    };
-    let mut each = Vec::new();
-    for clearing in all {
-        each.push(one(clearing).boxed());
-    }
-    join_all(each).await;
+    /// Sessions that were suspended, and then ended because their server had to be killed.
+    abandoned: usize,
 }
 
 /// All that takes long, while the service runs.
@@ -277,7 +262,7 @@ async fn switch(
     if !steps.is_leaving {
         start::check_jobs(cx, plan.volume.id)?;
     }
-    let mut drained = Vec::new();
+    let (mut drained, mut abandoned) = (Vec::new(), 0);
     // A service is held only once those that use it have stopped: their requests in flight may need it.
     for layer in services::stop_order(cx, plan.volume.id) {
         layer.iter().for_each(|id| cx.proxy.hold(*id));
@@ -288,17 +273,22 @@ async fn switch(
         drained.extend(steps.run("drain", "waiting for in-flight requests", draining).await?);
         let stopping = async {
             let each = join_all(layer.iter().map(|id| stop(cx, *id, steps.is_leaving))).await;
-            let stopped: Vec<_> =
-                each.into_iter().map(|it| it.map(|left| clearing.extend(left))).collect();
-            stopped.into_iter().collect::<Result<(), _>>()
+            let mut outcome = Ok(());
+            for (stopped, sessions) in each {
+                abandoned += sessions;
+                outcome = outcome.and(stopped.map(|left| clearing.extend(left)));
+            }
+            outcome
         };
         steps.run("stop", "stopping the service", stopping).await?;
     }
+    connections::report_abandoned(steps, abandoned);
     // Other replicas would share the network with the target, and get the last snapshot from there.
     let _others = cx.replicator.defer(plan.volume.id, LAST_DEADLINE);
-    let sent = copy_while_held(cx, plan);
+    let sent = async { tokio::join!(copy_while_held(cx, plan), connections::announce(cx, plan)).0 };
     steps.run("last-snapshot", "sending the last snapshot", sent).await?;
     steps.run("release", "transferring the lease", release(cx, &plan.volume, plan.target)).await?;
+    connections::release_returning(cx, plan.volume.id);
     let started = async {
         match take_over(cx, &plan.volume, plan.target, !steps.is_leaving).await {
             Err(error) if !steps.is_leaving => {
@@ -310,8 +300,9 @@ async fn switch(
     let epoch = steps.run("start", "starting the service on the target node", started).await?;
     cx.masters.learn(plan.volume.id, epoch, plan.target);
     cx.refresh_routes();
+    connections::forget_returning(cx, plan.volume.id);
     release_requests(cx, plan.volume.id);
-    Ok(Switched { epoch, drained })
+    Ok(Switched { epoch, drained, abandoned })
 }
 
 /// Lets the held requests of a volume's services go on.
@@ -321,36 +312,6 @@ fn release_requests(cx: &Context, volume: VolumeId) {
 
 fn name_of(cx: &Context, service: ServiceId) -> String {
     cx.map_view().service(&service).map_or_else(|| service.short(), |it| it.spec.name.to_string())
-}
-
-/// Returns once nothing of it can run: Docker then has much to do that no request need wait for.
-async fn stop(cx: &Context, id: ServiceId, is_leaving: bool) -> Result<Option<Clearing>, ApiError> {
-    let longest = if is_leaving { LONGEST_GRACE } else { Duration::MAX };
-    let grace = services::grace(cx, id).min(longest);
-    cx.readiness.forget(id);
-    let engine = Arc::clone(&cx.engine);
-    let mut stopping = async move { engine.stop(id, grace).await.map(drop) }.boxed();
-    let stopped = tokio::select! {
-        biased;
-        stopped = &mut stopping => Some(stopped),
-        () = cx.engine.until_still(id) => None,
-    };
-    cx.refresh_routes();
-    match stopped {
-        None => Ok(Some((id, stopping))),
-        Some(Err(EngineError::NotHere { .. })) if !is_alone_and_due(cx, id) => Ok(None),
-        Some(Err(error)) => {
-            Err(ApiError::internal(format!("cannot stop {}: {error}", name_of(cx, id))))
-        }
-        Some(Ok(())) => Ok(None),
-    }
-}
-
-/// Whether a service is its volume's only one and should be running: a move of one that is not would fail
-/// at its target.
-fn is_alone_and_due(cx: &Context, service: ServiceId) -> bool {
-    let volume = cx.map_view().service(&service).and_then(|it| it.spec.volume_id());
-    volume.is_some_and(|volume| matches!(&cx.services_of(volume)[..], [only] if cx.is_active(only)))
 }
 
 /// Copies what has changed, but waits for no target that is gone.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use flocker_base::{Protocol, ServiceId, VolumeId};
 use flocker_proxy::SessionPolicy;
@@ -21,6 +22,32 @@ impl Sessions {
         cx.proxy.set_session_policy(Arc::new(Self(Arc::downgrade(&cx))));
         cx
     }
+}
+
+/// Time for a service's sessions to be inspected where nothing is refused for a slow one.
+pub(crate) const INSPECTION_LIMIT: Duration = Duration::from_secs(3);
+
+/// Finds out which of a service's sessions its next drain can carry.
+pub(crate) async fn inspect(cx: &Context, service: ServiceId) {
+    if let Err(late) = cx.proxy.inspect_sessions(service, INSPECTION_LIMIT).await {
+        tracing::debug!(%service, count = late.len(), "some sessions were not inspected in time");
+    }
+}
+
+/// Runs `stop`, which kills the drained service after `grace`. A server that is killed may lose acknowledged writes, so
+/// its suspended sessions then end. Returns the outcome and how many those are.
+pub(crate) async fn watch_stop<T>(
+    cx: &Context,
+    (service, grace): (ServiceId, Duration),
+    stop: impl Future<Output = T>,
+) -> (T, usize) {
+    let began = cx.now();
+    let stopped = stop.await;
+    let count = if cx.now() - began >= grace { cx.proxy.abandon_sessions(service) } else { 0 };
+    if count > 0 {
+        tracing::warn!(%service, count, "closing the sessions of a server that did not stop in time");
+    }
+    (stopped, count)
 }
 
 /// Where a service's definition has a value.

@@ -7,15 +7,15 @@ use std::time::Duration;
 use flocker_base::{ServiceId, VolumeId};
 use flocker_model::DrainOptions;
 use flocker_proxy::{
-    ConnectionKind, ConnectionStatus, Drained, Obstacle, Settled, Unfinished, Work,
+    ConnectionKind, ConnectionStatus, Drained, Obstacle, Returning, Settled, Unfinished, Work,
 };
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 
 use super::estimate::ANSWER_DEADLINE;
-use super::{Steps, name_of};
-use crate::agent::context::Context;
+use super::{Move, Steps, name_of};
 use crate::agent::context::lookup::remote_master;
 use crate::agent::context::rpc_client::call_peer;
+use crate::agent::context::{Context, sessions};
 use crate::agent::rpc::{Reply, Request};
 use crate::api::{ApiError, ConnectionGroup, ConnectionOutcome, ErrorCode, StepState};
 
@@ -23,6 +23,8 @@ use crate::api::{ApiError, ConnectionGroup, ConnectionOutcome, ErrorCode, StepSt
 const SHOWN_AFTER: Duration = Duration::from_millis(500);
 /// The most that overlapping long requests add to a drain. Others are held meanwhile, for at most 30 s.
 const MAX_EXTENSION: Duration = Duration::from_secs(15);
+/// Time for the target to learn which sessions return first.
+const ANNOUNCE_DEADLINE: Duration = Duration::from_secs(2);
 
 /// The most operations that a refusal lists.
 const MAX_LISTED: usize = 5;
@@ -37,25 +39,93 @@ fn timeouts(cx: &Context, volume: VolumeId) -> Vec<(ServiceId, Duration)> {
     services.collect()
 }
 
-/// Waits for the long work in progress while new work is still served. Unless the move is forced, it fails if some
-/// outlasts the wait. Keep the result until the switch is over.
+/// Inspects the sessions and waits for the long work in progress, while new work is still served. Unless the move is
+/// forced, it fails if some outlasts the wait, or a session's password is out of date. Keep the result until the switch
+/// is over.
 pub(super) async fn await_long_requests(
     steps: &Steps<'_>,
     volume: VolumeId,
 ) -> Result<Vec<Settled>, ApiError> {
+    let cx = steps.cx;
     let wait = |(id, limit): (ServiceId, Duration)| async move {
-        match steps.cx.proxy.await_long_requests(id, limit).await {
-            Err(work) if !steps.is_forced => {
-                let what = counted(work.len(), "operation in progress", "operations in progress");
-                Err(refusal(steps.cx, id, &(what + &listed(&work)), limit))
-            }
-            waited => Ok(waited.unwrap_or_default()),
+        let busy = |work: Vec<Work>, one, many| {
+            refusal(cx, id, &(counted(work.len(), one, many) + &listed(&work)), limit)
+        };
+        let inspected = cx.proxy.inspect_sessions(id, limit.max(sessions::INSPECTION_LIMIT)).await;
+        if steps.is_forced {
+            return Ok(cx.proxy.await_long_requests(id, limit).await.unwrap_or_default());
         }
+        inspected
+            .map_err(|late| busy(late, "session does not respond", "sessions do not respond"))?;
+        check_passwords(cx, id)?;
+        let settled = cx.proxy.await_long_requests(id, limit).await;
+        settled.map_err(|work| busy(work, "operation in progress", "operations in progress"))
     };
     let mut waiting = pin!(try_join_all(timeouts(steps.cx, volume).into_iter().map(wait)));
     match tokio::time::timeout(SHOWN_AFTER, &mut waiting).await {
         Ok(settled) => settled,
         Err(_late) => steps.run("wait", "waiting for long requests", waiting).await,
+    }
+}
+
+fn check_passwords(cx: &Context, service: ServiceId) -> Result<(), ApiError> {
+    let refused = cx
+        .proxy
+        .connections(service)
+        .into_iter()
+        .filter(|(status, _)| status.obstacle == Some(Obstacle::Refused));
+    let count = refused.map(|(_, count)| count).sum();
+    if count == 0 {
+        return Ok(());
+    }
+    let (name, sessions) = (name_of(cx, service), counted(count, "open session", "open sessions"));
+    Err(ApiError::new(ErrorCode::Busy, format!("{name} refuses the password that is known for {sessions}"))
+        .hint("give the current password in x-flocker.password-files, or close them with 'flocker move --force'"))
+}
+
+/// Tells the target which sessions have to reach each service before all others. If it does not learn that, they end.
+pub(super) async fn announce(cx: &Context, plan: &Move) {
+    let all = returning(cx, plan.volume.id);
+    if !all.is_empty()
+        && let Err(error) =
+            call_peer(cx, plan.target, &Request::ExpectSessions(all), ANNOUNCE_DEADLINE).await
+    {
+        tracing::info!(%error, "cannot announce returning sessions; subscribers and blocked workers will be closed");
+    }
+}
+
+/// The target's part in [`announce`].
+pub(crate) fn expect(cx: &Context, all: Vec<(ServiceId, Returning)>) -> Reply {
+    let view = cx.map_view();
+    for (service, returning) in all.into_iter().filter(|(id, _)| view.service(id).is_some()) {
+        cx.proxy.expect_sessions(service, Some(returning));
+    }
+    Reply::Done
+}
+
+fn returning(cx: &Context, volume: VolumeId) -> Vec<(ServiceId, Returning)> {
+    let services = timeouts(cx, volume).into_iter();
+    services.filter_map(|(id, _)| Some((id, cx.proxy.returning_sessions(id)?))).collect()
+}
+
+/// Lets returning sessions follow the volume at once. Another service of it may need theirs in order to start.
+pub(super) fn release_returning(cx: &Context, volume: VolumeId) {
+    returning(cx, volume).into_iter().for_each(|(id, _)| cx.proxy.release(id));
+}
+
+/// The sessions have returned to another node.
+pub(super) fn forget_returning(cx: &Context, volume: VolumeId) {
+    returning(cx, volume).into_iter().for_each(|(id, _)| cx.proxy.expect_sessions(id, None));
+}
+
+pub(super) fn report_abandoned(steps: &Steps<'_>, count: usize) {
+    if count > 0 {
+        let what = counted(count, "connection", "connections");
+        report(
+            steps,
+            "closed",
+            &format!("closing {what} (the server was killed after its stop_grace_period)"),
+        );
     }
 }
 
@@ -88,7 +158,7 @@ fn closing(before: &[ConnectionGroup], count: usize) -> Option<String> {
         }
     }
     if unexplained > 0 {
-        reasons.push(format!("{unexplained} that could not be carried or whose client left"));
+        reasons.push(format!("{unexplained} that could not be carried"));
     }
     Some(format!(
         "closing {} ({})",
@@ -126,6 +196,7 @@ fn listed(work: &[Work]) -> String {
             ConnectionKind::Http => format!("request \"{detail}\""),
             ConnectionKind::Postgres => format!("PostgreSQL session of \"{detail}\""),
             ConnectionKind::Mysql => format!("MySQL session of \"{detail}\""),
+            ConnectionKind::Redis => "Redis session".to_owned(),
             _ => "transfer".to_owned(),
         };
         let from = client.map(|ip| format!(" from {ip}")).unwrap_or_default();
@@ -181,14 +252,20 @@ fn report(steps: &Steps<'_>, step: &'static str, text: &str) {
 /// What a move would do with the connections to a volume's services, according to its master. `None` if that does
 /// not say.
 pub(crate) async fn of_master(cx: &Context, volume: VolumeId) -> Option<Vec<ConnectionGroup>> {
-    let Some(master) = remote_master(cx, volume) else { return Some(preview(cx, volume)) };
+    let Some(master) = remote_master(cx, volume) else { return Some(inspected(cx, volume).await) };
     match call_peer(cx, master, &Request::Connections(volume), ANSWER_DEADLINE).await {
         Ok(Reply::Connections(groups)) => Some(groups),
         _ => None,
     }
 }
 
-/// The same on the master.
+/// The same on the master, which asks the sessions' servers first.
+pub(crate) async fn inspected(cx: &Context, volume: VolumeId) -> Vec<ConnectionGroup> {
+    join_all(timeouts(cx, volume).into_iter().map(|(id, _)| sessions::inspect(cx, id))).await;
+    preview(cx, volume)
+}
+
+/// The same from what is known already.
 pub(crate) fn preview(cx: &Context, volume: VolumeId) -> Vec<ConnectionGroup> {
     let mut groups = Vec::new();
     for (id, _) in timeouts(cx, volume) {
@@ -233,9 +310,12 @@ const fn outcome(status: ConnectionStatus) -> (ConnectionOutcome, &'static str) 
         (ConnectionKind::Other, true, _) => (Awaited, "a transfer is in progress"),
         (ConnectionKind::Other, ..) => (Ended, "encrypted, or an unsupported protocol"),
         (ConnectionKind::Stream, ..) => (Ended, "a WebSocket or an event stream"),
+        (.., Some(Obstacle::Refused)) => {
+            (Ended, "the server refuses its known password; the move needs --force")
+        }
         (_, true, None) => (Awaited, "a request or transaction is in progress; carried afterwards"),
         (_, true, Some(_)) => (Awaited, ENDED_AFTERWARDS),
-        (ConnectionKind::Postgres | ConnectionKind::Mysql, _, None) => {
+        (ConnectionKind::Mysql, _, None) => {
             (Carried, "unless the server reports state such as temporary tables or locks")
         }
         (.., None) => (Carried, "its state can be restored"),
@@ -244,6 +324,9 @@ const fn outcome(status: ConnectionStatus) -> (ConnectionOutcome, &'static str) 
             (Ended, "no password is known for its user: set password-files")
         }
         (.., Some(Obstacle::Login)) => (Ended, "its authentication method is not supported"),
+        (.., Some(Obstacle::Volatile)) => {
+            (Ended, "the server may not keep all of its data when it restarts")
+        }
         (.., Some(_)) => (Ended, "it has state that cannot be restored"),
     }
 }
@@ -265,7 +348,7 @@ mod tests {
         );
         assert_eq!(
             closing(&before, 3).expect("a step"),
-            "closing 3 connections (2 other: encrypted; 1 that could not be carried or whose client left)"
+            "closing 3 connections (2 other: encrypted; 1 that could not be carried)"
         );
     }
 

@@ -145,6 +145,10 @@ pub(crate) async fn relieve(cx: &Arc<Context>) -> Option<String> {
         Err(why) => return Some(stays(why)),
     };
     let (unit, to) = (&cluster.units[offer.unit], cx.name_of(offer.to));
+    if mode_of(unit) == RebalanceMode::Auto {
+        // Only the servers know some of what would end a session.
+        connections::inspected(cx, unit.volume).await;
+    }
     if mode_of(unit) != RebalanceMode::Auto {
         let cost = match ended(unit) {
             0 => String::new(),

@@ -112,6 +112,7 @@ struct Figures {
     held: Vec<Labelled<u64>>,
     in_flight: Vec<Labelled<u64>>,
     carried: Vec<Labelled<u64>>,
+    lost: Vec<Labelled<u64>>,
     /// All that were ended, and those that were cut.
     ended: Vec<Labelled<[u64; 2]>>,
     lags: Vec<Labelled<f64>>,
@@ -128,12 +129,13 @@ impl Figures {
             routes.map(|(route, service, it)| (vec![("route", route), ("service", service)], it));
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         let (mut held, mut in_flight, mut carried) = (Vec::new(), Vec::new(), Vec::new());
-        let mut ended = Vec::new();
+        let (mut lost, mut ended) = (Vec::new(), Vec::new());
         for service in view.services().map(|it| &it.spec) {
             let (stats, name) =
                 (cx.proxy.stats(service.id), vec![("service", service.name.to_string())]);
             held.push((name.clone(), count(stats.held)));
             carried.push((name.clone(), count(cx.proxy.sessions_carried(service.id))));
+            lost.push((name.clone(), count(cx.proxy.sessions_lost(service.id))));
             ended.push((name.clone(), cx.proxy.connections_ended(service.id).map(count)));
             in_flight.push((name, count(stats.in_flight + stats.tunnels)));
         }
@@ -155,6 +157,7 @@ impl Figures {
             held,
             in_flight,
             carried,
+            lost,
             ended,
             lags,
             leases: count(led.len()),
@@ -184,6 +187,9 @@ impl Collector for Figures {
         let carried = self.carried.iter().map(|(names, count)| (names, ConstCounter::new(*count)));
         let help = "Client connections kept open when the service stopped here";
         family(&mut encoder, "flocker_sessions_carried", help, carried)?;
+        let lost = self.lost.iter().map(|(names, count)| (names, ConstCounter::new(*count)));
+        let help = "Database sessions of this node's clients that were kept open and had to be closed later";
+        family(&mut encoder, "flocker_sessions_lost", help, lost)?;
         for (at, name, help) in [
             (
                 0,
