@@ -163,6 +163,8 @@ pub enum Request {
     Balance(BalanceRequest),
     /// Add these events of mine to your log. Unknown to release 0.1.
     Events(Vec<EventEntry>),
+    /// Let these sessions reach their services first, once you run those. Unknown to release 0.2.
+    ExpectSessions(Vec<(ServiceId, flocker_proxy::Returning)>),
 }
 
 /// The answer to a [`Request`].

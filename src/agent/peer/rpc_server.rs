@@ -105,7 +105,10 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
         Request::StartMove(request) => start_move(cx, &request, false).map(started),
         Request::ForceMove(request) => start_move(cx, &request, true).map(started),
         Request::Forecast(request) => forecast(cx, &request).await,
-        Request::Connections(volume) => Ok(Reply::Connections(connections::preview(cx, volume))),
+        Request::Connections(volume) => {
+            Ok(Reply::Connections(connections::inspected(cx, volume).await))
+        }
+        Request::ExpectSessions(all) => Ok(connections::expect(cx, all)),
         Request::WatchMove { operation, from } => watch_move(cx, operation, from),
         Request::TakeOver { volume, on_trial } => take_over(cx, from, volume, on_trial).await,
         Request::InheritHistory(volume, history) => {

@@ -12,8 +12,8 @@ use futures_util::future::join_all;
 
 use super::announce::still_held;
 use super::members;
-use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
+use crate::agent::context::{Context, sessions};
 use crate::agent::service::{bundles, images, secrets, updates};
 use crate::agent::state::layout_gate::Writers;
 use crate::agent::state::quiesce::Freezer;
@@ -65,8 +65,9 @@ pub(crate) fn stop_order(cx: &Context, volume: VolumeId) -> Vec<Vec<ServiceId>> 
     layers.into_iter().rev().filter(|layer| !layer.is_empty()).collect()
 }
 
-/// Stops all services of a volume in good order.
+/// Stops all services of a volume in good order, so that its files can be changed. Their database sessions end.
 pub(crate) async fn stop_all(cx: &Context, volume: VolumeId) -> Result<(), StepError> {
+    let _discontinuity = cx.proxy.discontinue(volume);
     for layer in stop_order(cx, volume) {
         join_all(layer.into_iter().map(|id| stop(cx, id)))
             .await
@@ -83,6 +84,7 @@ pub(super) async fn stop(cx: &Context, service: ServiceId) -> Result<(), StepErr
     let Some(instance) = instance else { return Ok(()) };
     // If it is to start again, its clients wait for that.
     let next = cx.active_with(instance.volume).into_iter().find(|it| it.id == service);
+    let starts_again = next.is_some();
     if let Some(next) = next {
         let prepared = tokio::time::timeout(
             PREPARE_LIMIT,
@@ -92,6 +94,7 @@ pub(super) async fn stop(cx: &Context, service: ServiceId) -> Result<(), StepErr
             tracing::debug!(%service, "cannot prepare the service's next start in advance");
         }
     }
+    sessions::inspect(cx, service).await;
     cx.proxy.hold(instance.service);
     let drained = cx.proxy.drain(instance.service, DRAIN_DEADLINE).await;
     if drained.in_flight_left > 0 {
@@ -102,8 +105,13 @@ pub(super) async fn stop(cx: &Context, service: ServiceId) -> Result<(), StepErr
         );
     }
     cx.readiness.forget(instance.service);
-    let stopped = cx.engine.stop(instance.service, grace(cx, service)).await;
+    let grace = grace(cx, service);
+    let stopping = cx.engine.stop(service, grace);
+    let (stopped, _) = sessions::watch_stop(cx, (service, grace), stopping).await;
     cx.refresh_routes();
+    if !starts_again {
+        cx.proxy.expect_sessions(service, None);
+    }
     cx.proxy.release(instance.service);
     match stopped {
         Ok(_) | Err(EngineError::NotHere { .. }) => Ok(()),
