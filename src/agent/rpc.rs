@@ -11,8 +11,8 @@ use flocker_gossip::model::{ImagePin, ServiceSpec, VolumePolicy, VolumeSpec};
 use flocker_replicate::{Guid, SnapshotInfo, Usage, VolumeSpace};
 use serde::{Deserialize, Serialize};
 
+mod added;
 mod balance;
-mod members;
 mod report;
 mod service_report;
 
@@ -22,8 +22,8 @@ use crate::api::{
     MoveRequest, Progress, PromoteRequest, Promoted, VolumeChanged,
 };
 
+pub(crate) use added::{AddedRequest, ResetMembers};
 pub use balance::{BalanceReport, BalanceRequest, Headroom, Utilization};
-pub(crate) use members::{MemberRequest, ResetMembers};
 pub use report::{CopyReport, InstanceReport, ReplicaReport, Report, TakeoverReport};
 pub use service_report::{RunningReport, ServiceReport};
 
@@ -165,8 +165,6 @@ pub enum Request {
     Balance(BalanceRequest),
     /// Add these events of mine to your log. Unknown to release 0.1.
     Events(Vec<EventEntry>),
-    /// Let these sessions reach their services first, once you run those. Unknown to release 0.2.
-    ExpectSessions(Vec<(ServiceId, flocker_proxy::Returning)>),
 }
 
 /// The answer to a [`Request`].

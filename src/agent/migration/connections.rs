@@ -16,7 +16,7 @@ use super::{Move, Steps, name_of};
 use crate::agent::context::lookup::remote_master;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::context::{Context, sessions};
-use crate::agent::rpc::{Reply, Request};
+use crate::agent::rpc::{AddedRequest, Reply, Request};
 use crate::api::{ApiError, ConnectionGroup, ConnectionOutcome, ErrorCode, StepState};
 
 /// A shorter wait is not shown as a step.
@@ -88,7 +88,7 @@ pub(super) async fn announce(cx: &Context, plan: &Move) {
     let all = returning(cx, plan.volume.id);
     if !all.is_empty()
         && let Err(error) =
-            call_peer(cx, plan.target, &Request::ExpectSessions(all), ANNOUNCE_DEADLINE).await
+            call_peer(cx, plan.target, &AddedRequest::ExpectSessions(all), ANNOUNCE_DEADLINE).await
     {
         tracing::info!(%error, "cannot announce returning sessions; subscribers and blocked workers will be closed");
     }

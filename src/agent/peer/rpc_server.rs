@@ -22,7 +22,7 @@ use crate::agent::context::lookup::require_master;
 use crate::agent::context::takeover::own_condition;
 use crate::agent::migration::start::{resolve_move, start_move};
 use crate::agent::migration::{connections, estimate, promote, relief, rollback};
-use crate::agent::rpc::{self, MemberRequest, Reply, Request};
+use crate::agent::rpc::{self, AddedRequest, Reply, Request};
 use crate::agent::service::{images, progress, stateless};
 use crate::agent::snapshot::{members, operations, scrub, verify};
 use crate::agent::volume::{eligibility, pending_edits, replica_gc, services};
@@ -80,8 +80,11 @@ impl Handler for RpcServer {
                     Either::Left(request) => {
                         answer(&cx, from, request).await.unwrap_or_else(Reply::Refused)
                     }
-                    Either::Right(MemberRequest::ResetMembers(reset)) => {
+                    Either::Right(AddedRequest::ResetMembers(reset)) => {
                         started(members::start(&cx, reset))
+                    }
+                    Either::Right(AddedRequest::ExpectSessions(all)) => {
+                        connections::expect(&cx, all)
                     }
                 }
             },
@@ -119,7 +122,6 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
         Request::Connections(volume) => {
             Ok(Reply::Connections(connections::inspected(cx, volume).await))
         }
-        Request::ExpectSessions(all) => Ok(connections::expect(cx, all)),
         Request::WatchMove { operation, from } => watch_move(cx, operation, from),
         Request::TakeOver { volume, on_trial } => take_over(cx, from, volume, on_trial).await,
         Request::InheritHistory(volume, history) => {

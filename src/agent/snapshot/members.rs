@@ -18,7 +18,7 @@ use crate::agent::catalog::browse::{Found, open, with_tree};
 use crate::agent::catalog::selector::{self, format_time};
 use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::{Context, lookup};
-use crate::agent::rpc::{MemberRequest, ResetMembers};
+use crate::agent::rpc::{AddedRequest, ResetMembers};
 use crate::agent::state::groups;
 use crate::api::{ApiError, ErrorCode, Progress, VolumeChanged};
 use crate::engine::layout;
@@ -97,7 +97,7 @@ async fn run(
     let operation = if master == cx.me {
         start(cx, reset)
     } else {
-        operations::start_on(cx, master, &MemberRequest::ResetMembers(reset)).await?
+        operations::start_on(cx, master, &AddedRequest::ResetMembers(reset)).await?
     };
     operations::follow(cx, master, operation, progress).await
 }
