@@ -254,7 +254,7 @@ async fn alone(arguments: &[&str]) -> (i32, String, String) {
 async fn each_mistake_is_one_line_that_says_what_to_do() {
     let folder = tempfile::tempdir().expect("folder");
     let misspelt = "services:\n  web:\n    comand: x\n";
-    let unset = "services:\n  web:\n    command: ${NOPE:?}\n    volumes: [v:/v]\nvolumes: {v: }\n";
+    let unset = "services:\n  web:\n    command: ${NOPE:?}\n    volumes: [v:/v]\n    x-flocker: {}\nvolumes: {v: }\n";
     for (file, text) in [("misspelt.yaml", misspelt), ("unset.yaml", unset), ("seeds", "a b\n")] {
         flocker_base::durable::write_plain(&folder.path().join(file), text.as_bytes(), 0o600)
             .expect("writes");
@@ -394,7 +394,7 @@ async fn data_comes_for_people_and_for_programs() {
 async fn a_file_is_deployed_with_its_variables() {
     let agent = Agent::start().await;
     let text = "services: {'${X:-a}': {}}\n";
-    let good = "services: {web: {command: $RUN, volumes: [v:/v]}}\nvolumes: {v: }\n";
+    let good = "services: {web: {command: $RUN, volumes: [v:/v], x-flocker: {}}}\nvolumes: {v: }\n";
     for (file, text) in [("bad.yaml", text), ("good.yaml", good)] {
         let path = agent.folder.path().join(file);
         flocker_base::durable::write_plain(&path, text.as_bytes(), 0o600).expect("writes");

@@ -153,6 +153,12 @@ fn skip_unused(fields: &mut Section, is_process: bool, log: &mut Log) {
     for (keys, instead) in CONTAINER_KEYS.iter().filter(|_| is_process) {
         keys.iter().for_each(|key| refuse_for_process(fields, key, instead, log));
     }
+    // Compose refuses such a service. It often comes from a misspelt name in an override file.
+    if is_process && fields.peek("x-flocker").is_none() {
+        let what = "the service has no 'image', so its command runs on the node, in no container";
+        let hint = "check the service's name, and add 'image' or 'x-flocker: {engine: process}'";
+        log.warn(Problem::new(fields.line, &fields.path, what).hint(hint));
+    }
 }
 
 /// Refuses a key that only a container can have. `instead` is appended to the hint.

@@ -362,6 +362,18 @@ fn the_documents_of_a_file_are_merged_in_order() {
 }
 
 #[test]
+fn a_command_without_an_image_draws_a_warning_unless_it_is_meant_as_a_process() {
+    let found = |keys: &str| one(&format!("services: {{a: {{command: x, {keys}}}}}"));
+    let (.., warnings) = found("").expect("loads");
+    assert!(
+        matches!(&warnings[..], [line] if line.starts_with("warning") && line.contains("on the node")),
+        "{warnings:?}"
+    );
+    assert_eq!(found("x-flocker: {engine: process}").expect("loads").2, [""; 0]);
+    assert!(found("image: ").expect_err("not a process")[0].contains("has no 'image'"));
+}
+
+#[test]
 fn services_of_other_profiles_are_left_out_with_their_volumes() {
     let text = "services: {a: {image: a}, b: {image: b, profiles: [debug], volumes: ['v:/v']}}\nvolumes: {v: }";
     let files = [("compose.yaml", text)];
