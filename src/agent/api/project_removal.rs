@@ -59,7 +59,7 @@ pub(super) async fn down(
     for volume in names.into_iter().filter_map(|name| existing.volumes.get(name)) {
         match remove_volume(cx, &record, volume, &mut reply).await {
             Err(error) if error.code == ErrorCode::Busy => {
-                reply.warnings.push(format!("{error}, so it is kept"))
+                reply.warnings.push(format!("{error}, so it is kept"));
             }
             removed => removed?,
         }
@@ -137,14 +137,14 @@ pub(super) async fn remove_members(
         // The member that was the root identifies the group, and a set's other volumes have these members too.
         let is_set =
             set_of(&volume.name).is_some_and(|set| record.volumes.values().any(|own| *own == set));
-        let is_gone = |key: &Name, details: &mut ProjectVolume| {
-            doomed.contains(key)
-                && !details.was_root
-                && !is_set
+        for key in doomed.iter().filter(|_| !is_set) {
+            if record.volume_details.get(key).is_some_and(|details| !details.was_root)
                 && record.volumes.get(key) == Some(&volume.name)
-        };
-        let gone: Vec<_> = record.volume_details.extract_if(.., is_gone).collect();
-        record.volumes.retain(|key, _| gone.iter().all(|(own, _)| own != key));
+            {
+                record.volume_details.remove(key);
+                record.volumes.remove(key);
+            }
+        }
         write(cx, &record, None).await?;
     }
     Ok(done)

@@ -232,7 +232,7 @@ async fn deploy_with(
     warnings.extend(image_pins::pin(cx, &mut deployment, request.plan).await);
     let removed: Vec<&Name> = orphans.iter().map(unit).collect();
     let ports = endpoints::port_changes(mesh, &record, &removed);
-    let mut networks = endpoints::network_changes(mesh, &record);
+    let networks = endpoints::network_changes(mesh, &record);
     let mut services = record.services.clone();
     services.retain(|_, name| deployment.services.iter().any(|it| it.name == *name));
     let mut rules = rules(&request.project, &record, &deployment)?;
@@ -241,12 +241,7 @@ async fn deploy_with(
     }
     if request.plan {
         let mut reply = services::plan(cx, &deployment, &rules)?;
-        for change in reply.changes.iter_mut().filter(|it| it.record == ChangedRecord::Service) {
-            if let Some(field) = networks.remove(&change.name) {
-                change.change = ChangeKind::Changed;
-                change.fields.push(field);
-            }
-        }
+        add_networks(&mut reply, networks);
         reply.changes.extend(ports);
         reply.warnings.extend(warnings);
         reply.changes.extend(orphans.iter().map(|it| PlannedChange {
@@ -275,10 +270,10 @@ async fn deploy_with(
     for change in &mut reply.changes {
         match change.record {
             ChangedRecord::Service if networks.contains_key(&change.name) => {
-                change.change = ChangeKind::Changed
+                change.change = ChangeKind::Changed;
             }
             ChangedRecord::Volume if cloned.contains(&change.name) => {
-                change.change = ChangeKind::Created
+                change.change = ChangeKind::Created;
             }
             _ => {}
         }
@@ -289,6 +284,16 @@ async fn deploy_with(
         remove_services(cx, record, &orphans, &mut reply).await?;
     }
     Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Deployed(reply) })
+}
+
+/// Marks the services whose networks change.
+fn add_networks(plan: &mut PlanReply, mut networks: BTreeMap<String, FieldChange>) {
+    for change in plan.changes.iter_mut().filter(|change| change.record == ChangedRecord::Service) {
+        if let Some(field) = networks.remove(&change.name) {
+            change.change = ChangeKind::Changed;
+            change.fields.push(field);
+        }
+    }
 }
 
 /// Gives the plan of each service a line for each of its mounts whose data changes.

@@ -32,7 +32,7 @@ pub(crate) fn handle(cx: &Context, request: SecretRequest) -> Result<SecretReply
                 fits(&name, value.bytes(), &route.key)?;
             }
             let (secret, change) = set(cx, &view, &name, &value)?;
-            replace(cx, &name, secret.map(Edit::PutSecret))?;
+            replace(cx, &name, secret.map(Edit::PutSecret).as_slice())?;
             (name, change)
         }
         SecretRequest::Remove { name } => {
@@ -43,7 +43,7 @@ pub(crate) fn handle(cx: &Context, request: SecretRequest) -> Result<SecretReply
                 return Err(ApiError::new(ErrorCode::Busy, text)
                     .hint("remove them first, or deploy them without the secret"));
             }
-            replace(cx, &name, Some(Edit::DeleteSecret(name.clone())))?;
+            replace(cx, &name, &[Edit::DeleteSecret(name.clone())])?;
             (name, ChangeKind::Removed)
         }
     };
@@ -53,14 +53,12 @@ pub(crate) fn handle(cx: &Context, request: SecretRequest) -> Result<SecretReply
 
 /// Sets or removes a secret. Its earlier values are forgotten: they may have leaked, so no rollback
 /// may bring them back.
-fn replace(cx: &Context, name: &SecretName, edit: Option<Edit>) -> Result<(), ApiError> {
+fn replace(cx: &Context, name: &SecretName, edits: &[Edit]) -> Result<(), ApiError> {
     let view = cx.map_view();
     let saved = saved_secrets::all(&view).filter(|saved| saved.name == *name);
     let saved: Vec<_> = saved.map(|saved| saved.removal()).collect();
-    if edit.is_some() || !saved.is_empty() {
-        cx.map
-            .edit_annotated(edit.as_slice(), &saved)
-            .map_err(|e| ApiError::internal(e.to_string()))?;
+    if !edits.is_empty() || !saved.is_empty() {
+        cx.map.edit_annotated(edits, &saved).map_err(|e| ApiError::internal(e.to_string()))?;
     }
     Ok(())
 }

@@ -212,8 +212,14 @@ impl<'a> Resolver<'a> {
         mounts.retain(|_, mounts| !mounts.is_empty());
         let drafts = self.request.project.deployment.services.iter();
         let services = drafts.map(|draft| (draft.name.clone(), Fingerprint::of_draft(draft)));
-        let (mut aliases, mut foreign) = (self.volumes.aliases.clone(), self.foreign.clone());
-        for (alias, key) in aliases.extract_if(.., |_, key| self.foreign.contains_key(key)) {
+        let (of_foreign, aliases): (BTreeMap<_, _>, _) = self
+            .volumes
+            .aliases
+            .clone()
+            .into_iter()
+            .partition(|(_, key)| self.foreign.contains_key(key));
+        let mut foreign = self.foreign.clone();
+        for (alias, key) in of_foreign {
             foreign.remove(&key);
             foreign.insert(alias, self.foreign[&key].clone());
         }

@@ -147,12 +147,7 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
             inventory::own(cx, volume, before).await.map(Reply::Holding)
         }
         Request::Order(order) => Ok(started(operations::start(cx, order))),
-        Request::WatchOrder { operation, from } => {
-            let watched = cx.snapshot_operations.watch(operation, from).ok_or_else(|| {
-                ApiError::not_found("no such operation on this node; it may have restarted")
-            });
-            watched.map(|(lines, outcome)| Reply::OrderProgress { lines, outcome })
-        }
+        Request::WatchOrder { operation, from } => watch_order(cx, operation, from),
         Request::Look(look) => Ok(Reply::Looked(verify::poll(cx, &look))),
         Request::NoteCheck { volume, check } => scrub::note(cx, volume, check).await,
         Request::GiveUpCopy { volume } => give_up_copy(cx, from, volume).await,
@@ -182,6 +177,12 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
             edit(cx, volume, Edit::DeleteService(id))
         }
     }
+}
+
+fn watch_order(cx: &Context, operation: u64, from: u32) -> Result<Reply, ApiError> {
+    let watched = cx.snapshot_operations.watch(operation, from);
+    let unknown = || ApiError::not_found("no such operation on this node; it may have restarted");
+    watched.map(|(lines, outcome)| Reply::OrderProgress { lines, outcome }).ok_or_else(unknown)
 }
 
 fn watch_move(cx: &Context, operation: u64, from: u32) -> Result<Reply, ApiError> {

@@ -112,13 +112,7 @@ pub(crate) async fn discard(
             }
             match inventory::snapshots(cx, copy, id).await {
                 Ok(theirs) => elsewhere.extend(theirs.iter().map(|it| it.taken_at)),
-                Err(error) => {
-                    tracing::debug!(
-                        %copy,
-                        %error,
-                        "cannot get a replica's snapshot inventory"
-                    );
-                }
+                Err(error) => tracing::debug!(%copy, %error, "cannot list a replica's snapshots"),
             }
         }
         let named = snapshot_names::given(&cx.map_view(), id);

@@ -210,7 +210,7 @@ async fn a_rollback_returns_the_secret_that_a_deployment_changed() {
             let text = file(&keys, mounts, "data: ") + "secrets: {key: {environment: KEY}}";
             let source = SecretSource::Value(SecretValue::new(value.into()));
             let set = |request: &mut ProjectRequest| {
-                request.project.deployment.secrets[0].source = source
+                request.project.deployment.secrets[0].source = source;
             };
             cluster.try_up_as("test", &text, set).await.expect("deploys");
         };

@@ -155,7 +155,10 @@ fn cut_links(project: &mut Project) -> Vec<String> {
     };
     let mut warnings = Vec::new();
     for draft in &mut project.deployment.services {
-        for (alias, target) in draft.links.extract_if(.., |_, target| !is_own(target)) {
+        let outside: BTreeMap<_, _>;
+        (draft.links, outside) =
+            std::mem::take(&mut draft.links).into_iter().partition(|(_, target)| is_own(target));
+        for (alias, target) in outside {
             warnings.push(format!(
                 "a clone does not reach {target}, which is outside its file: service {} has no link \
                  {alias}",

@@ -66,9 +66,8 @@ impl<'a> Resolver<'a> {
         let present = self.record.volumes.iter().filter(|(_, volume)| self.exists(volume));
         let present: BTreeSet<Name> = present.map(|(key, _)| key.clone()).collect();
         let ProjectSpec { volumes, volume_details, .. } = &mut self.record;
-        for (key, _) in volume_details.extract_if(.., |key, _| !present.contains(key)) {
-            volumes.remove(&key);
-        }
+        volumes.retain(|key, _| present.contains(key) || !volume_details.contains_key(key));
+        volume_details.retain(|key, _| present.contains(key));
         self.existing_keys = present;
     }
 

@@ -141,7 +141,6 @@ struct Sequence<'a> {
 struct Log(u64, Vec<String>);
 
 impl Drop for Log {
-    #[expect(clippy::print_stderr, reason = "it explains a failed test")]
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!(
@@ -179,7 +178,7 @@ impl Sequence<'_> {
     async fn check_and_write(&mut self) {
         self.cluster.settle().await;
         for write in [false, true] {
-            for project in 0..PROJECTS.len() {
+            for (project, prefix) in PROJECTS.iter().enumerate() {
                 for service in self.models[project].running.clone() {
                     let (name, mounts) =
                         (self.service(project, service).await, &self.models[project].mounts);
@@ -193,7 +192,7 @@ impl Sequence<'_> {
                             self.models[project].volumes.entry(volume.clone()).or_default();
                         if write {
                             self.counter += 1;
-                            let file = format!("{}-{}", PROJECTS[project], self.counter);
+                            let file = format!("{prefix}-{}", self.counter);
                             self.cluster.touch(name.as_str(), target, &file);
                             expected.insert(file);
                         } else {
@@ -337,7 +336,7 @@ impl Sequence<'_> {
         let (mut changed, mut left_behind) = (BTreeMap::new(), 0);
         for (service, old) in std::mem::take(&mut model.mounts) {
             let was_running = model.running.contains(service);
-            if !planned.contains_key(service) && !(was_running && remove_orphans) {
+            if !(planned.contains_key(service) || was_running && remove_orphans) {
                 planned.extend(was_running.then_some((service, old)));
                 continue;
             }
@@ -480,7 +479,6 @@ async fn run(seed: u64, tally: &Tally) {
 }
 
 #[test]
-#[expect(clippy::print_stderr, reason = "a long run reports what it has covered")]
 fn random_edits_and_commands_neither_lose_nor_mix_data() {
     let setting =
         |name, default| std::env::var(name).map_or(default, |text| text.parse().expect(name));
