@@ -135,7 +135,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Framed<S> {
                     match (*kind, &this.report, detail.try_into().map(u64::from_be_bytes)) {
                         (DETAIL, Report::Receive(status, _), _) => status.store_detail(detail),
                         (DETAIL, Report::Send(status, _), Ok(filter)) => {
-                            status.store_filter(filter)
+                            status.store_filter(filter);
                         }
                         (_, Report::Receive(status, _), Ok(answer)) => status.store_answer(answer),
                         (_, Report::Send(status, _), Ok(order)) => status.store_order(order),

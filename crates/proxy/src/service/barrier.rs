@@ -15,6 +15,10 @@ use super::orders::{Action, Answer, Order, Stage};
 
 /// The barrier opens if none of the missing sessions has shown up for this long.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// The same while one is being restored on a slow server.
+const RESTORING: Duration = Duration::from_secs(15);
+/// Both are counted in steps, so that a stall of this node does not count against the sessions.
+pub(super) const STEP: Duration = Duration::from_millis(100);
 
 /// The sessions of one drain that the service's next server has to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,13 +94,25 @@ impl Barrier {
         !std::mem::replace(&mut locked(&self.state).is_watched, true)
     }
 
+    fn patience(&self) -> Duration {
+        let state = locked(&self.state);
+        let mut members = state.members.iter().filter_map(Weak::upgrade);
+        if state.is_data_lost || state.restored >= self.returning.count {
+            Duration::ZERO
+        } else if members.any(|member| member.answer().stage != Stage::Restored) {
+            RESTORING
+        } else {
+            PATIENCE
+        }
+    }
+
     /// Opens the barrier when it is time. Before that it calls `on_data_lost` if a session has reported so.
     pub(crate) async fn watch(&self, on_data_lost: impl FnOnce()) {
-        let is_complete = || {
-            let state = locked(&self.state);
-            state.is_data_lost || state.restored >= self.returning.count
-        };
-        while !is_complete() && timeout(PATIENCE, self.progress.notified()).await.is_ok() {}
+        let mut waited = Duration::ZERO;
+        while waited < self.patience() {
+            let has_progressed = timeout(STEP, self.progress.notified()).await.is_ok();
+            waited = if has_progressed { Duration::ZERO } else { waited + STEP };
+        }
         if locked(&self.state).is_data_lost {
             on_data_lost();
         }
@@ -145,7 +161,7 @@ mod tests {
     async fn it_opens_when_all_are_restored_and_cuts_the_others() {
         use Stage::{DataLost, Restored, Running};
         assert_eq!(outcome([Restored, Restored]).await, (Duration::ZERO, false, [false, false]));
-        assert_eq!(outcome([Restored, Running]).await, (PATIENCE, false, [false, true]));
+        assert_eq!(outcome([Restored, Running]).await, (RESTORING, false, [false, true]));
         assert_eq!(outcome([Restored, DataLost]).await, (Duration::ZERO, true, [true, true]));
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::activity::{Activity, Work};
-use super::barrier::{Barrier, Returning};
+use super::barrier::{Barrier, Returning, STEP};
 use super::orders::{Action, Order, Stage};
 use super::{Drained, Ends, LOOK_EVERY, Renewal, Service, Unfinished};
 
@@ -189,16 +189,20 @@ impl Service {
         let [suspended_before, returning_before, _] = self.activities.tally.read();
         let action = if ends_sessions { Action::End } else { Action::Suspend };
         self.activities.direct(pause.then(action));
-        let late = until_none(Instant::now() + LEAVING, || {
-            leaving.retain(|session| session.strong_count() > 0);
-            leaving.len()
-        })
-        .await;
+        let mut waited = Duration::ZERO;
+        while !leaving.is_empty() && waited < LEAVING {
+            until_none(Instant::now() + STEP, || {
+                leaving.retain(|session| session.strong_count() > 0);
+                leaving.len()
+            })
+            .await;
+            waited += STEP;
+        }
         let [suspended, returning, _] = self.activities.tally.read();
         self.sessions.last_suspended.store(suspended - suspended_before, Relaxed);
         let count = returning - returning_before;
         self.expect((count > 0).then_some(Returning { round: pause.round, count }));
         *locked(&self.last_login) = None;
-        late
+        leaving.len()
     }
 }

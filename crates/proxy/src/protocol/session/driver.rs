@@ -192,7 +192,7 @@ impl Connection<'_> {
                 Event::Stuck(reason) => state.progress.stuck(reason),
                 // Not earlier: it may open a secret, and many sessions are over by now.
                 Event::Report => {
-                    _ = state.login_obstacle.get_or_insert_with(|| session.login_obstacle())
+                    _ = state.login_obstacle.get_or_insert_with(|| session.login_obstacle());
                 }
                 Event::AwaitServer if session.poll().is_some() => return Ok(Exit::Poll),
                 Event::AwaitServer => {
@@ -258,7 +258,7 @@ impl Connection<'_> {
             Ok(Saved::Done) => state.progress.read(requests, None),
             Ok(Saved::NotYet) => state.progress.read(None, None),
             Err(error) if is_obstacle(&error) => {
-                state.progress.read(requests, Some(error.to_string()))
+                state.progress.read(requests, Some(error.to_string()));
             }
             Err(error) => return Err(error),
         }

@@ -33,7 +33,7 @@ impl Connection<'_> {
             probe(server).await
         };
         let outcome = async move {
-            match timeout(shared.config.response_timeout, attempt).await {
+            match timeout(shared.config.response_timeout, Box::pin(attempt)).await {
                 Ok(Ok(obstacle)) => obstacle,
                 Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
                     Some(Obstacle::Refused)

@@ -175,6 +175,7 @@ async fn check_batch<C: Client>(cluster: &mut Cluster, seeds: std::ops::Range<u6
     [steps.clone().count(), steps.filter(|replies| replies.is_none()).count()]
 }
 
+#[expect(clippy::print_stdout, reason = "a long run says what it has covered")]
 async fn check<C: Client>() {
     let number =
         |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));

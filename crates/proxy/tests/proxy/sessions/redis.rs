@@ -303,7 +303,7 @@ async fn every_session_ends_when_the_data_goes_back() {
         match cause {
             Cause::Kill => assert_eq!(cluster.master().abandon_sessions(SERVICE), 4),
             Cause::MissingFile => {
-                std::fs::remove_file(cluster.directory.path().join("dump.rdb")).expect("a dump")
+                std::fs::remove_file(cluster.directory.path().join("dump.rdb")).expect("a dump");
             }
             _ => drop(rollback),
         }

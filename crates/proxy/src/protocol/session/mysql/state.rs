@@ -17,7 +17,6 @@ use crate::upstream::connection::UpstreamIo;
 /// One row, which is null or says why the session ends. The counters include what stored routines did.
 const OBSTACLE: &str = "\
 SELECT CAST(CASE WHEN @@in_transaction THEN 'it is in a transaction'
-WHEN ABS(UNIX_TIMESTAMP(SYSDATE(6)) - @@timestamp) > 2 THEN 'it has set its timestamp'
 WHEN EXISTS (SELECT 1 FROM information_schema.USER_VARIABLES WHERE VARIABLE_VALUE IS NOT NULL)
   THEN 'it has user variables'
 WHEN EXISTS (SELECT 1 FROM information_schema.SESSION_STATUS WHERE VARIABLE_VALUE <> '0' AND VARIABLE_NAME IN (
@@ -38,9 +37,6 @@ const IDENTITY: &str = "\
 SELECT CAST(DATABASE() AS BINARY), CAST(CURRENT_ROLE() AS BINARY), CAST(CURRENT_USER() AS BINARY) LIMIT 1";
 
 /// MySQL's forms of these. It does not count temporary tables separately, and a procedure may set user variables.
-const MYSQL_OBSTACLE: &str = "\
-SELECT CAST(CASE WHEN ABS(UNIX_TIMESTAMP(SYSDATE(6)) - @@timestamp) > 2 THEN 'it has set its timestamp'
-END AS BINARY) LIMIT 1";
 const MYSQL_COUNTERS: &str = "\
 SHOW SESSION STATUS WHERE Variable_name IN ('Com_create_table', 'Com_call_procedure', 'Com_lock_tables',
   'Com_lock_instance', 'Com_flush', 'Com_prepare_sql', 'Com_ha_open', 'Com_xa_start') AND Value <> '0'";
@@ -52,6 +48,9 @@ FROM performance_schema.session_variables
 WHERE VARIABLE_NAME NOT IN ('timestamp', 'pseudo_thread_id', 'rand_seed1', 'rand_seed2', 'identity', 'statement_id',
   'character_set_database', 'collation_database', 'warning_count', 'error_count')
 LIMIT 10000";
+
+/// It is the same in two statements only after `SET timestamp`.
+const NOW: &str = "SELECT CAST(NOW(6) AS BINARY) LIMIT 1";
 
 /// A server does not list named locks, but counts them when it releases them. One row if there were any.
 const RELEASE_LOCKS: &str =
@@ -211,8 +210,14 @@ fn assignment(row: &Row) -> Option<String> {
 impl State {
     /// An error says why the session cannot be carried.
     pub(super) async fn read(server: &mut Server<'_>) -> io::Result<Self> {
-        let question = match server.dialect {
-            Dialect::MariaDb => OBSTACLE,
+        let began = query(server, NOW.as_bytes()).await?;
+        match server.dialect {
+            Dialect::MariaDb => match query(server, OBSTACLE.as_bytes()).await?.concat().as_slice()
+            {
+                [None] => {}
+                [Some(reason)] => return Err(obstacle(reason.escape_ascii().to_string())),
+                _ => return Err(obstacle("malformed result")),
+            },
             Dialect::Mysql => {
                 if attempt(server, b"DO 0").await?.map_err(failed)?.1 {
                     return Err(obstacle("it is in a transaction"));
@@ -222,14 +227,12 @@ impl State {
                         "it has created a table, or used CALL, table locks, PREPARE, HANDLER or XA",
                     ));
                 }
-                MYSQL_OBSTACLE
             }
-        };
-        match query(server, question.as_bytes()).await?.concat().as_slice() {
-            [None] => Self::current(server).await,
-            [Some(reason)] => Err(obstacle(reason.escape_ascii().to_string())),
-            _ => Err(obstacle("malformed result")),
         }
+        if query(server, NOW.as_bytes()).await? == began {
+            return Err(obstacle("it has set its timestamp"));
+        }
+        Self::current(server).await
     }
 
     async fn current(server: &mut Server<'_>) -> io::Result<Self> {

@@ -160,7 +160,7 @@ impl PostgresFollower {
                 }
                 _ => {
                     self.has_conforming_strings =
-                        conforming_strings(message).unwrap_or(self.has_conforming_strings)
+                        conforming_strings(message).unwrap_or(self.has_conforming_strings);
                 }
             }
         }

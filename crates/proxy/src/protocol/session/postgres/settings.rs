@@ -152,7 +152,7 @@ impl Parser {
             Token::Text(text) => self.string(text, found),
             // Other languages quote their strings so.
             Token::Name(text) if self.scope != Scope::Statements && text.contains(&b' ') => {
-                self.string(text, found)
+                self.string(text, found);
             }
             Token::Sign(b'=')
                 if self.executes && (self.previous_sign == b':' || self.tokens == 1) =>
@@ -187,7 +187,11 @@ impl Parser {
     }
 
     fn string(&mut self, text: &[u8], found: &mut CustomSettings) {
-        let scope = self.strings.unwrap_or(Scope::Data);
+        let scope = match (self.scope, self.strings) {
+            (_, None) => Scope::Data,
+            (Scope::Dynamic, _) => Scope::Dynamic,
+            (_, Some(scope)) => scope,
+        };
         // A later part of a statement, such as that behind `'UPDATE ' || name ||`, does not begin one.
         let is_later_part = scope == Scope::Dynamic && matches!(self.previous_sign, b'|' | b'+');
         let text = if is_later_part { &[b"_ ", text].concat() } else { text };
@@ -223,11 +227,11 @@ impl Parser {
         let is_open = wants_part || name == b"session" || name.contains(&b'.');
         match self.scope {
             Scope::Data if matches!(token, Token::Sign(b'=') | Token::Word(b"to")) => {
-                found.mention(&name)
+                found.mention(&name);
             }
             Scope::Data => {}
             Scope::Dynamic if is_open && (is_cut_short || name.contains(&b'%')) => {
-                self.is_unfinished |= !is_local
+                self.is_unfinished |= !is_local;
             }
             _ if name == b"seed" => found.side_effect = Some("it seeded the random generator"),
             _ if wants_part => {}
@@ -249,9 +253,9 @@ impl Parser {
             }
             (Expect::Comma(name), Token::Sign(b',')) if !name.contains(&b'%') => {
                 if self.scope == Scope::Data {
-                    found.mention(&name)
+                    found.mention(&name);
                 } else {
-                    found.add(&name)
+                    found.add(&name);
                 }
                 return Expect::Nothing;
             }
@@ -309,7 +313,7 @@ impl CustomSettings {
             Some(name) => _ = self.names.insert(name),
             None => {
                 self.obstacle =
-                    Some("it has too many custom settings, or some with unsupported names")
+                    Some("it has too many custom settings, or some with unsupported names");
             }
         }
     }

@@ -255,7 +255,7 @@ impl RedisFollower {
         match effect {
             Effect::Block(blocking) if !self.is_queuing => return Err(self.block(blocking)),
             Effect::None | Effect::Block(_) | Effect::SendScript(_) | Effect::UseScripts(_) => {
-                self.sent += 1
+                self.sent += 1;
             }
             _ if self.pending.len() >= MAX_PENDING
                 || self.pending_bytes + size(&effect) > MAX_PENDING_BYTES =>

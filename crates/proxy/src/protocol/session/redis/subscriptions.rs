@@ -109,10 +109,10 @@ impl Subscriptions {
         let names = &mut self.names[heard.family];
         match name {
             Some(name) if heard.subscribes && names.insert(name.to_vec()) => {
-                self.bytes += name.len() + OVERHEAD
+                self.bytes += name.len() + OVERHEAD;
             }
             Some(name) if !heard.subscribes && names.remove(name) => {
-                self.bytes -= name.len() + OVERHEAD
+                self.bytes -= name.len() + OVERHEAD;
             }
             _ => {}
         }

@@ -5,6 +5,16 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::{Client, Random, Recipe, STEPS, Socket, Step};
 
 const LISTENER: usize = 2;
+const SETTINGS: [&str; 8] = [
+    "SET work_mem = '1#MB'",
+    "SET timezone = 'Etc/GMT+#'",
+    "SET app.tenant = #",
+    "SELECT enter('#')",
+    "SELECT * FROM entering",
+    "SET search_path = public, p#",
+    "RESET ALL",
+    "BEGIN; SET app.tenant = 9; ROLLBACK",
+];
 
 pub(super) struct Postgres(Socket);
 
@@ -30,19 +40,7 @@ fn step(seed: u64, random: &mut Random) -> Step<Request> {
     };
     let name = ["", "a", "b"][random.below(3)];
     match random.below(24) {
-        0..=2 => queries(
-            client,
-            &[random.pick(&[
-                "SET work_mem = '1#MB'",
-                "SET timezone = 'Etc/GMT+#'",
-                "SET app.tenant = #",
-                "SELECT enter('#')",
-                "SELECT * FROM entering",
-                "SET search_path = public, p#",
-                "RESET ALL",
-                "BEGIN; SET app.tenant = 9; ROLLBACK",
-            ])],
-        ),
+        0..=2 => queries(client, &[random.pick(&SETTINGS)]),
         3..=5 => queries(
             client,
             &[
