@@ -420,7 +420,9 @@ fn entries(cx: &Context, volume: &Name, catalog: &Catalog) -> Vec<BranchEntry> {
 
 /// Why a branch of this name was kept. Whoever sets one aside names it so.
 pub(crate) fn why(branch: &str) -> &'static str {
-    if branch.starts_with("before-") {
+    if branch.starts_with("before-import-") {
+        "the state before an import"
+    } else if branch.starts_with("before-") {
         "the state before a rollback or a removal"
     } else if branch.starts_with("by-hand-") {
         "manual writes to a replica"

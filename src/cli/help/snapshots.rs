@@ -50,7 +50,8 @@ by content if the storage backend supports it.";
 pub(in crate::cli) const BRANCH_LS: &str = "\
 Lists branches: saved states of a volume that diverged from its main history. A branch named \
 tail-... or diverged-... holds writes that had not been replicated when another node took over; \
-one named before-... holds the state before a rollback. Branches are kept until you drop them.";
+one named before-... holds the state before a rollback or an import. Branches are kept until you \
+drop them.";
 
 pub(in crate::cli) const BRANCH_SHOW: &str = "\
 Shows a branch's origin and location, and the commands to compare it, restore files from it, \
