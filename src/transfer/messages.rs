@@ -74,6 +74,15 @@ pub(crate) struct TakeoverOptions {
     pub(crate) is_declined: bool,
     /// The only machine to search: a node's name, or [`THIS_MACHINE`].
     pub(crate) from: Option<String>,
+    /// The project whose volumes are cloned instead.
+    pub(crate) clone_from: Option<Name>,
+}
+
+impl TakeoverOptions {
+    /// Whether the user has asked for a takeover.
+    pub(crate) const fn is_asked(&self) -> bool {
+        self.may_stop || self.from.is_some()
+    }
 }
 
 /// How the user names the machine that the command line runs on.

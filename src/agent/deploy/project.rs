@@ -24,7 +24,7 @@ mod names;
 pub(crate) mod rules;
 
 pub(crate) use homes::set_of;
-pub(crate) use identity::default_name;
+pub(crate) use identity::{default_name, identity};
 pub use image_volumes::ImageVolumes;
 
 use super::{Existing, bad, mounts_whole};

@@ -147,6 +147,10 @@ impl Case<'_> {
                 for machine in candidates {
                     self.check_ignored(machine, &mut verdict.warnings)?;
                 }
+                let project = &self.project.name;
+                verdict.warnings.extend(self.options.is_asked().then(|| {
+                    format!("nothing is taken over: the cluster already has project {project}")
+                }));
             }
         }
         if let Some(own) = machines.iter().find(|machine| machine.site == Site::Node(self.here)) {
@@ -246,7 +250,8 @@ impl Case<'_> {
                 )
             }));
         }
-        match self.is_running(machine).filter(|_| self.standing == Standing::Down) {
+        let is_in_the_way = self.standing == Standing::Down || self.options.is_asked();
+        match self.is_running(machine).filter(|_| is_in_the_way) {
             Some(error) => self.refuse(
                 error.hint(
                     "the cluster has data of its own for it. To start on that, stop Docker Compose or \

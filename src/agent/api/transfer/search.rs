@@ -1,16 +1,18 @@
 //! Looks for a project in the Docker of each node and of the client's machine, before it is deployed.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
 use flocker_base::{Name, StoreId};
+use flocker_gossip::map::MapView;
 use futures_util::future::join_all;
 
 use super::findings::{Case, Machine, Standing, Verdict, pinned_paths};
 use super::{ANSWER_TIMEOUT, CLIENT, Coordinator, Site, ask_node, master};
 use crate::agent::context::Context;
 use crate::agent::context::nodes::has_docker;
-use crate::agent::deploy::project::unit;
+use crate::agent::deploy::project::{identity, unit};
 use crate::api::ApiError;
 use crate::manifest::project::{Project, VolumeSource};
 use crate::transfer::compose::{Survey, docker_name};
@@ -34,6 +36,15 @@ pub(super) async fn is_occupied(cx: &Arc<Context>, name: &Name) -> bool {
     volume.is_some_and(|volume| cx.service_of(volume).is_some()) || has_data(cx, name, None).await
 }
 
+/// Whether the cluster's volume of this name is another project's, and has another name under Compose.
+fn is_namesake(view: &MapView, project: &Project, name: &Name) -> bool {
+    let mut others =
+        view.projects().map(|listed| &listed.spec).filter(|other| other.name != project.name);
+    others.any(|other| {
+        other.volumes.iter().any(|(key, own)| own == name && identity(other, key) != *name)
+    })
+}
+
 /// What the cluster has of a project, and the keys of the volumes that Docker is searched for.
 async fn standing(cx: &Arc<Context>, project: &Project) -> (Standing, BTreeSet<Name>) {
     let view = cx.map_view();
@@ -44,11 +55,15 @@ async fn standing(cx: &Arc<Context>, project: &Project) -> (Standing, BTreeSet<N
             .any(|service| record.services.values().any(|own| own == unit(&service.spec)))
     });
     for key in project.deployment.volumes.iter().map(|draft| &draft.name) {
-        let is_known = is_deployed && record.is_some_and(|record| record.volumes.contains_key(key));
+        let name = docker_name(project, key);
+        let is_known = record.filter(|_| is_deployed).is_some_and(|record| {
+            let mut keys = record.volumes.keys();
+            keys.any(|own| own == key || name.as_deref() == Some(identity(record, own).as_str()))
+        });
         let is_skipped = match project.storage.volumes.get(key) {
             _ if is_known => true,
             Some(VolumeSource::Named(name) | VolumeSource::External(name)) => {
-                is_occupied(cx, name).await
+                !is_namesake(&view, project, name) && is_occupied(cx, name).await
             }
             Some(_) => true,
             None => false,
@@ -67,18 +82,21 @@ async fn standing(cx: &Arc<Context>, project: &Project) -> (Standing, BTreeSet<N
 }
 
 /// The volumes of writable relative paths that got their data otherwise than from a bundle.
-async fn filled(cx: &Arc<Context>, project: &Project) -> BTreeSet<Name> {
-    let view = cx.map_view();
-    let mut filled = BTreeSet::new();
-    let Some(record) = view.project(&project.name).map(|listed| &listed.spec) else {
-        return filled;
-    };
-    for key in project.storage.local_paths.keys() {
-        if record.volume_details.get(key).is_some_and(|details| details.seed.is_none())
-            && let Some(volume) = record.volumes.get(key)
-            && has_data(cx, volume, Some(key.clone())).await
-        {
-            filled.insert(key.clone());
+async fn filled(cx: &Arc<Context>, project: &Project, source: Option<&Name>) -> BTreeSet<Name> {
+    let (view, mut filled) = (cx.map_view(), BTreeSet::new());
+    for name in source.into_iter().chain([&project.name]) {
+        let Some(record) = view.project(name).map(|listed| &listed.spec) else { continue };
+        for (key, path) in &project.storage.local_paths {
+            let own = record.volume_details.iter().find(|(_, details)| {
+                let outer = details.path.as_ref().filter(|_| details.seed.is_none());
+                outer.is_some_and(|outer| Path::new(path).starts_with(outer))
+            });
+            if let Some((own, _)) = own
+                && let Some(volume) = record.volumes.get(own)
+                && has_data(cx, volume, Some(own.clone())).await
+            {
+                filled.insert(key.clone());
+            }
         }
     }
     filled
@@ -96,7 +114,7 @@ impl Coordinator {
         Ok(Inspection {
             is_first: standing == Standing::New,
             is_found: verdict.machine.is_some(),
-            filled: filled(&self.cx, project).await,
+            filled: filled(&self.cx, project, options.clone_from.as_ref()).await,
         })
     }
 
@@ -116,7 +134,7 @@ impl Coordinator {
             project.deployment.services.iter().any(|s| s.engine.container().is_some());
         let is_everywhere = has_containers
             && !options.is_declined
-            && (standing != Standing::Deployed || !keys.is_empty());
+            && (standing != Standing::Deployed || !keys.is_empty() || options.is_asked());
         let view = self.cx.map_view();
         let peers = view.nodes().filter(|node| is_everywhere && !node.removed && !node.witness);
         let own = (is_everywhere || !pinned_paths(project).is_empty()).then_some(here);

@@ -42,7 +42,7 @@ pub(crate) fn default_name(project: &Name, key: &Name) -> Name {
 }
 
 /// The name that identifies a recorded volume.
-pub(super) fn identity(project: &ProjectSpec, key: &Name) -> Name {
+pub(crate) fn identity(project: &ProjectSpec, key: &Name) -> Name {
     let given = project.volume_details.get(key).and_then(|details| details.name.clone());
     given.unwrap_or_else(|| default_name(&project.name, key))
 }

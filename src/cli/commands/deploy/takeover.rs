@@ -20,6 +20,7 @@ fn options(args: &Deploy) -> TakeoverOptions {
         may_stop: args.takeover.take_over,
         is_declined: args.takeover.no_take_over || args.clone_from.is_some(),
         from: args.takeover.take_over_from.clone(),
+        clone_from: args.clone_from.as_ref().map(|source| source.project.clone()),
     }
 }
 
@@ -31,8 +32,11 @@ pub(super) async fn inspect(
 ) -> Result<Inspection, ApiError> {
     let options = options(args);
     let Some(stream) = transfers::open(context).await? else {
-        let is_asked = options.may_stop || options.from.is_some();
-        return if is_asked { Err(transfers::too_old()) } else { Ok(Inspection::default()) };
+        return if options.is_asked() {
+            Err(transfers::too_old())
+        } else {
+            Ok(Inspection::default())
+        };
     };
     let request = Request::Inspect { project: project.clone(), is_plan: args.plan, options };
     let found: Inspection =

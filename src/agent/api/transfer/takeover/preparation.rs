@@ -21,13 +21,14 @@ use crate::agent::api::{
 use crate::agent::context::error::of_map;
 use crate::agent::context::nodes::has_docker;
 use crate::agent::context::rpc_client::call_peer;
+use crate::agent::deploy::project::history::History;
 use crate::agent::deploy::project::mounts::{Content, MountChange};
 use crate::agent::deploy::project::rules::{prefer_one_region, rules};
 use crate::agent::deploy::project::{ImageVolumes, Resolution, Resolved};
 use crate::agent::rpc::Request;
 use crate::agent::{deploy, service};
 use crate::api::{ApiError, ErrorCode, ProjectRequest, StepState};
-use crate::manifest::project::VolumeSource;
+use crate::manifest::project::{Project, VolumeSource};
 use crate::transfer::messages::{Command, MachineCommand, Mode};
 use crate::transfer::with_hint;
 
@@ -39,6 +40,7 @@ pub(super) struct Prepared {
     pub(super) request: ProjectRequest,
     pub(super) directory: String,
     resolved: Resolved,
+    history: History,
     /// What each service will find in its mounts.
     pub(super) mounts: Vec<MountChange>,
     rules: placement::Rules,
@@ -61,6 +63,18 @@ impl Prepared {
             .cloned();
         Mode::Fill { is_group, root_member }
     }
+}
+
+/// The warning about a copy whose volume has data. Only an external volume is meant to be shared: on
+/// any other, the application would start without its own data.
+fn skip_occupied(project: &Project, copy: &Copy, from: &str) -> Result<String, ApiError> {
+    let text = format!("{from} is not copied: volume {} already has data", copy.volume);
+    if matches!(project.storage.volumes.get(&copy.key), Some(VolumeSource::External(_))) {
+        return Ok(text);
+    }
+    Err(ApiError::new(ErrorCode::Busy, text).hint(
+        "remove that volume, or add --no-adopt for a new one; --no-take-over starts on its data",
+    ))
 }
 
 /// Marks the mounts of a copy as filled from its source, and returns a note for each.
@@ -115,7 +129,7 @@ impl Coordinator {
             }
         }
         let images = project_images::inspect(&cx, &request.project.deployment).await;
-        let Resolution { resolved, mut mounts, .. } =
+        let Resolution { resolved, history, mut mounts } =
             projects::preview(&cx, request.clone(), Some(&directory), &images)?;
         let mut rules = rules(&request.project, &resolved.record, &resolved.deployment)?;
         if placement::has_regions(&cx) {
@@ -130,12 +144,7 @@ impl Coordinator {
         for copy in copies {
             let from = format!("{} on {}", copy.place, self.name_of(copy.site));
             if is_occupied(&cx, &copy.volume).await {
-                self.user
-                    .warn([format!(
-                        "{from} is not copied: volume {} already has data",
-                        copy.volume
-                    )])
-                    .await;
+                self.user.warn([skip_occupied(original, &copy, &from)?]).await;
                 continue;
             }
             let source = match tasks.iter().find(|task| task.copy.site == copy.site) {
@@ -151,19 +160,13 @@ impl Coordinator {
             notes.extend(report_fill(&resolved.record, &copy, &from, &mut mounts));
             tasks.push(Task { copy, size, source });
         }
-        if !request.plan {
-            notes.extend(
-                mounts
-                    .iter()
-                    .filter_map(MountChange::note)
-                    .filter(|note| !notes.contains(note))
-                    .collect::<Vec<_>>(),
-            );
+        for note in mounts.iter().filter_map(MountChange::note).filter(|_| !request.plan) {
+            notes.extend((!notes.contains(&note)).then_some(note));
         }
         if let Some((on, all)) = machine.and_then(|m| Some((&m.name, running(&m.survey)?))) {
             notes.push(format!("Docker Compose's containers on {on} are stopped and kept: {all}"));
         }
-        Ok(Prepared { request, directory, resolved, mounts, rules, images, tasks, notes })
+        Ok(Prepared { request, directory, resolved, history, mounts, rules, images, tasks, notes })
     }
 
     /// Creates the project's record and its volumes, on Docker Compose's node if the placement rules allow.
@@ -187,7 +190,7 @@ impl Coordinator {
             deploy::plan_with(deployment, &existing, placer, cx.clock.wall(), || cx.random10())?;
         plan.volumes.retain(|volume| !existing.volumes.contains_key(&volume.name));
         progress.has_new_record = cx.map_view().project(&record.name).is_none();
-        projects::write(cx, record, None).await?;
+        projects::write(cx, record, Some(&prepared.history)).await?;
         let edits: Vec<Edit> = plan.volumes.iter().cloned().map(Edit::PutVolume).collect();
         if !edits.is_empty() {
             cx.map.edit(edits).map_err(|error| of_map(&error))?;
@@ -197,6 +200,8 @@ impl Coordinator {
             .await;
         cx.wake.for_all();
         shortfalls.extend(plan.shortfalls);
+        // The deployment no longer sees what these are about.
+        shortfalls.extend(prepared.resolved.warnings.iter().cloned());
         Ok(())
     }
 

@@ -128,6 +128,7 @@ impl World {
             may_stop: value("--take-over") == Some(""),
             is_declined: value("--no-take-over").is_some(),
             from: value("--from=").map(str::to_owned),
+            clone_from: None,
         };
         let (is_plan, interrupt_at) =
             (value("--plan").is_some(), value("--interrupt=").unwrap_or(""));
@@ -181,7 +182,13 @@ async fn the_volume_of_a_project_that_is_down_is_copied_once() {
     assert_eq!(world.read("db-data", "name").await.as_deref(), Some("my_shop_db_data"));
 
     write(&world.path("my_shop_db_data/name"), "stale");
-    assert_eq!(world.deploy(FILE, "--take-over").await.text, "");
+    assert!(world.deploy(FILE, "--take-over").await.text.contains("nothing is taken over"));
+    let renamed =
+        FILE.replace("db_data:/", "db:/").replace("db_data: ", "db: {name: my_shop_db_data}");
+    for file in [&renamed, &renamed, FILE] {
+        let Seen { outcome, text } = world.deploy(file, "").await;
+        assert!(outcome.is_ok() && text.is_empty(), "{outcome:?} {text}");
+    }
     let down = DownRequest { project: name("my-shop"), volumes: false };
     world.cluster.nodes[0].api.down(down).await.unwrap();
     let Seen { outcome, text } = world.deploy(FILE, "--take-over").await;
@@ -255,6 +262,49 @@ async fn a_failure_at_any_step_leaves_compose_running_and_the_takeover_can_be_re
     write(&world.path("my_shop_db_data/name"), "written since");
     world.deploy(FILE, "--take-over").await.outcome.unwrap();
     assert_eq!(world.read("db-data", "name").await.as_deref(), Some("written since"));
+}
+
+#[tokio::test]
+async fn a_takeover_is_refused_if_the_application_would_start_on_other_data() {
+    let world = World::new(1).await;
+    world.run_compose(0);
+    world.deploy(FILE, "--no-take-over").await.outcome.unwrap();
+    world.cluster.settle().await;
+    world.cluster.touch("db", "/data", "other");
+    let error = world.deploy(FILE, "--take-over").await.outcome.unwrap_err();
+    assert!(error.hint.contains("has data of its own"), "{error:?}");
+
+    world.cluster.nodes[0].api.remove_service(name("db")).await.unwrap();
+    let error = world.deploy(FILE, "--take-over").await.outcome.unwrap_err();
+    assert!(error.message.contains("volume db-data already has data"), "{error:?}");
+    assert_eq!(world.changes(0), [""; 0]);
+}
+
+#[tokio::test]
+async fn a_removed_trial_of_another_application_does_not_hinder_a_takeover() {
+    let world = World::new(1).await;
+    let trial = "services: {db: {image: other, volumes: ['db_data:/data']}, web: {image: web}}\n\
+                 volumes: {db_data: }";
+    world.deploy(trial, "").await.outcome.unwrap();
+    world.cluster.settle().await;
+    let down = DownRequest { project: name("my-shop"), volumes: true };
+    world.cluster.nodes[0].api.down(down).await.unwrap();
+    world.run_compose(0);
+    world.deploy(FILE, "--take-over").await.outcome.unwrap();
+    assert_eq!(world.read("db-data", "last").await.as_deref(), Some("last"));
+}
+
+#[tokio::test]
+async fn a_docker_volume_is_copied_although_another_projects_key_has_its_name() {
+    let other = "services: {pg: {image: db, volumes: ['pgdata:/data']}}\nvolumes: {pgdata: }";
+    for definition in ["{name: pgdata}", "{name: pgdata, external: true}"] {
+        let world = World::new(1).await;
+        world.cluster.try_up_as("other", other, |_| ()).await.unwrap();
+        world.volume(0, "pgdata", None);
+        let file = FILE.replace("db_data: ", &format!("db_data: {definition}"));
+        world.deploy(&file, "").await.outcome.unwrap();
+        assert_eq!(world.read("db-data", "name").await.as_deref(), Some("pgdata"), "{definition}");
+    }
 }
 
 #[tokio::test]
