@@ -285,7 +285,8 @@ async fn switch(
     connections::report_abandoned(steps, abandoned);
     // Other replicas would share the network with the target, and get the last snapshot from there.
     let _others = cx.replicator.defer(plan.volume.id, LAST_DEADLINE);
-    let sent = async { tokio::join!(copy_while_held(cx, plan), connections::announce(cx, plan)).0 };
+    let sent =
+        async { tokio::join!(copy_while_held(cx, plan), connections::announce(steps, plan)).0 };
     steps.run("last-snapshot", "sending the last snapshot", sent).await?;
     steps.run("release", "transferring the lease", release(cx, &plan.volume, plan.target)).await?;
     connections::release_returning(cx, plan.volume.id);

@@ -84,13 +84,17 @@ fn check_passwords(cx: &Context, service: ServiceId) -> Result<(), ApiError> {
 }
 
 /// Tells the target which sessions have to reach each service before all others. If it does not learn that, they end.
-pub(super) async fn announce(cx: &Context, plan: &Move) {
+pub(super) async fn announce(steps: &Steps<'_>, plan: &Move) {
+    let cx = steps.cx;
     let all = returning(cx, plan.volume.id);
     if !all.is_empty()
         && let Err(error) =
             call_peer(cx, plan.target, &AddedRequest::ExpectSessions(all), ANNOUNCE_DEADLINE).await
     {
-        tracing::info!(%error, "cannot announce returning sessions; subscribers and blocked workers will be closed");
+        tracing::info!(%error, "cannot announce returning sessions");
+        let text = "closing subscribers and blocked workers, if there are any (the target node runs \
+                    an older release, or did not respond)";
+        report(steps, "closed", text);
     }
 }
 

@@ -124,7 +124,7 @@ impl Connection<'_> {
                 Event::Idle => return Ok(()),
                 Event::Report => {}
                 Event::Unfollowed
-                    if relay.take_server_close(server) && session.follower().is_blocked() =>
+                    if relay.take_server_close(server) && session.follower().expects_close() =>
                 {
                     return Ok(());
                 }

@@ -55,6 +55,11 @@ pub(super) trait Follower: Send {
         false
     }
 
+    /// Whether the server has been told to close the connection, and no reply is incomplete.
+    fn expects_close(&self) -> bool {
+        false
+    }
+
     /// Whether a request that was passed has yet to be answered. A session does not end before that.
     fn awaits_reply(&self) -> bool {
         false

@@ -5,7 +5,8 @@ use std::time::Duration;
 use flocker_base::Protocol;
 use flocker_proxy::{ConnectionKind, Obstacle};
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::{Case, Cluster, Recipe, Session};
 
@@ -284,4 +285,39 @@ async fn a_slow_server_makes_a_move_wait_and_ends_no_session() {
     assert_eq!(inspected.expect_err("it is silent").len(), 1);
     assert_eq!(cluster.move_on(false).await.tunnels_ended, 0);
     assert_eq!(session.ask("select 1;").await, "1");
+}
+
+/// Sends messages, and returns the types of the replies up to `ReadyForQuery`.
+async fn exchange(stream: &mut TcpStream, messages: &[(&str, &str)]) -> String {
+    for (kind, body) in messages {
+        let length = u32::try_from(body.len() + 4).expect("short").to_be_bytes();
+        stream
+            .write_all(&[kind.as_bytes(), &length, body.as_bytes()].concat())
+            .await
+            .expect("sends");
+    }
+    let mut kinds = String::new();
+    while !kinds.ends_with('Z') {
+        kinds.push(stream.read_u8().await.expect("a type").into());
+        let mut body = vec![0; stream.read_u32().await.expect("a length") as usize - 4];
+        stream.read_exact(&mut body).await.expect("a body");
+    }
+    kinds
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_inspection_does_not_make_a_session_wait_for_another_ones_lock() {
+    let cluster = Cluster::start(&POSTGRES).await;
+    let mut migration = Session::open(&psql(cluster.port(1), "trusted"));
+    assert_eq!(migration.ask("create table t (a int); select 1;").await, "1");
+    let mut client = TcpStream::connect(("127.0.0.1", cluster.port(1))).await.expect("connects");
+    exchange(&mut client, &[("", "\0\x03\0\0user\0trusted\0database\0postgres\0\0")]).await;
+    assert_eq!(exchange(&mut client, &[("P", "s\0select a from t\0\0\0"), ("S", "")]).await, "1Z");
+    assert_eq!(migration.ask("begin; lock t; select 1;").await, "1");
+    drop(cluster.master().inspect_sessions(crate::harness::SERVICE, Duration::from_secs(1)).await);
+    let reply = exchange(&mut client, &[("Q", "select 1\0")]);
+    assert_eq!(
+        tokio::time::timeout(Duration::from_secs(60), reply).await.expect("no deadlock"),
+        "TDCZ"
+    );
 }

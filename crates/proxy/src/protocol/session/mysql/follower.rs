@@ -175,7 +175,7 @@ impl<'a> MysqlFollower<'a> {
             return self.check_kill(id);
         }
         for word in words(text).map(Some) {
-            if is(word, "processlist") || is(word, "connection_id") {
+            if is(word, "processlist") {
                 self.ids.note_listing();
             } else if is(word, "get_lock")
                 || is(word, "release_lock")

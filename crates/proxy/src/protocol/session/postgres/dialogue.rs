@@ -111,7 +111,7 @@ impl Dialogue<'_> {
 }
 
 impl Reply {
-    /// Whether the session's own `statement_timeout` or `lock_timeout` has stopped it.
+    /// Whether a `statement_timeout` or `lock_timeout` has stopped it.
     pub(super) fn is_interrupted(&self) -> bool {
         matches!(self.error.as_deref(), Some("57014" | "55P03"))
     }

@@ -169,8 +169,11 @@ impl State {
         statements: Vec<Statement>,
         known: &StaleStatements,
     ) -> io::Result<()> {
+        // Describing a statement locks its tables, and whoever holds them may be waiting for this client.
+        let limit = wire::run("SELECT pg_catalog.set_config('lock_timeout', '10ms', true)", &[&[]]);
+        let limit = limit.strip_suffix(SYNC).unwrap_or_default();
         let requests: Vec<_> =
-            statements.iter().map(|it| [&wire::describe(&it.name), SYNC].concat()).collect();
+            statements.iter().map(|it| [limit, &wire::describe(&it.name), SYNC].concat()).collect();
         for (statement, reply) in statements.into_iter().zip(dialogue.ask_each(&requests).await?) {
             let stale = match (known.get(&statement.name), reply.error.as_deref()) {
                 (Some(stale), _) => stale.clone(),

@@ -240,6 +240,15 @@ impl RedisFollower {
                 let store = self.is_authenticated.then_some(&*self.sessions);
                 self.scripts.sent(place.clone().map(|place| &bytes[place]), store);
             }
+            // In a transaction, the other commands would run without it.
+            Effect::UseScripts(digests)
+                if self.is_queuing
+                    && digests
+                        .iter()
+                        .any(|hash| self.scripts.is_in_doubt(hash, &self.sessions)) =>
+            {
+                return Err(Step::End("it uses a script that only the old server may have had"));
+            }
             Effect::UseScripts(digests)
                 if !digests.iter().all(|hash| self.scripts.may_use(*hash)) =>
             {
@@ -345,6 +354,10 @@ impl Follower for RedisFollower {
 
     fn is_blocked(&self) -> bool {
         self.blocked_since.is_some() && self.own_pending == 0 && self.replies.is_between()
+    }
+
+    fn expects_close(&self) -> bool {
+        self.is_blocked() || self.is_withdrawn && !self.awaits_reply() && self.replies.is_between()
     }
 
     fn awaits_reply(&self) -> bool {

@@ -24,6 +24,7 @@ pub(super) struct ScriptUse {
     /// Those that the old server may have had and the current one lacks, and whether there may be others.
     lost: HashSet<Digest>,
     has_lost_unknown: bool,
+    has_moved: bool,
 }
 
 impl ScriptUse {
@@ -45,6 +46,13 @@ impl ScriptUse {
         !is_lost
     }
 
+    /// Whether nothing tells if the current server has this script, although the old one may have had it.
+    pub(super) fn is_in_doubt(&self, hash: &Digest, sessions: &Sessions) -> bool {
+        self.has_moved
+            && !self.known.contains(hash)
+            && locked(&sessions.scripts).get(hash).is_none()
+    }
+
     fn remember(&mut self, hash: Digest) {
         if self.known.len() < MAX_KNOWN {
             self.known.insert(hash);
@@ -63,6 +71,7 @@ impl ScriptUse {
         wanted.extend(&self.known);
         let wanted: Vec<_> = wanted.into_iter().collect();
         (self.lost, self.has_lost_unknown) = (HashSet::new(), self.has_unknown);
+        self.has_moved = true;
         for hash in missing(server, &wanted).await?.unwrap_or(wanted) {
             let text = locked(&sessions.scripts).get(&hash);
             let is_loaded = match text {
@@ -98,4 +107,22 @@ async fn missing(server: &mut Backend, digests: &[Digest]) -> io::Result<Option<
     let answers = reply.split(|byte| *byte == b'\n').skip(1);
     let missing = digests.iter().zip(answers).filter(|(_, answer)| *answer != b":1\r");
     Ok(reply.starts_with(b"*").then(|| missing.map(|(hash, _)| *hash).collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_a_move_a_script_is_in_doubt_unless_the_session_or_its_node_knows_it() {
+        let (sessions, mut scripts) = (Sessions::default(), ScriptUse::default());
+        assert!(!scripts.is_in_doubt(&[1; 20], &sessions));
+        scripts.has_moved = true;
+        scripts.may_use([2; 20]);
+        locked(&sessions.scripts).insert([3; 20], b"return 3");
+        assert_eq!(
+            [1, 2, 3].map(|n| scripts.is_in_doubt(&[n; 20], &sessions)),
+            [true, false, false]
+        );
+    }
 }

@@ -118,3 +118,16 @@ fn a_blocked_command_is_idle_once_the_server_has_read_it_and_nothing_overtakes_i
     assert_eq!(follower.server(b"$1\r\na\r\n$1\r\nx\r\n"), Step::Pass(14));
     assert!(is_sent(&mut follower, "MULTI") && is_sent(&mut follower, "BLPOP a 0"), "it is queued");
 }
+
+#[test]
+fn a_blocked_command_may_time_out_while_it_is_withdrawn() {
+    let (mut follower, pop) = (checked(), resp::command(&["BRPOP", "a", "1"]));
+    follower.client(&pop, false);
+    follower.server(b"+PONG\r\n");
+    follower.withdraw();
+    assert!(follower.expects_close());
+    assert_eq!(follower.server(b"*-1\r\n"), Step::Pass(5));
+    assert!(follower.expects_close() && !follower.is_blocked());
+    follower.resumed();
+    assert!(!follower.expects_close());
+}
