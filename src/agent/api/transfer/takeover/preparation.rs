@@ -129,7 +129,6 @@ impl Coordinator {
     }
 
     /// Creates the project's record and its volumes, on Docker Compose's node if the placement rules allow.
-
     pub(super) async fn create_volumes(
         &self,
         prepared: &Prepared,

@@ -14,13 +14,16 @@ use crate::agent::api::projects;
 use crate::agent::context::error::of_map;
 use crate::agent::context::lookup::find_volume;
 use crate::agent::snapshot::trash;
-use crate::api::{ApiError, DownRequest, StepState};
+use crate::api::{ApiError, DownRequest, ErrorCode, StepState};
 use crate::transfer::messages::{Command, MachineCommand, VolumeCommand};
 use crate::transfer::with_hint;
 
 /// How long the trash keeps volumes that services may have written to, and those that only have a copy.
 const KEEP_WRITTEN: Duration = Duration::from_secs(7 * 86_400);
 const KEEP_COPY: Duration = Duration::from_secs(1);
+/// A master refuses to remove a service that was deployed so recently that its map lacks it.
+const DOWN_ATTEMPTS: u32 = 100;
+const DOWN_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Coordinator {
     /// Returns the error, with a hint that says how things stand.
@@ -77,7 +80,15 @@ impl Coordinator {
         let pinned: Vec<_> =
             volumes.filter(|volume| self.cx.pinned_by(*volume).is_some()).collect();
         let down = DownRequest { project: project.clone(), volumes: false };
-        let removed = projects::down(&self.ops, down).await;
+        let mut attempts = 1..DOWN_ATTEMPTS;
+        let removed = loop {
+            match projects::down(&self.ops, down.clone()).await {
+                Err(error) if error.code == ErrorCode::Busy && attempts.next().is_some() => {
+                    tokio::time::sleep(DOWN_INTERVAL).await;
+                }
+                removed => break removed,
+            }
+        };
         for volume in pinned {
             if self.cx.pinned_by(volume).is_some() {
                 removed.clone()?;
