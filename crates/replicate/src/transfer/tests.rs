@@ -85,7 +85,7 @@ fn populate(root: &Path) {
     });
     let list = [vec![2, 0, 0, 0], entries.concat()].concat();
     set(root.join("sparse"), "system.posix_acl_access", &list);
-    set(long.clone(), "system.posix_acl_default", &list);
+    set(long, "system.posix_acl_default", &list);
     if rustix::process::geteuid().is_root() {
         std::os::unix::fs::chown(root.join("file"), Some(3_000_000), Some(999)).unwrap();
         std::os::unix::fs::lchown(root.join("absolute"), Some(33), Some(33)).unwrap();
