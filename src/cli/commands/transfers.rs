@@ -29,7 +29,9 @@ use crate::transfer::with_hint;
 
 /// Opens a transfer; `None` if the agent is too old for that.
 pub(super) async fn open(context: &Context) -> Result<Option<impl Duplex + use<>>, ApiError> {
-    match context.client(CHANGING).transfer().await {
+    // A short `--timeout` is meant for the work, and must not make the agent look absent.
+    let deadline = context.timeout().unwrap_or(CHANGING).max(super::READING);
+    match context.client_with(deadline).transfer().await {
         Err(error) if error.code == ErrorCode::NotFound => Ok(None),
         opened => opened.map(Some),
     }

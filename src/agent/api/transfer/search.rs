@@ -158,7 +158,7 @@ impl Coordinator {
         for (site, name, survey) in join_all(nodes.into_iter().map(ask)).await {
             match survey {
                 Ok(Some(survey)) => {
-                    machines.push(Machine { site, name, is_clients: false, survey })
+                    machines.push(Machine { site, name, is_clients: false, survey });
                 }
                 Ok(None) => {}
                 Err(error) => warnings.push(unsearched(&name, &error.message)),

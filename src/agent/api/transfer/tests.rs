@@ -48,7 +48,7 @@ async fn request<T: DeserializeOwned>(
                 }
                 Signal::Note(line) | Signal::Warning(line) => text = text + &line + "\n",
                 Signal::Step(step) if step.step == interrupt_at => {
-                    agent.send(Signal::Interrupt).await
+                    agent.send(Signal::Interrupt).await;
                 }
                 _ => {}
             }

@@ -54,10 +54,11 @@ impl Prepared {
         let record = &self.resolved.record;
         let mut tasks = self.tasks.iter().filter(|task| task.copy.volume == *volume);
         let is_group = tasks.any(|task| task.copy.is_member);
-        let keys = record.volumes.iter().filter(|(_, name)| *name == volume).map(|(key, _)| key);
+        let mut keys =
+            record.volumes.iter().filter(|(_, name)| *name == volume).map(|(key, _)| key);
         let root_member = keys
-            .cloned()
-            .find(|key| record.volume_details.get(key).is_some_and(|details| details.was_root));
+            .find(|key| record.volume_details.get(*key).is_some_and(|details| details.was_root))
+            .cloned();
         Mode::Fill { is_group, root_member }
     }
 }
