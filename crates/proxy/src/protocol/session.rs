@@ -217,10 +217,14 @@ pub(crate) async fn serve(
 
 /// Ends when a login has kept a drain waiting for long enough.
 pub(super) fn login_deadline(server: &Backend) -> impl Future<Output = ()> + use<> {
+    drained_for(server, LOGIN)
+}
+
+fn drained_for(server: &Backend, patience: Duration) -> impl Future<Output = ()> + use<> {
     let asked = server.slot.asked.clone();
     async move {
         asked.cancelled().await;
-        sleep(LOGIN).await;
+        sleep(patience).await;
     }
 }
 

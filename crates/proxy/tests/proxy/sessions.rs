@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::{Protocol, ServiceId, VolumeId};
-use flocker_proxy::{Callers, Drained, Obstacle, Place, Proxy, SessionPolicy};
+use flocker_proxy::{Callers, Drained, Obstacle, Place, Proxy, ProxyConfig, SessionPolicy};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -83,7 +83,9 @@ impl Cluster {
         let address = listener.expect("bind").local_addr().expect("an address");
         let (mut nodes, mut links, mut ports) = (Vec::new(), Vec::new(), Vec::new());
         for number in 1..=3 {
-            let node = mesh.node(number, config()).await;
+            // A real server may need as long to restart as it gets in production.
+            let max_hold = ProxyConfig::default().max_hold;
+            let node = mesh.node(number, ProxyConfig { max_hold, ..config() }).await;
             node.proxy.set_session_policy(Arc::new(Policy));
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
             links.push(listener.local_addr().expect("an address").port());

@@ -5,6 +5,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use self::follower::{Cursor, PostgresFollower, conforming_strings};
 use self::state::State;
 use super::probe::Probe;
 use super::relay::Follower;
-use super::{Connection, Resume, Saved, login_deadline, retry_pause};
+use super::{Connection, Resume, Saved, drained_for, retry_pause};
 use crate::codec::postgres::{
     CANCEL, CANNOT_CONNECT_NOW, KeyFinder, Opening, fatal, is_too_early, opening,
 };
@@ -37,6 +38,8 @@ mod stale;
 mod state;
 mod wire;
 
+/// How long a drain waits for a client to log in, even on a busy machine. A slow server gets the whole drain.
+const LOGIN_PATIENCE: Duration = Duration::from_secs(3);
 /// `AuthenticationOk`.
 const TRUSTED: &[u8] = b"R\0\0\0\x08\0\0\0\0";
 
@@ -95,7 +98,7 @@ pub(super) async fn open(mut connection: Connection<'_>, mut server: Backend) ->
             }
             Opening::Tls | Opening::Gss => server.side.say(&said).await?,
         }
-        let deadline = login_deadline(&server);
+        let deadline = drained_for(&server, LOGIN_PATIENCE);
         let declined = async {
             server.side.more().await?;
             if server.side.read != b"N"[..] {
@@ -180,11 +183,11 @@ async fn relay_login(
     server: &mut Backend,
     mut may_wait: bool,
 ) -> io::Result<Login> {
-    let Connection { client, shared, service, shutdown, .. } = connection;
+    let Connection { client, shared, shutdown, .. } = connection;
     let (mut finder, mut needs_password) = (KeyFinder::default(), None);
     let mut has_conforming_strings = true;
     let mut limit = pin!(sleep(shared.config.login_timeout));
-    // A drain waits for a slow server, but only a moment for a client, which may be a person typing.
+    let mut drained = pin!(drained_for(server, LOGIN_PATIENCE));
     let mut is_clients_turn = false;
     while !finder.is_ready {
         // A client may send its first query early. It waits until the follower can see it.
@@ -192,17 +195,11 @@ async fn relay_login(
             server.side.say(&client.read.split_to(length)).await?;
             is_clients_turn = false;
         }
-        if is_clients_turn {
-            service.begin_login(&mut server.slot);
-        } else {
-            server.slot.wait_for();
-        }
-        let drained = login_deadline(server);
         let more = tokio::select! {
             more = client.more() => more,
             more = server.side.more() => more,
             () = &mut limit => Err(io::ErrorKind::TimedOut.into()),
-            () = drained, if is_clients_turn => Err(io::ErrorKind::ConnectionAborted.into()),
+            () = &mut drained, if is_clients_turn => Err(io::ErrorKind::ConnectionAborted.into()),
             () = server.route.until_lost() => Err(io::ErrorKind::ConnectionAborted.into()),
             () = shutdown.cancelled() => Err(io::ErrorKind::ConnectionAborted.into()),
         };
@@ -233,9 +230,6 @@ async fn relay_login(
             has_conforming_strings = conforming_strings(&message).unwrap_or(has_conforming_strings);
             finder.look(&message);
             said.extend_from_slice(&message);
-        }
-        if finder.is_ready {
-            server.slot.wait_for();
         }
         client.say(&said).await?;
     }

@@ -26,14 +26,14 @@ impl Connection<'_> {
     pub(super) fn probing(&self, probe: Probe, round: u32, account: u64) -> Probing {
         let (dialer, finding) = (self.dialer(), self.service.sessions.probe(round, account));
         let shared = Arc::clone(&self.shared);
-        let attempt = async move {
+        let attempt = Box::pin(async move {
             let Ok(mut server) = dialer.dial(None, None, None).await? else { return Ok(None) };
             server.slot.activity.set_answer(Answer::QUIT);
             server.side.io.flush().await?;
             probe(server).await
-        };
+        });
         let outcome = async move {
-            match timeout(shared.config.response_timeout, Box::pin(attempt)).await {
+            match timeout(shared.config.response_timeout, attempt).await {
                 Ok(Ok(obstacle)) => obstacle,
                 Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
                     Some(Obstacle::Refused)
