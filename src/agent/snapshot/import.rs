@@ -135,7 +135,7 @@ impl Session {
         session.stop_services().await?;
         match session.mode.clone() {
             Mode::Fill { is_group, root_member } => {
-                session.begin_fill(is_group, root_member).await?
+                session.begin_fill(is_group, root_member).await?;
             }
             Mode::Replace { member, .. } => {
                 if let Err(error) = session.begin_replacement(member).await {

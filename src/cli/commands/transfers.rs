@@ -140,13 +140,13 @@ async fn follow(
                 bar.show(&format!("{}: {}", step.step, step.text));
             }
             Some(Signal::Bytes { text, done, total: 0 }) => {
-                bar.show(&format!("{text}: {}", HumanBytes(done)))
+                bar.show(&format!("{text}: {}", HumanBytes(done)));
             }
             Some(Signal::Bytes { text, done, total }) => {
-                bar.show_bytes(&text, done.min(total), total)
+                bar.show_bytes(&text, done.min(total), total);
             }
             Some(Signal::Note(text)) if !context.quiet() => {
-                output::note(&format!("note: {}", clean(&text)))
+                output::note(&format!("note: {}", clean(&text)));
             }
             Some(Signal::Warning(text)) => output::note(&format!("warning: {}", clean(&text))),
             Some(Signal::Step(_) | Signal::Note(_) | Signal::Request(_)) => {}
