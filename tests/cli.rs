@@ -390,6 +390,11 @@ async fn data_comes_for_people_and_for_programs() {
     agent.stop().await;
 }
 
+/// A command's output after the line that names the project of the temporary directory.
+fn below_project(out: &str) -> &str {
+    out.strip_prefix("Project tmp").and_then(|rest| rest.split_once('\n')).expect(out).1
+}
+
 #[tokio::test]
 async fn a_file_is_deployed_with_its_variables() {
     let agent = Agent::start().await;
@@ -403,7 +408,7 @@ async fn a_file_is_deployed_with_its_variables() {
     let mut command = flocker(agent.folder.path(), &["deploy", "good.yaml"]);
     command.env("RUN", "flocker tally");
     let (code, out, err) = ends(command).await;
-    assert_eq!((code, out.as_str(), err.as_str()), (0, "created    service  web\n", ""));
+    assert_eq!((code, below_project(&out), err.as_str()), (0, "created    service  web\n", ""));
     agent.stop().await;
 }
 

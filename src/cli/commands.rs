@@ -242,6 +242,7 @@ fn list_services(context: &Context, list: ServiceList) -> Result<(), Ended> {
 }
 
 async fn remove_service(context: &Context, args: &args::services::ServiceRm) -> Result<(), Ended> {
+    require_terminal(!args.yes)?;
     let service: Name = context.name_of(&args.service, Use::Destroy).await?;
     if !args.yes {
         confirm(context, &format!("Stop and remove service {service}? Its volume is kept."))?;
@@ -257,15 +258,18 @@ async fn remove_service(context: &Context, args: &args::services::ServiceRm) -> 
     }
 }
 
+/// Refuses a command that has to be confirmed if nobody can be asked.
+pub(super) fn require_terminal(must_ask: bool) -> Result<(), ApiError> {
+    if must_ask && !io::stdin().is_terminal() {
+        let text = "confirmation is required, but there is no terminal";
+        return Err(ApiError::new(ErrorCode::Usage, text).hint("add --yes"));
+    }
+    Ok(())
+}
+
 /// Asks a person; without one, refuses.
 pub(super) fn confirm(context: &Context, question: &str) -> Result<(), ApiError> {
-    if !io::stdin().is_terminal() {
-        return Err(ApiError::new(
-            ErrorCode::Usage,
-            "confirmation is required, but there is no terminal",
-        )
-        .hint("add --yes"));
-    }
+    require_terminal(true)?;
     output::note(&format!("{}{question} [y/N]", context.question_prefix()));
     let mut answer = String::new();
     let read = io::stdin().lock().read_line(&mut answer);
@@ -312,6 +316,7 @@ async fn trash(context: &Context) -> Result<(), Ended> {
 
 async fn promote(context: &Context, args: &args::VolumePromote) -> Result<(), Ended> {
     let args::VolumePromote { volume, node, gone, .. } = args.clone();
+    require_terminal(gone.is_some() && !args.yes)?;
     let volume: Name = context.name_of(&volume, Use::Change).await?;
     if let Some(gone) = gone.as_ref().filter(|_| !args.yes) {
         confirm(

@@ -131,7 +131,8 @@ pub(crate) async fn attach(request: AttachRequest, mut stream: Box<dyn Duplex>) 
     drop(stream.shutdown().await);
 }
 
-const FILE: &str = "services: {tally: {command: 'run it', volumes: [v:/v]}}\nvolumes: {v: }\n";
+const FILE: &str =
+    "services: {tally: {command: 'run it', volumes: [v:/v], x-flocker: {}}}\nvolumes: {v: }\n";
 
 async fn with_file() -> Agent {
     let agent = Agent::start().await;
@@ -146,7 +147,7 @@ async fn a_plan_is_shown_and_its_code_says_whether_it_changes_anything() {
     let (code, out, err) = agent.run(&["deploy", "tally.yaml", "--plan"]).await;
     let text = "leave   volume   v\nchange  service  tally\n                 command: old? → run it\n\
                 1 of 2 would be created or changed; nothing has been applied\n";
-    assert_eq!((code, out.as_str(), err.as_str()), (15, text, ""));
+    assert_eq!((code, below_project(&out), err.as_str()), (15, text, ""));
     let (code, out, _) = agent.run(&["deploy", "tally.yaml", "--plan", "--json"]).await;
     let document: serde_json::Value = serde_json::from_str(&out).expect("one document");
     assert_eq!((code, &document["schema"]), (15, &"flocker.plan/1".into()));
@@ -156,7 +157,7 @@ async fn a_plan_is_shown_and_its_code_says_whether_it_changes_anything() {
         .expect("writes");
     let (code, out, _) = agent.run(&["deploy", "same.yaml", "--plan"]).await;
     assert_eq!(
-        (code, out.as_str()),
+        (code, below_project(&out)),
         (0, "leave   volume   v\nleave   service  same\nnothing would change\n")
     );
     assert_eq!(agent.run(&["deploy", "tally.yaml", "--plan", "--wait"]).await.0, 2);
@@ -167,7 +168,7 @@ async fn a_plan_is_shown_and_its_code_says_whether_it_changes_anything() {
 async fn a_deployment_is_waited_for_if_asked() {
     let agent = with_file().await;
     let (code, out, err) = agent.run(&["deploy", "tally.yaml", "--wait"]).await;
-    assert_eq!((code, out.as_str()), (0, "created    service  tally\nwithin 300000\n"));
+    assert_eq!((code, below_project(&out)), (0, "created    service  tally\nwithin 300000\n"));
     assert!(err.contains("200 ms  tally") && err.contains("about to start on eu-1"), "{err}");
     let arguments = ["deploy", "tally.yaml", "--wait", "--timeout", "1ms", "-q"];
     let (code, out, err) = agent.run(&arguments).await;

@@ -6,7 +6,9 @@ use flocker_base::Name;
 
 use super::scope::Use;
 use super::services::show_changed;
-use super::{Context, MAY_GO_ON, NOTHING_CHANGED, READING, confirm, unless_interrupted};
+use super::{
+    Context, MAY_GO_ON, NOTHING_CHANGED, READING, confirm, require_terminal, unless_interrupted,
+};
 use crate::api::RollbackRequest;
 use crate::cli::args::services::Rollback;
 use crate::cli::output::{self, Ended};
@@ -15,6 +17,7 @@ use crate::cli::output::{self, Ended};
 const TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(in crate::cli) async fn run(context: &Context, args: &Rollback) -> Result<(), Ended> {
+    require_terminal(args.data && !args.yes && !args.list)?;
     let usage = if args.list { Use::Read } else { Use::Change };
     let service: Name = context.name_of(&args.service, usage).await?;
     if args.list {
