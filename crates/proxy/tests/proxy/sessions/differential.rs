@@ -49,11 +49,18 @@ struct Step<R> {
     requests: Vec<R>,
     /// From here on a move may close these clients' connections.
     pins: Vec<usize>,
+    /// After a move, this step alone may close its client's connection.
+    may_close: bool,
 }
 
 impl<R> Step<R> {
     fn new(client: usize, requests: impl IntoIterator<Item = R>) -> Self {
-        Self { client, requests: requests.into_iter().collect(), pins: Vec::new() }
+        Self {
+            client,
+            requests: requests.into_iter().collect(),
+            pins: Vec::new(),
+            may_close: false,
+        }
     }
 
     fn pinning(self) -> Self {
@@ -105,7 +112,7 @@ async fn play<C: Client>(
     if matches!(run, Run::Moved { .. }) {
         tokio::time::sleep(YOUNG).await;
     }
-    for (number, Step { client, requests, pins }) in steps.iter().enumerate() {
+    for (number, Step { client, requests, pins, may_close }) in steps.iter().enumerate() {
         if let Run::Moved { barrier, points } = &run {
             for _ in points.iter().filter(|point| **point == number) {
                 barrier.wait().await;
@@ -120,7 +127,9 @@ async fn play<C: Client>(
             let Some(so_far) = &mut replies else { break };
             match tokio::time::timeout(PATIENCE, clients[*client].call(request)).await {
                 Ok(Some(reply)) => so_far.push(reply),
-                Ok(None) if is_pinned[*client] && so_far.is_empty() => replies = None,
+                Ok(None) if (is_pinned[*client] || *may_close) && so_far.is_empty() => {
+                    replies = None
+                }
                 other => panic!(
                     "FLOCKER_SEED={seed}, step {number}, {request:?}: closed or late: {other:?}"
                 ),

@@ -61,7 +61,15 @@ impl Model {
             }
             7 | 8 if !self.scripts.is_empty() => {
                 let digest = &self.scripts[random.below(self.scripts.len())];
-                calls(client, [&format!("MULTI;DECR @n;EVALSHA {digest} 1 @n"), "EXEC"])
+                let run = format!("EVALSHA {digest} 1 @n");
+                let queue = format!("MULTI;DECR @n;{run}");
+                match random.below(4) {
+                    0 => calls(client, [&run]),
+                    1 => calls(client, [&format!("SCRIPT EXISTS {digest}"), &queue, "EXEC"]),
+                    2 => calls(PRODUCER, [&queue, "EXEC"]),
+                    // The script may have come through another node, and a transaction leaves no way to ask for it.
+                    _ => Step { may_close: true, ..calls(client, [&queue, "EXEC"]) },
+                }
             }
             9 if number == 0 => calls(client, ["MULTI;SELECT 1;EXEC"]).pinning(),
             _ => {
