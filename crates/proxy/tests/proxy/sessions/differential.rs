@@ -128,7 +128,7 @@ async fn play<C: Client>(
             match tokio::time::timeout(PATIENCE, clients[*client].call(request)).await {
                 Ok(Some(reply)) => so_far.push(reply),
                 Ok(None) if (is_pinned[*client] || *may_close) && so_far.is_empty() => {
-                    replies = None
+                    replies = None;
                 }
                 other => panic!(
                     "FLOCKER_SEED={seed}, step {number}, {request:?}: closed or late: {other:?}"
