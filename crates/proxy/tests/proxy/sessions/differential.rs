@@ -1,6 +1,6 @@
 //! Sends seeded sequences of commands from several clients to a real server, once through moves and once directly.
 //! Replies and final data must be equal. A connection may be closed only if it has state that cannot be carried, and
-//! the direct run then skips the step that got no reply: the data shows whether that is the truth.
+//! the direct run then skips the requests that got no reply: the data shows whether that is the truth.
 //!
 //! `FLOCKER_SEQUENCES` is the number of sequences for each protocol, and `FLOCKER_SEED` the first seed.
 
@@ -83,8 +83,8 @@ trait Client: Sized {
     async fn call(&mut self, request: &Self::Request) -> Option<String>;
 }
 
-/// The replies to each step; `None` if it found its connection closed.
-type Transcript = Vec<Option<Vec<String>>>;
+/// The replies to each step. One that has fewer replies than requests found its connection closed.
+type Transcript = Vec<Vec<String>>;
 
 /// What a run is compared with, or how it meets its moves.
 enum Run<'a> {
@@ -119,23 +119,21 @@ async fn play<C: Client>(
             }
         }
         pins.iter().for_each(|pinned| is_pinned[*pinned] = true);
-        let mut replies = Some(Vec::new());
-        if matches!(run, Run::Direct(moved) if moved[number].is_none()) {
-            replies = None;
-        }
-        for request in requests {
-            let Some(so_far) = &mut replies else { break };
+        let count = match run {
+            Run::Direct(moved) => moved[number].len(),
+            Run::Moved { .. } => requests.len(),
+        };
+        let mut replies = Vec::new();
+        for request in &requests[..count] {
             match tokio::time::timeout(PATIENCE, clients[*client].call(request)).await {
-                Ok(Some(reply)) => so_far.push(reply),
-                Ok(None) if (is_pinned[*client] || *may_close) && so_far.is_empty() => {
-                    replies = None;
-                }
+                Ok(Some(reply)) => replies.push(reply),
+                Ok(None) if is_pinned[*client] || *may_close => break,
                 other => panic!(
                     "FLOCKER_SEED={seed}, step {number}, {request:?}: closed or late: {other:?}"
                 ),
             }
         }
-        if replies.is_none() {
+        if replies.len() < requests.len() {
             clients[*client] = connect(ways[*client]).await;
         }
         transcript.push(replies);
@@ -180,8 +178,9 @@ async fn check_batch<C: Client>(cluster: &mut Cluster, seeds: std::ops::Range<u6
         }
     }))
     .await;
-    let steps = moved.iter().flatten();
-    [steps.clone().count(), steps.filter(|replies| replies.is_none()).count()]
+    let steps = sequences.iter().flat_map(|(_, steps)| steps).zip(moved.iter().flatten());
+    let closed = steps.clone().filter(|(step, replies)| replies.len() < step.requests.len());
+    [steps.count(), closed.count()]
 }
 
 #[expect(clippy::print_stdout, reason = "a long run says what it has covered")]
