@@ -26,6 +26,8 @@ fn calls<const N: usize>(client: usize, texts: [&str; N]) -> Step<Request> {
 #[derive(Default)]
 struct Model {
     scripts: Vec<String>,
+    /// The ordinary clients that a move may close.
+    is_pinned: [bool; 2],
     /// The command that serves the blocked worker.
     wake: Option<&'static str>,
     channels: BTreeSet<&'static str>,
@@ -71,7 +73,10 @@ impl Model {
                     _ => Step { may_close: true, ..calls(client, [&queue, "EXEC"]) },
                 }
             }
-            9 if number == 0 => calls(client, ["MULTI;SELECT 1;EXEC"]).pinning(),
+            9 if number == 0 => {
+                self.is_pinned[client] = true;
+                calls(client, ["MULTI;SELECT 1;EXEC"]).pinning()
+            }
             _ => {
                 let commands = [
                     "INCR @n",
@@ -83,7 +88,13 @@ impl Model {
                     "GET @nothing",
                     "BLPOP @list 0.01",
                 ];
-                calls(client, [&[(); 3].map(|()| random.pick(&commands))[..=number].join(";")])
+                let commands = &[(); 3].map(|()| random.pick(&commands))[..=number];
+                if self.is_pinned[client] {
+                    // A close may fall between two commands of a pipeline, and a request cannot be repeated in part.
+                    Step::new(client, commands.iter().map(|text| Request((*text).to_owned(), 1)))
+                } else {
+                    calls(client, [&commands.join(";")])
+                }
             }
         }
     }
