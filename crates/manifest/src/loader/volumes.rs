@@ -1,6 +1,6 @@
 //! The top-level `volumes`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::Name;
 use flocker_model::Failover;
@@ -26,6 +26,8 @@ pub(super) struct Volumes {
     pub(super) sources: BTreeMap<Name, VolumeSource>,
     /// Those that the `local` driver binds to a path of the node.
     pub(super) binds: BTreeMap<Name, String>,
+    /// Those whose `name` is their key. That counts as no name, unless another key has it too.
+    self_named: BTreeSet<Name>,
 }
 
 impl Volumes {
@@ -40,7 +42,9 @@ impl Volumes {
             log.refuse(line, &fields.at("driver"), what, REPLICATED);
         }
         let device = driver_options(fields.section("driver_opts", log), log);
-        let source = source(&mut fields, entry, project, log);
+        let given = fields.located("name", log);
+        let is_self_named = given.as_ref().is_some_and(|(name, _)| *name == entry.key);
+        let source = source(&mut fields, given, entry, project, log);
         let mut draft = VolumeDraft::with_defaults(key.clone());
         let own = fields.section("x-flocker", log);
         let (line, path, errors) = (own.line, own.path.clone(), log.errors());
@@ -55,8 +59,21 @@ impl Volumes {
             self.binds.insert(key, device);
             return;
         }
+        if is_self_named && source.is_none() {
+            self.self_named.insert(key.clone());
+        }
         self.sources.extend(source.map(|source| (key.clone(), source)));
         self.drafts.insert(key, draft);
+        self.keep_shared_names();
+    }
+
+    fn keep_shared_names(&mut self) {
+        for key in &self.self_named {
+            let own = [VolumeSource::Named(key.clone()), VolumeSource::External(key.clone())];
+            if self.sources.values().any(|source| own.contains(source)) {
+                self.sources.insert(key.clone(), VolumeSource::Named(key.clone()));
+            }
+        }
     }
 }
 
@@ -96,11 +113,11 @@ fn policy(mut fields: Section, log: &mut Log) -> PolicyDraft {
 /// The mesh's volume that `name` or `external` refers to.
 fn source(
     fields: &mut Section,
+    mut given: Option<(String, usize)>,
     entry: &Entry,
     project: &str,
     log: &mut Log,
 ) -> Option<VolumeSource> {
-    let mut given = fields.located("name", log);
     let is_external = if fields.peek("external").is_some_and(|it| matches!(it.value, Value::Map(_)))
     {
         let mut external = fields.section("external", log);

@@ -77,10 +77,16 @@ impl Resolver<'_> {
                 matches.insert(key.clone(), (found, PathBuf::new()));
             }
         }
-        for key in &keys {
+        // Keys with the same name share a volume, which is external if one of them says so.
+        let (external, others): (Vec<_>, Vec<_>) =
+            keys.iter().partition(|key| self.is_external(key));
+        for key in external.into_iter().chain(others) {
             if !matches.contains_key(key) {
-                let new = self.new_key(key, &keys, &matches)?;
-                matches.insert(key.clone(), (new, PathBuf::new()));
+                let own = match self.match_of_same_name(key, &matches) {
+                    Some(shared) => shared.clone(),
+                    None => self.new_key(key, &keys, &matches)?,
+                };
+                matches.insert(key.clone(), (own, PathBuf::new()));
             }
         }
         self.adopt_keys(&matches);
@@ -109,6 +115,17 @@ impl Resolver<'_> {
         self.file_name(key).is_none() && !self.request.project.storage.local_paths.contains_key(key)
     }
 
+    fn is_external(&self, key: &Name) -> bool {
+        matches!(self.file_source(key), Some(VolumeSource::External(_)))
+    }
+
+    /// The volume of another key that has the same name in the file.
+    fn match_of_same_name<'m>(&self, key: &Name, matches: &'m Matches) -> Option<&'m Name> {
+        let name = self.file_name(key)?;
+        let found = matches.iter().find(|(other, _)| self.file_name(other).as_ref() == Some(&name));
+        found.map(|(_, (own, _))| own)
+    }
+
     fn path_of(&self, key: &Name) -> Option<&str> {
         self.record.volume_details.get(key)?.path.as_deref()
     }
@@ -133,7 +150,7 @@ impl Resolver<'_> {
         let cloned = self.existing_keys.get(cloned).filter(|_| self.history.is_inherited);
         let named =
             || recorded().find(|own| self.path_of(own).is_none() && self.identity(own) == name);
-        let is_external = matches!(self.file_source(key), Some(VolumeSource::External(_)));
+        let is_external = self.is_external(key);
         let external = || recorded().find(|own| is_external && self.is_root_of(own, &name));
         cloned.or_else(named).or_else(external).map(|own| (own.clone(), PathBuf::new()))
     }

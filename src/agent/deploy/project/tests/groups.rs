@@ -286,6 +286,28 @@ fn a_renamed_key_keeps_its_data_under_composes_name_for_it() {
 }
 
 #[test]
+fn two_keys_with_one_name_are_one_volume() {
+    for volumes in [
+        "a: {name: shared}, b: {name: shared}",
+        "a: {}, b: {name: shop_a}",
+        "a: {name: shop_b}, b: {}",
+        "a: {name: a}, b: {name: a}",
+        "a: {name: b}, b: {name: b}",
+    ] {
+        let text = format!(
+            "services: {{db: {{image: i, volumes: ['a:/d']}}, web: {{image: i, volumes: ['b:/d']}}}}\n\
+             volumes: {{{volumes}}}"
+        );
+        let mut world = World::default();
+        let (resolved, _) = world.deploy(&load("shop", &text)).expect("deploys");
+        assert_eq!(resolved.record.volumes.len(), 1, "{volumes}");
+        assert_eq!(world.mounts("db"), world.mounts("web"), "{volumes}");
+        let (resolved, plan) = world.deploy(&load("shop", &text)).expect("deploys again");
+        assert!(plan.services.is_empty() && resolved.warnings.is_empty(), "{resolved:?}");
+    }
+}
+
+#[test]
 fn an_images_volume_takes_over_what_the_file_no_longer_mounts() {
     let mut world = World::default();
     world.images.insert("i".into(), Ok(vec!["/a".into()]));
