@@ -134,6 +134,10 @@ impl Operations for AgentOperations {
         Box::pin(projects::deploy(self, request, origin)).await
     }
 
+    async fn local_data(&self) -> Result<crate::api::LocalDataList, ApiError> {
+        Ok(super::state::local_data::all(&self.cx.map_view()).map(|(.., data)| data).collect())
+    }
+
     async fn names(&self) -> Result<ClusterNames, ApiError> {
         Ok(projects::names(&self.cx))
     }

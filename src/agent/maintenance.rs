@@ -22,6 +22,7 @@ pub(crate) mod acme;
 mod clock_drift;
 mod disk_health;
 mod event_history;
+mod local_data;
 pub(crate) mod node_removal;
 mod reachability;
 mod route_conflicts;
@@ -30,6 +31,7 @@ mod space;
 mod wall_clock;
 
 use crate::agent::context::Context;
+use crate::agent::context::capabilities::Capability;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::migration::{relief, relocate};
 use crate::agent::rpc::{Reply, Request};
@@ -59,12 +61,14 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
     let [events, shared] = [0; 2].map(|_| Arc::clone(cx));
     supervisor.spawn("event sharing", move |stop| event_history::share(Arc::clone(&shared), stop));
     supervisor.spawn("event history", move |stop| event_history::run(Arc::clone(&events), stop));
+    let files = Arc::clone(cx);
+    supervisor.spawn("local data", move |stop| local_data::run(Arc::clone(&files), stop));
     let certificates = Arc::clone(cx);
     supervisor.spawn("acme", move |stop| acme::run(Arc::clone(&certificates), stop));
     supervisor.spawn("clock", move |stop| clock_drift::watch(Arc::clone(&clock), stop));
     supervisor.spawn("peers", move |stop| reachability::watch(Arc::clone(&peers), stop));
     supervisor
-        .spawn("health paths", move |stop| service_health::watch(Arc::clone(&services), stop));
+        .spawn("service health", move |stop| service_health::watch(Arc::clone(&services), stop));
     supervisor.spawn("routes", move |stop| route_conflicts::watch(Arc::clone(&routes), stop));
     let [moves, load] = [0; 2].map(|_| Arc::clone(cx));
     supervisor.spawn("relocation", move |stop| relocate::run(Arc::clone(&moves), stop));
@@ -134,8 +138,9 @@ async fn look(cx: &Arc<Context>, limits: &mut Limits, wall: &mut WallClockCheck)
 /// Lets the backend use its current snapshot format once no node of release 0.1 is left.
 async fn enable_current_format(cx: &Context, view: &MapView) {
     let members = cx.members.borrow().clone();
-    let is_upgraded =
-        |store| members.nodes.get(&store).is_some_and(|it| !it.facts.version.starts_with("0.1."));
+    let is_upgraded = |store| {
+        members.nodes.get(&store).is_some_and(|it| Capability::Format2.is_in(&it.facts.version))
+    };
     let mut nodes = view.nodes().filter(|it| it.spec.removal.is_none() && !it.spec.witness);
     if nodes.all(|node| is_upgraded(node.spec.store)) {
         let backend = Arc::clone(&cx.backend);

@@ -5,6 +5,7 @@ pub(crate) mod acme_client;
 pub(crate) mod address;
 pub(crate) mod admission;
 pub(crate) mod bundle_store;
+pub(crate) mod capability;
 mod capacity;
 pub(crate) mod certificate;
 pub(crate) mod control_plane;

@@ -5,6 +5,7 @@ pub(crate) mod bundles;
 pub(crate) mod deadlines;
 pub(crate) mod images;
 pub(crate) mod logins;
+pub(crate) mod monitor;
 pub(crate) mod progress;
 pub(crate) mod secrets;
 pub(crate) mod stateless;

@@ -321,6 +321,40 @@ async fn a_health_check_that_times_out_leaves_no_process_behind() {
     nothing_is_left(&dockerd, &folder).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_container_keeps_its_files_until_its_layer_key_changes() {
+    let (dockerd, folder) = (Dockerd::start().await, Sandbox::new());
+    let script = "echo -n x >>/starts; rm /srv/first && echo -n new >>/starts; \
+                  cp /starts /data/next; mv /data/next /data/seen; sleep 1000";
+    let run = async |engine: &ProcessEngine, key: &str| {
+        let mut wanted = scripted(folder.path(), 1, script);
+        let options = &mut wanted.container.as_mut().expect("a container").spec.options;
+        options.set_label(label::LAYER, Some(key.to_owned()));
+        engine.start(&wanted).await.expect("starts");
+        let seen = wanted.folder.join("seen");
+        until("it has written", || seen.exists()).await;
+        let text = std::fs::read_to_string(&seen).expect("there");
+        let written = engine.written_outside_mounts(wanted.service);
+        assert_eq!(written, Some(("/".into(), text.len() as u64)));
+        engine.kill(wanted.service).await.expect("kills");
+        std::fs::remove_file(seen).expect("there");
+        text
+    };
+    let engine = dockerd.engine(folder.path());
+    assert_eq!(run(&engine, "a").await, "xnew");
+    assert_eq!(run(&engine, "a").await, "xnewx", "a deleted file stays deleted");
+    nothing_is_left(&dockerd, &folder).await;
+    drop(engine);
+    let engine = dockerd.engine(folder.path());
+    engine.retain_layers(&|_| Some(vec!["a".to_owned()]));
+    assert_eq!(run(&engine, "a").await, "xnewxx");
+    assert_eq!(run(&engine, "b").await, "xnew");
+    nothing_is_left(&dockerd, &folder).await;
+    engine.retain_layers(&|_| None);
+    assert_eq!(run(&engine, "b").await, "xnew");
+    nothing_is_left(&dockerd, &folder).await;
+}
+
 async fn until_unhealthy(engine: &ProcessEngine, service: ServiceId, is_so: bool) {
     let began = now();
     loop {

@@ -4,9 +4,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
-use flocker::api::{DeployReply, Liveness, ServiceState, Status, TokenCreate};
-use flocker_base::{BootTime, Clock as _, SystemClock};
+use anyhow::{Context, Result, bail, ensure};
+use flocker::api::{
+    DeployReply, Liveness, ProjectOutcome, ProjectRequest, ServiceState, Status, TokenCreate,
+};
+use flocker::manifest::loader::{self, Loaded, Options};
+use flocker_base::{BootTime, Clock as _, SystemClock, durable};
 use tempfile::TempDir;
 
 use crate::harness::binary;
@@ -273,10 +276,19 @@ impl Mesh {
     /// If it is refused.
     pub async fn deploy_text(&self, node: usize, text: &str) -> Result<DeployReply> {
         let at = self.nodes.get(node).context("no such node")?;
-        let deployment = flocker::manifest::parse("chaos", text.as_bytes(), &|_| None);
-        let deployment =
-            deployment.map_err(|fault| anyhow!("the harness deploys nonsense: {fault}"))?;
-        at.client().deploy(deployment).await.context("cannot deploy")
+        let directory = tempfile::tempdir()?;
+        durable::write_plain(&directory.path().join("compose.yaml"), text.as_bytes(), 0o600)?;
+        let (directory, project_name) = (directory.path().to_owned(), Some("chaos".to_owned()));
+        let loaded = loader::load(&Options { directory, project_name, ..Options::default() });
+        let Ok((Loaded::Project(project, _), _)) = loaded else {
+            bail!("the harness deploys an invalid file: {loaded:?}");
+        };
+        // Tests add unrelated services to the one project.
+        let request = ProjectRequest { adopt: Some(true), ..ProjectRequest::new(*project) };
+        match at.client().deploy_project(&request).await.context("cannot deploy")?.outcome {
+            ProjectOutcome::Deployed(reply) => Ok(reply),
+            other => bail!("nothing was deployed: {other:?}"),
+        }
     }
 
     /// The node where the service runs, once this node shows one: a node that has just joined is

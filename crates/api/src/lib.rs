@@ -18,6 +18,7 @@ pub mod error;
 pub mod events;
 pub mod export;
 pub mod https;
+mod local_data;
 mod names;
 pub mod nodes;
 pub mod placement;
@@ -45,6 +46,7 @@ pub use error::{ApiError, ErrorCode};
 pub use events::{EventEntry, EventList, EventQuery};
 pub use export::{ExportEvent, ExportRequest, Exported};
 pub use https::{HttpsHost, HttpsRequest, HttpsSettings, HttpsStatus};
+pub use local_data::{LocalData, LocalDataList};
 pub use names::{ClusterNames, ProjectNames, VolumeLocation};
 pub use nodes::{
     NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList, NodeOperations,
@@ -149,6 +151,11 @@ pub trait Operations: TokenOperations + NodeOperations {
         _directory: Option<String>,
     ) -> Result<ProjectReply, ApiError> {
         self.deploy_project(request).await
+    }
+
+    /// The containers with a notable amount of data outside their volumes.
+    async fn local_data(&self) -> Result<LocalDataList, ApiError> {
+        Ok(LocalDataList::default())
     }
 
     /// What the names of each project stand for.

@@ -18,6 +18,7 @@ use std::time::Duration;
 use bollard::Docker as Client;
 use bollard::errors::Error;
 use bollard::query_parameters::{ListContainersOptions, RemoveContainerOptions};
+use flocker_base::ServiceId;
 
 use super::ProcessGroup;
 use super::cgroup::Cgroup;
@@ -28,10 +29,12 @@ pub(super) mod exec;
 pub(super) mod gc;
 pub mod images;
 pub mod inventory;
+pub(super) mod layer_usage;
 mod layers;
 mod mounts;
 mod nested;
 pub mod network;
+mod overlay;
 mod populate;
 pub mod registry;
 pub mod revive;
@@ -41,6 +44,7 @@ pub(super) mod shim;
 pub(super) mod standby;
 pub(super) mod stats;
 mod user;
+pub(super) mod writable_layer;
 
 pub use mounts::has_empty_part;
 pub use populate::is_used as is_volume_used;
@@ -63,6 +67,8 @@ pub mod label {
     pub const CLUSTER: &str = "org.flocker.cluster";
     /// That node.
     pub const STORE: &str = "org.flocker.store";
+    /// Set by the agent: a container gets the files of an exited one of its service with the same value.
+    pub const LAYER: &str = "org.flocker.layer";
 }
 
 /// How Docker is reached.
@@ -105,8 +111,13 @@ async fn connect_for(socket: &Path, seconds: u64) -> Result<Client, String> {
 
 /// Whether a Docker answers there.
 pub async fn answers(socket: &Path) -> bool {
+    answers_within(socket, PING_LIMIT).await
+}
+
+/// Whether a Docker answers there within this time.
+pub async fn answers_within(socket: &Path, limit: Duration) -> bool {
     let asked = async { connect(socket).await?.ping().await.map_err(|error| words(&error)) };
-    matches!(tokio::time::timeout(PING_LIMIT, asked).await, Ok(Ok(_)))
+    matches!(tokio::time::timeout(limit, asked).await, Ok(Ok(_)))
 }
 
 fn no_docker(socket: &Path, error: &Error) -> String {
@@ -148,12 +159,14 @@ struct Ours {
     id: String,
     /// The start that its label names.
     start: String,
+    service: Option<ServiceId>,
 }
 
-/// Every container with this guard's label, whatever its state.
-async fn ours(client: &Client, guard: &str) -> Result<Vec<Ours>, Error> {
-    let filter = format!("{}={guard}", label::GUARD);
-    let filters = HashMap::from([("label".to_owned(), vec![filter])]);
+/// Every container with this guard's label, whatever its state; with `start`, only that one.
+async fn ours(client: &Client, guard: &str, start: Option<&str>) -> Result<Vec<Ours>, Error> {
+    let mut labels = vec![format!("{}={guard}", label::GUARD)];
+    labels.extend(start.map(|start| format!("{}={start}", label::START)));
+    let filters = HashMap::from([("label".to_owned(), labels)]);
     let options = ListContainersOptions { all: true, filters: Some(filters), ..Default::default() };
     let found = client.list_containers(Some(options)).await?;
     let ours = found.into_iter().filter_map(|container| {
@@ -161,7 +174,8 @@ async fn ours(client: &Client, guard: &str) -> Result<Vec<Ours>, Error> {
         // The filter is Docker's; the proof is ours.
         let proven = labels.get(label::GUARD).is_some_and(|found| found == guard);
         let start = labels.remove(label::START).filter(|_| proven)?;
-        Some(Ours { id: container.id?, start })
+        let service = labels.get(label::SERVICE).and_then(|id| id.parse().ok());
+        Some(Ours { id: container.id?, start, service })
     });
     Ok(ours.collect())
 }

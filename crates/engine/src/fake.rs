@@ -15,8 +15,8 @@ use tokio::sync::{broadcast, mpsc, watch};
 use super::exec::Output;
 use super::holds::Holds;
 use super::{
-    Attached, Ended, Engine, EngineError, Exit, Hold, Instance, Launch, LogQuery, Order, Stats,
-    Stop,
+    Attached, CheckState, Ended, Engine, EngineError, Exit, Hold, Instance, Launch, LogQuery,
+    Order, Stats, Stop,
 };
 
 /// What can be told to fail.
@@ -92,6 +92,14 @@ impl FakeEngine {
         self.changed.send_replace(());
     }
 
+    /// While this is set, the service's port is open and its health check fails.
+    pub fn set_unhealthy(&self, service: ServiceId, is_unhealthy: bool) {
+        if let Some(faked) = self.state().services.get_mut(&service) {
+            faked.instance.unhealthy = is_unhealthy;
+        }
+        self.changed.send_replace(());
+    }
+
     /// Adds to the service's log, which outlasts the service.
     pub fn print(&self, service: ServiceId, text: &str) {
         self.state().logs.entry(service).or_default().extend(text.bytes());
@@ -117,7 +125,7 @@ impl FakeEngine {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn check(&self, operation: Operation, service: ServiceId) -> Result<(), EngineError> {
+    fn inject(&self, operation: Operation, service: ServiceId) -> Result<(), EngineError> {
         let mut state = self.state();
         let left = state.failures.entry(operation).or_default();
         if *left == 0 {
@@ -154,7 +162,8 @@ impl FakeEngine {
         let state = &mut *self.state();
         let faked = state.services.get_mut(&service).ok_or(EngineError::NotHere { service })?;
         let never = faked.launch.command.first().is_some_and(|c| c == NEVER_READY);
-        let serves = !never && !state.is_starting && !faked.instance.frozen;
+        let serves =
+            !never && !state.is_starting && !faked.instance.frozen && !faked.instance.unhealthy;
         faked.has_been_ready |= serves;
         Ok(serves)
     }
@@ -167,7 +176,7 @@ impl Engine for FakeEngine {
         if let Some(faked) = self.state().services.get(&service) {
             return Err(EngineError::AlreadyRuns { service, pid: faked.instance.pid });
         }
-        self.check(Operation::Start, service)?;
+        self.inject(Operation::Start, service)?;
         if launch.command.first().map_or(launch.container.is_none(), |c| c == NO_SUCH_PROGRAM) {
             let reason = format!("cannot run {NO_SUCH_PROGRAM}: no such file");
             return Err(EngineError::Start { name: launch.name.clone(), reason });
@@ -209,12 +218,12 @@ impl Engine for FakeEngine {
     }
 
     fn freeze(&self, service: ServiceId, hold: Hold) -> Result<(), EngineError> {
-        self.check(Operation::Freeze, service)?;
+        self.inject(Operation::Freeze, service)?;
         self.hold(service, |holds| holds.add(hold))
     }
 
     fn thaw(&self, service: ServiceId, hold: Hold) -> Result<(), EngineError> {
-        self.check(Operation::Thaw, service)?;
+        self.inject(Operation::Thaw, service)?;
         self.hold(service, |holds| {
             holds.lift(hold);
         })
@@ -229,7 +238,7 @@ impl Engine for FakeEngine {
     }
 
     async fn stop(&self, service: ServiceId, _grace: Duration) -> Result<Exit, EngineError> {
-        self.check(Operation::Stop, service)?;
+        self.inject(Operation::Stop, service)?;
         let held = self.state().services.get(&service).is_some_and(|f| f.holds.has(Hold::Lease));
         let how = if held { Ended::Signal(9) } else { Ended::Code(0) };
         self.end(service, how, true)
@@ -245,12 +254,12 @@ impl Engine for FakeEngine {
     }
 
     async fn kill(&self, service: ServiceId) -> Result<Exit, EngineError> {
-        self.check(Operation::Kill, service)?;
+        self.inject(Operation::Kill, service)?;
         self.end(service, Ended::Signal(9), true)
     }
 
     async fn ready(&self, service: ServiceId, deadline: Duration) -> Result<(), EngineError> {
-        self.check(Operation::Ready, service)?;
+        self.inject(Operation::Ready, service)?;
         let (log, mut changed) = (std::path::PathBuf::from("/dev/null"), self.changed.subscribe());
         if !self.state().services.contains_key(&service) {
             return Err(EngineError::NotHere { service });
@@ -278,13 +287,26 @@ impl Engine for FakeEngine {
         self.state().services.get(&service).is_some_and(|it| it.has_been_ready)
     }
 
+    fn check(&self, service: ServiceId) -> CheckState {
+        match self.state().services.get(&service) {
+            Some(faked) if faked.instance.unhealthy => {
+                CheckState::Failing("its health check failed".to_owned())
+            }
+            _ => CheckState::Passing,
+        }
+    }
+
+    async fn listens(&self, service: ServiceId) -> Option<bool> {
+        self.state().services.get(&service)?.instance.unhealthy.then_some(true)
+    }
+
     async fn run(
         &self,
         service: ServiceId,
         command: &[String],
         deadline: Duration,
     ) -> Result<(), EngineError> {
-        self.check(Operation::Run, service)?;
+        self.inject(Operation::Run, service)?;
         let failed = |reason: String| {
             let (command, log) = (command.join(" "), "/dev/null".into());
             Err(EngineError::Command { command, reason, log })

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use flocker_base::BootTime;
-use flocker_model::HealthCheck;
+use flocker_model::{CheckField, ContainerSpec, HealthCheck};
 
 /// The first pause between two tests of a container that starts, and the longest.
 const WHILE_STARTING: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(5)];
@@ -44,6 +44,26 @@ pub(super) fn command(check: &HealthCheck) -> Option<Vec<String>> {
         _ => return None,
     };
     Some(shell.iter().map(|word| (*word).to_owned()).chain(words.iter().cloned()).collect())
+}
+
+/// A container's check, completed field by field from its image's check, as Docker does.
+pub(super) fn merged(spec: &ContainerSpec, of_image: Option<HealthCheck>) -> Option<HealthCheck> {
+    let mut check = spec.check.clone().or_else(|| of_image.clone())?;
+    if let Some(image) = of_image {
+        for field in spec.options.behaviour().inherited {
+            match field {
+                CheckField::Interval => check.interval = image.interval,
+                CheckField::Timeout => check.timeout = image.timeout,
+                CheckField::Retries => check.retries = image.retries,
+                CheckField::StartPeriod => check.start_period = image.start_period,
+                _ => {}
+            }
+        }
+        if check.test.is_empty() {
+            check.test = image.test;
+        }
+    }
+    Some(check)
 }
 
 const fn retries(check: &HealthCheck) -> u32 {
@@ -167,6 +187,19 @@ mod tests {
         assert_eq!(course.pause(at(1), true), 10 * SECOND);
         assert_eq!(course.note(at(2), failed()), Health::Good);
         assert_eq!(course.note(at(12), failed()), Health::Bad("no".to_owned()));
+    }
+
+    #[test]
+    fn a_check_inherits_absent_fields_from_its_image() {
+        let image = HealthCheck { retries: 9, timeout: 9 * SECOND, ..check(&["CMD-SHELL", "x"]) };
+        let mut spec = ContainerSpec::default();
+        assert_eq!(merged(&spec, Some(image.clone())), Some(image.clone()));
+        spec.check = Some(check(&[]));
+        spec.options
+            .change_behaviour(|behaviour| behaviour.inherited = [CheckField::Retries].into());
+        let expected = HealthCheck { retries: 9, ..check(&["CMD-SHELL", "x"]) };
+        assert_eq!(merged(&spec, Some(image)), Some(expected));
+        assert_eq!(merged(&spec, None).and_then(|check| command(&check)), None);
     }
 
     #[test]

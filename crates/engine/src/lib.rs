@@ -206,6 +206,18 @@ pub struct Stats {
     pub network: Option<(u64, u64)>,
 }
 
+/// The state of a container's health check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CheckState {
+    /// It has not passed yet, and still has time to.
+    Starting,
+    /// It passes, or there is none.
+    Passing,
+    /// It has used up its retries, with this last output.
+    Failing(String),
+}
+
 /// Why an engine could not do as told.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
@@ -391,6 +403,26 @@ pub trait Engine: Send + Sync {
     fn has_been_ready(&self, _service: ServiceId) -> bool {
         false
     }
+
+    /// The state of the service's health check. This probes nothing.
+    fn check(&self, _service: ServiceId) -> CheckState {
+        CheckState::Passing
+    }
+
+    /// Whether its main port accepts a connection now; `None` if it has none, or that is unknown.
+    async fn listens(&self, _service: ServiceId) -> Option<bool> {
+        None
+    }
+
+    /// The directory with most of what a container has written outside its mounts, and the bytes in
+    /// all. Logs, caches and temporary files do not count. Blocks.
+    fn written_outside_mounts(&self, _service: ServiceId) -> Option<(PathBuf, u64)> {
+        None
+    }
+
+    /// Deletes the files of exited containers, except those whose [`docker::label::LAYER`] is listed for
+    /// their service. Blocks.
+    fn retain_layers(&self, _wanted: &dyn Fn(ServiceId) -> Option<Vec<String>>) {}
 
     /// Runs a command in the service's place: with its environment and in its folder, or in its
     /// container. It is frozen and ends with the service, and is killed when the deadline is over.

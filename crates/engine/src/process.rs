@@ -23,14 +23,15 @@ use tokio::task::JoinSet;
 use super::cgroup::{self, Cgroup, Cgroups};
 use super::docker;
 use super::docker::gc::Collector;
+use super::docker::{layer_usage, writable_layer};
 use super::group::Sent;
 use super::log::{self, Journal};
 use super::record::{Record, boot_id};
 use super::secrets::Secrets;
 use super::watch::Running;
 use super::{
-    Attached, Engine, EngineError, Exit, Hold, Instance, Launch, LaunchGate, LogQuery, Order,
-    Stats, Stop, mark,
+    Attached, CheckState, Engine, EngineError, Exit, Hold, Instance, Launch, LaunchGate, LogQuery,
+    Order, Stats, Stop, mark,
 };
 
 mod attach;
@@ -129,7 +130,11 @@ impl ProcessEngine {
         }
         let runs: Vec<String> = engine.inner.slots().keys().map(ToString::to_string).collect();
         engine.inner.secrets.keep_only(|service| runs.iter().any(|it| it == service));
-        engine.clear_remains();
+        if let Some(collector) = Collector::new(&engine.inner.config, engine.inner.cgroups.clone())
+        {
+            engine.carry(collector.run(Arc::clone(&engine.inner.remains)));
+        }
+        engine.carry(logs::rotate(Arc::clone(&engine.inner)));
         Ok(engine)
     }
 
@@ -137,16 +142,6 @@ impl ProcessEngine {
     #[must_use]
     pub fn log_path(&self, service: ServiceId) -> PathBuf {
         self.inner.config.log(service)
-    }
-
-    fn clear_remains(&self) {
-        let inner = &self.inner;
-        if let (Some(docker), Some(cgroups)) = (&inner.config.docker, &inner.cgroups) {
-            let (socket, cgroups) = (docker.socket.clone(), cgroups.clone());
-            let remains =
-                Collector { socket, guard: cgroup::stem(&inner.config.guard_dir), cgroups };
-            lock(&self.tasks).spawn(remains.run(Arc::clone(&inner.remains)));
-        }
     }
 
     fn adopt(&self, record: Record) {
@@ -358,7 +353,8 @@ impl Engine for ProcessEngine {
         };
         let instance = |running: &Arc<Running>| {
             let mut instance = running.instance();
-            instance.frozen |= self.inner.cgroup(running).is_some_and(|c| c.is_frozen());
+            instance.frozen |=
+                running.is_fenced() && self.inner.cgroup(running).is_some_and(|c| c.is_frozen());
             instance
         };
         running.iter().map(instance).collect()
@@ -418,6 +414,23 @@ impl Engine for ProcessEngine {
 
     fn has_been_ready(&self, service: ServiceId) -> bool {
         self.inner.running(service).is_ok_and(|it| it.has_been_ready.load(Ordering::Relaxed))
+    }
+
+    fn check(&self, service: ServiceId) -> CheckState {
+        self.inner.running(service).map_or(CheckState::Starting, |running| ready::check(&running))
+    }
+
+    async fn listens(&self, service: ServiceId) -> Option<bool> {
+        ready::listens(&*self.inner.running(service).ok()?).await
+    }
+
+    fn written_outside_mounts(&self, service: ServiceId) -> Option<(PathBuf, u64)> {
+        let cgroup = self.inner.container_box(&self.inner.running(service).ok()?.record)?;
+        layer_usage::of_process(*cgroup.pids().ok()?.first()?)
+    }
+
+    fn retain_layers(&self, wanted: &dyn Fn(ServiceId) -> Option<Vec<String>>) {
+        writable_layer::retain(&writable_layer::directory(&self.inner.config.state_dir), wanted);
     }
 
     async fn run(

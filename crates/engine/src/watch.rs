@@ -14,10 +14,9 @@ use rustix::time::Timespec;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
-use tokio::time::MissedTickBehavior;
 
 use super::cgroup::Cgroup;
-use super::docker::shim::UNKNOWN_CODE;
+use super::docker::shim::UNKNOWN_EXIT;
 use super::health::{self, Health};
 use super::holds::Holds;
 use super::process::Inner;
@@ -25,7 +24,8 @@ use super::process_tree::Family;
 use super::record::Record;
 use super::{Ended, EngineError, Exit, Hold, Instance, ProcessGroup, Stop};
 
-const LOG_CHECK: Duration = Duration::from_millis(500);
+/// The interval of polling for an exit, if the process cannot be waited for.
+const EXIT_POLL: Duration = Duration::from_millis(500);
 /// Between two looks at a group that is being stopped.
 const FREEZE_LOOK: Duration = Duration::from_micros(200);
 /// Between two looks whether a container that is to stop is empty.
@@ -135,13 +135,18 @@ impl Running {
             start_ticks: self.record.start_ticks,
             address: self.record.address,
             started: self.record.started,
-            frozen: !holds.are_none() || self.is_frozen(),
+            frozen: !holds.are_none() || (self.is_fenced() && self.is_frozen()),
             to_resume: holds.to_resume(),
             one_of: launch.one_of,
             wanted_as: launch.wanted_as.clone(),
             unhealthy: matches!(*self.health.borrow(), Health::Bad(_)),
             may_take: self.record.check().map(health::start_limit).unwrap_or_default(),
         }
+    }
+
+    /// Whether the guard may freeze it. Only then is it worth asking the kernel.
+    pub(super) const fn is_fenced(&self) -> bool {
+        self.record.launch.one_of.is_none()
     }
 
     fn refused(&self, action: &'static str) -> impl FnOnce(io::Error) -> EngineError + use<> {
@@ -296,7 +301,7 @@ impl Running {
 
 /// The watcher's whole life. Aborted, it leaves the service running and its record in place.
 pub(super) async fn until_gone(inner: Arc<Inner>, running: Arc<Running>) {
-    wait_for_exit(&inner, &running).await;
+    wait_for_exit(&running).await;
     let how = loop {
         let (shared, ended) = (Arc::clone(&inner), Arc::clone(&running));
         let gone = tokio::task::spawn_blocking(move || {
@@ -315,51 +320,36 @@ pub(super) async fn until_gone(inner: Arc<Inner>, running: Arc<Running>) {
         }
     };
     let launch = &running.record.launch;
+    let asked = running.asked.load(Ordering::Acquire);
     let exit = Exit {
         service: launch.service,
         volume: launch.volume,
         epoch: launch.epoch,
         pid: running.record.pid,
-        how: if launch.container.is_some() { of_container(how) } else { how },
-        asked: running.asked.load(Ordering::Acquire),
+        how: if launch.container.is_some() { of_container(how, asked) } else { how },
+        asked,
     };
     inner.has_ended(&running, exit);
 }
 
-/// Its attendant ends with the code that Docker gives: 128 and the signal, if one ended it.
-const fn of_container(how: Ended) -> Ended {
+/// The shim exits with Docker's code, which is 128 plus the signal if one ended the container. If the
+/// guard killed the shim itself, the container has no result.
+const fn of_container(how: Ended, asked: bool) -> Ended {
     match how {
-        Ended::Code(code) if code == UNKNOWN_CODE as i32 => Ended::Unknown,
+        Ended::Signal(signal) if !asked || signal == UNKNOWN_EXIT.as_raw() => Ended::Unknown,
         Ended::Code(code @ 129..=192) => Ended::Signal(code - 128),
         how => how,
     }
 }
 
-/// The handle becomes readable when the leader ends. Meanwhile the log is kept small.
-async fn wait_for_exit(inner: &Inner, running: &Running) {
-    let handle = match running.handle.try_clone().and_then(readable_fd) {
-        Ok(handle) => Some(handle),
+/// The handle becomes readable when the leader ends.
+async fn wait_for_exit(running: &Running) {
+    match running.handle.try_clone().and_then(readable_fd) {
+        Ok(handle) => drop(handle.readable().await),
         Err(e) => {
             tracing::warn!("cannot wait on a process handle, polling instead: {e}");
-            None
-        }
-    };
-    let mut look = tokio::time::interval(LOG_CHECK);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        let noticed = async {
-            match &handle {
-                Some(handle) => handle.readable().await.map(|_| ()).unwrap_or_default(),
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            () = noticed => return,
-            _ = look.tick() => {
-                if handle.is_none() && running.group().is_gone() {
-                    return;
-                }
-                rotate(inner, running).await;
+            while !running.group().is_gone() {
+                tokio::time::sleep(EXIT_POLL).await;
             }
         }
     }
@@ -370,15 +360,6 @@ pub(super) fn readable_fd(handle: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an `OwnedFd` is open, and the same file, for as long as it lives, and the `AsyncFd`
     // owns this one.
     Ok(unsafe { AsyncFd::register_with_interest(handle, Interest::READABLE) }?)
-}
-
-async fn rotate(inner: &Inner, running: &Running) {
-    let journal = inner.journal(running.record.launch.service);
-    let (limit, now) = (inner.config.log_limit_bytes, inner.clock.wall());
-    let rotated = tokio::task::spawn_blocking(move || journal.tend(limit, now)).await;
-    if let Ok(Err(e)) = rotated {
-        tracing::warn!(service = %running.record.launch.service, "cannot rotate the service's log: {e}");
-    }
 }
 
 pub(super) fn look_again(after: Duration) {

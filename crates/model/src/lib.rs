@@ -11,6 +11,7 @@ use flocker_base::{
 };
 use serde::{Deserialize, Serialize};
 
+mod behaviour;
 mod container;
 mod drain;
 pub mod exec;
@@ -27,6 +28,7 @@ mod token;
 mod update;
 mod voters;
 
+pub use behaviour::{Behaviour, CheckField};
 pub use container::{ContainerSpec, HealthCheck, ImagePin, Link};
 pub use drain::DrainOptions;
 pub use hooks::SnapshotHooks;

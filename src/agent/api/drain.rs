@@ -20,6 +20,7 @@ use crate::agent::placement::drain::{leftover, stranded};
 use crate::agent::placement::voters::MIN_VOTERS;
 use crate::agent::rpc::BalanceRequest;
 use crate::agent::service::stateless;
+use crate::agent::state::local_data;
 use crate::api::{ApiError, ErrorCode, MarkRequest, PlacementReport, Progress, StepState};
 
 const MAX_NODES: usize = 1000;
@@ -149,9 +150,15 @@ fn preview(
                 report.obstacles.push(format!("{name} cannot move: {why}"));
                 stuck.insert((name.clone(), false));
             }
+            None if stateless::singleton::is_singleton(&view, service) => {
+                report.notes.push(format!("{name} stops here before it starts on another node"));
+            }
             None => report.notes.push(format!("{name} starts on other nodes before it stops here")),
         }
     }
+    let lost = local_data::all(&view)
+        .filter(|(service, node, _)| nodes.contains(node) && !service.options().global);
+    report.notes.extend(lost.map(|(.., data)| data.to_string()));
     let retired = cluster.hosts.iter().filter(|it| nodes.contains(&it.store()));
     for node in retired.filter(|_| mark == Availability::Retired) {
         for unit in &cluster.units {

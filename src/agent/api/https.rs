@@ -26,10 +26,14 @@ pub(crate) async fn handle(cx: &Context, request: HttpsRequest) -> Result<HttpsS
         HttpsRequest::Disable if cx.map_view().secret(&name).is_none() => {}
         HttpsRequest::Disable => secrets::write(cx, vec![Edit::DeleteSecret(name)])?,
         HttpsRequest::Enable(settings) => {
-            let account = serde_json::to_vec(&account(cx, settings).await?).map(Zeroizing::new);
+            let account = account(cx, settings).await?;
+            let url = account.credentials["id"].as_str().unwrap_or_default().escape_debug();
+            let text = format!("certificates are ordered with the account {url}");
+            let account = serde_json::to_vec(&account).map(Zeroizing::new);
             let edit = account.map_err(Into::into).and_then(|account| put(cx, name, &account));
             let edit = edit.map_err(|error| ApiError::internal(error.to_string()))?;
             secrets::write(cx, vec![edit])?;
+            cx.events.add(cx.clock.wall(), "certificate.account", cx.name.as_str(), text);
         }
     }
     cx.refresh_routes();
@@ -60,14 +64,19 @@ async fn account(cx: &Context, settings: HttpsSettings) -> Result<Account, ApiEr
         return Err(ApiError::new(ErrorCode::NotPermitted, text).hint("upgrade it first"));
     }
     let (present, enabled) = (locked(&cx.ingress.acme).account(), cx.clock.wall());
-    let same = HttpsSettings::clone;
-    let suits =
-        |it: &HttpsSettings| HttpsSettings { redirect: settings.redirect, ..same(it) } == settings;
-    if let Some(present) = present.filter(|it| suits(&it.settings)) {
-        return Ok(Account { settings, enabled, ..Account::clone(&present) });
-    }
     let directory = settings.directory.clone();
-    Box::pin(acme_client::register(settings, enabled)).await.map_err(|error| {
+    // CAA records may name the account, so it stays for as long as the authority does.
+    let present = present
+        .filter(|old| old.settings.directory == directory && old.settings.roots == settings.roots);
+    let registered = async {
+        let Some(present) = present else { return acme_client::register(settings, enabled).await };
+        let account = Account { settings, enabled, ..Account::clone(&present) };
+        if account.settings.email != present.settings.email {
+            acme_client::update_contact(&account).await?;
+        }
+        Ok(account)
+    };
+    Box::pin(registered).await.map_err(|error| {
         ApiError::internal(format!("node {} cannot register with {directory}: {error}", cx.name))
             .hint("nothing was changed")
     })

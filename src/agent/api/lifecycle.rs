@@ -6,7 +6,8 @@ use flocker_gossip::model::{Condition, Dependency, ServiceSpec};
 use crate::agent::context::Context;
 use crate::agent::context::placement::{hosts, needs_of};
 use crate::agent::placement::instances::{Site, shares};
-use crate::agent::state::lifecycle::{Phase, before_update, effective, named};
+use crate::agent::state::lifecycle::{Phase, before_update, effective, is_unhealthy, named};
+use crate::agent::state::{local_data, updates};
 use crate::agent::volume::pending_edits;
 use crate::api::{
     ApiError, Attention, ChangeKind, ChangedRecord, DeployReply, ServiceState, Severity, Status,
@@ -44,6 +45,30 @@ pub(super) fn waits_for(Dependency { service, condition }: &Dependency) -> Strin
     format!("is waiting for {service} to {what}")
 }
 
+/// Fails a wait that Docker Compose would give up: the service has failed, or one that it needs is unhealthy.
+pub(super) fn check_can_start(cx: &Context, service: &ServiceSpec) -> Result<(), ApiError> {
+    let (view, name) = (cx.map_view(), &service.name);
+    // The rollback of an update is reported when it happens.
+    let has_failed = |other: &&ServiceSpec| {
+        is_unhealthy(&view, other)
+            && updates::pending(&view, other).is_none_or(|pending| !pending.update.reversible)
+    };
+    let (culprit, text) = match cx.phase(service) {
+        Phase::Exited(code) if code != 0 => {
+            (name.clone(), format!("service {name} exited with code {code}"))
+        }
+        Phase::Waiting(Dependency { service: other, condition: Condition::Healthy })
+            if service.options().behaviour().plain
+                && named(&view, &other).iter().any(has_failed) =>
+        {
+            let text = format!("service {name} is waiting for {other}, which is unhealthy");
+            (other, text)
+        }
+        _ => return Ok(()),
+    };
+    Err(ApiError::internal(text).hint(format!("see why: flocker service logs {culprit}")))
+}
+
 /// Why a dependency will not be met without a person, if so.
 fn obstacle(cx: &Context, dependency: &Dependency) -> Option<&'static str> {
     let view = cx.map_view();
@@ -59,6 +84,10 @@ fn obstacle(cx: &Context, dependency: &Dependency) -> Option<&'static str> {
 
 pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
     let view = cx.map_view();
+    for (_, _, data) in local_data::all(&view).filter(|(_, node, _)| cx.is_live(*node)) {
+        let text = format!("{data}; mount a volume there");
+        status.attention.push(Attention { severity: Severity::Warning, text, command: None });
+    }
     for shown in &mut status.services {
         let Some(spec) = view.service(&shown.id).map(|it| &it.spec).filter(|it| !it.stopped) else {
             continue;

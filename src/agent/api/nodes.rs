@@ -13,6 +13,7 @@ use flocker_gossip::model::{LabelKey, NodeSpec, Placement, Removal, VolumeSpec, 
 use super::AgentOperations;
 use super::id_prefix::by_id;
 use crate::agent::context::Context;
+use crate::agent::context::capabilities::release;
 use crate::agent::context::lookup::require_member;
 use crate::api::{
     ApiError, ErrorCode, NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList,
@@ -137,7 +138,7 @@ fn info(cx: &Context, spec: &NodeSpec) -> NodeInfo {
         availability: cx.map_view().node_marks(&spec.store).availability,
         state,
         state_for_ms: if spec.removed { since_removal } else { since },
-        version: member.map(|m| m.facts.version.clone()),
+        version: member.map(|m| release(&m.facts.version).to_owned()),
         incarnation: member.map(|m| m.incarnation.0),
         control: member.map(|m| m.facts.control),
         data: member.map(|m| m.facts.data),

@@ -28,6 +28,7 @@ use crate::agent::placement::eligibility::{refusals, standing};
 use crate::agent::placement::moves::{Cluster, Relocation};
 use crate::agent::rpc::BalanceRequest;
 use crate::agent::service::stateless;
+use crate::agent::state::local_data;
 use crate::api::{
     ApiError, Attention, ChangeKind, ChangedRecord, DeployReply, Destination, ErrorCode,
     FieldChange, MoveRequest, PlacementReport, PlacementRequest, PlannedMove, Progress, Severity,
@@ -100,6 +101,9 @@ async fn rebalance(
             continue;
         }
         let planned = shown(cx, &cluster, found);
+        let view = cx.map_view();
+        let lost = local_data::all(&view).filter(|(.., data)| data.group.contains(&planned.name));
+        report.notes.extend(lost.map(|(.., data)| data.to_string()));
         if dry_run {
             report.moves.push(planned);
             continue;

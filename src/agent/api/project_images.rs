@@ -105,7 +105,7 @@ impl Fetches {
             };
             let outcome = Box::pin(images::have_as(&cx, None, &image, &options)).await;
             locked(&cx.images.logins).remove(&image);
-            outcome.and(pulled)
+            outcome.map_err(|error| error.to_string()).and(pulled)
         };
         let fetch = fetch.boxed().shared();
         tasks.spawn(fetch.clone());

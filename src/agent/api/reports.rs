@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 
 use super::conflicts;
 use super::status::Sources;
+use crate::agent::context::capabilities::release;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::context::takeover::{own_condition, volume_condition};
 use crate::agent::context::{Context, lookup};
@@ -87,10 +88,10 @@ pub(crate) async fn own_page(cx: &Arc<Context>, after: Option<VolumeId>) -> Repo
             pid: i.pid,
             address: i.address,
             epoch: i.epoch,
-            ready: cx.readiness.has(i.service, i.epoch),
+            ready: cx.readiness.condition(i.service, i.epoch).is_healthy(),
             frozen: i.frozen && cx.holds(i.volume).is_none(),
             held: cx.locks.is_paused(i.volume),
-            unhealthy: i.unhealthy || is_hung(cx, i),
+            unhealthy: i.unhealthy || cx.readiness.condition(i.service, i.epoch).is_unhealthy(),
         })
         .chain(spread)
         .collect();
@@ -139,8 +140,7 @@ fn failing(cx: &Context) -> (BTreeMap<ServiceId, String>, BTreeSet<ServiceId>) {
         let is_recent = cx.clock.wall().saturating_since(newest.at) < RECENT_FAILURE;
         let (is_down, is_outdated) = if let Some(volume) = spec.volume_id() {
             cx.holds(volume)?;
-            let is_healthy =
-                |it: &Instance| cx.readiness.has(service, it.epoch) && !is_hung(cx, it);
+            let is_healthy = |it: &Instance| cx.readiness.condition(service, it.epoch).is_healthy();
             let is_down = !instances.get(&service).is_some_and(is_healthy);
             (is_down, !is_down && !cx.is_current(spec))
         } else {
@@ -162,10 +162,6 @@ fn failing(cx: &Context) -> (BTreeMap<ServiceId, String>, BTreeSet<ServiceId>) {
         updates.extend((trouble == Trouble::Update).then_some(service));
     }
     (reasons, updates)
-}
-
-fn is_hung(cx: &Context, instance: &Instance) -> bool {
-    locked(&cx.health.hung).contains(&(instance.service, instance.pid))
 }
 
 /// Puts the next page behind what is there.
@@ -416,7 +412,7 @@ fn fill(cx: &Context, node: &mut NodeStatus, member: &Member) {
     node.control = Some(member.facts.control);
     node.data = Some(member.facts.data);
     node.http = member.facts.http;
-    node.version = Some(member.facts.version.clone());
+    node.version = Some(release(&member.facts.version).to_owned());
     node.storage.clone_from(&member.facts.storage);
 }
 

@@ -54,7 +54,7 @@ pub(crate) fn own(cx: &Context, asked: &[ServiceId]) -> Vec<ServiceReport> {
         let spec = view.service(service).map(|listed| &listed.spec);
         let runs = instances.get(service).map(|instance| RunningReport {
             for_ms: millis(now.saturating_since(instance.started)),
-            ready: cx.readiness.has(*service, instance.epoch),
+            ready: cx.readiness.condition(*service, instance.epoch).is_healthy(),
             current: spec.is_some_and(|spec| cx.is_current(spec)),
         });
         ServiceReport {
@@ -173,13 +173,7 @@ async fn wait_until(
             drop(progress.try_send(Progress { step, text, state, elapsed_ms: millis(elapsed) }));
         };
         for (spec, _) in left.values().filter(|(spec, _)| !spec.stopped) {
-            if let Phase::Exited(code) = cx.phase(spec)
-                && code != 0
-            {
-                let text = format!("service {} exited with code {code}", spec.name);
-                return Err(ApiError::internal(text)
-                    .hint(format!("see why: flocker service logs {}", spec.name)));
-            }
+            lifecycle::check_can_start(cx, spec)?;
         }
         let mut reasons = reasons(cx, left.values().map(|(spec, _)| *spec)).await;
         if goal == Goal::Updated {
@@ -211,6 +205,13 @@ async fn wait_until(
             return Ok(());
         }
         if elapsed >= within {
+            for (spec, why) in left.values_mut().take(NAMED).filter(|(spec, _)| !spec.stopped) {
+                if let Some((_, last)) =
+                    last_failure(cx, spec.id).await.filter(|(_, last)| !why.contains(&last.text))
+                {
+                    *why = format!("{why} (last failure, on {}: {})", last.node, last.text);
+                }
+            }
             return Err(late(within, left.values().map(|(spec, why)| (&spec.name, why.as_str()))));
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -320,9 +321,22 @@ fn reason_of_many(
     if serving < all {
         let failed = unable.iter().take(NAMED).map(Name::as_str).collect::<Vec<_>>().join(", ");
         let failed = if failed.is_empty() { failed } else { format!("; failing on {failed}") };
-        return Some(format!("{serving}/{all} instances healthy and up to date{failed}"));
+        let awaited = if others > 0 { awaited(wanted) } else { String::new() };
+        return Some(format!("{serving}/{all} instances healthy and up to date{failed}{awaited}"));
     }
     (others > 0).then(|| format!("stopping {others} other instance(s)"))
+}
+
+/// What a started container must do to be ready, as a clause to append.
+fn awaited(service: &ServiceSpec) -> String {
+    let Some(container) = service.engine.container() else { return String::new() };
+    let what = match (&service.health_path, &container.check, container.port) {
+        (Some(path), ..) => format!("GET {path}"),
+        (_, Some(_), _) => "its health check".to_owned(),
+        (.., Some(port @ 1..)) => format!("port {port}"),
+        _ => "any port or health check of its image".to_owned(),
+    };
+    format!("; waiting for {what}")
 }
 
 /// Why a service is not as it is wanted, as the node that leads its volume sees it.
@@ -337,10 +351,10 @@ fn reason(wanted: &ServiceSpec, node: &Name, standing: Option<&ServiceReport>) -
         _ if !standing.leads => Some(format!("{node} does not currently hold the volume's lease")),
         Some(RunningReport { current: false, .. }) => Some(format!("waiting to restart on {node}")),
         Some(RunningReport { ready: true, .. }) => None,
-        Some(_) => Some(match failure {
-            Some(why) => format!("started on {node}, not responding yet; last failure: {why}"),
-            None => format!("started on {node}, not responding yet"),
-        }),
+        Some(_) => {
+            let last = failure.map(|why| format!("; last failure: {why}")).unwrap_or_default();
+            Some(format!("started on {node}, not responding yet{}{last}", awaited(wanted)))
+        }
         None => Some(match failure {
             Some(why) => format!("not running on {node}: {why}"),
             None => format!("about to start on {node}"),

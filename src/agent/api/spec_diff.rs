@@ -54,8 +54,10 @@ pub(super) fn of_service(service: &ServiceSpec, volume: &str) -> Vec<Line> {
         lines.add_some("links", Some(links.join(", ")).filter(|links| !links.is_empty()));
         let mode = container.options.network_mode.map(|it| format!("{it:?}").to_lowercase());
         lines.add_some("network_mode", mode);
-        for (field, value) in container.options.config.iter().chain(&container.options.host_config)
-        {
+        let mut options = container.options.clone();
+        options
+            .change_behaviour(|behaviour| *behaviour = flocker_gossip::model::Behaviour::default());
+        for (field, value) in options.config.iter().chain(&options.host_config) {
             let is_secret = is_secret_option(field);
             lines.0.push(Line {
                 name: format!("docker.{field}"),
@@ -133,10 +135,15 @@ fn add_options(lines: &mut Lines, service: &ServiceSpec, volume: &str) {
     let files = drain.password_files.iter().map(|(user, path)| format!("{user}: {path}"));
     lines.add_some("password-files", files.reduce(|all, next| format!("{all}, {next}")));
     lines.add_some("job", options.job.then(|| format!("run {}", u64::from(service.restarts) + 1)));
+    let behaviour = options.behaviour();
+    let has_variables = service.engine.container().is_some() && !behaviour.plain;
+    lines.add_some("default variables", has_variables.then(|| "HOST, PORT, links".to_owned()));
     for dependency in &options.depends_on {
+        let optional =
+            if behaviour.optional.contains(&dependency.service) { ", optional" } else { "" };
         lines.add(
             &format!("depends_on.{}", dependency.service),
-            &format!("{:?}", dependency.condition).to_lowercase(),
+            &format!("{:?}{optional}", dependency.condition).to_lowercase(),
         );
     }
 }
@@ -289,6 +296,7 @@ mod tests {
                 "image: - > shop:2",
                 "environment.A: b > c",
                 "environment.DB_PASSWORD: (hidden) > (changed, hidden)",
+                "default variables: - > HOST, PORT, links",
                 "environment.C: d > -",
             ]
         );

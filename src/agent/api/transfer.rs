@@ -25,6 +25,7 @@ mod volumes;
 
 use super::AgentOperations;
 use crate::agent::context::Context;
+use crate::agent::context::capabilities::{Capability, lacks};
 use crate::agent::context::lookup::require_member;
 use crate::agent::snapshot::endpoint::{self, LINGER};
 use crate::agent::volume::pending_edits::master_of;
@@ -194,9 +195,8 @@ async fn connect(
             .hint("see which nodes are up: flocker status")
     })?;
     let peer = format!("{name} (it needs release 0.3 or later)");
-    let version = cx.members.borrow().nodes.get(&node).map(|member| member.facts.version.clone());
-    let is_same_release = version.as_deref() == Some(env!("CARGO_PKG_VERSION"));
-    Ok(Link::over(stream, if is_same_release { name.as_str() } else { &peer }, tasks).0)
+    let is_old = lacks(cx, node, Capability::Transfers);
+    Ok(Link::over(stream, if is_old { &peer } else { name.as_str() }, tasks).0)
 }
 
 /// Runs one short command on a node.

@@ -6,6 +6,7 @@ use flocker_base::{Name, StoreId};
 use flocker_gossip::membership::Liveness;
 
 use super::Context;
+use super::capabilities::{Capability, lacks};
 use crate::agent::placement::allocate::Candidate;
 use crate::agent::placement::repair::{Node, Presence};
 
@@ -18,7 +19,7 @@ pub(crate) fn has_docker(cx: &Context, store: StoreId) -> bool {
 
 /// Whether a peer last reported release 0.1.
 pub(crate) fn is_old_release(cx: &Context, store: StoreId) -> bool {
-    cx.members.borrow().nodes.get(&store).is_some_and(|it| it.facts.version.starts_with("0.1."))
+    lacks(cx, store, Capability::Format2)
 }
 
 /// A node that may run services and last reported release 0.1, which cannot read container options.
@@ -28,7 +29,7 @@ pub(crate) fn old_node(cx: &Context) -> Option<Name> {
         *store != cx.me && view.node(store).is_none_or(|it| !it.spec.removed && !it.spec.witness)
     };
     let full = members.nodes.iter().filter(|(store, _)| is_full(store));
-    let old = full.filter(|(_, member)| member.facts.version.starts_with("0.1."));
+    let old = full.filter(|(_, member)| !Capability::Format2.is_in(&member.facts.version));
     old.map(|(_, member)| member.facts.name.clone()).min()
 }
 

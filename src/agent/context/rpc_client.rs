@@ -42,39 +42,12 @@ pub(crate) async fn condition_of(
     let request = if is_old_release(cx, peer) { Request::Clock } else { Request::Condition };
     match call_peer(cx, peer, &request, deadline).await {
         Ok(Reply::Condition(condition)) => Some(condition),
-        Err(error) if !is_unknown(&error, "Condition") => None,
-        Ok(_) | Err(_) => Some(NodeCondition::default()),
+        Ok(_) => Some(NodeCondition::default()),
+        Err(_) => None,
     }
-}
-
-/// Whether it says that the other agent does not know this request.
-pub(crate) fn is_unknown(error: &ApiError, request: &str) -> bool {
-    error.message.contains(&format!("unknown variant `{request}`"))
 }
 
 pub(crate) fn unexpected_reply(reply: &Reply) -> ApiError {
     ApiError::internal(format!("unexpected response: {reply:?}"))
         .hint("check that all nodes run the same version: flocker status")
-}
-
-#[cfg(test)]
-mod tests {
-    use flocker_base::{VolumeId, WallTime};
-
-    use super::*;
-
-    #[test]
-    fn an_older_agent_is_known_by_how_it_refuses() {
-        #[derive(Debug, serde::Deserialize)]
-        enum Older {
-            Report,
-        }
-        let volume = VolumeId::new(WallTime::from_millis(1), [1; 10]);
-        let request = Request::HaveImage { volume, image: "postgres:17".to_owned() };
-        let bytes = rpc::encode(&request).expect("encodes");
-        let said = rpc::decode::<Older>(&bytes).expect_err("it is newer").to_string();
-        let told = ApiError::internal(format!("node b is not responding: {said}"));
-        assert!(is_unknown(&told, "HaveImage") && !is_unknown(&told, "MayLead"));
-        assert!(!is_unknown(&ApiError::internal("node b is not responding"), "HaveImage"));
-    }
 }

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::agent::context::Context;
 use crate::agent::routing::networks::Networks;
+use crate::engine::Instance;
 use crate::engine::docker::network;
 
 /// How soon a new container is checked, or a failed update is repeated.
@@ -23,17 +24,28 @@ type Applied = HashMap<(ServiceId, u32), BTreeMap<String, ServiceId>>;
 /// Runs until told to stop.
 pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
     let (mut map, mut applied) = (cx.map.watch(), Applied::new());
+    // Comparing every container's names is quadratic, so it is done only after a change.
+    let mut is_stale = true;
     loop {
-        let has_projects = map.borrow_and_update().projects().next().is_some();
-        if has_projects && cx.docker.answers() {
+        let has_projects = map.borrow().projects().next().is_some();
+        let is_new = |instance: &Instance| {
+            let id = instance.one_of.map_or(instance.service, |many| many.service);
+            !applied.contains_key(&(id, instance.pid))
+        };
+        is_stale |= cx.engine.instances().await.iter().any(is_new);
+        if is_stale && has_projects && cx.docker.answers() {
             let Some(problem) = stop.run_until_cancelled(update(&cx, &mut applied)).await else {
                 return Ok(());
             };
+            is_stale = problem.is_some();
             cx.ingress.closed.note_names(problem);
         }
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            changed = map.changed() => changed.context("the placement map was closed")?,
+            changed = map.changed() => {
+                changed.context("the placement map was closed")?;
+                is_stale = true;
+            }
             () = tokio::time::sleep(CHECK_INTERVAL), if has_projects => {}
         }
     }

@@ -25,6 +25,7 @@ const SETTLE: Duration = Duration::from_secs(3);
 /// The first and the longest pause after a failure. Let's Encrypt allows five failures an hour.
 const MIN_BACKOFF: Duration = Duration::from_secs(120);
 const MAX_BACKOFF: Duration = Duration::from_secs(6 * 3600);
+const AFTER_RETURN: Duration = Duration::from_secs(15 * 60);
 /// The most failures that a node reports, and the characters of each reason.
 const MAX_REPORTED: usize = 20;
 const MAX_REASON: usize = 300;
@@ -35,6 +36,8 @@ struct Schedule {
     /// The `enabled` of the account that this is for.
     account: Option<WallTime>,
     hosts: BTreeMap<String, Attempts>,
+    /// The number of live nodes at the last step.
+    nodes: usize,
 }
 
 #[derive(Debug)]
@@ -60,6 +63,13 @@ impl Schedule {
         attempts.next = now + (MIN_BACKOFF * (1 << attempts.count.min(10))).min(MAX_BACKOFF);
         attempts.count += 1;
         Some(host.clone())
+    }
+
+    /// A dead node in DNS fails most validations, so a node that returns shortens long pauses.
+    fn note_nodes(&mut self, nodes: usize, now: BootTime) {
+        if std::mem::replace(&mut self.nodes, nodes) < nodes {
+            self.hosts.values_mut().for_each(|host| host.next = host.next.min(now + AFTER_RETURN));
+        }
     }
 
     fn record(&mut self, host: &str, error: Option<String>) {
@@ -114,6 +124,7 @@ async fn step(cx: &Context, schedule: &mut Schedule) {
         return;
     };
     let order = orderers(cx);
+    schedule.note_nodes(order.len(), cx.now());
     let [is_orderer, is_deputy] = [0, 1].map(|rank| order.get(rank) == Some(&cx.name));
     let (now, mut due) = (cx.clock.wall(), Vec::new());
     for (host, issued) in locked(&cx.ingress.acme).hosts() {
@@ -159,6 +170,17 @@ mod tests {
 
     fn at(seconds: u64) -> BootTime {
         BootTime::from_millis(seconds * 1000)
+    }
+
+    #[test]
+    fn a_node_that_returns_shortens_a_long_pause() {
+        let (mut schedule, due) = (Schedule::default(), ["a.example".to_owned()]);
+        schedule.note_nodes(2, at(0));
+        (0..=10).for_each(|day| drop(schedule.next(ACCOUNT, &due, at(day * 86_400))));
+        for (nodes, is_tried) in [(2, false), (3, true)] {
+            schedule.note_nodes(nodes, at(864_000));
+            assert_eq!(schedule.next(ACCOUNT, &due, at(864_900)).is_some(), is_tried);
+        }
     }
 
     #[test]

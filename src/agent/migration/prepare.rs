@@ -7,7 +7,7 @@ use flocker_gossip::membership::View;
 
 use super::Move;
 use crate::agent::context::Context;
-use crate::agent::context::rpc_client::{call_peer, is_unknown};
+use crate::agent::context::rpc_client::call_peer;
 use crate::agent::rpc::{Reply, Request};
 use crate::api::ApiError;
 
@@ -51,10 +51,7 @@ pub(super) async fn have_image(
     within: Duration,
 ) -> Result<(), ApiError> {
     let request = Request::HaveImage { volume: plan.volume.id, image };
-    match ask(cx, plan.target, &request, within).await {
-        Err(error) if !is_unknown(&error, "HaveImage") => Err(error),
-        Ok(_) | Err(_) => Ok(()),
-    }
+    ask(cx, plan.target, &request, within).await.map(drop)
 }
 
 /// Has the target make a container that starts at once. Without one the pause is longer, and that is all.

@@ -25,7 +25,7 @@ use crate::agent::placement::pressure::{
     Headroom, LASTING, Offer, Utilization, is_resting, next_rest,
 };
 use crate::agent::rpc::{BalanceReport, BalanceRequest, Reply, Request};
-use crate::agent::state::updates;
+use crate::agent::state::{local_data, updates};
 use crate::api::{ApiError, ErrorCode};
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(15);
@@ -136,7 +136,10 @@ pub(crate) async fn relieve(cx: &Arc<Context>) -> Option<String> {
         monitor.offer((&cluster, me), &peers, |unit| {
             let is_updating =
                 view.services_with(unit.volume).any(|it| updates::pending(&view, it).is_some());
-            let is_free = !is_updating && !cx.locks.is_locked(unit.volume);
+            let has_local_data = view
+                .services_with(unit.volume)
+                .any(|service| local_data::path(&view, service.id, cx.me).is_some());
+            let is_free = !is_updating && !has_local_data && !cx.locks.is_locked(unit.volume);
             is_free && mode_of(unit) >= least && !is_resting(last_move(&view, unit.volume), now)
         })
     };

@@ -32,7 +32,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(180);
 /// The largest response, in bytes.
 const MAX_RESPONSE: usize = 256 * 1024;
-const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(75));
+/// With pauses that double, the last poll would come at half of the timeout.
+const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.25).timeout(Duration::from_secs(75));
+/// The head start of each address over the next (RFC 8305).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Clone)]
 struct Https(TlsConnector);
@@ -61,7 +64,7 @@ impl Https {
         *request.uri_mut() = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
         request.headers_mut().insert(HOST, HeaderValue::from_str(authority.as_str())?);
         let host = authority.host().trim_matches(['[', ']']);
-        let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(443))).await;
+        let stream = connect(host, authority.port_u16().unwrap_or(443)).await;
         let stream = stream.with_context(|| format!("cannot connect to {authority}"))?;
         let stream = self.0.connect(ServerName::try_from(host.to_owned())?, stream).await;
         let stream = stream.with_context(|| format!("TLS with {authority} failed"))?;
@@ -76,6 +79,20 @@ impl Https {
         // The connection ends when the sender is dropped, and its errors reach the exchange.
         tokio::join!(exchange, connection).0
     }
+}
+
+/// Races the host's addresses, so that IPv6 that drops packets does not use up the time.
+async fn connect(host: &str, port: u16) -> Result<TcpStream> {
+    let attempt = |(rank, address): (u32, std::net::SocketAddr)| {
+        Box::pin(async move {
+            tokio::time::sleep(ATTEMPT_DELAY * rank).await;
+            TcpStream::connect(address).await
+        })
+    };
+    let attempts: Vec<_> =
+        (0..).zip(tokio::net::lookup_host((host, port)).await?).map(attempt).collect();
+    ensure!(!attempts.is_empty(), "the name has no address");
+    Ok(futures_util::future::select_ok(attempts).await?.0)
 }
 
 impl HttpClient for Https {
@@ -116,12 +133,22 @@ pub(crate) async fn register(settings: HttpsSettings, now: WallTime) -> Result<A
     })
 }
 
+async fn client(account: &Account) -> Result<instant_acme::Account> {
+    let credentials = serde_json::from_value(account.credentials.clone());
+    let credentials = credentials.ok().context("the account's credentials are damaged")?;
+    Ok(builder(&account.settings)?.from_credentials(credentials).await?)
+}
+
+/// Tells the authority the account's e-mail address.
+pub(crate) async fn update_contact(account: &Account) -> Result<()> {
+    let contact = account.settings.email.as_ref().map(|email| format!("mailto:{email}"));
+    Ok(client(account).await?.update_contacts(contact.as_deref().as_slice()).await?)
+}
+
 /// Orders a certificate with a new key, and returns the value of its secret.
 pub(crate) async fn order(account: &Account, host: &str) -> Result<Zeroizing<String>> {
     let work = async {
-        let credentials = serde_json::from_value(account.credentials.clone());
-        let credentials = credentials.ok().context("the account's credentials are damaged")?;
-        let client = builder(&account.settings)?.from_credentials(credentials).await?;
+        let client = client(account).await?;
         let mut order = client.new_order(&NewOrder::new(&[Identifier::Dns(host.into())])).await?;
         authorize(&mut order).await?;
         let key = rcgen::KeyPair::generate()?;

@@ -16,7 +16,7 @@ const READING: Duration = Duration::from_secs(30);
 
 /// What this machine has to give.
 pub(crate) fn measure(folder: &Path) -> Option<Capacity> {
-    let (memory, _available) = memory(&read("/proc/meminfo")?)?;
+    let (memory, _available) = read_memory()?;
     let (disk, _free) = disk(folder)?;
     Some(Capacity { cpus: u16::try_from(cpus()).unwrap_or(u16::MAX), memory, disk })
 }
@@ -44,7 +44,7 @@ pub(crate) async fn announce_load(
 
 fn load(folder: &Path) -> Option<Load> {
     let running = running(&read("/proc/loadavg")?)?;
-    let (memory, available) = memory(&read("/proc/meminfo")?)?;
+    let (memory, available) = read_memory()?;
     let (disk, free) = disk(folder)?;
     Some(Load {
         cpu: per_cent(running, u64::try_from(cpus()).ok()?.saturating_mul(100)),
@@ -69,8 +69,22 @@ fn disk(folder: &Path) -> Option<(u64, u64)> {
     Some((bytes(stat.f_blocks), bytes(stat.f_bavail)))
 }
 
-/// All memory and what of it is available, in bytes.
-pub(super) fn memory(meminfo: &str) -> Option<(u64, u64)> {
+/// All memory and what of it is available, in bytes. The kernel does not count ZFS's cache as available.
+pub(super) fn read_memory() -> Option<(u64, u64)> {
+    let (total, available) = memory(&read("/proc/meminfo")?)?;
+    let cache = read("/proc/spl/kstat/zfs/arcstats").and_then(|stats| reclaimable_arc(&stats));
+    Some((total, available.saturating_add(cache.unwrap_or(0)).min(total)))
+}
+
+fn reclaimable_arc(arcstats: &str) -> Option<u64> {
+    let of = |name: &str| {
+        let line = arcstats.lines().find(|line| line.split_whitespace().next() == Some(name))?;
+        line.split_whitespace().nth(2)?.parse::<u64>().ok()
+    };
+    Some(of("size")?.saturating_sub(of("c_min")?))
+}
+
+fn memory(meminfo: &str) -> Option<(u64, u64)> {
     let of = |name: &str| {
         let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
         let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
@@ -94,6 +108,16 @@ fn per_cent(part: u64, whole: u64) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_zfs_cache_above_its_minimum_is_available() {
+        assert_eq!(
+            reclaimable_arc("name type data\nc_min 4 100\nhdr_size 4 7\nsize 4 900\n"),
+            Some(800)
+        );
+        assert_eq!(reclaimable_arc("c_min 4 100\nsize 4 50\n"), Some(0));
+        assert_eq!(reclaimable_arc(""), None);
+    }
 
     #[test]
     fn the_kernels_files_are_read_and_nonsense_is_left_out() {

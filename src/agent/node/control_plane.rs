@@ -272,7 +272,7 @@ fn facts(name: Name, region: Name, setup: &Setup) -> NodeFacts {
         control: setup.advertised.control,
         data: setup.advertised.data,
         http: setup.http,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: super::capability::announcement(),
         zone: setup.zone.clone(),
         public: setup.advertised.public,
         capacity: capacity::measure(&setup.folder),

@@ -21,6 +21,8 @@ use crate::engine::docker::{self, DockerConfig};
 const ASK_EVERY: Duration = Duration::from_secs(2);
 /// A Docker that was there may be silent for this long: it is being restarted.
 const SILENT_LIMIT: Duration = Duration::from_secs(10);
+/// The timeout of a second ping, after one that failed.
+const SLOW_LIMIT: Duration = Duration::from_secs(8);
 
 /// This node's Docker.
 #[derive(Debug)]
@@ -81,6 +83,8 @@ impl DockerStatus {
             }
             let answers = docker::answers(&self.socket).await;
             self.answered_last.store(answers, Relaxed);
+            // A slow Docker is still there.
+            let answers = answers || docker::answers_within(&self.socket, SLOW_LIMIT).await;
             if answers {
                 heard = clock.boot();
                 self.was_there.store(true, Relaxed);

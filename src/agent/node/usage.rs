@@ -6,7 +6,7 @@ use flocker_base::BootTime;
 use flocker_base::clock::millis;
 use rustix::thread::{CpuSet, sched_getaffinity};
 
-use super::capacity::{memory, read};
+use super::capacity::{read, read_memory};
 use crate::agent::placement::pressure::{Sample, Utilization};
 
 /// Remembers the previous counters.
@@ -44,7 +44,7 @@ impl UsageReader {
         let io_milli =
             busy_ms.saturating_mul(1000).checked_div(millis(at.saturating_since(then)))?;
         self.disk_bytes = bytes;
-        let (total, available) = memory(&read("/proc/meminfo")?)?;
+        let (total, available) = read_memory()?;
         let busy = now.busy.saturating_sub(before.busy).saturating_mul(now.cpus * 1000);
         let cpu_milli = busy.checked_div(now.total.saturating_sub(before.total))?;
         Some(Sample {

@@ -17,11 +17,13 @@ pub(crate) struct Site {
     pub(crate) unable: Vec<ServiceId>,
     /// The instances that it runs. Needed only if it is cordoned, or the service has constraints.
     pub(crate) runs: BTreeMap<ServiceId, u16>,
+    /// The containers that stay unless the node is drained: its Docker is silent, or they have local data.
+    pub(crate) anchored: BTreeMap<ServiceId, u16>,
 }
 
 impl Site {
     pub(crate) const fn new(host: Host) -> Self {
-        Self { host, unable: Vec::new(), runs: BTreeMap::new() }
+        Self { host, unable: Vec::new(), runs: BTreeMap::new(), anchored: BTreeMap::new() }
     }
 }
 
@@ -47,7 +49,10 @@ pub(crate) fn shares(
     if !service.options().global {
         return spread(service.id, service.instances, needs, sites);
     }
-    let hosts = sites.iter().map(|it| &it.host).filter(|it| it.candidate.docker);
+    let hosts = sites
+        .iter()
+        .filter(|site| site.host.candidate.docker || site.anchored.contains_key(&service.id))
+        .map(|site| &site.host);
     hosts.filter(|it| it.meets(&needs.rules).is_ok()).map(|it| (it.store(), 1)).collect()
 }
 
@@ -69,11 +74,20 @@ pub(crate) fn spread(
     let mut zones: HashMap<(&Name, &Name), u16> = HashMap::new();
     for _ in 0..instances {
         let ranked = able.iter().enumerate().filter_map(|(index, (weight, site, host))| {
-            let (tier, node) = (instance_tier(service, site, host, &needs)?, &host.candidate);
+            let is_anchored =
+                site.anchored.get(&service).is_some_and(|count| needs.siblings_on(host) < *count)
+                    && host.availability < Availability::Drained
+                    && host.meets(&needs.rules).is_ok();
+            let tier = if is_anchored {
+                Tier::Eligible
+            } else {
+                instance_tier(service, site, host, &needs)?
+            };
+            let node = &host.candidate;
             let in_region = regions.get(&node.region).copied().unwrap_or(0);
             let zone = node.zone.as_ref().and_then(|zone| zones.get(&(&node.region, zone)));
             // A cordoned node keeps its instances, whatever joins the cluster.
-            let is_new = tier != Tier::Eligible || host.availability.is_active();
+            let is_new = !is_anchored && (tier != Tier::Eligible || host.availability.is_active());
             let place = (in_region, zone.copied().unwrap_or(0), *weight, node.store);
             Some((is_new, tier, score(host, &needs), place, index))
         });
@@ -129,6 +143,22 @@ mod tests {
     fn counts(instances: u16, wanted: serde_json::Value, sites: &[Site]) -> Vec<u16> {
         let chosen = spread(service(1), instances, Needs::new(rules(wanted), false), sites);
         sites.iter().map(|it| chosen.get(&it.host.store()).copied().unwrap_or(0)).collect()
+    }
+
+    #[test]
+    fn an_anchored_instance_stays_until_its_node_is_drained() {
+        let service = ServiceId::from_bytes([9; 16]);
+        for home in 0..2 {
+            let mut sites = [site(1, "eu", "a"), site(2, "eu", "a")];
+            sites[home].anchored.insert(service, 1);
+            let at_home = |count, sites: &[Site]| {
+                let needs = Needs::default();
+                spread(service, count, needs, sites).get(&sites[home].host.store()).copied()
+            };
+            assert_eq!([at_home(1, &sites), at_home(2, &sites)], [Some(1); 2]);
+            sites[home].host.availability = Availability::Drained;
+            assert_eq!(at_home(1, &sites), None);
+        }
     }
 
     #[test]

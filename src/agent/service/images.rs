@@ -40,8 +40,22 @@ const COMES_EVERY: Duration = Duration::from_millis(500);
 const MAX_LOOKS: usize = 4;
 /// Most peers that are asked for one.
 const MAX_ASKED: usize = 16;
-/// How the error begins that says nothing against the image.
-const BUSY: &str = "the nodes that have image";
+
+/// Why an image is not here.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ImageError {
+    /// This says nothing against the image.
+    #[error("the nodes that have image '{0}' are busy sending images")]
+    Busy(String),
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl From<String> for ImageError {
+    fn from(why: String) -> Self {
+        Self::Unavailable(why)
+    }
+}
 
 /// Sees that an image is here that a container needs, with this volume if it has one; `Err` says who was asked
 /// in vain.
@@ -49,7 +63,7 @@ pub(crate) async fn have(
     cx: &Context,
     volume: Option<VolumeId>,
     image: &str,
-) -> Result<(), String> {
+) -> Result<(), ImageError> {
     let view = cx.map_view();
     let container = definitions(&view).into_iter().find_map(|service| {
         service.engine.container().filter(|it| it.pinned_image() == image).cloned()
@@ -62,12 +76,13 @@ pub(crate) async fn have(
     let Some(found) = cx.images.local.architecture_of(image).await? else {
         return Err(format!(
             "image '{image}' is incomplete on this node: remove it with docker rmi"
-        ));
+        )
+        .into());
     };
     // Docker pulls an image for one platform whatever that is, and only warns when it creates the container.
     let own = architecture_in(std::env::consts::ARCH).unwrap_or_default();
     if options.platform.is_none() && !runs_on(&found, own) && !has_emulator() {
-        return Err(format!("image '{image}' is for {found}, and this node is {own}"));
+        return Err(format!("image '{image}' is for {found}, and this node is {own}").into());
     }
     Ok(())
 }
@@ -97,14 +112,14 @@ async fn have_pinned(
     volume: Option<VolumeId>,
     (tag, pin): (&str, &ImagePin),
     options: &ContainerOptions,
-) -> Result<(), String> {
+) -> Result<(), ImageError> {
     let (local, name) = (&cx.images.local, pin.name(tag));
     let tagged = local.identify(tag).await?;
     if local.architecture_of(&name).await?.is_none() {
         let asked = options.platform.as_deref().and_then(architecture_in).map(str::to_owned);
         let is_foreign = asked.is_none() && local.architecture().await? != pin.architecture;
         if tagged.as_ref().is_some_and(|it| it.id == pin.id) {
-            return local.tag(&pin.id, &name).await;
+            return Ok(local.tag(&pin.id, &name).await?);
         }
         if let Err(asked) = from_peers(cx, volume, &name, options).await? {
             let source = pin.digest.as_deref().unwrap_or(tag);
@@ -119,7 +134,8 @@ async fn have_pinned(
                     "no node has image '{tag}' as deployed ({}), and its registry has a \
                      different one: deploy again to use that",
                     pin.short_id()
-                ));
+                )
+                .into());
             }
             local.tag(source, &name).await?;
         }
@@ -136,10 +152,10 @@ pub(crate) async fn have_as(
     volume: Option<VolumeId>,
     image: &str,
     options: &ContainerOptions,
-) -> Result<(), String> {
+) -> Result<(), ImageError> {
     match from_peers(cx, volume, image, options).await? {
         Ok(()) => Ok(()),
-        Err(asked) => pull_instead(cx, image, options, asked).await,
+        Err(asked) => Ok(pull_instead(cx, image, options, asked).await?),
     }
 }
 
@@ -149,7 +165,7 @@ async fn from_peers(
     volume: Option<VolumeId>,
     image: &str,
     options: &ContainerOptions,
-) -> Result<Result<(), usize>, String> {
+) -> Result<Result<(), usize>, ImageError> {
     let (images, platform) = (&cx.images, options.platform.as_deref());
     let asked = platform.and_then(architecture_in);
     let is_here = async || {
@@ -195,7 +211,7 @@ async fn from_peers(
         }
     }
     if busy {
-        return Err(format!("{BUSY} '{image}' are busy sending images"));
+        return Err(ImageError::Busy(image.to_owned()));
     }
     Ok(Err(peers.len()))
 }
@@ -351,7 +367,7 @@ async fn look(cx: Arc<Context>, volume: Option<VolumeId>, image: String) -> (Str
     let began = cx.now();
     let had = have(&cx, volume, &image).await;
     // A peer has it and is sending it to others: it is on its way.
-    let is_queued = had.as_ref().is_err_and(|why| why.starts_with(BUSY));
+    let is_queued = matches!(had, Err(ImageError::Busy(_)));
     if is_queued {
         locked(&cx.images.at_hand).remove(&image);
         locked(&cx.images.unavailable).remove(&image);
@@ -359,7 +375,7 @@ async fn look(cx: Arc<Context>, volume: Option<VolumeId>, image: String) -> (Str
         // Services that run as they were go on until it is here.
         cx.wake.for_all();
     }
-    let pause = match had {
+    let pause = match had.map_err(|error| error.to_string()) {
         Ok(()) => KNOWN_FOR,
         Err(why) => {
             if !is_queued {

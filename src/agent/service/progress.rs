@@ -5,37 +5,33 @@
 //! without the data. If this agent dies before the record is written, the job runs again.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::sync::locked;
-use flocker_base::{BootTime, ServiceId, VolumeId};
-use flocker_gossip::map::{Edit, MapView};
+use flocker_base::{ServiceId, VolumeId};
+use flocker_gossip::map::{Annotation, Edit, MapView};
 use flocker_gossip::model::{ServiceProgress, ServiceSpec};
-use flocker_proxy::Place;
-use tokio::net::TcpStream;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::monitor;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::remote_master;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::deploy::project::unit;
 use crate::agent::rpc::Request;
 use crate::agent::state::lifecycle::{self, Run};
-use crate::agent::state::stateless::definition;
 use crate::agent::state::updates;
 use crate::engine::Exit;
 use crate::supervisor::Supervisor;
 use crate::task::spawn_blocking;
 
-/// Time between two looks at the instances here.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Time between two probes of a container that has never listened.
+/// The shortest time between two looks at the instances, so that their changes share a write.
+const BATCH: Duration = Duration::from_millis(100);
+/// The longest, which is the interval of probes for a container that has never listened.
 const PROBE_EVERY: Duration = Duration::from_secs(2);
-const PROBE_DEADLINE: Duration = Duration::from_millis(500);
 /// Time for a job's writes to reach a replica.
 const REPLICATE_DEADLINE: Duration = Duration::from_secs(30);
 /// The wait after a record could not be written.
@@ -48,9 +44,6 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
 
 struct Reporter {
     cx: Arc<Context>,
-    /// The services whose records are incomplete, with their revisions if others act on those.
-    watched: HashMap<ServiceId, Option<u64>>,
-    probed: HashMap<ServiceId, BootTime>,
     /// How often each service's revision has failed here.
     failures: HashMap<ServiceId, (u64, u32)>,
     /// The instances whose exits are being recorded.
@@ -59,28 +52,15 @@ struct Reporter {
 }
 
 async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
-    let (mut map, mut exits) = (cx.map.watch(), cx.engine.exits());
-    let (watched, probed, failures) = (watched(&cx.map_view()), HashMap::new(), HashMap::new());
-    let mut reporter = Reporter {
-        cx,
-        watched,
-        probed,
-        failures,
-        recording: HashSet::new(),
-        tasks: JoinSet::new(),
-    };
+    let mut exits = cx.engine.exits();
+    let mut starts = Box::pin(record_starts(Arc::clone(&cx)));
+    let mut reporter =
+        Reporter { cx, failures: HashMap::new(), recording: HashSet::new(), tasks: JoinSet::new() };
     reporter.forget_missed().await;
-    let mut looks = tokio::time::interval(LOOK_EVERY);
-    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            _ = looks.tick() => {
-                if map.has_changed()? {
-                    reporter.watched = self::watched(&map.borrow_and_update().clone());
-                }
-                reporter.look().await;
-            }
+            ended = &mut starts => return ended,
             exit = exits.recv() => match exit {
                 Ok(exit) => reporter.exited(exit),
                 Err(RecvError::Lagged(_)) => reporter.forget_missed().await,
@@ -91,88 +71,62 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
     }
 }
 
-fn watched(view: &MapView) -> HashMap<ServiceId, Option<u64>> {
-    let awaited: BTreeSet<_> = view
-        .services()
-        .flat_map(|it| &it.spec.options().depends_on)
-        .map(|it| &it.service)
-        .collect();
-    let incomplete = |service: &ServiceSpec| {
-        let is_related =
-            !service.options().depends_on.is_empty() || awaited.contains(unit(service));
-        let (known, revision) = (
-            lifecycle::progress(view, service.id),
-            is_related.then(|| lifecycle::revision(service)),
-        );
-        let is_unknown = lifecycle::may_be_worker(service) && known.listens != Some(true);
-        (is_unknown || (is_related && [known.started, known.healthy] != [revision; 2]))
-            .then_some((service.id, revision))
-    };
-    view.services().filter_map(|it| incomplete(&it.spec)).collect()
+async fn record_starts(cx: Arc<Context>) -> anyhow::Result<()> {
+    let mut map = cx.map.watch();
+    loop {
+        let (news, unhealthy) = look(&cx).await;
+        update(&cx, news, unhealthy).await;
+        tokio::time::sleep(BATCH).await;
+        tokio::select! {
+            changed = map.changed() => changed?,
+            _ = tokio::time::timeout(PROBE_EVERY, cx.runs.changed.notified()) => {}
+        }
+    }
+}
+
+/// What this node's instances have reached, as far as anything acts on it.
+async fn look(cx: &Context) -> (Vec<ServiceProgress>, Vec<Annotation>) {
+    let mut instances = cx.engine.instances().await;
+    // Those with volumes count once their controller has seen them.
+    instances.retain(|instance| instance.one_of.is_some());
+    instances.extend(locked(&cx.instances).iter().cloned());
+    let view = cx.map_view();
+    let dependencies = view.services().flat_map(|listed| &listed.spec.options().depends_on);
+    let awaited: BTreeSet<_> = dependencies.map(|dependency| &dependency.service).collect();
+    let (mut news, mut unhealthy) = (HashMap::new(), HashMap::new());
+    for instance in instances {
+        let id = instance.one_of.map_or(instance.service, |one_of| one_of.service);
+        let Some(spec) = view.service(&id).map(|listed| &listed.spec) else { continue };
+        let is_related = !spec.options().depends_on.is_empty() || awaited.contains(unit(spec));
+        let is_unknown =
+            lifecycle::listens(&view, spec) != Some(true) && lifecycle::may_be_worker(spec);
+        let is_tracked = is_related || !instance.may_take.is_zero();
+        if !(is_tracked || is_unknown) || !monitor::is_current(cx, spec, &instance) {
+            continue;
+        }
+        let own = locked(&cx.stateless.state).own.get(&instance.service).map(|own| own.condition);
+        let condition = own.unwrap_or_else(|| cx.readiness.condition(id, instance.epoch));
+        let record = news.entry(id).or_insert_with(|| ServiceProgress::new(id));
+        let revision = lifecycle::revision(spec);
+        record.started = is_related.then_some(revision);
+        if is_tracked && condition.is_healthy() {
+            record.healthy = Some(revision);
+        }
+        if is_unknown && condition.is_routable {
+            record.listens = record.listens.max(cx.engine.listens(instance.service).await);
+        }
+        if awaited.contains(unit(spec))
+            && condition.is_unhealthy()
+            && !lifecycle::is_unhealthy(&view, spec)
+        {
+            let key = format!("{}{id}", lifecycle::UNHEALTHY);
+            unhealthy.insert(id, Annotation::set(key, revision.to_le_bytes().to_vec()));
+        }
+    }
+    (news.into_values().collect(), unhealthy.into_values().collect())
 }
 
 impl Reporter {
-    /// The watched services that run here as they are deployed, each with its address if it is ready.
-    fn running(&self, view: &MapView) -> Vec<(ServiceId, Option<SocketAddr>)> {
-        let cx = &self.cx;
-        let spec = |id: &ServiceId| {
-            view.service(id).filter(|_| self.watched.contains_key(id)).map(|it| &it.spec)
-        };
-        let stateful = locked(&cx.instances)
-            .iter()
-            .filter(|it| spec(&it.service).is_some())
-            .cloned()
-            .collect::<Vec<_>>();
-        let stateful = stateful
-            .into_iter()
-            .filter(|it| spec(&it.service).is_some_and(|spec| cx.is_current(spec)));
-        let mut all: Vec<_> = stateful
-            .map(|it| (it.service, cx.readiness.has(it.service, it.epoch).then_some(it.address)))
-            .collect();
-        for own in locked(&cx.stateless.state).own.values() {
-            if let Some(Place::Local { address, .. }) = own.place
-                && spec(&own.service).is_some_and(|spec| definition(view, spec) == own.definition)
-            {
-                all.push((own.service, own.ready.then_some(address)));
-            }
-        }
-        all
-    }
-
-    async fn look(&mut self) {
-        if self.watched.is_empty() {
-            return;
-        }
-        let (view, now) = (self.cx.map_view(), self.cx.now());
-        self.probed.retain(|_, at| now - *at < PROBE_EVERY);
-        for (service, ready) in self.running(&view) {
-            let Some(spec) = view.service(&service).map(|it| &it.spec) else { continue };
-            let is_unknown = lifecycle::may_be_worker(spec)
-                && lifecycle::progress(&view, service).listens != Some(true);
-            let mut listens = None;
-            if let Some(address) = ready
-                .filter(|it| is_unknown && it.port() != 0 && !self.probed.contains_key(&service))
-            {
-                self.probed.insert(service, now);
-                // A probe without an answer shows nothing.
-                listens = tokio::time::timeout(PROBE_DEADLINE, TcpStream::connect(address))
-                    .await
-                    .ok()
-                    .map(|it| it.is_ok());
-            }
-            let revision = self
-                .watched
-                .get(&service)
-                .copied()
-                .flatten()
-                .filter(|it| *it == lifecycle::revision(spec));
-            let healthy = revision.filter(|_| ready.is_some());
-            let empty = ServiceProgress::new(service);
-            update(&self.cx, ServiceProgress { started: revision, healthy, listens, ..empty })
-                .await;
-        }
-    }
-
     fn exited(&mut self, exit: Exit) {
         let (cx, view) = (Arc::clone(&self.cx), self.cx.map_view());
         let Some(Run { service, revision }) = cx.runs.of(exit.service) else { return };
@@ -238,7 +192,7 @@ async fn record_exit(cx: &Context, spec: &ServiceSpec, (revision, code): (u64, i
     };
     // Without its lease, its last writes may be in a branch.
     while spec.volume_id().is_none_or(|it| cx.holds(it) == Some(exit.epoch)) {
-        if update(cx, exited.clone()).await {
+        if update(cx, vec![exited.clone()], Vec::new()).await {
             let kind = if code == 0 { "service.completed" } else { "service.exited" };
             let text = format!(
                 "{} exited with code {code} on {} and will not be restarted",
@@ -270,19 +224,29 @@ pub(crate) async fn replicate(cx: &Context, volume: VolumeId) {
     }
 }
 
-/// Changes a service's record. Says whether the map has the change, or has no use for it.
-async fn update(cx: &Context, news: ServiceProgress) -> bool {
-    let (view, service) = (cx.map_view(), news.service);
-    let before = lifecycle::progress(&view, service).into_owned();
-    if before.clone().with(news.clone()) == before || view.service(&service).is_none() {
+/// Changes records in one write. Returns whether the map has the changes, or has no use for them.
+async fn update(
+    cx: &Context,
+    mut news: Vec<ServiceProgress>,
+    annotations: Vec<Annotation>,
+) -> bool {
+    let is_new = |view: &MapView, record: &ServiceProgress| {
+        let known = lifecycle::progress(view, record.service);
+        view.service(&record.service).is_some()
+            && known.clone().into_owned().with(record.clone()) != *known
+    };
+    news.retain(|record| is_new(&cx.map_view(), record));
+    if news.is_empty() && annotations.is_empty() {
         return true;
     }
-    let (map, edit) = (cx.map.clone(), Edit::PutProgress(Box::new(news)));
-    let written = spawn_blocking(move || map.edit([edit])).await;
+    let edits: Vec<_> =
+        news.iter().map(|record| Edit::PutProgress(Box::new(record.clone()))).collect();
+    let map = cx.map.clone();
+    let written = spawn_blocking(move || map.edit_annotated(&edits, &annotations)).await;
     if !matches!(written, Ok(Ok(()))) {
-        tracing::debug!(%service, ?written, "cannot record a service's progress");
+        tracing::debug!(?written, "cannot record the progress of services");
         return false;
     }
-    cx.until_map(|view| *lifecycle::progress(view, service) != before).await;
+    cx.until_map(|view| !news.iter().any(|record| is_new(view, record))).await;
     true
 }

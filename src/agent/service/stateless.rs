@@ -7,15 +7,15 @@
 //!            └──────── this node's report ◀─────────────┘ ─▶ every node's routes
 //! ```
 //!
-//! Surplus instances are harmless, and none is stopped before its replacement is ready.
+//! No instance is stopped before its replacement is ready, except a [`singleton`].
 
 use flocker_base::sync::locked;
 use flocker_base::{ServiceId, StoreId};
 
-mod backoff;
 pub(crate) mod controller;
 pub(crate) mod executor;
 mod reconcile;
+pub(crate) mod singleton;
 
 use crate::agent::context::Context;
 use crate::agent::rpc::StatelessReport;
@@ -56,6 +56,16 @@ pub(crate) fn unable(cx: &Context, service: ServiceId) -> Vec<StoreId> {
     here.into_iter().chain(there).collect()
 }
 
+/// Whether a live node has a healthy instance of any definition.
+pub(crate) fn has_healthy_instance(cx: &Context, service: ServiceId) -> bool {
+    let state = locked(&cx.stateless.state);
+    let live = state.peer_reports.iter().filter(|(node, _)| cx.is_live(**node));
+    state.own.values().any(|own| own.service == service && own.is_ready())
+        || live
+            .flat_map(|(_, report)| &report.runs)
+            .any(|runs| runs.service == service && runs.ready > 0)
+}
+
 /// Counts a service's instances on the nodes that live.
 pub(crate) fn count(cx: &Context, service: ServiceId, definition: u64) -> Count {
     let state = locked(&cx.stateless.state);
@@ -66,7 +76,7 @@ pub(crate) fn count(cx: &Context, service: ServiceId, definition: u64) -> Count 
         count.others = count.others.saturating_add(all.saturating_sub(serving));
     };
     for own in state.own.values().filter(|own| own.service == service) {
-        add(own.definition == definition, u16::from(own.ready && !own.ends), 1);
+        add(own.definition == definition, u16::from(own.is_ready() && !own.ends), 1);
     }
     for (_, report) in state.peer_reports.iter().filter(|(node, _)| cx.is_live(**node)) {
         for runs in report.runs.iter().filter(|runs| runs.service == service) {

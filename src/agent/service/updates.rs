@@ -1,41 +1,37 @@
 //! Watches the updates of services. The node that runs the first new instance decides whether an update
-//! has succeeded, and rolls it back if it has failed. [`trial`] holds the rules.
+//! has succeeded, and rolls it back if it has failed. [`super::monitor`] judges the instance.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, ServiceId, VolumeId};
-use flocker_gossip::map::{Amendment, Edit, MapError, MapView};
+use flocker_gossip::map::{Amendment, Edit, MapView};
 use flocker_gossip::model::{
     FailureAction, RevisionSnapshot, ServiceProgress, ServiceSpec, Update, UpdateOutcome,
 };
-use flocker_proxy::Place;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 #[cfg(test)]
 mod tests;
-mod trial;
 
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::error::StepError;
+use crate::agent::state::instance::NOT_READY_YET;
 use crate::agent::state::lifecycle::{self, Phase};
-use crate::agent::state::readiness::NOT_READY_YET;
 use crate::agent::state::stateless::{definition, id_of};
 use crate::agent::state::updates::{self, Pending};
 use crate::agent::state::{groups, saved_secrets, snapshot_names};
-use crate::engine::{EngineError, docker};
+use crate::engine::docker;
 use crate::supervisor::Supervisor;
 use crate::task::spawn_blocking;
-use trial::{Observation, Trial, Verdict};
 
-const PROBE_INTERVAL: Duration = Duration::from_millis(250);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval at which a pending update looks at Docker.
+const DOCKER_INTERVAL: Duration = Duration::from_millis(250);
 /// The shortest time between two looks at the map.
 const MAP_INTERVAL: Duration = Duration::from_millis(50);
 /// A Docker that restarts ends containers and refuses starts. For so long afterwards that fails no update.
@@ -133,38 +129,6 @@ fn announce(
     failures(view).map(record).collect()
 }
 
-/// An instance of a new definition on this node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Candidate {
-    id: ServiceId,
-    pid: u32,
-    address: SocketAddr,
-    may_take: Duration,
-}
-
-fn candidate(cx: &Context, view: &MapView, service: &ServiceSpec) -> Option<Candidate> {
-    if let Some(volume) = service.volume_id() {
-        let epoch = cx.holds(volume).filter(|_| !cx.locks.is_paused(volume))?;
-        let instance = cx.instances_of(volume).into_iter().find(|it| it.service == service.id)?;
-        let (pid, address, may_take) = (instance.pid, instance.address, instance.may_take);
-        return (instance.epoch == epoch && cx.is_current(service)).then_some(Candidate {
-            id: service.id,
-            pid,
-            address,
-            may_take,
-        });
-    }
-    let (definition, state) = (definition(view, service), locked(&cx.stateless.state));
-    state.own.iter().find_map(|(id, own)| match own.place {
-        Some(Place::Local { address, .. })
-            if own.service == service.id && own.definition == definition && !own.ends =>
-        {
-            Some(Candidate { id: *id, pid: own.pid, address, may_take: own.may_take })
-        }
-        _ => None,
-    })
-}
-
 /// The id of this node's first instance of a new definition, even after it has exited: the first that no older one has.
 fn new_instance_id(cx: &Context, view: &MapView, service: &ServiceSpec) -> ServiceId {
     let (definition, state) = (definition(view, service), locked(&cx.stateless.state));
@@ -173,49 +137,33 @@ fn new_instance_id(cx: &Context, view: &MapView, service: &ServiceSpec) -> Servi
     ids.find(is_new).unwrap_or(service.id)
 }
 
-async fn observe(cx: &Context, instance: Candidate) -> Option<Observation> {
-    let why = match cx.engine.ready(instance.id, PROBE_TIMEOUT).await {
-        Ok(()) => return Some(Observation::Healthy),
-        Err(EngineError::NotReady { reason, .. }) => reason,
-        // An exit is reported by the controllers.
-        Err(_) => return None,
-    };
-    let connected = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(instance.address));
-    let listens = instance.address.port() == 0 || matches!(connected.await, Ok(Ok(_)));
-    let cpu = cx.engine.stats(instance.id).await.ok().map(|it| it.cpu);
-    Some(Observation::Unready { why, listens, cpu })
-}
-
 /// Runs until the update is no longer pending.
 async fn monitor(cx: Arc<Context>, (id, update): (ServiceId, u64)) {
-    let (mut trial, mut docker_down_at): (Option<(u32, Trial)>, Option<BootTime>) = (None, None);
+    let mut docker_down_at: Option<BootTime> = None;
     loop {
         let noted = cx.update_failures.noted.notified();
         let view = cx.map_view();
         let service = view.service(&id).map(|it| &it.spec).filter(|it| !it.stopped);
         let pending = service.and_then(|it| Some((it, updates::pending(&view, it)?)));
         if let Some((service, pending)) = pending.filter(|(_, it)| it.update.id == update) {
-            let mut verdict =
-                cx.update_failures.take(id, pending.update.revision).map(Verdict::Failed);
-            if verdict.is_none() {
-                verdict = probe(&cx, &view, service, pending.policy.monitor, &mut trial).await;
-            }
-            let has_failed = matches!(verdict, Some(Verdict::Failed(_)));
-            if service.engine.container().is_some() && is_docker_down(&cx, has_failed).await {
+            let failure = cx.update_failures.take(id, pending.update.revision);
+            if service.engine.container().is_some() && is_docker_down(&cx, failure.is_some()).await
+            {
                 docker_down_at = Some(cx.now());
             }
-            if has_failed && docker_down_at.is_some_and(|at| cx.now() - at < DOCKER_RECOVERY) {
-                (verdict, trial) = (None, None);
-            }
-            if let Some(Err(error)) = verdict.map(|it| conclude(&cx, id, pending.update, it)) {
-                tracing::warn!(
-                    service = %service.name,
-                    %error,
-                    "cannot record the result of the update"
-                );
+            if failure.is_some() && docker_down_at.is_none_or(|at| cx.now() - at >= DOCKER_RECOVERY)
+            {
+                conclude(&cx, id, pending.update, failure);
             }
         }
-        drop(tokio::time::timeout(PROBE_INTERVAL, noted).await);
+        drop(tokio::time::timeout(DOCKER_INTERVAL, noted).await);
+    }
+}
+
+/// An instance of this definition has stayed healthy for long enough.
+pub(super) fn pass(cx: &Context, service: &ServiceSpec) {
+    if let Some(pending) = updates::pending(&cx.map_view(), service) {
+        conclude(cx, service.id, pending.update, None);
     }
 }
 
@@ -233,39 +181,23 @@ async fn is_docker_down(cx: &Context, thoroughly: bool) -> bool {
     }
 }
 
-/// `trial` is that of the process with the given id.
-async fn probe(
-    cx: &Context,
-    view: &MapView,
-    service: &ServiceSpec,
-    monitor: Duration,
-    trial: &mut Option<(u32, Trial)>,
-) -> Option<Verdict> {
-    let instance = candidate(cx, view, service);
-    trial.take_if(|(pid, _)| instance.is_none_or(|it| it.pid != *pid));
-    let (instance, began): (Candidate, BootTime) = (instance?, cx.now());
-    let observation = observe(cx, instance).await?;
-    let (_, trial) = trial.get_or_insert_with(|| (instance.pid, Trial::new(began)));
-    trial.note(cx.now(), observation, monitor, instance.may_take)
-}
-
 /// Records a verdict. A rollback is part of the same write.
-fn conclude(cx: &Context, id: ServiceId, update: Update, verdict: Verdict) -> Result<(), MapError> {
+fn conclude(cx: &Context, id: ServiceId, update: Update, failure: Option<String>) {
     let view = cx.map_view();
-    let Some(listed) = view.service(&id) else { return Ok(()) };
+    let Some(listed) = view.service(&id) else { return };
     let service = &listed.spec;
     let pending = updates::pending(&view, service).filter(|it| it.update == update);
     // Only a volume's master changes its services.
     let Some(pending) =
         pending.filter(|_| service.volume_id().is_none_or(|it| cx.holds(it).is_some()))
     else {
-        return Ok(());
+        return;
     };
-    let failure = match (verdict, pending.policy.failure_action) {
-        (Verdict::Passed, _) => None,
-        (Verdict::Failed(_), FailureAction::Continue) => return Ok(()),
-        (Verdict::Failed(_), FailureAction::Pause) if pending.failure.is_some() => return Ok(()),
-        (Verdict::Failed(why), _) => {
+    let failure = match (failure, pending.policy.failure_action) {
+        (None, _) => None,
+        (Some(_), FailureAction::Continue) => return,
+        (Some(_), FailureAction::Pause) if pending.failure.is_some() => return,
+        (Some(why), _) => {
             Some(format!("on {}: {why}", cx.name).chars().take(MAX_REASON).collect::<String>())
         }
     };
@@ -288,10 +220,11 @@ fn conclude(cx: &Context, id: ServiceId, update: Update, verdict: Verdict) -> Re
         used.extend(saved.map(|saved| saved.removal()));
     }
     edits.push(Edit::PutProgress(Box::new(record)));
-    cx.map.edit_annotated(&edits, &used)?;
+    if let Err(error) = cx.map.edit_annotated(&edits, &used) {
+        return tracing::warn!(service = %service.name, %error, "cannot record the result of the update");
+    }
     cx.update_failures.forget(id);
     cx.wake.for_all();
-    Ok(())
 }
 
 /// The record to write together with this amendment, if it updates a service. The node that makes an
@@ -301,13 +234,15 @@ pub(crate) fn record_for(cx: &Context, amendment: &Amendment) -> Option<Edit> {
     let old = &view.service(&new.id)?.spec;
     let is_down = if old.volume.is_some() {
         // One that is only starting, as after a failover, is presumed to work.
-        let is_ready = |it: &crate::engine::Instance| cx.readiness.has(it.service, it.epoch);
+        let is_ready = |it: &crate::engine::Instance| {
+            cx.readiness.condition(it.service, it.epoch).is_healthy()
+        };
         let instances = locked(&cx.instances).clone();
         !instances.iter().any(|it| it.service == old.id && is_ready(it))
             && (cx.readiness.failures(old.id) > 0
                 || cx.events.failures_of(old.id).iter().any(|it| it.text != NOT_READY_YET))
     } else {
-        cx.stateless.places(|store| cx.incarnation_of(store)).get(&old.id).is_none_or(Vec::is_empty)
+        !super::stateless::has_healthy_instance(cx, old.id)
     };
     let can_return = old.volume_id() == new.volume_id()
         || capabilities::require(cx, Capability::VolumeChanges).is_ok();

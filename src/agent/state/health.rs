@@ -1,9 +1,7 @@
 //! What this node's health checks found: about its disk and its clock, its services and its peers.
 
-use std::collections::HashSet;
 use std::sync::Mutex;
 
-use flocker_base::ServiceId;
 use flocker_base::sync::locked;
 
 use super::abstentions::Abstentions;
@@ -22,8 +20,6 @@ pub(crate) struct NodeHealth {
     pub(crate) abstentions: Abstentions,
     pub(crate) peers: PeerHealth,
     pub(crate) space: Measurements,
-    /// The services, with their process ids, that have stopped answering on their health path.
-    pub(crate) hung: Mutex<HashSet<(ServiceId, u32)>>,
     pub(crate) oom_kills: OomKills,
 }
 

@@ -12,14 +12,16 @@ use flocker_gossip::map::typed::NAME;
 use flocker_gossip::model::{
     Condition, ContainerSpec, Dependency, RestartPolicy, ServiceProgress, ServiceSpec,
 };
+use tokio::sync::Notify;
 
-use super::readiness::add_fields;
+use super::instance::limits;
+use super::readiness::{self, add_fields};
 use crate::agent::placement::instances::number_of;
 use crate::agent::routing::networks::Networks;
-use crate::engine::Ended;
+use crate::engine::docker::label;
 
-/// How long a container's first start may take to listen on its image's port before it counts as a worker.
-const LISTEN_WITHIN_SECONDS: u32 = 30;
+/// Under this prefix and a service's id, an annotation has the revision whose check failed at its start.
+pub(crate) const UNHEALTHY: &str = "unhealthy/";
 
 /// Where a service stands in its lifecycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,7 +79,9 @@ pub(crate) fn phase(view: &MapView, service: &ServiceSpec) -> Phase {
         }
         _ => depends_on
             .iter()
-            .find(|it| !is_met(view, it))
+            .find(|it| {
+                !is_met(view, it, service.options().behaviour().optional.contains(&it.service))
+            })
             .cloned()
             .map_or(Phase::Active, Phase::Waiting),
     }
@@ -137,10 +141,23 @@ pub(crate) fn named<'a>(view: &'a MapView, name: &Name) -> Vec<&'a ServiceSpec> 
     }
 }
 
-fn is_met(view: &MapView, dependency: &Dependency) -> bool {
+/// Whether the service's current revision used up its health check's retries before it was healthy.
+pub(crate) fn is_unhealthy(view: &MapView, service: &ServiceSpec) -> bool {
+    view.annotation(&format!("{UNHEALTHY}{}", service.id))
+        == Some(&revision(service).to_le_bytes()[..])
+}
+
+/// An optional dependency is waited for only until it has failed.
+fn is_met(view: &MapView, dependency: &Dependency, is_optional: bool) -> bool {
     let reached = |service: &&ServiceSpec| {
         let (known, revision) = (progress(view, service.id), revision(service));
+        let has_failed = || {
+            service.stopped
+                || known.exited.is_some_and(|(exited, _)| exited == revision)
+                || (dependency.condition == Condition::Healthy && is_unhealthy(view, service))
+        };
         known.exited == Some((revision, 0))
+            || (is_optional && has_failed())
             || match dependency.condition {
                 Condition::Started => known.started == Some(revision),
                 Condition::Healthy => known.healthy == Some(revision),
@@ -148,31 +165,55 @@ fn is_met(view: &MapView, dependency: &Dependency) -> bool {
             }
     };
     let services = named(view, &dependency.service);
-    !services.is_empty() && services.iter().all(reached)
+    (is_optional || !services.is_empty()) && services.iter().all(reached)
 }
 
-/// The exit code, if the restart policy makes this exit the service's last. `failures` counts its earlier ones.
-pub(super) fn final_code(
-    view: &MapView,
-    service: &ServiceSpec,
-    how: Ended,
-    failures: u32,
-) -> Option<i32> {
-    let Ended::Code(code) = how else { return None };
-    let is_final = match policy(service) {
-        RestartPolicy::Always => false,
-        RestartPolicy::Unset => code == 0 && progress(view, service.id).listens != Some(true),
-        RestartPolicy::OnFailure(limit) => {
-            code == 0 || limit.is_some_and(|limit| failures >= limit)
-        }
-        RestartPolicy::Never => true,
-    };
-    is_final.then_some(code)
-}
-
-/// Whether only its image says that the service listens: it may be a worker that runs another command.
+/// Whether its main port may be mere documentation: it is the image's, or the service has no `x-flocker`.
 pub(crate) fn may_be_worker(service: &ServiceSpec) -> bool {
-    service.health_path.is_none() && service.engine.container().is_some_and(|it| it.port.is_none())
+    service.health_path.is_none()
+        && service.engine.container().is_some_and(|container| {
+            container.port.is_none_or(|port| port != 0 && container.options.behaviour().plain)
+        })
+}
+
+/// Whether the service is known to open its main port. An update to another command or port may not.
+pub(crate) fn listens(view: &MapView, service: &ServiceSpec) -> Option<bool> {
+    let known = &view.progress(&service.id)?.spec;
+    let program = |service: &ServiceSpec| {
+        let container = service.engine.container()?;
+        Some((container.port, container.entrypoint.clone(), service.command.clone()))
+    };
+    let is_updating =
+        known.update.map(|update| update.id) != known.outcome.as_ref().map(|end| end.update);
+    let previous = known.history.iter().flatten().next_back().filter(|_| is_updating);
+    known
+        .listens
+        .filter(|_| previous.is_none_or(|previous| program(&previous.spec) == program(service)))
+}
+
+/// The seconds after which a start stops waiting for the main port. `None` if the port is required: a
+/// route leads to it, it is the only published one, or it has been open before.
+pub(crate) fn listen_within(view: &MapView, service: &ServiceSpec) -> Option<u32> {
+    let listens = listens(view, service);
+    let port = service.engine.container()?.port;
+    let is_only_published = || {
+        let networks = Networks::of(view);
+        let own = networks.published().filter(|(_, of, _)| of.id == service.id);
+        let mut targets = own.flat_map(|(.., published)| published.targets()).peekable();
+        targets.peek().is_some() && targets.all(|target| Some(target) == port)
+    };
+    let is_required = listens == Some(true)
+        || !may_be_worker(service)
+        || view.routes().any(|route| route.spec.service == service.id)
+        || is_only_published();
+    let first = limits::of(service.volume.is_some()).listen_seconds;
+    (!is_required).then_some(if listens.is_some() { 0 } else { first })
+}
+
+/// Containers with the same key are one container to Docker Compose: a restart does not change it.
+pub(crate) fn layer_key(view: &MapView, service: &ServiceSpec) -> String {
+    let definition = revision(&ServiceSpec { restarts: 0, ..service.clone() });
+    format!("{definition:016x}{:016x}", readiness::revision(view, service))
 }
 
 /// A service's container as it is started now.
@@ -181,13 +222,8 @@ pub(crate) fn container(view: &MapView, service: &ServiceSpec) -> Option<Contain
     (container.image, container.pin) = (container.pinned_image(), None);
     let owner = container.options.network_of.as_ref().and_then(|it| view.service_named(it));
     container.options.network_of_id = owner.map(|it| it.spec.id);
-    if may_be_worker(service) && !view.routes().any(|route| route.spec.service == service.id) {
-        container.options.listen_within = match progress(view, service.id).listens {
-            None => Some(LISTEN_WITHIN_SECONDS),
-            Some(false) => Some(0),
-            Some(true) => None,
-        };
-    }
+    container.options.listen_within = listen_within(view, service);
+    container.options.set_label(label::LAYER, Some(layer_key(view, service)));
     Some(container)
 }
 
@@ -200,22 +236,26 @@ pub(crate) struct Run {
 
 /// The starts on this node whose exits have yet to be judged and recorded, by the id of their instance.
 #[derive(Debug, Default)]
-pub(crate) struct Runs(Mutex<HashMap<ServiceId, Run>>);
+pub(crate) struct Runs {
+    all: Mutex<HashMap<ServiceId, Run>>,
+    /// An instance has started, or its health has changed.
+    pub(crate) changed: Notify,
+}
 
 impl Runs {
     pub(crate) fn begin(&self, instance: ServiceId, service: &ServiceSpec) {
         if policy(service) != RestartPolicy::Always {
-            locked(&self.0)
+            locked(&self.all)
                 .insert(instance, Run { service: service.id, revision: revision(service) });
         }
     }
 
     pub(crate) fn of(&self, instance: ServiceId) -> Option<Run> {
-        locked(&self.0).get(&instance).copied()
+        locked(&self.all).get(&instance).copied()
     }
 
     pub(crate) fn retain(&self, keep: impl Fn(ServiceId) -> bool) {
-        locked(&self.0).retain(|instance, _| keep(*instance));
+        locked(&self.all).retain(|instance, _| keep(*instance));
     }
 
     /// Whether an instance of the service is gone, and it is not known yet whether that was for good.
@@ -224,6 +264,6 @@ impl Runs {
         service: ServiceId,
         runs: impl Fn(ServiceId) -> bool,
     ) -> bool {
-        locked(&self.0).iter().any(|(instance, run)| run.service == service && !runs(*instance))
+        locked(&self.all).iter().any(|(instance, run)| run.service == service && !runs(*instance))
     }
 }

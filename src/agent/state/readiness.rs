@@ -1,7 +1,7 @@
 //! Which services with volumes are ready on this node, since when, and the spec hash that each was
 //! started with.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,15 +11,10 @@ use flocker_gossip::map::MapView;
 use flocker_gossip::map::typed::Typed as _;
 use flocker_gossip::model::ServiceSpec;
 
+use super::instance::{Condition, Health};
 use crate::agent::placement::instances::number_of;
-use crate::engine::WantedAs;
+use crate::engine::{Instance, WantedAs};
 
-/// A service gets at most 2 to this times as long as at first to answer.
-const MAX_DOUBLED: u32 = 6;
-
-/// What status says of a slow start. It does not show that the definition is broken.
-pub(crate) const NOT_READY_YET: &str =
-    "it is running but has not become ready; it may be migrating data, or be stuck";
 /// This agent's.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -38,117 +33,115 @@ pub(crate) fn add_fields(hasher: &mut blake3::Hasher, service: &ServiceSpec, but
     }
 }
 
-/// Which instances have answered their health check, and what they were started as.
+/// A record for each service with a volume that has run here.
 #[derive(Debug, Default)]
-pub(crate) struct Readiness {
-    set: Mutex<HashSet<(ServiceId, Epoch)>>,
-    /// What each service was wanted as when it was started. Of one that was started by an agent that did not write that
-    /// down, it is what its map says when this one first looks.
-    launched: Mutex<HashMap<ServiceId, WantedAs>>,
-    /// When each was started last, and how long that took once it answers.
-    starts: Mutex<HashMap<ServiceId, (BootTime, Option<Duration>)>>,
-    /// How often in a row each was ended because it did not answer in time.
-    late: Mutex<HashMap<ServiceId, u32>>,
-    /// Those that were started on a new volume and have not been ready since.
-    initializing: Mutex<HashSet<ServiceId>>,
-    /// How often each has failed here.
-    failures: Mutex<HashMap<ServiceId, u64>>,
-    /// Those that somebody wants started anew though nothing about them changed.
-    restarting: Mutex<HashSet<ServiceId>>,
+pub(crate) struct Readiness(Mutex<HashMap<ServiceId, Record>>);
+
+#[derive(Debug, Default)]
+struct Record {
+    /// What its instance's monitor published last.
+    condition: Option<(Epoch, Condition)>,
+    /// It is being stopped, and gets no connections whatever its monitor finds.
+    is_withdrawn: bool,
+    /// What it was started as. If an earlier agent did not record that, what the map said at first sight.
+    launched: Option<WantedAs>,
+    /// When it was started, and how long it took to get connections.
+    start: Option<(BootTime, Option<Duration>)>,
+    failures: u64,
+    is_restarting: bool,
 }
 
 impl Readiness {
-    pub(crate) fn note(&self, service: ServiceId, epoch: Epoch, now: BootTime) {
-        let is_new = locked(&self.set).insert((service, epoch));
-        locked(&self.late).remove(&service);
-        locked(&self.initializing).remove(&service);
-        if let Some((began, took @ None)) =
-            locked(&self.starts).get_mut(&service).filter(|_| is_new)
-        {
-            *took = Some(now.saturating_since(*began));
-        }
+    fn with<T>(&self, service: ServiceId, access: impl FnOnce(&mut Record) -> T) -> T {
+        access(locked(&self.0).entry(service).or_default())
     }
 
-    /// How long a service may take to answer: at least so long, and twice as long each time that it was not enough. A
-    /// database that works through its log would else begin anew for ever.
-    pub(crate) fn patience(&self, service: ServiceId, least: Duration) -> Duration {
-        let late = locked(&self.late).get(&service).copied().unwrap_or_default();
-        least.saturating_mul(1 << late.min(MAX_DOUBLED))
+    pub(crate) fn publish(&self, instance: &Instance, condition: Condition, now: BootTime) {
+        self.with(instance.service, |record| {
+            if record.is_withdrawn
+                || record.start.is_some_and(|(began, _)| instance.started < began)
+            {
+                return;
+            }
+            record.condition = Some((instance.epoch, condition));
+            record.is_restarting |= condition.health == Health::Expired;
+            if let Some((began, took @ None)) = &mut record.start {
+                *took = condition.is_routable.then(|| now.saturating_since(*began));
+            }
+        });
     }
 
-    /// The service starts on a new volume.
-    pub(crate) fn begin_initializing(&self, service: ServiceId) {
-        locked(&self.initializing).insert(service);
+    pub(crate) fn condition(&self, service: ServiceId, epoch: Epoch) -> Condition {
+        let published =
+            self.with(service, |record| record.condition).filter(|(of, _)| *of == epoch);
+        published.map(|(_, condition)| condition).unwrap_or_default()
     }
 
-    /// Whether it was started on a new volume and has not been ready since.
-    pub(crate) fn is_initializing(&self, service: ServiceId) -> bool {
-        locked(&self.initializing).contains(&service)
+    /// Whether its instance of this epoch gets connections.
+    pub(crate) fn has(&self, service: ServiceId, epoch: Epoch) -> bool {
+        self.condition(service, epoch).is_routable
     }
 
-    /// It did not start, or ended by itself.
+    /// Withdraws an instance that is about to be stopped, or has exited.
+    pub(crate) fn forget(&self, service: ServiceId) {
+        self.with(service, |record| (record.condition, record.is_withdrawn) = (None, true));
+    }
+
+    /// Ends a withdrawal. Returns whether there was one.
+    pub(crate) fn resume(&self, service: ServiceId) -> bool {
+        self.with(service, |record| std::mem::take(&mut record.is_withdrawn))
+    }
+
+    /// Counts a failed start or an unexpected exit.
     pub(crate) fn failed(&self, service: ServiceId) {
-        *locked(&self.failures).entry(service).or_default() += 1;
+        self.with(service, |record| record.failures += 1);
     }
 
-    /// How often it has.
     pub(crate) fn failures(&self, service: ServiceId) -> u64 {
-        locked(&self.failures).get(&service).copied().unwrap_or_default()
+        self.with(service, |record| record.failures)
     }
 
-    /// It was ended because it did not answer in time.
-    pub(crate) fn was_late(&self, service: ServiceId) {
-        *locked(&self.late).entry(service).or_default() += 1;
-    }
-
-    /// How long a service took to answer when it was started here last, if it was.
+    /// How long its last start here took.
     pub(crate) fn took(&self, service: ServiceId) -> Option<Duration> {
-        locked(&self.starts).get(&service).and_then(|(_, took)| *took)
+        self.with(service, |record| record.start?.1)
     }
 
-    /// How long it has answered since it was started last; what an earlier agent started, for long.
+    /// How long it has been ready since its last start. What an earlier agent started has been for long.
     pub(crate) fn served_for(&self, service: ServiceId, now: BootTime) -> Duration {
-        match locked(&self.starts).get(&service) {
+        match self.with(service, |record| record.start) {
             None => Duration::MAX,
             Some((_, None)) => Duration::ZERO,
-            Some((began, Some(took))) => now.saturating_since(*began + *took),
+            Some((began, Some(took))) => now.saturating_since(began + took),
         }
     }
 
     pub(crate) fn launched(&self, service: ServiceId, wanted: WantedAs, now: BootTime) {
-        locked(&self.starts).insert(service, (now, None));
-        locked(&self.restarting).remove(&service);
-        locked(&self.launched).insert(service, wanted);
+        self.with(service, |record| {
+            let (launched, start) = (Some(wanted), Some((now, None)));
+            *record = Record { launched, start, failures: record.failures, ..Record::default() };
+        });
     }
 
-    /// Learns what a service was wanted as that an earlier agent started.
+    /// Learns what an earlier agent started a service as.
     pub(crate) fn adopt(&self, service: ServiceId, wanted: &WantedAs) {
         if wanted.version == VERSION {
-            locked(&self.launched).entry(service).or_insert_with(|| wanted.clone());
+            self.with(service, |record| _ = record.launched.get_or_insert_with(|| wanted.clone()));
         }
     }
 
     /// Whether the service was started as it is now wanted, as far as is known.
     pub(crate) fn is_current(&self, service: ServiceId, now: &WantedAs) -> bool {
-        let mut launched = locked(&self.launched);
-        let then = launched.entry(service).or_insert_with(|| now.clone());
-        // One that has lost a secret runs on with what it read.
-        let reads_the_same = now.secrets == then.secrets || now.secrets == NONE;
-        let same = then.definition == now.definition && reads_the_same;
-        same && !locked(&self.restarting).contains(&service)
+        self.with(service, |record| {
+            let then = record.launched.get_or_insert_with(|| now.clone());
+            // One that has lost a secret runs on with what it read.
+            let reads_the_same = now.secrets == then.secrets || now.secrets == NONE;
+            then.definition == now.definition && reads_the_same && !record.is_restarting
+        })
     }
 
     /// Whatever runs of the service counts as outdated from now on.
     pub(crate) fn restart(&self, service: ServiceId) {
-        locked(&self.restarting).insert(service);
-    }
-
-    pub(crate) fn has(&self, service: ServiceId, epoch: Epoch) -> bool {
-        locked(&self.set).contains(&(service, epoch))
-    }
-
-    pub(crate) fn forget(&self, service: ServiceId) {
-        locked(&self.set).retain(|(s, _)| *s != service);
+        self.with(service, |record| record.is_restarting = true);
     }
 }
 
@@ -175,31 +168,6 @@ pub(crate) fn revision(view: &MapView, service: &ServiceSpec) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_service_gets_longer_each_time_until_it_answers() {
-        let (service, least) = (ServiceId::from_bytes([1; 16]), Duration::from_secs(60));
-        let ready = Readiness::default();
-        assert_eq!(ready.patience(service, least), least);
-        ready.was_late(service);
-        ready.was_late(service);
-        assert_eq!(ready.patience(service, least), 4 * least);
-        (0..100).for_each(|_| ready.was_late(service));
-        assert_eq!(ready.patience(service, least), 64 * least);
-        ready.note(service, Epoch::new(0, 1), BootTime::ZERO);
-        assert_eq!(ready.patience(service, least), least);
-    }
-
-    #[test]
-    fn a_service_initializes_until_it_is_ready_for_the_first_time() {
-        let (service, ready) = (ServiceId::from_bytes([1; 16]), Readiness::default());
-        assert!(!ready.is_initializing(service));
-        ready.begin_initializing(service);
-        ready.forget(service);
-        assert!(ready.is_initializing(service), "it exited before it was ready");
-        ready.note(service, Epoch::new(0, 1), BootTime::ZERO);
-        assert!(!ready.is_initializing(service));
-    }
 
     #[test]
     fn what_was_changed_while_no_agent_ran_is_noticed() {

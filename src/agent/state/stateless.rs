@@ -15,6 +15,7 @@ use flocker_proxy::Place;
 use flocker_quic::Peers;
 use tokio::sync::{Notify, watch};
 
+use super::instance::Condition;
 use super::readiness::{self, add_fields};
 use crate::agent::node::state_dir::StateDir;
 use crate::agent::placement::instances::number_of;
@@ -35,17 +36,36 @@ pub(crate) struct LocalInstance {
     /// How it is reached; nothing while it is being started.
     pub(crate) place: Option<Place>,
     pub(crate) pid: u32,
-    pub(crate) ready: bool,
-    /// Whether it has ever been.
-    pub(crate) served: bool,
-    /// The time that its health check gives it until it is.
-    pub(crate) may_take: Duration,
+    pub(crate) condition: Condition,
+    /// Peers are told of it until it has exited, so that its successor does not overlap with it.
+    pub(crate) is_singleton: bool,
     /// Since when it is ready, or is not.
     pub(crate) since: BootTime,
     /// It is to end: others are told that it does not serve.
     pub(crate) ends: bool,
     /// Nobody is sent there any more.
     pub(crate) left: bool,
+}
+
+impl LocalInstance {
+    pub(crate) fn new(service: ServiceId, definition: u64, since: BootTime) -> Self {
+        let condition = Condition::default();
+        Self {
+            service,
+            definition,
+            place: None,
+            pid: 0,
+            condition,
+            is_singleton: false,
+            since,
+            ends: false,
+            left: false,
+        }
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        self.condition.is_healthy()
+    }
 }
 
 /// What is known of them.
@@ -106,12 +126,17 @@ impl StatelessState {
             return None;
         }
         let mut runs: BTreeMap<(ServiceId, u64), Runs> = BTreeMap::new();
-        for own in state.own.values().filter(|own| !own.ends) {
+        // An entry without instances says that the node has one of last resort. Release 0.2 ignores it.
+        let mut last_resorts = BTreeMap::new();
+        for own in state.own.values().filter(|own| !own.ends || own.is_singleton) {
             let (service, definition) = (own.service, own.definition);
             let empty = Runs { service, definition, ready: 0, all: 0 };
             let some = runs.entry((service, definition)).or_insert(empty);
             some.all = some.all.saturating_add(1);
-            some.ready = some.ready.saturating_add(u16::from(own.ready));
+            some.ready = some.ready.saturating_add(u16::from(own.is_ready() && !own.ends));
+            if own.condition.is_routable && !own.is_ready() && !own.ends {
+                last_resorts.insert(service, empty);
+            }
         }
         let number = (self.incarnation.0, state.said.number.1);
         let mut report = StatelessReport {
@@ -119,7 +144,7 @@ impl StatelessState {
             up_ms: 0,
             takes: state.takes,
             unable: state.unable.iter().copied().collect(),
-            runs: runs.into_values().collect(),
+            runs: runs.into_values().chain(last_resorts.into_values()).collect(),
         };
         if report != state.said {
             report.number.1 += 1;
@@ -152,14 +177,16 @@ impl StatelessState {
     }
 
     /// Where each service is served, a place an instance. `start_of` gives the count of starts of a node that lives:
-    /// what it said before its last start is past.
+    /// what it said before its last start is past. Instances that are not healthy count only if none is.
     pub(crate) fn places(
         &self,
         start_of: impl Fn(StoreId) -> Option<Incarnation>,
     ) -> HashMap<ServiceId, Vec<Place>> {
         let state = locked(&self.state);
         let mut places: HashMap<ServiceId, Vec<Place>> = HashMap::new();
-        for own in state.own.values().filter(|own| own.ready && !own.left) {
+        let mut last_resorts: HashMap<ServiceId, Vec<Place>> = HashMap::new();
+        for own in state.own.values().filter(|own| own.condition.is_routable && !own.left) {
+            let places = if own.is_ready() { &mut places } else { &mut last_resorts };
             places.entry(own.service).or_default().extend(own.place);
         }
         for (node, report) in &state.peer_reports {
@@ -169,15 +196,22 @@ impl StatelessState {
             for runs in &report.runs {
                 let there = std::iter::repeat_n(Place::Remote { node: *node }, runs.ready.into());
                 places.entry(runs.service).or_default().extend(there);
+                if runs.all == 0 {
+                    last_resorts
+                        .entry(runs.service)
+                        .or_default()
+                        .push(Place::Remote { node: *node });
+                }
             }
         }
-        places
+        last_resorts.extend(places.into_iter().filter(|(_, healthy)| !healthy.is_empty()));
+        last_resorts
     }
 
     /// The services of which an instance answers here.
     pub(crate) fn serving(&self) -> BTreeSet<ServiceId> {
         let state = locked(&self.state);
-        state.own.values().filter(|own| own.ready).map(|own| own.service).collect()
+        state.own.values().filter(|own| own.is_ready()).map(|own| own.service).collect()
     }
 
     /// What this node reports for a status.
@@ -189,10 +223,10 @@ impl StatelessState {
                 pid: own.pid,
                 address,
                 epoch: Epoch::ZERO,
-                ready: own.ready,
+                ready: own.is_ready(),
                 frozen: false,
                 held: own.ends,
-                unhealthy: own.served && !own.ready,
+                unhealthy: own.condition.is_unhealthy(),
             }),
             _ => None,
         });
@@ -205,36 +239,24 @@ impl StatelessState {
         for instance in running {
             let Some(many) = instance.one_of else { continue };
             let place = Some(place_of(instance));
-            let fresh = LocalInstance {
-                service: many.service,
-                definition: many.definition,
-                place,
-                pid: instance.pid,
-                ready: false,
-                served: false,
-                may_take: instance.may_take,
-                since: now,
-                ends: false,
-                left: false,
-            };
+            let fresh = LocalInstance::new(many.service, many.definition, now);
             let own = state.own.entry(instance.service).or_insert(fresh);
-            (own.place, own.pid, own.may_take) = (place, instance.pid, instance.may_take);
+            (own.place, own.pid) = (place, instance.pid);
         }
-        let runs = |id: &ServiceId| running.iter().any(|instance| instance.service == *id);
+        let runs: BTreeSet<ServiceId> = running.iter().map(|instance| instance.service).collect();
         // What has just begun may not have been there when it was looked.
         let begins =
             |own: &LocalInstance| own.place.is_none() || now.saturating_since(own.since) < JUST;
-        state.own.retain(|id, own| begins(own) || runs(id));
+        state.own.retain(|id, own| begins(own) || runs.contains(id));
     }
 
-    /// Notes whether an instance answers; says whether that is news.
-    pub(crate) fn answers(&self, id: ServiceId, ready: bool, now: BootTime) -> bool {
+    pub(crate) fn publish(&self, instance: &Instance, condition: Condition, now: BootTime) {
         let mut state = locked(&self.state);
-        let Some(own) = state.own.get_mut(&id).filter(|own| own.ready != ready) else {
-            return false;
-        };
-        (own.ready, own.served, own.since) = (ready, own.served || ready, now);
-        true
+        if let Some(own) =
+            state.own.get_mut(&instance.service).filter(|own| own.pid == instance.pid)
+        {
+            (own.condition, own.since) = (condition, now);
+        }
     }
 
     /// Waits until these peers, as far as they speak of instances, have heard all that this node says now, at most

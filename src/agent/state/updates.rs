@@ -14,6 +14,7 @@ use flocker_gossip::model::{
 use flocker_replicate::Guid;
 use tokio::sync::Notify;
 
+use super::instance::ExitTerms;
 use super::lifecycle::{self, Phase, revision};
 use super::{groups, saved_secrets};
 use crate::engine::Ended;
@@ -66,21 +67,21 @@ pub(crate) fn pending<'a>(view: &'a MapView, service: &ServiceSpec) -> Option<Pe
     Some(Pending { update, policy, failure: outcome.flatten() })
 }
 
-/// The exit code, if this exit is the service's last. No exit is while an update can still fail, not even with 0.
+/// The exit code, if this exit is the service's last.
 pub(crate) fn final_code(
     view: &MapView,
     service: &ServiceSpec,
     how: Ended,
     failures: u32,
 ) -> Option<i32> {
-    let can_fail = |it: Pending<'_>| match it.policy.failure_action {
-        FailureAction::Rollback => true,
-        // A failed migration does not run on its volume more often than the restart policy allows.
-        FailureAction::Pause => service.volume.is_none() || how == Ended::Code(0),
-        FailureAction::Continue => false,
+    let terms = ExitTerms {
+        policy: lifecycle::policy(service),
+        failures,
+        has_listened: lifecycle::listens(view, service) == Some(true),
+        has_volume: service.volume.is_some(),
+        update: pending(view, service).map(|pending| pending.policy.failure_action),
     };
-    lifecycle::final_code(view, service, how, failures)
-        .filter(|_| !pending(view, service).is_some_and(can_fail))
+    terms.final_code(how)
 }
 
 /// Whether this exit is a success, and so no failure to report.
@@ -240,7 +241,7 @@ struct Failure {
 }
 
 impl UpdateFailures {
-    /// An instance of this definition has ended by itself.
+    /// An instance of this definition has exited, or is not healthy.
     pub(crate) fn exited(&self, view: &MapView, service: &ServiceSpec, why: &str) {
         self.note(view, service, MAX_START_FAILURES, why);
     }

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 mod selection;
 mod sync;
 
-use super::backoff::{Crashes, Retry};
+use super::backoff::Crashes;
 use super::failover::foreseen;
 use super::hooks::HookState;
 use super::observe::observe;
@@ -33,7 +33,9 @@ use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::takeover::abstains;
 use crate::agent::placement::repair::Repair;
-use crate::engine::Instance;
+use crate::agent::service::monitor::Monitors;
+use crate::agent::state::instance::Retry;
+use crate::agent::state::instance::limits::WITH_VOLUME;
 use crate::task::SpawnBoxed as _;
 
 /// The longest time between two passes when nothing wakes the loop.
@@ -61,9 +63,7 @@ enum Purpose {
 struct Controller {
     cx: Arc<Context>,
     steps: JoinSet<(VolumeId, Purpose, Result<(), StepError>)>,
-    /// The services of groups whose readiness is being awaited.
-    watched: BTreeSet<ServiceId>,
-    watches: JoinSet<(Instance, Result<(), StepError>)>,
+    monitors: Monitors,
     member_retries: HashMap<ServiceId, Retry>,
     retries: HashMap<VolumeId, Retry>,
     crashes: Crashes,
@@ -92,8 +92,7 @@ pub(crate) async fn run(
     let mut state = Controller {
         cx,
         steps: JoinSet::new(),
-        watched: BTreeSet::new(),
-        watches: JoinSet::new(),
+        monitors: Monitors::default(),
         member_retries: HashMap::new(),
         retries: HashMap::new(),
         crashes: Crashes::default(),
@@ -122,7 +121,6 @@ pub(crate) async fn run(
             changed = map.changed() => changed?,
             Some(event) = events.recv() => state.hear(&event),
             Some(done) = state.steps.join_next() => state.finished(done?),
-            Some(done) = state.watches.join_next() => state.watch_ended(done?),
             exit = exits.recv() => exit.iter().for_each(|exit| state.exited(exit)),
         }
         while let Ok(event) = events.try_recv() {
@@ -201,7 +199,11 @@ impl Controller {
                     self.cx.health.abstentions.end(volume);
                     self.unwritable.remove(&volume);
                 }
-                let wait = self.retries.entry(volume).or_default().fail(self.cx.now());
+                let wait = self
+                    .retries
+                    .entry(volume)
+                    .or_default()
+                    .fail(self.cx.now(), WITH_VOLUME.backoff);
                 tracing::warn!(%volume, %error, again_in = ?wait, "a reconciliation step failed");
                 for service in self.cx.active_with(volume) {
                     self.failed(service.id, &error.to_string());
@@ -219,6 +221,7 @@ impl Controller {
     /// Looks at the volumes that are due and starts what is to be done.
     async fn look(&mut self) {
         self.cx.refresh_instances().await;
+        self.monitors.sync(&self.cx, &locked(&self.cx.instances));
         if self.cx.removed.is_set() {
             return self.wind_down();
         }
@@ -287,6 +290,8 @@ impl Controller {
         let crashed = selected.wanted.as_ref().map_or(BootTime::ZERO, |it| self.start_at(it));
         match step {
             Step::Wait(until) => return Next::At(until),
+            // Its monitor wakes the loop.
+            Step::AwaitReady => {}
             // It was stopped for that.
             Step::Start { .. } if self.cx.shutting_down.load(Relaxed) => return Next::Event,
             Step::Start { .. } if cx.now() < crashed => return Next::At(crashed),

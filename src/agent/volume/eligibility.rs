@@ -12,7 +12,7 @@ use futures_util::stream::FuturesUnordered;
 
 use crate::agent::context::Context;
 use crate::agent::context::nodes::is_old_release;
-use crate::agent::context::rpc_client::{call_peer, condition_of, is_unknown};
+use crate::agent::context::rpc_client::{call_peer, condition_of};
 use crate::agent::context::takeover::{own_condition, refusal, volume_condition};
 use crate::agent::rpc::Request;
 use crate::agent::takeover::{Contender, Occasion, VolumeCondition, can_take_over};
@@ -29,15 +29,9 @@ pub(crate) async fn check_can_lead(
     volume: VolumeId,
     target: StoreId,
 ) -> Result<(), ApiError> {
-    let questions =
-        [(Request::CanTakeOver { volume }, "CanTakeOver"), (Request::MayLead, "MayLead")];
-    for (request, name) in &questions[usize::from(is_old_release(cx, target))..] {
-        match call_peer(cx, target, request, ANSWER_TIMEOUT).await {
-            Err(error) if is_unknown(&error, name) => {}
-            answer => return answer.map(drop),
-        }
-    }
-    Ok(())
+    let request =
+        if is_old_release(cx, target) { Request::MayLead } else { Request::CanTakeOver { volume } };
+    call_peer(cx, target, &request, ANSWER_TIMEOUT).await.map(drop)
 }
 
 /// Answers the master of a volume.

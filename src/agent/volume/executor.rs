@@ -55,11 +55,9 @@ pub(crate) async fn run(
         Step::Promote { epoch } => promote(cx, volume, epoch).await,
         Step::Announce { epoch } => announce(cx, volume, epoch).await,
         Step::Start { epoch } => start(cx, volume, epoch, service).await,
-        Step::AwaitReady => match cx.instance_of(volume.id) {
-            Some(instance) => services::await_ready(cx, &instance).await.map(drop),
-            None => Ok(()),
-        },
-        Step::Rest | Step::Wait(_) | Step::Campaign { .. } | Step::StandDown => Ok(()),
+        Step::AwaitReady | Step::Rest | Step::Wait(_) | Step::Campaign { .. } | Step::StandDown => {
+            Ok(())
+        }
     }
 }
 

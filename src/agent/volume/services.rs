@@ -1,4 +1,4 @@
-//! Starts, awaits, freezes and stops the services of a volume that this node leads.
+//! Starts, freezes and stops the services of a volume that this node leads.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,25 +15,11 @@ use super::members;
 use crate::agent::context::error::StepError;
 use crate::agent::context::{Context, sessions};
 use crate::agent::service::{bundles, images, secrets, updates};
+use crate::agent::state::instance::limits::{self, STOP_GRACE, WITH_VOLUME};
 use crate::agent::state::layout_gate::Writers;
 use crate::agent::state::quiesce::Freezer;
-use crate::agent::state::{self, lifecycle, readiness};
-use crate::engine::docker::has_empty_part;
+use crate::agent::state::{lifecycle, readiness};
 use crate::engine::{Container, EngineError, Instance, Launch};
-use crate::task::spawn_blocking;
-
-/// How long one look at a starting service takes at most, so that a lost lease is noticed between
-/// two of them.
-const READY_SLICE: Duration = Duration::from_millis(500);
-/// How long a service may take to become ready before it is started anew, unless its health check gives it more. It gets
-/// twice as long after each time.
-const READY_DEADLINE: Duration = Duration::from_secs(60);
-/// Time to make its next container before a service is stopped.
-const PREPARE_LIMIT: Duration = Duration::from_secs(10);
-/// Time for requests in flight to finish before a service is stopped.
-const DRAIN_DEADLINE: Duration = Duration::from_secs(5);
-/// The grace of a service that was removed and with it its own.
-const STOP_GRACE: Duration = Duration::from_secs(10);
 
 /// Ends a service at once.
 pub(crate) async fn kill(cx: &Context, service: ServiceId) -> Result<(), StepError> {
@@ -87,7 +73,7 @@ pub(super) async fn stop(cx: &Context, service: ServiceId) -> Result<(), StepErr
     let starts_again = next.is_some();
     if let Some(next) = next {
         let prepared = tokio::time::timeout(
-            PREPARE_LIMIT,
+            limits::PREPARE,
             prepare_one(cx, next, (instance.volume, instance.epoch)),
         );
         if !matches!(prepared.await, Ok(Ok(()))) {
@@ -96,7 +82,7 @@ pub(super) async fn stop(cx: &Context, service: ServiceId) -> Result<(), StepErr
     }
     sessions::inspect(cx, service).await;
     cx.proxy.hold(instance.service);
-    let drained = cx.proxy.drain(instance.service, DRAIN_DEADLINE).await;
+    let drained = cx.proxy.drain(instance.service, WITH_VOLUME.drain).await;
     if drained.in_flight_left > 0 {
         tracing::warn!(
             service = %instance.service,
@@ -152,12 +138,7 @@ async fn start_as(
     bundles::unpack_for(cx, service).await?;
     updates::snapshot_if_due(cx, service).await?;
     members::prepare(cx, spec, service, &folder).await?;
-    let launch = launch(cx, service.clone(), (volume, epoch), folder.clone())?;
-    if let Some(container) = launch.container.clone()
-        && spawn_blocking(move || has_empty_part(&container, &folder)).await?
-    {
-        cx.readiness.begin_initializing(service.id);
-    }
+    let launch = launch(cx, service.clone(), (volume, epoch), folder)?;
     still_held(cx, volume, epoch)?;
     if let Some(wanted) = launch.wanted_as.clone() {
         cx.readiness.launched(launch.service, wanted, cx.now());
@@ -180,7 +161,7 @@ async fn until_off_other_volumes(cx: &Context, service: &ServiceSpec, volume: Vo
         }
     };
     // If it still runs afterwards, the start fails and is retried.
-    let limit = DRAIN_DEADLINE + STOP_GRACE + service.stop_grace;
+    let limit = WITH_VOLUME.drain + STOP_GRACE + service.stop_grace;
     let _in_time = tokio::time::timeout(limit, stopped).await;
 }
 
@@ -237,67 +218,6 @@ async fn prepare_one(
     Ok(cx.engine.prepare(&launch(cx, service, under, PathBuf::new())?).await?)
 }
 
-/// Waits a moment for an instance to become ready, and stops one that has had enough time. Says whether there
-/// is nothing more to wait for.
-pub(super) async fn await_ready(cx: &Context, instance: &Instance) -> Result<bool, StepError> {
-    match cx.engine.ready(instance.service, READY_SLICE).await {
-        Ok(()) => {
-            cx.readiness.note(instance.service, instance.epoch, cx.now());
-            Ok(true)
-        }
-        Err(EngineError::Ended { how, .. })
-            if state::updates::completes(&cx.map_view(), instance.service, how) =>
-        {
-            Ok(true)
-        }
-        // It has just exited. That is reported with its cause, which an error here would hide.
-        Err(EngineError::NotHere { .. }) => Ok(true),
-        Err(error @ EngineError::NotReady { .. }) => {
-            // One that an earlier agent started may have served for long, and be busy at this moment.
-            let began = instance.started.max(cx.started);
-            let least = READY_DEADLINE.max(instance.may_take);
-            let patience = cx.readiness.patience(instance.service, least);
-            if cx.now() - began < patience {
-                return Ok(false);
-            }
-            if may_be_initializing(cx, instance) {
-                if patience == least {
-                    cx.readiness.was_late(instance.service);
-                    tracing::warn!(%error, "a container that may be initializing its volume is left running");
-                }
-                return Ok(false);
-            }
-            cx.readiness.was_late(instance.service);
-            cx.readiness.forget(instance.service);
-            match cx.engine.stop(instance.service, grace(cx, instance.service)).await {
-                Ok(_) | Err(EngineError::NotHere { .. }) => Err(error.into()),
-                Err(stuck) => Err(stuck.into()),
-            }
-        }
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Whether stopping this instance could leave a half-initialized or half-migrated database in its volume. That
-/// cannot be ruled out for a job. Nor can it for an update or a container that an earlier agent started, until it has
-/// been ready.
-fn may_be_initializing(cx: &Context, instance: &Instance) -> bool {
-    let view = cx.map_view();
-    let Some(service) = view.service(&instance.service).map(|it| &it.spec) else { return false };
-    // Without Docker, no replacement can start.
-    if cx.engine.has_been_ready(service.id) && cx.docker.can_run(service) {
-        return service.options().job;
-    }
-    if state::updates::pending(&view, service).is_some() {
-        return true;
-    }
-    service.engine.container().is_some_and(|container| {
-        container.options.job
-            || instance.started < cx.started
-            || cx.readiness.is_initializing(instance.service)
-    })
-}
-
 /// How to hold these services of a volume still for the end of a snapshot.
 pub(super) fn quiesce(cx: &Context, volume: VolumeId, services: &[ServiceId]) -> Arc<dyn Quiesce> {
     let freezer = |service: &ServiceId| -> Arc<dyn Quiesce> {
@@ -321,28 +241,4 @@ pub(super) fn quiesce(cx: &Context, volume: VolumeId, services: &[ServiceId]) ->
         services => services.iter().map(freezer).collect(),
     };
     Arc::new(Writers { gate: Arc::clone(&cx.layout_gate), map: cx.map.clone(), volume, all })
-}
-
-#[cfg(test)]
-mod tests {
-    use flocker_base::BootTime;
-
-    use super::*;
-    use crate::agent::wiring::testing::TestCluster;
-    use crate::api::ServiceState;
-
-    #[tokio::test]
-    async fn a_container_of_an_earlier_agent_may_be_restarted_only_if_it_has_been_ready() {
-        let cluster = TestCluster::with_containers(1).await;
-        cluster.nodes[0].engine.set_starting(true);
-        let app = "image: app, expose: [1], volumes: ['data:/data']";
-        cluster.up(&format!("services: {{app: {{{app}}}}}\nvolumes: {{data: }}")).await;
-        let (node, instance) = cluster.running("app").await;
-        let adopted = Instance { started: BootTime::ZERO, ..instance };
-        assert!(may_be_initializing(&node.cx, &adopted));
-        node.engine.set_starting(false);
-        cluster.until_state("app", ServiceState::Running).await;
-        node.engine.set_starting(true);
-        assert!(!may_be_initializing(&node.cx, &adopted));
-    }
 }

@@ -51,7 +51,6 @@ use crate::agent::peer::rpc_server::RpcServer;
 use crate::agent::state::readiness::Admitted;
 use crate::agent::volume::controller;
 use crate::agent::volume::hooks::HookState;
-use crate::api::Operations as _;
 use crate::engine::fake::FakeEngine;
 use crate::engine::{Engine, Instance};
 use crate::style::Style;
@@ -173,9 +172,7 @@ impl TestCluster {
 
     /// Deploys a Compose file through the first node, and waits until every map has it.
     pub(crate) async fn deploy(&self, file: &str) {
-        let deployment = crate::manifest::parse("test", file.as_bytes(), &|_| None);
-        self.nodes[0].api.deploy(deployment.expect("a valid file")).await.expect("deploys");
-        self.converge().await;
+        self.try_up_as("test", file, |request| request.adopt = Some(true)).await.expect("deploys");
     }
 
     /// Waits until a node serves the volume and has announced it, and returns that node.
@@ -404,7 +401,7 @@ impl Disk {
                 control: LOOPBACK,
                 data: LOOPBACK,
                 http: None,
-                version: env!("CARGO_PKG_VERSION").to_owned(),
+                version: crate::agent::node::capability::announcement(),
                 zone: None,
                 public: None,
                 capacity: None,

@@ -10,8 +10,9 @@ use tokio::task::JoinSet;
 use super::ssh::Session;
 use crate::api::ApiError;
 
-/// The most connections that `docker` may have open at once.
-const MAX_CONNECTIONS: usize = 32;
+/// The most connections that `docker` may have open at once. sshd allows 10 sessions on a connection, and
+/// one holds it open. Further sessions would log in again, which fails for users of passwords.
+const MAX_CONNECTIONS: usize = 8;
 
 /// Runs `work` with a local socket that leads to the node's Docker.
 pub(in crate::cli) async fn with_socket<T>(

@@ -32,9 +32,8 @@ const MAX_TEMP_DIR: usize = 50;
 const SSH_FAILED: i32 = 255;
 const NOT_FOUND: i32 = 127;
 
-const OPTIONS: [&str; 8] = [
+const OPTIONS: [&str; 7] = [
     "ClearAllForwardings=yes",
-    "ConnectTimeout=5",
     "ControlPersist=no",
     "ForwardAgent=no",
     "LogLevel=ERROR",

@@ -8,6 +8,7 @@ use http::Method;
 use super::{Client, Effect};
 use crate::bundles::{BundleReply, BundleRequest};
 use crate::error::{ApiError, ErrorCode};
+use crate::local_data::LocalDataList;
 use crate::names::ClusterNames;
 use crate::projects::{DownRequest, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest};
 use crate::requests::DeployReply;
@@ -24,6 +25,17 @@ impl Client {
     #[must_use]
     pub fn deploying_from(self, directory: String) -> Self {
         Self { directory: Some(directory), ..self }
+    }
+
+    /// The containers with a notable amount of data outside their volumes. Release 0.2 knows of none.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn local_data(&self) -> Result<LocalDataList, ApiError> {
+        match self.call(Method::GET, "/v1/local-data", None::<&()>, Effect::Reads).await {
+            Err(error) if error.code == ErrorCode::NotFound => Ok(LocalDataList::default()),
+            list => list,
+        }
     }
 
     /// What the names of each project stand for.

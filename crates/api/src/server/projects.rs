@@ -25,6 +25,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
         .route("/v1/projects", get(list).post(deploy))
         .route("/v1/projects/down", post(down))
         .route("/v1/names", get(names))
+        .route("/v1/local-data", get(local_data))
         .route("/v1/bundles", post(bundle))
 }
 
@@ -37,6 +38,10 @@ async fn bundle(State(server): Shared, request: Request) -> Response {
 
 async fn list(State(server): Shared) -> Response {
     answer(server.within_deadline(server.operations.projects()).await)
+}
+
+async fn local_data(State(server): Shared) -> Response {
+    answer(server.within_deadline(server.operations.local_data()).await)
 }
 
 async fn names(State(server): Shared) -> Response {

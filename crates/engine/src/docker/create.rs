@@ -19,7 +19,7 @@ use super::shim::Order;
 use super::{label, mounts, network, no_docker, selinux, settings, standby, words};
 use crate::Container;
 use crate::group::Stat;
-use crate::{cgroup, mark};
+use crate::{cgroup, health, mark};
 
 /// What Docker keeps of the output, for those who ask it; the service's log has it too.
 const KEPT_OUTPUT: [(&str, &str); 2] = [("max-size", "4m"), ("max-file", "2")];
@@ -31,6 +31,8 @@ const RETRIES: u32 = 3;
 /// What is to be known to start a container.
 pub(super) struct Created {
     pub(super) id: String,
+    /// The id of its image.
+    pub(super) image: String,
     port: u16,
     /// The signal that asks it to end, as its service says, or else its image.
     pub(super) stop_signal: Option<String>,
@@ -83,24 +85,24 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
     let made = client.create_container(Some(options), body).await;
     let id =
         made.map_err(|error| format!("Docker cannot create the container: {}", words(&error)))?.id;
-    let check = container.spec.check.clone().or_else(|| of_image(config.healthcheck?));
-    Ok(Created { id, port, stop_signal, check, working })
+    let check = health::merged(&container.spec, config.healthcheck.map(of_image));
+    Ok(Created { id, image: image.id.unwrap_or_default(), port, stop_signal, check, working })
 }
 
 /// The check that an image has. Docker's defaults stand where it gives nothing.
-fn of_image(check: HealthConfig) -> Option<HealthCheck> {
+fn of_image(check: HealthConfig) -> HealthCheck {
     let span = |nanos: Option<i64>| {
         let nanos = nanos.and_then(|nanos| u64::try_from(nanos).ok()).filter(|nanos| *nanos > 0);
         nanos.map(Duration::from_nanos)
     };
     let retries = check.retries.and_then(|retries| u32::try_from(retries).ok());
-    Some(HealthCheck {
-        test: check.test?,
+    HealthCheck {
+        test: check.test.unwrap_or_default(),
         interval: span(check.interval).unwrap_or(CHECK_EVERY),
         timeout: span(check.timeout).unwrap_or(CHECK_EVERY),
         retries: retries.filter(|retries| *retries > 0).unwrap_or(RETRIES),
         start_period: span(check.start_period).unwrap_or_default(),
-    })
+    }
 }
 
 async fn image(client: &Client, name: &str) -> Result<ImageInspect, String> {
@@ -126,6 +128,9 @@ fn default_variables(
     image: &ImageConfig,
 ) -> BTreeMap<String, String> {
     let mut variables = BTreeMap::new();
+    if spec.options.behaviour().plain {
+        return variables;
+    }
     if port != 0 {
         variables.insert("HOST".to_owned(), "0.0.0.0".to_owned());
         variables.insert("PORT".to_owned(), port.to_string());
@@ -266,7 +271,7 @@ pub(super) async fn exit_code(client: &Client, created: &Created) -> Option<u8> 
     if !was_started || state.error.is_some_and(|error| !error.is_empty()) {
         return None;
     }
-    super::shim::wait(client, &created.id).await
+    super::shim::wait(client, &created.id, super::shim::CODE_LIMIT).await
 }
 
 /// Starts it, and answers once its first process runs where it is guarded.
@@ -328,6 +333,8 @@ mod tests {
         assert!(!variables.contains_key("PORT") && !variables.contains_key("DB_PORT"));
         assert_eq!(variables["HOST"], "0.0.0.0");
         assert_eq!(variables["DB_PORT_5432_TCP_PORT"], "5432");
+        spec.options.change_behaviour(|behaviour| behaviour.plain = true);
+        assert!(default_variables(&spec, 80, &image(&[], &[])).is_empty());
     }
 
     #[test]

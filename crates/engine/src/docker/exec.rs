@@ -20,6 +20,8 @@ use crate::watch::Running;
 
 /// Time for Docker to say which process is to be killed.
 const KILL_LIMIT: Duration = Duration::from_secs(2);
+/// The interval at which Docker is asked whether a health check has begun.
+const START_POLL: Duration = Duration::from_millis(200);
 
 /// How often the innermost processes of a health check are killed before all are, and the time that their
 /// parents get to reap them.
@@ -57,54 +59,65 @@ pub(crate) async fn run(
     deadline: Duration,
     said: &mut (dyn std::io::Write + Send),
 ) -> Result<(), Failure> {
-    run_then(socket, place, command, (deadline, 0), said).await
+    let mut created = None;
+    let running = async {
+        let (client, id) = created.insert(create(socket, place, command).await?);
+        copy_output(client.start_exec(id, None).await?, said).await;
+        result(client, id).await
+    };
+    if let Ok(outcome) = tokio::time::timeout(deadline, running).await {
+        return outcome;
+    }
+    let Some((client, id)) = &created else {
+        return Err(Failure::Docker(format!("Docker did not start it within {deadline:?}")));
+    };
+    kill_tree(client, id, place, 0).await;
+    Err(Failure::Command(format!("timed out after {deadline:?}")))
 }
 
-/// The same for a health check. It may time out again and again, so it must not leave zombies either.
+/// Runs a health check. As in Docker, only the command's own time counts towards `timeout`, so a slow
+/// daemon fails no check. A check may time out again and again, and must not leave zombies.
 pub(crate) async fn check(
     socket: &Path,
     place: &Place,
     command: &[String],
-    deadline: Duration,
+    timeout: Duration,
     said: &mut (dyn std::io::Write + Send),
 ) -> Result<(), Failure> {
-    run_then(socket, place, command, (deadline, REAPING_ROUNDS), said).await
+    let (client, id) = create(socket, place, command).await?;
+    let output = copy_output(client.start_exec(&id, None).await?, said);
+    let expired = async {
+        tokio::time::sleep(START_POLL).await;
+        while pid_of(&client, &id).await.is_none() {
+            tokio::time::sleep(START_POLL).await;
+        }
+        tokio::time::sleep(timeout).await;
+    };
+    tokio::select! {
+        () = output => {}
+        () = expired => if client.inspect_exec(&id).await?.running == Some(true) {
+            kill_tree(&client, &id, place, REAPING_ROUNDS).await;
+            return Err(Failure::Command(format!("timed out after {timeout:?}")));
+        }
+    }
+    result(&client, &id).await
 }
 
-/// `rounds` is passed to [`kill_tree`].
-async fn run_then(
+async fn create(
     socket: &Path,
     place: &Place,
     command: &[String],
-    (deadline, rounds): (Duration, usize),
-    said: &mut (dyn std::io::Write + Send),
-) -> Result<(), Failure> {
-    let mut begun = None;
-    let running = async {
-        let client = connect(socket).await.map_err(Failure::Docker)?;
-        let container = container(&client, socket, place).await.map_err(Failure::Docker)?;
-        let config = ExecConfig {
-            cmd: Some(command.to_vec()),
-            attach_stdout: Some(true),
-            attach_stderr: Some(true),
-            ..ExecConfig::default()
-        };
-        let made = client.create_exec(&container, config).await?;
-        let (client, id) = begun.insert((client, made.id));
-        to_its_end(client, id, said).await
+) -> Result<(Client, String), Failure> {
+    let client = connect(socket).await.map_err(Failure::Docker)?;
+    let container = container(&client, socket, place).await.map_err(Failure::Docker)?;
+    let config = ExecConfig {
+        cmd: Some(command.to_vec()),
+        attach_stdout: Some(true),
+        attach_stderr: Some(true),
+        ..ExecConfig::default()
     };
-    match tokio::time::timeout(deadline, running).await {
-        Ok(outcome) => outcome,
-        Err(_late) => {
-            let Some((client, id)) = &begun else {
-                return Err(Failure::Docker(format!(
-                    "Docker did not start it within {deadline:?}"
-                )));
-            };
-            kill_tree(client, id, place, rounds).await;
-            Err(Failure::Command(format!("timed out after {deadline:?}")))
-        }
-    }
+    let id = client.create_exec(&container, config).await?.id;
+    Ok((client, id))
 }
 
 /// The id of the container that is there.
@@ -113,18 +126,14 @@ pub(super) async fn container(
     socket: &Path,
     place: &Place,
 ) -> Result<String, String> {
-    let listed = ours(client, &place.guard).await.map_err(|error| no_docker(socket, &error))?;
     let start = cgroup::start_name(&place.start);
+    let listed = ours(client, &place.guard, Some(&start)).await;
+    let listed = listed.map_err(|error| no_docker(socket, &error))?;
     let container = listed.into_iter().find(|container| container.start == start);
     Ok(container.ok_or("Docker does not list the container")?.id)
 }
 
-async fn to_its_end(
-    client: &Client,
-    id: &str,
-    said: &mut (dyn std::io::Write + Send),
-) -> Result<(), Failure> {
-    let started = client.start_exec(id, None).await?;
+async fn copy_output(started: StartExecResults, said: &mut (dyn std::io::Write + Send)) {
     if let StartExecResults::Attached { mut output, .. } = started {
         while let Some(Ok(heard)) = output.next().await {
             if let LogOutput::StdErr { message } | LogOutput::StdOut { message } = heard {
@@ -133,6 +142,9 @@ async fn to_its_end(
             }
         }
     }
+}
+
+async fn result(client: &Client, id: &str) -> Result<(), Failure> {
     let ended = client.inspect_exec(id).await?;
     match ended.exit_code {
         Some(0) => Ok(()),

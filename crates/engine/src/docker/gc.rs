@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use super::{connect, no_docker, ours, remove, words};
+use super::{connect, no_docker, ours, remove, words, writable_layer};
 use crate::Cgroups;
 use crate::cgroup::{self, Cgroup};
+use crate::process::ProcessConfig;
 
 /// The pauses between tries while something is left, the first and the longest.
 const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(30)];
@@ -25,13 +26,25 @@ const SYSTEMD_LIMIT: Duration = Duration::from_secs(5);
 /// What is looked at.
 #[derive(Clone, Debug)]
 pub(crate) struct Collector {
-    pub(crate) socket: PathBuf,
+    socket: PathBuf,
     /// The stem of the guard's control groups.
-    pub(crate) guard: String,
-    pub(crate) cgroups: Cgroups,
+    guard: String,
+    cgroups: Cgroups,
+    /// Where the records of writable layers are.
+    layers: PathBuf,
 }
 
 impl Collector {
+    /// `None` on a node that runs no containers.
+    pub(crate) fn new(config: &ProcessConfig, cgroups: Option<Cgroups>) -> Option<Self> {
+        Some(Self {
+            socket: config.docker.as_ref()?.socket.clone(),
+            guard: cgroup::stem(&config.guard_dir),
+            cgroups: cgroups?,
+            layers: writable_layer::directory(&config.state_dir),
+        })
+    }
+
     /// Clears them away now and whenever it is told that there may be some.
     pub(crate) async fn run(self, told: Arc<Notify>) {
         loop {
@@ -67,7 +80,7 @@ impl Collector {
         let client = connect(&self.socket).await?;
         // Before the containers: what has none in a later list can have none that starts.
         let groups = self.groups();
-        let listed = ours(&client, &self.guard).await;
+        let listed = ours(&client, &self.guard, None).await;
         let listed = listed.map_err(|error| no_docker(&self.socket, &error))?;
         let mut kept = BTreeSet::new();
         let mut failure = None;
@@ -76,10 +89,14 @@ impl Collector {
             if start.leader_stands() {
                 continue;
             }
-            match remove(&client, &container.id).await {
+            let removed = async {
+                writable_layer::save(&client, &self.layers, &container).await?;
+                remove(&client, &container.id).await.map_err(|error| words(&error))
+            };
+            match removed.await {
                 Ok(()) => tracing::debug!(start = container.start, "removed an exited container"),
                 Err(error) => {
-                    failure = Some(words(&error));
+                    failure = Some(error);
                     kept.insert(start);
                 }
             }

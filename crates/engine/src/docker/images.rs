@@ -99,7 +99,7 @@ impl LocalImages {
             Err(Error::DockerResponseServerError { status_code: 404, .. }) => return Ok(None),
             Err(error) => return Err(format!("cannot inspect image '{image}': {}", words(&error))),
         };
-        let named = with_tag(image);
+        let named = with_tag(registry::short_name(image));
         let prefix = format!("{}@", named.rsplit_once(':').map_or(image, |(repo, _)| repo));
         // The containerd image store has an id, but no architecture, for an image whose content is missing.
         let architecture = found.architecture.filter(|it| !it.is_empty());

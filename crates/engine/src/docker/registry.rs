@@ -55,6 +55,13 @@ impl Login {
     }
 }
 
+/// An image's name as Docker lists it: without the default registry and `library/`.
+#[must_use]
+pub fn short_name(image: &str) -> &str {
+    let name = image.strip_prefix(DEFAULT).and_then(|rest| rest.strip_prefix('/')).unwrap_or(image);
+    name.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(name)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

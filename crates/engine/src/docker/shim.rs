@@ -38,7 +38,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{create, mounts, standby, words};
+use super::{create, mounts, standby, words, writable_layer};
 use crate::watch::{self, Running};
 use crate::{Container, Launch, launch};
 
@@ -46,15 +46,17 @@ use crate::{Container, Launch, launch};
 pub const SUBCOMMAND: &str = "attend";
 /// The word that the container runs, with [`Started`] after it.
 pub(crate) const STARTED: u8 = b's';
-/// Its end as far as Docker tells none: Docker's own code for what went wrong outside a container.
-pub(crate) const UNKNOWN_CODE: u8 = 125;
+/// The shim ends by this signal if Docker reports no exit code, since every code may be the container's.
+pub(crate) const UNKNOWN_EXIT: Signal = Signal::USR1;
 
 /// The longest thing said to or by an attendant. A container's test may be in it.
 const MAX_BYTES: u32 = 16 << 20;
 /// What a container said last may take so long to arrive.
 const LAST_WORDS: Duration = Duration::from_millis(500);
 /// Docker has so long to say how a container ended.
-const CODE_LIMIT: Duration = Duration::from_secs(5);
+pub(super) const CODE_LIMIT: Duration = Duration::from_secs(5);
+/// The limit if the code decides whether the container runs again: a slow Docker must not repeat a job.
+const FINAL_CODE_LIMIT: Duration = Duration::from_secs(100);
 /// Time between two tries to hear a container's output again.
 const HEAR_AGAIN: Duration = Duration::from_secs(1);
 
@@ -74,6 +76,9 @@ pub(crate) struct Order {
     /// Where bundles are unpacked.
     #[serde(default)]
     pub(crate) bundles: PathBuf,
+    /// Where the records of writable layers are.
+    #[serde(default)]
+    pub(crate) layers: PathBuf,
     /// The program that holds its command back, if the container is to stand by.
     pub(crate) gate: Option<PathBuf>,
     pub(crate) launch: Launch,
@@ -154,9 +159,22 @@ pub fn run() -> anyhow::Result<ExitCode> {
             }
             // Its record is whole: an agent that goes away now is followed by one that finds it.
             drop(control.write_all(&framed(&[STARTED])).await);
+            if let Err(error) =
+                writable_layer::register(&order, &attended.id, &attended.image).await
+            {
+                writable_layer::report_loss(&error);
+            }
         }
         drop(control);
-        Ok(attended.until_ended().await)
+        let limit = match order.container.spec.options.restart {
+            RestartPolicy::Never | RestartPolicy::OnFailure(_) => FINAL_CODE_LIMIT,
+            RestartPolicy::Always | RestartPolicy::Unset => CODE_LIMIT,
+        };
+        let code = attended.until_ended(limit).await;
+        if code.is_none() {
+            rustix::process::kill_process(rustix::process::getpid(), UNKNOWN_EXIT)?;
+        }
+        Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
     })
 }
 
@@ -191,6 +209,7 @@ type Input = Pin<Box<dyn AsyncWrite + Send>>;
 struct Shim {
     client: Client,
     id: String,
+    image: String,
     working: String,
     address: SocketAddr,
     check: Option<HealthCheck>,
@@ -208,6 +227,9 @@ async fn start(order: &Order) -> Result<Shim, NotRunning> {
         .map_err(|e| format!("cannot install signal handlers: {e}"))?;
     let client = super::connect(&order.socket).await?;
     let created = create::create(&client, order).await?;
+    if order.gate.is_none() {
+        writable_layer::restore(&client, order, &created).await?;
+    }
     // Before it starts, so that not a word is lost.
     let heard = hear(&client, &created.id, order.gate.is_some()).await;
     let (output, input) = heard.map_err(|error| words(&error))?;
@@ -220,7 +242,8 @@ async fn start(order: &Order) -> Result<Shim, NotRunning> {
         Ok(running) => running,
         Err(reason) => {
             tokio::time::timeout(LAST_WORDS, write_all(&mut output)).await.ok();
-            let may_exit = order.container.spec.options.restart != RestartPolicy::Always;
+            let options = &order.container.spec.options;
+            let may_exit = options.restart != RestartPolicy::Always || options.behaviour().plain;
             if may_exit
                 && order.gate.is_none()
                 && let Some(code) = create::exit_code(&client, &created).await
@@ -233,6 +256,7 @@ async fn start(order: &Order) -> Result<Shim, NotRunning> {
     Ok(Shim {
         client,
         id: created.id,
+        image: created.image,
         working: created.working,
         address: running.address,
         check: created.check,
@@ -288,11 +312,15 @@ impl Shim {
         told.await.map_err(|error| format!("cannot signal the container to start: {error}"))
     }
 
-    async fn until_ended(mut self) -> ExitCode {
+    /// Returns the exit code, if Docker reports it within `limit`.
+    async fn until_ended(mut self, mut limit: Duration) -> Option<u8> {
         loop {
             tokio::select! {
                 _ = self.process.readable() => break,
-                _ = self.asked.recv() => self.ask_to_end().await,
+                _ = self.asked.recv() => {
+                    limit = CODE_LIMIT;
+                    self.ask_to_end().await;
+                }
                 () = write_all(&mut self.output), if self.output.is_some() => {}
                 // Docker was restarted and let the container run on.
                 heard = hear_again(&self.client, &self.id), if self.output.is_none() => {
@@ -301,7 +329,7 @@ impl Shim {
             }
         }
         tokio::time::timeout(LAST_WORDS, write_all(&mut self.output)).await.ok();
-        ExitCode::from(wait(&self.client, &self.id).await.unwrap_or(UNKNOWN_CODE))
+        wait(&self.client, &self.id, limit).await
     }
 
     /// By the kernel, for Docker may hang. It is asked only for signals that few images want.
@@ -319,9 +347,9 @@ impl Shim {
 }
 
 /// The exit code of a container that has exited, or is about to.
-pub(super) async fn wait(client: &Client, id: &str) -> Option<u8> {
+pub(super) async fn wait(client: &Client, id: &str, limit: Duration) -> Option<u8> {
     let mut ends = Box::pin(client.wait_container(id, None));
-    match tokio::time::timeout(CODE_LIMIT, ends.next()).await.ok()?? {
+    match tokio::time::timeout(limit, ends.next()).await.ok()?? {
         Ok(ended) => u8::try_from(ended.status_code).ok(),
         Err(Error::DockerContainerWaitError { code, .. }) => u8::try_from(code).ok(),
         Err(_) => None,
@@ -363,6 +391,7 @@ mod tests {
         let attended = Shim {
             client: client.expect("a client"),
             id: "x".to_owned(),
+            image: String::new(),
             working: String::new(),
             address: ([127, 0, 0, 1], 1).into(),
             check: None,
@@ -381,8 +410,8 @@ mod tests {
             container.wait().expect("ends");
             asked
         };
-        let both = async { tokio::join!(attended.until_ended(), ending).0 };
+        let both = async { tokio::join!(attended.until_ended(CODE_LIMIT), ending).0 };
         let code = tokio::time::timeout(Duration::from_secs(10), both).await;
-        assert_eq!(code.expect("it is not deaf"), ExitCode::from(UNKNOWN_CODE));
+        assert_eq!(code.expect("it is not deaf"), None);
     }
 }

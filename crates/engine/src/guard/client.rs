@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::table::forward;
-use super::wire::{Extension, MAX_EXTENSIONS, Phase, Protected, Reply, Request};
+use super::wire::{Extension, MAX_EXTENSIONS, Phase, Protected, Reply, Request, SUPERSEDED};
 use crate::ProcessGroup;
 
 mod connect;
@@ -308,7 +308,7 @@ impl GuardLink {
             }
             let Some(connection) = &mut self.connection else { continue };
             match connection.ask(request, self.config.call_deadline).await {
-                Ok(Reply::Refused(why)) if why.starts_with("a newer agent") => {
+                Ok(Reply::Refused(why)) if why.starts_with(SUPERSEDED) => {
                     return Err(GuardError::Superseded(why));
                 }
                 Ok(reply) => return Ok(reply),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use flocker_base::{BootTime, Incarnation, ServiceId};
 
-use super::wire::{Extension, MAX_EXTENSIONS, Phase, Protected, Reply, Request};
+use super::wire::{Extension, MAX_EXTENSIONS, Phase, Protected, Reply, Request, SUPERSEDED};
 use crate::ProcessGroup;
 
 /// Services held at once.
@@ -199,7 +199,7 @@ impl Table {
                     if let Request::Hello(incarnation) = request { *incarnation } else { from };
                 if from < self.newest {
                     return Reply::Refused(format!(
-                        "a newer agent (incarnation {}) controls this node: incarnation {} must \
+                        "{SUPERSEDED} (incarnation {}) controls this node: incarnation {} must \
                          exit",
                         self.newest.0, from.0
                     ));

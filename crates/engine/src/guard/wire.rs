@@ -31,6 +31,8 @@ pub use MAX_REPLY_BYTES as MOST_REPLY_BYTES;
 const MAX_PATH_BYTES: usize = 4_096;
 /// Extensions in one request.
 pub const MAX_EXTENSIONS: usize = 1_000;
+/// How the refusal of an outdated agent begins. It is part of the protocol: released guards send no code.
+pub(super) const SUPERSEDED: &str = "a newer agent";
 #[doc(hidden)]
 pub use MAX_EXTENSIONS as MOST_EXTENSIONS;
 

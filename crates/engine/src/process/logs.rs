@@ -1,8 +1,9 @@
-//! Takes away the logs of services that are no more. A service that runs here keeps its log, whoever asks.
+//! Rotates the logs of running services, and removes those of deleted ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use flocker_base::{ServiceId, WallTime};
@@ -12,6 +13,30 @@ use crate::log;
 
 /// What nobody has written to for this long is not looked for any more.
 const KEPT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+const ROTATE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Keeps the logs of running services within their limit. One task serves all, so that an idle service
+/// costs no wake-up.
+pub(super) async fn rotate(inner: Arc<Inner>) {
+    loop {
+        tokio::time::sleep(ROTATE_INTERVAL).await;
+        let services: Vec<ServiceId> = inner.slots().keys().copied().collect();
+        if services.is_empty() {
+            continue;
+        }
+        let inner = Arc::clone(&inner);
+        let rotated = tokio::task::spawn_blocking(move || {
+            for service in services {
+                let limit = inner.config.log_limit_bytes;
+                if let Err(error) = inner.journal(service).tend(limit, inner.clock.wall()) {
+                    tracing::warn!(%service, "cannot rotate the service's log: {error}");
+                }
+            }
+        });
+        drop(rotated.await);
+    }
+}
 
 /// Removes them, unless their service is among these. Blocks.
 pub(super) fn remove(inner: &Inner, known: &BTreeSet<ServiceId>, now: WallTime) -> io::Result<()> {

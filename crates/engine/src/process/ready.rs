@@ -3,21 +3,24 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flocker_base::ServiceId;
 use flocker_model::HealthCheck;
+use tokio::net::TcpStream;
 
 use super::{Inner, ProcessEngine};
 use crate::docker::exec::{self, Failure};
 use crate::health::{self, Course, Health};
 use crate::watch::Running;
-use crate::{EngineError, readiness};
+use crate::{CheckState, EngineError, readiness};
 
 /// What is kept of the words of a test.
 const LAST_WORDS: usize = 400;
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Waits until the service serves.
 pub(super) async fn ready(
@@ -43,6 +46,21 @@ pub(super) async fn ready(
         return Ok(());
     }
     Err(EngineError::NotReady { service, waited: deadline, reason, log: log() })
+}
+
+/// See [`crate::Engine::listens`].
+pub(super) async fn listens(running: &Running) -> Option<bool> {
+    let address = Some(running.record.address).filter(|address| address.port() != 0)?;
+    Some(tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.ok()?.is_ok())
+}
+
+/// See [`crate::Engine::check`].
+pub(super) fn check(running: &Running) -> CheckState {
+    match &*running.health.borrow() {
+        Health::Good => CheckState::Passing,
+        Health::Starting(_) => CheckState::Starting,
+        Health::Bad(why) => CheckState::Failing(why.clone()),
+    }
 }
 
 /// Leaves a marker for the next agent. Held requests do not wait for the disk.
@@ -76,6 +94,10 @@ async fn passes(running: &Running, reason: &mut String) {
 /// Waits until its port or health path answers.
 async fn answers(inner: &Inner, running: &Running, mut say: impl FnMut(String)) {
     let (address, launch) = (running.record.address, &running.record.launch);
+    if address == SocketAddr::new(launch.host, 0) {
+        // The container exited before it had an address.
+        return std::future::pending().await;
+    }
     if address.port() == 0 {
         // It listens nowhere: that it runs is all there is to know.
         return;
@@ -100,9 +122,9 @@ pub(super) async fn test(inner: Arc<Inner>, running: Arc<Running>, check: Health
     let testing = async {
         let has_passed = running.has_been_ready.load(Ordering::Relaxed);
         let mut course = Course::new(check.clone(), running.record.started, has_passed);
-        // A look at its port costs far less than a command in it.
-        answers(&inner, &running, |why| drop(running.health.send_replace(Health::Starting(why))))
-            .await;
+        // Probing the port costs far less than a command, but must not delay Docker's first test.
+        let say = |why| drop(running.health.send_replace(Health::Starting(why)));
+        let _is_open = tokio::time::timeout(check.interval, answers(&inner, &running, say)).await;
         running.health.send_replace(course.at_first());
         loop {
             let outcome = run(&inner, &running, &check).await;

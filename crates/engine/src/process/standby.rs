@@ -13,6 +13,7 @@ use super::start::{HeldBack, fork};
 use super::{Inner, ProcessEngine, Slot, lock};
 use crate::docker::shim::Started;
 use crate::docker::standby::{is_possible, put_gate};
+use crate::docker::writable_layer::layer_key;
 use crate::{EngineError, Instance, Launch, ProcessGroup};
 
 /// One that is not needed within this time is ended.
@@ -118,12 +119,17 @@ fn without_volume(launch: &Launch) -> Launch {
 pub(super) async fn prepare(engine: &ProcessEngine, launch: &Launch) -> Result<(), EngineError> {
     let (inner, service) = (&engine.inner, launch.service);
     // A process that runs has its secrets where the next start's would be; a container has the files themselves.
-    let runs_plain = match inner.slots().get(&service) {
-        Some(Slot::Running(running)) => running.record.launch.container.is_none(),
+    // A container that restarts gets its predecessor's files, which is possible only before it starts.
+    let must_wait = match inner.slots().get(&service) {
+        Some(Slot::Running(running)) => {
+            let before = &running.record.launch;
+            let is_restart = layer_key(launch).is_some() && layer_key(launch) == layer_key(before);
+            before.container.is_none() || is_restart
+        }
         _ => false,
     };
     let can_stand_by = launch.container.as_ref().is_some_and(is_possible);
-    if !can_stand_by || inner.config.docker.is_none() || runs_plain {
+    if !can_stand_by || inner.config.docker.is_none() || must_wait {
         return Ok(());
     }
     let wanted = without_volume(launch);

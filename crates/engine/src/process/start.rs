@@ -201,6 +201,7 @@ fn order(
         labels: docker.labels.clone(),
         secrets: inner.secrets.mounts(launch)?,
         bundles: crate::bundle::directory(&inner.config.state_dir),
+        layers: crate::docker::writable_layer::directory(&inner.config.state_dir),
         gate,
         launch: launch.clone(),
         container,

@@ -4,7 +4,6 @@ use flocker_model::{ContainerSpec, PullPolicy};
 
 use super::build::{self, Build};
 use super::diagnostics::Log;
-use super::health;
 use super::section::{self, Section};
 use super::translate::Context;
 use crate::error::Problem;
@@ -29,7 +28,6 @@ pub(super) fn read(
         entrypoint: service.value("entrypoint", log, words_or_none),
         user: service.text("user", log),
         working_dir: service.text("working_dir", log),
-        check: health::read(service.section("healthcheck", log), log),
         ..ContainerSpec::default()
     };
     spec.options.platform = service.value("platform", log, platform).flatten();

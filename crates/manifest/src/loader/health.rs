@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flocker_model::HealthCheck;
+use flocker_model::{CheckField, ContainerSpec, HealthCheck};
 
 use super::diagnostics::Log;
 use super::section::{self, Section};
@@ -17,32 +17,41 @@ const DEFAULT_RETRIES: u32 = 3;
 const MIN_MS: u64 = 100;
 const MAX_MS: u64 = 365 * DAY_MS;
 
-/// `None` leaves the image's check in force.
-pub(super) fn read(mut fields: Section, log: &mut Log) -> Option<HealthCheck> {
+/// Sets the container's check. As in Docker, each field that is absent or zero is left to the image.
+pub(super) fn read(mut fields: Section, spec: &mut ContainerSpec, log: &mut Log) {
     fields.ignore(&["start_interval"], "the test is repeated quickly until it first passes", log);
-    let errors = log.errors();
     let test = if fields.flag("disable", log) == Some(true) {
         fields.take("test");
         Some(vec!["NONE".to_owned()])
     } else {
         fields.value("test", log, test).filter(|words| !words.is_empty())
     };
-    if test.is_none() && log.errors() == errors {
-        let why = "without 'test', the image's check runs as the image defines it";
-        fields.ignore(&["interval", "timeout", "retries", "start_period"], why, log);
-    }
-    // As in Docker, zero stands for the default.
-    let mut millis = |key| {
+    let [interval, timeout, start_period] = ["interval", "timeout", "start_period"].map(|key| {
         let millis = fields.value(key, log, |node, path| read::span(node, path, 0, MAX_MS));
         millis.filter(|millis| *millis > 0)
-    };
-    let [interval, timeout] = ["interval", "timeout"]
-        .map(|key| Duration::from_millis(millis(key).unwrap_or(DEFAULT_MS).max(MIN_MS)));
-    let start_period = Duration::from_millis(millis("start_period").unwrap_or(0));
+    });
     let retries = fields.value("retries", log, |node, path| read::count(node, path, 0..=u32::MAX));
-    let retries = retries.unwrap_or(DEFAULT_RETRIES);
     fields.finish(log);
-    Some(HealthCheck { test: test?, interval, timeout, retries, start_period })
+    let given = [
+        (CheckField::Interval, interval.is_some()),
+        (CheckField::Timeout, timeout.is_some()),
+        (CheckField::StartPeriod, start_period.is_some()),
+        (CheckField::Retries, retries.is_some_and(|retries| retries > 0)),
+    ];
+    if test.is_none() && given.iter().all(|(_, is_given)| !is_given) {
+        return;
+    }
+    let inherited = given.iter().filter(|(_, is_given)| !is_given).map(|(field, _)| *field);
+    spec.options.change_behaviour(|behaviour| behaviour.inherited = inherited.collect());
+    let span =
+        |millis: Option<u64>| Duration::from_millis(millis.unwrap_or(DEFAULT_MS).max(MIN_MS));
+    spec.check = Some(HealthCheck {
+        test: test.unwrap_or_default(),
+        interval: span(interval),
+        timeout: span(timeout),
+        retries: retries.unwrap_or(DEFAULT_RETRIES),
+        start_period: Duration::from_millis(start_period.unwrap_or(0)),
+    });
 }
 
 /// The test in Docker's form. It is empty if the file gives an empty list.

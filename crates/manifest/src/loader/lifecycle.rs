@@ -3,16 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::Name;
-use flocker_model::{
-    Condition, Dependency, EngineKind, PlacementRules, RestartPolicy, UpdatePolicy,
-};
+use flocker_model::{Condition, Dependency, EngineKind, PlacementRules, RestartPolicy};
 
 use super::diagnostics::Log;
 use super::section::{self, Section};
 use super::service::Service;
 use super::translate::Definitions;
+use super::update::Update;
 use super::{name_of, service, update};
-use crate::error::Problem;
 use crate::read;
 use crate::yaml::Node;
 
@@ -22,10 +20,11 @@ pub(super) struct Lifecycle {
     /// The policy that the file names, with its position and path.
     restart: Option<(RestartPolicy, usize, String)>,
     pub(super) global: bool,
-    pub(super) update: UpdatePolicy,
+    pub(super) update: Update,
     pub(super) placement: PlacementRules,
     job: bool,
     depends_on: BTreeMap<Name, Condition>,
+    optional: BTreeSet<Name>,
     /// The position and path of the service.
     at: (usize, String),
 }
@@ -82,13 +81,14 @@ pub(super) fn read(
         _ => {}
     }
     read.update = update::read(deploy, log);
-    read.depends_on = dependencies(service, defined, log);
+    read.depends_on = dependencies(service, defined, &mut read.optional, log);
     read
 }
 
 fn dependencies(
     service: &mut Section,
     defined: &Definitions,
+    optional: &mut BTreeSet<Name>,
     log: &mut Log,
 ) -> BTreeMap<Name, Condition> {
     const CONDITIONS: [(&str, Condition); 3] = [
@@ -114,9 +114,7 @@ fn dependencies(
         match (defined.services.get(&name), defined.disabled.contains(&name)) {
             (Some(_), false) => {
                 if !required && condition != Condition::Started {
-                    let what = "the service waits for this optional dependency even if it fails";
-                    let hint = "to start regardless, use 'condition: service_started'";
-                    log.warn(Problem::new(line, &fields.path, what).hint(hint));
+                    optional.extend(name_of(&name));
                 }
                 found.extend(name_of(&name).map(|name| (name, condition)));
             }
@@ -188,6 +186,8 @@ pub(super) fn assign(
             let all = lifecycle.depends_on.clone().into_iter();
             options.depends_on =
                 all.map(|(service, condition)| Dependency { service, condition }).collect();
+            options
+                .change_behaviour(|behaviour| behaviour.optional.clone_from(&lifecycle.optional));
         } else if !lifecycle.depends_on.is_empty() {
             log.note(*line, path, "'depends_on' has no effect on a service without 'image'");
         }

@@ -14,7 +14,8 @@ use super::routes::Route;
 use super::section::{self, Section};
 use super::translate::{Context, Definitions};
 use super::{
-    configs, container, environment, extension, mounts, placement, resources, secrets, settings,
+    configs, container, environment, extension, health, mounts, placement, resources, secrets,
+    settings,
 };
 use crate::error::Problem;
 use crate::yaml::{Entry, Node};
@@ -105,6 +106,9 @@ pub(super) fn read(
     let membership = (!is_process)
         .then(|| networks::read(&mut fields, names, &defined.networks, &mut spec, log));
     settings::read(&mut fields, labels, &mut spec.options, log);
+    health::read(fields.section("healthcheck", log), &mut spec, log);
+    let is_plain = !is_process && fields.peek("x-flocker").is_none();
+    spec.options.change_behaviour(|behaviour| behaviour.plain = is_plain);
     let configs = configs::read(&mut fields, &defined.configs, &context.variables, log);
     let mounts = mounts::read(&mut fields, configs, &mut spec.options, log);
 

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use flocker_base::Name;
-use flocker_model::RestartPolicy;
+use flocker_model::{Behaviour, RestartPolicy};
 
 use super::diagnostics::Log;
 use super::files::Files;
@@ -48,6 +48,7 @@ pub(crate) fn deployment(mut tree: Node, lookup: Lookup<'_>) -> Result<Deploymen
         draft.links = links.filter_map(|(alias, to)| Some((alias, Name::new(to).ok()?))).collect();
         if let Some(options) = draft.engine.options_mut() {
             options.restart = RestartPolicy::Always;
+            options.change_behaviour(|behaviour| *behaviour = Behaviour::default());
         }
     }
     Ok(project.deployment)
@@ -70,6 +71,15 @@ fn check_keys(tree: &Node) -> Result<(), Problem> {
             read::check_keys(deploy.entries(), &path, &keys::DEPLOY)?;
             let count = |node| service::instances(node, &format!("{path}.replicas"));
             deploy.get("replicas").map(count).transpose()?;
+        }
+        if let Some(check) = entry.value.get("healthcheck")
+            && !check.entries().is_empty()
+            && check.get("test").or_else(|| check.get("disable")).is_none()
+        {
+            let what = "a check without 'test' needs a project";
+            return Err(
+                Problem::new(check.line, &format!("{path}.healthcheck"), what).hint("add 'test'")
+            );
         }
         for port in entry.value.get("ports").map_or(&[][..], Node::items) {
             if port

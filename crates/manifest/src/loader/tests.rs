@@ -189,7 +189,7 @@ networks: {inner: }
     let container = db.engine.container().expect("a container");
     assert_eq!((json!(db.volume), container.memory), (json!("tide-data"), Some(3 << 29)));
     let expected = json!({
-        "config": {"Hostname": "tides", "Labels": {"team": "coast"}},
+        "config": {"Hostname": "tides", "Labels": {"team": "coast", "org.flocker.behaviour": r#"{"plain":true}"#}},
         "host_config": {
             "ShmSize": 128 << 20, "Binds": ["/etc/localtime:/etc/localtime:ro"], "Tmpfs": {"/t": "size=1024"},
             "LogConfig": {"Type": "json-file", "Config": {"max-size": "5m"}},
@@ -529,6 +529,7 @@ secrets: {key: {external: true, name: key}}
     for options in loaded.services.iter_mut().filter_map(|it| it.engine.options_mut()) {
         assert!(matches!(options.restart, RestartPolicy::Unset | RestartPolicy::Always));
         options.restart = RestartPolicy::Always;
+        options.change_behaviour(|behaviour| *behaviour = flocker_model::Behaviour::default());
     }
     assert_eq!(loaded, strict);
 }

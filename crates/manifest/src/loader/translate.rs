@@ -149,7 +149,10 @@ pub(super) fn project(
     let log = &mut *files.log;
     let (volumes, storage) =
         storage::assign(&mut services, &mounts, volumes, (defined, &context.directory), log);
-    let updates = lifecycles.iter().map(|(name, it)| (name.clone(), it.update)).collect();
+    let updates = lifecycles
+        .iter()
+        .map(|(name, it)| (name.clone(), it.update.policy_of(&services[name])))
+        .collect();
     let placed = lifecycles.iter().filter(|(_, it)| !it.placement.is_empty());
     let placement = placed.map(|(name, it)| (name.clone(), it.placement.clone())).collect();
     lifecycle::assign(&mut services, lifecycles, log);

@@ -6,6 +6,7 @@ use flocker_model::{FailureAction, UpdatePolicy};
 
 use super::diagnostics::Log;
 use super::section::Section;
+use super::service::Service;
 use crate::read;
 
 const MAX_MONITOR_MS: u64 = 3_600_000;
@@ -16,14 +17,34 @@ const ACTIONS: [(&str, FailureAction); 3] = [
 ];
 const ORDERS: [(&str, bool); 2] = [("start-first", false), ("stop-first", true)];
 
-pub(super) fn read(deploy: &mut Section, log: &mut Log) -> UpdatePolicy {
+/// The policy as the file gives it.
+#[derive(Default)]
+pub(super) struct Update {
+    policy: UpdatePolicy,
+    stop_first: Option<bool>,
+}
+
+impl Update {
+    /// By default, two instances of a worker never overlap: it may be a scheduler.
+    pub(super) fn policy_of(&self, Service { draft, routes }: &Service) -> UpdatePolicy {
+        let is_worker = draft
+            .engine
+            .container()
+            .is_some_and(|container| container.port.unwrap_or(0) == 0 && !container.options.global);
+        let is_single = draft.instances.unwrap_or(1) == 1 && draft.volume.is_none();
+        let default = is_worker && is_single && routes.is_empty() && draft.health_path.is_none();
+        UpdatePolicy { stop_first: self.stop_first.unwrap_or(default), ..self.policy }
+    }
+}
+
+pub(super) fn read(deploy: &mut Section, log: &mut Log) -> Update {
     let (mut fields, mut policy) = (deploy.section("update_config", log), UpdatePolicy::default());
     let monitor =
         fields.value("monitor", log, |node, path| read::span(node, path, 0, MAX_MONITOR_MS));
     policy.monitor = monitor.map_or(policy.monitor, Duration::from_millis);
     let action = fields.choice("failure_action", &ACTIONS, log);
     policy.failure_action = action.unwrap_or(policy.failure_action);
-    policy.stop_first = fields.choice("order", &ORDERS, log).unwrap_or(policy.stop_first);
+    let stop_first = fields.choice("order", &ORDERS, log);
     let why = "instances are replaced one at a time, each as soon as the previous one is ready";
     fields.ignore(&["parallelism", "delay"], why, log);
     fields.ignore(
@@ -33,5 +54,5 @@ pub(super) fn read(deploy: &mut Section, log: &mut Log) -> UpdatePolicy {
     );
     fields.finish(log);
     deploy.ignore(&["rollback_config"], "a rollback follows 'update_config'", log);
-    policy
+    Update { policy, stop_first }
 }

@@ -31,6 +31,9 @@ pub(super) fn status(sources: &Sources, service: &ServiceSpec) -> ServiceStatus 
         serving if serving >= service.instances => ServiceState::Running,
         0 if instances.is_empty() && silent => ServiceState::Unknown,
         0 if instances.is_empty() => ServiceState::Stopped,
+        0 if instances.iter().all(|one| one.state == ServiceState::Unhealthy) => {
+            ServiceState::Unhealthy
+        }
         _ => ServiceState::Starting,
     };
     ServiceStatus {

@@ -1,10 +1,12 @@
 //! Completes and checks the options of a project's containers: deployed files, restart policies and secrets.
 
-use flocker_gossip::model::{Mount, MountSource, RestartPolicy};
+use flocker_gossip::model::{
+    Behaviour, EngineKind, Mount, MountSource, RestartPolicy, ServiceSpec,
+};
 
 use super::{Resolver, adoption, bad};
 use crate::api::ApiError;
-use crate::manifest::{Deployment, SecretDraft, SecretSource, SecretValue};
+use crate::manifest::{Deployment, SecretDraft, SecretSource, SecretValue, ServiceDraft};
 
 impl Resolver<'_> {
     /// A secret whose variable is not set keeps its stored value. The deployment has the mesh's names.
@@ -25,6 +27,24 @@ impl Resolver<'_> {
         Ok(())
     }
 
+    /// A deployed service keeps its variables, and is not restarted to inherit a check's timing.
+    fn keep_behaviour(&self, draft: &mut ServiceDraft, old: Option<&ServiceSpec>) {
+        let EngineKind::Container(new) = &mut draft.engine else { return };
+        new.options.change_behaviour(|behaviour| {
+            if self.mesh.old_node.is_some() {
+                *behaviour = Behaviour::default();
+            } else if let Some(old) = old.and_then(|old| old.engine.container()) {
+                let before = old.options.behaviour();
+                behaviour.plain &= before.plain;
+                if !before.plain && before.inherited.is_empty() && old.check == new.check {
+                    behaviour.inherited.clear();
+                }
+            }
+            let renamed = behaviour.optional.iter().filter_map(|key| self.record.services.get(key));
+            behaviour.optional = renamed.cloned().collect();
+        });
+    }
+
     /// The deployment still has the names of the file.
     pub(super) fn complete_containers(&self, deployment: &mut Deployment) -> Result<(), ApiError> {
         for draft in &mut deployment.services {
@@ -38,6 +58,7 @@ impl Resolver<'_> {
             let as_before = old.is_some_and(|old| {
                 old.options().restart == RestartPolicy::Always && adoption::same_command(draft, old)
             });
+            self.keep_behaviour(draft, old);
             let Some(options) = draft.engine.options_mut() else { continue };
             if options.restart == RestartPolicy::Unset
                 && (as_before || self.mesh.old_node.is_some())

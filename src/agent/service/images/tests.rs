@@ -57,10 +57,10 @@ async fn an_incomplete_image_is_not_usable_though_it_has_the_pinned_id() {
     };
     let options = ContainerOptions { pull_policy: PullPolicy::Never, ..Default::default() };
     let error = have_pinned(cx, None, ("app", &pin), &options).await.expect_err("it is missing");
-    assert!(error.contains("cannot be pulled"), "{error}");
+    assert!(error.to_string().contains("cannot be pulled"), "{error}");
 
     let error = have(cx, None, "app").await.expect_err("a pull leaves it as it is");
-    assert!(error.contains("incomplete"), "{error}");
+    assert!(error.to_string().contains("incomplete"), "{error}");
 }
 
 #[tokio::test]

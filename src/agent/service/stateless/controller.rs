@@ -21,13 +21,16 @@ mod failures;
 mod reports;
 mod sites;
 
-use super::backoff::Retry;
 use super::executor;
 use super::reconcile::{self, Act, Pace};
+use super::singleton::{self, Obstacle, Peer, is_singleton};
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::placement::instances::Site;
 use crate::agent::rpc::StatelessReport;
+use crate::agent::service::monitor::Monitors;
+use crate::agent::state::instance::limits::{self, STATELESS};
+use crate::agent::state::instance::{Health, Retry};
 use crate::agent::state::lifecycle::{self, Phase};
 use crate::agent::state::stateless::LocalInstance;
 use crate::agent::state::{self, readiness, updates};
@@ -42,14 +45,6 @@ const REST: Duration = Duration::from_secs(30);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Instances that are started and stopped at the same time.
 const MAX_STEPS: usize = 16;
-/// An image that does not come in this time is such a failure.
-const IMAGE_TIMEOUT: Duration = Duration::from_secs(20);
-/// An instance that does not answer for so long is replaced, unless its health check gives it more.
-const HOPELESS_AFTER: Duration = Duration::from_secs(60);
-/// The same for a container that has yet to answer: it may be migrating a database.
-const FIRST_START: Duration = Duration::from_secs(1800);
-/// One that ended sooner than this after its start counts as a failure.
-const STABLE: Duration = Duration::from_secs(10);
 
 /// Starts the loop.
 pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
@@ -62,8 +57,7 @@ struct Controller {
     steps: JoinSet<(ServiceId, ServiceId, Result<(), StepError>)>,
     telling: JoinSet<(StoreId, u64, Option<StatelessReport>)>,
     asked: BTreeSet<StoreId>,
-    watches: JoinSet<ServiceId>,
-    watched: BTreeSet<ServiceId>,
+    monitors: Monitors,
     /// Failures of services, and of peers to answer.
     failed: HashMap<ServiceId, Retry>,
     silent: HashMap<StoreId, Retry>,
@@ -97,8 +91,7 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
         steps: JoinSet::new(),
         telling: JoinSet::new(),
         asked: BTreeSet::new(),
-        watches: JoinSet::new(),
-        watched: BTreeSet::new(),
+        monitors: Monitors::default(),
         failed: HashMap::new(),
         silent: HashMap::new(),
         lacking: HashMap::new(),
@@ -119,7 +112,6 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
             changed = members.changed() => changed.context("the membership service has stopped")?,
             Some(done) = state.steps.join_next() => state.finished(done?),
             Some(told) = state.telling.join_next() => state.told(told?),
-            Some(ended) = state.watches.join_next() => drop(state.watched.remove(&ended?)),
             Ok(exit) = exits.recv() => state.ended(&exit),
             () = tokio::time::sleep(pause) => {}
         }
@@ -133,11 +125,7 @@ impl Controller {
         let running: Vec<_> =
             cx.engine.instances().await.into_iter().filter(|i| i.one_of.is_some()).collect();
         cx.stateless.runs(&running, now);
-        for id in running.iter().map(|instance| instance.service) {
-            if self.watched.insert(id) {
-                self.watches.spawn_boxed(executor::watch(Arc::clone(&cx), id));
-            }
-        }
+        self.monitors.sync(&cx, &running);
         let view = cx.map_view();
         let many = view.services().filter(|s| s.spec.volume.is_none()).cloned().collect::<Vec<_>>();
         let settled = self.place(&view);
@@ -294,25 +282,25 @@ impl Controller {
             return;
         }
         let lasts = |own: &LocalInstance| {
-            own.ready && own.definition == *definition && now.saturating_since(own.since) >= STABLE
+            own.is_ready()
+                && own.definition == *definition
+                && now.saturating_since(own.since) >= STATELESS.stable
         };
         if here.iter().any(|(_, own)| lasts(own)) {
             self.failed.remove(&spec.id);
         }
-        let may_migrate =
-            spec.engine.container().is_some() || updates::pending(&cx.map_view(), spec).is_some();
-        let patience = |own: &LocalInstance| {
-            if may_migrate && !own.served { FIRST_START } else { HOPELESS_AFTER }
-        };
+        if !counts.is_empty() && !counts.contains_key(&cx.me) && is_singleton(&cx.map_view(), spec)
+        {
+            // Its successor on another node waits for this.
+            return here.iter().for_each(|(id, _)| self.stop(spec.id, *id));
+        }
         let mut own: Vec<reconcile::Own> = here
             .iter()
             .map(|(id, own)| reconcile::Own {
                 id: *id,
                 current: own.definition == *definition,
-                ready: own.ready,
-                hopeless: !own.ready
-                    && own.place.is_some()
-                    && now.saturating_since(own.since) >= patience(own).max(own.may_take),
+                ready: own.is_ready(),
+                hopeless: own.condition.health == Health::Expired,
             })
             .collect();
         let others = self.others(spec.id, *definition, counts);
@@ -324,10 +312,7 @@ impl Controller {
                 None => return,
                 Some(Act::Stop(id)) => {
                     if own.iter().any(|it| it.id == id && it.hopeless) {
-                        self.fail(spec.id, "it is not responding");
-                        if own.iter().any(|it| it.id == id && it.current) {
-                            cx.update_failures.exited(&cx.map_view(), spec, "it is not responding");
-                        }
+                        self.count_failure(spec.id, !spec.options().behaviour().plain);
                     }
                     own.retain(|it| it.id != id);
                     self.stop(spec.id, id);
@@ -344,9 +329,17 @@ impl Controller {
         let view = self.cx.map_view();
         let action = updates::pending(&view, spec).map(|it| it.policy.failure_action);
         let state = locked(&self.cx.stateless.state);
+        // A restart passes the container's files on, so the old instance has to exit first.
+        let restarted = ServiceSpec { restarts: spec.restarts.wrapping_sub(1), ..spec.clone() };
+        let restarted = state::stateless::definition(&view, &restarted);
+        let is_restart = spec.options().behaviour().plain
+            && state.own.values().any(|own| {
+                own.service == spec.id
+                    && (own.definition == restarted || own.condition.health == Health::Expired)
+            });
         Pace {
             on_trial: action.is_some_and(|it| it != FailureAction::Continue),
-            stop_first: updates::policy(&view, spec.id).stop_first,
+            stop_first: is_restart || updates::policy(&view, spec.id).stop_first,
             is_ending: state.own.values().any(|it| it.service == spec.id && it.ends),
         }
     }
@@ -375,6 +368,31 @@ impl Controller {
         counts.keys().map(|store| (*store, of(store))).collect()
     }
 
+    /// Whether another node may still run this singleton. Status says why, unless that is about to end.
+    fn may_run_elsewhere(&self, spec: &ServiceSpec) -> bool {
+        let (cx, members) = (&self.cx, self.cx.members.borrow().clone());
+        let peer = |store: StoreId| {
+            let since = members.nodes.get(&store).map_or(cx.started, |member| member.since);
+            let lists =
+                |report: &StatelessReport| report.runs.iter().any(|runs| runs.service == spec.id);
+            let runs = locked(&cx.stateless.state).peer_reports.get(&store).map(lists);
+            Peer { away: (!cx.is_live(store)).then(|| cx.now().saturating_since(since)), runs }
+        };
+        let view = cx.map_view();
+        let others = view.nodes().filter(|node| !node.spec.removed && node.spec.store != cx.me);
+        let why = match singleton::obstacle(
+            &others.map(|node| peer(node.spec.store)).collect::<Vec<_>>(),
+        ) {
+            None => return false,
+            Some(Obstacle::Running) => return true,
+            Some(Obstacle::Grace) => "it is replaced after a minute",
+            Some(Obstacle::Minority) => "only a majority of the nodes replaces it",
+        };
+        let why = format!("its only instance may still be running on an unreachable node: {why}");
+        cx.events.failed(cx.clock.wall(), &cx.name, spec, &why);
+        true
+    }
+
     /// Starts an instance, if that can be now.
     fn start(&mut self, spec: &ServiceSpec, definition: u64) -> Option<ServiceId> {
         let (cx, now) = (&self.cx, self.cx.now());
@@ -388,31 +406,22 @@ impl Controller {
         }
         if !cx.images.suffice_for(spec) {
             let since = *self.lacking.entry(spec.id).or_insert(now);
-            if now.saturating_since(since) >= IMAGE_TIMEOUT {
+            if now.saturating_since(since) >= limits::IMAGE {
                 self.lacking.remove(&spec.id);
                 // Who looks for images says why.
-                self.count_failure(spec.id);
+                self.count_failure(spec.id, true);
             }
             return None;
         }
         self.lacking.remove(&spec.id);
+        if is_singleton(&cx.map_view(), spec) && self.may_run_elsewhere(spec) {
+            return None;
+        }
         let id = {
             let mut state = locked(&cx.stateless.state);
             let mut ids = (0..u16::MAX).map(|place| state::stateless::id_of(cx.me, spec.id, place));
             let id = ids.find(|id| !state.own.contains_key(id))?;
-            let own = LocalInstance {
-                service: spec.id,
-                definition,
-                place: None,
-                pid: 0,
-                ready: false,
-                served: false,
-                may_take: Duration::ZERO,
-                since: now,
-                ends: false,
-                left: false,
-            };
-            state.own.insert(id, own);
+            state.own.insert(id, LocalInstance::new(spec.id, definition, now));
             id
         };
         let (cx, spec) = (Arc::clone(cx), spec.clone());
@@ -430,7 +439,10 @@ impl Controller {
 
     /// Stops an instance in good order.
     fn stop(&mut self, service: ServiceId, id: ServiceId) {
+        let view = self.cx.map_view();
         if let Some(own) = locked(&self.cx.stateless.state).own.get_mut(&id) {
+            own.is_singleton =
+                view.service(&service).is_some_and(|listed| is_singleton(&view, &listed.spec));
             own.ends = true;
         }
         let cx = Arc::clone(&self.cx);

@@ -1,4 +1,4 @@
-//! Starts, health-checks, drains and stops one instance. Every step can be interrupted and
+//! Starts, drains and stops one instance. Every step can be interrupted and
 //! repeated.
 
 use std::path::Path;
@@ -14,23 +14,16 @@ use crate::agent::config::LONGEST_GRACE;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::service::{bundles, secrets};
+use crate::agent::state::instance::limits::{STATELESS, STOP_GRACE};
 use crate::agent::state::lifecycle;
 use crate::agent::state::stateless::{LocalInstance, definition, place_of};
 use crate::engine::{Container, EngineError, Launch, OneOf};
 use crate::task::{SpawnBoxed as _, spawn_blocking};
 
-/// Time between two looks at an instance that answers.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// An instance that does not answer for so long is left out.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for peers to hear that an instance ends.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Then requests may still be on their way to it for so long.
 const ON_THE_WAY: Duration = Duration::from_millis(200);
-/// Time for requests in flight to finish before an instance is stopped.
-const DRAIN_DEADLINE: Duration = Duration::from_secs(10);
-/// The grace of an instance whose service was removed.
-const STOP_GRACE: Duration = Duration::from_secs(10);
 /// Time for others to serve in place of a node that stops.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -85,28 +78,10 @@ fn remove_folder(folder: &Path) -> std::io::Result<()> {
     }
 }
 
-/// Notes whether an instance answers, until it has ended; gives its id back.
-pub(super) async fn watch(cx: Arc<Context>, id: ServiceId) -> ServiceId {
-    loop {
-        let ready = match cx.engine.ready(id, PROBE_TIMEOUT).await {
-            Ok(()) => true,
-            Err(EngineError::NotReady { .. }) => false,
-            Err(_ended) => return id,
-        };
-        if cx.stateless.answers(id, ready, cx.now()) {
-            cx.refresh_routes();
-            cx.stateless.wake();
-        }
-        if ready {
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    }
-}
-
 /// Stops an instance that was marked to end: peers hear of it first, then it finishes what it has.
 pub(super) async fn stop(cx: &Context, id: ServiceId) -> Result<(), StepError> {
     let Some(own) = own(cx, id) else { return Ok(()) };
-    if own.ready {
+    if own.condition.is_routable {
         cx.stateless.until_told(&cx.live_peers(), NOTIFY_TIMEOUT).await;
         tokio::time::sleep(ON_THE_WAY).await;
     }
@@ -115,7 +90,7 @@ pub(super) async fn stop(cx: &Context, id: ServiceId) -> Result<(), StepError> {
     }
     cx.refresh_routes();
     if let Some(place) = own.place {
-        let left = cx.proxy.left(own.service, place, DRAIN_DEADLINE).await;
+        let left = cx.proxy.left(own.service, place, STATELESS.drain).await;
         if left > 0 {
             tracing::warn!(service = %own.service, left, "interrupting in-flight requests");
         }

@@ -61,6 +61,9 @@ pub(super) fn next(
             let runs = others(*store);
             runs.old == 0 && runs.current >= *wanted
         });
+        // Instances whose check never passes would wait for their turn for ever.
+        let is_turn = is_turn || count(|it| it.ready) == 0;
+        let comes = comes && count(|it| it.ready) > 0;
         return (wanted > 0 && has_old && !comes && is_turn).then_some(Act::Start);
     }
     if target.is_empty() {

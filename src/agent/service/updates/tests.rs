@@ -3,6 +3,7 @@
 use tokio::sync::mpsc;
 
 use super::*;
+use crate::agent::service::monitor::is_current;
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
 use crate::api::{
     ApiError, Operations as _, RollbackRequest, ServiceRequest, ServiceState, VolumeReply,
@@ -40,13 +41,12 @@ async fn deployed(kind: &str) -> TestCluster {
 async fn new_instance(cluster: &TestCluster) -> (&TestNode, Instance) {
     eventually("a new instance is ready", async || {
         cluster.instances("app").await.into_iter().find(|(node, instance)| {
-            let found = candidate(&node.cx, &node.cx.map_view(), &node.service("app"));
             let is_ready = node.cx.readiness.has(instance.service, instance.epoch)
                 || locked(&node.cx.stateless.state)
                     .own
                     .get(&instance.service)
-                    .is_some_and(|it| it.ready);
-            is_ready && found.is_some_and(|it| it.pid == instance.pid)
+                    .is_some_and(|it| it.condition.is_healthy());
+            is_ready && is_current(&node.cx, &node.service("app"), instance)
         })
     })
     .await

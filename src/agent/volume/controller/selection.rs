@@ -1,5 +1,4 @@
-//! The controller's view of a volume's services: which one a step concerns, their failures, and the
-//! readiness of those in a group, which is awaited beside the steps.
+//! The controller's view of a volume's services: which one a step concerns, and their failures.
 
 use std::sync::Arc;
 
@@ -9,14 +8,13 @@ use flocker_gossip::model::ServiceSpec;
 use super::Controller;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
+use crate::agent::state::instance::limits::WITH_VOLUME;
 use crate::agent::state::lifecycle::Phase;
 use crate::agent::state::updates;
 use crate::agent::volume::group::{self, Focus, Member};
 use crate::agent::volume::queue::Next;
 use crate::agent::volume::reconcile::RunningInstance;
-use crate::agent::volume::services;
-use crate::engine::{EngineError, Exit, Instance};
-use crate::task::SpawnBoxed as _;
+use crate::engine::{Exit, Instance};
 
 /// The service that a volume's next step concerns.
 #[derive(Debug, Default)]
@@ -86,11 +84,11 @@ impl Controller {
             (it.instance, it.in_group) =
                 (instance.map(|instance| observed(&cx, instance, it.wanted.as_ref())), in_group);
         }
-        if in_group {
-            instances
-                .iter()
-                .filter(|it| !cx.readiness.has(it.service, it.epoch))
-                .for_each(|it| self.watch(it));
+        // A stop that was given up leaves an instance withdrawn.
+        for instance in instances.iter().filter(|_| !cx.locks.is_paused(volume)) {
+            if cx.readiness.resume(instance.service) {
+                self.monitors.restart(&cx, instance);
+            }
         }
         // A node that has taken over and can start nothing tries all the same: its failures make it give up.
         let has_taken_over = cx.placement(volume).is_some_and(|it| it.holder != cx.me);
@@ -124,38 +122,17 @@ impl Controller {
         self.crashes.wait_until(&self.cx, service).max(failed.unwrap_or_default())
     }
 
-    fn watch(&mut self, instance: &Instance) {
-        let is_led = self.cx.holds(instance.volume) == Some(instance.epoch)
-            && !self.cx.locks.is_paused(instance.volume);
-        if !is_led || !self.watched.insert(instance.service) {
-            return;
-        }
-        let (cx, instance) = (Arc::clone(&self.cx), instance.clone());
-        self.watches.spawn_boxed(async move {
-            let outcome = services::await_ready(&cx, &instance).await.map(drop);
-            (instance, outcome)
-        });
-    }
-
-    pub(super) fn watch_ended(&mut self, (instance, outcome): (Instance, Result<(), StepError>)) {
-        self.watched.remove(&instance.service);
-        self.queue.concern(instance.volume);
-        // An exit is reported on its own.
-        if let Err(
-            error @ StepError::Engine(EngineError::NotReady { .. } | EngineError::Stuck { .. }),
-        ) = outcome
-        {
-            self.failed(instance.service, &error.to_string());
-        }
-    }
-
     /// A failed start in a group delays only that service.
     pub(super) fn member_started(&mut self, service: ServiceId, outcome: Result<(), StepError>) {
         let view = self.cx.map_view();
         self.member_retries
             .retain(|id, _| view.service(id).is_some() && (outcome.is_err() || *id != service));
         if let Err(error) = outcome {
-            let wait = self.member_retries.entry(service).or_default().fail(self.cx.now());
+            let wait = self
+                .member_retries
+                .entry(service)
+                .or_default()
+                .fail(self.cx.now(), WITH_VOLUME.backoff);
             tracing::warn!(%service, %error, again_in = ?wait, "a service did not start");
             self.failed(service, &error.to_string());
         }
@@ -163,6 +140,7 @@ impl Controller {
 
     pub(super) fn exited(&mut self, exit: &Exit) {
         self.cx.readiness.forget(exit.service);
+        self.queue.concern(exit.volume);
         if !exit.asked && !updates::completes(&self.cx.map_view(), exit.service, exit.how) {
             self.crashes.note(&self.cx, exit);
             let why = self.cx.health.oom_kills.explain(exit.how, self.cx.now());

@@ -77,8 +77,12 @@ async fn run(socket: Option<&Path>, build: &Build) -> Result<(), ApiError> {
 }
 
 async fn docker(socket: Option<&Path>, build: &Build) -> io::Result<ExitStatus> {
+    // Builders other than the daemon's would keep the image in their cache. The legacy one lacks the flag.
+    let help = output(socket, &["build", "--help"]).await.unwrap_or_default();
     let mut child = command(socket)
-        .args(&build.arguments)
+        .args(build.arguments.first())
+        .args(help.split_whitespace().find(|word| *word == "--load"))
+        .args(build.arguments.iter().skip(1))
         // They would give the same image another id in every build.
         .env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")
         .stdin(if build.dockerfile.is_some() { Stdio::piped() } else { Stdio::null() })

@@ -31,7 +31,7 @@ pub(super) async fn send(
     for (image, options) in
         containers.map(|it| (&it.image, &it.options)).collect::<BTreeMap<_, _>>()
     {
-        match local.identify(short_name(image)).await {
+        match local.identify(registry::short_name(image)).await {
             Ok(own) => candidates.extend(
                 own.filter(|own| is_local(image, own, options)).map(|own| (image, own, options)),
             ),
@@ -89,13 +89,6 @@ pub(in crate::cli) async fn local_docker_socket() -> Option<PathBuf> {
     let arguments = ["context", "inspect", "--format={{.Endpoints.docker.Host}}"];
     let host = build::output(None, &arguments).await.ok()?;
     Some(PathBuf::from(host.strip_prefix("unix://")?))
-}
-
-/// The name as Docker writes it in an image's digests: without the default registry and namespace.
-fn short_name(image: &str) -> &str {
-    let name = image.strip_prefix(registry::DEFAULT).and_then(|it| it.strip_prefix('/'));
-    let name = name.unwrap_or(image);
-    name.strip_prefix("library/").filter(|it| !it.contains('/')).unwrap_or(name)
 }
 
 /// Whether the node could not get this image from a registry.
@@ -169,9 +162,9 @@ mod tests {
     #[test]
     fn a_fully_qualified_name_is_shortened_as_in_digests() {
         for (path, short) in [("library/db:1", "db:1"), ("me/app", "me/app")] {
-            assert_eq!(short_name(&format!("{}/{path}", registry::DEFAULT)), short);
+            assert_eq!(registry::short_name(&format!("{}/{path}", registry::DEFAULT)), short);
         }
-        assert_eq!(short_name("host.test/library/db"), "host.test/library/db");
+        assert_eq!(registry::short_name("host.test/library/db"), "host.test/library/db");
     }
 
     #[test]

@@ -28,7 +28,7 @@ fn devices_and_block_limits_go_to_docker() {
 
 #[test]
 fn labels_win_over_label_files() {
-    let text = "services: {a: {image: a, label_file: ./labels, labels: [tier=web]}}";
+    let text = "services: {a: {image: a, label_file: ./labels, labels: [tier=web], x-flocker: {}}}";
     let project = project(&[("compose.yaml", text), ("labels", "tier=db\norg.team=ops\n")]);
     let labels = &service(&project, "a").engine.options().config["Labels"];
     assert_eq!(*labels, json!({"tier": "web", "org.team": "ops"}));
@@ -36,11 +36,13 @@ fn labels_win_over_label_files() {
 
 #[test]
 fn a_check_without_a_test_is_the_images() {
-    for (check, notes) in [("{disable: false}", 0), ("{interval: 5s}", 1)] {
+    for (check, inherited) in [("{disable: false}", 0), ("{interval: 5s, retries: 0}", 3)] {
         let text = format!("services: {{a: {{image: a, healthcheck: {check}}}}}");
         let (project, _, found) = one(&text).expect("loads");
-        assert_eq!(service(&project, "a").engine.container().expect("a container").check, None);
-        assert_eq!(found.len(), notes, "{found:?}");
+        let container = service(&project, "a").engine.container().expect("a container");
+        assert!(container.check.as_ref().is_none_or(|check| check.test.is_empty()));
+        assert_eq!(container.options.behaviour().inherited.len(), inherited);
+        assert!(found.is_empty(), "{found:?}");
     }
 }
 
@@ -63,13 +65,13 @@ fn a_dependency_without_instances_is_skipped_and_one_of_another_profile_is_refus
 }
 
 #[test]
-fn waiting_for_an_optional_dependency_draws_a_warning() {
-    for (condition, warnings) in [("service_started", 0), ("service_healthy", 1)] {
+fn a_dependency_that_can_fail_may_be_optional() {
+    for (condition, optional) in [("service_started", 0), ("service_healthy", 1)] {
         let text = format!(
             "services: {{b: {{image: b}}, a: {{image: a, depends_on: {{b: {{condition: {condition}, required: false}}}}}}}}"
         );
-        let (.., found) = one(&text).expect("loads");
-        assert_eq!(found.len(), warnings, "{found:?}");
+        let (project, ..) = one(&text).expect("loads");
+        assert_eq!(service(&project, "a").engine.options().behaviour().optional.len(), optional);
     }
 }
 

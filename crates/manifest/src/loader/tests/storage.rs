@@ -146,7 +146,9 @@ fn an_update_config_is_read_and_checked() {
         |config| format!("services: {{a: {{image: a, deploy: {{update_config: {{{config}}}}}}}}}");
     let policy =
         |config| one(&file(config)).map(|(it, ..)| it.updates.into_values().collect::<Vec<_>>());
-    assert_eq!(policy("parallelism: 2, delay: 1s"), Ok(vec![UpdatePolicy::default()]));
+    let of_worker = UpdatePolicy { stop_first: true, ..UpdatePolicy::default() };
+    assert_eq!(policy("parallelism: 2, delay: 1s"), Ok(vec![of_worker]));
+    assert_eq!(policy("order: start-first"), Ok(vec![UpdatePolicy::default()]));
     let monitor = std::time::Duration::from_secs(90);
     assert_eq!(
         policy("monitor: 1m30s, failure_action: pause, order: stop-first"),

@@ -1,21 +1,19 @@
 //! Counts the failures of instances on this node.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use flocker_base::ServiceId;
 use flocker_base::sync::locked;
 
-use super::{Controller, STABLE};
+use super::Controller;
 use crate::agent::context::error::StepError;
+use crate::agent::state::instance::limits::{self, STATELESS};
 use crate::agent::state::stateless::definition;
 use crate::agent::state::updates;
 use crate::engine::Exit;
 
 /// After so many failures in a row others are to run the service.
 const MAX_FAILURES: u32 = 3;
-/// They are for so long.
-const UNABLE_FOR: Duration = Duration::from_secs(60);
 
 impl Controller {
     pub(super) fn finished(
@@ -24,28 +22,28 @@ impl Controller {
     ) {
         if let Err(error) = result {
             tracing::warn!(%service, instance = %id, %error, "an operation on an instance failed");
-            self.fail(service, &error.to_string());
+            self.fail(service, &error.to_string(), true);
         }
     }
 
-    pub(super) fn fail(&mut self, service: ServiceId, why: &str) {
+    fn fail(&mut self, service: ServiceId, why: &str, may_leave: bool) {
         let cx = &self.cx;
         if let Some(listed) = cx.map_view().service(&service) {
             cx.events.failed(cx.clock.wall(), &cx.name, &listed.spec, why);
         }
-        self.count_failure(service);
+        self.count_failure(service, may_leave);
     }
 
-    /// After some in a row others are to run it.
-    pub(super) fn count_failure(&mut self, service: ServiceId) {
+    /// With `may_leave`, other nodes run the service after several failures in a row.
+    pub(super) fn count_failure(&mut self, service: ServiceId, may_leave: bool) {
         let (cx, now) = (Arc::clone(&self.cx), self.cx.now());
         let retry = self.failed.entry(service).or_default();
-        retry.fail(now);
+        retry.fail(now, STATELESS.backoff);
         // What serves here by a former definition stays, however bad the new one is.
         let state = locked(&cx.stateless.state);
-        let serves = state.own.values().any(|own| own.service == service && own.ready);
-        if retry.failures >= MAX_FAILURES && !serves {
-            self.unable.insert(service, now + UNABLE_FOR);
+        let serves = state.own.values().any(|own| own.service == service && own.is_ready());
+        if may_leave && retry.failures >= MAX_FAILURES && !serves {
+            self.unable.insert(service, now + limits::UNABLE);
         }
     }
 
@@ -67,10 +65,13 @@ impl Controller {
         if let Some(service) = current.filter(|_| !completes && !exit.asked) {
             cx.update_failures.exited(&view, &service.spec, &why);
         }
-        if completes || (own.ready && cx.now().saturating_since(own.since) >= STABLE) {
+        if completes || (own.is_ready() && cx.now().saturating_since(own.since) >= STATELESS.stable)
+        {
             self.failed.remove(&own.service);
         } else {
-            self.fail(own.service, &why);
+            // As under Docker, a container that crashes is restarted where its files are.
+            let is_plain = current.is_some_and(|listed| listed.spec.options().behaviour().plain);
+            self.fail(own.service, &why, !is_plain);
         }
     }
 }

@@ -11,6 +11,7 @@ use super::{Controller, REPORT_TIMEOUT};
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::rpc::{Reply, Request, StatelessReport};
 use crate::agent::service::stateless;
+use crate::agent::state::instance::limits::STATELESS;
 
 /// Time for a peer to answer.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
@@ -61,7 +62,8 @@ impl Controller {
         self.asked.remove(&peer);
         let cx = Arc::clone(&self.cx);
         let Some(report) = answer else {
-            return self.silent.entry(peer).or_default().fail(cx.now());
+            self.silent.entry(peer).or_default().fail(cx.now(), STATELESS.backoff);
+            return;
         };
         self.silent.remove(&peer);
         cx.stateless.told.send_modify(|told| {
@@ -70,7 +72,7 @@ impl Controller {
         stateless::receive_report(&cx, peer, report);
         if !cx.stateless.has_spoken(peer, cx.incarnation_of(peer)) {
             // Membership has not seen its new start yet.
-            self.silent.entry(peer).or_default().fail(cx.now());
+            self.silent.entry(peer).or_default().fail(cx.now(), STATELESS.backoff);
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::agent::context::Context;
 use crate::agent::context::placement::{host, needs_of, nodes_of, region_of, reserve, ruled};
 use crate::agent::placement::allocate::Candidate;
 use crate::agent::placement::instances::{self, Site};
+use crate::agent::state::{local_data, stateless};
 
 /// The services with rules, each with how many instances run and its volume's master.
 pub(super) type Rules = Vec<(ServiceId, PlacementRules, u16, Option<StoreId>)>;
@@ -44,6 +45,14 @@ pub(super) fn site(
     let mut site = Site { unable, ..Site::new(host(cx, view, node)) };
     let mut sums: BTreeMap<(ServiceId, u64), u16> = BTreeMap::new();
     for (service, definition, count) in runs {
+        if let Some(spec) = view.service(&service).map(|listed| &listed.spec)
+            && spec.engine.container().is_some()
+            && (!docker || local_data::path(view, service, store).is_some())
+            && definition == stateless::definition(view, spec)
+        {
+            let anchored = site.anchored.entry(service).or_default();
+            *anchored = anchored.saturating_add(count);
+        }
         let rules = view.progress(&service).and_then(|it| it.spec.rules.as_ref());
         if site.host.availability == Availability::Cordoned
             || rules.is_some_and(|it| site.host.meets(it).is_err())

@@ -121,7 +121,7 @@ async fn a_job_runs_once_for_each_deployment_and_a_failed_one_holds_back_the_upd
 }
 
 #[tokio::test]
-async fn a_job_is_retried_after_a_kill_and_as_its_policy_says() {
+async fn a_job_is_retried_as_its_policy_says_and_a_signal_is_a_failure() {
     let cluster = TestCluster::with_containers(1).await;
     cluster.up("services: {job: {image: job, restart: 'on-failure:1', volumes: [/v]}}").await;
     for _ in 0..2 {
@@ -133,7 +133,7 @@ async fn a_job_is_retried_after_a_kill_and_as_its_policy_says() {
     cluster.up("services: {job: {image: job, restart: 'no', volumes: [/v]}}").await;
     let (node, killed) = cluster.running("job").await;
     node.engine.crash(killed.service);
-    assert_ne!(cluster.running("job").await.1.pid, killed.pid);
+    cluster.until_state("job", ServiceState::Failed).await;
 }
 
 #[tokio::test]

@@ -1,0 +1,137 @@
+//! Looks after what containers write outside their volumes: publishes notable amounts, and deletes the
+//! files of exited containers that will not be restarted here.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use flocker_base::{BootTime, ServiceId};
+use flocker_gossip::map::Annotation;
+use flocker_gossip::model::RebalanceMode;
+use tokio_util::sync::CancellationToken;
+
+use crate::agent::context::Context;
+use crate::agent::service::stateless;
+use crate::agent::state::{lifecycle, local_data};
+use crate::engine::Instance;
+use crate::task::spawn_blocking;
+
+const INTERVAL: Duration = Duration::from_secs(10);
+/// A container is measured again after this many times as long as its measurement took.
+const PAUSE_FACTOR: u32 = 2000;
+const MAX_PAUSE: Duration = Duration::from_secs(600);
+/// The longest path that is published, in characters.
+const MAX_PATH: usize = 200;
+
+/// For each instance's process, when to measure again and where its notable data is.
+type Measured = HashMap<u32, (BootTime, Option<String>)>;
+
+pub(super) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
+    let mut measured = Measured::new();
+    while stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
+        let (cx, instances) = (Arc::clone(&cx), cx.engine.instances().await);
+        let looked = spawn_blocking(move || {
+            cx.engine.retain_layers(&|service| wanted_layers(&cx, service));
+            publish(&cx, measure(&cx, &instances, &mut measured));
+            measured
+        });
+        measured = looked.await?;
+    }
+    Ok(())
+}
+
+/// The keys of the layers that a service may start on here. `None` if it has been removed.
+fn wanted_layers(cx: &Context, id: ServiceId) -> Option<Vec<String>> {
+    let view = cx.map_view();
+    let service = &view.service(&id)?.spec;
+    let has_left = match service.volume_id() {
+        Some(volume) => cx.masters.of(volume).is_some_and(|(_, master)| master != cx.me),
+        None => {
+            !cx.stateless.wants(id) && stateless::has_healthy_instance(cx, id) && !service.stopped
+        }
+    };
+    let keys = || {
+        [service, &lifecycle::effective(&view, service)]
+            .map(|spec| lifecycle::layer_key(&view, spec))
+    };
+    Some(if has_left { Vec::new() } else { keys().into() })
+}
+
+/// The path of each service's notable data. `rebalance: auto` declares that it may be lost.
+fn measure(
+    cx: &Context,
+    instances: &[Instance],
+    measured: &mut Measured,
+) -> BTreeMap<String, String> {
+    let (view, mut before) = (cx.map_view(), std::mem::take(measured));
+    let mut found = BTreeMap::new();
+    for instance in instances {
+        let id = instance.one_of.map_or(instance.service, |one_of| one_of.service);
+        let rules = view.progress(&id).and_then(|record| record.spec.rules.as_ref());
+        let is_job = view.service(&id).is_none_or(|listed| listed.spec.options().job);
+        if is_job || rules.is_some_and(|rules| rules.rebalance == Some(RebalanceMode::Auto)) {
+            continue;
+        }
+        let began = cx.now();
+        let recent = before.remove(&instance.pid).filter(|(next, _)| began < *next);
+        let (next, path) = recent.unwrap_or_else(|| {
+            let written = cx.engine.written_outside_mounts(instance.service);
+            let notable = written.filter(|(_, bytes)| *bytes >= local_data::MIN_MIB << 20);
+            let path =
+                notable.map(|(path, _)| path.to_string_lossy().chars().take(MAX_PATH).collect());
+            (began + ((cx.now() - began) * PAUSE_FACTOR).min(MAX_PAUSE), path)
+        });
+        found.extend(path.clone().map(|path| (local_data::key(id, cx.me), path)));
+        measured.insert(instance.pid, (next, path));
+    }
+    found
+}
+
+/// Also removes the annotations of services that no longer exist.
+fn publish(cx: &Context, found: BTreeMap<String, String>) {
+    let view = cx.map_view();
+    let mut changes = Vec::new();
+    for prefix in [local_data::PREFIX, lifecycle::UNHEALTHY] {
+        for (rest, _) in view.annotations(prefix.to_owned()) {
+            let Some(Ok(id)) = rest.split('/').next().map(str::parse) else { continue };
+            let key = format!("{prefix}{rest}");
+            if view.service(&id).is_none()
+                || (key == local_data::key(id, cx.me) && !found.contains_key(&key))
+            {
+                changes.push(Annotation::remove(key));
+            }
+        }
+    }
+    let new = found.into_iter().filter(|(key, path)| view.annotation(key) != Some(path.as_bytes()));
+    changes.extend(new.map(|(key, path)| Annotation::set(key, path.into_bytes())));
+    if !changes.is_empty()
+        && let Err(error) = cx.map.edit_annotated(&[], &changes)
+    {
+        tracing::warn!(%error, "cannot record which containers have data outside their volumes");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::wiring::testing::TestCluster;
+    use crate::api::Operations as _;
+
+    #[tokio::test]
+    async fn status_names_the_path_until_the_data_is_gone() {
+        let cluster = TestCluster::with_containers(1).await;
+        cluster.up("services: {app: {image: app, volumes: [/data]}}").await;
+        let (node, instance) = cluster.running("app").await;
+        let found = [(local_data::key(instance.service, node.cx.me), "/srv/up\nloads".to_owned())];
+        for (found, count) in [(found.into(), 1), (BTreeMap::new(), 0)] {
+            publish(&node.cx, found);
+            let attention = node.api.status().await.expect("a status").attention;
+            assert_eq!(
+                attention.iter().filter(|one| one.text.contains(r"/srv/up\nloads")).count(),
+                count
+            );
+            assert_eq!(node.api.local_data().await.expect("a list").containers.len(), count);
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! What an agent can do beyond release 0.1. It announces a bit for each capability as the build metadata of
+//! its version (`0.3.0+c3f`), the one fact that agents of every release pass on between regions. Pure.
+
+const MARK: &str = "+c";
+
+/// A feature that older agents lack or would get wrong. The numbers are sent, and never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Capability {
+    /// The records, requests and snapshots that release 0.2 added.
+    Format2 = 0,
+    /// Older agents thin out the snapshots that users have named.
+    NamedSnapshots = 1,
+    /// They cannot read a service that has lost its volume, or roll back to another volume.
+    VolumeChanges = 2,
+    /// They roll an update back without its secrets.
+    SecretRollback = 3,
+    /// They cannot roll back or remove one member of a group.
+    MemberChanges = 4,
+    /// They lack the stream for imports and exports.
+    Transfers = 5,
+}
+
+impl Capability {
+    const LAST: Self = Self::Transfers;
+
+    /// What needs it, after "cannot".
+    pub(crate) const fn purpose(self) -> &'static str {
+        match self {
+            Self::Format2 => "use container settings",
+            Self::NamedSnapshots => "keep a named snapshot",
+            Self::VolumeChanges => "give a service another volume",
+            Self::SecretRollback => "roll a secret back",
+            Self::MemberChanges => "change one volume of a group",
+            Self::Transfers => "transfer files",
+        }
+    }
+
+    /// Whether a node that announces this version has it.
+    pub(crate) fn is_in(self, announced: &str) -> bool {
+        match announced.split_once(MARK) {
+            Some((_, bits)) => {
+                u128::from_str_radix(bits, 16).is_ok_and(|bits| bits & (1 << self as u8) != 0)
+            }
+            // The two releases that announce nothing.
+            None => self == Self::Format2 && announced != "0.1.0",
+        }
+    }
+}
+
+/// This agent's version with its capabilities.
+pub(crate) fn announcement() -> String {
+    format!("{}{MARK}{:x}", env!("CARGO_PKG_VERSION"), (2_u128 << Capability::LAST as u8) - 1)
+}
+
+/// An announced version as it is shown.
+pub(crate) fn release(announced: &str) -> &str {
+    announced.split_once(MARK).map_or(announced, |(release, _)| release)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_announced_bits_count_and_not_the_release() {
+        for (announced, expected) in [
+            ("0.1.0", [false, false]),
+            ("0.2.0", [true, false]),
+            ("9.0.0+c1f", [true, false]),
+            ("9.0.0+cfff", [true, true]),
+            (&announcement(), [true, true]),
+        ] {
+            assert_eq!(
+                [Capability::Format2, Capability::Transfers].map(|one| one.is_in(announced)),
+                expected,
+                "{announced}"
+            );
+        }
+        assert_eq!(release(&announcement()), env!("CARGO_PKG_VERSION"));
+    }
+}
