@@ -75,10 +75,15 @@ fn choose(
             newer.max_by_key(|it| it.created).or_else(|| on(before.source)).or(Some(before))
         }
     })?;
-    Some(before.filter(|it| it.id == chosen.id).cloned().unwrap_or_else(|| {
+    Some(before.filter(|before| is_same_image(before, chosen)).cloned().unwrap_or_else(|| {
         let seen = newest.into_iter().chain(before).map(|it| it.created).max();
         ImagePin { created: seen.unwrap_or_default(), ..chosen.clone() }
     }))
+}
+
+/// Docker's two image stores give one image different ids, but the same registry digest.
+fn is_same_image(a: &ImagePin, b: &ImagePin) -> bool {
+    a.id == b.id || (a.digest.is_some() && a.digest == b.digest && a.architecture == b.architecture)
 }
 
 /// Whether a service runs as this draft says, but was deployed before its image could be pinned.
@@ -131,7 +136,10 @@ pub(super) async fn pin(cx: &Context, deployment: &mut Deployment, is_plan: bool
         for node in found.iter().filter(|it| it.id == pin.id).filter_map(|it| it.source) {
             to_tag.entry(node).or_default().insert(image.clone());
         }
-        if found.iter().any(|it| it.source == Some(cx.me) && it.id != pin.id) {
+        if let Some(own) = found.iter().find(|own| own.source == Some(cx.me) && !is_same_image(own, pin))
+            // A copy from a peer has no digest.
+            && cx.images.local.identify(&pin.name(&image)).await.ok().flatten().is_none_or(|copy| copy.id != own.id)
+        {
             warnings.insert(format!(
                 "image {image} on {} differs from the deployed one ({}) and is not newer: to \
                  deploy it, give it another tag",
@@ -172,6 +180,13 @@ mod tests {
             assert_eq!(deploy(node, &found, Some(&second)), second);
         }
         assert_eq!(deploy(1, &found[..1], Some(&second)), second, "its node is down");
+    }
+
+    #[test]
+    fn one_digest_is_one_image_in_either_image_store() {
+        let pulled = |id| ImagePin { digest: Some("app@sha256:1".to_owned()), ..image(1, id, 10) };
+        let first = deploy(1, &[pulled("config")], None);
+        assert_eq!(deploy(1, &[pulled("manifest")], Some(&first)), first);
     }
 
     #[test]

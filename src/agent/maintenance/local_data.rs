@@ -85,6 +85,16 @@ fn measure(
         found.extend(path.clone().map(|path| (local_data::key(id, cx.me), path)));
         measured.insert(instance.pid, (next, path));
     }
+    // A stopped container keeps its files.
+    for (service, _, data) in local_data::all(&view).filter(|(_, node, _)| *node == cx.me) {
+        let runs = instances
+            .iter()
+            .any(|instance| instance.one_of.is_some_and(|one_of| one_of.service == service.id));
+        if !runs && service.volume.is_none() && (service.stopped || cx.stateless.wants(service.id))
+        {
+            found.insert(local_data::key(service.id, cx.me), data.path);
+        }
+    }
     found
 }
 

@@ -64,6 +64,10 @@ pub(super) fn site(
             *most = (*most).max(*sum);
         }
     }
+    // The data waits there while its container restarts.
+    for (service, ..) in local_data::all(view).filter(|(_, node, _)| *node == store && docker) {
+        site.anchored.entry(service.id).or_insert(1);
+    }
     site
 }
 
