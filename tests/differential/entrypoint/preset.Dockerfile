@@ -1,0 +1,3 @@
+FROM $IMAGE
+ENTRYPOINT ["sh", "-c", "exec idle $NAME image-entrypoint pid=$$ $# \"$@\"", "sh"]
+CMD ["image-command"]

@@ -1,0 +1,4 @@
+services:
+  stored: {image: $IMAGE, command: tally stored /var /data, volumes: ['data:/data']}
+volumes:
+  data:

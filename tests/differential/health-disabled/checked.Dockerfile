@@ -1,0 +1,2 @@
+FROM $IMAGE
+HEALTHCHECK --interval=1s CMD note "$NAME" && false

@@ -1,0 +1,2 @@
+FROM $IMAGE
+HEALTHCHECK --timeout=2s CMD false

@@ -1,0 +1,2 @@
+FROM $IMAGE
+HEALTHCHECK --start-period=1h CMD false

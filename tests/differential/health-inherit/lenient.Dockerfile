@@ -1,0 +1,2 @@
+FROM $IMAGE
+HEALTHCHECK --interval=1s --retries=200 CMD false

@@ -1,0 +1,2 @@
+FROM $IMAGE
+HEALTHCHECK --interval=1h CMD note test of the image

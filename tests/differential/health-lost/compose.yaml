@@ -1,0 +1,7 @@
+services:
+  web:
+    image: $IMAGE
+    restart: always
+    command: [sh, -c, 'note web started; exec serve 80 up']
+    ports: ['$PORT1:80']
+    healthcheck: {test: '! is-open break || is-open mend', interval: 2s, retries: 1}

@@ -1,0 +1,2 @@
+services:
+  lamp: {environment: {SIZE: large}}

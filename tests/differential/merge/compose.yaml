@@ -1,0 +1,6 @@
+include: [vendor.yaml]
+services:
+  lamp: {environment: {COLOUR: green}}
+---
+services:
+  lamp: {user: '7'}

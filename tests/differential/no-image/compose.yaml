@@ -1,0 +1,2 @@
+services:
+  worker: {command: [sleep, '600']}

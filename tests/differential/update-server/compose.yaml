@@ -1,0 +1,2 @@
+services:
+  web: {image: $IMAGE, command: serve 80 $VERSION, ports: ['$PORT1:80']}

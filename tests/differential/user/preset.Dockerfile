@@ -1,0 +1,3 @@
+FROM $IMAGE
+WORKDIR /var
+USER postgres
