@@ -343,12 +343,6 @@ impl Service {
         std::mem::take(&mut self.ends().answers).cancel();
     }
 
-    /// Returns a function that counts the tunnels that are open now and those that open until it is called.
-    fn count_tunnels(&self) -> impl Fn() -> usize {
-        let (before, open) = (self.tunnels_opened.load(Relaxed), self.tunnels.load(Relaxed));
-        move || open + self.tunnels_opened.load(Relaxed).wrapping_sub(before)
-    }
-
     pub(crate) fn stats(&self) -> ServiceStats {
         let counts = self.gate.counts();
         ServiceStats {
@@ -398,7 +392,7 @@ impl TunnelSlot {
 
 impl Drop for TunnelSlot {
     fn drop(&mut self) {
-        self.activity.set_answer(orders::Answer::default());
+        self.activity.close();
         self.let_be();
         self.count.fetch_sub(1, Relaxed);
     }

@@ -148,6 +148,8 @@ pub(crate) struct Activity {
     order: AtomicU64,
     answer: AtomicU64,
     tally: Arc<Tally>,
+    /// Whether the tally has it as quit or as closed.
+    is_over: AtomicBool,
     barrier: OnceLock<Weak<Barrier>>,
     /// A transaction is open or a command unanswered, on a connection that takes no orders.
     pub(crate) is_mid_work: AtomicBool,
@@ -353,9 +355,19 @@ impl Activity {
         let is_new = self.is_coordinated() && self.answer.swap(word, SeqCst) != word;
         if is_new {
             self.tally.count(answer.stage);
+            if answer.stage == Stage::Quit && !self.is_over.swap(true, Relaxed) {
+                self.tally.quit.fetch_add(1, Relaxed);
+            }
             self.barrier.get().and_then(Weak::upgrade).inspect(|barrier| barrier.hear(answer));
         }
         is_new
+    }
+
+    pub(super) fn close(&self) {
+        if !self.is_over.swap(true, Relaxed) {
+            self.tally.closed.fetch_add(1, Relaxed);
+        }
+        self.set_answer(Answer::default());
     }
 
     pub(super) fn join(&self, barrier: &Arc<Barrier>) {

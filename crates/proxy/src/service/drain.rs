@@ -136,11 +136,15 @@ impl Service {
     }
 
     /// Returns a function that counts the connections that are open now or open later, except for those that are
-    /// carried or whose clients leave.
+    /// carried, and those whose clients leave or have left.
     fn count_closed(&self) -> impl Fn() -> usize {
-        let spared = || self.sessions.carried() + self.activities.tally.read()[2];
-        let (before, tunnels) = (spared(), self.count_tunnels());
-        move || tunnels().saturating_sub(spared() - before)
+        let tally = &self.activities.tally;
+        let (carried, closed) = (self.sessions.carried(), tally.closed.load(Relaxed));
+        move || {
+            let opened = self.tunnels_opened.load(Relaxed);
+            let spared = self.sessions.carried() - carried + tally.quit.load(Relaxed);
+            opened.saturating_sub(closed + spared)
+        }
     }
 
     /// Waits for requests, for sessions to pause, and for the work in progress on other connections.
@@ -186,7 +190,7 @@ impl Service {
                 connection.cut.cancel();
             }
         }
-        let [suspended_before, returning_before, _] = self.activities.tally.read();
+        let [suspended_before, returning_before] = self.activities.tally.read();
         let action = if ends_sessions { Action::End } else { Action::Suspend };
         self.activities.direct(pause.then(action));
         let mut waited = Duration::ZERO;
@@ -198,11 +202,47 @@ impl Service {
             .await;
             waited += STEP;
         }
-        let [suspended, returning, _] = self.activities.tally.read();
+        let [suspended, returning] = self.activities.tally.read();
         self.sessions.last_suspended.store(suspended - suspended_before, Relaxed);
         let count = returning - returning_before;
         self.expect((count > 0).then_some(Returning { round: pause.round, count }));
         *locked(&self.last_login) = None;
         leaving.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flocker_base::{ServiceId, StoreId, SystemClock};
+
+    use super::*;
+    use crate::routing::table::Place;
+    use crate::service::gate::Gate;
+    use crate::service::gate::core::Limits;
+    use crate::service::orders::Answer;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_whose_client_has_left_is_not_reported_as_ended() {
+        let limits = Limits { max_held: 1, max_held_bytes: 1, max_hold: CLOSING };
+        let service =
+            Service::new(ServiceId::from_bytes([1; 16]), Gate::new(limits, Arc::new(SystemClock)));
+        let place = Place::Remote { node: StoreId::from_bytes([2; 16]) };
+        let quit = |slot: &crate::service::TunnelSlot| {
+            slot.activity.coordinate();
+            slot.activity.set_answer(Answer::QUIT);
+        };
+        for is_sparing in [false, true] {
+            let [gone, closing, leaving, ended] = [(); 4].map(|()| service.tunnel(place, None));
+            drop(gone);
+            quit(&closing);
+            let close = async move {
+                ended.asked.cancelled().await;
+                quit(&leaving);
+                drop((closing, leaving, ended));
+            };
+            let terms = Terms { deadline: CLOSING, is_sparing, ends_sessions: false };
+            let ((drained, _), ()) = tokio::join!(service.drain(terms), close);
+            assert_eq!(drained, Drained { tunnels_ended: 1, ..Drained::default() });
+        }
     }
 }

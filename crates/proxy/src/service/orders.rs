@@ -60,7 +60,9 @@ pub(crate) struct Answer {
 pub(crate) struct Tally {
     suspended: AtomicUsize,
     returning: AtomicUsize,
-    quit: AtomicUsize,
+    /// Each connection counts in one of these two: when it reaches [`Stage::Quit`], or else when it closes.
+    pub(super) quit: AtomicUsize,
+    pub(super) closed: AtomicUsize,
 }
 
 fn word(round: u32, code: u8) -> u64 {
@@ -134,12 +136,11 @@ impl Tally {
         let is_suspended = matches!(stage, Stage::Suspended | Stage::Returning);
         self.suspended.fetch_add(is_suspended.into(), Relaxed);
         self.returning.fetch_add((stage == Stage::Returning).into(), Relaxed);
-        self.quit.fetch_add((stage == Stage::Quit).into(), Relaxed);
     }
 
-    /// All suspended sessions, those of them that return first, and those whose clients left.
-    pub(super) fn read(&self) -> [usize; 3] {
-        [&self.suspended, &self.returning, &self.quit].map(|count| count.load(Relaxed))
+    /// All suspended sessions, and those of them that return first.
+    pub(super) fn read(&self) -> [usize; 2] {
+        [&self.suspended, &self.returning].map(|count| count.load(Relaxed))
     }
 }
 
