@@ -63,16 +63,12 @@ async fn a_connection_that_was_closed_while_unused_is_not_reused() {
     let (accepted, _) = listener.accept().await.expect("accept");
     assert!(upstream.is_alive().await);
     upstream.give_back(&route);
-    drop(accepted);
-    // The close reaches this side through the runtime's driver.
-    for _ in 0..200 {
-        tokio::task::yield_now().await;
-        tokio::time::sleep(Duration::from_millis(1)).await;
-        if pool.reuse(false).await.is_none() {
-            return;
-        }
-    }
-    panic!("a dead connection was handed out");
+    assert_eq!(pool.idle().len(), 1);
+    // Once the runtime has seen a later close, it has seen this one.
+    let witness = TcpStream::connect(address).await.expect("connects");
+    drop((accepted, listener.accept().await.expect("accept")));
+    assert_eq!(witness.peek(&mut [0]).await.expect("its end"), 0);
+    assert!(pool.reuse(false).await.is_none(), "a dead connection was handed out");
 }
 
 #[tokio::test]
