@@ -1,6 +1,7 @@
 //! Sends seeded sequences of commands from several clients to a real server, once through moves and once directly.
-//! Replies and final data must be equal. A connection may be closed only if it has state that cannot be carried, and
-//! the direct run then skips the requests that got no reply: the data shows whether that is the truth.
+//! Replies and final data must be equal. A connection may be closed only by a move, between transactions, and if it
+//! has state that cannot be carried. The direct run then skips the requests that got no reply: the data shows whether
+//! that is the truth.
 //!
 //! `FLOCKER_SEQUENCES` is the number of sequences for each protocol, and `FLOCKER_SEED` the first seed.
 
@@ -49,8 +50,10 @@ struct Step<R> {
     requests: Vec<R>,
     /// From here on a move may close these clients' connections.
     pins: Vec<usize>,
-    /// After a move, this step alone may close its client's connection.
-    may_close: bool,
+    /// It needs what only this client's node has seen. On another node it may close a connection that has moved.
+    relies_on: Option<usize>,
+    /// Its connection may be closed before any of so many first requests. The rest are inside a transaction.
+    closable: usize,
 }
 
 impl<R> Step<R> {
@@ -59,8 +62,14 @@ impl<R> Step<R> {
             client,
             requests: requests.into_iter().collect(),
             pins: Vec::new(),
-            may_close: false,
+            relies_on: None,
+            closable: 1,
         }
+    }
+
+    /// A move may come before each of so many first requests.
+    fn closable(self, closable: usize) -> Self {
+        Self { closable, ..self }
     }
 
     fn pinning(self) -> Self {
@@ -108,14 +117,15 @@ async fn play<C: Client>(
     for address in ways {
         clients.push(connect(*address).await);
     }
-    let mut is_pinned = vec![false; clients.len()];
+    let (mut is_pinned, mut has_moved) = (vec![false; clients.len()], false);
     if matches!(run, Run::Moved { .. }) {
         tokio::time::sleep(YOUNG).await;
     }
-    for (number, Step { client, requests, pins, may_close }) in steps.iter().enumerate() {
+    for (number, Step { client, requests, pins, relies_on, closable }) in steps.iter().enumerate() {
         if let Run::Moved { barrier, points } = &run {
             for _ in points.iter().filter(|point| **point == number) {
                 barrier.wait().await;
+                has_moved = true;
             }
         }
         pins.iter().for_each(|pinned| is_pinned[*pinned] = true);
@@ -123,11 +133,13 @@ async fn play<C: Client>(
             Run::Direct(moved) => moved[number].len(),
             Run::Moved { .. } => requests.len(),
         };
+        let is_apart = relies_on.is_some_and(|other| ways[other] != ways[*client]);
+        let may_close = has_moved && (is_pinned[*client] || is_apart);
         let mut replies = Vec::new();
         for request in &requests[..count] {
             match tokio::time::timeout(PATIENCE, clients[*client].call(request)).await {
                 Ok(Some(reply)) => replies.push(reply),
-                Ok(None) if is_pinned[*client] || *may_close => break,
+                Ok(None) if may_close && replies.len() < *closable => break,
                 other => panic!(
                     "FLOCKER_SEED={seed}, step {number}, {request:?}: closed or late: {other:?}"
                 ),
@@ -135,6 +147,7 @@ async fn play<C: Client>(
         }
         if replies.len() < requests.len() {
             clients[*client] = connect(ways[*client]).await;
+            is_pinned[*client] = false;
         }
         transcript.push(replies);
     }

@@ -76,7 +76,7 @@ fn step(seed: u64, random: &mut Random) -> Step<Request> {
                 "INSERT INTO @t (a) VALUES (#)",
                 "SELECT count(*) FROM @u",
             ]);
-            Step::new(client, [Request::Close(name), Request::Parse(name, own(text))])
+            Step::new(client, [Request::Close(name), Request::Parse(name, own(text))]).closable(2)
         }
         13..=16 => Step::new(client, [Request::Run(name)]),
         17 => queries(client, &["ALTER TABLE @t ADD COLUMN c# int"]),

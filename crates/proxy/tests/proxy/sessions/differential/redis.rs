@@ -67,10 +67,11 @@ impl Model {
                 let queue = format!("MULTI;DECR @n;{run}");
                 match random.below(4) {
                     0 => calls(client, [&run]),
-                    1 => calls(client, [&format!("SCRIPT EXISTS {digest}"), &queue, "EXEC"]),
+                    1 => calls(client, [&format!("SCRIPT EXISTS {digest}"), &queue, "EXEC"])
+                        .closable(2),
                     2 => calls(PRODUCER, [&queue, "EXEC"]),
                     // The script may have come through another node, and a transaction leaves no way to ask for it.
-                    _ => Step { may_close: true, ..calls(client, [&queue, "EXEC"]) },
+                    _ => Step { relies_on: Some(PRODUCER), ..calls(client, [&queue, "EXEC"]) },
                 }
             }
             9 if number == 0 => {
@@ -92,6 +93,7 @@ impl Model {
                 if self.is_pinned[client] {
                     // A close may fall between two commands of a pipeline, and a request cannot be repeated in part.
                     Step::new(client, commands.iter().map(|text| Request((*text).to_owned(), 1)))
+                        .closable(commands.len())
                 } else {
                     calls(client, [&commands.join(";")])
                 }
