@@ -83,9 +83,8 @@ impl Cluster {
         let address = listener.expect("bind").local_addr().expect("an address");
         let (mut nodes, mut links, mut ports) = (Vec::new(), Vec::new(), Vec::new());
         for number in 1..=3 {
-            // A real server may need as long to restart as it gets in production.
-            let max_hold = ProxyConfig::default().max_hold;
-            let node = mesh.node(number, ProxyConfig { max_hold, ..config() }).await;
+            // A real server on busy cores may need all the time that it gets in production.
+            let node = mesh.node(number, ProxyConfig::default()).await;
             node.proxy.set_session_policy(Arc::new(Policy));
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
             links.push(listener.local_addr().expect("an address").port());
@@ -202,8 +201,25 @@ impl Cluster {
     }
 
     /// Moves six times while each client repeats its statements without a pause. They have to print `1` each time.
+    ///
+    /// A client that gets no CPU for 100 ms between two statements is rightly closed, so there are three attempts.
+    /// A proxy that separated them would close a client in about every second move, and pass none.
     async fn check_repeated(&mut self, clients: &[(String, &str)]) {
-        let over = self.directory.path().join("over");
+        for attempt in 1..=3 {
+            let last = self.repeat(clients, attempt).await;
+            if last.iter().all(|line| line == "2") {
+                return;
+            }
+            assert!(
+                attempt < 3 && last.iter().all(|line| line == "2" || is_lost(line)),
+                "{last:?}"
+            );
+        }
+    }
+
+    /// Returns each client's first line other than `1`, which is `2` if it has outlasted the moves.
+    async fn repeat(&mut self, clients: &[(String, &str)], attempt: u8) -> Vec<String> {
+        let over = self.directory.path().join(format!("over-{attempt}"));
         let mut sessions = tokio::task::JoinSet::new();
         for (client, statements) in clients {
             // Long lines keep few statements in the pipe.
@@ -228,7 +244,7 @@ impl Cluster {
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
         std::fs::create_dir(over).expect("a directory");
-        assert_eq!(sessions.join_all().await, vec!["2"; clients.len()]);
+        sessions.join_all().await
     }
 
     /// Opens a session for each case, moves twice, and checks what each then answers.

@@ -27,7 +27,7 @@ CREATE FUNCTION enter(t text) RETURNS text LANGUAGE sql AS $$SELECT set_config('
 CREATE VIEW entering AS SELECT set_config('viewed.tenant', '8', false); GRANT SELECT ON entering TO PUBLIC
 CREATE FUNCTION prose() RETURNS text LANGUAGE sql AS $$SELECT 'It is not set correctly.'$$
 SQL"#,
-    serve: r#"exec bin/postgres -F -D data -h "$HOST" -p "$PORT" -k ''"#,
+    serve: r#"exec bin/postgres -F -N 200 -D data -h "$HOST" -p "$PORT" -k ''"#,
     route: Some((Protocol::Postgres, "/postgres")),
 };
 
