@@ -19,6 +19,8 @@ pub const DISK: &str = "512m";
 const MADE_WITHIN: Duration = Duration::from_secs(5);
 /// Leaves a host for nowhere: what is routed there vanishes.
 const NOWHERE: &str = "void";
+/// If this is set, the hosts' disks are plain directories without a limit, and not in memory.
+const REAL_DISK: &str = "FLOCKER_TEST_REAL_DISK";
 
 /// The hosts.
 #[derive(Debug)]
@@ -54,7 +56,12 @@ impl Hosts {
         std::fs::create_dir_all(&disk).context("cannot make a folder for a disk")?;
         let size = format!("size={room},mode=700");
         let place = disk.display().to_string();
-        run("mount", &["-t", "tmpfs", "-o", &size, "disk", &place])?;
+        if std::env::var_os(REAL_DISK).is_some() {
+            run("chmod", &["700", &place])?;
+            run("mount", &["--bind", &place, &place])?;
+        } else {
+            run("mount", &["-t", "tmpfs", "-o", &size, "disk", &place])?;
+        }
         let holder = Command::new("unshare")
             .args(["--net", "--", "sleep", "infinity"])
             .stdin(Stdio::null())
