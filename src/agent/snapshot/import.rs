@@ -284,6 +284,15 @@ impl Session {
             let text = format!("cannot replace all of volume {}: {why}", self.volume.name);
             return Err(ApiError::new(ErrorCode::Usage, text));
         }
+        if let Mode::Replace { member: Some(member), .. } = self.mode.clone() {
+            let text = format!("volume {member} is a single file, and the source is not");
+            let found =
+                on_disk(&self.root, move |root| staging::replacement(root, &member)).await?;
+            found.ok_or_else(|| {
+                ApiError::new(ErrorCode::Usage, text)
+                    .hint("import an archive that has only that file")
+            })?;
+        }
         Ok(())
     }
 

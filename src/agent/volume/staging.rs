@@ -9,7 +9,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use flocker_base::{Name, WallTime, durable};
 use flocker_replicate::transfer::{Scanner, unpack};
@@ -140,9 +140,24 @@ pub(crate) fn misfit(root: &Path) -> Option<&'static str> {
     }
 }
 
+/// What takes the place of a member. A single file arrives in a directory, and nothing else can replace one.
+pub(crate) fn replacement(root: &Path, member: &Name) -> io::Result<Option<PathBuf>> {
+    let is_file = |path: &Path| path.symlink_metadata().is_ok_and(|found| found.is_file());
+    let content = root.join(CONTENT);
+    if !is_file(&root.join(member.as_str())) || is_file(&content) {
+        return Ok(Some(content));
+    }
+    Ok(match &names(&content)?[..] {
+        [only] => Some(content.join(only)).filter(|path| is_file(path)),
+        _ => None,
+    })
+}
+
 /// Puts the staged files in place, and removes those that they replace.
 pub(crate) fn replace(root: &Path, member: Option<&Name>) -> io::Result<()> {
-    let (content, replaced) = (root.join(CONTENT), root.join(STAGING).join("replaced"));
+    let content = member.map(|member| replacement(root, member)).transpose()?.flatten();
+    let content = content.unwrap_or_else(|| root.join(CONTENT));
+    let replaced = root.join(STAGING).join("replaced");
     let is_ours = |name: &OsStr| name == STAGING || name == INCOMPLETE;
     keeping_time(root, if member.is_some() { root } else { &content }, || {
         rustix::fs::syncfs(File::open(root)?)?;

@@ -284,6 +284,7 @@ fn a_truncated_or_damaged_archive_is_refused() {
     for (archive, why) in [
         (&flipped[..], "checksum"),
         (&zeroed, "follows its end"),
+        (&[0; 10240], "no entries"),
         (huge.as_bytes(), "too large"),
         (b"\x1f\x8b\x08", "gzip -dc"),
     ] {

@@ -31,7 +31,7 @@ pub fn send_tar(input: &mut dyn BufRead, out: &mut dyn Write) -> Result<Totals> 
     {
         return Err(damaged(format!("it is compressed; pipe it through '{tool} -dc'")));
     }
-    let mut global = Extensions::default();
+    let (mut global, mut is_empty) = (Extensions::default(), true);
     while let Some(header) = read_header(input)? {
         let size = header.entry_size().map_err(invalid)?;
         match header.entry_type().as_byte() {
@@ -45,6 +45,7 @@ pub fn send_tar(input: &mut dyn BufRead, out: &mut dyn Write) -> Result<Totals> 
                 let mut all = global.0.clone();
                 all.append(&mut extensions.0);
                 send_entry(input, &header, &Extensions(all), &mut out)?;
+                is_empty = false;
             }
         }
     }
@@ -52,6 +53,10 @@ pub fn send_tar(input: &mut dyn BufRead, out: &mut dyn Write) -> Result<Totals> 
         return Err(damaged("an extension header has no entry"));
     }
     read_trailer(input)?;
+    // A tar that finds none of its files writes only zeros. An empty directory has an entry.
+    if is_empty {
+        return Err(damaged("it has no entries"));
+    }
     out.finish()
 }
 

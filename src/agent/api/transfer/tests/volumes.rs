@@ -155,3 +155,20 @@ async fn no_service_starts_on_an_unfinished_import() {
     let (_, failure) = eventually("the start fails", failure).await;
     assert!(failure.text.contains("unfinished import"), "{failure:?}");
 }
+
+#[tokio::test]
+async fn a_member_that_is_a_single_file_stays_one() {
+    let cluster = TestCluster::with_containers(1).await;
+    cluster.up("services: {db: {image: db, volumes: ['a:/a', 'b:/b']}}\nvolumes: {a: , b: }").await;
+    let (node, _) = cluster.running("db").await;
+    let live = node.live(node.volume("db-volumes").id).unwrap();
+    write(&live.join("file"), "saved");
+    let saved = export(&cluster, "db-volumes", Some("file"), None).await;
+    write(&live.join("file"), "damaged");
+    import(&cluster, archive(&saved), Some("file"), true).await.outcome.unwrap();
+
+    let several = export(&cluster, "db-volumes", None, None).await;
+    let error = import(&cluster, archive(&several), Some("file"), true).await.outcome.unwrap_err();
+    assert!(error.message.contains("is a single file"), "{error:?}");
+    assert_eq!(read(&cluster, "db-volumes", "file").await.as_deref(), Some("saved"));
+}
