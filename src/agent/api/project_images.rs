@@ -24,7 +24,7 @@ use crate::manifest::Deployment;
 /// How long one request waits for its images: half of what the API allows it.
 const FETCH_DEADLINE: Duration = Duration::from_secs(30);
 /// Time to inspect the images that are here.
-const INSPECT_DEADLINE: Duration = Duration::from_secs(3);
+const INSPECT_DEADLINE: Duration = Duration::from_secs(10);
 /// Images that are fetched at the same time.
 const MAX_FETCHES: usize = 4;
 /// How long the outcome of a fetch is kept after a request has last asked for it.
@@ -113,6 +113,13 @@ impl Fetches {
     }
 }
 
+/// Gives an error to each image that was fetched but not inspected, so that the deployment warns of it.
+pub(super) fn mark_uninspected(deployment: &Deployment, images: &mut ImageVolumes) {
+    for image in wanted(deployment).into_keys() {
+        images.entry(image).or_insert_with(|| Err("Docker did not answer".to_owned()));
+    }
+}
+
 /// The `VOLUME` paths of those of a deployment's images that are here.
 pub(super) async fn inspect(cx: &Context, deployment: &Deployment) -> ImageVolumes {
     let mut found = ImageVolumes::new();
@@ -125,4 +132,22 @@ pub(super) async fn inspect(cx: &Context, deployment: &Deployment) -> ImageVolum
     };
     drop(timeout(INSPECT_DEADLINE, all).await);
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::testing::TestCluster;
+    use crate::api::ProjectOutcome;
+
+    #[tokio::test]
+    async fn an_image_that_is_fetched_but_not_inspected_gets_a_warning() {
+        let mut cluster = TestCluster::with_containers(1).await;
+        cluster.override_docker(0, |head| head.contains("/images/db/json").then_some((500, "{}")));
+        let (node, done) = (&cluster.nodes[0], std::future::ready(Ok(())).boxed().shared());
+        locked(&node.api.fetches.all).insert("db".to_owned(), (node.cx.now(), done));
+        let outcome = cluster.try_up("services: {db: {image: db}}").await.unwrap().outcome;
+        let ProjectOutcome::Deployed(reply) = outcome else { panic!("{outcome:?}") };
+        assert!(reply.warnings.concat().contains("image db could not be inspected"), "{reply:?}");
+    }
 }

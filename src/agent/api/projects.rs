@@ -7,7 +7,7 @@ use flocker_base::Name;
 use flocker_gossip::map::{Edit, MapView};
 use flocker_gossip::model::{ProjectSpec, PullPolicy};
 
-use super::project_images::inspect;
+use super::project_images::{inspect, mark_uninspected};
 use super::project_removal::remove_services;
 use super::{
     AgentOperations, apply, bundles, existing, image_pins, lifecycle, placement, project_clones,
@@ -199,6 +199,9 @@ pub(super) async fn deploy(
             ));
         }
         images.entry(image).or_insert(Err(why));
+    }
+    if !request.plan {
+        mark_uninspected(&request.project.deployment, &mut images);
     }
     let mut reply = Box::pin(deploy_with(ops, &mut request, origin, &images)).await?;
     if let ProjectOutcome::Deployed(reply) = &mut reply.outcome {
