@@ -89,9 +89,10 @@ async fn deploy(laptop: &Laptop) -> Result<()> {
     let (volume, to) = (volume.trim(), laptop.home().join("it's a copy"));
     let path = to.to_str().context("a path")?;
     // Through sudo, and from a replica.
+    let whole = format!("/{volume}");
     eventually("the write is exported", || async {
         drop(std::fs::remove_dir_all(&to));
-        laptop.flocker(&["--host", MACHINES[1], "volume", "export", volume, "--to", path])?;
+        laptop.flocker(&["--host", MACHINES[1], "volume", "export", &whole, "--to", path])?;
         ensure!(std::fs::read_to_string(to.join("file"))? == "kept\n");
         Ok(())
     })

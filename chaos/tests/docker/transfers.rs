@@ -58,6 +58,9 @@ async fn scenario(fleet: &mut Fleet) -> Result<()> {
 
 async fn in_and_out(fleet: &Fleet, project: &Project, listed: &str) -> Result<()> {
     let volume = "app-volumes";
+    project.exec("app", "touch /data/latest").await?;
+    project.flocker(&["volume", "export", volume, "--to", "now"]).await?;
+    ensure!(project.directory.join("now/data/latest").exists(), "the export lacks the last write");
     project.flocker(&["volume", "export", volume, "--tar", "all.tar"]).await?;
     project
         .flocker(&["volume", "export", volume, "--to-docker", "copy", "--node", HOSTS[0]])

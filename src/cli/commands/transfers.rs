@@ -19,6 +19,7 @@ use super::scope::Use;
 use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, snapshots, unless_interrupted};
 use crate::api::{ApiError, Duplex, ErrorCode, ExportRequest, Exported};
 use crate::cli::args::transfers::{VolumeExport, VolumeImport};
+use crate::cli::names::Scope;
 use crate::cli::output::{self, Ended};
 use crate::cli::{error, remote};
 use crate::engine::docker;
@@ -221,7 +222,15 @@ pub(super) async fn export(context: &Context, args: &VolumeExport) -> Result<(),
     let found = context.resolve(&args.volume, Use::Read).await?;
     let (volume, member): (Name, _) = (found.name()?, found.member);
     let mut refusal = too_old();
-    if let (Some(to), None, None) = (&args.to, &member, &args.snapshot) {
+    // In a project, a volume is exported as it is now, like a group's member. That is written by this
+    // process, and only root can keep the owners.
+    let is_current = found.project.is_some()
+        && args.branch.is_none()
+        && !args.volume.is_cluster_wide()
+        && rustix::process::geteuid().is_root()
+        && context.scope()? != Scope::Cluster;
+    let stream = if is_current { open(context).await? } else { None };
+    if let (Some(to), None, None, None) = (&args.to, &member, &args.snapshot, &stream) {
         match export_on_node(context, &volume, args.branch.clone(), to).await {
             // Another node may have it.
             Err(error) if error.code == ErrorCode::NotFound => refusal = error,
@@ -250,8 +259,11 @@ pub(super) async fn export(context: &Context, args: &VolumeExport) -> Result<(),
     let to = Location { place: place.clone(), node: args.node.clone() };
     let snapshot = args.snapshot.clone().or_else(|| args.branch.clone());
     let request = Request::Export { volume, member, snapshot, to };
-    let mut done: Transferred =
-        run(context, open(context).await?.ok_or(refusal)?, request, grant).await?;
+    let stream = match stream {
+        Some(stream) => stream,
+        None => open(context).await?.ok_or(refusal)?,
+    };
+    let mut done: Transferred = run(context, stream, request, grant).await?;
     match (place, done.head, partial) {
         (Place::Path(into), Some(head), _) => {
             return show_directory(context, Exported { into, head });
@@ -284,11 +296,16 @@ async fn export_on_node(
     // The agent's working directory is not the caller's.
     let into = std::path::absolute(to)
         .map_err(|error| usage(&format!("cannot use {}: {error}", to.display()), ""))?;
+    let is_newest = branch.is_none();
     let write = async |into| {
         let request = ExportRequest { volume: volume.clone(), branch, into };
         let (doing, client) = (snapshots::Doing::default(), context.client(snapshots::LONG));
         let exporting = client.export(&request, |step| doing.is(step));
-        doing.said_during(context, unless_interrupted(exporting, MAY_GO_ON)).await
+        let done = doing.said_during(context, unless_interrupted(exporting, MAY_GO_ON)).await;
+        if done.is_ok() && is_newest && !context.quiet() && !context.json() {
+            output::note("note: this is the node's newest snapshot; --tar includes later writes");
+        }
+        done
     };
     let Some(remote) = context.remote() else { return write(into).await };
     let (exported, _) = Box::pin(remote::files::fetch(&remote.session, &into, write)).await?;

@@ -19,7 +19,8 @@ Writes a volume's files to a new directory, a tar archive or a Docker volume, th
 With --branch, exports a branch, such as the unreplicated writes of a former master.
 
 An archive or a Docker volume gets a new snapshot of the volume, with numeric owners, links and \
-attributes. A directory gets this node's newest snapshot, if it has a replica.";
+attributes. So does a directory, if root runs this in a project. Otherwise it gets this node's \
+newest snapshot, if it has a replica.";
 
 pub(in crate::cli) fn volume_import() -> String {
     page(
@@ -42,7 +43,7 @@ pub(in crate::cli) fn volume_export() -> String {
                 "Export the unreplicated writes of a failed master:",
                 "flocker volume export data --branch tail-eu-2-3 --to ./lost",
             ),
-            ("Export the newest snapshot on this node:", "flocker volume export data --to ./data"),
+            ("Write a directory:", "flocker volume export data --to ./data"),
             ("Write an archive:", "flocker volume export data --tar data.tar"),
             ("Go back to Docker Compose:", "flocker volume export data --to-docker shop_data"),
         ],
