@@ -1,6 +1,6 @@
 //! Finds, stops and restarts the containers of a Compose project on one machine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::messages::{Place, Query};
 use super::of_docker;
-use crate::api::ApiError;
+use crate::api::{ApiError, ErrorCode};
 use crate::engine::docker::inventory::{Container, Daemon, Mount, Volume};
 use crate::manifest::project::{Origin, Project, VolumeSource};
 
@@ -31,6 +31,8 @@ pub(crate) struct Survey {
     pub(crate) others: Vec<Container>,
     /// The volumes that have the project's label or a name that was asked for, or that its containers mount.
     pub(crate) volumes: Vec<Volume>,
+    /// The other projects with data that have all of its services, or all of its volumes.
+    pub(crate) lookalikes: BTreeSet<String>,
 }
 
 /// A name of Compose or Docker, as the loader spells it.
@@ -44,6 +46,18 @@ pub(crate) fn docker_name(project: &Project, key: &Name) -> Option<String> {
         None => Some(format!("{}-{key}", project.name)),
         Some(VolumeSource::Named(name) | VolumeSource::External(name)) => Some(name.to_string()),
         Some(_) => None,
+    }
+}
+
+/// The search for a project and for the volumes with these keys.
+pub(crate) fn query<'a>(project: &Project, keys: impl IntoIterator<Item = &'a Name>) -> Query {
+    let declared = project.deployment.volumes.iter().map(|draft| &draft.name);
+    let prefixed = declared.filter(|key| !project.storage.volumes.contains_key(*key));
+    Query {
+        project: project.name.clone(),
+        names: keys.into_iter().filter_map(|key| docker_name(project, key)).collect(),
+        services: project.deployment.services.iter().map(|draft| draft.name.to_string()).collect(),
+        keys: prefixed.map(ToString::to_string).collect(),
     }
 }
 
@@ -64,9 +78,35 @@ pub(crate) fn place_of(mount: &Mount) -> Place {
     mount.volume.clone().map_or_else(|| Place::Path(mount.source.clone()), Place::DockerVolume)
 }
 
+/// Whether a mount shows this place, or a directory in it.
+pub(crate) fn is_within(mount: &Mount, place: &Place) -> bool {
+    match (place, &mount.volume) {
+        (Place::Path(path), None) => mount.source.starts_with(path),
+        (Place::Path(path), Some(_)) => mount.source == *path,
+        _ => place_of(mount) == *place,
+    }
+}
+
 pub(crate) fn writes_to(container: &Container, place: &Place) -> bool {
     container.is_running
-        && container.mounts.iter().any(|mount| mount.is_writable && place_of(mount) == *place)
+        && container.mounts.iter().any(|mount| mount.is_writable && is_within(mount, place))
+}
+
+fn lookalikes(query: &Query, containers: &[Container], volumes: &[Volume]) -> BTreeSet<String> {
+    let writers = containers.iter().filter(|c| c.mounts.iter().any(|mount| mount.is_writable));
+    let mut projects: BTreeSet<String> = writers.map(|writer| writer.project.clone()).collect();
+    projects.extend(volumes.iter().map(|volume| volume.project.clone()));
+    projects.retain(|project| {
+        let containers = containers.iter().filter(|container| container.project == *project);
+        let services: BTreeSet<String> = containers.map(|c| normalized(&c.service)).collect();
+        let volumes = volumes.iter().filter(|volume| volume.project == *project);
+        let keys: BTreeSet<String> = volumes.map(|volume| normalized(&volume.key)).collect();
+        let (wanted, found) =
+            if services.is_empty() { (&query.keys, keys) } else { (&query.services, services) };
+        let is_other = !project.is_empty() && normalized(project) != query.project.as_str();
+        is_other && !wanted.is_empty() && wanted.is_subset(&found)
+    });
+    projects
 }
 
 pub(super) async fn survey(docker: &Daemon, query: &Query) -> Result<Survey, ApiError> {
@@ -81,6 +121,7 @@ pub(super) async fn survey(docker: &Daemon, query: &Query) -> Result<Survey, Api
             (mount.volume, mount.source) = (None, path);
         }
     }
+    let lookalikes = lookalikes(query, &all, &volumes);
     let is_project = |label: &str| normalized(label) == query.project.as_str();
     let (containers, mut others): (Vec<_>, Vec<_>) =
         all.into_iter().partition(|container| is_project(&container.project));
@@ -91,7 +132,7 @@ pub(super) async fn survey(docker: &Daemon, query: &Query) -> Result<Survey, Api
             || query.names.contains(&normalized(&volume.name))
             || mounts.any(|mount| mount.volume.as_ref() == Some(&volume.name))
     });
-    Ok(Survey { daemon, containers, others, volumes })
+    Ok(Survey { daemon, containers, others, volumes, lookalikes })
 }
 
 /// How to undo the stop of a project.
@@ -131,6 +172,18 @@ impl Stopped {
             }
         }
         Ok(())
+    }
+
+    /// Fails if something, such as a systemd unit, has started the project again.
+    pub(super) async fn verify(docker: &Daemon, project: &Name) -> Result<(), ApiError> {
+        let mut all = docker.containers().await.map_err(of_docker)?.into_iter();
+        let running = all.find(|c| c.is_running && normalized(&c.project) == project.as_str());
+        running.map_or(Ok(()), |Container { name, .. }| {
+            let text =
+                format!("the container {name} was started again, and writes to the old data");
+            Err(ApiError::new(ErrorCode::Busy, text)
+                .hint("disable what starts Docker Compose, such as a systemd unit"))
+        })
     }
 
     /// Starts as many of them as it can, and returns the first error.

@@ -39,8 +39,7 @@ impl Grant {
     /// What a deployment involves: its writable relative paths, and its Compose project.
     pub(crate) fn for_project(project: &Project) -> Self {
         let keys = project.deployment.volumes.iter().map(|draft| &draft.name);
-        let names = keys.filter_map(|key| compose::docker_name(project, key)).collect();
-        let query = Query { project: project.name.clone(), names };
+        let query = compose::query(project, keys);
         Self { readable: compose::local_paths(project), project: Some(query), ..Self::default() }
     }
 }
@@ -113,6 +112,9 @@ impl Machine {
             }
             MachineCommand::Stop(project) => encode(self.stop(project).await?),
             MachineCommand::HandOver => {
+                if let Some((project, _)) = &self.stopped {
+                    Stopped::verify(&self.docker().await?, project).await?;
+                }
                 self.forget()?;
                 self.is_handed_over = true;
                 encode(())

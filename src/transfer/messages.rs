@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::api::{ApiError, Progress, ProjectRequest, Schema};
-use crate::manifest::project::Project;
+use crate::manifest::project::{Project, VolumeSource};
 
 /// A reply, or the outcome of a request. Whoever asked knows its type.
 pub(crate) type Outcome = Result<Value, ApiError>;
@@ -76,9 +76,22 @@ pub(crate) struct TakeoverOptions {
     pub(crate) from: Option<String>,
     /// The project whose volumes are cloned instead.
     pub(crate) clone_from: Option<Name>,
+    /// The volumes whose `name` is their key.
+    #[serde(default)]
+    pub(crate) self_named: BTreeSet<Name>,
 }
 
 impl TakeoverOptions {
+    /// The project, with the names that its volumes have in Docker.
+    pub(crate) fn in_docker(&self, project: &Project) -> Project {
+        let mut project = project.clone();
+        for key in &self.self_named {
+            let source = project.storage.volumes.entry(key.clone());
+            source.or_insert_with(|| VolumeSource::Named(key.clone()));
+        }
+        project
+    }
+
     /// Whether the user has asked for a takeover.
     pub(crate) const fn is_asked(&self) -> bool {
         self.may_stop || self.from.is_some()
@@ -176,6 +189,12 @@ pub(crate) struct Query {
     pub(crate) project: Name,
     /// The names of volumes that may lack the project's label.
     pub(crate) names: BTreeSet<String>,
+    /// The file's services, by which the project is recognised under another name.
+    #[serde(default)]
+    pub(crate) services: BTreeSet<String>,
+    /// Likewise, the keys of its volumes that are named after the project.
+    #[serde(default)]
+    pub(crate) keys: BTreeSet<String>,
 }
 
 /// For a node that has the volume.

@@ -37,7 +37,7 @@ mod update;
 pub(crate) mod version1;
 mod volumes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use flocker_base::Name;
@@ -107,10 +107,21 @@ pub enum LoadError {
 /// # Errors
 /// [`LoadError`].
 pub fn load(options: &Options) -> Result<(Loaded, Vec<Diagnostic>), LoadError> {
-    let mut log = Log::default();
-    let loaded = load_logged(options, &mut log)?;
+    load_with_self_named(options).map(|(loaded, diagnostics, _)| (loaded, diagnostics))
+}
+
+/// Like [`load`], and also returns the volumes whose `name` is their key. A [`Project`] does not tell
+/// them from those without a name, but Docker has them without the project's prefix.
+///
+/// # Errors
+/// [`LoadError`].
+pub fn load_with_self_named(
+    options: &Options,
+) -> Result<(Loaded, Vec<Diagnostic>, BTreeSet<Name>), LoadError> {
+    let (mut log, mut self_named) = (Log::default(), BTreeSet::new());
+    let loaded = load_logged(options, &mut self_named, &mut log)?;
     match loaded.filter(|_| log.errors() == 0) {
-        Some(loaded) => Ok((loaded, log.finish())),
+        Some(loaded) => Ok((loaded, log.finish(), self_named)),
         None => Err(LoadError::Invalid(log.finish())),
     }
 }
@@ -172,7 +183,11 @@ fn checked_name(written: &str) -> Result<Name, Problem> {
     })
 }
 
-fn load_logged(options: &Options, log: &mut Log) -> Result<Option<Loaded>, ManifestError> {
+fn load_logged(
+    options: &Options,
+    self_named: &mut BTreeSet<Name>,
+    log: &mut Log,
+) -> Result<Option<Loaded>, ManifestError> {
     let mut files = Files::new(&options.directory, log);
     let Some((trees, directory)) = parse_all(options, &mut files)? else { return Ok(None) };
     if let [tree] = &trees[..]
@@ -191,6 +206,11 @@ fn load_logged(options: &Options, log: &mut Log) -> Result<Option<Loaded>, Manif
     }
     let context = translate::Context { name, explicit_name, variables, directory };
     let defined = translate::Definitions::read(tree, &profiles, files.log);
+    for volume in defined.volumes.entries() {
+        if volume.value.get("name").and_then(Node::as_str) == Some(volume.key.as_str()) {
+            self_named.extend(name_of(&volume.key));
+        }
+    }
     let (mut project, builds) = translate::project(&defined, &context, &mut files);
     secrets::resolve(&mut project.deployment.secrets, &defined, &context, log)?;
     Ok(Some(Loaded::Project(Box::new(project), builds)))

@@ -23,6 +23,7 @@ pub(crate) mod mounts;
 mod names;
 pub(crate) mod rules;
 
+pub(crate) use adoption::repository;
 pub(crate) use homes::set_of;
 pub(crate) use identity::{default_name, identity};
 pub use image_volumes::ImageVolumes;
@@ -223,7 +224,8 @@ impl<'a> Resolver<'a> {
             foreign.remove(&key);
             foreign.insert(alias, self.foreign[&key].clone());
         }
-        History { aliases, foreign, mounts, services: services.collect(), ..History::default() }
+        let (services, copied) = (services.collect(), &self.history.copied & &self.existing_keys);
+        History { aliases, foreign, mounts, services, copied, ..History::default() }
     }
 
     fn name_services(&mut self, deployment: &Deployment) -> Result<(), ApiError> {

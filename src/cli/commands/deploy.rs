@@ -9,7 +9,7 @@ mod takeover;
 
 pub(super) use local_images::local_docker_socket;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -50,13 +50,14 @@ pub(in crate::cli) async fn deploy(context: &Context, args: &Deploy) -> Result<(
         profiles: args.profiles.clone(),
         ..options(args.project_name.as_deref())?
     };
-    let (loaded, diagnostics) = loader::load(&options).map_err(|error| refusal(context, error))?;
+    let (loaded, diagnostics, self_named) =
+        loader::load_with_self_named(&options).map_err(|error| refusal(context, error))?;
     report(context, &diagnostics);
     match loaded {
         Loaded::Project(project, builds) => {
             let directory =
                 loader::directory(&options).map_err(|error| error::of_manifest(&error))?;
-            deploy_project(context, args, *project, builds, &directory).await
+            deploy_project(context, args, *project, builds, self_named, &directory).await
         }
         Loaded::Version1(deployment) => {
             deploy_version1(context, args, deployment, BTreeMap::new()).await
@@ -105,6 +106,7 @@ async fn deploy_project(
     args: &Deploy,
     mut project: Project,
     builds: Vec<Build>,
+    self_named: BTreeSet<Name>,
     directory: &Path,
 ) -> Result<(), Ended> {
     if args.check {
@@ -118,7 +120,8 @@ async fn deploy_project(
     }
     context.announce(&project.name)?;
     let client = context.client(CHANGING);
-    let found = Box::pin(takeover::inspect(context, args, &project)).await?;
+    let options = takeover::options(args, self_named);
+    let found = Box::pin(takeover::inspect(context, args, &project, options.clone())).await?;
     let sent = files::send(context, &mut project.storage, (!args.plan).then_some(&client), &found);
     let local = unless_interrupted(sent, NOTHING_CHANGED).await?;
     let sent = local_images::send(context, &project.deployment, &builds, args.plan);
@@ -141,7 +144,7 @@ async fn deploy_project(
     let is_takeover = found.is_found || !local.is_empty();
     let directory = directory.to_string_lossy().into_owned();
     let reply = if is_takeover {
-        Box::pin(takeover::deploy(context, args, request, directory, local)).await?
+        Box::pin(takeover::deploy(context, options, request, directory, local)).await?
     } else {
         send(context, &request, directory).await?
     };

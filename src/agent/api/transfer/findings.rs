@@ -5,9 +5,12 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use flocker_base::{Name, StoreId};
+use flocker_gossip::model::{EngineKind, ServiceSpec};
 use serde_json::Value;
 
 use super::Site;
+use super::sources::left_behind;
+use crate::agent::deploy::project::repository;
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::docker::inventory::{Container, Volume};
 use crate::manifest::project::Project;
@@ -37,6 +40,12 @@ pub(super) struct Machine {
     pub(super) survey: Survey,
 }
 
+/// A service of another project that is pinned to the deploying node.
+pub(super) struct Neighbour {
+    pub(super) project: Name,
+    pub(super) service: ServiceSpec,
+}
+
 pub(super) struct Case<'a> {
     pub(super) project: &'a Project,
     pub(super) standing: Standing,
@@ -46,6 +55,7 @@ pub(super) struct Case<'a> {
     pub(super) is_plan: bool,
     /// The deploying node, which host paths refer to.
     pub(super) here: StoreId,
+    pub(super) neighbours: Vec<Neighbour>,
 }
 
 #[derive(Debug, Default)]
@@ -76,24 +86,33 @@ pub(super) fn volumes_for<'a>(
     readable.filter(|volume| is_labelled(volume) || is_named(volume)).collect()
 }
 
-/// The host paths that pin the project's services, each with the service's image.
+/// Whether an application may keep its data at this host path.
+pub(super) fn is_data(path: &Path) -> bool {
+    let is_system = SYSTEM_PATHS.iter().any(|system| path.starts_with(system));
+    path.extension().is_none_or(|extension| extension != "sock")
+        && (!is_system || path.starts_with("/run/media"))
+}
+
+/// The host paths that a service mounts, each with whether it is writable.
+pub(super) fn host_paths(engine: &EngineKind) -> impl Iterator<Item = (&Path, bool)> {
+    let binds = engine.options().host_config.get("Binds").and_then(Value::as_array);
+    binds.into_iter().flatten().filter_map(|bind| {
+        let mut parts = bind.as_str()?.split(':');
+        Some((Path::new(parts.next()?), parts.nth(1)?.starts_with("rw")))
+    })
+}
+
+/// The host paths that pin a service, each with its image's repository.
+fn pins(engine: &EngineKind) -> impl Iterator<Item = (PathBuf, &str)> {
+    host_paths(engine).filter_map(|(path, is_writable)| {
+        let container = engine.container().filter(|container| container.options.pinned)?;
+        (is_writable && is_data(path)).then(|| (path.to_owned(), repository(&container.image)))
+    })
+}
+
+/// Those of all services of a project.
 pub(super) fn pinned_paths(project: &Project) -> Vec<(PathBuf, &str)> {
-    let containers =
-        project.deployment.services.iter().filter_map(|draft| draft.engine.container());
-    let mut paths = Vec::new();
-    for container in containers.filter(|container| container.options.pinned) {
-        let binds = container.options.host_config.get("Binds").and_then(Value::as_array);
-        for bind in binds.into_iter().flatten().filter_map(Value::as_str) {
-            if let [source, _, mode] = bind.split(':').collect::<Vec<_>>()[..]
-                && mode.starts_with("rw")
-                && !source.ends_with(".sock")
-                && !SYSTEM_PATHS.iter().any(|system| Path::new(source).starts_with(system))
-            {
-                paths.push((PathBuf::from(source), container.image.as_str()));
-            }
-        }
-    }
-    paths
+    project.deployment.services.iter().flat_map(|draft| pins(&draft.engine)).collect()
 }
 
 fn names<'a>(containers: impl IntoIterator<Item = &'a Container>) -> String {
@@ -129,14 +148,19 @@ impl Case<'_> {
                 {
                     self.check_relative_paths(machine, &mut verdict.warnings)?;
                 }
+                let lookalikes = self.lookalikes(machines);
                 if self.options.may_stop {
                     let text = format!(
                         "Docker Compose has no containers or volumes of project {}",
                         self.project.name
                     );
+                    let hint = "give the project's name there with -p, or omit --take-over";
                     return Err(ApiError::not_found(text)
-                        .hint("give the project's name there with -p, or omit --take-over"));
+                        .hint(lookalikes.first().map_or(hint, String::as_str)));
                 }
+                verdict.warnings.extend(lookalikes);
+                let searched = machines.iter().filter(|_| !self.options.is_declined);
+                verdict.warnings.extend(searched.flat_map(|machine| left_behind(machine, &[])));
             }
             (Standing::New, [machine], _) => {
                 self.check_takeover(machine, &mut verdict.warnings)?;
@@ -157,7 +181,58 @@ impl Case<'_> {
             let is_stopped = verdict.machine.as_ref().is_some_and(|chosen| chosen.site == own.site);
             self.check_writers(own, is_stopped, &mut verdict.warnings)?;
         }
+        self.check_neighbours(&mut verdict.warnings)?;
+        verdict.warnings.extend(machines.iter().flat_map(|machine| self.unreadable(machine)));
         Ok(verdict)
+    }
+
+    /// A warning for each Compose project that may be this one, started with `-p` or from another directory.
+    fn lookalikes(&self, machines: &[Machine]) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for Machine { name, survey, .. } in machines.iter().filter(|_| !self.options.is_declined) {
+            warnings.extend(survey.lookalikes.iter().map(|other| {
+                format!(
+                    "Docker Compose's project {other} on {name} resembles this one, and its data is \
+                     not copied; to take it over, deploy with -p {other}"
+                )
+            }));
+        }
+        warnings
+    }
+
+    /// A warning for each volume of Compose that has no directory, such as one on NFS.
+    fn unreadable(&self, machine: &Machine) -> Vec<String> {
+        let is_wanted = self.standing == Standing::New && !self.options.is_declined;
+        let volumes = machine.survey.volumes.iter();
+        let hidden = volumes.filter(|it| is_wanted && it.path.is_none() && !it.project.is_empty());
+        let text = |volume: &Volume| {
+            format!(
+                "Docker volume {} on {} is left behind: its driver or options hide its files; see \
+                 'flocker volume import --help'",
+                volume.name, machine.name
+            )
+        };
+        hidden.map(text).collect()
+    }
+
+    /// The same file under a second name would run its programs twice on their host paths.
+    fn check_neighbours(&self, warnings: &mut Vec<String>) -> Result<(), ApiError> {
+        let own = pinned_paths(self.project);
+        let may_share = self.standing == Standing::Deployed || self.options.is_declined;
+        for Neighbour { project, service } in &self.neighbours {
+            for pin in pins(&service.engine).filter(|pin| own.iter().any(|it| it.0 == pin.0)) {
+                let (name, path) = (&service.name, pin.0.display());
+                let text = format!("service {name} of project {project} writes to {path}");
+                if may_share || !own.contains(&pin) {
+                    warnings.push(format!("{text} too"));
+                    continue;
+                }
+                let text = format!("{text}, and a second writer could corrupt it");
+                let hint = "use another path or a named volume; to share it, add --no-take-over";
+                self.refuse(ApiError::new(ErrorCode::Busy, text).hint(hint), warnings)?;
+            }
+        }
+        Ok(())
     }
 
     /// Whether the machine has a container of one of the file's services, or one of its volumes.
@@ -299,8 +374,9 @@ impl Case<'_> {
             let members =
                 survey.containers.iter().filter(|_| !is_stopped).map(|member| (member, true));
             let others = survey.others.iter().filter(|other| !other.is_flockers);
-            let others =
-                others.map(|other| (other, other.image == image && !self.options.is_declined));
+            let others = others.map(|other| {
+                (other, repository(&other.image) == image && !self.options.is_declined)
+            });
             for (writer, is_twin) in members.chain(others).filter(|(c, _)| writes_to(c, &place)) {
                 let name = &writer.name;
                 let text = format!("the container {name} on {on} is writing to {place}");

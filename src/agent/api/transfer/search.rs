@@ -8,14 +8,15 @@ use flocker_base::{Name, StoreId};
 use flocker_gossip::map::MapView;
 use futures_util::future::join_all;
 
-use super::findings::{Case, Machine, Standing, Verdict, pinned_paths};
+use super::findings::{Case, Machine, Neighbour, Standing, Verdict, pinned_paths};
 use super::{ANSWER_TIMEOUT, CLIENT, Coordinator, Site, ask_node, master};
 use crate::agent::context::Context;
 use crate::agent::context::nodes::has_docker;
 use crate::agent::deploy::project::{identity, unit};
+use crate::agent::state;
 use crate::api::ApiError;
 use crate::manifest::project::{Project, VolumeSource};
-use crate::transfer::compose::{Survey, docker_name};
+use crate::transfer::compose::{Survey, docker_name, query};
 use crate::transfer::messages::{
     Command, Inspection, MachineCommand, Query, THIS_MACHINE, TakeoverOptions, VolumeCommand,
 };
@@ -82,10 +83,18 @@ async fn standing(cx: &Arc<Context>, project: &Project) -> (Standing, BTreeSet<N
 }
 
 /// The volumes of writable relative paths that got their data otherwise than from a bundle.
-async fn filled(cx: &Arc<Context>, project: &Project, source: Option<&Name>) -> BTreeSet<Name> {
+async fn filled(
+    cx: &Arc<Context>,
+    project: &Project,
+    standing: Standing,
+    source: Option<&Name>,
+) -> BTreeSet<Name> {
     let (view, mut filled) = (cx.map_view(), BTreeSet::new());
     for name in source.into_iter().chain([&project.name]) {
         let Some(record) = view.project(name).map(|listed| &listed.spec) else { continue };
+        // A new project may have the history of a takeover that did not finish.
+        let history = state::projects::history(&view, name).filter(|_| standing != Standing::New);
+        let copied = history.unwrap_or_default().copied;
         for (key, path) in &project.storage.local_paths {
             let own = record.volume_details.iter().find(|(_, details)| {
                 let outer = details.path.as_ref().filter(|_| details.seed.is_none());
@@ -93,13 +102,28 @@ async fn filled(cx: &Arc<Context>, project: &Project, source: Option<&Name>) -> 
             });
             if let Some((own, _)) = own
                 && let Some(volume) = record.volumes.get(own)
-                && has_data(cx, volume, Some(own.clone())).await
+                && view.volume_named(volume).is_some()
+                && (copied.contains(own) || has_data(cx, volume, Some(own.clone())).await)
             {
                 filled.insert(key.clone());
             }
         }
     }
     filled
+}
+
+/// The services of other projects that a host path pins to this node.
+fn neighbours(cx: &Context, project: &Name) -> Vec<Neighbour> {
+    let view = cx.map_view();
+    let pinned = view.services().map(|listed| &listed.spec).filter(|spec| spec.options().pinned);
+    let here = pinned.filter_map(|spec| {
+        let mut others =
+            view.projects().map(|listed| &listed.spec).filter(|it| it.name != *project);
+        let owner = others.find(|other| other.services.values().any(|own| own == unit(spec)))?;
+        (master(cx, spec.volume_id()?).ok()? == cx.me)
+            .then(|| Neighbour { project: owner.name.clone(), service: spec.clone() })
+    });
+    here.collect()
 }
 
 impl Coordinator {
@@ -114,7 +138,7 @@ impl Coordinator {
         Ok(Inspection {
             is_first: standing == Standing::New,
             is_found: verdict.machine.is_some(),
-            filled: filled(&self.cx, project, options.clone_from.as_ref()).await,
+            filled: filled(&self.cx, project, standing, options.clone_from.as_ref()).await,
         })
     }
 
@@ -128,8 +152,8 @@ impl Coordinator {
             self.node_named(node)?;
         }
         let ((standing, keys), here) = (standing(&self.cx, project).await, self.cx.me);
-        let names = keys.iter().filter_map(|key| docker_name(project, key)).collect();
-        let query = Query { project: project.name.clone(), names };
+        let project = &options.in_docker(project);
+        let query = query(project, &keys);
         let has_containers =
             project.deployment.services.iter().any(|s| s.engine.container().is_some());
         let is_everywhere = has_containers
@@ -147,7 +171,8 @@ impl Coordinator {
                 Err(error) => warnings.push(unsearched("this machine", &error.message)),
             }
         }
-        let case = Case { project, standing, keys: &keys, options, is_plan, here };
+        let neighbours = neighbours(&self.cx, &project.name);
+        let case = Case { project, standing, keys: &keys, options, is_plan, here, neighbours };
         let mut verdict = case.judge(&machines)?;
         verdict.warnings.append(&mut warnings);
         Ok((standing, verdict))

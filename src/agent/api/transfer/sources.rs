@@ -10,13 +10,13 @@ use flocker_base::Name;
 use flocker_gossip::model::ProjectSpec;
 
 use super::Site;
-use super::findings::{Machine, volumes_for};
-use crate::agent::deploy::project::{ImageVolumes, Resolved};
+use super::findings::{Machine, host_paths, is_data, volumes_for};
+use crate::agent::deploy::project::{ImageVolumes, Resolved, repository};
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::docker::inventory::Container;
 use crate::manifest::ServiceDraft;
 use crate::manifest::project::{Origin, Project, VolumeSource};
-use crate::transfer::compose::{Survey, normalized, place_of, writes_to};
+use crate::transfer::compose::{Survey, is_within, normalized, place_of, writes_to};
 use crate::transfer::messages::Place;
 
 /// One tree to copy.
@@ -66,9 +66,14 @@ fn is_member(record: &ProjectSpec, key: &Name) -> bool {
     record.volume_details.get(key).is_some_and(|details| details.is_member)
 }
 
+/// An image's name, whatever registry it comes from.
+fn program(image: &str) -> String {
+    normalized(repository(image).rsplit('/').next().unwrap_or_default())
+}
+
 impl Sources<'_> {
     /// The copies, each after those that it lies in, and a warning for what is not copied.
-    pub(super) fn plan(&self) -> Result<(Vec<Copy>, Vec<String>), ApiError> {
+    pub(super) fn plan(&self, adopts: bool) -> Result<(Vec<Copy>, Vec<String>), ApiError> {
         let (mut copies, mut warnings, slots) = (Vec::new(), Vec::new(), self.slots());
         for (slot, uses) in &slots {
             let mounts =
@@ -88,9 +93,69 @@ impl Sources<'_> {
         }
         if let Some(machine) = self.machine {
             check_other_writers(machine, &copies)?;
+            for copy in copies.iter().filter(|copy| !adopts && copy.site == machine.site) {
+                self.check_application(machine, copy)?;
+            }
             warnings.extend(left_behind(machine, &copies));
+            warnings.extend(self.not_continued(machine, &copies));
         }
         Ok((copies, warnings))
+    }
+
+    /// Refuses data that only programs outside the file use: two directories may have one name.
+    fn check_application(&self, machine: &Machine, copy: &Copy) -> Result<(), ApiError> {
+        let project = &self.project.name;
+        let may_be_ours = |Container { image, service, .. }: &Container| {
+            let drafts = self.project.deployment.services.iter();
+            let mut own = drafts.filter_map(|draft| draft.engine.container());
+            // Docker shows an id once the tag has moved on, and Compose names a build after its service.
+            image.starts_with("sha256:")
+                || program(image) == format!("{project}-{}", normalized(service))
+                || own.any(|own| program(&own.image) == program(image))
+        };
+        let uses = |user: &&Container| user.mounts.iter().any(|it| place_of(it) == copy.place);
+        let users = || machine.survey.containers.iter().filter(uses);
+        let is_foreign = !copy.mounts.is_empty() && !users().any(may_be_ours);
+        let Some(Container { name, image, .. }) = users().next().filter(|_| is_foreign) else {
+            return Ok(());
+        };
+        let text = format!(
+            "Docker Compose's project {project} on {} seems to be another application: {name} runs \
+             {image} on {}",
+            machine.name, copy.place
+        );
+        Err(ApiError::new(ErrorCode::BadManifest, text).hint(
+            "give this one its own name with -p, or start empty with --no-take-over; if it is the \
+             same application, deploy with --adopt",
+        ))
+    }
+
+    /// Warns of the running services and the writable host paths that the deployment does not have.
+    fn not_continued(&self, machine: &Machine, copies: &[Copy]) -> Vec<String> {
+        let (drafts, on) = (&self.project.deployment.services, &machine.name);
+        let mut warnings = Vec::new();
+        for Container { name, service, is_running, mounts, .. } in &machine.survey.containers {
+            let key = normalized(service);
+            if *is_running && drafts.iter().all(|draft| draft.name.as_str() != key) {
+                warnings.push(format!(
+                    "{name} on {on} is stopped and not replaced: the deployment has no service \
+                     {service}; check -f and --profile"
+                ));
+            }
+            let left = mounts.iter().filter(|mount| {
+                let mut mounted = drafts.iter().flat_map(|draft| host_paths(&draft.engine));
+                let mut files = self.project.storage.files.iter();
+                let is_kept = copies.iter().any(|copy| is_within(mount, &copy.place))
+                    || mounted.any(|(path, _)| path == mount.source)
+                    || files.any(|it| it.files.origin == Origin::Path(mount.source.clone()));
+                mount.is_writable && mount.volume.is_none() && is_data(&mount.source) && !is_kept
+            });
+            warnings.extend(left.map(|mount| {
+                let (source, target) = (mount.source.display(), mount.target.display());
+                format!("{source} on {on}, which {name} has at {target}, is left behind")
+            }));
+        }
+        warnings
     }
 
     fn slots(&self) -> BTreeMap<Slot, Vec<Use>> {
@@ -250,7 +315,7 @@ fn check_other_writers(machine: &Machine, copies: &[Copy]) -> Result<(), ApiErro
     Ok(())
 }
 
-fn left_behind(machine: &Machine, copies: &[Copy]) -> Vec<String> {
+pub(super) fn left_behind(machine: &Machine, copies: &[Copy]) -> Vec<String> {
     let Survey { volumes, containers, .. } = &machine.survey;
     let mounts = || containers.iter().flat_map(|container| &container.mounts);
     let left = volumes.iter().filter(|volume| {

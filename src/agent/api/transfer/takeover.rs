@@ -81,7 +81,8 @@ impl Coordinator {
         }
         let machine = verdict.machine;
         let abandoned = self.abandoned.clone();
-        let preparing = Box::pin(self.prepare(&request, directory, machine.as_ref(), local));
+        let preparing =
+            Box::pin(self.prepare(&request, directory, machine.as_ref(), options, local));
         let prepared = unless(abandoned, preparing).await?;
         if request.plan {
             let origin =
@@ -124,11 +125,7 @@ impl Coordinator {
             let commit = Command::Volume(VolumeCommand::Commit);
             self.links[*target].ask::<Option<String>>(commit, WORK_TIMEOUT).await?;
         }
-        if let Some(compose) = progress.compose {
-            self.links[compose]
-                .ask::<()>(Command::Machine(MachineCommand::HandOver), WORK_TIMEOUT)
-                .await?;
-        }
+        self.hand_over(progress).await?;
         progress.is_deployed = true;
         self.user.step("start", StepState::Started, format!("starting project {project}")).await;
         // The mounts have been reported.
@@ -145,6 +142,12 @@ impl Coordinator {
         if let Err(error) = unless(interrupted, self.replicate(progress)).await {
             shortfalls.push(format!("the last changes may not be replicated yet: {error}"));
         }
+        match self.hand_over(progress).await {
+            Err(error) if error.code == ErrorCode::Busy => {
+                shortfalls.push(format!("{}: {}", error.message, error.hint));
+            }
+            _ => {}
+        }
         if let ProjectOutcome::Deployed(deployed) = &mut reply.outcome {
             for change in &mut deployed.changes {
                 let is_created = progress.created.iter().any(|name| name.as_str() == change.name);
@@ -159,6 +162,12 @@ impl Coordinator {
             reply.notes.extend(self.record_success(&project, machine, &stopped));
         }
         Ok(reply)
+    }
+
+    /// Fails with `Busy` if Docker Compose runs again. It can be repeated.
+    async fn hand_over(&mut self, progress: &Progress) -> Result<(), ApiError> {
+        let Some(compose) = progress.compose else { return Ok(()) };
+        self.links[compose].ask(Command::Machine(MachineCommand::HandOver), WORK_TIMEOUT).await
     }
 
     fn record_success(&self, project: &Name, machine: &Machine, stopped: &Stopped) -> Vec<String> {

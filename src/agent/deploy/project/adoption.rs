@@ -69,7 +69,7 @@ fn image(engine: &EngineKind) -> Option<&str> {
 }
 
 /// An image's name without its tag, its digest and Docker Hub's default prefixes.
-pub(super) fn repository(image: &str) -> &str {
+pub(crate) fn repository(image: &str) -> &str {
     let name = image.split_once('@').map_or(image, |(name, _)| name);
     let untagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
     let name = untagged.map_or(name, |(name, _)| name);

@@ -27,6 +27,8 @@ pub(crate) struct History {
     pub(crate) checkouts: BTreeMap<String, Option<String>>,
     /// The volumes that `service rm` took out of the record.
     pub(crate) released: BTreeSet<Name>,
+    /// The volumes that the first deployment copied files into. No bundle refills one that is emptied.
+    pub(crate) copied: BTreeSet<Name>,
     /// Whether this is the history of a new clone's source.
     #[serde(skip)]
     pub(crate) is_inherited: bool,

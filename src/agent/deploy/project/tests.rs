@@ -309,5 +309,5 @@ fn orphans_are_removed_only_on_request() {
 #[test]
 fn a_repository_has_no_tag_digest_or_default_registry() {
     let images = ["docker.io/library/redis:7", "redis@sha256:00", "host:5000/redis"];
-    assert_eq!(images.map(adoption::repository), ["redis", "redis", "host:5000/redis"]);
+    assert_eq!(images.map(repository), ["redis", "redis", "host:5000/redis"]);
 }

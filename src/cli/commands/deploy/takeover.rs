@@ -15,12 +15,13 @@ use crate::manifest::project::Project;
 use crate::transfer::machine::Grant;
 use crate::transfer::messages::{Inspection, Request, TakeoverOptions};
 
-fn options(args: &Deploy) -> TakeoverOptions {
+pub(super) fn options(args: &Deploy, self_named: BTreeSet<Name>) -> TakeoverOptions {
     TakeoverOptions {
         may_stop: args.takeover.take_over,
         is_declined: args.takeover.no_take_over || args.clone_from.is_some(),
         from: args.takeover.take_over_from.clone(),
         clone_from: args.clone_from.as_ref().map(|source| source.project.clone()),
+        self_named,
     }
 }
 
@@ -29,8 +30,8 @@ pub(super) async fn inspect(
     context: &Context,
     args: &Deploy,
     project: &Project,
+    options: TakeoverOptions,
 ) -> Result<Inspection, ApiError> {
-    let options = options(args);
     let Some(stream) = transfers::open(context).await? else {
         return if options.is_asked() {
             Err(transfers::too_old())
@@ -38,25 +39,24 @@ pub(super) async fn inspect(
             Ok(Inspection::default())
         };
     };
+    let grant = Grant::for_project(&options.in_docker(project));
     let request = Request::Inspect { project: project.clone(), is_plan: args.plan, options };
-    let found: Inspection =
-        transfers::run(context, stream, request, Grant::for_project(project)).await?;
+    let found: Inspection = transfers::run(context, stream, request, grant).await?;
     Ok(Inspection { is_first: found.is_first && args.clone_from.is_none(), ..found })
 }
 
 /// Deploys, or plans, a project whose volumes are filled first. `local` are the relative paths to send.
 pub(super) async fn deploy(
     context: &Context,
-    args: &Deploy,
+    options: TakeoverOptions,
     request: ProjectRequest,
     directory: String,
     local: BTreeSet<Name>,
 ) -> Result<ProjectReply, ApiError> {
     let stream = transfers::open(context).await?.ok_or_else(transfers::too_old)?;
-    let (grant, ready_within_ms) =
-        (Grant::for_project(&request.project), millis(context.timeout().unwrap_or(WAITING)));
-    let request =
-        Request::TakeOver { request, directory, options: options(args), local, ready_within_ms };
+    let grant = Grant::for_project(&options.in_docker(&request.project));
+    let ready_within_ms = millis(context.timeout().unwrap_or(WAITING));
+    let request = Request::TakeOver { request, directory, options, local, ready_within_ms };
     transfers::run(context, stream, request, grant).await
 }
 

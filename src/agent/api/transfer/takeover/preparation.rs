@@ -29,7 +29,7 @@ use crate::agent::rpc::Request;
 use crate::agent::{deploy, service};
 use crate::api::{ApiError, ErrorCode, ProjectRequest, StepState};
 use crate::manifest::project::{Project, VolumeSource};
-use crate::transfer::messages::{Command, MachineCommand, Mode};
+use crate::transfer::messages::{Command, MachineCommand, Mode, TakeoverOptions};
 use crate::transfer::with_hint;
 
 /// In a larger cluster, the image of a service without a volume is fetched only where it starts.
@@ -111,9 +111,11 @@ impl Coordinator {
         request: &ProjectRequest,
         directory: String,
         machine: Option<&Machine>,
+        options: &TakeoverOptions,
         local: &BTreeSet<Name>,
     ) -> Result<Prepared, ApiError> {
-        let (cx, original, mut request) = (self.cx.clone(), &request.project, request.clone());
+        let original = &options.in_docker(&request.project);
+        let (cx, mut request) = (self.cx.clone(), request.clone());
         for (key, source) in &mut request.project.storage.volumes {
             if let (VolumeSource::External(name), Some(machine)) = (&*source, machine)
                 && !volumes_for(original, key, &machine.survey).is_empty()
@@ -129,7 +131,7 @@ impl Coordinator {
             }
         }
         let images = project_images::inspect(&cx, &request.project.deployment).await;
-        let Resolution { resolved, history, mut mounts } =
+        let Resolution { resolved, mut history, mut mounts } =
             projects::preview(&cx, request.clone(), Some(&directory), &images)?;
         let mut rules = rules(&request.project, &resolved.record, &resolved.deployment)?;
         if placement::has_regions(&cx) {
@@ -138,7 +140,7 @@ impl Coordinator {
         services::plan(&cx, &resolved.deployment, &rules)?;
         let sources =
             Sources { project: original, resolved: &resolved, images: &images, machine, local };
-        let (copies, warnings) = sources.plan()?;
+        let (copies, warnings) = sources.plan(request.adopt == Some(true))?;
         self.user.warn(warnings).await;
         let (mut tasks, mut notes) = (Vec::<Task>::new(), Vec::new());
         for copy in copies {
@@ -158,6 +160,7 @@ impl Coordinator {
                 )?;
             let from = format!("{from} ({} file(s), {})", size.files, HumanBytes(size.bytes));
             notes.extend(report_fill(&resolved.record, &copy, &from, &mut mounts));
+            history.copied.extend((size.files > 0).then(|| copy.key.clone()));
             tasks.push(Task { copy, size, source });
         }
         for note in mounts.iter().filter_map(MountChange::note).filter(|_| !request.plan) {

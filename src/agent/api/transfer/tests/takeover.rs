@@ -2,6 +2,8 @@
 
 use super::*;
 
+mod mismatches;
+
 const FILE: &str = "services: {db: {image: db, volumes: ['db_data:/data']}}\nvolumes: {db_data: }";
 
 #[derive(Default)]
@@ -14,6 +16,8 @@ struct Docker {
     last_write: Option<PathBuf>,
     /// This directory vanishes when the application is stopped.
     vanishing: Option<PathBuf>,
+    /// Whether something starts each container again as soon as it is stopped.
+    is_supervised: bool,
 }
 
 impl Docker {
@@ -32,7 +36,7 @@ impl Docker {
                 self.changes.push(format!("{action} {id}"));
                 let container =
                     self.containers.iter_mut().find(|container| container["Id"] == id)?;
-                if action != "update" {
+                if action != "update" && !self.is_supervised {
                     container["State"] = json!(if action == "stop" { "exited" } else { "running" });
                 }
                 if action == "stop" {
@@ -100,6 +104,11 @@ impl World {
         }));
     }
 
+    /// Sets the image of the node's first container.
+    fn set_image(&self, node: usize, image: &str) {
+        locked(&self.dockers[node]).containers[0]["Image"] = json!(image);
+    }
+
     /// Docker Compose runs [`FILE`] on this node.
     fn run_compose(&self, node: usize) {
         self.volume(node, "my_shop_db_data", Some("db_data"));
@@ -120,24 +129,28 @@ impl World {
     /// Does what `flocker deploy` does with these flags.
     async fn deploy(&self, file: &str, flags: &str) -> Seen<ProjectReply> {
         write(&self.path("My_Shop/compose.yaml"), file);
-        let loaded =
-            loader::load(&Options { directory: self.path("My_Shop"), ..Options::default() });
-        let Ok((Loaded::Project(project, _), _)) = loaded else { panic!("{loaded:?}") };
+        let loaded = loader::load_with_self_named(&Options {
+            directory: self.path("My_Shop"),
+            ..Options::default()
+        });
+        let Ok((Loaded::Project(project, _), _, self_named)) = loaded else { panic!("{loaded:?}") };
         let value = |flag: &str| flags.split(' ').find_map(|word| word.strip_prefix(flag));
         let options = TakeoverOptions {
             may_stop: value("--take-over") == Some(""),
             is_declined: value("--no-take-over").is_some(),
             from: value("--from=").map(str::to_owned),
             clone_from: None,
+            self_named,
         };
         let (is_plan, interrupt_at) =
             (value("--plan").is_some(), value("--interrupt=").unwrap_or(""));
         let local = project.storage.local_paths.keys().cloned().collect();
-        let (first, second) = (Grant::for_project(&project), Grant::for_project(&project));
+        let [first, second] = [(); 2].map(|()| Grant::for_project(&options.in_docker(&project)));
         let inspect =
             Request::Inspect { project: (*project).clone(), is_plan, options: options.clone() };
         let Seen { outcome, text } = request::<Inspection>(&self.cluster, inspect, first, "").await;
-        let deployment = ProjectRequest { plan: is_plan, ..ProjectRequest::new(*project) };
+        let adopt = value("--adopt").map(|_| true);
+        let deployment = ProjectRequest { plan: is_plan, adopt, ..ProjectRequest::new(*project) };
         match outcome {
             Ok(Inspection { is_found: true, .. }) => {
                 let ready_within_ms = value("--timeout=").map_or(60_000, |ms| ms.parse().unwrap());
@@ -355,6 +368,7 @@ volumes: {lib: , was-path: , unused: , outer: {external: true, name: Old_Data}, 
         (&srv, "/srv"),
     ];
     world.container(1, "my_shop", "App_1-1", &mounts);
+    world.set_image(1, "nested");
     let Seen { outcome, text } = world.deploy(file, "--take-over").await;
     assert!(outcome.is_ok() && !text.contains("left behind"), "{outcome:?} {text}");
     let uploads = crate::manifest::project::key(&name("local"), "Up_loads");
@@ -428,4 +442,23 @@ async fn compose_is_restarted_when_the_coordinator_or_its_own_agent_dies() {
     crate::transfer::compose::recover(&cx.docker.socket, &kept).await.unwrap();
     assert_eq!(world.changes(1)[2..], ["start db-1", "update db-1", "start db-1", "update db-1"]);
     assert!(!kept.exists());
+}
+
+#[tokio::test]
+async fn a_directory_that_a_service_has_emptied_does_not_get_composes_files_again() {
+    let (world, file) =
+        (World::new(1).await, "services: {db: {image: db, volumes: ['./jobs:/jobs']}}");
+    let jobs = world.path("My_Shop/jobs");
+    write(&jobs.join("job"), "once");
+    world.container(0, "my_shop", "db-1", &[(jobs.to_str().unwrap(), "/jobs")]);
+    world.deploy(file, "--take-over").await.outcome.unwrap();
+    world.cluster.settle().await;
+    fs::remove_file(world.cluster.mounts("db")["/jobs"].join("job")).unwrap();
+
+    let loaded = loader::load(&Options { directory: world.path("My_Shop"), ..Options::default() });
+    let Ok((Loaded::Project(project, _), _)) = loaded else { panic!("{loaded:?}") };
+    let (grant, options) = (Grant::for_project(&project), TakeoverOptions::default());
+    let inspect = Request::Inspect { project: *project, is_plan: false, options };
+    let found = request::<Inspection>(&world.cluster, inspect, grant, "").await.outcome.unwrap();
+    assert_eq!(found.filled, BTreeSet::from([name("local-jobs")]));
 }
