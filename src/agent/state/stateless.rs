@@ -247,7 +247,8 @@ impl StatelessState {
         // What has just begun may not have been there when it was looked.
         let begins =
             |own: &LocalInstance| own.place.is_none() || now.saturating_since(own.since) < JUST;
-        state.own.retain(|id, own| begins(own) || runs.contains(id));
+        // Its id is not free until the step that stops it has ended.
+        state.own.retain(|id, own| own.ends || begins(own) || runs.contains(id));
     }
 
     pub(crate) fn publish(&self, instance: &Instance, condition: Condition, now: BootTime) {

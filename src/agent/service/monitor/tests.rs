@@ -3,8 +3,8 @@
 use flocker_gossip::membership::Liveness;
 
 use crate::agent::state::instance::{Condition, Health};
-use crate::agent::wiring::testing::{DATABASE, TestCluster, eventually};
-use crate::api::{Operations as _, ServiceState};
+use crate::agent::wiring::testing::{DATABASE, TestCluster, eventually, name};
+use crate::api::{Operations as _, ServiceRequest, ServiceState};
 
 #[tokio::test]
 async fn the_only_instance_gets_connections_although_its_check_never_passes() {
@@ -114,4 +114,21 @@ async fn a_deployed_service_keeps_its_variables_and_a_new_one_gets_none() {
     cluster.up(&format!("services: {{old: {service}, new: {service}}}")).await;
     assert_eq!(node.service("old"), before);
     assert!(node.service("new").options().behaviour().plain);
+}
+
+#[tokio::test]
+async fn a_restart_replaces_a_worker_once_on_its_node() {
+    let cluster = TestCluster::with_containers(1).await;
+    cluster.up("services: {beat: {image: beat}}").await;
+    let (node, mut old) = cluster.running("beat").await;
+    for _ in 0..3 {
+        let request = ServiceRequest::Restart { service: name("beat") };
+        node.api.service(request, tokio::sync::mpsc::channel(1).0).await.expect("restarts");
+        let next =
+            async || cluster.instances("beat").await.pop().filter(|(_, new)| new.pid != old.pid);
+        let (_, new) = eventually("it is replaced", next).await;
+        assert_eq!((new.service, new.pid), (old.service, old.pid + 1));
+        old = new;
+    }
+    assert_eq!(node.cx.events.failures_of(node.service("beat").id), []);
 }

@@ -104,6 +104,9 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
     // What an earlier run of this loop had begun is found again among what runs.
     locked(&cx.stateless.state).own.clear();
     loop {
+        while let Ok(exit) = exits.try_recv() {
+            state.ended(&exit);
+        }
         let pause = state.look().await;
         tokio::select! {
             () = stop.cancelled() => return Ok(()),

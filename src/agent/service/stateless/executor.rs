@@ -113,10 +113,10 @@ async fn end(cx: &Context, id: ServiceId, grace: Duration) -> Result<(), StepErr
         Ok(_) | Err(EngineError::NotHere { .. }) => {}
         Err(error) => return Err(error.into()),
     }
-    locked(&cx.stateless.state).own.remove(&id);
     let folder = cx.stateless.folder.join(id.to_string());
-    spawn_blocking(move || remove_folder(&folder)).await??;
-    Ok(())
+    let removed = spawn_blocking(move || remove_folder(&folder)).await;
+    locked(&cx.stateless.state).own.remove(&id);
+    Ok(removed??)
 }
 
 /// What an agent does with its instances before it ends by wish. If others can, they serve first.

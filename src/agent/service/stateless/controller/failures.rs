@@ -50,8 +50,9 @@ impl Controller {
     pub(super) fn ended(&mut self, exit: &Exit) {
         let gone = {
             let mut state = locked(&self.cx.stateless.state);
-            let gone = state.own.get(&exit.service).filter(|own| !own.ends).copied();
-            if gone.is_some() {
+            let gone = state.own.get(&exit.service).filter(|own| !own.ends && !exit.asked).copied();
+            // The next instance has the same id, and may be starting already.
+            if gone.is_some_and(|own| own.pid == exit.pid) {
                 state.own.remove(&exit.service);
             }
             gone
@@ -62,7 +63,7 @@ impl Controller {
         let why = cx.health.oom_kills.explain(exit.how, cx.now());
         let current =
             view.service(&own.service).filter(|it| definition(&view, &it.spec) == own.definition);
-        if let Some(service) = current.filter(|_| !completes && !exit.asked) {
+        if let Some(service) = current.filter(|_| !completes) {
             cx.update_failures.exited(&view, &service.spec, &why);
         }
         if completes || (own.is_ready() && cx.now().saturating_since(own.since) >= STATELESS.stable)
