@@ -101,8 +101,7 @@ configs: {file: {file: f.conf}, text: {content: 'x=${X}'}, variable: {environmen
 fn different_paths_get_different_keys() {
     let (prefix, long) = (Name::new("local").expect("a name"), "x".repeat(99));
     let paths = ["", "a/b", "a-b", "a_b", "A/b", "../a/b", "é", &long, &format!("{long}y")];
-    let keys: std::collections::BTreeSet<Name> =
-        paths.iter().map(|path| key(&prefix, path)).collect();
+    let keys: BTreeSet<Name> = paths.iter().map(|path| key(&prefix, path)).collect();
     assert_eq!(keys.len(), paths.len(), "{keys:?}");
     // Stored in project records: these must never change.
     assert_eq!(key(&prefix, "/a//b/").as_str(), "local-a-b");
