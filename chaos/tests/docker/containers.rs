@@ -65,7 +65,7 @@ async fn all(fleet: &mut Fleet) -> Result<()> {
     let archive = fleet::image("postgres")?;
     // The service is born on the first machine, and another one has its image.
     fleet.machine(1)?.docker(&["load", "--input", &archive.display().to_string()])?;
-    fleet.mesh.deploy_text(0, MANIFEST).await?;
+    deploy_without_project(fleet, 0, MANIFEST).await?;
     let whole = |s: &Status| settled(s, HOSTS.len());
     let status = fleet.mesh.until(0, WELL_WITHIN, "the database has its replicas", whole).await?;
     let began = SystemClock.boot();
@@ -81,7 +81,7 @@ async fn all(fleet: &mut Fleet) -> Result<()> {
     ensure!(made.context("cannot run pgbench")?.status.success(), "pgbench makes no tables");
     clients.sql("create table counter (number int primary key)")?;
     let writer = Writer::start(clients.clone());
-    fleet.mesh.deploy_text(through, LINKED).await?;
+    deploy_without_project(fleet, through, LINKED).await?;
     through_links(fleet, &clients).await?;
     no_way_without_a_link(fleet, &clients, master)?;
     let master = killed(fleet, &clients, &writer, master).await?;
@@ -126,6 +126,13 @@ async fn through_links(fleet: &Fleet, clients: &Clients) -> Result<()> {
         ensure!(said.trim() == "t", "on {name}: {said}");
     }
     say("containers on every machine reach the database by their link");
+    Ok(())
+}
+
+/// As release 0.1 deploys: without a project's network, only a link leads to a service.
+async fn deploy_without_project(fleet: &Fleet, host: usize, text: &str) -> Result<()> {
+    let deployment = flocker::manifest::parse("chaos", text.as_bytes(), &|_| None)?;
+    fleet.mesh.nodes()[host].client().deploy(deployment).await?;
     Ok(())
 }
 

@@ -109,7 +109,8 @@ impl Session {
         let (options, limit) = if prompts == Prompts::Allowed && io::stdin().is_terminal() {
             (&["ControlMaster=yes"][..], PROMPT_TIMEOUT)
         } else {
-            (&["ControlMaster=yes", "BatchMode=yes"][..], LOGIN_TIMEOUT)
+            // The timeout covers the whole login to a jump host, so it applies only if nobody types.
+            (&["ControlMaster=yes", "BatchMode=yes", "ConnectTimeout=5"][..], LOGIN_TIMEOUT)
         };
         // `cat` holds the connection until this process closes the pipe, however it ends.
         let hold = script(r#"echo; echo "$1"; exec cat >/dev/null"#, &[READY]);
