@@ -131,7 +131,8 @@ async fn through_links(fleet: &Fleet, clients: &Clients) -> Result<()> {
 
 /// As release 0.1 deploys: without a project's network, only a link leads to a service.
 async fn deploy_without_project(fleet: &Fleet, host: usize, text: &str) -> Result<()> {
-    let deployment = flocker::manifest::parse("chaos", text.as_bytes(), &|_| None)?;
+    let deployment =
+        flocker::manifest::parse("chaos", text.as_bytes(), &|_| None).expect("a valid file");
     fleet.mesh.nodes()[host].client().deploy(deployment).await?;
     Ok(())
 }
