@@ -353,7 +353,9 @@ pub(super) async fn relocate(context: &Context, args: args::Move) -> Result<(), 
     let request = MoveRequest { service: context.name_of(&args.service, usage).await?, to };
     let local =
         unless_interrupted(context.client(FORECASTING).local_data(), NOTHING_CHANGED).await?;
-    for data in local.containers.iter().filter(|data| data.group.contains(&request.service)) {
+    let lost = local.containers.iter().filter(|data| data.group.contains(&request.service));
+    // With `--json`, programs parse the standard error. They have `/v1/local-data`.
+    for data in lost.filter(|_| !context.json()) {
         output::note(&format!("warning: {data}"));
     }
     if args.dry_run {
