@@ -112,6 +112,16 @@ async fn peers_get_through(hears: bool) -> (usize, testing::Log) {
     };
     let (_, accepted) = serving(&node, work).await;
     assert_eq!(accepted.len(), 20, "the peers, and only they, got in");
+    // Displaced handshakes end when their tasks are next polled.
+    let mut handshakes = node.inner.handshakes.lock().await;
+    for _ in 0..CONNECTIONS {
+        tokio::select! {
+            biased;
+            Some(_) = handshakes.next() => panic!("the flood completed a handshake"),
+            () = tokio::task::yield_now() => {}
+        }
+    }
+    assert!(handshakes.len() <= config.max_handshakes, "{}", handshakes.len());
     assert!(socket.sent.load(Ordering::Relaxed) >= CONNECTIONS, "the flood took place");
     (most_at_once, log)
 }
@@ -125,9 +135,8 @@ async fn a_thousand_hellos_from_unproven_addresses_keep_no_peer_out() {
 
 #[tokio::test]
 async fn a_thousand_unfinished_handshakes_from_a_proven_address_keep_no_peer_out() {
-    let (most_at_once, log) = peers_get_through(true).await;
-    // Those given up stay with quinn for a moment after their close.
-    assert!(most_at_once < CONNECTIONS, "{most_at_once}");
+    // quinn also counts closed connections while they drain, so its count depends on the machine's speed.
+    let (_, log) = peers_get_through(true).await;
     assert!(
         !log.lines_with(&["WARN", "too many incomplete handshakes"]).is_empty(),
         "{}",
