@@ -317,8 +317,12 @@ pub(super) fn resolve(
     });
     let is_own = own.is_some();
     let found = own.or_else(|| table.cluster_wide(text));
+    // Projects read external secrets, which belong to none.
+    let is_outside =
+        matches!(scope, Scope::Named(_)) && spelled.kind != Kind::Secret && table.exists(text);
     if !is_own
         && (spelled.is_path()
+            || is_outside
             || found.as_ref().is_some_and(|entry| !is_allowed(names, scope, text, entry)))
     {
         return Err(refusal(scope, project, spelled, found.as_ref()));
@@ -385,6 +389,9 @@ fn refusal(
     let keys = project.map(|project| entries(project, kind)).unwrap_or_default();
     let near = did_you_mean(&spelled.text, keys.iter().map(|entry| entry.key.as_str()));
     let other = found.map(|found| format!("project {0} has one: add -p {0}", found.project));
+    let other = other.or_else(|| {
+        (!spelled.is_path()).then(|| format!("for the one of no project, write /{text}"))
+    });
     let hint: Vec<String> = near.into_iter().chain(other).collect();
     ApiError::not_found(format!("project {name} has no {kind} {text}")).hint(hint.join(" "))
 }

@@ -33,7 +33,7 @@ pub(super) async fn down(
     let cx = &ops.cx;
     require_member(cx)?;
     let _turn = ops.project_edits.lock().await;
-    let mesh = mesh(cx, false);
+    let mesh = mesh(cx, |_| true);
     let existing = &mesh.existing;
     let (own, others): (Vec<_>, Vec<_>) =
         mesh.projects.iter().partition(|it| it.name == request.project);
@@ -77,7 +77,7 @@ pub(super) async fn remember_mounts(cx: &Context, project: &Name) -> Result<(), 
     else {
         return Ok(());
     };
-    history.mounts = mounts::deployed(record, &mesh(cx, true), &history);
+    history.mounts = mounts::deployed(record, &mesh(cx, |_| false), &history);
     write(cx, record, Some(&history)).await
 }
 

@@ -40,10 +40,13 @@ pub(super) fn list(cx: &Context) -> ProjectList {
 }
 
 /// The cluster as a project is resolved against it. The volumes that `service rm` released count as
-/// their projects', unless `is_adopter` says that the project being deployed may take them.
-pub(super) fn mesh(cx: &Context, is_adopter: bool) -> Mesh {
+/// their projects', for each project that `keeps` them.
+pub(super) fn mesh(cx: &Context, keeps: impl Fn(&Name) -> bool) -> Mesh {
     let (view, existing, mut projects) = (cx.map_view(), existing(cx), list(cx).projects);
-    for index in (0..projects.len()).filter(|_| !is_adopter) {
+    for index in 0..projects.len() {
+        if !keeps(&projects[index].name) {
+            continue;
+        }
         let history = state::projects::history(&view, &projects[index].name).unwrap_or_default();
         for name in history.released.into_iter().filter(|name| existing.volumes.contains_key(name))
         {
@@ -57,7 +60,7 @@ pub(super) fn mesh(cx: &Context, is_adopter: bool) -> Mesh {
 }
 
 pub(super) fn names(cx: &Context) -> ClusterNames {
-    let (view, mesh) = (cx.map_view(), mesh(cx, false));
+    let (view, mesh) = (cx.map_view(), mesh(cx, |_| true));
     let mut names = ClusterNames::of(&mesh.projects);
     names.services = mesh.existing.services.into_keys().collect();
     names.volumes = mesh.existing.volumes.into_keys().collect();
@@ -109,8 +112,8 @@ impl<'a> Setting<'a> {
         let (view, project) = (cx.map_view(), &request.project);
         // As in release 0.1, a file in another directory gets the volume of a removed service.
         let is_nameless = !project.explicit_name && view.project(&project.name).is_none();
-        let mut mesh =
-            mesh(cx, request.clone_from.is_none() && request.adopt.unwrap_or(is_nameless));
+        let is_adopter = request.clone_from.is_none() && request.adopt.unwrap_or(is_nameless);
+        let mut mesh = mesh(cx, |name| !is_adopter || *name == project.name);
         let mut history = state::projects::history(&view, &project.name);
         let warning =
             application::check(request, directory, &mesh, &history.clone().unwrap_or_default())?;
@@ -254,6 +257,7 @@ async fn deploy_with(
             fields: Vec::new(),
         }));
         add_mounts(&mut reply, mounts);
+        notes.extend(project::differences::notes(&deployment.services));
         return Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Planned(reply) });
     }
     notes.extend(mounts.iter().filter_map(MountChange::note));

@@ -306,11 +306,7 @@ fn attention(
         say(Severity::Critical, text, None);
     }
     for service in services.iter().filter(|s| s.state == ServiceState::Unhealthy) {
-        let text = format!(
-            "service {} is failing its health check{}",
-            service.name,
-            why(sources, service)
-        );
+        let text = format!("service {} is unhealthy{}", service.name, why(sources, service));
         say(Severity::Warning, text, Some(format!("flocker service logs {}", service.name)));
     }
     for service in services {

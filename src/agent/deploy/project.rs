@@ -12,6 +12,7 @@ mod adoption;
 pub(crate) mod application;
 pub mod cloning;
 mod containers;
+pub(crate) mod differences;
 pub mod endpoints;
 mod groups;
 pub(crate) mod history;

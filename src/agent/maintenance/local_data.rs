@@ -87,11 +87,14 @@ fn measure(
     }
     // A stopped container keeps its files.
     for (service, _, data) in local_data::all(&view).filter(|(_, node, _)| *node == cx.me) {
-        let runs = instances
-            .iter()
-            .any(|instance| instance.one_of.is_some_and(|one_of| one_of.service == service.id));
-        if !runs && service.volume.is_none() && (service.stopped || cx.stateless.wants(service.id))
-        {
+        let runs = instances.iter().any(|instance| {
+            instance.one_of.map_or(instance.service, |one_of| one_of.service) == service.id
+        });
+        let stays = match service.volume_id() {
+            Some(volume) => cx.masters.of(volume).is_none_or(|(_, master)| master == cx.me),
+            None => service.stopped || cx.stateless.wants(service.id),
+        };
+        if !runs && stays {
             found.insert(local_data::key(service.id, cx.me), data.path);
         }
     }
@@ -136,6 +139,11 @@ mod tests {
         let found = [(local_data::key(instance.service, node.cx.me), "/srv/up\nloads".to_owned())];
         for (found, count) in [(found.into(), 1), (BTreeMap::new(), 0)] {
             publish(&node.cx, found);
+            assert_eq!(
+                measure(&node.cx, &[], &mut Measured::new()).len(),
+                count,
+                "while it is stopped"
+            );
             let attention = node.api.status().await.expect("a status").attention;
             assert_eq!(
                 attention.iter().filter(|one| one.text.contains(r"/srv/up\nloads")).count(),

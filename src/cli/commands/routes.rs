@@ -2,9 +2,9 @@
 
 use super::scope::Use;
 use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, unless_interrupted};
-use crate::api::{ChangeKind, RouteChanged, RouteList, RouteRequest, RouteStatus};
+use crate::api::{ApiError, ChangeKind, RouteChanged, RouteList, RouteRequest, RouteStatus};
 use crate::cli::args::routes::{Add, Route};
-use crate::cli::names::Kind;
+use crate::cli::names::{self, Kind, Spelled};
 use crate::cli::output::{self, Ended};
 use crate::render::values;
 
@@ -19,7 +19,10 @@ pub(in crate::cli) async fn route(context: &Context, command: Route) -> Result<(
             let service = context.name_of(&service, Use::Change).await?;
             RouteRequest::Add { route, service, certificate, told, replace }
         }
-        Route::Rm(rm) => RouteRequest::Remove { route: rm.route },
+        Route::Rm(rm) => {
+            check_owner(context, &rm.route).await?;
+            RouteRequest::Remove { route: rm.route }
+        }
     };
     let client = context.client(CHANGING);
     let done = unless_interrupted(client.route(&request), MAY_GO_ON).await?;
@@ -37,6 +40,34 @@ pub(in crate::cli) async fn route(context: &Context, command: Route) -> Result<(
         ChangeKind::Unchanged => format!("{route} is already routed to {to}\n"),
         ChangeKind::Removed => format!("{route} removed; it was routed to {to}\n"),
     })
+}
+
+/// Names the route's project. In one project, another's route is refused.
+async fn check_owner(context: &Context, route: &str) -> Result<(), Ended> {
+    let all = context.names().await?;
+    let Ok(key) = crate::manifest::route::parse(route) else { return Ok(()) };
+    if all.projects.is_empty() && context.global.project_name.is_none() {
+        return Ok(());
+    }
+    let status = unless_interrupted(context.client(READING).status(), NOTHING_CHANGED).await?;
+    let Some(found) = status.routes.iter().find(|own| own.route == key.to_string()) else {
+        return Ok(());
+    };
+    let owner =
+        context.resolve(&Spelled::cluster_service(&found.service), Use::Read).await?.project;
+    let current = names::project_of(&all, &context.scope()?)?.map(|project| &project.name);
+    if let Some(project) = current.filter(|project| Some(*project) != owner.as_ref())
+        && (owner.is_some() || context.global.project_name.is_some())
+    {
+        let hint = owner.map_or_else(
+            || "omit -p".to_owned(),
+            |owner| format!("project {owner} has it: add -p {owner}"),
+        );
+        return Err(ApiError::not_found(format!("project {project} has no route {key}"))
+            .hint(hint)
+            .into());
+    }
+    owner.map_or(Ok(()), |owner| context.announce(&owner))
 }
 
 async fn list(context: &Context) -> Result<(), Ended> {

@@ -72,7 +72,14 @@ fn a_name_in_a_project_means_that_projects_record() {
             ("service blog-web", "blog:blog-web"),
             ("service Main_DB", "blog:main-db"),
             ("service node-1", "blog:blog-node-1"),
-            ("service legacy", ":legacy"),
+            (
+                "service legacy",
+                if matches!(scope, Scope::Named(_)) {
+                    "project blog has no service legacy"
+                } else {
+                    ":legacy"
+                },
+            ),
             ("service cache", "project blog has no service cache"),
             ("service /web", "shop:web"),
             ("volume data", "blog:blog-data"),

@@ -58,7 +58,7 @@ pub(super) enum LayerError {
 impl LayerError {
     /// Whether another attempt may succeed.
     const fn is_transient(&self) -> bool {
-        matches!(self, Self::Docker(error) if !matches!(error, Error::DockerResponseServerError { .. }))
+        matches!(self, Self::Docker(error) if !matches!(error, Error::DockerResponseServerError { status_code: 400..500, .. }))
     }
 }
 

@@ -388,3 +388,20 @@ async fn what_an_older_node_would_get_wrong_is_refused() {
         assert!(refused.expect_err("refused").message.contains("node-2 runs release 0.2.0"));
     }
 }
+
+#[tokio::test]
+async fn the_plan_names_the_services_that_will_differ_from_docker_compose() {
+    let file = "services:
+  same: {image: a, restart: always, volumes: [/data]}
+  unset: {image: a, volumes: [/data]}
+  pair: {image: a, restart: 'no', deploy: {replicas: 2}}
+  checked: {image: a, restart: always, volumes: [/data], healthcheck: {test: 'true'}}
+  worker: {image: a, restart: always}";
+    let cluster = TestCluster::with_containers(1).await;
+    let plan = cluster.try_up_as("test", file, |request| request.plan = true).await.unwrap();
+    let named = plan
+        .notes
+        .iter()
+        .filter_map(|note| note.strip_prefix("unlike under Docker Compose")?.rsplit(' ').next());
+    assert_eq!(Vec::from_iter(named), ["(unset)", "(pair)", "(checked)", "(worker)"]);
+}

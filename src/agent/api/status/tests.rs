@@ -287,7 +287,7 @@ fn a_service_that_fails_its_health_check_is_shown_so_though_it_runs() {
     sources.reports.get_mut(&store(2)).expect("it reports").instances[0].unhealthy = true;
     let status = build(&sources);
     assert_eq!(status.services[0].state, ServiceState::Unhealthy);
-    let said = status.attention.iter().find(|it| it.text.contains("failing its health check"));
+    let said = status.attention.iter().find(|it| it.text.contains("is unhealthy"));
     assert_eq!(said.map(|it| it.severity), Some(Severity::Warning), "{:?}", status.attention);
 }
 

@@ -313,6 +313,8 @@ impl Controller {
             match next.and_then(|act| reconcile::paced(act, self.pace(spec), (cx.me, counts), &own))
             {
                 None => return,
+                // Stop-first waits until the successor can start.
+                Some(Act::Stop(_)) if next == Some(Act::Start) && !self.can_start(spec) => return,
                 Some(Act::Stop(id)) => {
                     if own.iter().any(|it| it.id == id && it.hopeless) {
                         self.count_failure(spec.id, !spec.options().behaviour().plain);
@@ -359,6 +361,7 @@ impl Controller {
             let mut all = reconcile::Runs::default();
             let runs = state.peer_reports.get(store).into_iter().flat_map(|report| &report.runs);
             for runs in runs.filter(|runs| runs.service == service) {
+                all.all = all.all.saturating_add(runs.all);
                 all.ready = all.ready.saturating_add(runs.ready);
                 if runs.definition == definition {
                     all.current = all.current.saturating_add(runs.ready);
@@ -396,6 +399,11 @@ impl Controller {
         true
     }
 
+    fn can_start(&self, spec: &ServiceSpec) -> bool {
+        self.cx.images.suffice_for(spec)
+            && !(is_singleton(&self.cx.map_view(), spec) && self.may_run_elsewhere(spec))
+    }
+
     /// Starts an instance, if that can be now.
     fn start(&mut self, spec: &ServiceSpec, definition: u64) -> Option<ServiceId> {
         let (cx, now) = (&self.cx, self.cx.now());
@@ -417,7 +425,7 @@ impl Controller {
             return None;
         }
         self.lacking.remove(&spec.id);
-        if is_singleton(&cx.map_view(), spec) && self.may_run_elsewhere(spec) {
+        if !self.can_start(spec) {
             return None;
         }
         let id = {

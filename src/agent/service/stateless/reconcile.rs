@@ -26,6 +26,8 @@ pub(super) struct Runs {
     pub(super) current: u16,
     /// Instances of former definitions, whether they answer or not.
     pub(super) old: u16,
+    /// All instances.
+    pub(super) all: u16,
 }
 
 /// The next thing to do.
@@ -72,11 +74,16 @@ pub(super) fn next(
     }
     // One too many: a new one has come for an old one, fewer are wanted, or they are wanted elsewhere.
     let spare = own.iter().min_by_key(|it| (it.ready, it.current, it.id))?;
-    let mut elsewhere = target.iter().filter(|(store, _)| **store != me);
+    let elsewhere = || target.iter().filter(|(store, _)| **store != me);
     let all_serve = count(|it| it.ready) > wanted
-        && elsewhere.all(|(store, wanted)| others(*store).ready >= *wanted);
+        && elsewhere().all(|(store, wanted)| others(*store).ready >= *wanted);
     let only_comes = spare.current && has_old && wanted > 0;
-    (!only_comes && (!spare.ready || all_serve)).then_some(Act::Stop(spare.id))
+    // While none is healthy, the others get the connections: the last one waits for a successor.
+    let has_successor = own.len() > 1
+        || elsewhere().any(|(store, _)| others(*store).all > 0)
+        || elsewhere().all(|(_, wanted)| *wanted == 0);
+    (!only_comes && if spare.ready { all_serve } else { has_successor })
+        .then_some(Act::Stop(spare.id))
 }
 
 /// How an update constrains this node.

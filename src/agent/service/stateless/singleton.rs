@@ -44,7 +44,7 @@ pub(super) fn obstacle(peers: &[Peer]) -> Option<Obstacle> {
     peers.iter().find_map(|peer| match (peer.away, peer.runs) {
         (None, Some(true)) => Some(Obstacle::Running),
         (Some(_), Some(true) | None) if !has_majority => Some(Obstacle::Minority),
-        (Some(away), Some(true)) if away < SINGLETON_GRACE => Some(Obstacle::Grace),
+        (Some(away), Some(true) | None) if away < SINGLETON_GRACE => Some(Obstacle::Grace),
         _ => None,
     })
 }
@@ -62,7 +62,8 @@ mod tests {
             (vec![live(false), live(true)], Some(Obstacle::Running)),
             (vec![live(false), away(59, Some(true))], Some(Obstacle::Grace)),
             (vec![live(false), away(60, Some(true))], None),
-            (vec![live(false), away(1, None)], None),
+            (vec![live(false), away(1, None)], Some(Obstacle::Grace)),
+            (vec![live(false), away(60, None)], None),
             (vec![away(999, Some(false)), away(999, Some(true))], Some(Obstacle::Minority)),
             (vec![away(999, None)], Some(Obstacle::Minority)),
             (vec![away(1, Some(false)), away(1, Some(false))], None),

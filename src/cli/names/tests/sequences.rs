@@ -504,3 +504,8 @@ fn random_edits_and_commands_neither_lose_nor_mix_data() {
         ["refused", "left data behind", "rolled back", "restored a member", "down with volumes"];
     assert!(count < 24 || expected.iter().all(|outcome| tally.contains_key(outcome)), "{tally:?}");
 }
+
+#[tokio::test]
+async fn a_project_that_adopts_still_finds_the_volume_of_its_removed_service() {
+    Box::pin(run(1735, &Tally::default())).await;
+}

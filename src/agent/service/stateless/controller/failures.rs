@@ -9,7 +9,7 @@ use super::Controller;
 use crate::agent::context::error::StepError;
 use crate::agent::state::instance::limits::{self, STATELESS};
 use crate::agent::state::stateless::definition;
-use crate::agent::state::updates;
+use crate::agent::state::{local_data, updates};
 use crate::engine::Exit;
 
 /// After so many failures in a row others are to run the service.
@@ -34,11 +34,12 @@ impl Controller {
         self.count_failure(service, may_leave);
     }
 
-    /// With `may_leave`, other nodes run the service after several failures in a row.
+    /// With `may_leave`, other nodes run the service after several failures in a row, unless its data is here.
     pub(super) fn count_failure(&mut self, service: ServiceId, may_leave: bool) {
         let (cx, now) = (Arc::clone(&self.cx), self.cx.now());
         let retry = self.failed.entry(service).or_default();
         retry.fail(now, STATELESS.backoff);
+        let may_leave = may_leave && local_data::path(&cx.map_view(), service, cx.me).is_none();
         // What serves here by a former definition stays, however bad the new one is.
         let state = locked(&cx.stateless.state);
         let serves = state.own.values().any(|own| own.service == service && own.is_ready());

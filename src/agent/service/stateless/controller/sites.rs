@@ -8,9 +8,12 @@ use flocker_gossip::map::MapView;
 use flocker_gossip::model::{Availability, PlacementRules, Resources, ServiceSpec};
 
 use crate::agent::context::Context;
-use crate::agent::context::placement::{host, needs_of, nodes_of, region_of, reserve, ruled};
+use crate::agent::context::placement::{
+    host, needs_of, nodes_of, region_of, reserve, ruled, rules_of,
+};
 use crate::agent::placement::allocate::Candidate;
 use crate::agent::placement::instances::{self, Site};
+use crate::agent::service::stateless::singleton::is_singleton;
 use crate::agent::state::{local_data, stateless};
 
 /// The services with rules, each with how many instances run and its volume's master.
@@ -47,7 +50,9 @@ pub(super) fn site(
     for (service, definition, count) in runs {
         if let Some(spec) = view.service(&service).map(|listed| &listed.spec)
             && spec.engine.container().is_some()
-            && (!docker || local_data::path(view, service, store).is_some())
+            && (!docker
+                || (is_singleton(view, spec) && rules_of(view, spec).is_none())
+                || local_data::path(view, service, store).is_some())
             && definition == stateless::definition(view, spec)
         {
             let anchored = site.anchored.entry(service).or_default();
@@ -64,8 +69,8 @@ pub(super) fn site(
             *most = (*most).max(*sum);
         }
     }
-    // The data waits there while its container restarts.
-    for (service, ..) in local_data::all(view).filter(|(_, node, _)| *node == store && docker) {
+    // The data waits there while its container or Docker restarts.
+    for (service, ..) in local_data::all(view).filter(|(_, node, _)| *node == store) {
         site.anchored.entry(service.id).or_insert(1);
     }
     site

@@ -35,6 +35,7 @@ impl Mesh {
         let all = self.nodes.get(&store).map_or(&[][..], Vec::as_slice);
         let count = |of: &dyn Fn(&Instance) -> bool| number(all.iter().filter(|i| of(i)).count());
         Runs {
+            all: count(&|_| true),
             ready: count(&|i| i.ready),
             current: count(&|i| i.ready && i.definition == self.definition),
             old: count(&|i| i.definition != self.definition),
@@ -130,11 +131,20 @@ fn what_no_node_can_run_any_more_is_not_stopped() {
 }
 
 #[test]
+fn an_instance_that_never_became_healthy_leaves_only_when_its_successor_runs() {
+    let id = ServiceId::from_bytes([1; 16]);
+    let own = [Own { id, current: true, ready: false, hopeless: false }];
+    let decide = |all| next(store(2), &target(&[1]), |_| Runs { all, ..Runs::default() }, &own);
+    assert_eq!([0, 1].map(decide), [None, Some(Act::Stop(id))]);
+}
+
+#[test]
 fn a_node_waits_for_those_before_it() {
     let own =
         [Own { id: ServiceId::from_bytes([1; 16]), current: false, ready: true, hopeless: false }];
-    let decide =
-        |current, old| next(store(2), &target(&[1, 1]), |_| Runs { ready: 1, current, old }, &own);
+    let decide = |current, old| {
+        next(store(2), &target(&[1, 1]), |_| Runs { all: 1, ready: 1, current, old }, &own)
+    };
     assert_eq!((decide(0, 1), decide(1, 1), decide(1, 0)), (None, None, Some(Act::Start)));
 }
 
@@ -144,7 +154,7 @@ fn old_instances_stay_while_an_update_is_on_trial() {
     let ready = |n, current| Own { id: id(n), current, ready: true, hopeless: false };
     let decide = |pace, me, own: &[Own]| {
         let (me, target) = (store(me), target(&[1, 1]));
-        let act = next(me, &target, |_| Runs { ready: 1, current: 1, old: 0 }, own)?;
+        let act = next(me, &target, |_| Runs { all: 1, ready: 1, current: 1, old: 0 }, own)?;
         paced(act, pace, (me, &target), own)
     };
     let (trial, both) =

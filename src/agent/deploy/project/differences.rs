@@ -1,0 +1,54 @@
+//! The notes of a plan on where a project's containers will not behave as under Docker Compose. Pure.
+
+use flocker_gossip::model::{ContainerSpec, RestartPolicy};
+
+use super::groups::has_volume;
+use crate::manifest::ServiceDraft;
+
+type Applies = fn(&ServiceDraft, &ContainerSpec) -> bool;
+
+/// Those rows of `docs/DIFFERENCES.md` that depend on the service.
+const DIFFERENCES: [(Applies, &str); 4] = [
+    (
+        |draft, container| {
+            container.options.restart == RestartPolicy::Unset
+                && !container.options.job
+                && !is_replicated(draft)
+        },
+        "restarted after an error, although 'restart' is not set",
+    ),
+    (
+        |draft, container| {
+            container.options.restart != RestartPolicy::Always && is_replicated(draft)
+        },
+        "each instance is restarted after every exit",
+    ),
+    (
+        |_, container| {
+            !container.options.job
+                && container.check.as_ref().is_some_and(|check| check.test != ["NONE"])
+        },
+        "restarted if the health check has passed and then keeps failing",
+    ),
+    (
+        |draft, container| {
+            !has_volume(draft) && !is_replicated(draft) && container.port.unwrap_or(0) == 0
+        },
+        "a second instance can start while its node is cut off",
+    ),
+];
+
+fn is_replicated(draft: &ServiceDraft) -> bool {
+    !has_volume(draft) && (draft.instances > Some(1) || draft.engine.options().global)
+}
+
+/// One note for each difference, with the services that it concerns.
+pub(crate) fn notes(services: &[ServiceDraft]) -> impl Iterator<Item = String> {
+    DIFFERENCES.iter().filter_map(|(applies, text)| {
+        let concerned = services.iter().filter(|draft| {
+            draft.engine.container().is_some_and(|container| applies(draft, container))
+        });
+        let names = Vec::from_iter(concerned.map(|draft| draft.name.as_str())).join(", ");
+        (!names.is_empty()).then(|| format!("unlike under Docker Compose: {text} ({names})"))
+    })
+}
