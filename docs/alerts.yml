@@ -32,6 +32,19 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "The pool of {{ $labels.node }} is close to its reserve."}
+      - alert: FlockerBackupOverdue
+        expr: max by (volume) (flocker_backup_overdue) > 0
+        labels: {severity: critical}
+        annotations: {summary: "There is no recent backup of {{ $labels.volume }}."}
+      - alert: FlockerBackupFailing
+        expr: max by (volume) (flocker_backup_failing) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations: {summary: "Backups of {{ $labels.volume }} or their checks fail: see flocker backup status."}
+      - alert: FlockerCertificateExpiring
+        expr: max by (host) (flocker_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
+        labels: {severity: warning}
+        annotations: {summary: "The certificate of {{ $labels.host }} expires within a week."}
       - alert: FlockerCriticalProblem
         expr: max(flocker_status_problems{severity="critical"}) > 0
         for: 2m

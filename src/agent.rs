@@ -8,6 +8,7 @@
 //! | a drain, or rebalancing | `api/drain`, `migration/relocate`, `migration/relief` |
 //! | a failover | `volume/failover`, `volume/reconcile`, then `volume/executor` |
 //! | a route | `routing` (the table), `ingress` (the ports), `api/routes` (edits) |
+//! | a backup, or a restore | `backup`, `api/transfer/backups`, `deploy/restore` |
 //! | a stateless service | `service/stateless` |
 //! | a volume group | `deploy/project/groups`, then `volume/group` |
 //! | a job, or `depends_on` | `state/lifecycle`, `service/progress` |
@@ -19,7 +20,7 @@
 //! api
 //! maintenance
 //! snapshot
-//! migration
+//! migration backup
 //! volume
 //! service
 //! catalog ingress telemetry
@@ -50,6 +51,7 @@ use tokio::net::TcpListener;
 
 mod api;
 pub(crate) mod api_token;
+mod backup;
 mod catalog;
 pub mod config;
 mod context;

@@ -196,6 +196,7 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
         Command::Service(args) => commands::service(context, &args).await,
         Command::Volume(args) => commands::volume(context, args).await,
         Command::Snapshot(command) => snapshots::snapshot(context, command).await,
+        Command::Backup(command) => commands::backups::run(context, command).await,
         Command::Events(args) => events::events(context, &args).await,
         Command::Move(args) => commands::relocate(context, args).await,
         Command::Rebalance(args) => commands::placement::rebalance(context, &args).await,

@@ -17,7 +17,7 @@
 //! demo
 //! agent render tally
 //! transfer
-//! names style supervisor task
+//! names restic style supervisor task
 //! ```
 
 pub mod agent;
@@ -27,6 +27,7 @@ pub mod demo;
 pub mod fuzzing;
 mod names;
 pub mod render;
+mod restic;
 pub mod style;
 pub mod supervisor;
 pub mod tally;

@@ -5,6 +5,7 @@
 
 use std::fmt::Write as _;
 
+pub(crate) mod backups;
 mod cluster;
 mod nodes;
 mod placement;

@@ -1,4 +1,4 @@
-//! What the command line and the agents share to import, export and take over files.
+//! What the command line and the agents share to import, export, take over and back up files.
 //!
 //! ```text
 //!   command line ◀──link──▶ coordinator (the agent that got the command) ◀──link──▶ any node
@@ -11,6 +11,7 @@ use std::io;
 
 use flocker_replicate::transfer::TransferError;
 
+pub(crate) mod backup;
 pub(crate) mod compose;
 mod docker_volume;
 pub(crate) mod link;

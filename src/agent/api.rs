@@ -59,7 +59,7 @@ use crate::agent::migration::start::{mounted, resolve_move};
 use crate::agent::migration::{connections, estimate, promote};
 use crate::agent::rpc::{Reply, Request};
 use crate::agent::snapshot::export;
-use crate::agent::state::saved_secrets;
+use crate::agent::state::{backups, saved_secrets};
 use crate::agent::volume::pending_edits::{self, Outcome, waits};
 use crate::api::{
     ApiError, AttachRequest, BundleReply, BundleRequest, ClusterNames, ClusterStatus, DeployReply,
@@ -85,6 +85,7 @@ pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, Status> {
         lifecycle::annotate_status(&cx, &mut status);
         revisions::annotate_status(&cx, &mut status);
         placement::annotate_status(&cx, &mut status);
+        status.attention.extend(backups::report::problems(&cx.map_view(), cx.clock.wall()));
         status
     })
 }
@@ -132,6 +133,10 @@ impl Operations for AgentOperations {
     ) -> Result<ProjectReply, ApiError> {
         let origin = projects::Origin { directory: directory.as_deref(), mounts: None };
         Box::pin(projects::deploy(self, request, origin)).await
+    }
+
+    async fn backups(&self) -> Result<crate::api::BackupStatus, ApiError> {
+        Ok(backups::report::status(&self.cx.map_view(), self.cx.clock.wall()))
     }
 
     async fn local_data(&self) -> Result<crate::api::LocalDataList, ApiError> {

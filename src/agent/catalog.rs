@@ -2,6 +2,6 @@
 //! what they contain.
 
 pub(crate) mod browse;
-mod grouped;
+pub(crate) mod grouped;
 pub(crate) mod inventory;
 pub(crate) mod selector;

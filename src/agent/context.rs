@@ -41,6 +41,7 @@ use crate::agent::node::docker::DockerStatus;
 use crate::agent::node::image_store::ImageStore;
 use crate::agent::node::removed::RemovedFlag;
 use crate::agent::routing::{Known, Serving, route_table};
+use crate::agent::state::backups::BackupState;
 use crate::agent::state::balance::BalanceState;
 use crate::agent::state::docker_volumes::DockerVolumes;
 use crate::agent::state::elections::ElectionHints;
@@ -115,6 +116,7 @@ pub(crate) struct Context {
     pub(crate) snapshot_operations: Arc<OperationLog<VolumeChanged>>,
     /// The directory that records the Compose projects which are stopped for a takeover.
     pub(crate) takeover_journals: std::path::PathBuf,
+    pub(crate) backups: BackupState,
     pub(crate) readiness: Readiness,
     pub(crate) runs: Runs,
     pub(crate) update_failures: UpdateFailures,

@@ -9,6 +9,7 @@ use flocker_gossip::model::{RouteKey, RouteSpec, ServiceSpec, VolumeMount, Volum
 mod linking;
 pub(crate) mod placing;
 pub mod project;
+pub(crate) mod restore;
 mod sets;
 
 use crate::agent::placement::allocate::Candidate;

@@ -61,6 +61,7 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
     let [events, shared] = [0; 2].map(|_| Arc::clone(cx));
     supervisor.spawn("event sharing", move |stop| event_history::share(Arc::clone(&shared), stop));
     supervisor.spawn("event history", move |stop| event_history::run(Arc::clone(&events), stop));
+    crate::agent::backup::spawn(supervisor, cx);
     let files = Arc::clone(cx);
     supervisor.spawn("local data", move |stop| local_data::run(Arc::clone(&files), stop));
     let certificates = Arc::clone(cx);

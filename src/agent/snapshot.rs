@@ -3,6 +3,7 @@
 
 use flocker_base::Name;
 
+mod backups;
 pub(crate) mod clone;
 pub(crate) mod delete;
 pub(crate) mod endpoint;

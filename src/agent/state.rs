@@ -2,6 +2,7 @@
 //! runs a loop or depends on the context.
 
 pub(crate) mod abstentions;
+pub(crate) mod backups;
 pub(crate) mod balance;
 pub(crate) mod docker_volumes;
 pub(crate) mod elections;

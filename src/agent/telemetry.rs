@@ -12,6 +12,7 @@ use flocker_gossip::membership::{Liveness, View};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+mod expiry_metrics;
 mod metrics;
 mod status_metrics;
 

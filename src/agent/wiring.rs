@@ -106,6 +106,7 @@ pub(crate) async fn build_context<G>(
         snapshot_mounts: mounts::SnapshotMounts::none(state_dir.db.store_id()),
         snapshot_operations: Arc::default(),
         takeover_journals: state_dir.folder.join("takeovers"),
+        backups: state::backups::BackupState::new(&state_dir.folder)?,
         readiness: readiness::Readiness::default(),
         runs: state::lifecycle::Runs::default(),
         update_failures: state::updates::UpdateFailures::default(),

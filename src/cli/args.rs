@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
 use flocker_base::Name;
 
+pub(super) mod backups;
 pub(super) mod https;
 mod identity;
 mod nodes;
@@ -158,6 +159,9 @@ pub(super) enum Command {
     /// Browse snapshots and restore files, directories or whole volumes.
     #[command(subcommand, arg_required_else_help = true)]
     Snapshot(snapshots::Snapshot),
+    /// Make, check and restore encrypted off-site backups.
+    #[command(subcommand, arg_required_else_help = true)]
+    Backup(backups::Backup),
     /// Add, list and remove routes to services.
     #[command(subcommand, arg_required_else_help = true)]
     Route(routes::Route),
@@ -239,7 +243,13 @@ impl Command {
             Self::Deploy(_) | Self::Rollback(_) | Self::Ps | Self::Logs(_) | Self::Down(_) => true,
             Self::Service(_) | Self::Secret(_) | Self::Move(_) | Self::Snapshot(_) => true,
             Self::Volume(volume) => !matches!(volume, Volume::One(snapshots::Volume::Create(_))),
-            Self::Route(route) => !matches!(route, routes::Route::Rm(_)),
+            Self::Route(_) => true,
+            Self::Backup(backup) => !matches!(
+                backup,
+                backups::Backup::Enable(_)
+                    | backups::Backup::Disable
+                    | backups::Backup::Restore(backups::Restore { all: true, .. })
+            ),
             _ => false,
         }
     }

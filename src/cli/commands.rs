@@ -10,6 +10,7 @@ use flocker_base::sync::locked;
 use serde::{Deserialize, Serialize};
 
 pub(crate) mod api_tokens;
+pub(crate) mod backups;
 pub(crate) mod config;
 pub(crate) mod conflicts;
 pub(crate) mod contexts;

@@ -7,6 +7,7 @@ use ErrorCode::{
     NotFound, TimedOut,
 };
 
+pub(super) mod backups;
 pub(crate) mod conflicts;
 mod deploy;
 mod nodes;

@@ -137,6 +137,29 @@ impl Link {
         timeout(within, asking).await.map_err(|_elapsed| self.late())?
     }
 
+    /// Runs a command that has its own time limits, and passes on what it [reports](Self::reporter).
+    pub(crate) async fn follow<U: DeserializeOwned>(
+        &mut self,
+        command: Command,
+        report: impl Fn(U) + Send,
+    ) -> Outcome {
+        self.begin(command).await?;
+        loop {
+            match self.data_or_reply().await {
+                Ok(data) => serde_json::from_slice(&data).into_iter().for_each(&report),
+                Err(reply) => return reply,
+            }
+        }
+    }
+
+    /// Sends the progress of the current command, unless the link is busy.
+    pub(crate) fn reporter<U: Serialize>(&self) -> impl Fn(U) + Send + Sync + use<U> {
+        let out = self.out.clone();
+        move |update| {
+            drop(serde_json::to_vec(&update).map(|data| out.try_send(Frame::Data(data.into()))));
+        }
+    }
+
     async fn begin(&mut self, command: Command) -> Result<(), ApiError> {
         if self.is_pending {
             self.send(Message::Cancel).await?;

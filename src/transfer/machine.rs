@@ -78,7 +78,9 @@ impl Machine {
         while let Some(command) = link.next_command().await {
             let reply = match command {
                 Command::Machine(command) => Box::pin(self.run(&mut link, command)).await,
-                Command::Volume(_) => Err(ApiError::internal("this machine has no volumes")),
+                Command::Volume(_) | Command::Backup(_) => {
+                    Err(ApiError::internal("this machine has no volumes"))
+                }
             };
             link.answer(reply).await;
         }

@@ -10,6 +10,7 @@ use flocker_replicate::transfer::Totals;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::backup::{BackupCommand, BackupRequest};
 use crate::api::{ApiError, Progress, ProjectRequest, Schema};
 use crate::manifest::project::{Project, VolumeSource};
 
@@ -49,7 +50,11 @@ pub(crate) enum Signal {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Looks for Docker Compose before a deployment. Returns an [`Inspection`].
-    Inspect { project: Project, is_plan: bool, options: TakeoverOptions },
+    Inspect {
+        project: Project,
+        is_plan: bool,
+        options: TakeoverOptions,
+    },
     /// Deploys a project on Docker Compose's data. Returns a [`crate::api::ProjectReply`].
     TakeOver {
         request: ProjectRequest,
@@ -61,9 +66,20 @@ pub(crate) enum Request {
         ready_within_ms: u64,
     },
     /// Returns a [`Transferred`].
-    Import { volume: Name, member: Option<Name>, from: Location, restart: bool },
+    Import {
+        volume: Name,
+        member: Option<Name>,
+        from: Location,
+        restart: bool,
+    },
     /// Exports the current state, or a snapshot or branch. Returns a [`Transferred`].
-    Export { volume: Name, member: Option<Name>, snapshot: Option<String>, to: Location },
+    Export {
+        volume: Name,
+        member: Option<Name>,
+        snapshot: Option<String>,
+        to: Location,
+    },
+    Backup(BackupRequest),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -160,6 +176,7 @@ impl Schema for Transferred {
 pub(crate) enum Command {
     Machine(MachineCommand),
     Volume(VolumeCommand),
+    Backup(Box<BackupCommand>),
 }
 
 /// For a node or for the client's machine.

@@ -143,6 +143,22 @@ impl Fleet {
         }
     }
 
+    /// Destroys every machine with its disk, and starts a new cluster in another region on this storage.
+    ///
+    /// # Errors
+    /// If a machine does not end or start.
+    pub async fn replace(&mut self, storage: &str) -> Result<()> {
+        let names: Vec<_> =
+            self.mesh.nodes().iter().map(|node| (node.name().to_owned(), "there")).collect();
+        for host in 0..names.len() {
+            self.kill(host).await?;
+        }
+        self.machines.clear();
+        self.hosts.remove_network()?;
+        *self = Box::pin(Self::start_on(&names, storage)).await?;
+        Ok(())
+    }
+
     /// Saves all logs, which otherwise go with the disks; says where.
     ///
     /// # Errors

@@ -23,6 +23,7 @@ const WITHIN: Duration = Duration::from_secs(30);
 const DOCKER_CONFIG: &str = "/run/docker.json";
 /// It takes what others leave as orphans to their end, and does nothing else.
 const FIRST_PROCESS: &str = "mount -t tmpfs -o mode=755 run /run && echo '{}' >\"$0\" && \
+     { ! [ -e \"$1\" ] || hostname --file \"$1\"; } && \
      : >/run/up && while :; do sleep 3600; done";
 
 /// If this variable is set, each Docker installs its default iptables rules.
@@ -51,8 +52,18 @@ impl Machine {
         let (program, arguments) = launcher.split_first().context("no launcher")?;
         let mut holder = Command::new(program)
             .args(arguments)
-            .args(["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "--"])
+            .args([
+                "unshare",
+                "--uts",
+                "--mount",
+                "--pid",
+                "--fork",
+                "--kill-child",
+                "--mount-proc",
+                "--",
+            ])
             .args(["sh", "-c", FIRST_PROCESS, DOCKER_CONFIG])
+            .arg(folder.join("hostname"))
             .stdin(Stdio::null())
             // It complains when its child is killed.
             .stderr(Stdio::null())
@@ -72,8 +83,20 @@ impl Machine {
     #[must_use]
     pub fn launcher(&self) -> Vec<OsString> {
         let target = self.first.as_raw_nonzero().to_string();
-        let words = ["nsenter", "--target", &target, "--net", "--mount", "--pid", "--"];
+        let words = ["nsenter", "--target", &target, "--net", "--uts", "--mount", "--pid", "--"];
         words.map(OsString::from).into()
+    }
+
+    /// Gives it a host name of its own, which it keeps through a reboot.
+    ///
+    /// # Errors
+    /// If that cannot be set.
+    pub fn set_hostname(&self, name: &str) -> Result<()> {
+        flocker_base::durable::write_plain(&self.folder.join("hostname"), name.as_bytes(), 0o644)?;
+        let launcher = self.launcher();
+        let status =
+            Command::new(&launcher[0]).args(&launcher[1..]).args(["hostname", name]).status()?;
+        status.success().then_some(()).context("cannot set a host name")
     }
 
     /// Where its Docker listens.

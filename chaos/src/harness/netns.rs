@@ -207,6 +207,12 @@ impl Hosts {
         Ok(())
     }
 
+    /// Removes the cables and the bridge, so that other hosts can be made.
+    pub(super) fn remove_network(&self) -> Result<()> {
+        let mut links = (0..self.hosts.len()).map(cable).chain(["mesh".to_owned()]);
+        links.try_for_each(|link| run("ip", &["link", "delete", &link]))
+    }
+
     /// Makes room on it again.
     ///
     /// # Errors

@@ -18,6 +18,7 @@ use self::wordpress::WordPress;
 use crate::project::{HOSTS, Project, fixture};
 
 mod browser;
+mod disaster;
 mod redmine;
 mod takeover;
 mod wordpress;

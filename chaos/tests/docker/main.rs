@@ -2,6 +2,8 @@
 //! Needs root and the packages that `scripts/test packages` installs.
 
 mod applications;
+mod backup_faults;
+mod bucket;
 mod cases;
 mod containers;
 mod dockerd;

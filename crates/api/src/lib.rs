@@ -9,6 +9,7 @@
 //! [`Operations`]. Nothing here may decide about a volume, a service or a lease.
 
 pub mod attach;
+mod backups;
 pub mod bundles;
 pub mod conflicts;
 mod connections;
@@ -36,6 +37,7 @@ pub mod tokens;
 pub mod volumes;
 
 pub use attach::{AttachRequest, AttachTo, Duplex};
+pub use backups::{BackupRepository, BackupStatus};
 pub use bundles::{BundleReply, BundleRequest};
 pub use conflicts::{
     ConflictList, FieldConflict, FieldValue, MapReply, MapRequest, NameConflict, PendingEdit,
@@ -151,6 +153,11 @@ pub trait Operations: TokenOperations + NodeOperations {
         _directory: Option<String>,
     ) -> Result<ProjectReply, ApiError> {
         self.deploy_project(request).await
+    }
+
+    /// The state of the backups.
+    async fn backups(&self) -> Result<BackupStatus, ApiError> {
+        Ok(BackupStatus::default())
     }
 
     /// The containers with a notable amount of data outside their volumes.

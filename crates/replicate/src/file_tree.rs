@@ -7,6 +7,7 @@
 use std::fmt::{Debug, Write as _};
 use std::fs::File;
 use std::io::Write;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
@@ -85,6 +86,11 @@ pub trait Tree: Send + Sync + Debug {
     /// the file is empty still.
     fn share(&self, _file: &[u8], _to: &File) -> bool {
         false
+    }
+
+    /// The directory that shows the snapshot while it is open, if the backend has one.
+    fn directory(&self) -> Option<PathBuf> {
+        None
     }
 }
 

@@ -100,7 +100,7 @@ fn users(view: &MapView, name: &SecretName) -> Vec<String> {
 }
 
 /// The secret with this value; none if it has it already.
-fn set(
+pub(super) fn set(
     cx: &Context,
     view: &MapView,
     name: &SecretName,

@@ -1,8 +1,9 @@
-//! Coordinates an import, an export or a takeover for the command line. See [`crate::transfer`].
+//! Coordinates an import, an export, a takeover or a backup for the command line. See [`crate::transfer`].
 //!
 //! | module | responsibility |
 //! |---|---|
 //! | `volumes` | imports and exports |
+//! | `backups` | the commands of `flocker backup` |
 //! | `search` | looks for Docker Compose on each machine; `findings` (pure) judges the result |
 //! | `takeover` | copies, stops, deploys, and undoes all that; `sources` (pure) says what is copied where |
 
@@ -11,19 +12,22 @@ use std::time::Duration;
 
 use flocker_base::clock::millis;
 use flocker_base::{BootTime, StoreId, VolumeId};
+use flocker_gossip::model::ServiceSpec;
 use flocker_replicate::transfer::Totals;
 use serde::de::DeserializeOwned;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+mod backups;
 mod findings;
 mod search;
 mod sources;
 mod takeover;
 mod volumes;
 
-use super::AgentOperations;
+use super::{AgentOperations, rollout};
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{Capability, lacks};
 use crate::agent::context::lookup::require_member;
@@ -77,6 +81,22 @@ impl Reporter {
         self.signals
             .send(Signal::Step(Progress { step: step.to_owned(), text, state, elapsed_ms }))
             .await;
+    }
+
+    /// Waits until these services are ready, and shows what they wait for.
+    async fn await_services(
+        &self,
+        services: &[ServiceSpec],
+        within: Duration,
+    ) -> Result<(), ApiError> {
+        let (steps, mut reported) = mpsc::channel::<Progress>(64);
+        let waiting = async move { rollout::wait(&self.cx, services, within, &steps).await };
+        let reporting = async {
+            while let Some(Progress { step, state, text, .. }) = reported.recv().await {
+                self.step(&step, state, text).await;
+            }
+        };
+        tokio::join!(waiting, reporting).0
     }
 
     async fn note(&self, text: String) {
@@ -133,6 +153,7 @@ impl Coordinator {
                     Box::pin(self.take_over(request, directory, &options, &local, within)).await?,
                 )
             }
+            Request::Backup(request) => Box::pin(self.backup(request)).await,
             Request::Import { volume, member, from, restart } => {
                 encode(self.import(&volume, member, from, restart).await?)
             }

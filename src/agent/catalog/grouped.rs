@@ -11,7 +11,7 @@ use flocker_replicate::{BackendError, FileInfo, Tree};
 use crate::engine::layout;
 
 /// The snapshot itself if it is of a group, or else a group whose only member holds it.
-pub(super) fn as_group(tree: Box<dyn Tree>, member: &Name) -> Result<Box<dyn Tree>, BackendError> {
+pub(crate) fn as_group(tree: Box<dyn Tree>, member: &Name) -> Result<Box<dyn Tree>, BackendError> {
     if tree.look(layout::PRIVATE.as_bytes())?.is_some_and(|found| found.is_folder()) {
         return Ok(tree);
     }

@@ -191,7 +191,7 @@ fn head(text: &str) -> Option<Head> {
 }
 
 /// The last moment of what the text says: a day, a minute, a second (in UTC), or an age.
-fn moment(text: &str, now: WallTime) -> Option<WallTime> {
+pub(crate) fn moment(text: &str, now: WallTime) -> Option<WallTime> {
     if let Some(age) = text.strip_suffix("ago") {
         let age = age.trim_end_matches([' ', '-', '.']);
         let age = humantime::parse_duration(age).ok()?;

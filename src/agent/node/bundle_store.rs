@@ -89,6 +89,17 @@ impl BundleStore {
         keep(&self.directory.join(format!("{id}.upload")), id, &self.archive(id))
     }
 
+    /// Moves the archive `ID.tar` into the store. Blocks.
+    pub(crate) fn adopt(&self, path: &Path) -> io::Result<()> {
+        let id = path
+            .file_stem()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .parse()
+            .map_err(io::Error::other)?;
+        keep(path, &id, &self.archive(&id))
+    }
+
     /// Stores the archive that `write` derives from the bundle `from`, and returns its id. Blocks.
     pub(crate) fn create(
         &self,

@@ -18,10 +18,12 @@ pub(crate) enum Capability {
     MemberChanges = 4,
     /// They lack the stream for imports and exports.
     Transfers = 5,
+    /// They back no volume up, and start services on one that is not restored yet.
+    Backups = 6,
 }
 
 impl Capability {
-    const LAST: Self = Self::Transfers;
+    const LAST: Self = Self::Backups;
 
     /// What needs it, after "cannot".
     pub(crate) const fn purpose(self) -> &'static str {
@@ -32,6 +34,7 @@ impl Capability {
             Self::SecretRollback => "roll a secret back",
             Self::MemberChanges => "change one volume of a group",
             Self::Transfers => "transfer files",
+            Self::Backups => "use backups",
         }
     }
 

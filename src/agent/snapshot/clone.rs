@@ -51,7 +51,11 @@ pub(crate) async fn clone(
 }
 
 /// Notes of a volume that it is being made, or that it is no more.
-async fn note(cx: &Arc<Context>, id: VolumeId, of: Option<Guid>) -> Result<(), ApiError> {
+pub(super) async fn note(
+    cx: &Arc<Context>,
+    id: VolumeId,
+    of: Option<Guid>,
+) -> Result<(), ApiError> {
     let noting = Arc::clone(cx);
     let noted = spawn_blocking(move || noting.verification.clones.note(id, of)).await;
     let noted = noted.map_err(|error| ApiError::internal(error.to_string()))?;

@@ -7,8 +7,8 @@ use flocker_base::{StoreId, VolumeId};
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
 
-use super::export;
 use super::import::{Session, on_disk, writable};
+use super::{backups, export};
 use crate::agent::context::Context;
 use crate::agent::volume::staging;
 use crate::api::{ApiError, Duplex, ErrorCode};
@@ -62,6 +62,9 @@ pub(crate) async fn serve(cx: Arc<Context>, mut link: Link) {
         let reply = match command {
             Command::Machine(command) => Box::pin(machine.run(&mut link, command)).await,
             Command::Volume(command) => Box::pin(run(&cx, &mut link, &mut import, command)).await,
+            Command::Backup(command) => {
+                Box::pin(backups::run(&cx, &mut link, import.as_mut(), *command)).await
+            }
         };
         link.answer(reply).await;
     }

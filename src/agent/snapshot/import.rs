@@ -37,6 +37,8 @@ pub(super) struct Session {
     root: PathBuf,
     /// The branch that has the previous data.
     kept: Option<String>,
+    /// Whether the files are an earlier state of the volume, which may have another layout.
+    is_restore: bool,
     // In this order: snapshots resume before services can start.
     pause: Option<SnapshotPause>,
     lock: VolumeLock,
@@ -104,7 +106,7 @@ fn check_limit(volume: &VolumeSpec, bytes: u64) -> Result<(), ApiError> {
     Err(ApiError::new(ErrorCode::CannotPlace, text).hint("raise its 'size'"))
 }
 
-async fn check_space(cx: &Context, pending: u64, written: u64) -> Result<(), ApiError> {
+pub(super) async fn check_space(cx: &Context, pending: u64, written: u64) -> Result<(), ApiError> {
     let pool = blocking(cx, |backend| backend.pool_space()).await?;
     let needed = needed(cx.backend.name(), pending, written);
     let Some(pool) = pool.filter(|_| !fits(pool, needed)) else { return Ok(()) };
@@ -132,7 +134,17 @@ impl Session {
         lock.pause_reconcile();
         cx.settled(volume.id).await;
         let (cx, mode) = (Arc::clone(cx), import.mode);
-        let mut session = Self { cx, volume, epoch, mode, root, kept: None, pause: None, lock };
+        let mut session = Self {
+            cx,
+            volume,
+            epoch,
+            mode,
+            root,
+            kept: None,
+            is_restore: false,
+            pause: None,
+            lock,
+        };
         session.stop_services().await?;
         match session.mode.clone() {
             Mode::Fill { is_group, root_member } => {
@@ -271,7 +283,19 @@ impl Session {
         }
     }
 
-    fn require_lease(&self) -> Result<(), ApiError> {
+    /// The directory in which a backup is restored.
+    pub(super) fn staging_directory(&self) -> PathBuf {
+        self.root.join(staging::STAGING)
+    }
+
+    /// Takes a path below that directory instead of a pass.
+    pub(super) async fn accept_restored(&mut self, content: PathBuf) -> Result<(), ApiError> {
+        self.is_restore = content.is_dir();
+        on_disk(&self.root, move |root| staging::set_replacement(root, &content)).await?;
+        self.check().await
+    }
+
+    pub(super) fn require_lease(&self) -> Result<(), ApiError> {
         let holds = epoch_of(&self.cx, self.volume.id) == Some(self.epoch);
         if holds { Ok(()) } else { Err(not_master(&self.cx)) }
     }
@@ -279,6 +303,7 @@ impl Session {
     async fn check(&self) -> Result<(), ApiError> {
         self.require_lease()?;
         if matches!(self.mode, Mode::Replace { member: None, .. })
+            && !self.is_restore
             && let Some(why) = on_disk(&self.root, |root| Ok(staging::misfit(root))).await?
         {
             let text = format!("cannot replace all of volume {}: {why}", self.volume.name);

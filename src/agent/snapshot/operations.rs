@@ -10,6 +10,7 @@ use flocker_replicate::{Backend, BackendError, Guid, ReplicateError};
 use tokio::sync::mpsc;
 
 use super::{changed, clone, restore, scrub, trash};
+use crate::agent::catalog::browse;
 use crate::agent::context::Context;
 use crate::agent::context::error::of_backend;
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
@@ -117,7 +118,10 @@ pub(crate) fn start(cx: &Arc<Context>, order: SnapshotCommand) -> u64 {
                 Box::pin(restore::rollback(&cx, volume, to, &told)).await
             }
             SnapshotCommand::Restore { volume, snapshot, holders, path } => {
-                Box::pin(restore::path(&cx, volume, (snapshot, holders), path, &told)).await
+                let (owned, runtime) = (Arc::clone(&cx), tokio::runtime::Handle::current());
+                let open =
+                    Box::new(move || browse::open(&owned, &runtime, volume, snapshot, &holders));
+                Box::pin(restore::path(&cx, volume, open, path, &told)).await
             }
             SnapshotCommand::Clone { volume, snapshot, names, policy } => {
                 clone::clone(&cx, volume, snapshot, names, &policy).await

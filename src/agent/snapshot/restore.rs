@@ -6,18 +6,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_base::{StoreId, VolumeId};
+use flocker_base::VolumeId;
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 use flocker_replicate::{BackendError, BranchInfo, Guid, Keep, tree};
-use tokio::runtime::Handle;
 
 use super::changed;
 use super::operations::{StepReporter, blocking, leads, lock_volume, spec};
-use crate::agent::catalog::browse::open;
 use crate::agent::catalog::selector::format_time;
 use crate::agent::context::Context;
 use crate::agent::service::updates;
-use crate::agent::state::groups;
+use crate::agent::state::{backups, groups};
 use crate::agent::volume::services;
 use crate::api::{ApiError, ErrorCode, VolumeChanged};
 use crate::engine::layout;
@@ -98,6 +96,10 @@ pub(super) async fn rollback(
     let name = &volume.name;
     let change = async {
         let (head, kept) = branch_and_return(cx, &volume, to).await?;
+        if backups::awaits_restore(&cx.map_view(), volume.id) {
+            // The user has given the restore up.
+            crate::agent::backup::store(cx, vec![backups::end_restore(volume.id)]).await?;
+        }
         let text =
             format!("volume {name} was rolled back; its previous state is kept as branch {kept}");
         Ok(VolumeChanged { snapshot: Some(head), kept: Some(kept), ..changed(name, text) })
@@ -143,7 +145,7 @@ pub(super) fn backup_name(cx: &Context) -> String {
 pub(super) async fn path(
     cx: &Arc<Context>,
     volume: VolumeId,
-    from: (Guid, Vec<StoreId>),
+    from: tree::Opener,
     path: Vec<u8>,
     told: &StepReporter<'_>,
 ) -> Result<VolumeChanged, ApiError> {
@@ -187,14 +189,14 @@ async fn mount_sources(cx: &Context, service: &ServiceSpec) -> Vec<PathBuf> {
 async fn copy(
     cx: &Arc<Context>,
     volume: &VolumeSpec,
-    (snapshot, holders): (Guid, Vec<StoreId>),
+    open: tree::Opener,
     path: Vec<u8>,
     is_locked: bool,
 ) -> Result<VolumeChanged, ApiError> {
     let (id, name, shown, aside) = (volume.id, &volume.name, tree::shown(&path), backup_name(cx));
-    let (all, runtime) = (Arc::clone(cx), Handle::current());
+    let all = Arc::clone(cx);
     let restored = blocking(cx, move |backend| {
-        let tree = open(&all, &runtime, id, snapshot, &holders)?;
+        let tree = open()?;
         let live = backend.live(id)?.ok_or(BackendError::NotWritable(id))?;
         if groups::root_member(&all.map_view(), id).is_some() && !layout::is_complete(&live) {
             return Ok(None);

@@ -90,6 +90,7 @@ async fn answer(State((cx, status)): State<(Arc<Context>, Arc<StatusCache>)>) ->
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Figures::of(&cx)));
     registry.register_collector(Box::new(status));
+    registry.register_collector(Box::new(super::expiry_metrics::ExpiryMetrics::of(&cx)));
     match text::encode(&mut text, &registry) {
         Ok(()) => ([(CONTENT_TYPE, FORM)], text).into_response(),
         Err(error) => {

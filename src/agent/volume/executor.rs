@@ -15,6 +15,7 @@ use super::{handover, replica_gc, services, staging};
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::replicas::failover_candidates;
+use crate::agent::state::backups;
 use crate::engine::EngineError;
 use crate::task::spawn_blocking;
 
@@ -220,6 +221,11 @@ async fn start(
         unnote(cx, volume).await?;
         return Err(BackendError::NotWritable(volume).into());
     };
+    if backups::awaits_restore(&cx.map_view(), volume) {
+        // This is no failure of the service. Status names the volume.
+        cx.until_map(|view| !backups::awaits_restore(view, volume)).await;
+        return Ok(());
+    }
     let root = folder.clone();
     if spawn_blocking(move || staging::is_incomplete(&root)).await? {
         return Err(StepError::Unfit(format!(

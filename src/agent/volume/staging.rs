@@ -16,9 +16,9 @@ use flocker_replicate::transfer::{Scanner, unpack};
 
 use crate::engine::layout;
 
-const INCOMPLETE: &str = ".flocker-incomplete";
+pub(crate) const INCOMPLETE: &str = ".flocker-incomplete";
 /// With this prefix, the engine takes a volume that has nothing else for a new one.
-const STAGING: &str = ".flocker-filling-import";
+pub(crate) const STAGING: &str = ".flocker-filling-import";
 /// Where a replacement is unpacked, relative to the volume.
 pub(crate) const CONTENT: &str = ".flocker-filling-import/content";
 
@@ -118,6 +118,12 @@ pub(crate) fn begin_replacement(root: &Path, member: Option<&Name>) -> io::Resul
     };
     std::os::unix::fs::chown(&content, Some(like.uid()), Some(like.gid()))?;
     fs::set_permissions(content, like.permissions())
+}
+
+/// Makes a file or directory below [`STAGING`] the replacement.
+pub(crate) fn set_replacement(root: &Path, content: &Path) -> io::Result<()> {
+    fs::remove_dir(root.join(CONTENT))?;
+    fs::rename(content, root.join(CONTENT))
 }
 
 pub(crate) fn discard_replacement(root: &Path) -> io::Result<()> {

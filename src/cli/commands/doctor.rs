@@ -74,7 +74,9 @@ pub(in crate::cli) async fn run(context: &Context, args: &Doctor) -> Result<(), 
 
 async fn of_this_machine(context: &Context, with_cluster: bool) -> Report {
     let status = context.client(READING).status().await;
-    let findings = findings::of_machine(&machine::inspect(&status).await);
+    let has_backups = status.is_ok()
+        && context.client(READING).backups().await.is_ok_and(|backups| backups.enabled);
+    let findings = findings::of_machine(&machine::inspect(&status, has_backups).await);
     let mut sections = vec![Section { subject: "this machine".to_owned(), findings }];
     if let Some(status) = status.ok().filter(|_| with_cluster) {
         let status = after_probes(&context.client(READING), status).await;

@@ -177,6 +177,13 @@ async fn set_up(
         step("installing flocker");
         install::binary(session, args.binary.as_deref()).await?;
     }
+    if let Err(why) = install::restic(session).await {
+        step(&format!(
+            "note: {}; for backups, {}",
+            crate::render::values::clean(&why),
+            crate::restic::INSTALL_HINT
+        ));
+    }
     let token = match inviter {
         Some(client) => Some(client.create_token(&token_request(session.host())).await?),
         None => None,

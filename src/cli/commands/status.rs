@@ -27,7 +27,7 @@ pub(in crate::cli) async fn run(context: &Context, args: &args::Status) -> Resul
     let client = context.client(READING);
     let status = unless_interrupted(client.status(), NOTHING_CHANGED).await?;
     let needed = status.attention.len();
-    show(context, args, status, "")?;
+    show(context, args, status, "").await?;
     if args.check && needed > 0 {
         let text = if needed == 1 { "1 problem needs" } else { &format!("{needed} problems need") };
         return Err(ApiError::new(ErrorCode::Degraded, format!("{text} attention"))
@@ -41,7 +41,7 @@ async fn watch(context: &Context, args: &args::Status) -> Result<(), Ended> {
     let before = if io::stdout().is_terminal() { CLEAR } else { "\n" };
     loop {
         match context.client(READING).status().await {
-            Ok(status) => show(context, args, status, before)?,
+            Ok(status) => show(context, args, status, before).await?,
             Err(error) => {
                 output::note(&error::line(&error, context.json()));
                 // Another node of the context may answer; if none does, the next round says so.
@@ -52,7 +52,12 @@ async fn watch(context: &Context, args: &args::Status) -> Result<(), Ended> {
     }
 }
 
-fn show(context: &Context, args: &args::Status, status: Status, before: &str) -> Result<(), Ended> {
+async fn show(
+    context: &Context,
+    args: &args::Status,
+    status: Status,
+    before: &str,
+) -> Result<(), Ended> {
     let status = match (&args.node, &args.region) {
         (None, None) => status,
         (node, region) => {
@@ -71,7 +76,13 @@ fn show(context: &Context, args: &args::Status, status: Status, before: &str) ->
     // One line is for the prompt.
     let rows = size.and_then(|size| usize::from(size.ws_row).checked_sub(1));
     let (style, is_filtered) = (context.style(), args.node.is_some() || args.region.is_some());
-    let whole = render::status(&status, &style);
+    let mut backups = context.client(READING).backups().await.unwrap_or_default();
+    backups.repositories.retain(|row| {
+        row.volume
+            .as_ref()
+            .is_none_or(|name| status.volumes.iter().any(|volume| volume.name == *name))
+    });
+    let whole = render::status(&status, &style) + &render::backups::section(&backups, &style);
     let is_too_long = rows.is_some_and(|rows| whole.lines().count() > rows);
     let text = if args.summary || (is_too_long && !args.all && !is_filtered && !style.wide) {
         render::summary(&status, &style, rows.unwrap_or(DEFAULT_ROWS))

@@ -147,6 +147,7 @@ impl Server<'_> {
         let (kind, name) = path.split_once('/').unwrap_or((path, ""));
         let outcome = match (kind, Name::new(name)) {
             ("status", _) => client.status().await.and_then(json),
+            ("backups", _) => client.backups().await.and_then(json),
             ("events", _) => client.events(&EventQuery::default()).await.and_then(json),
             ("logs", Ok(service)) => log::tail(&client, service).await.and_then(json),
             ("snapshots", Ok(volume)) => {

@@ -6,6 +6,7 @@ use flocker_model::RestartPolicy;
 use http::Method;
 
 use super::{Client, Effect};
+use crate::backups::BackupStatus;
 use crate::bundles::{BundleReply, BundleRequest};
 use crate::error::{ApiError, ErrorCode};
 use crate::local_data::LocalDataList;
@@ -25,6 +26,17 @@ impl Client {
     #[must_use]
     pub fn deploying_from(self, directory: String) -> Self {
         Self { directory: Some(directory), ..self }
+    }
+
+    /// The state of the backups. Release 0.2 has none.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn backups(&self) -> Result<BackupStatus, ApiError> {
+        match self.call(Method::GET, "/v1/backups", None::<&()>, Effect::Reads).await {
+            Err(error) if error.code == ErrorCode::NotFound => Ok(BackupStatus::default()),
+            status => status,
+        }
     }
 
     /// The containers with a notable amount of data outside their volumes. Release 0.2 knows of none.

@@ -21,6 +21,7 @@ const READ: &[(&str, &str)] = &[
     ("GET", "/v1/nodes/by/{node}"),
     ("GET", "/v1/projects"),
     ("GET", "/v1/local-data"),
+    ("GET", "/v1/backups"),
     ("GET", "/v1/names"),
     ("POST", "/v1/forecasts"),
 ];

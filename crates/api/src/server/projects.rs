@@ -25,6 +25,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
         .route("/v1/projects", get(list).post(deploy))
         .route("/v1/projects/down", post(down))
         .route("/v1/names", get(names))
+        .route("/v1/backups", get(backups))
         .route("/v1/local-data", get(local_data))
         .route("/v1/bundles", post(bundle))
 }
@@ -38,6 +39,10 @@ async fn bundle(State(server): Shared, request: Request) -> Response {
 
 async fn list(State(server): Shared) -> Response {
     answer(server.within_deadline(server.operations.projects()).await)
+}
+
+async fn backups(State(server): Shared) -> Response {
+    answer(server.within_deadline(server.operations.backups()).await)
 }
 
 async fn local_data(State(server): Shared) -> Response {

@@ -6,7 +6,7 @@ use std::ffi::CStr;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{
     AtFlags, Dir, FileType, Mode, OFlags, Stat, fgetxattr, flistxattr, fstat, readlinkat, statat,
@@ -153,6 +153,10 @@ impl Tree for FolderTree {
         let (major, minor) = (rustix::fs::major(stat.st_rdev), rustix::fs::minor(stat.st_rdev));
         let is_block = kind == FileType::BlockDevice;
         Ok((is_block || kind == FileType::CharacterDevice).then_some((is_block, major, minor)))
+    }
+
+    fn directory(&self) -> Option<PathBuf> {
+        Some(self.root.display(b""))
     }
 
     fn share(&self, path: &[u8], to: &File) -> bool {

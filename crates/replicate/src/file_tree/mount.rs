@@ -222,8 +222,19 @@ impl View {
 
     /// Gives the file a number and counts that the system knows it.
     fn known(&self, path: &[u8], info: &FileInfo) -> FileAttr {
-        let mut numbers = locked(&self.numbers);
-        attributes(numbers.give(path, info.id), info)
+        let number = locked(&self.numbers).give(path, info.id, info.print);
+        self.stat(number, path, info)
+    }
+
+    fn stat(&self, number: INodeNo, path: &[u8], info: &FileInfo) -> FileAttr {
+        let mut found = attributes(number, info);
+        if info.kind == FileKind::Special
+            && let Ok(Some((is_block, major, minor))) = self.ask(|tree| tree.device(path))
+        {
+            found.kind = if is_block { FileType::BlockDevice } else { FileType::CharDevice };
+            found.rdev = u32::try_from(rustix::fs::makedev(major, minor)).unwrap_or(0);
+        }
+        found
     }
 
     fn fill(
@@ -322,8 +333,8 @@ impl Filesystem for View {
     }
 
     fn getattr(&self, _: &Request, number: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        match self.path(number).and_then(|path| self.look(&path)) {
-            Ok(info) => reply.attr(&KEPT, &attributes(number, &info)),
+        match self.path(number).and_then(|path| Ok(self.stat(number, &path, &self.look(&path)?))) {
+            Ok(found) => reply.attr(&KEPT, &found),
             Err(error) => reply.error(error),
         }
     }

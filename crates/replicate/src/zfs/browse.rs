@@ -78,6 +78,10 @@ impl Tree for CloneTree {
         self.tree.device(path)
     }
 
+    fn directory(&self) -> Option<PathBuf> {
+        self.tree.directory()
+    }
+
     fn share(&self, file: &[u8], to: &File) -> bool {
         self.tree.share(file, to)
     }

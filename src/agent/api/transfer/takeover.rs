@@ -13,7 +13,6 @@ use flocker_base::{Name, StoreId, VolumeId};
 use flocker_gossip::model::VolumeSpec;
 use flocker_replicate::transfer::Totals;
 use indicatif::HumanBytes;
-use tokio::sync::mpsc;
 
 mod preparation;
 mod undo;
@@ -22,7 +21,6 @@ use super::findings::{Machine, Standing, running};
 use super::sources::Copy;
 use super::{Coordinator, End, Site, WORK_TIMEOUT, master, shortcomings, unless};
 use crate::agent::api::projects::{self, Origin};
-use crate::agent::api::rollout;
 use crate::agent::context::lookup::find_volume;
 use crate::agent::deploy::project::unit;
 use crate::agent::snapshot::endpoint::REPLICATE_TIMEOUT;
@@ -31,9 +29,7 @@ use crate::api::{
     StepState,
 };
 use crate::transfer::compose::{Stopped, normalized};
-use crate::transfer::messages::{
-    Command, Import, MachineCommand, Signal, TakeoverOptions, VolumeCommand,
-};
+use crate::transfer::messages::{Command, Import, MachineCommand, TakeoverOptions, VolumeCommand};
 use preparation::Prepared;
 
 /// The most passes between the first and the last.
@@ -309,17 +305,7 @@ impl Coordinator {
         let services = view.services().map(|listed| &listed.spec);
         let services: Vec<_> =
             services.filter(|spec| names.contains(&unit(spec))).cloned().collect();
-        let (steps, mut reported) = mpsc::channel::<crate::api::Progress>(64);
-        let waiting = async move { rollout::wait(&self.cx, &services, within, &steps).await };
-        let user = self.user.clone();
-        let reporting = async move {
-            while let Some(mut step) = reported.recv().await {
-                step.elapsed_ms =
-                    flocker_base::clock::millis(user.cx.now().saturating_since(user.began));
-                user.signals.send(Signal::Step(step)).await;
-            }
-        };
         // The usual hint refers to services that are about to be removed.
-        tokio::join!(waiting, reporting).0.map_err(|error| error.hint(""))
+        self.user.await_services(&services, within).await.map_err(|error| error.hint(""))
     }
 }

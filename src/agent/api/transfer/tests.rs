@@ -17,6 +17,7 @@ use crate::manifest::loader::{self, Loaded, Options};
 use crate::transfer::machine::{Grant, Machine};
 use crate::transfer::messages::{Inspection, Place, TakeoverOptions};
 
+mod backups;
 mod takeover;
 mod volumes;
 

@@ -79,6 +79,14 @@ pub(super) fn of_machine(facts: &Facts) -> Vec<Finding> {
             "install Docker, then: systemctl enable --now docker",
         ),
     });
+    found.extend(facts.restic.as_ref().map(|version| match version {
+        Ok(version) => ok("restic", format!("version {version} can make backups")),
+        Err(why) => problem(
+            "restic",
+            format!("backups fail on this machine: {why}"),
+            crate::restic::INSTALL_HINT,
+        ),
+    }));
     if facts.selinux {
         let text = "Docker uses SELinux: it labels volumes and secrets at each start, so moves take longer";
         found.push(ok("selinux", text));
@@ -227,6 +235,7 @@ mod tests {
             agent: Ok(name.clone()),
             enabled: Some(true),
             docker: Ok(()),
+            restic: Some(Ok("0.18.1".into())),
             selinux: false,
             synchronised: Some(true),
             mtu: Some((1500, name)),
@@ -245,6 +254,7 @@ mod tests {
             (Facts { agent: Err(ApiError::internal("x")), ..healthy() }, Some("start flocker")),
             (Facts { enabled: Some(false), ..healthy() }, Some("enable flocker")),
             (Facts { docker: Err("x".into()), ..healthy() }, Some("install Docker")),
+            (Facts { restic: Some(Err("x".into())), ..healthy() }, Some("install restic")),
             (Facts { synchronised: Some(false), ..healthy() }, Some("set-ntp")),
             (Facts { mtu: healthy().mtu.map(|it| (1200, it.1)), ..healthy() }, Some("mtu 1280")),
             (Facts { ufw: rules("4523,4524/tcp ALLOW x"), ..healthy() }, Some("ufw allow")),

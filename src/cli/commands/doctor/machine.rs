@@ -27,6 +27,8 @@ pub(super) struct Facts {
     /// Whether systemd starts the agent at boot.
     pub(super) enabled: Option<bool>,
     pub(super) docker: Result<(), String>,
+    /// The version of restic, if the cluster makes backups or the machine has a recent one.
+    pub(super) restic: Option<Result<String, String>>,
     /// Whether Docker confines containers with SELinux.
     pub(super) selinux: bool,
     pub(super) synchronised: Option<bool>,
@@ -38,7 +40,7 @@ pub(super) struct Facts {
     pub(super) firewalld: Option<String>,
 }
 
-pub(super) async fn inspect(status: &Result<Status, ApiError>) -> Facts {
+pub(super) async fn inspect(status: &Result<Status, ApiError>, has_backups: bool) -> Facts {
     let nodes = status.as_ref().map_or(&[][..], |status| &status.nodes);
     let own = nodes.iter().find(|node| node.is_self);
     let peers = nodes.iter().filter(|node| !node.is_self);
@@ -51,11 +53,14 @@ pub(super) async fn inspect(status: &Result<Status, ApiError>) -> Facts {
         timeout(TIMEOUT, ping_docker(&socket)),
         Box::pin(timeout(TIMEOUT, uses_selinux(&socket))),
     );
+    let restic = crate::restic::installed().await.map(|(_, version)| version);
+    let needs_restic = has_backups && own.is_some_and(|node| !node.witness);
     let has_systemd = Path::new("/run/systemd/system").is_dir();
     Facts {
         agent: status.as_ref().map(|status| status.viewed_from.clone()).map_err(Clone::clone),
         enabled: enabled.filter(|_| has_systemd).map(|state| state == "enabled"),
         docker: docker.unwrap_or_else(|_elapsed| Err("Docker is not responding".to_owned())),
+        restic: Some(restic).filter(|found| found.is_ok() || needs_restic),
         selinux: selinux.unwrap_or(false),
         synchronised: synchronised.map(|answer| answer == "yes"),
         mtu: peers.filter_map(|peer| Some((mtu_to(peer.data?)?, peer.name.clone()))).min(),

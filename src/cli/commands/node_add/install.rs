@@ -13,6 +13,7 @@ use crate::cli::config_file::{self, Setting};
 use crate::cli::error;
 use crate::cli::remote::ssh::{self, Session};
 use crate::render::values::clean;
+use crate::restic;
 
 /// The first line of a configuration file that a later attempt may replace.
 pub(super) const CONFIG_HEADER: &str = "# Written by 'flocker node add'.";
@@ -24,17 +25,17 @@ const SLICE_ORDER: &str = include_str!("../../../../scripts/debian/slice.conf");
 /// Time to send the binary.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// Installs its input as the binary, if that is complete (`$1` bytes) and runs on the machine.
+/// Installs its input as the program `$2`, if that is complete (`$1` bytes) and prints its version for `$3`.
 const INSTALL: &str = r#"
 set -e
-new=$(mktemp /usr/bin/.flocker.XXXXXX)
+new=$(mktemp "${2%/*}/.flocker.XXXXXX")
 trap 'rm -f "$new"' EXIT
 cat >"$new"
 [ "$(wc -c <"$new")" -eq "$1" ] || { echo "the upload is incomplete" >&2; exit 1; }
 chmod 755 "$new"
-"$new" --version | grep -q '^flocker ' || exit 1
+"$new" "$3" | grep -q "^${2##*/} " || exit 1
 sync "$new"
-mv -f "$new" /usr/bin/flocker
+mv -f "$new" "$2"
 "#;
 
 /// Writes its input to the file `$1`, with the mode `$2`.
@@ -66,10 +67,22 @@ async fn as_root(session: &Session, script: &str, arguments: &[&str]) -> Result<
 /// Installs this file, or the running binary.
 pub(super) async fn binary(session: &Session, file: Option<&Path>) -> Result<(), ApiError> {
     let path = file.unwrap_or(Path::new("/proc/self/exe"));
+    upload(session, path, "/usr/bin/flocker", "--version").await
+}
+
+/// Copies this machine's restic to one that has no recent one. The error says why it still has none.
+pub(super) async fn restic(session: &Session) -> Result<(), String> {
+    let theirs = as_root(session, "restic version", &[]).await.unwrap_or_default();
+    let Err(why) = restic::judge_version(&theirs) else { return Ok(()) };
+    let (own, _) = restic::installed().await.map_err(|_none| why.clone())?;
+    upload(session, &own, "/usr/local/bin/restic", "version").await.map_err(|_other_platform| why)
+}
+
+async fn upload(session: &Session, path: &Path, to: &str, version: &str) -> Result<(), ApiError> {
     let opened = File::open(path).and_then(|file| Ok((file.metadata()?.len().to_string(), file)));
     let (length, file) =
         opened.map_err(|it| error::of_io(format!("cannot read {}: {it}", path.display()), &it))?;
-    let words = ssh::as_root(&ssh::script(INSTALL, &[&length]));
+    let words = ssh::as_root(&ssh::script(INSTALL, &[&length, to, version]));
     session.run(&words, file.into(), UPLOAD_TIMEOUT).await.map(drop).map_err(|error| {
         error.hint("if the binary does not run on that machine, specify another with --binary FILE")
     })

@@ -10,7 +10,7 @@ const MARKS = { good: "●", warn: "◐", bad: "○" };
 const GOOD = ["live", "active", "running", "completed"];
 const BAD = ["suspected", "needs-decision", "failed", "unhealthy", "critical", "unknown"];
 
-const state = { status: null, events: [] };
+const state = { status: null, events: [], backups: { enabled: false } };
 // The data of the selected volume and service. Their names are in the address, so that they survive a reload.
 const details = { snapshots: null, logs: null };
 const query = new URLSearchParams(location.search);
@@ -46,7 +46,8 @@ function table(title, headings, items, row, limit = MAX_ROWS) {
   return [element("h2", "", `${title} (${items.length})`), element("table", "", line("th", headings), rows), more];
 }
 
-const span = (ms) => (ms < 1000 ? `${ms} ms` : ms < 120000 ? `${Math.round(ms / 1000)} s` : `${Math.round(ms / 60000)} min`);
+const longSpan = (minutes) => (minutes < 120 ? `${Math.round(minutes)} min` : `${Math.round(minutes / 60)} h`);
+const span = (ms) => (ms < 1000 ? `${ms} ms` : ms < 120000 ? `${Math.round(ms / 1000)} s` : longSpan(ms / 60000));
 const time = (ms) => new Date(ms).toLocaleString();
 const lag = (replica) => (replica.lag_ms == null ? "lag ?" : replica.lag_ms === 0 ? "in sync" : `${span(replica.lag_ms)} behind`);
 const matches = (...texts) => texts.some((text) => text?.toLowerCase().includes(byId("filter").value.toLowerCase()));
@@ -113,10 +114,17 @@ function link(section, name) {
   return button;
 }
 
+function lastBackup(volume) {
+  const row = state.backups.enabled && state.backups.repositories.find((it) => it.volume === volume.name);
+  if (!row) return element("span", "muted", "off");
+  const isGood = row.age_ms != null && row.error == null && row.check_error == null;
+  return mark(row.overdue ? "critical" : isGood ? "completed" : "warning", row.age_ms == null ? "none yet" : `${span(row.age_ms)} ago`);
+}
+
 function volumeRow(volume) {
   const replicas = volume.replicas.filter((it) => it.node !== volume.master).map((it) => `${it.node} (${lag(it)})`);
   const failover = volume.can_fail_over ? "yes" : element("span", "warn", `no (${volume.why_not ?? "?"})`);
-  return [link("snapshots", volume.name), mark(volume.state), volume.master, replicas.join(", ") || "none", failover];
+  return [link("snapshots", volume.name), mark(volume.state), volume.master, replicas.join(", ") || "none", failover, lastBackup(volume)];
 }
 
 function draw() {
@@ -135,7 +143,7 @@ function draw() {
   drawLog();
   const volumes = status.volumes.filter((it) => matches(it.name, ...it.replicas.map((copy) => copy.node)));
   const sorted = worstFirst(volumes, (it) => it.state === "active" && it.can_fail_over);
-  show("volumes", table("Volumes", ["Name", "State", "Master", "Replicas", "Fails over"], sorted, volumeRow));
+  show("volumes", table("Volumes", ["Name", "State", "Master", "Replicas", "Fails over", "Last backup"], sorted, volumeRow));
   const services = worstFirst(status.services.filter((it) => matches(it.name, ...placesOf(it))), (it) => GOOD.includes(it.state));
   const routes = (service) => status.routes.filter((it) => it.service === service.name).map((it) => it.route);
   const serviceRow = (it) => [link("logs", it.name), mark(it.state), placesOf(it).join(", "), routes(it).join(", ")];
@@ -170,6 +178,7 @@ async function refresh() {
   let failure = null;
   try {
     state.status = await get("status");
+    state.backups = await get("backups");
     state.events = (await get("events")).events;
     await Promise.all(Object.keys(details).map(load));
     draw();

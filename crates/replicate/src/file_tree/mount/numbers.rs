@@ -17,7 +17,6 @@ const PAGE: usize = 500;
 pub(super) struct Numbers {
     files: HashMap<INodeNo, Known>,
     numbers: HashMap<Key, INodeNo>,
-    last: u64,
 }
 
 /// What makes a file itself: several names may lead to one.
@@ -44,13 +43,27 @@ impl Numbers {
         self.files.get(&number).map(|known| known.path.clone())
     }
 
-    /// The file's number, which the system is told.
-    pub(super) fn give(&mut self, path: &[u8], id: Option<FileId>) -> INodeNo {
+    /// The file's inode number. It follows from the file and its content's hash, so that a backup
+    /// program finds the changed files between two mounts, even if their sizes and times are equal.
+    pub(super) fn give(
+        &mut self,
+        path: &[u8],
+        id: Option<FileId>,
+        content: Option<[u8; 32]>,
+    ) -> INodeNo {
         let path: Arc<[u8]> = path.into();
         let key = id.map_or_else(|| Key::Path(path.clone()), Key::File);
         let number = *self.numbers.entry(key.clone()).or_insert_with(|| {
-            self.last += 1;
-            INodeNo(INodeNo::ROOT.0 + self.last)
+            let mut hasher = blake3::Hasher::new_keyed(&content.unwrap_or_default());
+            let mut candidates = hasher.update(id.as_ref().map_or(&path, |id| id)).finalize_xof();
+            loop {
+                let mut bytes = [0; 8];
+                candidates.fill(&mut bytes);
+                let number = INodeNo(u64::from_le_bytes(bytes) >> 1);
+                if number.0 > INodeNo::ROOT.0 && !self.files.contains_key(&number) {
+                    break number;
+                }
+            }
         });
         self.files.entry(number).or_insert(Known { key, path, times: 0 }).times += 1;
         number
@@ -135,17 +148,21 @@ mod tests {
     #[test]
     fn a_number_lasts_until_the_system_forgets_it_as_often_as_it_was_told() {
         let mut numbers = Numbers::default();
-        let a = numbers.give(b"a", None);
-        assert_eq!((numbers.give(b"a", None), numbers.path(a).as_deref()), (a, Some(&b"a"[..])));
-        let linked = numbers.give(b"x", Some([1; 16]));
-        assert_eq!(numbers.give(b"y", Some([1; 16])), linked, "two names of one file");
+        let a = numbers.give(b"a", None, None);
+        assert_eq!(
+            (numbers.give(b"a", None, None), numbers.path(a).as_deref()),
+            (a, Some(&b"a"[..]))
+        );
+        let linked = numbers.give(b"x", Some([1; 16]), None);
+        assert_eq!(numbers.give(b"y", Some([1; 16]), None), linked, "two names of one file");
         assert!(a != linked && a != INodeNo::ROOT && linked != INodeNo::ROOT);
         numbers.forget(a, 1);
         assert!(numbers.path(a).is_some());
         numbers.forget(a, 1);
         assert_eq!(numbers.path(a), None);
         numbers.forget(a, 5);
-        assert!(numbers.give(b"a", None) != a, "no number is used again");
+        assert_ne!(numbers.give(b"a", None, Some([1; 32])), a, "another content");
+        assert_eq!(Numbers::default().give(b"a", None, None), a, "another mount");
         assert_eq!(numbers.path(INodeNo::ROOT).as_deref(), Some(&b""[..]));
         numbers.forget(linked, 2);
         assert_eq!((numbers.files.len(), numbers.numbers.len()), (1, 1));

@@ -145,13 +145,12 @@ async fn no_service_starts_on_an_unfinished_import() {
     let cluster = TestCluster::with_containers(1).await;
     let (node, volume) = (&cluster.nodes[0], name("data"));
     let create = VolumeRequest::Create { volume, policy: crate::manifest::PolicyDraft::default() };
-    node.api.volume(create, tokio::sync::mpsc::channel(1).0).await.unwrap();
+    node.api.volume(create, mpsc::channel(1).0).await.unwrap();
     let spec = node.volume("data");
     let live = cluster.master_of(spec.id).await.live(spec.id).unwrap();
     crate::agent::volume::staging::begin_fill(&live, false, None).unwrap();
     cluster.up("services: {db: {image: db, volumes: ['data:/data']}}\nvolumes: {data: }").await;
-    let failure =
-        async || crate::agent::api::rollout::last_failure(&node.cx, node.service("db").id).await;
+    let failure = async || rollout::last_failure(&node.cx, node.service("db").id).await;
     let (_, failure) = eventually("the start fails", failure).await;
     assert!(failure.text.contains("unfinished import"), "{failure:?}");
 }

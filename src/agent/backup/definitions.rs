@@ -1,0 +1,288 @@
+//! Saves and reads the cluster's definitions, with the images and deployed files that they need.
+//! Secrets pass through pipes, and are never in a file of the node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flocker_gossip::model::{BundleId, ContainerSpec};
+use futures_util::{StreamExt as _, stream};
+use tempfile::TempDir;
+use tokio_util::io::ReaderStream;
+
+use super::layout::{self, Snapshot, Summary};
+use super::local;
+use super::locks::locking;
+use crate::agent::api_token::TokenId;
+use crate::agent::context::Context;
+use crate::agent::deploy::restore::definitions::{
+    Definitions, Repository, SavedProject, SavedService, SavedVolume, volume_owner,
+};
+use crate::agent::service::{bundles, images};
+use crate::agent::state::backups::{self, Record, Settings};
+use crate::agent::state::projects;
+use crate::api::ApiError;
+use crate::manifest::SecretValue;
+use crate::restic::{Call, Restic};
+use crate::transfer::backup::{Attachments, Backup};
+use crate::transfer::link::on_thread;
+
+const DEFINITIONS: &str = "definitions.json";
+const IMAGE: &str = "image.tar";
+
+/// What this node's map has now.
+pub(crate) fn capture(cx: &Context, settings: Option<&Settings>) -> Definitions {
+    let (view, mut all) = (cx.map_view(), Definitions::default());
+    for project in view.projects() {
+        all.projects.push(SavedProject {
+            spec: project.spec.clone(),
+            history: projects::history(&view, &project.name),
+        });
+    }
+    for service in view.services() {
+        let progress = view.progress(&service.id).map(|listed| &listed.spec);
+        let rules = progress.and_then(|progress| progress.rules.clone()).unwrap_or_default();
+        let updates = progress.and_then(|progress| progress.policy);
+        all.services.push(SavedService { spec: service.spec.clone(), rules, updates });
+    }
+    for volume in view.volumes().filter(|volume| volume.policy.trash.is_none()) {
+        let (id, name, policy) = (volume.id, volume.name.clone(), volume.policy.clone());
+        all.volumes.push(SavedVolume { id, name, policy, backups: backups::own_policy(&view, id) });
+    }
+    all.routes.extend(view.routes().map(|route| route.spec.clone()));
+    let key = cx.certificate.sealing_key();
+    // A revoked API token must not come back.
+    for secret in view.secrets().filter(|secret| TokenId::of_secret(secret.name.as_str()).is_none())
+    {
+        let key = key.as_ref().map_err(String::clone);
+        match key
+            .and_then(|key| key.open(&secret.name, &secret.sealed).map_err(|why| why.to_string()))
+        {
+            Ok(value) => {
+                all.secrets.insert(secret.name.clone(), SecretValue::new(value.to_vec()));
+            }
+            Err(why) => all.gaps.push(format!("secret {}: {why}", secret.name)),
+        }
+    }
+    let Some(settings) = settings else { return all };
+    for id in settings.recorded(&view).into_iter().chain(all.volumes.iter().map(|volume| volume.id))
+    {
+        let record = settings.record(&view, Some(id));
+        let name = record.repository(Some(id));
+        let (volume, project) = match all.volumes.iter().find(|volume| volume.id == id) {
+            Some(volume) => (
+                Some(volume.name.clone()),
+                volume_owner(all.project_specs(), &volume.name).cloned(),
+            ),
+            None => (record.name, record.project),
+        };
+        all.repositories.extend(volume.map(|volume| (id, Repository { name, volume, project })));
+    }
+    all
+}
+
+/// It covers the secrets and is stored in the map, so it is keyed with the recovery key.
+pub(crate) fn fingerprint(cx: &Context, settings: &Settings, definitions: &Definitions) -> String {
+    let key =
+        super::unseal::<crate::restic::Access>(cx, &settings.sealed).ok().map(|access| access.key);
+    let mut hasher = blake3::Hasher::new();
+    drop(serde_json::to_writer(&mut hasher, &(key, definitions)));
+    hasher.finalize().to_string()
+}
+
+/// Whether a registry is known to have a container's image. The containerd image store also gives
+/// a local image a digest, which is its id.
+fn is_in_registry(container: &ContainerSpec) -> bool {
+    let pin = container.pin.as_ref();
+    container.image.contains('@')
+        || pin
+            .is_some_and(|pin| pin.digest.as_ref().is_some_and(|digest| !digest.ends_with(&pin.id)))
+}
+
+/// Saves as much as it can, but succeeds only if that is everything.
+pub(super) async fn back_up(
+    cx: &Context,
+    restic: &Restic,
+    settings: &Settings,
+    record: &mut Record,
+) -> Result<Backup, ApiError> {
+    let (mut all, mut gaps, taken) = (capture(cx, Some(settings)), Vec::new(), cx.clock.wall());
+    let saved = fingerprint(cx, settings, &all);
+    let saver = Saver { cx, restic, known: super::snapshots(restic).await? };
+    let containers = all.services.iter().filter_map(|service| service.spec.engine.container());
+    let images: BTreeMap<_, _> = containers
+        .filter(|container| !is_in_registry(container))
+        .map(|container| (container.pinned_image(), container))
+        .collect();
+    for (image, container) in images {
+        match Box::pin(saver.image(&image, container)).await {
+            Ok(id) => drop(all.attachments.images.insert(image, id)),
+            Err(error) => gaps.push(error.message),
+        }
+    }
+    all.attachments.files = Box::pin(saver.files(all.bundles(), &mut gaps)).await?;
+    all.gaps.extend(gaps);
+    let json = Bytes::from(
+        serde_json::to_vec(&all).map_err(|error| ApiError::internal(error.to_string()))?,
+    );
+    let backup = Backup {
+        repository: restic.name.clone(),
+        taken,
+        files: 1,
+        bytes: json.len() as u64,
+        ..Backup::default()
+    };
+    let mut tags: Vec<_> =
+        layout::tags(&backup).chain([("cluster", cx.cluster.to_string())]).collect();
+    tags.extend(
+        all.attachments
+            .images
+            .values()
+            .chain(&all.attachments.files)
+            .map(|id| ("uses", id.clone())),
+    );
+    let deployed: BTreeSet<_> =
+        all.services.iter().filter_map(|service| all.service_owner(&service.spec)).collect();
+    tags.extend(deployed.into_iter().map(|project| ("has-project", project.to_string())));
+    let call = || {
+        layout::call(taken, tags.clone())
+            .input(DEFINITIONS, stream::iter([Ok(json.clone())]).boxed())
+    };
+    let id = Summary::parse(&locking(restic, call).await?)?.snapshot_id;
+    if let Some(first) = all.gaps.first() {
+        return Err(ApiError::internal(format!(
+            "the definitions were saved without {} item(s): {first}",
+            all.gaps.len()
+        )));
+    }
+    record.saved = saved;
+    Ok(Backup { id, ..backup })
+}
+
+/// Saves each attachment once.
+struct Saver<'a> {
+    cx: &'a Context,
+    restic: &'a Restic,
+    known: Vec<Snapshot>,
+}
+
+impl Saver<'_> {
+    /// An attachment is known to be whole only if definitions use it.
+    fn find(&self, key: &str) -> Option<String> {
+        let used: BTreeSet<_> =
+            self.known.iter().flat_map(|snapshot| snapshot.values("uses")).collect();
+        let mut whole = self.known.iter().filter(|snapshot| used.contains(snapshot.id.as_str()));
+        whole
+            .find(|snapshot| snapshot.values("attachment").eq([key]))
+            .map(|snapshot| snapshot.id.clone())
+    }
+
+    fn call(&self, key: &str) -> Call {
+        layout::call(self.cx.clock.wall(), [("attachment", key.to_owned())])
+    }
+
+    async fn image(&self, image: &str, container: &ContainerSpec) -> Result<String, ApiError> {
+        let (cx, key) = (self.cx, |id: &str| format!("{image}@{id}"));
+        if let Some(id) = container.pin.as_ref().and_then(|pin| self.find(&key(&pin.id))) {
+            return Ok(id);
+        }
+        images::have(cx, None, image).await.map_err(|why| ApiError::internal(why.to_string()))?;
+        let key = match &container.pin {
+            Some(pin) => key(&pin.id),
+            None => key(&cx
+                .images
+                .local
+                .identify(image)
+                .await
+                .map_err(ApiError::internal)?
+                .map(|found| found.id)
+                .unwrap_or_default()),
+        };
+        if let Some(id) = self.find(&key) {
+            return Ok(id);
+        }
+        let archive = cx.images.local.save(image).await.map_err(ApiError::internal)?;
+        Ok(Summary::parse(&self.restic.run(self.call(&key).input(IMAGE, archive.boxed())).await?)?
+            .snapshot_id)
+    }
+
+    async fn files(
+        &self,
+        wanted: BTreeSet<&BundleId>,
+        gaps: &mut Vec<String>,
+    ) -> Result<Option<String>, ApiError> {
+        let (cx, directory, mut hasher) = (self.cx, scratch(self.cx)?, blake3::Hasher::new());
+        for id in wanted {
+            if let Err(why) = bundles::have(cx, id).await {
+                gaps.push(why.to_string());
+                continue;
+            }
+            fs::hard_link(cx.bundles.archive(id), directory.path().join(format!("{id}.tar")))
+                .map_err(local)?;
+            hasher.update(id.to_string().as_bytes());
+        }
+        let key = format!("files@{}", hasher.finalize());
+        if hasher.count() == 0 || self.find(&key).is_some() {
+            return Ok(self.find(&key));
+        }
+        let output =
+            locking(self.restic, || self.call(&key).within(directory.path()).operands(["."]))
+                .await?;
+        Ok(Some(Summary::parse(&output)?.snapshot_id))
+    }
+}
+
+fn scratch(cx: &Context) -> Result<TempDir, ApiError> {
+    tempfile::tempdir_in(cx.backups.directory.join("scratch")).map_err(local)
+}
+
+pub(crate) async fn read(restic: &Restic, snapshot: &Snapshot) -> Result<Definitions, ApiError> {
+    let json =
+        restic.run(Call::new("dump").flag("no-lock").operands([&snapshot.id, DEFINITIONS])).await?;
+    // The parser's message could quote a secret.
+    serde_json::from_slice(&json).map_err(|error| {
+        ApiError::internal(format!(
+            "the definitions in backup {:.8} are invalid at byte {}",
+            snapshot.id,
+            error.column()
+        ))
+    })
+}
+
+/// Adds images and deployed files to this node's, from where its peers fetch them.
+pub(crate) async fn load(
+    cx: &Context,
+    restic: &Restic,
+    attachments: &Attachments,
+) -> Result<(), ApiError> {
+    for (image, id) in &attachments.images {
+        if cx.images.local.architecture_of(image).await.map_err(ApiError::internal)?.is_none() {
+            let directory = download(cx, restic, id).await?;
+            let archive =
+                tokio::fs::File::open(directory.path().join(IMAGE)).await.map_err(local)?;
+            let loaded = cx.images.local.load(ReaderStream::with_capacity(archive, 1 << 20)).await;
+            loaded
+                .map_err(|why| ApiError::internal(format!("cannot load image {image}: {why}")))?;
+        }
+    }
+    let Some(id) = &attachments.files else { return Ok(()) };
+    let (directory, store) = (download(cx, restic, id).await?, Arc::clone(&cx.bundles));
+    on_thread(move || fs::read_dir(&directory)?.try_for_each(|entry| store.adopt(&entry?.path())))
+        .await?
+        .map_err(local)
+}
+
+pub(crate) async fn download(cx: &Context, restic: &Restic, id: &str) -> Result<TempDir, ApiError> {
+    let directory = scratch(cx)?;
+    restic
+        .run(
+            Call::new("restore")
+                .flag("no-lock")
+                .option("target", ["."])
+                .within(directory.path())
+                .operands([id]),
+        )
+        .await?;
+    Ok(directory)
+}

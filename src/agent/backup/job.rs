@@ -1,0 +1,162 @@
+//! Runs one job on a repository while this node is its writer, and records the result in the map.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::{StoreId, VolumeId};
+use flocker_gossip::map::Annotation;
+
+use super::{definitions, upkeep, volume};
+use crate::agent::context::Context;
+use crate::agent::context::capabilities::{Capability, lacks};
+use crate::agent::context::nodes::has_docker;
+use crate::agent::deploy::restore::definitions::volume_owner;
+use crate::agent::state::backups::schedule::Job;
+use crate::agent::state::backups::{self, Record, Settings, Subject};
+use crate::api::{ApiError, ErrorCode};
+use crate::restic::{Observer, Restic, ResticError};
+use crate::transfer::backup::Backup;
+
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The node that saves the definitions. It needs Docker for the images.
+pub(crate) fn definitions_writer(cx: &Context) -> StoreId {
+    let view = cx.map_view();
+    let able = view.nodes().filter(|node| {
+        !node.removed
+            && !node.witness
+            && cx.is_live(node.store)
+            && !lacks(cx, node.store, Capability::Backups)
+    });
+    able.min_by_key(|node| (!has_docker(cx, node.store), &node.name))
+        .map_or(cx.me, |node| node.store)
+}
+
+pub(super) fn is_writer(cx: &Context, subject: Subject) -> bool {
+    match subject {
+        Some(volume) => {
+            cx.holds(volume).is_some_and(|epoch| cx.promoted.epoch(volume) == Some(epoch))
+        }
+        None => definitions_writer(cx) == cx.me && !cx.removed.is_set(),
+    }
+}
+
+pub(super) async fn open(
+    cx: &Context,
+    settings: &Settings,
+    observer: Observer,
+) -> Result<Restic, ApiError> {
+    let restic = super::open(cx, super::unseal(cx, &settings.sealed)?, observer).await?;
+    Ok(Restic { is_background: true, ..restic })
+}
+
+/// Runs a job at a user's request.
+pub(crate) async fn run_now(
+    cx: &Arc<Context>,
+    subject: Subject,
+    job: Job,
+    observer: Observer,
+) -> Result<Option<Backup>, ApiError> {
+    let _turn = cx.backups.turn(subject.is_some()).lock().await;
+    cx.until_map(|view| backups::settings(view).is_some()).await;
+    run(cx, subject, job, observer).await
+}
+
+/// The caller has the turn.
+pub(super) async fn run(
+    cx: &Arc<Context>,
+    subject: Subject,
+    job: Job,
+    observer: Observer,
+) -> Result<Option<Backup>, ApiError> {
+    let (settings, view) = (super::settings(cx)?, cx.map_view());
+    let mut record = settings.record(&view, subject);
+    if let Some(volume) = subject.and_then(|volume| view.volume(&volume)) {
+        record.name = Some(volume.name.clone());
+        record.project =
+            volume_owner(view.projects().map(|listed| &listed.spec), &volume.name).cloned();
+    }
+    let superseded = async {
+        let is_wanted = |now: Settings| {
+            now.location == settings.location && now.policy.off <= settings.policy.off
+        };
+        while is_writer(cx, subject) && super::settings(cx).is_ok_and(is_wanted) {
+            tokio::time::sleep(WATCH_INTERVAL).await;
+        }
+    };
+    let outcome = tokio::select! {
+        biased;
+        () = superseded => {
+            let text = format!("{} is no longer responsible for this backup", cx.name);
+            return Err(ApiError::new(ErrorCode::Fenced, text).hint("try again in a moment"));
+        }
+        outcome = Box::pin(work(cx, &settings, (subject, job), &mut record, observer)) => outcome,
+    };
+    note(cx, &mut record, job, &outcome);
+    super::store(cx, vec![backups::set(settings.record_key(subject), &record)]).await?;
+    outcome
+}
+
+async fn work(
+    cx: &Arc<Context>,
+    settings: &Settings,
+    (subject, job): (Subject, Job),
+    record: &mut Record,
+    observer: Observer,
+) -> Result<Option<Backup>, ApiError> {
+    let restic = open(cx, settings, observer).await?.at(&record.repository(subject));
+    match (job, subject) {
+        (Job::Backup, Some(volume)) => volume::back_up(cx, &restic, volume, record).await.map(Some),
+        (Job::Backup, None) => definitions::back_up(cx, &restic, settings, record).await.map(Some),
+        (Job::Upkeep, _) => {
+            Ok(upkeep::run(cx, &restic, settings, subject, record).await.map(|()| None)?)
+        }
+    }
+}
+
+/// Updates the record. A series of failures is one event, and its end is another.
+fn note(cx: &Context, record: &mut Record, job: Job, outcome: &Result<Option<Backup>, ApiError>) {
+    let (now, name) =
+        (cx.clock.wall(), record.name.as_ref().map_or("the definitions", |name| name.as_str()));
+    let (attempts, what) = match job {
+        Job::Backup => (&mut record.backup, format!("the backup of {name}")),
+        Job::Upkeep => (&mut record.upkeep, format!("checking and pruning the backups of {name}")),
+    };
+    match outcome {
+        Ok(backup) => {
+            if attempts.failures > 0 {
+                cx.events.add(now, "backup.recovered", name, format!("{what} works again"));
+            }
+            attempts.succeed(backup.as_ref().map_or(now, |backup| backup.taken));
+            record.bytes = backup.as_ref().map_or(record.bytes, |backup| backup.bytes);
+        }
+        Err(error) => {
+            tracing::warn!(%error, "{what} failed");
+            if attempts.failures == 0 {
+                cx.events.add(now, "backup.failed", name, format!("{what} failed: {error}"));
+            }
+            attempts.fail(now, cx.with_names(&error.message));
+        }
+    }
+}
+
+/// Deletes all backups of a volume, and their record.
+pub(crate) async fn remove(
+    cx: &Context,
+    volume: VolumeId,
+    observer: Observer,
+) -> Result<(), ApiError> {
+    let (subject, settings) = (Some(volume), super::settings(cx)?);
+    let _turn = cx.backups.turn(subject.is_some()).lock().await;
+    let restic = open(cx, &settings, observer)
+        .await?
+        .at(&settings.record(&cx.map_view(), subject).repository(subject));
+    match super::snapshots(&restic).await {
+        Err(ResticError::Missing(_)) => {}
+        all => {
+            upkeep::forget(&restic, all?.iter().collect()).await?;
+            upkeep::prune(&restic).await?;
+        }
+    }
+    super::store(cx, vec![Annotation::remove(settings.record_key(subject))]).await
+}

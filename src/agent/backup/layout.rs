@@ -1,0 +1,210 @@
+//! Backup format 1, which `docs/adr/0040-backups.md` describes: the tags of restic's snapshots. Pure.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+use std::time::{Duration, SystemTime};
+
+use flocker_base::WallTime;
+use flocker_base::clock::millis;
+use serde::Deserialize;
+
+use crate::agent::catalog::selector::format_time;
+use crate::api::ApiError;
+use crate::restic::Call;
+use crate::transfer::backup::Backup;
+
+const FORMAT: u32 = 1;
+/// The host name of every snapshot, so that restic finds the previous one after a move.
+pub(super) const HOST: &str = "flocker";
+/// The directory in a volume's snapshot.
+pub(super) const DATA: &str = "data";
+/// Attachments that nothing uses may belong to definitions that are still being saved.
+const ATTACHMENT_GRACE: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Snapshot {
+    pub(crate) id: String,
+    time: String,
+    tags: Vec<String>,
+    summary: Summary,
+}
+
+/// What restic has read.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Summary {
+    pub(super) snapshot_id: String,
+    total_files_processed: u64,
+    total_bytes_processed: u64,
+}
+
+impl Summary {
+    pub(super) fn parse(output: &[u8]) -> Result<Self, ApiError> {
+        let summary = serde_json::from_slice::<Self>(output)
+            .ok()
+            .filter(|summary| !summary.snapshot_id.is_empty());
+        summary.ok_or_else(|| ApiError::internal("restic reported no snapshot"))
+    }
+
+    pub(super) fn covers(&self, backup: &Backup) -> bool {
+        (self.total_files_processed, self.total_bytes_processed) == (backup.files, backup.bytes)
+    }
+}
+
+/// Refuses a repository that a newer release has written to, so that no older backup passes for the latest.
+pub(super) fn parse(listed: &[u8]) -> Result<Vec<Snapshot>, String> {
+    let mut all: Vec<Snapshot> =
+        serde_json::from_slice(listed).map_err(|error| error.to_string())?;
+    all.retain(|snapshot| snapshot.tag::<u32>("flocker-format").is_some());
+    let newest = all.iter().filter_map(|snapshot| snapshot.tag::<u32>("flocker-format")).max();
+    if let Some(format) = newest.filter(|format| *format > FORMAT) {
+        return Err(format!(
+            "it has backups of format {format}, and this release reads format {FORMAT}: upgrade Flocker"
+        ));
+    }
+    all.sort_by_cached_key(Snapshot::taken);
+    Ok(all)
+}
+
+/// The call that creates a snapshot with these tags.
+pub(super) fn call(
+    taken: WallTime,
+    tags: impl IntoIterator<Item = (&'static str, String)>,
+) -> Call {
+    let tags = tags.into_iter().chain([("flocker-format", FORMAT.to_string())]);
+    let time = format_time(taken)
+        .replace('T', " ")
+        .replace('Z', &format!(".{:03}", taken.as_millis() % 1000));
+    let call = Call::new("backup").flag("no-scan").option("host", [HOST]).option("time", [time]);
+    call.option("tag", tags.map(|(name, value)| format!("{name}={value}")))
+}
+
+/// The inverse of [`Snapshot::complete`].
+pub(super) fn tags(backup: &Backup) -> impl Iterator<Item = (&'static str, String)> + use<> {
+    let all = [
+        ("volume", backup.volume.as_ref().map(ToString::to_string)),
+        ("project", backup.project.as_ref().map(ToString::to_string)),
+        ("files", Some(backup.files.to_string())),
+        ("bytes", Some(backup.bytes.to_string())),
+        ("group", backup.is_group.then(|| true.to_string())),
+        ("metadata", Some(backup.metadata_digest.clone())),
+        ("content", backup.content_digest.clone()),
+        ("used-by", Some(backup.used_by.clone())),
+    ];
+    let members = backup.members.clone().into_iter().map(|member| ("member", Some(member.into())));
+    all.into_iter()
+        .chain(members)
+        .filter_map(|(name, value)| Some((name, value.filter(|value| !value.is_empty())?)))
+}
+
+impl Snapshot {
+    pub(crate) fn values(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        self.tags.iter().filter_map(move |tag| tag.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    pub(crate) fn tag<T: FromStr>(&self, name: &'static str) -> Option<T> {
+        self.values(name).next()?.parse().ok()
+    }
+
+    pub(crate) fn taken(&self) -> WallTime {
+        let time = humantime::parse_rfc3339(&self.time).ok();
+        WallTime::from_millis(
+            time.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok())
+                .map_or(0, millis),
+        )
+    }
+
+    /// restic also saves a snapshot when it could not read everything. The tags say what it should have read.
+    pub(crate) fn complete(&self, repository: &str) -> Option<Backup> {
+        let backup = Backup {
+            volume: self.tag("volume"),
+            project: self.tag("project"),
+            repository: repository.to_owned(),
+            id: self.id.clone(),
+            taken: self.taken(),
+            files: self.tag("files")?,
+            bytes: self.tag("bytes")?,
+            is_group: self.tag("group").unwrap_or(false),
+            members: self.values("member").filter_map(|name| name.parse().ok()).collect(),
+            metadata_digest: self.tag("metadata").unwrap_or_default(),
+            content_digest: self.tag("content"),
+            used_by: self.tag("used-by").unwrap_or_default(),
+        };
+        self.summary.covers(&backup).then_some(backup)
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.complete("").is_some()
+    }
+}
+
+/// What the repository of definitions no longer needs. It keeps those that were in effect within
+/// `reach` of the newest, the last of each project, and their attachments.
+pub(super) fn expired_definitions(
+    all: &[Snapshot],
+    reach: Duration,
+    now: WallTime,
+) -> Vec<&Snapshot> {
+    let complete = || all.iter().rev().filter(|snapshot| snapshot.is_complete());
+    let Some(newest) = complete().next().map(|newest| newest.taken().min(now)) else {
+        return Vec::new();
+    };
+    let (mut kept, mut projects, mut replaced) = (BTreeSet::new(), BTreeSet::new(), newest);
+    for snapshot in complete() {
+        let known = projects.len();
+        projects.extend(snapshot.values("has-project"));
+        if newest.saturating_since(replaced) <= reach || projects.len() > known {
+            kept.extend(snapshot.values("uses").chain([snapshot.id.as_str()]));
+        }
+        replaced = snapshot.taken();
+    }
+    let is_settled = |snapshot: &Snapshot| {
+        snapshot.is_complete() || newest.saturating_since(snapshot.taken()) > ATTACHMENT_GRACE
+    };
+    all.iter()
+        .filter(|snapshot| !kept.contains(snapshot.id.as_str()) && is_settled(snapshot))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn snapshot(id: &str, day: u8, tags: &str) -> Snapshot {
+        let summary =
+            Summary { total_files_processed: 1, total_bytes_processed: 5, ..Summary::default() };
+        let tags = tags.split(' ').map(str::to_owned).collect();
+        Snapshot { id: id.into(), time: format!("2027-01-{day:02}T00:00:00.5Z"), tags, summary }
+    }
+
+    #[test]
+    fn a_snapshot_that_lacks_files_or_bytes_is_no_backup() {
+        let all = ["files=1 bytes=5", "files=2 bytes=5", "files=1 bytes=6", "attachment=a"];
+        assert_eq!(
+            all.map(|tags| snapshot("", 1, tags).is_complete()),
+            [true, false, false, false]
+        );
+    }
+
+    #[test]
+    fn definitions_stay_while_a_backup_may_need_them() {
+        let all = [
+            snapshot("old-image", 1, "attachment=a"),
+            snapshot("image", 1, "attachment=b"),
+            snapshot("old", 1, "files=1 bytes=5 has-project=gone uses=old-image"),
+            snapshot("last-of-project", 2, "files=1 bytes=5 has-project=gone"),
+            snapshot("replaced", 3, "files=1 bytes=5"),
+            snapshot("in-effect", 4, "files=1 bytes=5 uses=image"),
+            snapshot("truncated", 5, "files=1 bytes=9"),
+            snapshot("newest", 20, "files=1 bytes=5"),
+            snapshot("uploading", 20, "attachment=c"),
+        ];
+        let expired =
+            expired_definitions(&all, 7 * ATTACHMENT_GRACE, WallTime::from_millis(u64::MAX));
+        assert_eq!(
+            Vec::from_iter(expired.iter().map(|snapshot| &snapshot.id)),
+            ["old-image", "old", "replaced", "truncated"]
+        );
+    }
+}

@@ -1,0 +1,119 @@
+//! Starts the jobs that are due on this node, and clears up after interrupted ones.
+
+use std::fs;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::{definitions, job, locks, source, unobserved};
+use crate::agent::context::Context;
+use crate::agent::state::backups::schedule::{Job, Schedule};
+use crate::agent::state::backups::{self, CLUSTER, Settings, Subject};
+use crate::supervisor::Supervisor;
+
+const VOLUME_INTERVAL: Duration = Duration::from_secs(2);
+/// Definitions are saved once they have been the same for this long, so that no half deployment is.
+const DEFINITIONS_INTERVAL: Duration = Duration::from_secs(15);
+/// Definitions that keep changing are saved after this many intervals.
+const MAX_UNSETTLED: u32 = 20;
+/// The wait after locks could not be removed.
+const UNLOCK_RETRY: Duration = Duration::from_secs(30);
+
+pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
+    source::detach(&source::parent(cx));
+    drop(fs::remove_dir_all(cx.backups.directory.join("scratch")));
+    let cx = Arc::clone(cx);
+    supervisor.spawn("backups", move |stop| {
+        let cx = Arc::clone(&cx);
+        async move {
+            let all = async { tokio::join!(volumes(&cx), cluster(&cx), abandoned_locks(&cx)) };
+            stop.run_until_cancelled(Box::pin(all)).await;
+            source::detach(&source::parent(&cx));
+            Ok(())
+        }
+    });
+}
+
+fn enabled(cx: &Context) -> Option<Settings> {
+    backups::settings(&cx.map_view()).filter(|settings| !settings.policy.off)
+}
+
+/// The volume whose last attempt is the oldest, among those with a job that is due here.
+fn next_volume(cx: &Context) -> Option<(Subject, Job)> {
+    let (settings, view) = (enabled(cx)?, cx.map_view());
+    let own = backups::volumes(&view)
+        .filter(|volume| job::is_writer(cx, Some(volume.id)) && !cx.locks.is_paused(volume.id));
+    let due = own.map(|volume| Some(volume.id)).filter_map(|subject| {
+        let (policy, record) =
+            (settings.policy_of(&view, subject), settings.record(&view, subject));
+        let job = Schedule::new(subject, policy.every(), settings.since).due(
+            &record,
+            false,
+            cx.clock.wall(),
+        )?;
+        let attempts = if job == Job::Backup { record.backup } else { record.upkeep };
+        (!policy.off).then_some((
+            attempts.last_failure.map(|(at, _)| at).or(attempts.last_success),
+            subject,
+            job,
+        ))
+    });
+    due.min().map(|(_, subject, job)| (subject, job))
+}
+
+async fn volumes(cx: &Arc<Context>) {
+    loop {
+        sleep(VOLUME_INTERVAL).await;
+        if let Some((subject, job)) = next_volume(cx)
+            && let Ok(_turn) = cx.backups.turn(subject.is_some()).try_lock()
+        {
+            drop(job::run(cx, subject, job, unobserved()).await);
+        }
+    }
+}
+
+async fn cluster(cx: &Arc<Context>) {
+    let (mut seen, mut unsettled) = (String::new(), 0);
+    loop {
+        sleep(DEFINITIONS_INTERVAL).await;
+        let _turn = cx.backups.turn(false).lock().await;
+        let Some(settings) = enabled(cx).filter(|_| job::is_writer(cx, None)) else { continue };
+        let current =
+            definitions::fingerprint(cx, &settings, &definitions::capture(cx, Some(&settings)));
+        if std::mem::replace(&mut seen, current.clone()) != current && unsettled < MAX_UNSETTLED {
+            unsettled += 1;
+            continue;
+        }
+        unsettled = 0;
+        let record = settings.record(&cx.map_view(), None);
+        // In a partition, the other side may have saved newer definitions.
+        let nodes = cx.map_view().nodes().filter(|node| !node.removed).count();
+        if record.saved == current && (cx.live_peers().len() + 1) * 2 < nodes {
+            continue;
+        }
+        let schedule = Schedule::new(None, settings.policy.every(), settings.since);
+        if let Some(job) = schedule.due(&record, record.saved != current, cx.clock.wall()) {
+            drop(job::run(cx, None, job, unobserved()).await);
+        }
+    }
+}
+
+/// They would keep a repository's next writer out.
+async fn abandoned_locks(cx: &Context) {
+    loop {
+        sleep(VOLUME_INTERVAL).await;
+        let Some(settings) = backups::settings(&cx.map_view()) else { continue };
+        for name in locks::noted(&cx.backups.directory) {
+            let clearing = async {
+                let _turn = cx.backups.turn(name != CLUSTER).lock().await;
+                locks::clear(&job::open(cx, &settings, unobserved()).await.ok()?.at(&name))
+                    .await
+                    .ok()
+            };
+            if clearing.await.is_none() {
+                sleep(UNLOCK_RETRY).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Selects the part of saved definitions that is to be restored, and renames it. Pure.
+
+use std::collections::BTreeSet;
+
+use flocker_base::{Name, VolumeId};
+use flocker_gossip::model::{RouteKey, SecretName, ServiceSpec, VolumePolicy};
+
+use super::definitions::{Definitions, SavedProject, SavedService, SavedVolume, volume_owner};
+use crate::agent::routing::acme;
+use crate::api::{ApiError, ErrorCode};
+use crate::transfer::backup::Policy;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Selected {
+    pub(crate) saved: Definitions,
+    /// These belong to others as well, and are restored only if they are missing.
+    pub(super) shared_volumes: BTreeSet<VolumeId>,
+    pub(super) shared_secrets: BTreeSet<SecretName>,
+    /// Whether it is a copy that must not reach its original.
+    pub(super) is_isolated: bool,
+}
+
+/// The cluster's ACME account and certificates, and its registry logins.
+fn is_of_cluster(secret: &SecretName) -> bool {
+    [acme::PREFIX, "flocker-registry"].iter().any(|prefix| secret.as_str().starts_with(prefix))
+}
+
+impl Selected {
+    pub(crate) fn everything(saved: Definitions) -> Self {
+        let shared_secrets =
+            saved.secrets.keys().filter(|name| is_of_cluster(name)).cloned().collect();
+        Self { saved, shared_secrets, ..Self::default() }
+    }
+
+    /// One volume without its services. It may have been removed.
+    pub(crate) fn volume(all: &Definitions, id: VolumeId, rename: Option<&Name>) -> Self {
+        let (mut saved, mut repository) = (Definitions::default(), all.repositories[&id].clone());
+        let known = all.volumes.iter().find(|volume| volume.id == id);
+        let policy =
+            known.map_or_else(VolumePolicy::for_new_volume, |volume| volume.policy.clone());
+        if let Some(name) = rename {
+            (repository.volume, repository.project) = (name.clone(), None);
+        }
+        let policy = VolumePolicy { hooks: Box::default(), ..policy };
+        saved.volumes.push(SavedVolume {
+            id,
+            name: repository.volume.clone(),
+            policy,
+            backups: Policy::default(),
+        });
+        saved.repositories.insert(id, repository);
+        Self { saved, ..Self::default() }
+    }
+
+    /// One project. Only an empty cluster gets the ACME account, which affects every route.
+    pub(crate) fn project(all: &Definitions, name: &Name, is_cluster_empty: bool) -> Self {
+        let is_own = |service: &ServiceSpec| all.service_owner(service) == Some(name);
+        let owns =
+            |volume: &SavedVolume| volume_owner(all.project_specs(), &volume.name) == Some(name);
+        let services = || all.service_specs().filter(|service| is_own(service));
+        let mut saved = all.clone();
+        saved.projects.retain(|project| project.spec.name == *name);
+        saved.services.retain(|service| is_own(&service.spec));
+        saved.routes.retain(|route| services().any(|service| service.id == route.service));
+        saved.volumes.retain(|volume| {
+            owns(volume) || services().any(|service| service.volume_id() == Some(volume.id))
+        });
+        let images: Vec<_> = services()
+            .filter_map(|service| Some(service.engine.container()?.pinned_image()))
+            .collect();
+        saved.attachments.images.retain(|image, _| images.contains(image));
+        saved.attachments.files =
+            all.attachments.files.clone().filter(|_| !saved.bundles().is_empty());
+        let mut secrets = all.secrets_of(is_own);
+        secrets.extend(saved.project_specs().flat_map(|project| project.secrets.values().cloned()));
+        secrets.extend(acme::account_secret().filter(|_| is_cluster_empty));
+        secrets.extend(saved.routes.iter().filter_map(|route| match &route.key {
+            RouteKey::HttpHost(host) => acme::host_secret(host),
+            _ => None,
+        }));
+        let is_login = |secret: &SecretName| {
+            is_of_cluster(secret) && !secret.as_str().starts_with(acme::PREFIX)
+        };
+        saved
+            .secrets
+            .retain(|secret, _| secrets.contains(secret) || (is_cluster_empty && is_login(secret)));
+        let shared_volumes =
+            saved.volumes.iter().filter(|volume| !owns(volume)).map(|volume| volume.id).collect();
+        let mut selected = Self { shared_volumes, ..Self::everything(saved) };
+        selected.shared_secrets.extend(all.secrets_of(|service| !is_own(service)));
+        selected
+    }
+
+    /// Makes a selected project a copy under this name, with its own volumes, secrets and networks.
+    pub(crate) fn renamed(self, project: &Name) -> Result<Self, ApiError> {
+        let mut saved = self.saved;
+        if let Some(pinned) = saved.service_specs().find(|service| service.options().pinned) {
+            let text = format!(
+                "service {} writes to a host path, which its copy would share",
+                pinned.name
+            );
+            return Err(ApiError::new(ErrorCode::Usage, text)
+                .hint("restore single volumes with --as instead"));
+        }
+        let prefix = Prefix(project);
+        saved.projects.iter_mut().try_for_each(|project| prefix.project(project))?;
+        saved.services.iter_mut().try_for_each(|service| prefix.service(service))?;
+        prefix.add(saved.volumes.iter_mut().map(|volume| &mut volume.name))?;
+        prefix.add(saved.routes.iter_mut().flat_map(|route| &mut route.certificate))?;
+        let mut secrets = Vec::from_iter(std::mem::take(&mut saved.secrets));
+        prefix.add(secrets.iter_mut().map(|(name, _)| name).filter(|name| !is_of_cluster(name)))?;
+        saved.secrets.extend(secrets);
+        saved
+            .repositories
+            .values_mut()
+            .for_each(|repository| repository.project = Some(project.clone()));
+        Ok(Self { is_isolated: true, ..Self::everything(saved) })
+    }
+}
+
+/// Puts a project's name before cluster-wide names. Containers keep the host names of their file.
+struct Prefix<'a>(&'a Name);
+
+impl Prefix<'_> {
+    fn add<'a, T: std::str::FromStr + std::fmt::Display + 'a>(
+        &self,
+        names: impl IntoIterator<Item = &'a mut T>,
+    ) -> Result<(), ApiError> {
+        for name in names {
+            let text = format!("{}-{name}", self.0);
+            *name = text.parse().map_err(|_invalid| {
+                ApiError::new(ErrorCode::Usage, format!("the name {text} is too long"))
+            })?;
+        }
+        Ok(())
+    }
+
+    fn project(&self, SavedProject { spec, history }: &mut SavedProject) -> Result<(), ApiError> {
+        let original = std::mem::replace(&mut spec.name, self.0.clone());
+        self.add(spec.services.values_mut().chain(spec.volumes.values_mut()))?;
+        self.add(spec.secrets.values_mut())?;
+        for details in spec.volume_details.values_mut() {
+            (details.name, details.external) = (None, false);
+        }
+        for endpoints in spec.endpoints.values_mut() {
+            for (network, aliases) in std::mem::take(&mut endpoints.networks) {
+                let key = network.strip_prefix(&format!("{original}_")).unwrap_or(&network);
+                endpoints.networks.entry(format!("{}_{key}", self.0)).or_default().extend(aliases);
+            }
+        }
+        spec.cloned_from = Some(original).filter(|original| original != self.0);
+        if let Some(history) = history {
+            (history.directory, history.foreign, history.released) = Default::default();
+        }
+        Ok(())
+    }
+
+    fn service(&self, SavedService { spec, rules, .. }: &mut SavedService) -> Result<(), ApiError> {
+        self.add(spec.member.iter_mut().map(|member| &mut member.set).chain([&mut spec.name]))?;
+        self.add(spec.secrets.iter_mut().map(|used| &mut used.secret))?;
+        self.add(rules.near.iter_mut().chain(&mut rules.apart).chain(&mut rules.region_of))?;
+        let Some(options) = spec.engine.options_mut() else { return Ok(()) };
+        let mut optional = Vec::from_iter(options.behaviour().optional);
+        let dependencies = options.depends_on.iter_mut().map(|dependency| &mut dependency.service);
+        self.add(dependencies.chain(&mut options.network_of).chain(&mut optional))?;
+        options.change_behaviour(|behaviour| behaviour.optional = optional.into_iter().collect());
+        Ok(())
+    }
+}

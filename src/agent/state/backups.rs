@@ -1,0 +1,184 @@
+//! The settings and results of backups, which are annotations in the map.
+
+use std::path::{Path, PathBuf};
+
+use flocker_base::{Name, VolumeId, WallTime};
+use flocker_gossip::map::{Annotation, MapView};
+use flocker_gossip::model::VolumeSpec;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+
+pub(crate) mod report;
+pub(crate) mod schedule;
+
+use crate::restic::Location;
+use crate::transfer::backup::Policy;
+
+pub(crate) const SETTINGS: &str = "backup/settings";
+/// A generated key, sealed, until the user has seen it.
+pub(crate) const UNSHOWN_KEY: &str = "backup/unshown-key";
+const RECORDS: &str = "backup/record/";
+/// The repository of the cluster's definitions.
+pub(crate) const CLUSTER: &str = "cluster";
+
+/// What a repository holds: a volume, or else the cluster's definitions.
+pub(crate) type Subject = Option<VolumeId>;
+
+/// A node writes to one volume's repository at a time. The definitions do not wait for that.
+#[derive(Debug)]
+pub(crate) struct BackupState {
+    pub(crate) directory: PathBuf,
+    turns: [Mutex<()>; 2],
+    /// Held while a snapshot is mounted, which outlasts a cancelled job.
+    pub(crate) mount: Mutex<()>,
+}
+
+impl BackupState {
+    pub(crate) fn new(state_dir: &Path) -> std::io::Result<Self> {
+        Ok(Self {
+            directory: std::path::absolute(state_dir)?.join("backup"),
+            turns: Default::default(),
+            mount: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn turn(&self, is_volume: bool) -> &Mutex<()> {
+        &self.turns[usize::from(is_volume)]
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Settings {
+    pub(crate) location: Location,
+    /// The encrypted [`crate::restic::Access`], in Base64.
+    pub(crate) sealed: String,
+    pub(crate) policy: Policy,
+    /// When backups to this location were switched on.
+    pub(crate) since: WallTime,
+}
+
+/// The results for one repository. The node that writes to the repository writes them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    /// The volume's name and project, which outlive it here.
+    pub(crate) name: Option<Name>,
+    pub(crate) project: Option<Name>,
+    /// The repositories that were abandoned because their creation was interrupted.
+    pub(crate) abandoned: u32,
+    pub(crate) backup: Attempts,
+    pub(crate) upkeep: Attempts,
+    pub(crate) bytes: u64,
+    /// The last backup that read every file.
+    pub(crate) last_full: Option<WallTime>,
+    /// The hash of the definitions that were saved last.
+    pub(crate) saved: String,
+}
+
+impl Record {
+    pub(crate) fn repository(&self, subject: Subject) -> String {
+        match (subject, self.abandoned) {
+            (None, _) => CLUSTER.to_owned(),
+            (Some(volume), 0) => format!("volume-{volume}"),
+            (Some(volume), count) => format!("volume-{volume}-{count}"),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Attempts {
+    pub(crate) successes: u32,
+    pub(crate) last_success: Option<WallTime>,
+    /// The failures since then.
+    pub(crate) failures: u32,
+    pub(crate) last_failure: Option<(WallTime, String)>,
+}
+
+impl Attempts {
+    pub(crate) fn succeed(&mut self, at: WallTime) {
+        *self = Self {
+            successes: self.successes.wrapping_add(1),
+            last_success: Some(at),
+            ..Self::default()
+        };
+    }
+
+    pub(crate) fn fail(&mut self, at: WallTime, why: String) {
+        (self.failures, self.last_failure) = (self.failures.saturating_add(1), Some((at, why)));
+    }
+}
+
+pub(crate) fn read<T: DeserializeOwned>(view: &MapView, key: &str) -> Option<T> {
+    serde_json::from_slice(view.annotation(key)?).ok()
+}
+
+pub(crate) fn set(key: impl Into<String>, value: &impl Serialize) -> Annotation {
+    Annotation::set(key.into(), serde_json::to_vec(value).expect("its maps have text keys"))
+}
+
+pub(crate) fn settings(view: &MapView) -> Option<Settings> {
+    read(view, SETTINGS)
+}
+
+impl Settings {
+    /// Each location has its own results.
+    fn prefix(&self) -> String {
+        format!(
+            "{RECORDS}{:.16}/",
+            blake3::hash(self.location.to_string().as_bytes()).to_hex().as_str()
+        )
+    }
+
+    pub(crate) fn record_key(&self, subject: Subject) -> String {
+        self.prefix() + &subject.map_or_else(|| CLUSTER.to_owned(), |volume| volume.to_string())
+    }
+
+    pub(crate) fn record(&self, view: &MapView, subject: Subject) -> Record {
+        read(view, &self.record_key(subject)).unwrap_or_default()
+    }
+
+    /// The volumes that have a record, including removed ones.
+    pub(crate) fn recorded(&self, view: &MapView) -> Vec<VolumeId> {
+        view.annotations(self.prefix()).filter_map(|(volume, _)| volume.parse().ok()).collect()
+    }
+
+    /// The policy in effect. It is `off` only for a volume that has opted out.
+    pub(crate) fn policy_of(&self, view: &MapView, subject: Subject) -> Policy {
+        subject.map(|volume| own_policy(view, volume)).unwrap_or_default().or(self.policy)
+    }
+}
+
+pub(crate) fn policy_key(volume: VolumeId) -> String {
+    format!("backup/policy/{volume}")
+}
+
+pub(crate) fn own_policy(view: &MapView, volume: VolumeId) -> Policy {
+    read(view, &policy_key(volume)).unwrap_or_default()
+}
+
+/// A volume that a restore creates, or changes together with other things, has this annotation until that restore ends: null at first,
+/// and the id of the backup once that is in the volume.
+pub(crate) fn restore_key(volume: VolumeId) -> String {
+    format!("backup/restore/{volume}")
+}
+
+pub(crate) fn begin_restore(volume: VolumeId) -> Annotation {
+    set(restore_key(volume), &None::<String>)
+}
+
+pub(crate) fn end_restore(volume: VolumeId) -> Annotation {
+    Annotation::remove(restore_key(volume))
+}
+
+/// Whether a volume waits for a restore. It then starts no service, and is not backed up.
+pub(crate) fn awaits_restore(view: &MapView, volume: VolumeId) -> bool {
+    read::<Option<String>>(view, &restore_key(volume)) == Some(None)
+}
+
+/// The volumes that can be backed up.
+pub(crate) fn volumes(view: &MapView) -> impl Iterator<Item = &VolumeSpec> {
+    let all = view.volumes().map(|listed| &listed.spec);
+    all.filter(|volume| volume.policy.trash.is_none() && !awaits_restore(view, volume.id))
+}

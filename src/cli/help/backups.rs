@@ -1,0 +1,58 @@
+//! The help pages of `flocker backup`.
+
+use super::page;
+use crate::api::ErrorCode::{
+    Busy, CannotPlace, Degraded, Fenced, FileMissing, NoAgent, NotFound, NotPermitted, TimedOut,
+};
+
+pub(in crate::cli) const ENABLE: &str = "\
+Backs up every volume, and the definitions, secrets, certificates, deployed files and local images, \
+with restic. Services keep running. Every node first proves that it can write to the location.
+
+The recovery key is printed once. Store it outside the cluster: without it, nobody can read the \
+backups. Run the command again to change the schedule, the credentials or the location; the key \
+stays the same.";
+
+pub(in crate::cli) const RESTORE: &str = "\
+Restores from this cluster's backups, or with --from from those of another. A project comes back \
+with its services, secrets, routes, files and images. A service whose data is not in the backup \
+stays stopped, and the exit code is then 3.
+
+Nothing that exists is changed without --replace or --path. The services of a replaced volume are \
+stopped during its download. An interrupted restore continues with the unfinished volumes when it \
+is repeated.";
+
+pub(in crate::cli) fn example(what: &str, command: &str) -> String {
+    page(&[(what, command)], &[NoAgent, NotFound, Fenced, NotPermitted, FileMissing, Busy])
+}
+
+pub(in crate::cli) fn enable() -> String {
+    example(
+        "Back up to a bucket:",
+        "flocker backup enable s3:s3.example.com/backups/prod --credentials s3.env",
+    )
+}
+
+pub(in crate::cli) fn restore() -> String {
+    page(
+        &[
+            ("One file:", "flocker backup restore uploads --path logo.png --at '2d ago'"),
+            ("A project, beside the original:", "flocker backup restore -p shop --as drill"),
+            (
+                "Everything, into a new cluster:",
+                "flocker backup restore --all --from LOCATION --key-file recovery.key --credentials s3.env",
+            ),
+        ],
+        &[
+            Degraded,
+            NoAgent,
+            NotFound,
+            Fenced,
+            TimedOut,
+            NotPermitted,
+            CannotPlace,
+            FileMissing,
+            Busy,
+        ],
+    )
+}
