@@ -349,7 +349,7 @@ async fn apply(
     if let Some((record, history)) = project {
         projects::write(cx, record, Some(history)).await?;
     }
-    revisions::prepare(cx, deployment, policies)?;
+    revisions::prepare(cx, (deployment, policies), &plan.services)?;
     // Secrets come before those who read them.
     secret_updates::of_deployment(cx, secrets, deployment, &plan.services).await.write(cx)?;
     changes.extend(plan.changes);

@@ -33,11 +33,11 @@ use crate::manifest::Deployment;
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Before a deployment changes its services: stores their update policies, and dismisses the failures of
-/// their earlier updates.
+/// their earlier updates. A new service needs its policy too, which tells whether it is a singleton.
 pub(super) fn prepare(
     cx: &Context,
-    deployment: &Deployment,
-    policies: &BTreeMap<Name, UpdatePolicy>,
+    (deployment, policies): (&Deployment, &BTreeMap<Name, UpdatePolicy>),
+    planned: &[ServiceSpec],
 ) -> Result<(), ApiError> {
     let view = cx.map_view();
     let is_deployed = |it: &&ServiceSpec| deployment.services.iter().any(|d| d.name == *unit(it));
@@ -53,8 +53,14 @@ pub(super) fn prepare(
         (policy.is_some() || outcome.is_some())
             .then_some(Edit::PutProgress(Box::new(ServiceProgress { policy, outcome, ..empty })))
     };
-    let edits: Vec<_> =
-        view.services().map(|it| &it.spec).filter(is_deployed).filter_map(record).collect();
+    let new = planned.iter().filter(|service| view.service(&service.id).is_none());
+    let edits: Vec<_> = view
+        .services()
+        .map(|it| &it.spec)
+        .chain(new)
+        .filter(is_deployed)
+        .filter_map(record)
+        .collect();
     if edits.is_empty() { Ok(()) } else { cx.map.edit(edits).map_err(|it| of_map(&it)) }
 }
 

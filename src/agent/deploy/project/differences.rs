@@ -18,10 +18,8 @@ const DIFFERENCES: [(Applies, &str); 4] = [
         "restarted after an error, although 'restart' is not set",
     ),
     (
-        |draft, container| {
-            container.options.restart != RestartPolicy::Always && is_replicated(draft)
-        },
-        "each instance is restarted after every exit",
+        |draft, _| is_replicated(draft),
+        "each instance is restarted after every exit, whatever 'restart' says",
     ),
     (
         |_, container| {

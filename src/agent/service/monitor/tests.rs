@@ -75,18 +75,26 @@ async fn only_an_optional_dependency_may_fail() {
 }
 
 #[tokio::test]
-async fn a_worker_has_no_second_instance_in_an_update_or_while_its_agent_is_away() {
+async fn a_worker_has_no_second_instance_in_an_update() {
     let cluster = TestCluster::with_containers(3).await;
     cluster.up("services: {beat: {image: 'beat:1'}}").await;
     cluster.settle().await;
     let (_, old) = cluster.running("beat").await;
     cluster.up("services: {beat: {image: 'beat:2'}}").await;
-    let (home, _) = eventually("it is updated", async || {
+    eventually("it is updated", async || {
         let mut running = cluster.instances("beat").await;
         assert!(running.len() < 2);
         running.pop().filter(|(_, new)| new.one_of != old.one_of)
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_new_worker_has_no_second_instance_while_its_agent_is_away() {
+    let cluster = TestCluster::with_containers(3).await;
+    cluster.up("services: {beat: {image: beat}}").await;
+    cluster.settle().await;
+    let (home, _) = cluster.running("beat").await;
     let id = home.service("beat").id;
     cluster.settle().await;
     home.cx.stateless.until_told(&home.cx.live_peers(), std::time::Duration::from_secs(60)).await;
