@@ -27,6 +27,7 @@ pub use sanitize::Harmless;
 
 pub use snapshots::{branch, branches, diff, files, snapshots, trash, volume};
 
+pub(crate) use cluster::status_with;
 pub use cluster::{routes, status};
 pub use nodes::{node, nodes, removal, tokens};
 pub use placement::placement;

@@ -131,6 +131,8 @@ pub(super) fn to_stderr(filter: &str, format: LogFormat, colour: bool) -> Result
         ApiError::new(ErrorCode::Usage, format!("invalid log filter: {error}"))
             .hint("specify a level such as 'info', or a filter such as 'info,flocker_gossip=debug'")
     })?;
+    // fuser warns of each optional request that a mounted snapshot does not implement.
+    let filter = "fuser=error".parse().into_iter().fold(filter, EnvFilter::add_directive);
     let log = start(io::stderr(), format);
     let log = log.map_err(|error| ApiError::internal(format!("cannot start logging: {error}")))?;
     let builder = tracing_subscriber::fmt()

@@ -34,7 +34,7 @@ pub(crate) fn section(status: &BackupStatus, style: &Style) -> String {
             .iter()
             .map(|row| [subject(row.volume.as_ref()), last_backup(row, style)]),
     );
-    style.paint(format!("\n{}\n{}", style.heading("Backups"), super::tables::lines(&table, "  ")))
+    format!("\n{}\n{}", style.heading("Backups"), super::tables::lines(&table, "  "))
 }
 
 pub(crate) fn status(status: &BackupStatus, style: &Style) -> String {

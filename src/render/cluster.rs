@@ -16,10 +16,16 @@ use crate::style::{Mark, Style};
 /// The mesh view.
 #[must_use]
 pub fn status(status: &Status, style: &Style) -> String {
+    status_with(status, "", style)
+}
+
+/// The same with a further section after the volumes.
+pub(crate) fn status_with(status: &Status, section: &str, style: &Style) -> String {
     let mut text = head(status);
     attention(&mut text, status, style);
     nodes(&mut text, status, style);
     volumes(&mut text, status, style);
+    text.push_str(section);
     services(&mut text, status, style);
     if !status.routes.is_empty() {
         let _ = writeln!(text, "\n{}", style.heading("Routes"));

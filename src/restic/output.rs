@@ -93,20 +93,25 @@ impl Output {
         let ended = ended.map_err(|why| causes.push(why.to_string()));
         causes.retain(|cause| !cause.is_empty());
         causes.dedup();
+        let states = ["already exists", "already initialized", "already contains"];
+        let exists = causes.iter().any(|cause| {
+            cause.starts_with("create ") && states.iter().any(|state| cause.contains(state))
+        });
         let shorten = |cause: &String| {
-            redact(cause).chars().filter(|letter| !letter.is_control()).take(MAX_CAUSE).collect()
+            redact(cause.rsplit("Fatal: ").next().unwrap_or(cause))
+                .chars()
+                .filter(|letter| !letter.is_control())
+                .take(MAX_CAUSE)
+                .collect()
         };
         let cause = causes.iter().map(shorten).collect::<Vec<String>>().join("; ");
-        let exists = ["already exists", "already initialized", "already contains"];
         Err(match ended {
             Ok(0) => return Ok(self.result),
             Ok(3) => ResticError::Partial(cause),
             Ok(10) => ResticError::Missing(url.to_owned()),
             Ok(11) => ResticError::Locked(url.to_owned()),
             Ok(12) => ResticError::WrongKey(url.to_owned()),
-            _ if cause.starts_with("create ") && exists.iter().any(|part| cause.contains(part)) => {
-                ResticError::Exists(url.to_owned())
-            }
+            _ if exists => ResticError::Exists(url.to_owned()),
             _ if self.is_damaged => ResticError::Other(format!("{url} is damaged: {cause}")),
             _ => ResticError::Other(format!("cannot use {url}: {cause}")),
         })

@@ -1,3 +1,5 @@
+//! The arguments, files and output of restic, without running it.
+
 use super::*;
 
 const LOGIN: &str = "AWS_ACCESS_KEY_ID=the-id\nAWS_SECRET_ACCESS_KEY=s3cret/+=\n";

@@ -123,7 +123,15 @@ async fn round(fleet: &mut Fleet, bucket: &Bucket, project: &Project, number: us
     project.flocker(&["backup", "set", "books", "--every", "366d"]).await?;
     bucket.restic(&repository, &["check", "--read-data", "--retry-lock=2m"]).await?;
     let ended = outcome.map_or_else(
-        |error| error.to_string().lines().last().unwrap_or_default().to_owned(),
+        |error| {
+            error
+                .to_string()
+                .rsplit("error: ")
+                .next()
+                .and_then(|rest| rest.lines().next())
+                .unwrap_or_default()
+                .to_owned()
+        },
         |_| "succeeded".into(),
     );
     say(&format!(

@@ -50,7 +50,9 @@ impl Bucket {
             "-volume.max=100",
             "-master.volumeSizeLimitMB=256",
         ]);
-        server.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]);
+        server
+            .args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"])
+            .env("TMPDIR", directory.path());
         server
             .current_dir(&directory)
             .stdout(Stdio::null())

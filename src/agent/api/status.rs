@@ -441,7 +441,7 @@ fn node_trouble(node: &Name, report: &Report) -> Vec<String> {
     let links = report
         .closed_links
         .iter()
-        .map(|why| format!("containers on node {node} cannot reach their linked services: {why}"));
+        .map(|why| format!("the network of the containers on node {node} is impaired: {why}"));
     let names = report.closed_names.iter();
     let names = names.map(|why| format!("node {node} rejects clients of {why}"));
     let acme = report.acme_failures.iter();

@@ -82,7 +82,7 @@ async fn show(
             .as_ref()
             .is_none_or(|name| status.volumes.iter().any(|volume| volume.name == *name))
     });
-    let whole = render::status(&status, &style) + &render::backups::section(&backups, &style);
+    let whole = render::status_with(&status, &render::backups::section(&backups, &style), &style);
     let is_too_long = rows.is_some_and(|rows| whole.lines().count() > rows);
     let text = if args.summary || (is_too_long && !args.all && !is_filtered && !style.wide) {
         render::summary(&status, &style, rows.unwrap_or(DEFAULT_ROWS))

@@ -72,7 +72,7 @@ impl Coordinator {
                 "no data was replaced, and the same command continues the restore",
             ));
         }
-        let committed = self.commit(&mut plan, &staged).await;
+        let committed = self.commit(&request, &mut plan, &staged).await;
         committed.map_err(|error| with_hint(error, "the restore is half done: repeat it"))?;
         cx.events.add(cx.clock.wall(), "backup.restored", cx.name.as_str(), summary(&request));
         let finishing = unless(abandoned, self.await_restored(&plan));
@@ -232,6 +232,13 @@ impl Coordinator {
                 format!("volume {} was removed during the restore", item.name),
             ));
         }
+        let mut items = plan.report.items.iter().zip(&fresh.report.items);
+        if let Some((item, _)) = items
+            .find(|(then, now)| now.action == Action::Replace && then.action != Action::Replace)
+        {
+            let text = format!("volume {} came into use during the restore", item.name);
+            return Err(ApiError::new(ErrorCode::Busy, text));
+        }
         require_consent(request, &fresh)?;
         // If it fails from here on, no service starts on a mixture of old and new.
         let replaced = fresh
@@ -257,12 +264,21 @@ impl Coordinator {
         self.links[end].ask(Volume(VolumeCommand::Replicate(volume)), REPLICATE_TIMEOUT).await
     }
 
-    async fn commit(&mut self, plan: &mut Plan, staged: &[(usize, End)]) -> Result<(), ApiError> {
+    async fn commit(
+        &mut self,
+        request: &Restore,
+        plan: &mut Plan,
+        staged: &[(usize, End)],
+    ) -> Result<(), ApiError> {
         for (index, end) in staged.iter().copied() {
             plan.report.items[index].kept =
                 self.links[end].ask(Volume(VolumeCommand::Commit), WORK_TIMEOUT).await?;
             let late = self.replicate_restored(end, plan.volumes[index].id).await?;
             self.user.warn(late).await;
+        }
+        if request.member.is_some() && request.rename.is_none() {
+            // The other members of the group may still await their data.
+            return Ok(());
         }
         backup::store(
             &self.cx,

@@ -65,11 +65,10 @@ pub(super) async fn write(cx: &Arc<Context>, plan: &Plan) -> Result<Vec<String>,
         edits.push(Edit::PutProgress(Box::new(progress)));
     }
     edits.extend(records.routes.iter().cloned().map(Edit::PutRoute));
-    let whole = plan
-        .volumes
-        .iter()
-        .zip(&plan.report.items)
-        .filter(|(_, item)| item.action != Action::Replace);
+    let whole = plan.volumes.iter().zip(&plan.report.items).filter(|(volume, item)| {
+        item.action == Action::Create
+            || (item.action == Action::Keep && !backups::awaits_restore(&view, volume.id))
+    });
     let finished = Vec::from_iter(whole.map(|(volume, _)| backups::end_restore(volume.id)));
     cx.map.edit_annotated(&edits, &finished).map_err(|error| of_map(&error))?;
     cx.wake.for_all();
