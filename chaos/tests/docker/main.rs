@@ -5,6 +5,7 @@ mod applications;
 mod backup_faults;
 mod bucket;
 mod cases;
+mod client_address;
 mod containers;
 mod dockerd;
 mod groups;

@@ -26,6 +26,7 @@ use crate::service::stats::RouteStats;
 use crate::service::{Drained, ServiceStats, Unfinished};
 use crate::udp::{self, UdpFlows};
 use crate::upstream::dial::Dial;
+use crate::upstream::source::Transparency;
 
 /// The proxy. Clones are handles to the same one.
 #[derive(Clone, Debug)]
@@ -121,6 +122,11 @@ impl Proxy {
     /// Replaces the default routes of the HTTP and TLS listeners.
     pub fn set_default_routes(&self, routes: Vec<DefaultRoute>) {
         self.shared.default_routes.store(Arc::new(routes));
+    }
+
+    /// Sets which services see their clients' addresses.
+    pub fn set_transparency(&self, transparency: Transparency) {
+        self.shared.transparency.store(Arc::new(transparency));
     }
 
     /// Replaces the hosts whose certificates come by ACME.

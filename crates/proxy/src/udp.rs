@@ -45,6 +45,11 @@ pub trait UdpRouter: Send + Sync {
         Some(local)
     }
 
+    /// Whether the socket is a published port, whose service may see the client's address.
+    fn is_published(&self) -> bool {
+        false
+    }
+
     /// The service and port of a flow, or `None` if it is not allowed.
     async fn target(&self, client: SocketAddr, destination: SocketAddr)
     -> Option<(ServiceId, u16)>;
@@ -53,6 +58,10 @@ pub trait UdpRouter: Send + Sync {
 /// Everything goes to this port of this service.
 #[async_trait]
 impl UdpRouter for (ServiceId, u16) {
+    fn is_published(&self) -> bool {
+        true
+    }
+
     async fn target(&self, _: SocketAddr, _: SocketAddr) -> Option<(ServiceId, u16)> {
         Some(*self)
     }
@@ -160,7 +169,8 @@ impl Flow {
         let mut next = queue.recv().await;
         while let Some(first) = next {
             let Some(target) = self.target().await else { return };
-            next = match Upstream::open(&self.shared, target, false).await {
+            let client = self.router.is_published().then(|| self.addresses.client.ip());
+            next = match Upstream::open(&self.shared, target, client, false).await {
                 Ok(upstream) => self.relay(upstream, target, first, &mut queue).await,
                 Err(error) => {
                     tracing::debug!(%error, destination = %self.destination, "dropped a datagram");

@@ -5,3 +5,4 @@ pub(crate) mod dial;
 pub(crate) mod pool;
 pub(crate) mod replay;
 pub(crate) mod request_body;
+pub(crate) mod source;

@@ -7,14 +7,15 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use flocker_base::ServiceId;
-use flocker_gossip::model::Transport;
+use flocker_gossip::model::{RouteKey, Transport};
 use flocker_proxy::{DefaultRoute, UdpFlows};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{RETRY, Use};
+use super::iptables::CHECK_INTERVAL;
+use super::{RETRY, Use, transparency};
 use crate::agent::context::Context;
 use crate::agent::routing::networks::Networks;
 use crate::task::SpawnBoxed as _;
@@ -42,16 +43,19 @@ pub(crate) async fn run(
 ) -> anyhow::Result<()> {
     let (mut map, flows) = (cx.map.watch(), cx.proxy.udp_flows());
     let mut open: BTreeMap<Socket, ((ServiceId, u16), CancellationToken)> = BTreeMap::new();
-    let mut serving = JoinSet::new();
+    let (mut serving, mut rules) = (JoinSet::new(), transparency::Rules::default());
     loop {
         let view = Arc::clone(&map.borrow_and_update());
+        let networks = Networks::of(&view);
+        rules.update(&cx, &networks).await;
         let routed = |port| {
             let mut routes = view.routes().map(|it| &it.spec);
             routes.find(|it| it.key.port().is_some_and(|(at, _)| at == port)).map(|it| it.service)
         };
         let has_tls = super::wanted(&view, tls).0.get(&tls) == Some(&Use::Tls);
+        let has_hosts = view.routes().any(|route| matches!(route.spec.key, RouteKey::HttpHost(_)));
         let Wanted { sockets, default_routes, conflicts: mut problems } =
-            wanted(&Networks::of(&view), (http, has_tls.then_some(tls)), routed);
+            wanted(&networks, (http, has_tls.then_some(tls)), has_hosts, routed);
         cx.proxy.set_default_routes(default_routes);
         open.retain(|socket, (target, listening)| {
             let stays = sockets.get(socket) == Some(target) && !listening.is_cancelled();
@@ -80,7 +84,7 @@ pub(crate) async fn run(
         tokio::select! {
             () = stop.cancelled() => break,
             changed = map.changed() => changed.context("the placement map was closed")?,
-            () = tokio::time::sleep(RETRY), if open.len() < sockets.len() => {}
+            () = tokio::time::sleep(if open.len() < sockets.len() { RETRY } else { CHECK_INTERVAL }) => {}
             Some(ended) = serving.join_next() => ended.context("a port listener failed")?,
         }
     }
@@ -94,6 +98,7 @@ pub(crate) async fn run(
 fn wanted(
     networks: &Networks<'_>,
     (http, tls): (SocketAddr, Option<u16>),
+    has_hosts: bool,
     routed: impl Fn(u16) -> Option<ServiceId>,
 ) -> Wanted {
     let mut wanted = Wanted::default();
@@ -103,6 +108,9 @@ fn wanted(
         let is_shared = http.ip().is_unspecified() || port.host_ip.is_none_or(|it| it == http.ip());
         let is_shared = is_shared && port.transport == Transport::Tcp;
         let main = service.engine.container().and_then(|it| it.port);
+        // A pooled connection has no client's address, so an ordinary service gets whole connections,
+        // unless one connection could carry requests for the routes of other services.
+        let main = main.filter(|_| has_hosts || !service.options().behaviour().plain);
         for (published, target) in port.pairs() {
             let socket = (port.transport, port.host_ip.or(all), published);
             let holder = routed(published).filter(|_| is_shared);

@@ -5,24 +5,18 @@
 
 use std::io;
 use std::net::SocketAddrV4;
-use std::process::{Output, Stdio};
-use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
 use flocker_gossip::model::Link;
 use tokio::net::TcpStream;
-use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
+use super::iptables::{self, CHECK_INTERVAL};
 use crate::agent::context::Context;
 
 /// Where redirected connections arrive: the one address that no service has, at a port above the ephemeral range.
 pub(super) const LISTENER: SocketAddrV4 = SocketAddrV4::new(Link::NETWORK, 61_900);
 
 const CHAIN: &str = "FLOCKER-PEERS";
-/// A firewall reload may flush the rules; they are restored within this time.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps the rules in place until told to stop, and reports in the node's status if it cannot.
 pub(super) async fn maintain(cx: &Context, stop: &CancellationToken) {
@@ -62,24 +56,5 @@ async fn install() -> anyhow::Result<()> {
         ("--insert", &["PREROUTING", "-d", &network, "-p", "tcp", "-j", CHAIN]),
         ("--insert", &["PREROUTING", "-d", &network, "-p", "udp", "-j", CHAIN]),
     ];
-    for (action, rule) in rules {
-        if iptables("--check", rule).await?.status.success() {
-            continue;
-        }
-        // This fails if the chain exists. Any other cause makes the next command fail too.
-        iptables("--new-chain", &[CHAIN]).await?;
-        let added = iptables(action, rule).await?;
-        ensure!(added.status.success(), "{}", String::from_utf8_lossy(&added.stderr).trim());
-    }
-    Ok(())
-}
-
-async fn iptables(action: &str, arguments: &[&str]) -> anyhow::Result<Output> {
-    let path = std::env::var("PATH").unwrap_or_else(|_| "/usr/bin".to_owned());
-    let mut command = Command::new("iptables");
-    command.env("PATH", format!("{path}:/usr/sbin:/sbin"));
-    command.args(["--wait", "--table", "nat", action]).args(arguments);
-    let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
-    let output = tokio::time::timeout(COMMAND_TIMEOUT, output).await;
-    output.context("iptables timed out")?.context("cannot run iptables")
+    iptables::ensure("nat", Some(CHAIN), &rules).await
 }

@@ -20,10 +20,12 @@ pub(crate) enum Capability {
     Transfers = 5,
     /// They back no volume up, and start services on one that is not restored yet.
     Backups = 6,
+    /// They cannot read a client's address at the start of a UDP flow.
+    UdpSources = 7,
 }
 
 impl Capability {
-    const LAST: Self = Self::Backups;
+    const LAST: Self = Self::UdpSources;
 
     /// What needs it, after "cannot".
     pub(crate) const fn purpose(self) -> &'static str {
@@ -35,6 +37,7 @@ impl Capability {
             Self::MemberChanges => "change one volume of a group",
             Self::Transfers => "transfer files",
             Self::Backups => "use backups",
+            Self::UdpSources => "pass on the address of a UDP client",
         }
     }
 

@@ -34,6 +34,7 @@ struct LinkProblems {
     listeners: Option<String>,
     redirect: Option<String>,
     names: Option<String>,
+    transparency: Option<String>,
 }
 
 impl ClosedPorts {
@@ -47,7 +48,7 @@ impl ClosedPorts {
     /// Why links don't work here, if they should.
     pub(crate) fn links(&self) -> Option<String> {
         let problems = locked(&self.links);
-        [&problems.listeners, &problems.redirect, &problems.names]
+        [&problems.listeners, &problems.redirect, &problems.names, &problems.transparency]
             .into_iter()
             .find_map(Clone::clone)
     }
@@ -76,6 +77,14 @@ impl ClosedPorts {
             tracing::warn!(why, "cannot configure a container's network");
         }
         noted.names = problem;
+    }
+
+    /// Records why containers cannot see their clients' addresses, or that they can.
+    pub(crate) fn note_transparency(&self, problem: Option<String>) {
+        let describe = |why| {
+            format!("clients of published ports may appear to come from Docker's bridge: {why}")
+        };
+        locked(&self.links).transparency = problem.map(describe);
     }
 
     /// Records the published ports that cannot be opened, and why.

@@ -31,6 +31,8 @@ pub(crate) const POLL: HeaderName = HeaderName::from_static("flocker-poll");
 /// On a request for a plain connection: the sender takes orders, and its session returns from the drain with this
 /// round, or 0. On the response: the receiver gives orders, and this is the first. See [`crate::service::orders`].
 pub(crate) const ORDERS: HeaderName = HeaderName::from_static("flocker-orders");
+/// On a request for a plain connection: the client has connected to a published port.
+pub(crate) const PUBLISHED: HeaderName = HeaderName::from_static("flocker-published");
 /// On a response: nothing of the request was acted on.
 pub(crate) const REFUSED: HeaderName = HeaderName::from_static("flocker-refused");
 
@@ -67,6 +69,7 @@ pub(crate) struct ClientAddress {
     scheme: &'static str,
     /// What it says of earlier proxies is believed.
     trusted: bool,
+    is_published: bool,
 }
 
 /// What a request wants beyond an answer.
@@ -94,7 +97,16 @@ impl Origin {
             element: element(ip, HTTP),
             scheme: HTTP,
             trusted,
+            is_published: false,
         })
+    }
+
+    /// The same client, at a published port.
+    pub(crate) fn published(self) -> Self {
+        match self {
+            Self::Client(client) => Self::Client(ClientAddress { is_published: true, ..client }),
+            Self::Peer(_) => self,
+        }
     }
 
     /// The same client, by TLS that ends here.
@@ -240,6 +252,7 @@ pub(crate) fn plain(headers: &mut HeaderMap) {
 pub(crate) fn name_client(headers: &mut HeaderMap, origin: &Origin) {
     if let Origin::Client(client) = origin {
         headers.insert(X_FORWARDED_FOR, client.plain.clone());
+        headers.extend(client.is_published.then(|| (PUBLISHED, HeaderValue::from(1))));
     }
 }
 

@@ -13,7 +13,7 @@ use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, EXPECT, HeaderName, HeaderVa
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, Uri, Version};
 
 use crate::codec::http_headers::{
-    self, HISTORY, HOPS, INSTANCE, ORDERS, POLL, PORT, REFUSED, SERVICE, Wants,
+    self, HISTORY, HOPS, INSTANCE, ORDERS, POLL, PORT, PUBLISHED, REFUSED, SERVICE, Wants,
 };
 use crate::http::error_response::ErrorResponse;
 use crate::http::event_stream::is_event_stream;
@@ -228,7 +228,9 @@ impl<'a> Exchange<'a> {
         if let Some(barrier) = barrier.as_ref().filter(|it| round != Some(it.round().into())) {
             barrier.opened.cancelled().await;
         }
-        match pass.route().pool().open(port).await {
+        let client = self.client.filter(|_| request.headers().contains_key(PUBLISHED));
+        let from = self.session.shared.transparency.load().source(self.service.id, client);
+        match pass.route().pool().open(port, from).await {
             Ok((io, _slot)) => {
                 let mut response = Response::new(ResponseBody::Full(None));
                 *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;

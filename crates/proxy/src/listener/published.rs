@@ -29,6 +29,7 @@ pub(super) async fn carry(
     shutdown: &CancellationToken,
 ) {
     let Some(service) = shared.service(service) else { return };
+    let origin = origin.published();
     if early.is_empty() {
         let way = session::Way::Published(port);
         return session::serve(shared, Some(service), origin, client, way, shutdown).await;

@@ -1,10 +1,11 @@
 //! The far side of a flow: a socket to a local instance, or a stream to the instance's node.
 //!
 //! A stream begins with the service's id (16 bytes) and the port (2 bytes). Each datagram follows its
-//! length (2 bytes), in both directions. Numbers are big-endian.
+//! length (2 bytes), in both directions. Numbers are big-endian. Port 0 is followed by the client's IPv4
+//! address and the real port.
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use crate::io::stream::Stream;
 use crate::routing::table::Place;
 use crate::service::Service;
 use crate::upstream::pool::Route;
+use crate::upstream::source;
 
 pub(super) struct Upstream {
     pub(super) sender: Sender,
@@ -54,6 +56,7 @@ impl Upstream {
     pub(super) async fn open(
         shared: &Shared,
         (id, port): (ServiceId, u16),
+        client: Option<IpAddr>,
         from_peer: bool,
     ) -> io::Result<Self> {
         let nowhere = || io::Error::other("the service has no instance");
@@ -62,21 +65,25 @@ impl Upstream {
         let route = Arc::clone(places.next(from_peer, &[]).ok_or_else(nowhere)?);
         let (sender, receiver) = match route.place() {
             Place::Local { address, .. } => {
-                let any: IpAddr = match address.ip() {
-                    IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-                    IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-                };
-                let socket = Arc::new(UdpSocket::bind((any, 0)).await?);
+                let from = shared.transparency.load().source(id, client);
+                let socket =
+                    Arc::new(source::connect_udp(from, (address.ip(), port).into()).await?);
                 if !shared.context.files.has_room_for_client(&*socket) {
                     return Err(io::Error::other("too many files are open"));
                 }
-                socket.connect((address.ip(), port)).await?;
                 (Sender::Socket(Arc::clone(&socket)), Receiver::Socket(socket))
             }
             Place::Remote { node } if !from_peer => {
+                let mut header = id.as_bytes().to_vec();
+                if let Some(IpAddr::V4(client)) = client.map(|client| client.to_canonical())
+                    && shared.transparency.load().over_udp_streams
+                {
+                    header.extend([0, 0].into_iter().chain(client.octets()));
+                }
+                header.extend(port.to_be_bytes());
                 let opening = async {
                     let mut stream = shared.context.dial.open_udp(node).await?;
-                    stream.write_all(&[&id.as_bytes()[..], &port.to_be_bytes()].concat()).await?;
+                    stream.write_all(&header).await?;
                     Ok::<_, io::Error>(stream)
                 };
                 split(timeout(shared.config.dial_timeout, opening).await??)
@@ -145,11 +152,15 @@ pub(crate) async fn serve_forwarded(
     let header = async {
         let mut id = [0; 16];
         stream.read_exact(&mut id).await?;
-        Ok::<_, io::Error>((ServiceId::from_bytes(id), stream.read_u16().await?))
+        let (client, port) = match stream.read_u16().await? {
+            0 => (Some(Ipv4Addr::from(stream.read_u32().await?).into()), stream.read_u16().await?),
+            port => (None, port),
+        };
+        Ok::<_, io::Error>(((ServiceId::from_bytes(id), port), client))
     };
-    let target = timeout(shared.config.header_timeout, header).await??;
+    let (target, client) = timeout(shared.config.header_timeout, header).await??;
     let Upstream { mut sender, mut receiver, instance } =
-        Upstream::open(shared, target, true).await?;
+        Upstream::open(shared, target, client, true).await?;
     let (mut to_peer, mut from_peer) = split(stream);
     let requests = async {
         loop {

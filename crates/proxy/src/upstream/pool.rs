@@ -25,6 +25,7 @@ use crate::io::workers;
 use crate::routing::table::Place;
 use crate::upstream::connection::{Upstream, UpstreamIo};
 use crate::upstream::dial::Dial;
+use crate::upstream::source::{self, Source};
 
 /// A new instance is ready once its main port is open. Its other ports get this long to follow.
 const PORT_GRACE: Duration = Duration::from_secs(3);
@@ -258,7 +259,7 @@ impl Pool {
         if let Some(bare) = self.reuse_bare(self.context.clock.boot()) {
             return Ok((bare, false));
         }
-        let (io, slot) = self.open(None).await?;
+        let (io, slot) = self.open(None, None).await?;
         Ok((Bare { io, idle_limit: self.idle_limit(), slot }, true))
     }
 
@@ -287,14 +288,14 @@ impl Pool {
 
     /// Makes a connection and begins HTTP on it.
     pub(crate) async fn connect(&self) -> Result<Upstream, ConnectError> {
-        let (stream, slot) = self.open(None).await?;
+        let (stream, slot) = self.open(None, None).await?;
         let begun = Upstream::begin(stream, self.idle_limit(), slot).await;
         begun.map_err(|error| self.error(io::Error::other(error)))
     }
 
     /// The same for calls of gRPC.
     async fn connect_for_calls(&self) -> Result<Upstream, ConnectError> {
-        let (stream, slot) = self.open(None).await?;
+        let (stream, slot) = self.open(None, None).await?;
         let begun = Upstream::begin_calls(stream, self.idle_limit(), slot, &self.context.tasks);
         begun.await.map_err(|error| self.error(io::Error::other(error)))
     }
@@ -303,9 +304,10 @@ impl Pool {
     pub(crate) async fn open(
         &self,
         port: Option<u16>,
+        from: Option<Source>,
     ) -> Result<(UpstreamIo, OpenSlot), ConnectError> {
         loop {
-            match self.open_once(port).await {
+            match self.open_once(port, from).await {
                 Err(ConnectError::Backend(main, error))
                     if error.kind() == io::ErrorKind::ConnectionRefused
                         && port.is_some_and(|port| port != main.port())
@@ -316,14 +318,18 @@ impl Pool {
         }
     }
 
-    async fn open_once(&self, port: Option<u16>) -> Result<(UpstreamIo, OpenSlot), ConnectError> {
+    async fn open_once(
+        &self,
+        port: Option<u16>,
+        from: Option<Source>,
+    ) -> Result<(UpstreamIo, OpenSlot), ConnectError> {
         let slot = self.slot()?;
         let deadline = self.connect_deadline();
         let connecting = async {
             match self.target {
                 Target::Backend(mut address) => {
                     address.set_port(port.unwrap_or(address.port()));
-                    let stream = TcpStream::connect(address).await?;
+                    let stream = source::connect(from, address).await?;
                     stream.set_nodelay(true)?;
                     Ok(UpstreamIo::Backend(stream))
                 }
