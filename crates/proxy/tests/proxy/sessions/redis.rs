@@ -314,3 +314,37 @@ async fn every_session_ends_when_the_data_goes_back() {
         assert_eq!(Client::connect(cluster.port(0), &[]).await.call("PING").await, "+PONG");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_that_times_out_in_the_switch_gets_the_servers_empty_reply() {
+    let mut cluster = Cluster::start(&REDIS).await;
+    let mut producer = Client::connect(cluster.port(0), &["PING"]).await;
+    let line = async |client: &mut Client| {
+        let mut line = String::new();
+        drop(tokio::time::timeout(PATIENCE, client.0.read_line(&mut line)).await.expect("a reply"));
+        line
+    };
+    let mut workers = Vec::new();
+    for (way, setup) in ["PING", "HELLO 3"].into_iter().enumerate() {
+        for command in ["BRPOP jobs", "BLMOVE jobs taken LEFT LEFT"] {
+            let mut worker = Client::connect(cluster.port(way), &[setup]).await;
+            worker.send(&format!("{command} 0.01"), 1).await;
+            let empty = line(&mut worker).await;
+            workers.push((worker, command, empty));
+        }
+    }
+    for (worker, command, _) in &mut workers {
+        worker.send(&format!("{command} 5"), 1).await;
+    }
+    // A command that is still unsent when the drain begins would be held instead.
+    await_blocked(&mut producer, 4).await;
+    cluster.drain_and_stop().await;
+    producer.send("RPUSH jobs job", 1).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    cluster.take_over(false).await;
+    assert_eq!(producer.reply().await, ":1");
+    for (mut worker, _, empty) in workers {
+        assert_eq!(line(&mut worker).await, empty);
+        assert_eq!(worker.call("LLEN jobs").await, ":1");
+    }
+}

@@ -71,23 +71,35 @@ pub(super) fn hash(value: impl Hash) -> u64 {
 }
 
 impl Blocking {
-    /// The command with what is left of its timeout. Whole seconds stay whole, as old servers need them.
-    pub(super) fn after(&self, waited: Duration) -> Vec<u8> {
-        let shortened = || {
-            let (mut words, _) = resp::arguments(&self.command, usize::MAX).ok()??;
-            let (at, is_millis) = self.timeout;
-            let text = std::str::from_utf8(words.get(at)?).ok()?;
-            let waited = waited.as_secs_f64() * if is_millis { 1000.0 } else { 1.0 };
-            let left = text.parse::<f64>().ok().filter(|timeout| *timeout > 0.0)? - waited;
-            let left = match text.contains('.') {
-                true => format!("{:.3}", left.max(0.01)),
-                false => format!("{:.0}", left.ceil().max(1.0)),
-            };
-            words[at] = left.as_bytes();
-            Some(resp::command(&words))
+    /// The command with what is left of its timeout, or `None` if that has expired. Whole seconds stay
+    /// whole, as old servers need them.
+    pub(super) fn after(&self, waited: Duration) -> Option<Vec<u8>> {
+        let (at, is_millis) = self.timeout;
+        let parsed = resp::arguments(&self.command, usize::MAX).ok().flatten();
+        let mut words = parsed.map(|(words, _)| words).unwrap_or_default();
+        let text =
+            words.get(at).and_then(|word| std::str::from_utf8(word).ok()).unwrap_or_default();
+        let Some(timeout) = text.parse::<f64>().ok().filter(|timeout| *timeout > 0.0) else {
+            return Some(self.command.clone());
         };
-        shortened().unwrap_or_else(|| self.command.clone())
+        let left = match timeout - waited.as_secs_f64() * if is_millis { 1000.0 } else { 1.0 } {
+            ..=0.0 => return None,
+            left if text.contains('.') => format!("{:.3}", left.max(0.01)),
+            left => format!("{:.0}", left.ceil()),
+        };
+        words[at] = left.as_bytes();
+        Some(resp::command(&words))
     }
+}
+
+/// A server's reply to a blocking command that times out, in the protocol version that `setup` has chosen.
+pub(super) fn timeout_reply(setup: &[Setup]) -> &'static [u8] {
+    let is_resp3 = setup.iter().rev().find_map(|setup| {
+        let (words, _) = resp::arguments(&setup.command, 2).ok()??;
+        let [name, version] = words[..] else { return None };
+        name.eq_ignore_ascii_case(b"HELLO").then_some(version == b"3")
+    });
+    if is_resp3 == Some(true) { b"_\r\n" } else { b"*-1\r\n" }
 }
 
 /// The effect of the command that these bytes begin with, once enough of it is there.
@@ -210,9 +222,10 @@ mod tests {
         for (command, expected) in [
             ("BLPOP a b 0", Some("BLPOP a b 0")),
             ("brpop a 10", Some("brpop a 8")),
-            ("BLMOVE a b LEFT LEFT 1", Some("BLMOVE a b LEFT LEFT 1")),
+            ("BLMOVE a b LEFT LEFT 3", Some("BLMOVE a b LEFT LEFT 1")),
+            ("BRPOP a 2", None),
             ("BZPOPMIN a 5.25", Some("BZPOPMIN a 2.750")),
-            ("BLMPOP 0.5 1 a LEFT", Some("BLMPOP 0.010 1 a LEFT")),
+            ("BLMPOP 2.501 1 a LEFT", Some("BLMPOP 0.010 1 a LEFT")),
             (
                 "XREADGROUP GROUP block streams COUNT 1 BLOCK 3000 STREAMS s >",
                 Some("XREADGROUP GROUP block streams COUNT 1 BLOCK 500 STREAMS s >"),
@@ -220,9 +233,7 @@ mod tests {
             ("XREAD STREAMS block 0", None),
         ] {
             let repeated = match effect_of(&encode(command)) {
-                Ok(Some(Effect::Block(blocking))) => {
-                    Some(blocking.after(Duration::from_millis(2500)))
-                }
+                Ok(Some(Effect::Block(blocking))) => blocking.after(Duration::from_millis(2500)),
                 _ => None,
             };
             assert_eq!(repeated, expected.map(encode), "{command}");

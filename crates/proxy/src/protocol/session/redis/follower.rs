@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::PING;
-use super::commands::{Blocking, Effect, Setup, effect_of};
+use super::commands::{Blocking, Effect, Setup, effect_of, timeout_reply};
 use super::resp::{self, Values};
 use super::scans::{self, Scans};
 use super::scripts::ScriptUse;
@@ -124,7 +124,8 @@ impl RedisFollower {
         PING
     }
 
-    /// What makes a new server wait for this session as the old one did.
+    /// What makes a new server wait for this session as the old one did. A command that has timed out
+    /// is not repeated, because its client may give up just as it takes a job. A `PING` stands in for it.
     pub(super) fn reissue(&mut self) -> Vec<u8> {
         let (blocked, mut requests) = (self.pending.pop_back(), Vec::new());
         self.sent = self.answered;
@@ -135,8 +136,9 @@ impl RedisFollower {
         if let (Some(Pending { effect: Effect::Block(blocking), .. }), Some(since)) =
             (blocked, self.blocked_since)
         {
-            requests.extend([self.ping(), &blocking.after(since.elapsed())].concat());
-            self.push(Effect::Block(blocking), false);
+            let command = blocking.after(since.elapsed());
+            requests.extend([self.ping(), command.as_deref().unwrap_or(PING)].concat());
+            self.push(Effect::Block(blocking), command.is_none());
         }
         requests
     }
@@ -331,10 +333,16 @@ impl Follower for RedisFollower {
         match step(&self.replies.advance(bytes)) {
             Step::Pass(length) if self.value != Value::Message => {
                 let is_own = self.oldest().is_some_and(|pending| pending.is_own);
+                let mut substitute = Vec::new();
                 if self.replies.is_between() {
+                    if let Some(Pending { effect: Effect::Block(_), is_own: true, .. }) =
+                        self.oldest()
+                    {
+                        substitute.extend(timeout_reply(&self.setup));
+                    }
                     self.answer();
                 }
-                if is_own { Step::Replace(length, Vec::new()) } else { Step::Pass(length) }
+                if is_own { Step::Replace(length, substitute) } else { Step::Pass(length) }
             }
             step => step,
         }

@@ -131,3 +131,27 @@ fn a_blocked_command_may_time_out_while_it_is_withdrawn() {
     follower.resumed();
     assert!(!follower.expects_close());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_command_that_times_out_during_a_move_takes_no_job_from_the_new_server() {
+    for (setup, reply) in [
+        (&["SELECT 3"][..], "*-1\r\n"),
+        (&["hello 3 SETNAME worker", "HELLO", "AUTH 2"], "_\r\n"),
+        (&["HELLO 3", "HELLO 2"], "*-1\r\n"),
+    ] {
+        let mut follower = checked();
+        for command in setup {
+            assert!(is_sent(&mut follower, command));
+            follower.server(b"+OK\r\n");
+        }
+        follower.client(&resp::command(&["BRPOP", "jobs", "2"]), false);
+        follower.server(b"+PONG\r\n");
+        follower.withdraw();
+        tokio::time::advance(std::time::Duration::from_secs(6)).await;
+        follower.resumed();
+        assert_eq!(follower.reissue(), PING.repeat(2));
+        assert_eq!(follower.server(b"+PONG\r\n"), Step::Replace(7, Vec::new()));
+        assert_eq!(follower.server(b"+PONG\r\n"), Step::Replace(7, reply.into()), "{setup:?}");
+        assert_eq!((follower.phase(), follower.listens()), (Phase::Idle, false));
+    }
+}
