@@ -23,7 +23,7 @@ pub(super) fn noted(directory: &Path) -> Vec<String> {
         .collect()
 }
 
-/// Changes when process ids start anew: the boot's id, and the start time of process 1.
+/// Changes when process ids are reset: the boot's id, and the start time of process 1.
 fn boot() -> String {
     let [id, init] = ["/proc/sys/kernel/random/boot_id", "/proc/1/stat"]
         .map(|path| fs::read_to_string(path).unwrap_or_default());

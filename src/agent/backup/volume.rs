@@ -60,7 +60,7 @@ pub(super) async fn back_up(
         },
         Err(error @ ResticError::Partial(_)) => error,
         Err(error @ ResticError::Missing(_)) => {
-            // Status must not count on those backups, and the next attempt starts anew.
+            // Status must not count on those backups, and the next attempt starts over.
             (record.backup.last_success, record.last_full) = (None, None);
             return Err(error.into());
         }
