@@ -8,6 +8,7 @@
 //! | a drain, or rebalancing | `api/drain`, `migration/relocate`, `migration/relief` |
 //! | a failover | `volume/failover`, `volume/reconcile`, then `volume/executor` |
 //! | a route | `routing` (the table), `ingress` (the ports), `api/routes` (edits) |
+//! | a connection between containers | `network`, then `network/connections` |
 //! | a backup, or a restore | `backup`, `api/transfer/backups`, `deploy/restore` |
 //! | a stateless service | `service/stateless` |
 //! | a volume group | `deploy/project/groups`, then `volume/group` |
@@ -23,7 +24,7 @@
 //! migration backup
 //! volume
 //! service
-//! catalog ingress telemetry
+//! catalog ingress network telemetry
 //! context
 //! state
 //! node
@@ -59,6 +60,7 @@ pub mod deploy;
 mod ingress;
 mod maintenance;
 mod migration;
+mod network;
 mod node;
 mod peer;
 mod placement;
@@ -87,7 +89,7 @@ use api::listener::Listener;
 use api::tokens::{self, TokenContext};
 use config::{ApiListener, UpOptions};
 use context::Context;
-use ingress::{links, names, published};
+use ingress::published;
 use maintenance::node_removal::{self, NodeRemoval};
 use migration::evacuate;
 use node::address::Advertised;
@@ -226,10 +228,12 @@ impl Agent {
                 return Err(error);
             }
         };
-        rpc_server.ready(Arc::clone(&cx));
         if is_new_cluster(&cx, &state_dir, options) {
             migration::relief::enable(&cx);
+            network::choose_range(&cx);
         }
+        network::start(&supervisor, &cx).await;
+        rpc_server.ready(Arc::clone(&cx));
         let Storage { shown, pool, .. } = storage;
         let (control, founded, address) = (Some(control), state_dir.founded, advertised.control);
         let agent = Self { cx, guard, address, supervisor, control, founded, storage: shown, pool };
@@ -326,10 +330,6 @@ impl Agent {
         let p = Arc::clone(cx);
         self.supervisor
             .spawn("waiting edits", move |stop| pending_edits::run(Arc::clone(&p), stop));
-        let p = Arc::clone(cx);
-        self.supervisor.spawn("links", move |stop| links::run(Arc::clone(&p), stop));
-        let p = Arc::clone(cx);
-        self.supervisor.spawn("host names", move |stop| names::run(Arc::clone(&p), stop));
     }
 
     /// The ports that clients come to.
@@ -441,6 +441,7 @@ impl Agent {
         if !aborted.is_empty() {
             tracing::warn!(?aborted, "some tasks did not stop in time");
         }
+        self.cx.network.close();
         self.cx.proxy.close(STOP_EACH).await;
         if let Some(control) = self.control.take() {
             control.stop().await;

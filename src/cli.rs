@@ -201,6 +201,7 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
         Command::Move(args) => commands::relocate(context, args).await,
         Command::Rebalance(args) => commands::placement::rebalance(context, &args).await,
         Command::Route(command) => routes::route(context, command).await,
+        Command::Network(command) => commands::network::run(context, command).await,
         Command::Https(command) => commands::https::run(context, command).await,
         Command::Secret(command) => secrets::secret(context, command).await,
         Command::ApiToken(command) => commands::api_tokens::run(context, command).await,

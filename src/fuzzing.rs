@@ -5,6 +5,7 @@
 
 use flocker_base::{BootTime, Epoch, Incarnation, Name, ServiceId, VolumeId};
 use flocker_gossip::model::SecretName;
+use flocker_network::fuzzing as network;
 use flocker_proxy::fuzzing as callers;
 use flocker_quic::fuzzing::Target;
 use flocker_replicate::btrfs::fuzzing as btrfs;
@@ -30,6 +31,9 @@ pub const TARGETS: &[Target] = &[
     Target { name: "manifest", run: deployment, seeds: deployments },
     Target { name: "compose", run: compose::load, seeds: compose::seeds },
     Target { name: "btrfs", run: btrfs::read, seeds: btrfs::seeds },
+    Target { name: "dns", run: network::dns, seeds: network::dns_seeds },
+    Target { name: "packets", run: network::packets, seeds: network::packet_seeds },
+    Target { name: "docker-api", run: network::docker_api, seeds: network::docker_api_seeds },
     Target { name: "http", run: callers::http, seeds: callers::http_seeds },
     Target { name: "ftp", run: callers::ftp, seeds: callers::ftp_seeds },
     Target { name: "mysql", run: callers::mysql, seeds: callers::mysql_seeds },

@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 
 pub(crate) mod backups;
 mod cluster;
+pub(crate) mod network;
 mod nodes;
 mod placement;
 mod sanitize;

@@ -25,6 +25,7 @@ pub(crate) mod image_pins;
 mod lifecycle;
 pub(crate) mod listener;
 mod moves;
+mod network;
 mod nodes;
 mod placement;
 mod project_clones;
@@ -65,11 +66,11 @@ use crate::api::{
     ApiError, AttachRequest, BundleReply, BundleRequest, ClusterNames, ClusterStatus, DeployReply,
     DownRequest, Duplex, ErrorCode, EventList, EventQuery, ExportRequest, Exported, FileRequest,
     Forecast, HttpsRequest, HttpsStatus, MapReply, MapRequest, MovePreview, MoveReport,
-    MoveRequest, Operations, PlacementReport, PlacementRequest, PlanReply, Progress, ProjectList,
-    ProjectReply, ProjectRequest, PromoteRequest, Promoted, Removed, RevisionList, RollbackRequest,
-    RouteChanged, RouteRequest, SecretReply, SecretRequest, ServiceChanged, ServiceList,
-    ServiceReply, ServiceRequest, Status, Version, VolumeChanged, VolumeEdit, VolumeList,
-    VolumeReply, VolumeRequest,
+    MoveRequest, NetworkStatus, Operations, PlacementReport, PlacementRequest, PlanReply, Progress,
+    ProjectList, ProjectReply, ProjectRequest, PromoteRequest, Promoted, RangeRequest, Removed,
+    RevisionList, RollbackRequest, RouteChanged, RouteRequest, SecretReply, SecretRequest,
+    ServiceChanged, ServiceList, ServiceReply, ServiceRequest, Status, Version, VolumeChanged,
+    VolumeEdit, VolumeList, VolumeReply, VolumeRequest,
 };
 use crate::manifest::Deployment;
 use moves::move_service;
@@ -278,6 +279,10 @@ impl Operations for AgentOperations {
 
     async fn https(&self, request: HttpsRequest) -> Result<HttpsStatus, ApiError> {
         https::handle(&self.cx, request).await
+    }
+
+    async fn network(&self, change: Option<RangeRequest>) -> Result<NetworkStatus, ApiError> {
+        network::handle(&self.cx, change.as_ref())
     }
 
     async fn route(&self, request: RouteRequest) -> Result<RouteChanged, ApiError> {

@@ -53,6 +53,7 @@ use crate::agent::state::lifecycle::{Phase, Runs};
 use crate::agent::state::locks::VolumeLocks;
 use crate::agent::state::masters::Masters;
 use crate::agent::state::mounts::SnapshotMounts;
+use crate::agent::state::network::NetworkState;
 use crate::agent::state::operations::{Moves, OperationLog};
 use crate::agent::state::promoted::Promoted;
 use crate::agent::state::quiesce::Snapshotting;
@@ -126,6 +127,7 @@ pub(crate) struct Context {
     /// What runs without volumes, here and elsewhere.
     pub(crate) stateless: StatelessState,
     pub(crate) ingress: IngressState,
+    pub(crate) network: Arc<NetworkState>,
     pub(crate) docker: Arc<DockerStatus>,
     /// The volumes for which a step of the reconcile loop is under way, or which someone has alone.
     pub(crate) busy: Mutex<HashSet<VolumeId>>,
@@ -321,6 +323,7 @@ impl Context {
         self.proxy.set_distant(elsewhere.chain(table.silent.iter().copied()));
         self.proxy.set_routes(&table);
         self.proxy.set_acme_hosts(acme_hosts);
+        self.network.wake();
     }
 
     /// Whether the service was started as it is now wanted, with the secrets that there are now.

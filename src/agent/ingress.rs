@@ -15,14 +15,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-mod conntrack;
-mod iptables;
-pub(crate) mod links;
-mod local_route;
-pub(crate) mod names;
 pub(crate) mod published;
-mod redirect;
-mod transparency;
 
 use crate::agent::context::Context;
 use crate::agent::routing::acme;

@@ -17,6 +17,7 @@ pub(crate) mod local_data;
 pub(crate) mod locks;
 pub(crate) mod masters;
 pub(crate) mod mounts;
+pub(crate) mod network;
 pub(crate) mod oom;
 pub(crate) mod operations;
 pub(crate) mod peers;

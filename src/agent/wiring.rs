@@ -81,6 +81,7 @@ pub(crate) async fn build_context<G>(
         cluster: state_dir.identity.cluster(),
         host: address::service_address(options.bind),
         certificate: Arc::new(Certificate::of(state_dir, options, endpoints, Arc::clone(&clock))),
+        network: state::network::NetworkState::new(state_dir, plane.map.clone()),
         started: clock.boot(),
         clock,
         events: EventLog::open(state_dir.folder.join("events.json"))

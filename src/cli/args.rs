@@ -9,6 +9,7 @@ use flocker_base::Name;
 pub(super) mod backups;
 pub(super) mod https;
 mod identity;
+pub(super) mod network;
 mod nodes;
 pub(super) mod placement;
 pub(super) mod projects;
@@ -168,6 +169,9 @@ pub(super) enum Command {
     /// Manage automatic HTTPS certificates for routes.
     #[command(subcommand, arg_required_else_help = true)]
     Https(https::Https),
+    /// Show and configure the network between containers.
+    #[command(subcommand, arg_required_else_help = true)]
+    Network(network::Network),
     /// Set, list and remove secrets, such as passwords and keys.
     #[command(subcommand, arg_required_else_help = true)]
     Secret(secrets::Secret),

@@ -22,6 +22,7 @@ pub(crate) mod https;
 pub(crate) mod identity;
 mod join;
 pub(crate) mod manuals;
+pub(crate) mod network;
 mod node_add;
 pub(crate) mod nodes;
 pub(crate) mod placement;

@@ -21,6 +21,7 @@ pub mod export;
 pub mod https;
 mod local_data;
 mod names;
+mod network;
 pub mod nodes;
 pub mod placement;
 pub mod projects;
@@ -50,6 +51,7 @@ pub use export::{ExportEvent, ExportRequest, Exported};
 pub use https::{HttpsHost, HttpsRequest, HttpsSettings, HttpsStatus};
 pub use local_data::{LocalData, LocalDataList};
 pub use names::{ClusterNames, ProjectNames, VolumeLocation};
+pub use network::{NetworkContainer, NetworkStatus, RangeRequest};
 pub use nodes::{
     NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList, NodeOperations,
     NodeRemove, NodeRemoved, NodeState, NodeVolume,
@@ -292,6 +294,11 @@ pub trait Operations: TokenOperations + NodeOperations {
     /// Switches automatic HTTPS on or off, or shows its state.
     async fn https(&self, _request: HttpsRequest) -> Result<HttpsStatus, ApiError> {
         Err(ApiError::internal("this agent does not support obtaining certificates"))
+    }
+
+    /// Shows the containers' network, after changing its range if that is requested.
+    async fn network(&self, _change: Option<RangeRequest>) -> Result<NetworkStatus, ApiError> {
+        Err(ApiError::internal("this agent has no container network"))
     }
 
     /// Adds or removes a route.

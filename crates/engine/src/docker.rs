@@ -24,10 +24,12 @@ use super::ProcessGroup;
 use super::cgroup::Cgroup;
 
 pub(super) mod attach;
+pub mod attachment;
 mod create;
 pub(super) mod exec;
 pub(super) mod gc;
 pub mod images;
+pub(super) mod init_stub;
 pub mod inventory;
 pub(super) mod layer_usage;
 mod layers;

@@ -40,7 +40,6 @@ pub mod launch;
 pub mod layout;
 pub mod log;
 pub mod mark;
-pub mod netlink;
 mod port;
 pub mod process;
 mod process_tree;
@@ -53,6 +52,7 @@ pub use exec::{Attached, Order};
 // The names of the first release.
 pub use cgroup::Cgroups;
 pub use flocker_model::exec::Ended;
+pub use flocker_network::kernel::netlink;
 pub use group::ProcessGroup;
 pub use log::LogQuery;
 pub use record::boot_id;
@@ -342,6 +342,9 @@ pub trait Engine: Send + Sync {
     /// # Errors
     /// [`EngineError::Start`]: the service then starts as usual.
     async fn prepare(&self, launch: &Launch) -> Result<(), EngineError>;
+
+    /// Attaches the containers that start from now on to this network. Without one they stay on Docker's bridge.
+    fn set_network(&self, _network: std::sync::Arc<dyn docker::attachment::ContainerNetwork>) {}
 
     /// What runs here, with what was adopted from before a restart of the agent.
     async fn instances(&self) -> Vec<Instance>;

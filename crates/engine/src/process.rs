@@ -10,20 +10,21 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use flocker_base::sync::locked as lock;
 use flocker_base::{Clock, ServiceId, WallTime};
 use rustix::process::Signal;
 use tokio::sync::{Notify, broadcast, mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use super::cgroup::{self, Cgroup, Cgroups};
-use super::docker;
+use super::docker::attachment::ContainerNetwork;
 use super::docker::gc::Collector;
-use super::docker::{layer_usage, writable_layer};
+use super::docker::{self, layer_usage, writable_layer};
 use super::group::Sent;
 use super::log::{self, Journal};
 use super::record::{Record, boot_id};
@@ -65,6 +66,7 @@ pub(super) struct Inner {
     pub(super) config: ProcessConfig,
     pub(super) clock: Arc<dyn Clock>,
     gate: Option<Arc<dyn LaunchGate>>,
+    network: OnceLock<Arc<dyn ContainerNetwork>>,
     boot: String,
     cgroups: Option<Cgroups>,
     secrets: Secrets,
@@ -115,6 +117,7 @@ impl ProcessEngine {
             config,
             clock,
             gate,
+            network: OnceLock::new(),
             boot,
             cgroups,
             secrets,
@@ -314,10 +317,6 @@ impl Inner {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[async_trait]
 impl Engine for ProcessEngine {
     async fn start(&self, launch: &Launch) -> Result<Instance, EngineError> {
@@ -340,6 +339,10 @@ impl Engine for ProcessEngine {
             reply.send(standby::prepare(&engine, &launch).await).ok();
         });
         prepared.await.unwrap_or(Ok(()))
+    }
+
+    fn set_network(&self, network: Arc<dyn ContainerNetwork>) {
+        self.inner.network.get_or_init(|| network);
     }
 
     async fn instances(&self) -> Vec<Instance> {

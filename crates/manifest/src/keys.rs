@@ -134,6 +134,10 @@ mappings! {
             ("certificate", "secret with the PEM certificate, chain and key that nodes use to \
                 terminate TLS for the routes; the service receives plaintext [https: the service \
                 terminates TLS; others: no TLS]"),
+            ("direct", "true: the kernel carries connections from other containers, and a move ends them; \
+                false: the proxy does [true without a volume]"),
+            ("docker-socket", "cluster: a mount of Docker's socket lists the containers of the service's networks on \
+                all nodes, read-only; node: it is the real socket [cluster for Traefik, nginx-proxy and caddy-docker-proxy]"),
             ("carry-sessions", "false: a move or restart ends its PostgreSQL, MySQL, MariaDB and Redis sessions \
                 instead of resuming them on the new server [true]"),
             ("password-files", "for each database user, the path of the secret with its password, \

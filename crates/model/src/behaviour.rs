@@ -1,7 +1,8 @@
 //! What a Compose file says of a container beyond the released [`ContainerOptions`]. It is stored in a
 //! Docker label, so that agents of release 0.2 still run the container, as they would have without it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use flocker_base::Name;
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,15 @@ pub struct Behaviour {
     /// The fields of the health check that the file leaves to the image.
     #[serde(skip_serializing_if = "is_default")]
     pub inherited: BTreeSet<CheckField>,
+    /// Whether TCP connections from containers bypass the proxy. By default they do unless it has a volume.
+    #[serde(skip_serializing_if = "is_default")]
+    pub direct: Option<bool>,
+    /// Whether its mount of Docker's socket shows the cluster. By default its image decides.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cluster_socket: Option<bool>,
+    /// Its `ipv4_address` in each network that has one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub addresses: BTreeMap<String, Ipv4Addr>,
 }
 
 /// A timing field of a health check.

@@ -14,6 +14,48 @@ pub const MAX_PUBLISHED_PORTS: usize = 4096;
 /// The longest host name of a container.
 const MAX_HOST_NAME: usize = 63;
 
+/// The images that read Docker's socket only to find their backends.
+const REVERSE_PROXIES: [&str; 3] = ["traefik", "nginx-proxy", "caddy-docker-proxy"];
+/// The runtimes that copy a container's address into a network stack of their own.
+const SANDBOXES: [&str; 2] = ["runsc", "kata"];
+
+impl crate::ContainerSpec {
+    /// Whether the container gets an address in the cluster's network.
+    #[must_use]
+    pub fn has_cluster_address(&self) -> bool {
+        matches!(self.options.network_mode, None | Some(NetworkMode::Internal))
+            && !self.is_sandboxed()
+    }
+
+    /// Whether it runs under gVisor or Kata.
+    #[must_use]
+    pub fn is_sandboxed(&self) -> bool {
+        let runtime = self.options.host_config.get("Runtime").and_then(|it| it.as_str());
+        runtime.is_some_and(|runtime| SANDBOXES.iter().any(|it| runtime.contains(it)))
+    }
+
+    /// Where it mounts Docker's socket, if it does.
+    #[must_use]
+    pub fn docker_socket(&self) -> Option<&str> {
+        self.options.host_config.get("Binds")?.as_array()?.iter().find_map(|bind| {
+            let (source, rest) = bind.as_str()?.split_once(':')?;
+            rest.split(':').next().filter(|_| source.ends_with("/docker.sock"))
+        })
+    }
+
+    /// The same, if that mount is to show the cluster's containers in place of the node's.
+    #[must_use]
+    pub fn cluster_socket(&self) -> Option<&str> {
+        let target = self.docker_socket().filter(|_| self.has_cluster_address())?;
+        let name = self.image.rsplit('/').next()?.split([':', '@']).next()?;
+        self.options
+            .behaviour()
+            .cluster_socket
+            .unwrap_or(REVERSE_PROXIES.contains(&name))
+            .then_some(target)
+    }
+}
+
 /// The network endpoints of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -177,6 +219,25 @@ mod tests {
     fn port(host_ip: &str, published: u16, count: u16, transport: Transport) -> PublishedPort {
         let host_ip = host_ip.parse().ok();
         PublishedPort { host_ip, published, choose_up_to: None, target: 1, count, transport }
+    }
+
+    #[test]
+    fn the_image_or_the_key_decides_which_docker_socket_is_mounted() {
+        for (image, key, expected) in [
+            ("traefik:v3", None, true),
+            ("localhost:5000/team/nginx-proxy@sha256:0", None, true),
+            ("traefik/whoami", None, false),
+            ("traefik", Some(false), false),
+            ("own-proxy", Some(true), true),
+        ] {
+            let mut spec = crate::ContainerSpec { image: image.to_owned(), ..Default::default() };
+            spec.options.change_behaviour(|it| it.cluster_socket = key);
+            assert_eq!(spec.cluster_socket(), None);
+            spec.options
+                .host_config
+                .insert("Binds".to_owned(), ["/run/docker.sock:/socket:ro"].into());
+            assert_eq!(spec.cluster_socket(), expected.then_some("/socket"), "{image}");
+        }
     }
 
     #[test]

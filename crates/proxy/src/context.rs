@@ -29,7 +29,6 @@ use crate::service::gate::{Gate, Probe};
 use crate::service::stats::{Counts, RouteStats};
 use crate::upstream::dial::Dial;
 use crate::upstream::pool::{Pool, PoolContext, Route, Target};
-use crate::upstream::source::Transparency;
 
 /// The limit on log lines about clients' mistakes.
 const LOG_LINES_PER_SECOND: u32 = 10;
@@ -117,7 +116,6 @@ pub(crate) struct Shared {
     /// The port of the TLS listener, once there is one.
     pub(crate) tls_port: OnceLock<u16>,
     pub(crate) default_routes: ArcSwap<Vec<DefaultRoute>>,
-    pub(crate) transparency: ArcSwap<Transparency>,
     pub(crate) acme_hosts: ArcSwap<HashMap<String, AcmeHost>>,
     pub(crate) distant: ArcSwap<HashSet<StoreId>>,
     table: ArcSwap<Table>,
@@ -174,6 +172,7 @@ impl Shared {
         let context = PoolContext {
             config: Arc::clone(&config),
             dial,
+            connector: Default::default(),
             clock,
             files: FdBudget::of_this_process(),
             tasks: TaskTracker::new(),
@@ -190,7 +189,6 @@ impl Shared {
             http_port: OnceLock::new(),
             tls_port: OnceLock::new(),
             default_routes: ArcSwap::default(),
-            transparency: ArcSwap::default(),
             acme_hosts: ArcSwap::default(),
             distant: ArcSwap::default(),
             table: ArcSwap::from_pointee(Table::default()),

@@ -73,7 +73,7 @@ pub use service::stats::RouteStats;
 pub use service::{Drained, ServiceStats, Unfinished};
 pub use udp::{MAX_UDP_FLOWS, UdpFlows, UdpRouter};
 pub use upstream::dial::Dial;
-pub use upstream::source::Transparency;
+pub use upstream::source::BackendNetwork;
 
 /// The former name of [`MAX_PEM_BYTES`].
 pub const MOST_PEM_BYTES: usize = MAX_PEM_BYTES;

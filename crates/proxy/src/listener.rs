@@ -239,6 +239,7 @@ async fn serve_client(
         }
         PortKind::Link(service, port) => {
             let (service, way) = (shared.service(service), session::Way::Link(port));
+            let origin = origin.published();
             Box::pin(session::serve(shared, service, origin, stream, way, &shutdown)).await;
         }
     }

@@ -26,7 +26,7 @@ use crate::service::stats::RouteStats;
 use crate::service::{Drained, ServiceStats, Unfinished};
 use crate::udp::{self, UdpFlows};
 use crate::upstream::dial::Dial;
-use crate::upstream::source::Transparency;
+use crate::upstream::source::BackendNetwork;
 
 /// The proxy. Clones are handles to the same one.
 #[derive(Clone, Debug)]
@@ -124,9 +124,9 @@ impl Proxy {
         self.shared.default_routes.store(Arc::new(routes));
     }
 
-    /// Sets which services see their clients' addresses.
-    pub fn set_transparency(&self, transparency: Transparency) {
-        self.shared.transparency.store(Arc::new(transparency));
+    /// Reaches containers through this network. Only the first call has an effect.
+    pub fn set_backend_network(&self, network: Arc<dyn BackendNetwork>) {
+        self.shared.context.connector.0.get_or_init(|| network);
     }
 
     /// Replaces the hosts whose certificates come by ACME.
@@ -162,7 +162,7 @@ impl Proxy {
     }
 
     /// Like [`Proxy::serve_link`], but to the given port of a service in [`RouteTable::apart`]; any other service
-    /// has one port only. If the port is closed and the service does not declare it, the connection is closed too.
+    /// has one port only. If the port stays closed, the connection is closed too.
     pub async fn serve_link_to_port(
         &self,
         service: ServiceId,

@@ -216,6 +216,10 @@ pub(super) async fn deploy(
     Ok(reply)
 }
 
+fn http_ports(cx: &Context) -> Vec<u16> {
+    cx.members.borrow().nodes.values().filter_map(|it| Some(it.facts.http?.port())).collect()
+}
+
 async fn deploy_with(
     ops: &AgentOperations,
     request: &mut ProjectRequest,
@@ -235,6 +239,7 @@ async fn deploy_with(
     let clones = project_clones::snapshots(cx, request, &setting.cloning).await?;
     notes.extend(clones.iter().map(ToString::to_string));
     check_pins(cx, &deployment)?;
+    warnings.extend(project::differences::warnings(&deployment.services, &http_ports(cx)));
     warnings.extend(image_pins::pin(cx, &mut deployment, request.plan).await);
     let removed: Vec<&Name> = orphans.iter().map(unit).collect();
     let ports = endpoints::port_changes(mesh, &record, &removed);

@@ -103,7 +103,7 @@ pub(crate) async fn own_page(cx: &Arc<Context>, after: Option<VolumeId>) -> Repo
         instances,
         disk_full: condition.disk_full,
         closed_ports: cx.ingress.closed.list(),
-        closed_links: cx.ingress.closed.links(),
+        closed_links: cx.network.problem(),
         closed_names: locked(&cx.ingress.certificates).trouble(&cx.map_view()),
         acme_failures: locked(&cx.ingress.acme_failures).clone(),
         failing,

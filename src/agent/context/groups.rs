@@ -58,12 +58,6 @@ impl Context {
         locked(&self.instances).iter().filter(|it| it.volume == volume).cloned().collect()
     }
 
-    /// Whether a start may be under way on this node.
-    pub(crate) fn is_starting_container(&self) -> bool {
-        !locked(&self.busy).is_empty()
-            || locked(&self.stateless.state).own.values().any(|it| it.place.is_none())
-    }
-
     /// The service that ties a volume to its node, if one does.
     pub(crate) fn pinned_by(&self, volume: VolumeId) -> Option<Name> {
         let view = self.map_view();

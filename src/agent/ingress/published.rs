@@ -14,8 +14,7 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::iptables::CHECK_INTERVAL;
-use super::{RETRY, Use, transparency};
+use super::{RETRY, Use};
 use crate::agent::context::Context;
 use crate::agent::routing::networks::Networks;
 use crate::task::SpawnBoxed as _;
@@ -43,11 +42,10 @@ pub(crate) async fn run(
 ) -> anyhow::Result<()> {
     let (mut map, flows) = (cx.map.watch(), cx.proxy.udp_flows());
     let mut open: BTreeMap<Socket, ((ServiceId, u16), CancellationToken)> = BTreeMap::new();
-    let (mut serving, mut rules) = (JoinSet::new(), transparency::Rules::default());
+    let mut serving = JoinSet::new();
     loop {
         let view = Arc::clone(&map.borrow_and_update());
         let networks = Networks::of(&view);
-        rules.update(&cx, &networks).await;
         let routed = |port| {
             let mut routes = view.routes().map(|it| &it.spec);
             routes.find(|it| it.key.port().is_some_and(|(at, _)| at == port)).map(|it| it.service)
@@ -84,7 +82,7 @@ pub(crate) async fn run(
         tokio::select! {
             () = stop.cancelled() => break,
             changed = map.changed() => changed.context("the placement map was closed")?,
-            () = tokio::time::sleep(if open.len() < sockets.len() { RETRY } else { CHECK_INTERVAL }) => {}
+            () = tokio::time::sleep(RETRY), if open.len() < sockets.len() => {}
             Some(ended) = serving.join_next() => ended.context("a port listener failed")?,
         }
     }

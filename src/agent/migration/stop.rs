@@ -56,6 +56,7 @@ async fn stop_within(
     grace: Duration,
 ) -> Result<Option<Clearing>, ApiError> {
     cx.readiness.forget(id);
+    cx.network.wake();
     let engine = Arc::clone(&cx.engine);
     let mut stopping = async move { engine.stop(id, grace).await.map(drop) }.boxed();
     let stopped = tokio::select! {

@@ -20,12 +20,12 @@ pub(crate) enum Capability {
     Transfers = 5,
     /// They back no volume up, and start services on one that is not restored yet.
     Backups = 6,
-    /// They cannot read a client's address at the start of a UDP flow.
-    UdpSources = 7,
+    /// They have no router, and cannot read a client's address at the start of a UDP flow.
+    Network = 7,
 }
 
 impl Capability {
-    const LAST: Self = Self::UdpSources;
+    const LAST: Self = Self::Network;
 
     /// What needs it, after "cannot".
     pub(crate) const fn purpose(self) -> &'static str {
@@ -37,7 +37,7 @@ impl Capability {
             Self::MemberChanges => "change one volume of a group",
             Self::Transfers => "transfer files",
             Self::Backups => "use backups",
-            Self::UdpSources => "pass on the address of a UDP client",
+            Self::Network => "change the containers' network",
         }
     }
 

@@ -46,6 +46,10 @@ pub(crate) enum StreamKind {
     Detoured = 10,
     /// An import, an export or a takeover. Unknown to release 0.2.
     Transfer = 11,
+    /// A node's containers, one container's packets, and a question about a port. Unknown to release 0.2.
+    Endpoints = 12,
+    Packets = 13,
+    Probe = 14,
 }
 
 impl StreamKind {
@@ -74,6 +78,9 @@ impl StreamKind {
             9 => Some(Self::Detour),
             10 => Some(Self::Detoured),
             11 => Some(Self::Transfer),
+            12 => Some(Self::Endpoints),
+            13 => Some(Self::Packets),
+            14 => Some(Self::Probe),
             _ => None,
         }
     }
@@ -134,7 +141,7 @@ impl DataDialer {
         Ok(stream)
     }
 
-    async fn open(&self, to: StoreId, kind: StreamKind) -> io::Result<DataStream> {
+    pub(crate) async fn open(&self, to: StoreId, kind: StreamKind) -> io::Result<DataStream> {
         let third = locked(&self.detours).get(&to).copied();
         match third {
             // Boxed: it is rare, and every request's future would carry it.

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::agent::api::exec;
 use crate::agent::context::Context;
+use crate::agent::network;
 use crate::agent::node::data_dialer::{DataStream, StreamKind};
 use crate::agent::node::detour::{self, Header};
 use crate::agent::snapshot::endpoint;
@@ -194,6 +195,11 @@ async fn dispatch(from: StoreId, kind: StreamKind, mut stream: DataStream, servi
         StreamKind::Image => {
             if let Err(error) = services.cx.images.serve(&mut stream).await {
                 tracing::debug!(%from, %error, "cannot send an image");
+            }
+        }
+        StreamKind::Endpoints | StreamKind::Packets | StreamKind::Probe => {
+            if let Err(error) = network::peers::serve(&services.cx, from, kind, stream).await {
+                tracing::debug!(%from, %error, ?kind, "a stream of the container network ended");
             }
         }
         StreamKind::Transfer => endpoint::serve_peer(&services.cx, from, stream),

@@ -1,13 +1,14 @@
-//! The networks and published ports of all projects: which service reaches which by what name, and
+//! The networks and published ports of all projects: each service's entry in the network's directory, and
 //! where each published port leads. Pure.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use flocker_base::{Name, ServiceId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{
     ContainerSpec, Endpoints, NetworkMode, ProjectSpec, PublishedPort, ServiceSpec, is_host_name,
 };
+use flocker_network::{Details, Service, docker_api};
 
 /// The containers of projects, ordered by project and name.
 pub(crate) struct Networks<'a>(Vec<Member<'a>>);
@@ -26,10 +27,6 @@ impl Member<'_> {
     /// The members of a set have their number after each name.
     fn numbered(&self, name: &str) -> String {
         self.number().map_or_else(|| name.to_owned(), |number| format!("{name}-{number}"))
-    }
-
-    fn shares_network(&self, other: &Self) -> bool {
-        self.endpoints.networks.keys().any(|it| other.endpoints.networks.contains_key(it))
     }
 
     fn is_linked_as(&self, target: &str, user: &Self) -> bool {
@@ -67,64 +64,56 @@ impl<'a> Networks<'a> {
         self.0.iter().find(|it| it.service.id == id)
     }
 
-    /// Whether any container has another in one of its networks, or a link.
-    pub(crate) fn has_peers(&self) -> bool {
-        let mut seen = std::collections::HashSet::new();
-        self.0.iter().any(|it| {
-            !it.endpoints.links.is_empty()
-                || it.endpoints.networks.keys().any(|it| !seen.insert(it))
-        })
+    /// The directory's entries for these services, without their containers.
+    pub(crate) fn directory(
+        &self,
+        services: impl Iterator<Item = &'a ServiceSpec>,
+    ) -> BTreeMap<ServiceId, Service> {
+        let viewers = self.0.iter().filter(|it| {
+            it.service.engine.container().is_some_and(|it| it.cluster_socket().is_some())
+        });
+        let viewed: HashSet<_> = viewers.flat_map(|it| it.endpoints.networks.keys()).collect();
+        let entry = |service: &ServiceSpec| {
+            let (mut entry, options) = (Service::default(), service.options());
+            let (container, behaviour) = (service.engine.container(), options.behaviour());
+            entry.name = service.name.to_string();
+            entry.replicas = if options.global { 2 } else { service.instances };
+            entry.has_volume = service.volume.is_some();
+            entry.is_direct = behaviour.direct.unwrap_or(!entry.has_volume);
+            entry.is_unattached = !container.is_some_and(ContainerSpec::has_cluster_address);
+            (entry.fixed, entry.links) = (behaviour.addresses, options.peers.clone());
+            if let Some(own) = self.member(service.id) {
+                self.add_names(&mut entry, own);
+            }
+            entry.links.extend(
+                container
+                    .iter()
+                    .flat_map(|it| &it.links)
+                    .map(|(alias, link)| (alias.clone(), link.service)),
+            );
+            let is_viewed = entry.networks.keys().any(|it| viewed.contains(it));
+            entry.details = container.filter(|_| is_viewed).map(|it| details(service, it));
+            (service.id, entry)
+        };
+        services.map(entry).collect()
     }
 
-    /// The services that this one may connect to.
-    pub(crate) fn reached_by(&self, id: ServiceId) -> impl Iterator<Item = ServiceId> {
-        self.member(id).into_iter().flat_map(|own| {
-            let is_linked = move |other: &Member<'_>| {
-                own.endpoints.links.values().any(|target| other.is_linked_as(target, own))
-            };
-            let reached = self.0.iter().filter(move |it| own.shares_network(it) || is_linked(it));
-            reached.map(|it| it.service.id)
-        })
-    }
-
-    /// The host names that a service knows, its own among them. A link's alias takes precedence, then the
-    /// service's own project over others, and a service's name over an alias.
-    fn names(&self, own: &Member<'_>) -> BTreeMap<String, ServiceId> {
-        let mut ranked = Vec::new();
-        for other in self.0.iter().filter(|it| own.shares_network(it)) {
-            let (id, name) = (other.service.id, &other.endpoints.name);
-            let rank = |is_alias: bool| (other.project != own.project, is_alias);
-            ranked.push((rank(false), other.numbered(name), id));
-            let shared =
-                own.endpoints.networks.keys().filter_map(|it| other.endpoints.networks.get(it));
-            ranked.extend(shared.flatten().map(|alias| (rank(true), other.numbered(alias), id)));
-            // The name that Compose gives the container.
-            let number = other.number().unwrap_or(1);
-            ranked.push((rank(true), format!("{}-{name}-{number}", other.project), id));
-        }
-        ranked.sort_by_key(|(rank, ..)| *rank);
-        let mut names: BTreeMap<_, _> =
-            ranked.into_iter().rev().map(|(_, name, id)| (name, id)).collect();
-        names.entry(own.numbered(&own.endpoints.name)).or_insert(own.service.id);
-        let mut linked = Vec::new();
-        for (alias, target) in &own.endpoints.links {
-            linked.extend(names.get(target).map(|id| (alias.clone(), *id)));
+    fn add_names(&self, entry: &mut Service, own: &Member<'_>) {
+        let Endpoints { name, networks, links, .. } = own.endpoints.clone();
+        for (alias, target) in &links {
             let targets = self.0.iter().filter(|it| it.is_linked_as(target, own));
-            linked.extend(targets.map(|it| (it.numbered(alias), it.service.id)));
+            entry.links.extend(targets.map(|it| (it.numbered(alias), it.service.id)));
         }
-        names.extend(linked);
-        names.retain(|name, _| is_host_name(name));
-        names
+        (entry.project, entry.number) = (own.project.to_string(), own.number());
+        (entry.name, entry.networks, entry.external_links) = (name, networks, links);
     }
 
-    /// A service's container as it is to run, with the names that it knows now.
+    /// A service's container with its host name.
     pub(crate) fn container(&self, service: &ServiceSpec) -> Option<ContainerSpec> {
         let mut spec = service.engine.container()?.clone();
         let options = &mut spec.options;
         let is_bridged = matches!(options.network_mode, None | Some(NetworkMode::Internal));
         if let Some(own) = self.member(service.id).filter(|_| is_bridged) {
-            options.peers.extend(self.names(own));
-            // Docker resolves the host name before the container starts, and its other names follow.
             let name = own.numbered(&own.endpoints.name);
             let is_free = !options.host_config.contains_key("UTSMode");
             if is_free && name != service.name.as_str() && is_host_name(&name) {
@@ -142,5 +131,39 @@ impl<'a> Networks<'a> {
         firsts.flat_map(|&Member { project, service, endpoints }| {
             endpoints.ports.iter().map(move |port| (project, service, port))
         })
+    }
+}
+
+fn details(service: &ServiceSpec, container: &ContainerSpec) -> Details {
+    let mut details = Details::default();
+    let labels = container.options.config.get("Labels").and_then(|it| it.as_object());
+    let labels = labels.into_iter().flatten().filter(|(name, _)| !name.starts_with("org.flocker."));
+    details.labels.extend(
+        labels.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))),
+    );
+    details.variables.extend(
+        service.environment.clone().into_iter().filter(|(name, _)| docker_api::is_public(name)),
+    );
+    details.image.clone_from(&container.image);
+    details
+}
+
+/// Gives one of several instances a host name of its own, unless the file sets one.
+pub(crate) fn name_replica(
+    container: &mut ContainerSpec,
+    service: &ServiceSpec,
+    instance: ServiceId,
+) {
+    let options = service.options();
+    let is_free =
+        !options.config.contains_key("Hostname") && !options.host_config.contains_key("UTSMode");
+    if is_free && container.has_cluster_address() && (service.instances > 1 || options.global) {
+        let config = &mut container.options.config;
+        let base =
+            config.get("Hostname").and_then(|it| it.as_str()).unwrap_or(service.name.as_str());
+        config.insert(
+            "Hostname".to_owned(),
+            format!("{base:.54}-{:.8}", instance.to_string()).into(),
+        );
     }
 }

@@ -172,6 +172,7 @@ fn execute(cx: &Context, service: &ServiceSpec, instance: &Instance, command: Co
                 cx.readiness.publish(instance, condition, now);
                 cx.wake.for_volume(instance.volume);
             }
+            cx.network.wake();
             cx.runs.changed.notify_one();
         }
     }

@@ -1,4 +1,4 @@
-//! The routes' credentials, and the ports and links that this node failed to open.
+//! The routes' credentials, and the ports that this node failed to open.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -25,16 +25,6 @@ pub(crate) struct IngressState {
 pub(crate) struct ClosedPorts {
     pub(crate) routed: Mutex<BTreeMap<u16, String>>,
     published: Mutex<BTreeMap<u16, String>>,
-    links: Mutex<LinkProblems>,
-}
-
-/// Why containers on this node cannot reach other services.
-#[derive(Debug, Default)]
-struct LinkProblems {
-    listeners: Option<String>,
-    redirect: Option<String>,
-    names: Option<String>,
-    transparency: Option<String>,
 }
 
 impl ClosedPorts {
@@ -43,48 +33,6 @@ impl ClosedPorts {
         let mut all = locked(&self.routed).clone();
         all.extend(locked(&self.published).clone());
         all
-    }
-
-    /// Why links don't work here, if they should.
-    pub(crate) fn links(&self) -> Option<String> {
-        let problems = locked(&self.links);
-        [&problems.listeners, &problems.redirect, &problems.names, &problems.transparency]
-            .into_iter()
-            .find_map(Clone::clone)
-    }
-
-    pub(crate) fn note_links(&self, trouble: Option<String>) {
-        let mut noted = locked(&self.links);
-        if let Some(why) = trouble.as_ref().filter(|why| noted.listeners.as_ref() != Some(*why)) {
-            tracing::warn!(why, "container links are not working on this node");
-        }
-        noted.listeners = trouble;
-    }
-
-    /// Records why connections to peers cannot be redirected, or that they can.
-    pub(crate) fn note_peers(&self, problem: Option<String>) {
-        let mut noted = locked(&self.links);
-        if let Some(why) = problem.as_ref().filter(|why| noted.redirect.as_ref() != Some(*why)) {
-            tracing::warn!(why, "containers here cannot reach their peers");
-        }
-        noted.redirect = problem;
-    }
-
-    /// Records why a running container lacks its names or its isolation, or that none does.
-    pub(crate) fn note_names(&self, problem: Option<String>) {
-        let mut noted = locked(&self.links);
-        if let Some(why) = problem.as_ref().filter(|why| noted.names.as_ref() != Some(*why)) {
-            tracing::warn!(why, "cannot configure a container's network");
-        }
-        noted.names = problem;
-    }
-
-    /// Records why containers cannot see their clients' addresses, or that they can.
-    pub(crate) fn note_transparency(&self, problem: Option<String>) {
-        let describe = |why| {
-            format!("clients of published ports may appear to come from Docker's bridge: {why}")
-        };
-        locked(&self.links).transparency = problem.map(describe);
     }
 
     /// Records the published ports that cannot be opened, and why.

@@ -87,6 +87,10 @@ impl Readiness {
         self.with(service, |record| (record.condition, record.is_withdrawn) = (None, true));
     }
 
+    pub(crate) fn is_withdrawn(&self, service: ServiceId) -> bool {
+        self.with(service, |record| record.is_withdrawn)
+    }
+
     /// Ends a withdrawal. Returns whether there was one.
     pub(crate) fn resume(&self, service: ServiceId) -> bool {
         self.with(service, |record| std::mem::take(&mut record.is_withdrawn))

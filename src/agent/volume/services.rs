@@ -91,6 +91,7 @@ pub(super) async fn stop(cx: &Context, service: ServiceId) -> Result<(), StepErr
         );
     }
     cx.readiness.forget(instance.service);
+    cx.network.wake();
     let grace = grace(cx, service);
     let stopping = cx.engine.stop(service, grace);
     let (stopped, _) = sessions::watch_stop(cx, (service, grace), stopping).await;

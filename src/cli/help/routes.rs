@@ -68,3 +68,11 @@ pub(in crate::cli) fn https_status() -> String {
 pub(in crate::cli) fn https_disable() -> String {
     page(&[("Return to plain HTTP:", "flocker https disable")], &[NoAgent])
 }
+
+pub(in crate::cli) fn network_ls() -> String {
+    page(&[("List addresses:", "flocker network ls")], &[NoAgent])
+}
+
+pub(in crate::cli) fn network_range() -> String {
+    page(&[("Avoid a company's 172.16.0.0/12:", "flocker network range 10.208.0.0/14")], &[NoAgent])
+}

@@ -10,6 +10,7 @@ use crate::attach::{AttachRequest, Duplex, PROTOCOL};
 use crate::connections::MovePreview;
 use crate::error::ApiError;
 use crate::https::{HttpsRequest, HttpsStatus};
+use crate::network::{NetworkStatus, RangeRequest};
 use crate::requests::{DeployRequest, Forecast, MoveRequest, Progress};
 use crate::revisions::{RevisionList, RollbackRequest};
 use crate::routes::{RouteChanged, RouteRequest};
@@ -41,6 +42,16 @@ impl Client {
     /// As [`Self::status`].
     pub async fn https(&self, request: &HttpsRequest) -> Result<HttpsStatus, ApiError> {
         self.call(Method::POST, "/v1/https", Some(request), Effect::Changes).await
+    }
+
+    /// The containers' network, after this change of its range if one is given.
+    ///
+    /// # Errors
+    /// If the range is invalid or overlaps a node's routes.
+    pub async fn network(&self, change: Option<&RangeRequest>) -> Result<NetworkStatus, ApiError> {
+        let (method, effect) =
+            change.map_or((Method::GET, Effect::Reads), |_| (Method::POST, Effect::Changes));
+        self.call(method, "/v1/network", change, effect).await
     }
 
     /// What a move would take.

@@ -22,6 +22,7 @@ const READ: &[(&str, &str)] = &[
     ("GET", "/v1/projects"),
     ("GET", "/v1/local-data"),
     ("GET", "/v1/backups"),
+    ("GET", "/v1/network"),
     ("GET", "/v1/names"),
     ("POST", "/v1/forecasts"),
 ];
@@ -45,6 +46,7 @@ const ADMIN: &[(&str, &str)] = &[
     ("POST", "/v1/attach"),
     ("POST", "/v1/secrets"),
     ("POST", "/v1/https"),
+    ("POST", "/v1/network"),
     ("POST", "/v1/routes"),
     ("POST", "/v1/moves"),
     ("POST", "/v1/moves/forced"),

@@ -7,7 +7,7 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::post;
+use axum::routing::{get, post};
 use hyper_util::rt::TokioIo;
 
 use super::{Envelopeless, Server, Shared, Told, answer, line};
@@ -29,6 +29,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
         .route("/v1/attach", post(attach))
         .route("/v1/secrets", post(secret))
         .route("/v1/https", post(https))
+        .route("/v1/network", get(network).post(set_range))
         .route("/v1/routes", post(route))
         .route("/v1/forecasts", post(forecast))
 }
@@ -40,6 +41,17 @@ async fn https(State(server): Shared, request: Request) -> Response {
     };
     let operations = Arc::clone(&server.operations);
     answer(server.to_the_end(async move { operations.https(body).await }).await)
+}
+
+async fn network(State(server): Shared) -> Response {
+    answer(server.within_deadline(server.operations.network(None)).await)
+}
+
+async fn set_range(State(server): Shared, request: Request) -> Response {
+    match server.body(request).await {
+        Ok(body) => answer(server.within_deadline(server.operations.network(Some(body))).await),
+        Err(error) => answer::<Envelopeless>(Err(error)),
+    }
 }
 
 async fn plan(State(server): Shared, request: Request) -> Response {

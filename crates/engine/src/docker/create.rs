@@ -15,8 +15,9 @@ use bollard::query_parameters::{CreateContainerOptions, InspectContainerOptions}
 use flocker_base::ServiceId;
 use flocker_model::{ContainerSpec, HealthCheck, Link};
 
+use super::attachment::{self, Attachment};
 use super::shim::Order;
-use super::{label, mounts, network, no_docker, selinux, settings, standby, words};
+use super::{init_stub, label, mounts, network, no_docker, selinux, settings, standby, words};
 use crate::Container;
 use crate::group::Stat;
 use crate::{cgroup, health, mark};
@@ -40,12 +41,15 @@ pub(super) struct Created {
     pub(super) check: Option<HealthCheck>,
     /// Its working folder, if that comes with the volume of one that stands by.
     pub(super) working: String,
+    /// The socket that it mounts in place of Docker's.
+    socket: Option<tokio::net::UnixListener>,
 }
 
 /// A running container.
 pub(super) struct Running {
     pub(super) pid: u32,
     pub(super) address: SocketAddr,
+    pub(super) attachment: Option<Attachment>,
 }
 
 /// Makes the container; nothing of it runs yet.
@@ -68,13 +72,21 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
     let volumes = config.volumes.clone().unwrap_or_default();
     let mut working = String::new();
     match &order.gate {
-        Some(gate) => working = standby::describe(&mut body, order, gate, config.clone())?,
+        Some(gate) => working = standby::describe(&mut body, order, gate, &config)?,
         None => {
             let user = container.spec.user.as_ref().or(config.user.as_ref());
             let binds =
                 mounts::prepare(client, order, &volumes, user.map_or("", String::as_str)).await?;
             let all = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
             all.extend(binds.iter().map(|it| bind(&it.source, &it.target, it.read_only)));
+        }
+    }
+    let mut socket = None;
+    if let Some((reservation, stub)) = &order.network {
+        socket = attachment::replace_socket(&mut body, &container.spec, reservation)
+            .map_err(|error| format!("cannot create its Docker socket: {error}"))?;
+        if order.gate.is_none() {
+            init_stub::insert(&mut body, &config, stub, init_stub::AWAIT_NETWORK)?;
         }
     }
     if has_selinux {
@@ -86,7 +98,15 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
     let id =
         made.map_err(|error| format!("Docker cannot create the container: {}", words(&error)))?.id;
     let check = health::merged(&container.spec, config.healthcheck.map(of_image));
-    Ok(Created { id, image: image.id.unwrap_or_default(), port, stop_signal, check, working })
+    Ok(Created {
+        id,
+        image: image.id.unwrap_or_default(),
+        port,
+        stop_signal,
+        check,
+        working,
+        socket,
+    })
 }
 
 /// The check that an image has. Docker's defaults stand where it gives nothing.
@@ -234,7 +254,7 @@ fn host_config(order: &Order, slices: bool) -> HostConfig {
             maximum_retry_count: None,
         }),
         mounts: Some(files(order)),
-        extra_hosts: Some(hosts).filter(|hosts| !hosts.is_empty()),
+        extra_hosts: Some(hosts).filter(|hosts| !hosts.is_empty() && order.network.is_none()),
         memory: spec.memory.and_then(|most| i64::try_from(most).ok()),
         nano_cpus: spec.cpus.map(|thousandths| i64::from(thousandths) * 1_000_000),
         log_config: Some(HostConfigLogConfig {
@@ -245,7 +265,7 @@ fn host_config(order: &Order, slices: bool) -> HostConfig {
     }
 }
 
-fn bind(source: &Path, target: &str, read_only: bool) -> Mount {
+pub(super) fn bind(source: &Path, target: &str, read_only: bool) -> Mount {
     Mount {
         target: Some(target.to_owned()),
         source: Some(source.display().to_string()),
@@ -278,7 +298,7 @@ pub(super) async fn exit_code(client: &Client, created: &Created) -> Option<u8> 
 pub(super) async fn start(
     client: &Client,
     order: &Order,
-    created: &Created,
+    created: &mut Created,
 ) -> Result<Running, String> {
     let image = &order.container.spec.image;
     client
@@ -300,9 +320,30 @@ pub(super) async fn start(
             order.cgroup
         ));
     }
+    if let Some((reservation, _)) = &order.network {
+        // A standby's program may come with its volume.
+        let config = found.config.as_ref().filter(|_| order.gate.is_none());
+        if let Some(program) = config.and_then(|it| init_stub::missing_program(pid, it)) {
+            return Err(format!(
+                "cannot start image '{image}': exec: {program:?}: executable file not found"
+            ));
+        }
+        let attachment = Attachment::new(
+            reservation,
+            &order.container.spec,
+            &found,
+            (pid, created.port),
+            created.socket.take(),
+        );
+        let attachment = attachment
+            .await
+            .map_err(|error| format!("cannot set up the container's network: {error}"))?;
+        let address = (attachment.joined.interface.bridge_address, created.port).into();
+        return Ok(Running { pid, address, attachment: Some(attachment) });
+    }
     let own = order.launch.one_of.map_or(order.launch.service, |many| many.service);
     let address = network::complete(&found, &order.container.spec, (own, created.port))?;
-    Ok(Running { pid, address: SocketAddr::new(address, created.port) })
+    Ok(Running { pid, address: SocketAddr::new(address, created.port), attachment: None })
 }
 
 #[cfg(test)]

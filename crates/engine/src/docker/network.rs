@@ -1,5 +1,5 @@
-//! The network of a running container: the names in its `/etc/hosts`, its isolation from its neighbours
-//! on Docker's bridge, and its routes.
+//! Network modes, and the names, isolation and routes of a container that stays on Docker's bridge because it
+//! has no [attachment](super::attachment).
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -24,6 +24,7 @@ use crate::netlink::{self, ACK, CREATE_OR_REPLACE, NESTED, Socket, attribute};
 
 /// Stands for the address of a container that listens nowhere and is not on the bridge.
 const NO_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 255, 255, 254);
+pub(super) const NO_BRIDGE: &str = "the container has no IP address: dockerd must have a bridge network, and not run with --bridge=none";
 /// Ends the lines of a hosts file that were written here.
 const MARK: &str = "# flocker";
 /// A container can write to its hosts file. A larger one is left alone.
@@ -106,12 +107,9 @@ pub(super) fn complete(
         }
         None => {}
     }
-    let address = address(found).ok_or(
-        "the container has no IP address: dockerd must have a bridge network, and not run with \
-         --bridge=none",
-    )?;
-    if !spec.options.peers.is_empty() {
-        // It runs with the names that it was created with. The agent tries again, and reports a failure.
+    let address = address(found).ok_or(NO_BRIDGE)?;
+    if !spec.options.peers.is_empty() || spec.is_sandboxed() {
+        // On failure it runs with the names that it was created with.
         drop(configure(found, spec, own));
     }
     Ok(address)
@@ -148,7 +146,9 @@ fn configure(
     own: ServiceId,
 ) -> Result<(), String> {
     let Some(address) = address(found) else { return Ok(()) };
-    let named = unless_exited(write_hosts(found, |old| hosts(old, spec, (own, address))));
+    let named = unless_exited(rewrite(found, found.hosts_path.as_ref(), |old| {
+        hosts(old, spec, (own, address))
+    }));
     unless_exited(isolate(found))
         .map_err(|error| format!("cannot isolate the container on Docker's bridge: {error}"))?;
     named.map_err(|error| format!("cannot update the container's /etc/hosts: {error}"))
@@ -159,7 +159,9 @@ fn unless_exited(outcome: io::Result<()>) -> io::Result<()> {
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-fn endpoints(found: &ContainerInspectResponse) -> impl Iterator<Item = &EndpointSettings> {
+pub(super) fn endpoints(
+    found: &ContainerInspectResponse,
+) -> impl Iterator<Item = &EndpointSettings> {
     found.network_settings.iter().flat_map(|it| &it.networks).flat_map(HashMap::values)
 }
 
@@ -167,14 +169,16 @@ fn address(found: &ContainerInspectResponse) -> Option<IpAddr> {
     endpoints(found).find_map(|network| network.ip_address.as_ref()?.parse().ok())
 }
 
-/// Rewrites the file in place, because the container has it as a bind mount.
-fn write_hosts(
+/// Rewrites a file that Docker generated, in place, because the container has it as a bind mount.
+pub(super) fn rewrite(
     found: &ContainerInspectResponse,
+    path: Option<&String>,
     change: impl FnOnce(&str) -> String,
 ) -> io::Result<()> {
     // Any other path is a file that the user mounted there.
-    let dockers = Path::new(found.id.as_deref().unwrap_or_default()).join("hosts");
-    let Some(path) = found.hosts_path.as_ref().filter(|it| Path::new(it).ends_with(dockers)) else {
+    let id = found.id.as_deref().unwrap_or_default();
+    let Some(path) = path.filter(|it| Path::new(it).parent().is_some_and(|it| it.ends_with(id)))
+    else {
         return Ok(());
     };
     let (file, mut old) = (OpenOptions::new().read(true).write(true).open(path)?, String::new());

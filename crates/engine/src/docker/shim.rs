@@ -9,7 +9,7 @@
 //! ```text
 //!   engine ── order ──▶ attendant          a length before each
 //!          ◀─ started, or why not ─
-//!          ── the volume's folder ──▶      only if the container stands by (docker/standby.rs): its service may
+//!          ── the volume's folder ──▶      only if the container waits in the init stub: its service may
 //!          ◀─ it runs, or why not ─        run from now on
 //! ```
 
@@ -38,6 +38,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::attachment::{Attachment, Joined, Reservation};
 use super::{create, mounts, standby, words, writable_layer};
 use crate::watch::{self, Running};
 use crate::{Container, Launch, launch};
@@ -81,6 +82,8 @@ pub(crate) struct Order {
     pub(crate) layers: PathBuf,
     /// The program that holds its command back, if the container is to stand by.
     pub(crate) gate: Option<PathBuf>,
+    /// Its place in the cluster's network, and the init stub that waits for that.
+    pub(crate) network: Option<(Reservation, PathBuf)>,
     pub(crate) launch: Launch,
     pub(crate) container: Container,
 }
@@ -99,6 +102,7 @@ pub(crate) struct Started {
     pub(crate) address: SocketAddr,
     /// How it is to be tested: its image may say so.
     pub(crate) check: Option<HealthCheck>,
+    pub(crate) joined: Option<Joined>,
 }
 
 /// As it is said: with its length first.
@@ -139,15 +143,16 @@ pub fn run() -> anyhow::Result<ExitCode> {
             Err(NotRunning::Exited(code)) => {
                 // No address is left to report, and nothing listens on this one.
                 let address = SocketAddr::new(order.launch.host, 0);
-                report(&mut control, &Started { address, check: None }).await?;
+                report(&mut control, &Started { address, check: None, joined: None }).await?;
                 return Ok(ExitCode::from(code));
             }
         };
         let (address, check) = (attended.address, attended.check.clone());
+        let joined = attended.attachment.as_ref().map(|it| it.joined.clone());
         let gone = "the agent disconnected before the container started";
-        report(&mut control, &Started { address, check }).await.context(gone)?;
-        if order.gate.is_some() {
-            // If the agent goes away now, the container ends by itself: its input does.
+        report(&mut control, &Started { address, check, joined }).await.context(gone)?;
+        if order.gate.is_some() || order.network.is_some() {
+            // If the agent goes away now, the command never runs.
             let folder = tokio::select! {
                 folder = receive(&mut control) => folder.context(gone)?,
                 // Docker was restarted, say.
@@ -159,8 +164,9 @@ pub fn run() -> anyhow::Result<ExitCode> {
             }
             // Its record is whole: an agent that goes away now is followed by one that finds it.
             drop(control.write_all(&framed(&[STARTED])).await);
-            if let Err(error) =
-                writable_layer::register(&order, &attended.id, &attended.image).await
+            if order.gate.is_some()
+                && let Err(error) =
+                    writable_layer::register(&order, &attended.id, &attended.image).await
             {
                 writable_layer::report_loss(&error);
             }
@@ -219,6 +225,7 @@ struct Shim {
     output: Option<Output>,
     /// What stands by waits there.
     input: Input,
+    attachment: Option<Attachment>,
     asked: tokio::signal::unix::Signal,
 }
 
@@ -226,7 +233,7 @@ async fn start(order: &Order) -> Result<Shim, NotRunning> {
     let asked = signal(SignalKind::terminate())
         .map_err(|e| format!("cannot install signal handlers: {e}"))?;
     let client = super::connect(&order.socket).await?;
-    let created = create::create(&client, order).await?;
+    let mut created = create::create(&client, order).await?;
     if order.gate.is_none() {
         writable_layer::restore(&client, order, &created).await?;
     }
@@ -234,7 +241,7 @@ async fn start(order: &Order) -> Result<Shim, NotRunning> {
     let heard = hear(&client, &created.id, order.gate.is_some()).await;
     let (output, input) = heard.map_err(|error| words(&error))?;
     let mut output = Some(output);
-    let running = create::start(&client, order, &created).await.and_then(|running| {
+    let running = create::start(&client, order, &mut created).await.and_then(|running| {
         let process = Running::handle(running.pid).and_then(watch::readable_fd);
         Ok((process.map_err(|e| format!("cannot watch pid {}: {e}", running.pid))?, running))
     });
@@ -246,6 +253,7 @@ async fn start(order: &Order) -> Result<Shim, NotRunning> {
             let may_exit = options.restart != RestartPolicy::Always || options.behaviour().plain;
             if may_exit
                 && order.gate.is_none()
+                && order.network.is_none()
                 && let Some(code) = create::exit_code(&client, &created).await
             {
                 return Err(NotRunning::Exited(code));
@@ -264,6 +272,7 @@ async fn start(order: &Order) -> Result<Shim, NotRunning> {
         stop_signal: created.stop_signal.unwrap_or_else(|| "SIGTERM".to_owned()),
         output,
         input,
+        attachment: running.attachment,
         asked,
     })
 }
@@ -300,8 +309,13 @@ async fn write_all(output: &mut Option<Output>) {
 }
 
 impl Shim {
-    /// Brings the volume into a container that stands by, and lets its service run.
+    /// Lets the container's command run, after mounting the volume if it is a standby.
     async fn let_go(&mut self, order: &Order, folder: &Path) -> Result<(), String> {
+        let served = self.attachment.as_mut().map_or(Ok(()), Attachment::serve);
+        served.map_err(|error| format!("cannot start the container's resolver: {error}"))?;
+        if order.gate.is_none() {
+            return Ok(());
+        }
         let failed = |error| format!("cannot mount {} in the container: {error}", folder.display());
         let binds = mounts::prepared(order, folder).map_err(failed)?;
         standby::mount(self.process.get_ref(), binds, &self.working).map_err(failed)?;
@@ -398,6 +412,7 @@ mod tests {
             process: process.expect("a handle"),
             stop_signal: "SIGTERM".to_owned(),
             output: None,
+            attachment: None,
             input: Box::pin(tokio::io::sink()),
             asked: signal(SignalKind::user_defined2()).expect("hears signals"),
         };

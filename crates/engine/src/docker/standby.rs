@@ -9,8 +9,7 @@ use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use bollard::models::{ContainerCreateBody, ImageConfig, Mount, MountType};
-use flocker_base::durable;
+use bollard::models::{ContainerCreateBody, ImageConfig};
 use rustix::fs::CWD;
 use rustix::mount::{
     MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount_change, mount_remount,
@@ -25,11 +24,7 @@ use super::mounts::{self, Bind};
 use super::shim::Order;
 use crate::Container;
 
-/// The program that waits; empty for a processor that it is not written for.
-const GATE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/gate"));
-/// Where a container has it.
-const PLACE: &str = "/.flocker-gate";
-/// What it waits for.
+/// What the init stub waits for.
 pub(super) const WORD: &[u8] = b"g";
 /// What Docker puts into every container.
 const OF_DOCKER: [&str; 6] =
@@ -75,30 +70,13 @@ pub(super) fn docker_targets(container: &Container) -> impl Iterator<Item = &str
     binds.chain(devices).chain(tmpfs.map(|(path, _)| path.as_str()))
 }
 
-/// Puts the program into the folder, for containers to run.
-///
-/// # Errors
-/// In words, also where there is none.
-pub(crate) fn put_gate(folder: &Path) -> Result<PathBuf, String> {
-    if GATE.is_empty() {
-        return Err("no init stub is available for this CPU architecture".to_owned());
-    }
-    let gate = folder.join("gate");
-    // The same one for all: containers that run have the file itself.
-    if std::fs::read(&gate).is_ok_and(|found| found == GATE) {
-        return Ok(gate);
-    }
-    let written = durable::write_plain(&gate, GATE, 0o755);
-    written.map(|()| gate).map_err(|error| error.to_string())
-}
-
 /// Makes of a container's description that of one that stands by. Answers its working folder, if that comes with the
 /// volume.
 pub(super) fn describe(
     body: &mut ContainerCreateBody,
     order: &Order,
     gate: &Path,
-    image: ImageConfig,
+    image: &ImageConfig,
 ) -> Result<String, String> {
     let targets: Vec<&str> =
         mounts::of_volume(&order.container).iter().map(|(_, at, _)| *at).collect();
@@ -110,29 +88,12 @@ pub(super) fn describe(
             return Err(format!("mounting a volume at {volume} later would hide {hidden}"));
         }
     }
-    let own_command = body.cmd.take();
-    let usual = if body.entrypoint.is_none() { image.cmd } else { None };
-    let command = own_command.or(usual).unwrap_or_default();
-    let program = body.entrypoint.take().or(image.entrypoint).unwrap_or_default();
-    let command = [program, command].concat();
-    if command.is_empty() {
-        return Err("neither the image nor the service specifies a command".to_owned());
-    }
-    let working = body.working_dir.clone().or(image.working_dir).unwrap_or_default();
+    let working = body.working_dir.clone().or(image.working_dir.clone()).unwrap_or_default();
     let working =
         if targets.iter().any(|it| is_within(&working, it)) { working } else { String::new() };
-    body.entrypoint = Some(vec![PLACE.to_owned(), working.clone()]);
-    body.cmd = Some(command);
+    super::init_stub::insert(body, image, gate, &working)?;
     body.open_stdin = Some(true);
     body.stdin_once = Some(true);
-    let mounts = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
-    mounts.push(Mount {
-        target: Some(PLACE.to_owned()),
-        source: Some(gate.display().to_string()),
-        typ: Some(MountType::BIND),
-        read_only: Some(true),
-        ..Mount::default()
-    });
     Ok(working)
 }
 
@@ -219,40 +180,5 @@ mod tests {
             let container = Container { spec, volume_path: "/data".to_owned() };
             assert_eq!(is_possible(&container), expected, "{options}");
         }
-    }
-
-    #[test]
-    fn the_gate_is_put_once_and_can_be_run() {
-        let folder = tempfile::tempdir().expect("folder");
-        let gate = put_gate(folder.path()).expect("puts");
-        let looked = || std::os::unix::fs::MetadataExt::ino(&gate.metadata().expect("is there"));
-        let first = looked();
-        assert_eq!(put_gate(folder.path()).expect("finds"), gate);
-        assert_eq!(looked(), first, "containers may run it");
-        let run = |words: &[&str], said: &[u8]| {
-            let mut command = std::process::Command::new(&gate);
-            command.args(words).env("PATH", "/nowhere::/bin:/usr/bin");
-            let piped = std::process::Stdio::piped;
-            command.stdin(piped()).stdout(piped());
-            let mut child = loop {
-                match command.spawn() {
-                    // Another test forked while the file was being written.
-                    Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {}
-                    started => break started.expect("it runs anywhere"),
-                }
-            };
-            let mut input = child.stdin.take().expect("a pipe");
-            io::Write::write_all(&mut input, said).expect("says");
-            drop(input);
-            let output = child.wait_with_output().expect("ends");
-            (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
-        };
-        let shell = ["/usr", "sh", "-c", "pwd; cat; echo $0 $1", "a", "b"];
-        assert_eq!(run(&shell, WORD), (Some(0), "/usr\na b\n".to_owned()));
-        assert_eq!(run(&shell, b""), (Some(125), String::new()), "nobody said go");
-        assert_eq!(run(&["/nowhere", "true"], WORD).0, Some(126));
-        assert_eq!(run(&["", "true"], WORD).0, Some(0), "it stays where it is");
-        assert_eq!(run(&["/", "no-such-program"], WORD).0, Some(127));
-        assert_eq!(run(&["/", "/etc/passwd"], WORD).0, Some(126));
     }
 }

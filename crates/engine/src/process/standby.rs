@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, watch};
 use super::start::{HeldBack, fork};
 use super::{Inner, ProcessEngine, Slot, lock};
 use crate::docker::shim::Started;
-use crate::docker::standby::{is_possible, put_gate};
+use crate::docker::standby::is_possible;
 use crate::docker::writable_layer::layer_key;
 use crate::{EngineError, Instance, Launch, ProcessGroup};
 
@@ -173,11 +173,10 @@ async fn make(inner: &Inner, wanted: &Launch, number: u64) -> Result<StandingBy,
         return Err(given_up());
     }
     inner.secrets.write(&mut launch)?;
-    let gate = put_gate(&inner.config.state_dir)?;
     let mut held = fork(inner, &launch, std::net::SocketAddr::new(launch.host, 0))?;
     let attendant = Some(held.pid);
     let made = if inner.standing.change(service, number, |next| next.attendant = attendant) {
-        let (limit, made) = (docker.start_limit, held.prepare(inner, &launch, gate));
+        let (limit, made) = (docker.start_limit, held.prepare(inner, &launch));
         let made = tokio::time::timeout(limit, made).await;
         made.unwrap_or_else(|_| Err(format!("it did not start within {limit:?}")))
     } else {

@@ -3,7 +3,6 @@
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as StdStream;
-use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 use super::{Inner, ProcessConfig, ProcessEngine, Record, Slot, standby};
-use crate::docker::shim;
+use crate::docker::{init_stub, shim};
 use crate::watch::Running;
 use crate::{EngineError, Instance, Launch, ProcessGroup, cgroup, launch, log, mark, port};
 
@@ -180,12 +179,12 @@ pub(super) fn set_environment(
     command.env("HOST", address.ip().to_string()).env("PORT", address.port().to_string());
 }
 
-/// What its attendant is to have Docker start; nothing for a plain process. With a gate it is to stand by.
+/// The request for a container's shim; nothing for a plain process.
 fn order(
     inner: &Inner,
     launch: &Launch,
     group: &ProcessGroup,
-    gate: Option<PathBuf>,
+    stands_by: bool,
 ) -> Result<Vec<u8>, String> {
     let Some(container) = launch.container.clone() else { return Ok(Vec::new()) };
     let docker = inner.config.docker.as_ref().ok_or("this node does not run containers")?;
@@ -193,6 +192,10 @@ fn order(
         "this node cannot fence containers: that requires control groups and an agent running as \
          root",
     )?;
+    let stub = || init_stub::install(&inner.config.state_dir);
+    let network = inner.network.get().filter(|_| container.spec.has_cluster_address());
+    let network =
+        network.map(|it| Ok::<_, String>((it.reserve(launch, *group)?, stub()?))).transpose()?;
     let order = shim::Order {
         socket: docker.socket.clone(),
         guard: cgroup::stem(&inner.config.guard_dir),
@@ -202,7 +205,8 @@ fn order(
         secrets: inner.secrets.mounts(launch)?,
         bundles: crate::bundle::directory(&inner.config.state_dir),
         layers: crate::docker::writable_layer::directory(&inner.config.state_dir),
-        gate,
+        gate: stands_by.then(stub).transpose()?,
+        network,
         launch: launch.clone(),
         container,
     };
@@ -216,11 +220,14 @@ impl HeldBack {
     async fn release(&mut self, reserved: &Reserved, launch: Launch) -> Result<Record, String> {
         let inner = &reserved.inner;
         let group = self.enclose(inner, &launch).await?;
-        let order = order(inner, &launch, &group, None)?;
+        let order = order(inner, &launch, &group, false)?;
         let record = self.record(inner, group, launch).await?;
         self.let_go(&order).await?;
         if record.launch.container.is_some() {
-            let started = self.started().await?;
+            let started = self.started(inner).await?;
+            if started.joined.is_some() {
+                self.run_command(inner, &record).await?;
+            }
             let mut record = Record { address: started.address, ..record };
             tested(&mut record.launch, started.check);
             return save(inner, record).await;
@@ -241,12 +248,11 @@ impl HeldBack {
         &mut self,
         inner: &Inner,
         launch: &Launch,
-        gate: PathBuf,
     ) -> Result<(ProcessGroup, shim::Started), String> {
         let group = self.enclose(inner, launch).await?;
-        let order = order(inner, launch, &group, Some(gate))?;
+        let order = order(inner, launch, &group, true)?;
         self.let_go(&order).await?;
-        Ok((group, self.started().await?))
+        Ok((group, self.started(inner).await?))
     }
 
     /// Lets a container that stands by run its command. It is recorded and guarded before.
@@ -257,12 +263,18 @@ impl HeldBack {
         launch: Launch,
     ) -> Result<Record, String> {
         self.address = started.address;
-        let (folder, mut launch) = (launch.folder.clone(), launch);
+        let mut launch = launch;
         tested(&mut launch, started.check);
         let record = self.record(inner, group, launch).await?;
-        let folder = shim::framed(folder.as_os_str().as_encoded_bytes());
+        self.run_command(inner, &record).await.map(|()| record)
+    }
+
+    /// Ends the wait of a container's init stub.
+    async fn run_command(&mut self, inner: &Inner, record: &Record) -> Result<(), String> {
+        inner.network.get().map_or(Ok(()), |network| network.activate(self.pid))?;
+        let folder = shim::framed(record.launch.folder.as_os_str().as_encoded_bytes());
         self.control.write_all(&folder).await.map_err(lost)?;
-        self.reply().await.map(|_nothing| record)
+        self.reply().await.map(drop)
     }
 
     /// Puts it where it is guarded, once it is there.
@@ -314,10 +326,13 @@ impl HeldBack {
         self.control.write_all(&[&[launch::GO], order].concat()).await.map_err(lost)
     }
 
-    async fn started(&mut self) -> Result<shim::Started, String> {
-        let started = self.reply().await?;
-        serde_json::from_slice(&started)
-            .map_err(|e| format!("invalid message from the container's shim: {e}"))
+    async fn started(&mut self, inner: &Inner) -> Result<shim::Started, String> {
+        let started: shim::Started = serde_json::from_slice(&self.reply().await?)
+            .map_err(|e| format!("invalid message from the container's shim: {e}"))?;
+        if let Some((network, joined)) = inner.network.get().zip(started.joined.clone()) {
+            network.attach(self.pid, joined).await?;
+        }
+        Ok(started)
     }
 
     /// What its attendant has to say, if all is well.

@@ -1,6 +1,6 @@
 //! A service's `x-flocker`.
 
-use flocker_model::{DrainOptions, SecretUse};
+use flocker_model::{ContainerSpec, DrainOptions, EngineKind, SecretUse};
 
 use super::diagnostics::Log;
 use super::routes;
@@ -13,6 +13,7 @@ use crate::yaml::{Node, Value};
 
 /// The most database users that a service may name.
 const MAX_PASSWORD_FILES: usize = 64;
+const NEUTRAL_KEYS: [&str; 2] = ["direct", "docker-socket"];
 const MAX_HEALTH_PATH: usize = 1024;
 
 /// Adds the extension's settings to a service whose other keys have been read.
@@ -34,16 +35,53 @@ pub(super) fn read(mut fields: Section, service: &mut Service, log: &mut Log) {
         Ok(instances)
     });
     draft.instances = draft.instances.or(instances);
-    match draft.engine.options_mut() {
-        Some(options) => options.drain = drain(&mut fields, &draft.secrets, log),
-        None => {
-            for key in ["carry-sessions", "drain-timeout", "password-files"] {
+    match &mut draft.engine {
+        EngineKind::Container(spec) => {
+            spec.options.drain = drain(&mut fields, &draft.secrets, log);
+            network(&mut fields, spec, log);
+        }
+        _ => {
+            for key in
+                ["carry-sessions", "direct", "docker-socket", "drain-timeout", "password-files"]
+            {
                 service::refuse_for_process(&mut fields, key, "", log);
             }
         }
     }
     service.routes = routes::read(&mut fields, &draft.name, log);
     fields.finish_own(&SERVICE_FLOCKER, log);
+}
+
+/// Whether a service opts into the conventions of `x-flocker`, such as `PORT`. [`NEUTRAL_KEYS`] alone do not.
+pub(super) fn has_conventions(service: &Section) -> bool {
+    service.peek("x-flocker").is_some_and(|node| match &node.value {
+        Value::Map(keys) if !keys.is_empty() => {
+            keys.iter().any(|it| !NEUTRAL_KEYS.contains(&it.key.as_str()))
+        }
+        _ => true,
+    })
+}
+
+fn network(fields: &mut Section, spec: &mut ContainerSpec, log: &mut Log) {
+    let direct = fields.flag("direct", log);
+    let cluster_socket = fields.value("docker-socket", log, |node, path| {
+        let is_cluster = read::choice(node, path, &[("cluster", true), ("node", false)])?;
+        let (what, hint) = if spec.docker_socket().is_none() {
+            (
+                "the service does not mount Docker's socket",
+                "add /var/run/docker.sock to its 'volumes'",
+            )
+        } else if is_cluster && !spec.has_cluster_address() {
+            (
+                "the service cannot reach the containers of other nodes",
+                "remove its 'network_mode' or 'runtime'",
+            )
+        } else {
+            return Ok(is_cluster);
+        };
+        Err(Problem::new(node.line, path, what).hint(hint))
+    });
+    spec.options.change_behaviour(|it| (it.direct, it.cluster_socket) = (direct, cluster_socket));
 }
 
 fn health_path(node: &Node, path: &str) -> Result<String, Problem> {

@@ -1,6 +1,7 @@
 //! Networks, aliases, links and the network mode: where each container is reached, and by which names.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use flocker_base::Name;
 use flocker_model::{ContainerSpec, Endpoints, NetworkMode};
@@ -23,6 +24,7 @@ pub(super) struct Membership {
     pub(super) networks: BTreeSet<String>,
     pub(super) links: Vec<Link>,
     endpoints: Endpoints,
+    addresses: BTreeMap<String, Ipv4Addr>,
 }
 
 /// One item of `links`.
@@ -111,18 +113,21 @@ pub(super) fn read(
             options.network_mode =
                 log.check(self::mode(&mode, line, &service.at("network_mode"))).flatten();
         }
-        None if joined.is_empty() => drop(joined.insert("default".to_owned(), Vec::new())),
+        None if joined.is_empty() => drop(joined.insert("default".to_owned(), Default::default())),
         None => {}
     }
     if !joined.is_empty() && joined.keys().all(|key| is_set(defined.get(key), "internal")) {
         options.network_mode = Some(NetworkMode::Internal);
     }
     let endpoints = &mut membership.endpoints;
-    for (key, aliases) in joined {
-        let known = endpoints.networks.entry(mesh_name(project, &key, defined.get(&key)));
+    for (key, (aliases, address)) in joined {
+        let network = mesh_name(project, &key, defined.get(&key));
+        membership.addresses.extend(address.map(|it| (network.clone(), it)));
+        let known = endpoints.networks.entry(network);
         known.or_default().extend(names.iter().cloned().chain(aliases));
         membership.networks.insert(key);
     }
+    options.change_behaviour(|it| it.addresses.clone_from(&membership.addresses));
     for name in endpoints.networks.values().flatten().collect::<BTreeSet<_>>() {
         log.check(read::alias(name, service.line, &service.path));
     }
@@ -147,8 +152,12 @@ fn mode(text: &str, line: usize, path: &str) -> Result<Option<NetworkMode>, Prob
     Err(Problem::new(line, path, what).hint(hint))
 }
 
-/// The service's `networks`, with its aliases in each.
-fn joined(service: &mut Section, defined: &Node, log: &mut Log) -> BTreeMap<String, Vec<String>> {
+/// The service's `networks`, with its aliases and its fixed address in each.
+fn joined(
+    service: &mut Section,
+    defined: &Node,
+    log: &mut Log,
+) -> BTreeMap<String, (Vec<String>, Option<Ipv4Addr>)> {
     let (path, mut joined) = (service.at("networks"), BTreeMap::new());
     for entry in service.named("networks", log) {
         if entry.key != "default" && defined.get(&entry.key).is_none() {
@@ -157,19 +166,29 @@ fn joined(service: &mut Section, defined: &Node, log: &mut Log) -> BTreeMap<Stri
         let mut fields =
             Section::open(entry.value, &read::below(&path, &read::shown(&entry.key)), log);
         let aliases = fields.texts("aliases", log);
+        let mut fixed = None;
         for key in ["ipv4_address", "ipv6_address"] {
             if let Some((address, line)) = fields.located(key, log) {
+                if let Ok(address) = address.parse::<Ipv4Addr>() {
+                    fixed = Some(address);
+                    log.note(
+                        line,
+                        &fields.at(key),
+                        "reaches the container, but is not on its interface: listen on 0.0.0.0",
+                    );
+                    continue;
+                }
                 let what = format!("the container does not get {}", read::shown(&address));
                 let hint = "where another service uses this address, use the service's name";
                 log.warn(Problem::new(line, &fields.at(key), what).hint(hint));
             }
         }
-        let hint = "static addresses are not supported: remove it, and use the service's name";
+        let hint = "it is not supported: remove it, and use the service's name";
         fields.refuse(&["link_local_ips", "mac_address"], hint, log);
         let unused = ["driver_opts", "gw_priority", "interface_name", "priority"];
         fields.ignore(&unused, "a container has one network interface", log);
         fields.finish(log);
-        joined.insert(entry.key, aliases);
+        joined.insert(entry.key, (aliases, fixed));
     }
     joined
 }
@@ -199,25 +218,19 @@ fn links(
     found
 }
 
-/// The endpoints of all containers. Warns of an alias that several have in one network.
+/// The endpoints of all containers. Warns of an address that several have in one network.
 pub(super) fn endpoints(
     all: BTreeMap<Name, Membership>,
     log: &mut Log,
 ) -> BTreeMap<Name, Endpoints> {
     let mut owners = BTreeMap::new();
-    for (name, Membership { line, endpoints, .. }) in &all {
-        for (network, aliases) in &endpoints.networks {
-            for alias in aliases {
-                let first = *owners.entry((network, alias)).or_insert(name);
-                if first != name {
-                    let alias = read::shown(alias);
-                    let what = format!(
-                        "several services are named '{alias}'; the name resolves only to \
-                            '{first}'"
-                    );
-                    let path = format!("services.{}", endpoints.name);
-                    log.warn(Problem::new(*line, &path, what).hint("give each its own name"));
-                }
+    for (name, Membership { line, endpoints, addresses, .. }) in &all {
+        for (network, address) in addresses {
+            if let Some(other) = owners.insert((network, address), name) {
+                let what =
+                    format!("'{other}' has the address {address} too; it reaches only one of them");
+                let path = format!("services.{}", endpoints.name);
+                log.warn(Problem::new(*line, &path, what).hint("give each its own address"));
             }
         }
     }

@@ -39,7 +39,7 @@ pub(super) fn read(
         items.filter_map(|(item, path)| port(item, path, key == "expose", log)).collect()
     };
     let (exposed, ports) = (parsed("expose"), parsed("ports"));
-    let has_extension = service.peek("x-flocker").is_some();
+    let has_extension = super::extension::has_conventions(service);
     if matches!(mode, Some(NetworkMode::None | NetworkMode::Service)) {
         spec.port = Some(0);
     } else if has_expose || !ports.is_empty() {

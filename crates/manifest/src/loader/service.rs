@@ -107,7 +107,7 @@ pub(super) fn read(
         .then(|| networks::read(&mut fields, names, &defined.networks, &mut spec, log));
     settings::read(&mut fields, labels, &mut spec.options, log);
     health::read(fields.section("healthcheck", log), &mut spec, log);
-    let is_plain = !is_process && fields.peek("x-flocker").is_none();
+    let is_plain = !is_process && !extension::has_conventions(&fields);
     spec.options.change_behaviour(|behaviour| behaviour.plain = is_plain);
     let configs = configs::read(&mut fields, &defined.configs, &context.variables, log);
     let mounts = mounts::read(&mut fields, configs, &mut spec.options, log);

@@ -101,7 +101,7 @@ impl Origin {
         })
     }
 
-    /// The same client, at a published port.
+    /// The same client, whose address its server is to see: at a published port, or a container.
     pub(crate) fn published(self) -> Self {
         match self {
             Self::Client(client) => Self::Client(ClientAddress { is_published: true, ..client }),

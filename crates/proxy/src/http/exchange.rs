@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flocker_base::sync::locked;
-use flocker_base::{BootTime, Epoch, StoreId};
+use flocker_base::{BootTime, StoreId};
 use hyper::body::{Body, Incoming};
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, EXPECT, HeaderName, HeaderValue, UPGRADE};
-use hyper::{HeaderMap, Method, Request, Response, StatusCode, Uri, Version};
+use hyper::{HeaderMap, Method, Request, Response, Uri, Version};
 
 use crate::codec::http_headers::{
-    self, HISTORY, HOPS, INSTANCE, ORDERS, POLL, PORT, PUBLISHED, REFUSED, SERVICE, Wants,
+    self, HISTORY, HOPS, INSTANCE, ORDERS, POLL, REFUSED, SERVICE, Wants,
 };
 use crate::http::error_response::ErrorResponse;
 use crate::http::event_stream::is_event_stream;
@@ -35,6 +35,8 @@ use crate::upstream::pool::ConnectError;
 use crate::upstream::replay::ReplaySource;
 use crate::upstream::request_body::{Continue, RequestBody};
 
+mod plain;
+
 /// A request on its way, with what it takes to send it again.
 pub(crate) struct Exchange<'a> {
     session: &'a Session,
@@ -49,6 +51,8 @@ pub(crate) struct Exchange<'a> {
     proceed: Option<Arc<Continue>>,
     /// When it first waited, if it did before this.
     pub(crate) since: Option<BootTime>,
+    /// A container has just refused the port that the client asked for.
+    is_port_closed: bool,
 }
 
 struct Spare {
@@ -84,6 +88,7 @@ impl<'a> Exchange<'a> {
             spare: None,
             proceed: None,
             since: None,
+            is_port_closed: false,
         }
     }
 
@@ -111,6 +116,7 @@ impl<'a> Exchange<'a> {
         let mut pass =
             gate.enter(self.weight, self.since).await.map_err(|why| self.refused(why))?;
         let (mut tried, is_get) = (Vec::new(), request.method() == Method::GET);
+        let mut retries = 0;
         loop {
             if pass.turn(from_peer, &tried) {
                 pass.work = (self.wants != Wants::Plain).then(|| {
@@ -136,12 +142,16 @@ impl<'a> Exchange<'a> {
                 // The node that has the client tries another.
                 return Err(self.disagreement());
             }
+            tried.clear();
+            if std::mem::take(&mut self.is_port_closed) {
+                pass = Box::pin(self.retry_closed_port(pass, &mut retries)).await?;
+                continue;
+            }
             let (entry, probe) = gate.enter_again(pass, self.weight);
             if let Some(probe) = probe {
                 self.session.shared.probe(&self.service, probe);
             }
             pass = entry.verdict().await.map_err(|why| self.refused(why))?;
-            tried.clear();
         }
     }
 
@@ -208,78 +218,6 @@ impl<'a> Exchange<'a> {
                 Sent::Lost => return Err(ErrorResponse::lost(&self.service.label())),
             }
         }
-    }
-
-    /// Connects to the service itself, for a client that speaks another protocol than HTTP.
-    async fn plain(
-        &self,
-        request: Request<RequestBody>,
-        pass: Pass,
-    ) -> Result<Attempt, ErrorResponse> {
-        let wanted = request.headers().get(PORT).and_then(|port| port.to_str().ok()?.parse().ok());
-        let declared = wanted.and_then(|port| self.service.port_for(&[port]));
-        // Any other port only if the instance has its own address: at a shared one it may be another service's.
-        let is_main = |port| matches!(pass.route().place(), Place::Local { address, .. } if address.port() == port);
-        let undeclared =
-            wanted.filter(|port| declared.is_none() && self.service.is_apart() && !is_main(*port));
-        let port = declared.or(undeclared);
-        let round = number(request.headers(), ORDERS);
-        let barrier = self.session.shared.barrier(&self.service);
-        if let Some(barrier) = barrier.as_ref().filter(|it| round != Some(it.round().into())) {
-            barrier.opened.cancelled().await;
-        }
-        let client = self.client.filter(|_| request.headers().contains_key(PUBLISHED));
-        let from = self.session.shared.transparency.load().source(self.service.id, client);
-        match pass.route().pool().open(port, from).await {
-            Ok((io, _slot)) => {
-                let mut response = Response::new(ResponseBody::Full(None));
-                *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-                http_headers::plain(response.headers_mut());
-                let mut kind = Kind::Plain;
-                if let Place::Local { address, epoch } = pass.route().place() {
-                    if request.headers().contains_key(HISTORY) {
-                        kind = self.resumable(epoch, response.headers_mut());
-                    }
-                    response
-                        .headers_mut()
-                        .insert(INSTANCE, http_headers::value(&address.to_string()));
-                }
-                let is_reachable =
-                    matches!(kind, Kind::ForPeer(_)) || !self.session.origin.is_peer();
-                let activity = self.carry(io, Bytes::new(), &pass, None, kind);
-                if round.is_some() && is_reachable && !self.service.is_shared() {
-                    activity.coordinate();
-                    barrier.inspect(|barrier| _ = barrier.admit(&activity));
-                    response.headers_mut().insert(ORDERS, activity.order().to_word().into());
-                }
-                Ok(Attempt::Done(response))
-            }
-            Err(error) if error.is_limit() => Err(self.busy(&error)),
-            Err(error) => {
-                let label = self.service.label();
-                if let Some(port) = undeclared {
-                    // This says nothing about the instance, so the gate must not hold other clients for it.
-                    let text =
-                        format!("port {port} of service '{label}' is not accepting connections");
-                    return Err(ErrorResponse::new(StatusCode::BAD_GATEWAY, text));
-                }
-                tracing::debug!(service = %label, %error, "endpoint unreachable");
-                Ok(Attempt::Again(request, pass))
-            }
-        }
-    }
-
-    /// Offers to resume sessions with the local instance, if its service allows that.
-    fn resumable(&self, epoch: Epoch, response: &mut HeaderMap) -> Kind {
-        let Some(history) = self.session.shared.continuity.history(self.service.id, epoch) else {
-            return Kind::Plain;
-        };
-        if !self.session.origin.is_peer() {
-            return Kind::Resumable(Resumable::local(history));
-        }
-        response.insert(HISTORY, history.into());
-        response.insert(POLL, self.service.activities.held_filter().0.into());
-        Kind::ForPeer(Arc::clone(&self.service.sessions))
     }
 
     fn release_body(&mut self) {

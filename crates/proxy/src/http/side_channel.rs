@@ -11,7 +11,6 @@ use flocker_base::StoreId;
 use flocker_base::sync::locked;
 use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Request, Response, StatusCode};
-use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::codec::http_headers::{self, HOPS, INSTANCE, Origin, PORT, SERVICE};
@@ -95,7 +94,8 @@ async fn open(
     let connecting = async {
         match route.place() {
             Place::Local { address, .. } => {
-                let stream = TcpStream::connect((address.ip(), beside.port)).await?;
+                let to = (address.ip(), beside.port).into();
+                let stream = session.shared.context.connector.tcp(None, to).await?;
                 stream.set_nodelay(true)?;
                 if !session.shared.context.files.has_room_for_upstream(&stream) {
                     return Err(io::Error::other("this node has reached its open file limit"));

@@ -20,7 +20,6 @@ use crate::io::stream::Stream;
 use crate::routing::table::Place;
 use crate::service::Service;
 use crate::upstream::pool::Route;
-use crate::upstream::source;
 
 pub(super) struct Upstream {
     pub(super) sender: Sender,
@@ -65,9 +64,9 @@ impl Upstream {
         let route = Arc::clone(places.next(from_peer, &[]).ok_or_else(nowhere)?);
         let (sender, receiver) = match route.place() {
             Place::Local { address, .. } => {
-                let from = shared.transparency.load().source(id, client);
-                let socket =
-                    Arc::new(source::connect_udp(from, (address.ip(), port).into()).await?);
+                let socket = Arc::new(
+                    shared.context.connector.udp(client, (address.ip(), port).into()).await?,
+                );
                 if !shared.context.files.has_room_for_client(&*socket) {
                     return Err(io::Error::other("too many files are open"));
                 }
@@ -76,7 +75,7 @@ impl Upstream {
             Place::Remote { node } if !from_peer => {
                 let mut header = id.as_bytes().to_vec();
                 if let Some(IpAddr::V4(client)) = client.map(|client| client.to_canonical())
-                    && shared.transparency.load().over_udp_streams
+                    && shared.context.connector.0.get().is_some_and(|it| it.forwards_udp_clients())
                 {
                     header.extend([0, 0].into_iter().chain(client.octets()));
                 }

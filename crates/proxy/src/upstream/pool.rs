@@ -2,7 +2,7 @@
 //! one endpoint, so a connection is never reused for another.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{
     AtomicBool, AtomicUsize, Ordering::AcqRel, Ordering::Acquire, Ordering::Relaxed,
@@ -25,7 +25,7 @@ use crate::io::workers;
 use crate::routing::table::Place;
 use crate::upstream::connection::{Upstream, UpstreamIo};
 use crate::upstream::dial::Dial;
-use crate::upstream::source::{self, Source};
+use crate::upstream::source::Connector;
 
 /// A new instance is ready once its main port is open. Its other ports get this long to follow.
 const PORT_GRACE: Duration = Duration::from_secs(3);
@@ -52,6 +52,7 @@ pub(crate) struct UnderWay(Arc<Route>);
 pub(crate) struct PoolContext {
     pub(crate) config: Arc<ProxyConfig>,
     pub(crate) dial: Arc<dyn Dial>,
+    pub(crate) connector: Connector,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) files: FdBudget,
     pub(crate) tasks: TaskTracker,
@@ -304,7 +305,7 @@ impl Pool {
     pub(crate) async fn open(
         &self,
         port: Option<u16>,
-        from: Option<Source>,
+        from: Option<IpAddr>,
     ) -> Result<(UpstreamIo, OpenSlot), ConnectError> {
         loop {
             match self.open_once(port, from).await {
@@ -321,7 +322,7 @@ impl Pool {
     async fn open_once(
         &self,
         port: Option<u16>,
-        from: Option<Source>,
+        from: Option<IpAddr>,
     ) -> Result<(UpstreamIo, OpenSlot), ConnectError> {
         let slot = self.slot()?;
         let deadline = self.connect_deadline();
@@ -329,7 +330,7 @@ impl Pool {
             match self.target {
                 Target::Backend(mut address) => {
                     address.set_port(port.unwrap_or(address.port()));
-                    let stream = source::connect(from, address).await?;
+                    let stream = self.context.connector.tcp(from, address).await?;
                     stream.set_nodelay(true)?;
                     Ok(UpstreamIo::Backend(stream))
                 }

@@ -1,6 +1,6 @@
-//! The notes of a plan on where a project's containers will not behave as under Docker Compose. Pure.
+//! The notes and warnings of a plan on where a project's containers will not behave as under Docker Compose. Pure.
 
-use flocker_gossip::model::{ContainerSpec, RestartPolicy};
+use flocker_gossip::model::{ContainerSpec, NetworkMode, RestartPolicy};
 
 use super::groups::has_volume;
 use crate::manifest::ServiceDraft;
@@ -8,7 +8,15 @@ use crate::manifest::ServiceDraft;
 type Applies = fn(&ServiceDraft, &ContainerSpec) -> bool;
 
 /// Those rows of `docs/DIFFERENCES.md` that depend on the service.
-const DIFFERENCES: [(Applies, &str); 4] = [
+const DIFFERENCES: [(Applies, &str); 6] = [
+    (
+        |_, container| container.cluster_socket().is_some(),
+        "the Docker socket is a read-only list of the containers in its networks on all nodes; 'x-flocker: {docker-socket: node}' gives the real one",
+    ),
+    (
+        |_, container| container.docker_socket().is_some() && container.cluster_socket().is_none(),
+        "the Docker socket is the real one, and shows only its node's containers; a reverse proxy needs 'x-flocker: {docker-socket: cluster}'",
+    ),
     (
         |draft, container| {
             container.options.restart == RestartPolicy::Unset
@@ -49,4 +57,22 @@ pub(crate) fn notes(services: &[ServiceDraft]) -> impl Iterator<Item = String> {
         let names = Vec::from_iter(concerned.map(|draft| draft.name.as_str())).join(", ");
         (!names.is_empty()).then(|| format!("unlike under Docker Compose: {text} ({names})"))
     })
+}
+
+/// The containers whose network will not work. `http` has the ports of the nodes' HTTP listeners.
+pub(crate) fn warnings(services: &[ServiceDraft], http: &[u16]) -> Vec<String> {
+    let warning = |draft: &ServiceDraft| {
+        let (container, name) = (draft.engine.container()?, &draft.name);
+        if container.is_sandboxed() && services.len() > 1 {
+            return Some(format!(
+                "service {name} cannot connect to other services under its 'runtime'"
+            ));
+        }
+        let port = container.port.iter().chain(&container.ports).find(|it| http.contains(it))?;
+        (container.options.network_mode == Some(NetworkMode::Host)).then(|| {
+            format!("service {name} cannot bind port {port}, which the nodes' HTTP listener has: \
+                     use 'ports' in place of 'network_mode: host', or start the agents with another --http")
+        })
+    };
+    services.iter().filter_map(warning).collect()
 }

@@ -62,9 +62,17 @@ impl World {
         Networks::new(self.mesh.projects.iter(), self.mesh.existing.services.values())
     }
 
-    /// The host names that a service's container is started with.
-    fn names(&self, service: &str) -> BTreeMap<String, flocker_base::ServiceId> {
-        self.networks().container(self.service(service)).expect("a container").options.peers
+    fn directory(&self) -> flocker_network::Directory {
+        let services = self.networks().directory(self.mesh.existing.services.values());
+        flocker_network::Directory::default().next(Default::default(), services, Vec::new())
+    }
+
+    /// The service that a host name stands for in a service's container.
+    fn lookup(&self, service: &str, name: &str) -> Option<flocker_base::ServiceId> {
+        let directory = self.directory();
+        let found =
+            directory.resolve(directory.range.service_address(self.service(service).id), name);
+        Some(directory.owner(*found.first()?)?.0)
     }
 
     fn volume_of(&self, service: &str) -> Option<&str> {
@@ -147,9 +155,9 @@ fn a_second_project_shares_nothing_with_the_first() {
     assert_eq!(world.volume_of("harbour-db"), Some("harbour-data"));
     let own = world.service("harbour-db");
     assert_eq!(own.secrets[0].secret.as_str(), "harbour-password");
-    assert_eq!(world.names("harbour-web")["db"], own.id);
+    assert_eq!(world.lookup("harbour-web", "db"), Some(own.id));
     assert_eq!(world.container("harbour-web").links["store"].service, own.id);
-    assert_eq!(world.names("web")["db"], before.id);
+    assert_eq!(world.lookup("web", "db"), Some(before.id));
     let (again, plan) = world.deploy(&second).expect("deploys");
     assert!(plan.services.is_empty() && plan.volumes.is_empty() && again.warnings.is_empty());
 }
@@ -176,7 +184,7 @@ fn members_of_a_set_are_owned_and_reached_by_number() {
     db(&mut first).instances = Some(2);
     let mut world = World::default();
     world.deploy(&first).expect("deploys");
-    assert_eq!(world.names("web")["db-2"], world.service("db-2").id);
+    assert_eq!(world.lookup("web", "db-2"), Some(world.service("db-2").id));
     let mut second = request("harbour");
     (db(&mut second).name, db(&mut second).volume) = (name("db-1"), Some(name("data-1")));
     second.project.deployment.volumes[0].name = name("data-1");
@@ -254,7 +262,7 @@ fn an_old_node_gets_no_options() {
     let mut world = World::default();
     world.mesh.old_node = Some(name("eu-1"));
     let (mut resolved, _) = world.deploy(&with_web(request("shop"))).expect("deploys");
-    assert!(!world.names("web").contains_key("db") && warns(&resolved, "node eu-1"));
+    assert!(world.lookup("web", "db").is_none() && warns(&resolved, "node eu-1"));
     let old = world.mesh.old_node.as_ref();
     assert_eq!(check_version(&resolved.deployment, old), Ok(()));
     let mut container = world.container("db").clone();

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use crate::agent::config::LONGEST_GRACE;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
+use crate::agent::routing::networks;
 use crate::agent::service::{bundles, secrets};
 use crate::agent::state::instance::limits::{STATELESS, STOP_GRACE};
 use crate::agent::state::lifecycle;
@@ -40,7 +41,10 @@ pub(super) async fn start(
     let view = cx.map_view();
     let secrets = secrets::files(cx, &view, &service).map_err(StepError::Secrets)?;
     let one_of = Some(OneOf { service: service.id, definition: definition(&view, &service) });
-    let container = lifecycle::container(&view, &service);
+    let mut container = lifecycle::container(&view, &service);
+    if let Some(container) = &mut container {
+        networks::name_replica(container, &service, id);
+    }
     cx.runs.begin(id, &service);
     let launch = Launch {
         service: id,
@@ -81,6 +85,7 @@ fn remove_folder(folder: &Path) -> std::io::Result<()> {
 /// Stops an instance that was marked to end: peers hear of it first, then it finishes what it has.
 pub(super) async fn stop(cx: &Context, id: ServiceId) -> Result<(), StepError> {
     let Some(own) = own(cx, id) else { return Ok(()) };
+    cx.network.wake();
     if own.condition.is_routable {
         cx.stateless.until_told(&cx.live_peers(), NOTIFY_TIMEOUT).await;
         tokio::time::sleep(ON_THE_WAY).await;
@@ -90,7 +95,13 @@ pub(super) async fn stop(cx: &Context, id: ServiceId) -> Result<(), StepError> {
     }
     cx.refresh_routes();
     if let Some(place) = own.place {
-        let left = cx.proxy.left(own.service, place, STATELESS.drain).await;
+        // Without a successor, its clients would never leave.
+        let has_successor =
+            cx.stateless.places(|node| cx.incarnation_of(node)).contains_key(&own.service);
+        let limit = if has_successor { STATELESS.drain } else { NOTIFY_TIMEOUT };
+        let routed = tokio::time::timeout(limit, cx.network.until_quiet(own.pid));
+        let (left, _in_time) =
+            tokio::join!(cx.proxy.left(own.service, place, STATELESS.drain), routed);
         if left > 0 {
             tracing::warn!(service = %own.service, left, "interrupting in-flight requests");
         }

@@ -103,13 +103,17 @@ pub(super) fn of_machine(facts: &Facts) -> Vec<Finding> {
             "ip link set INTERFACE mtu 1280, or raise the MTU of the tunnel",
         ),
     }));
+    let obstacle = facts.network.filter(|_| facts.docker.is_ok());
+    found.extend(
+        obstacle.map(|why| problem("network", why, "install iptables, and run 'modprobe tun'")),
+    );
     found.push(firewall(facts));
     found
 }
 
-/// Whether a rule such as `4523/udp`, `4523:4524/udp` or `4523` covers a UDP port.
-fn allows(rule: &str, port: u16) -> bool {
-    rule.strip_suffix("/udp").unwrap_or(rule).split(',').any(|ports| {
+/// Whether a rule such as `4523/udp`, `4523:4524/udp` or `4523` covers a port.
+fn allows(rule: &str, port: u16, suffix: &str) -> bool {
+    rule.strip_suffix(suffix).unwrap_or(rule).split(',').any(|ports| {
         let (first, last) = ports.split_once([':', '-']).unwrap_or((ports, ports));
         matches!((first.parse(), last.parse()), (Ok(first), Ok(last)) if (first..=last).contains(&port))
     })
@@ -133,7 +137,27 @@ fn firewall(facts: &Facts) -> Finding {
         }
         (None, None) => return ok("firewall", "no active ufw or firewalld was found"),
     };
-    if facts.ports.iter().all(|port| rules.split_whitespace().any(|rule| allows(rule, *port))) {
+    let rules = rules.replace(" https", " 443").replace(" http", " 80");
+    let is_open =
+        |port, suffix: &str| rules.split_whitespace().any(|rule| allows(rule, port, suffix));
+    if facts.ports.iter().all(|port| is_open(*port, "/udp")) {
+        // Docker's published ports bypass these firewalls, and Flocker's do not.
+        let rule = |route: &String| {
+            let (transport, ports) =
+                route.split_once("://:").filter(|(it, _)| ["tcp", "udp"].contains(it))?;
+            (!is_open(ports.split('-').next()?.parse().ok()?, &format!("/{transport}"))).then(|| match name {
+                "ufw" => format!("ufw allow {}/{transport}", ports.replace('-', ":")),
+                _ => format!("firewall-cmd --add-port={ports}/{transport} && firewall-cmd --runtime-to-permanent"),
+            })
+        };
+        let missing: Vec<_> = facts.routes.iter().filter_map(rule).collect();
+        if !missing.is_empty() {
+            return warning(
+                "firewall",
+                format!("{name} keeps outside clients from published ports"),
+                missing.join("; "),
+            );
+        }
         return ok("firewall", format!("{name} allows UDP ports {control} and {data}"));
     }
     warning("firewall", format!("{name} has no rule for UDP ports {control} and {data}"), fix)
@@ -242,6 +266,8 @@ mod tests {
             ports: [4523, 4524],
             ufw: Some("Status: active\n4523:4524/udp ALLOW Anywhere".to_owned()),
             firewalld: None,
+            routes: Vec::new(),
+            network: None,
         }
     }
 
@@ -257,6 +283,11 @@ mod tests {
             (Facts { restic: Some(Err("x".into())), ..healthy() }, Some("install restic")),
             (Facts { synchronised: Some(false), ..healthy() }, Some("set-ntp")),
             (Facts { mtu: healthy().mtu.map(|it| (1200, it.1)), ..healthy() }, Some("mtu 1280")),
+            (
+                Facts { routes: vec!["tcp://:80-81".to_owned()], ..healthy() },
+                Some("ufw allow 80:81/tcp"),
+            ),
+            (Facts { network: Some("no"), ..healthy() }, Some("install iptables")),
             (Facts { ufw: rules("4523,4524/tcp ALLOW x"), ..healthy() }, Some("ufw allow")),
             (Facts { ufw: rules("4523 ALLOW x\n4524 DENY x"), ..healthy() }, Some("ufw allow")),
             (

@@ -35,6 +35,10 @@ pub(super) struct Facts {
     /// The smallest MTU of a route to a peer, and that peer.
     pub(super) mtu: Option<(u32, Name)>,
     pub(super) ports: [u16; 2],
+    /// The ports that clients connect to, such as `tcp://:80`.
+    pub(super) routes: Vec<String>,
+    /// Why containers would get no network.
+    pub(super) network: Option<&'static str>,
     /// What `ufw` and `firewall-cmd` list, if they are active.
     pub(super) ufw: Option<String>,
     pub(super) firewalld: Option<String>,
@@ -67,9 +71,19 @@ pub(super) async fn inspect(status: &Result<Status, ApiError>, has_backups: bool
         ports: own
             .and_then(|it| Some([it.control?.port(), it.data?.port()]))
             .unwrap_or(DEFAULT_PORTS),
+        routes: status.iter().flat_map(|it| &it.routes).map(|it| it.route.clone()).collect(),
+        network: network_obstacle(),
         ufw: ufw.filter(|rules| rules.starts_with("Status: active")),
         firewalld: firewalld.filter(|zone| zone.contains("ports:")),
     }
+}
+
+fn network_obstacle() -> Option<&'static str> {
+    let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
+    if !path.split(':').any(|it| Path::new(it).join("iptables-restore").exists()) {
+        return Some("iptables is not installed");
+    }
+    (!Path::new("/dev/net/tun").exists()).then_some("/dev/net/tun is missing")
 }
 
 /// What a program prints, if it exists and prints anything.

@@ -8,6 +8,8 @@
 //! FOLDER is where it goes before, if it is not empty. One byte on standard input is the word; its end without one
 //! ends the container. The program is found as Docker finds it. This is built by itself, for any image: it needs no
 //! library and no file but this one.
+//!
+//! With `-` for FOLDER it leaves standard input alone, and waits until the container's resolver accepts a connection.
 
 #![no_std]
 #![no_main]
@@ -21,6 +23,11 @@ use core::mem::MaybeUninit;
 #[cfg(target_arch = "x86_64")]
 mod call {
     pub const READ: usize = 0;
+    pub const WRITE: usize = 1;
+    pub const CLOSE: usize = 3;
+    pub const NANOSLEEP: usize = 35;
+    pub const SOCKET: usize = 41;
+    pub const CONNECT: usize = 42;
     pub const CHDIR: usize = 80;
     pub const EXECVE: usize = 59;
     pub const EXIT_GROUP: usize = 231;
@@ -30,6 +37,11 @@ mod call {
 #[cfg(target_arch = "aarch64")]
 mod call {
     pub const READ: usize = 63;
+    pub const WRITE: usize = 64;
+    pub const CLOSE: usize = 57;
+    pub const NANOSLEEP: usize = 101;
+    pub const SOCKET: usize = 198;
+    pub const CONNECT: usize = 203;
     pub const CHDIR: usize = 49;
     pub const EXECVE: usize = 221;
     pub const EXIT_GROUP: usize = 94;
@@ -42,6 +54,10 @@ const NOT_LET_GO: usize = 125;
 const CANNOT_RUN: usize = 126;
 const NOT_FOUND: usize = 127;
 
+const EPERM: isize = -1;
+const EBADF: isize = -9;
+const EACCES: isize = -13;
+const ENOSYS: isize = -38;
 const ENOENT: isize = -2;
 const ENOTDIR: isize = -20;
 const EINTR: isize = -4;
@@ -63,6 +79,10 @@ unsafe extern "C" fn main(stack: *const usize) -> ! {
         let count = *stack;
         let arguments = stack.add(1).cast::<*const u8>();
         let environment = arguments.add(count + 1);
+        if count >= 3 && **arguments.add(1) == b'-' {
+            await_resolver();
+            exit(run_or_explain(arguments.add(2), environment));
+        }
         if count < 3 || !is_let_go() {
             exit(NOT_LET_GO);
         }
@@ -76,7 +96,7 @@ unsafe extern "C" fn main(stack: *const usize) -> ! {
         if *folder != 0 && call(call::CHDIR, [folder as usize, 0, 0, 0]) < 0 {
             exit(CANNOT_RUN);
         }
-        exit(run(arguments.add(2), environment))
+        exit(run_or_explain(arguments.add(2), environment))
     }
 }
 
@@ -88,6 +108,38 @@ unsafe fn is_let_go() -> bool {
             EINTR => {}
             read => return read == 1,
         }
+    }
+}
+
+/// A container that may not use sockets has no need to wait.
+unsafe fn await_resolver() {
+    const RESOLVER: &[u8; 16] = &[2, 0, 0, 53, 127, 0, 0, 11, 0, 0, 0, 0, 0, 0, 0, 0];
+    const PAUSE: &[usize; 2] = &[0, 5_000_000];
+    loop {
+        // SAFETY: the constants are a `struct sockaddr_in` and a `struct timespec`.
+        unsafe {
+            let socket = call(call::SOCKET, [2, 1, 0, 0]) as usize;
+            let outcome = call(call::CONNECT, [socket, RESOLVER.as_ptr() as usize, RESOLVER.len(), 0]);
+            call(call::CLOSE, [socket, 0, 0, 0]);
+            if matches!(outcome, 0 | EPERM | EBADF | EACCES | ENOSYS) {
+                return;
+            }
+            call(call::NANOSLEEP, [PAUSE.as_ptr() as usize, 0, 0, 0]);
+        }
+    }
+}
+
+unsafe fn run_or_explain(command: *const *const u8, environment: *const *const u8) -> usize {
+    // SAFETY: as for `run`.
+    unsafe {
+        let code = run(command, environment);
+        let why: &[u8] = match code {
+            NOT_FOUND => b": no such file or directory (the program or its interpreter)\n",
+            _ => b": permission denied, or exec format error\n",
+        };
+        call(call::WRITE, [2, *command as usize, length(*command, 0).0, 0]);
+        call(call::WRITE, [2, why.as_ptr() as usize, why.len(), 0]);
+        code
     }
 }
 

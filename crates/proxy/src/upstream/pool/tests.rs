@@ -20,6 +20,7 @@ fn pool(target: Target, config: ProxyConfig) -> Arc<Pool> {
     let context = PoolContext {
         config: Arc::new(config),
         dial: Arc::new(NoDial),
+        connector: Connector::default(),
         clock: Arc::new(SystemClock),
         files: FdBudget::of_this_process(),
         tasks: TaskTracker::new(),

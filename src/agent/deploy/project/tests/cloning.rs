@@ -114,8 +114,7 @@ networks: {n: {external: true, name: test_backend}}";
         let cloning = deploy(&mut world, request).expect("clones");
         assert!(cloning.warnings.iter().any(|warning| warning.contains("does not reach store")));
         assert!(world.container("test-web").links.is_empty());
-        assert!(world.names("test-web").values().all(|id| *id != store));
-        assert!(world.networks().reached_by(world.service("test-web").id).all(|id| id != store));
+        assert!(!world.directory().allows(world.service("test-web").id, store));
     }
 }
 

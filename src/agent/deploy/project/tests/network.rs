@@ -103,9 +103,8 @@ fn projects_reach_each_other_only_in_a_shared_network_and_prefer_their_own_names
     world.deploy(&first).expect("deploys");
     world.deploy(&second).expect("deploys");
     let id = |world: &World, service| world.service(service).id;
-    let reaches = |world: &World, from, to| {
-        world.networks().reached_by(id(world, from)).any(|it| it == id(world, to))
-    };
+    let reaches =
+        |world: &World, from, to| world.directory().allows(id(world, from), id(world, to));
     assert!(reaches(&world, "web", "db") && !reaches(&world, "harbour-web", "db"));
 
     endpoints_of(&mut first, "db").networks.insert("edge".into(), ["fruit".to_owned()].into());
@@ -116,8 +115,8 @@ fn projects_reach_each_other_only_in_a_shared_network_and_prefer_their_own_names
         assert!(world.deploy(&request).expect("deploys").1.services.is_empty());
     }
     assert!(reaches(&world, "harbour-web", "db") && !reaches(&world, "harbour-web", "web"));
-    let names = world.names("harbour-web");
-    let known = ["db", "web", "fruit", "store", "orchard-db-1"].map(|name| names[name]);
+    let known = ["db", "web", "fruit", "store", "orchard-db-1"]
+        .map(|name| world.lookup("harbour-web", name).expect(name));
     assert_eq!(known, ["harbour-db", "harbour-web", "db", "db", "db"].map(|it| id(&world, it)));
-    assert!(!world.names("web").contains_key("fruit"));
+    assert!(world.lookup("web", "fruit").is_none());
 }

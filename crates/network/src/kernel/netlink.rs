@@ -4,7 +4,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
-use rustix::net::netlink::{NETFILTER, SocketAddrNetlink};
+use rustix::net::netlink::{NETFILTER, SOCK_DIAG, SocketAddrNetlink};
 use rustix::net::{
     AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType, recv, sendto,
     socket_with,
@@ -18,13 +18,15 @@ pub const CREATE_OR_REPLACE: u16 = 0x400 | 0x100;
 pub const NESTED: u16 = 0x8000;
 
 const REQUEST: u16 = 0x1;
+const DUMP: u16 = 0x300;
 const ERROR: u16 = 2;
+const DONE: u16 = 3;
 const HEADER_BYTES: usize = 16;
 const MAX_REPLY_BYTES: usize = 8192;
 
 /// A netlink socket. It belongs to the network namespace in which it was opened.
 #[derive(Debug)]
-pub struct Socket(OwnedFd);
+pub struct Socket(pub(super) OwnedFd);
 
 impl Socket {
     /// For links and routes.
@@ -43,6 +45,10 @@ impl Socket {
         Self::open(Some(NETFILTER))
     }
 
+    pub(super) fn diagnostics() -> io::Result<Self> {
+        Self::open(Some(SOCK_DIAG))
+    }
+
     fn open(protocol: Option<Protocol>) -> io::Result<Self> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         Ok(Self(socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, protocol)?))
@@ -53,14 +59,48 @@ impl Socket {
     /// # Errors
     /// The error that the kernel replies with.
     pub fn request(&mut self, kind: u16, flags: u16, body: &[u8]) -> io::Result<Vec<u8>> {
-        let length = u32::try_from(HEADER_BYTES + body.len()).map_err(io::Error::other)?;
-        let (kind, flags) = (kind.to_ne_bytes(), (REQUEST | flags).to_ne_bytes());
-        let message = [&length.to_ne_bytes()[..], &kind, &flags, &[0; 8], body].concat();
-        sendto(&self.0, &message, SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
+        self.send(kind, flags, body)?;
         let mut reply = [0; MAX_REPLY_BYTES];
         let (length, _) = recv(&self.0, &mut reply, RecvFlags::empty())?;
         body_of(&reply[..length]).map(<[u8]>::to_vec)
     }
+
+    /// Asks for all objects of a kind, and returns the body for each.
+    pub(super) fn dump(&mut self, kind: u16, body: &[u8]) -> io::Result<Vec<Vec<u8>>> {
+        self.send(kind, DUMP, body)?;
+        let (mut reply, mut all) = ([0; MAX_REPLY_BYTES], Vec::new());
+        loop {
+            let (length, _) = recv(&self.0, &mut reply, RecvFlags::empty())?;
+            for (kind, body) in messages(&reply[..length]) {
+                match (kind, body.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code))) {
+                    (DONE | ERROR, 0..) => return Ok(all),
+                    (DONE | ERROR, code) => {
+                        return Err(io::Error::from_raw_os_error(code.saturating_neg()));
+                    }
+                    _ => all.push(body.to_vec()),
+                }
+            }
+        }
+    }
+
+    pub(super) fn send(&self, kind: u16, flags: u16, body: &[u8]) -> io::Result<()> {
+        let length = u32::try_from(HEADER_BYTES + body.len()).map_err(io::Error::other)?;
+        let (kind, flags) = (kind.to_ne_bytes(), (REQUEST | flags).to_ne_bytes());
+        let message = [&length.to_ne_bytes()[..], &kind, &flags, &[0; 8], body].concat();
+        sendto(&self.0, &message, SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
+        Ok(())
+    }
+}
+
+/// The type and body of each message in a datagram.
+pub(super) fn messages(mut datagram: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
+        let length = u32::from_ne_bytes(*datagram.first_chunk()?) as usize;
+        let body = datagram.get(HEADER_BYTES..length)?;
+        let kind = u16::from_ne_bytes([datagram[4], datagram[5]]);
+        datagram = datagram.get(length.next_multiple_of(4)..).unwrap_or_default();
+        Some((kind, body))
+    })
 }
 
 fn body_of(reply: &[u8]) -> io::Result<&[u8]> {

@@ -1,12 +1,15 @@
-//! Looks up the original destination of a redirected UDP datagram in the kernel's connection tracking
-//! table. `SO_ORIGINAL_DST` does this for TCP only.
+//! The kernel's connection tracking table.
 
+use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use crate::engine::netlink::{NESTED, Socket, attribute, find};
+use super::netlink::{ACK, NESTED, Socket, attribute, find};
 
 // From linux/netfilter/nfnetlink_conntrack.h.
 const CT_GET: u16 = (1 << 8) | 1;
+const CT_DELETE: u16 = (1 << 8) | 2;
+const MARK: u16 = 8;
+const MARK_MASK: u16 = 21;
 const TUPLE_ORIG: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
 const TUPLE_IP: u16 = 1;
@@ -22,7 +25,7 @@ const HEADER: [u8; 4] = [2, 0, 0, 0];
 
 /// Where `client` sent a datagram that arrived at `listener`. The kernel gives a client another source
 /// port for each destination, so the pair names one entry.
-pub(super) fn original_destination(
+pub fn original_destination(
     socket: &mut Socket,
     client: SocketAddrV4,
     listener: SocketAddrV4,
@@ -46,4 +49,11 @@ pub(super) fn original_destination(
     let address: [u8; 4] = find(original, &[TUPLE_IP, IP_V4_DST])?.try_into().ok()?;
     let port = find(original, &[TUPLE_PROTO, PROTO_DST_PORT])?.try_into().ok()?;
     Some(SocketAddrV4::new(Ipv4Addr::from(address), u16::from_be_bytes(port)))
+}
+
+/// Removes the entries with this connection mark.
+pub(crate) fn flush(socket: &mut Socket, mark: u32) -> io::Result<()> {
+    let filter =
+        [HEADER.to_vec(), attribute(MARK, &mark.to_be_bytes()), attribute(MARK_MASK, &[255; 4])];
+    socket.request(CT_DELETE, ACK, &filter.concat()).map(drop)
 }

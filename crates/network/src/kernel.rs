@@ -1,0 +1,23 @@
+//! Thin drivers for Linux's networking interfaces. They decide nothing.
+
+use std::os::fd::OwnedFd;
+
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+pub mod conntrack;
+pub(crate) mod links;
+mod namespace;
+pub mod netlink;
+pub mod queue;
+pub mod sockets;
+pub(crate) mod tun;
+
+pub use links::node_routes;
+pub use namespace::Namespace;
+
+#[expect(unsafe_code, reason = "tokio has no safe way to register a descriptor")]
+pub(crate) fn readable(fd: OwnedFd) -> std::io::Result<AsyncFd<OwnedFd>> {
+    // SAFETY: the result owns the descriptor, which is never replaced.
+    Ok(unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) }?)
+}

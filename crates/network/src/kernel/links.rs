@@ -1,0 +1,256 @@
+//! Interfaces, addresses and routes (rtnetlink(7)).
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd as _;
+
+use super::Namespace;
+use super::netlink::{ACK, CREATE_OR_REPLACE, NESTED, Socket, attribute, find};
+
+const RTM_NEWLINK: u16 = 16;
+const RTM_GETLINK: u16 = 18;
+const RTM_SETLINK: u16 = 19;
+const RTM_NEWADDR: u16 = 20;
+const RTM_DELADDR: u16 = 21;
+const RTM_NEWROUTE: u16 = 24;
+const RTM_DELROUTE: u16 = 25;
+const RTM_DELNEIGH: u16 = 29;
+const RTM_NEWRULE: u16 = 32;
+const NLM_F_CREATE: u16 = 0x400;
+const IFLA_ADDRESS: u16 = 1;
+const IFLA_IFNAME: u16 = 3;
+const IFLA_MTU: u16 = 4;
+const IFLA_LINK: u16 = 5;
+const IFLA_MASTER: u16 = 10;
+const IFLA_PROTINFO: u16 = 12;
+const IFLA_LINKINFO: u16 = 18;
+const IFLA_NET_NS_FD: u16 = 28;
+const IFLA_INFO_KIND: u16 = 1;
+const IFLA_INFO_DATA: u16 = 2;
+const IFLA_BRPORT_ISOLATED: u16 = 33;
+const VETH_INFO_PEER: u16 = 1;
+const IFA_LOCAL: u16 = 2;
+const NDA_DST: u16 = 1;
+const RTA_DST: u16 = 1;
+const RTA_OIF: u16 = 4;
+const RTA_GATEWAY: u16 = 5;
+const FRA_FWMARK: u16 = 10;
+const AF_INET: u8 = 2;
+const AF_BRIDGE: u8 = 7;
+const IFF_UP: u32 = 1;
+const MAIN_TABLE: u8 = 254;
+const MARKED_TABLE: u8 = 100;
+const SCOPE_LINK: u8 = 253;
+const LINK_HEADER_BYTES: usize = 16;
+pub(crate) const LOOPBACK: u32 = 1;
+pub(crate) const DEFAULT: Prefix = (Ipv4Addr::UNSPECIFIED, 0);
+
+type Prefix = (Ipv4Addr, u8);
+
+/// An interface. `peer` is the index of a veth's other end, and `master` that of its bridge, or 0.
+#[derive(Clone, Copy)]
+pub(crate) struct Link {
+    pub(crate) index: u32,
+    pub(crate) peer: u32,
+    pub(crate) master: u32,
+    pub(crate) mtu: u32,
+}
+
+/// The interfaces of one namespace.
+pub(crate) struct Links(Socket);
+
+fn number(kind: u16, value: u32) -> Vec<u8> {
+    attribute(kind, &value.to_ne_bytes())
+}
+
+fn named(name: &str) -> Vec<u8> {
+    attribute(IFLA_IFNAME, &[name.as_bytes(), &[0]].concat())
+}
+
+fn within(namespace: &Namespace) -> Vec<u8> {
+    attribute(IFLA_NET_NS_FD, &namespace.0.as_raw_fd().to_ne_bytes())
+}
+
+/// `struct ifinfomsg`, which sets `flags`.
+fn link_header(family: u8, index: u32, flags: u32) -> Vec<u8> {
+    [[family, 0, 0, 0], index.to_ne_bytes(), flags.to_ne_bytes(), flags.to_ne_bytes()].concat()
+}
+
+/// A static unicast route of the main table.
+fn route((network, bits): Prefix, index: u32, gateway: Option<Ipv4Addr>) -> [Vec<u8>; 4] {
+    let scope = if gateway.is_some() { 0 } else { SCOPE_LINK };
+    [
+        vec![AF_INET, bits, 0, 0, MAIN_TABLE, 3, scope, 1, 0, 0, 0, 0],
+        attribute(RTA_DST, &network.octets()),
+        number(RTA_OIF, index),
+        gateway.map(|it| attribute(RTA_GATEWAY, &it.octets())).unwrap_or_default(),
+    ]
+}
+
+/// An address on loopback gets link scope, so that it is never the source on another interface.
+fn address(index: u32, (address, bits): Prefix) -> [Vec<u8>; 2] {
+    let scope = if index == LOOPBACK { SCOPE_LINK } else { 0 };
+    [
+        [[AF_INET, bits, 0, scope], index.to_ne_bytes()].concat(),
+        attribute(IFA_LOCAL, &address.octets()),
+    ]
+}
+
+impl Links {
+    pub(crate) fn of(namespace: &Namespace) -> io::Result<Self> {
+        namespace.enter(Socket::route).map(Self)
+    }
+
+    fn change(&mut self, what: &str, kind: u16, flags: u16, parts: &[Vec<u8>]) -> io::Result<()> {
+        let outcome = self.0.request(kind, ACK | flags, &parts.concat());
+        outcome
+            .map(drop)
+            .map_err(|error| io::Error::new(error.kind(), format!("cannot {what}: {error}")))
+    }
+
+    pub(crate) fn by_name(&mut self, name: &str) -> io::Result<Link> {
+        self.get(&[link_header(0, 0, 0), named(name)].concat())
+    }
+
+    pub(crate) fn by_index(&mut self, index: u32) -> io::Result<Link> {
+        self.get(&link_header(0, index, 0))
+    }
+
+    fn get(&mut self, request: &[u8]) -> io::Result<Link> {
+        let reply = self.0.request(RTM_GETLINK, 0, request)?;
+        let read = |bytes: Option<&[u8]>| {
+            bytes.and_then(<[u8]>::first_chunk).map_or(0, |it| u32::from_ne_bytes(*it))
+        };
+        let field = |kind| read(reply.get(LINK_HEADER_BYTES..).and_then(|all| find(all, &[kind])));
+        Ok(Link {
+            index: read(reply.get(4..)),
+            peer: field(IFLA_LINK),
+            master: field(IFLA_MASTER),
+            mtu: field(IFLA_MTU),
+        })
+    }
+
+    /// Creates a veth pair with its other end in another namespace. That end has a high MAC address,
+    /// because a bridge may take the lowest of its ports.
+    pub(crate) fn add_veth(&mut self, name: &str, peer: &str, there: &Namespace) -> io::Result<()> {
+        let mac = [&[0xfe, 0xff][..], &std::process::id().to_be_bytes()].concat();
+        let peer =
+            [link_header(0, 0, 0), named(peer), within(there), attribute(IFLA_ADDRESS, &mac)]
+                .concat();
+        let info = [
+            attribute(IFLA_INFO_KIND, b"veth"),
+            attribute(IFLA_INFO_DATA, &attribute(VETH_INFO_PEER, &peer)),
+        ];
+        let parts = [link_header(0, 0, 0), named(name), attribute(IFLA_LINKINFO, &info.concat())];
+        self.change("create a veth pair", RTM_NEWLINK, NLM_F_CREATE, &parts)
+    }
+
+    pub(crate) fn set_up(&mut self, index: u32, mtu: u32) -> io::Result<()> {
+        self.change(
+            "enable an interface",
+            RTM_SETLINK,
+            0,
+            &[link_header(0, index, IFF_UP), number(IFLA_MTU, mtu)],
+        )
+    }
+
+    pub(crate) fn move_to(&mut self, index: u32, there: &Namespace, name: &str) -> io::Result<()> {
+        self.change(
+            "move an interface",
+            RTM_SETLINK,
+            0,
+            &[link_header(0, index, 0), within(there), named(name)],
+        )
+    }
+
+    /// Makes it an isolated port of the bridge, which forwards nothing between two such ports.
+    pub(crate) fn join_bridge(&mut self, index: u32, bridge: u32) -> io::Result<()> {
+        self.change(
+            "join Docker's bridge",
+            RTM_SETLINK,
+            0,
+            &[link_header(0, index, 0), number(IFLA_MASTER, bridge)],
+        )?;
+        let isolated = attribute(IFLA_PROTINFO | NESTED, &attribute(IFLA_BRPORT_ISOLATED, &[1]));
+        self.change(
+            "isolate a bridge port",
+            RTM_SETLINK,
+            0,
+            &[link_header(AF_BRIDGE, index, 0), isolated],
+        )
+    }
+
+    pub(crate) fn add_address(&mut self, index: u32, prefix: Prefix) -> io::Result<()> {
+        self.change("add an address", RTM_NEWADDR, CREATE_OR_REPLACE, &address(index, prefix))
+    }
+
+    pub(crate) fn remove_address(&mut self, index: u32, old: Ipv4Addr) -> io::Result<()> {
+        self.change("remove an address", RTM_DELADDR, 0, &address(index, (old, 32)))
+    }
+
+    pub(crate) fn set_route(
+        &mut self,
+        to: Prefix,
+        index: u32,
+        gateway: Option<Ipv4Addr>,
+    ) -> io::Result<()> {
+        self.change("add a route", RTM_NEWROUTE, CREATE_OR_REPLACE, &route(to, index, gateway))
+    }
+
+    pub(crate) fn remove_route(&mut self, to: Prefix, index: u32) -> io::Result<()> {
+        self.change("remove a route", RTM_DELROUTE, 0, &route(to, index, None))
+    }
+
+    /// Delivers the packets with this mark locally, whatever their destination.
+    pub(crate) fn deliver_marked(&mut self, mark: u32) -> io::Result<()> {
+        // Scope `host`, type `local`.
+        let local = vec![AF_INET, 0, 0, 0, MARKED_TABLE, 3, 254, 2, 0, 0, 0, 0];
+        self.change(
+            "add a local route",
+            RTM_NEWROUTE,
+            CREATE_OR_REPLACE,
+            &[local, number(RTA_OIF, LOOPBACK)],
+        )?;
+        let lookup = vec![AF_INET, 0, 0, 0, MARKED_TABLE, 0, 0, 1, 0, 0, 0, 0];
+        self.change(
+            "add a routing rule",
+            RTM_NEWRULE,
+            NLM_F_CREATE,
+            &[lookup, number(FRA_FWMARK, mark)],
+        )
+    }
+
+    /// Removes an entry of the ARP cache, if there is one.
+    pub(crate) fn forget_neighbour(&mut self, index: u32, address: Ipv4Addr) {
+        let header = [[AF_INET, 0, 0, 0], index.to_ne_bytes(), [0; 4]].concat();
+        drop(self.change(
+            "remove a neighbour",
+            RTM_DELNEIGH,
+            0,
+            &[header, attribute(NDA_DST, &address.octets())],
+        ));
+    }
+}
+
+/// The networks that this node has routes to. Default routes, also in a VPN's two halves, do not count,
+/// nor do Docker's bridges, whose containers Flocker's have no need to reach.
+#[must_use]
+pub fn node_routes() -> Vec<(Ipv4Addr, u8)> {
+    let route = |line: &str| {
+        let [device, network, _, _, _, _, _, mask, ..] =
+            line.split_whitespace().collect::<Vec<_>>()[..]
+        else {
+            return None;
+        };
+        let bits = u8::try_from(u32::from_str_radix(mask, 16).ok()?.count_ones()).ok()?;
+        let network = u32::from_str_radix(network, 16).ok()?.to_ne_bytes().into();
+        let is_dockers =
+            device == "docker0" || device.strip_prefix("br-").is_some_and(|id| id.len() == 12);
+        (bits >= 8 && !is_dockers).then_some((network, bits))
+    };
+    std::fs::read_to_string("/proc/thread-self/net/route")
+        .unwrap_or_default()
+        .lines()
+        .filter_map(route)
+        .collect()
+}

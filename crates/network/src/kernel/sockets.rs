@@ -1,0 +1,84 @@
+//! Asks the kernel about a container's TCP sockets (sock_diag(7)). The container notices nothing.
+
+use std::io;
+use std::net::SocketAddrV4;
+
+use super::Namespace;
+use super::netlink::{Socket, find};
+
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const FAMILIES: [u8; 2] = [2, 10];
+const ESTABLISHED: u8 = 1;
+const LISTEN: u8 = 10;
+const INET_DIAG_INFO: u16 = 2;
+/// The size of `struct inet_diag_msg`, and the offsets in `struct tcp_info` of the milliseconds since the
+/// last data was sent and received.
+const MESSAGE_BYTES: usize = 72;
+const LAST_DATA: [usize; 2] = [44, 52];
+const QUIET_MILLIS: u32 = 200;
+/// A request that has had no response for this long is taken for a message that needs none.
+const PENDING_MILLIS: u32 = 30_000;
+
+/// `struct inet_diag_req_v2`, which asks for `tcp_info` too.
+fn request(family: u8, local: SocketAddrV4) -> Vec<u8> {
+    let states = ((1_u32 << LISTEN) | (1 << ESTABLISHED)).to_ne_bytes();
+    [
+        &[family, 6, 2, 0][..],
+        &states,
+        &local.port().to_be_bytes(),
+        &[0; 2],
+        &local.ip().octets(),
+        &[0; 32],
+        &[0xff; 8],
+    ]
+    .concat()
+}
+
+/// Whether a connection to this address would find a listener.
+///
+/// # Errors
+/// The kernel's.
+pub fn is_listening(namespace: &Namespace, at: SocketAddrV4) -> io::Result<bool> {
+    match namespace.enter(Socket::diagnostics)?.request(
+        SOCK_DIAG_BY_FAMILY,
+        0,
+        &request(FAMILIES[0], at),
+    ) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        found => found.map(|_| true),
+    }
+}
+
+/// Whether any accepted connection awaits a response, or is getting one.
+///
+/// # Errors
+/// The kernel's, also if it lacks `tcp_diag`.
+pub fn is_serving(namespace: &Namespace) -> io::Result<bool> {
+    let (mut socket, mut all) = (namespace.enter(Socket::diagnostics)?, Vec::new());
+    for family in FAMILIES {
+        all.extend(
+            socket.dump(SOCK_DIAG_BY_FAMILY, &request(family, SocketAddrV4::new(0.into(), 0)))?,
+        );
+    }
+    all.retain(|message| message.len() >= MESSAGE_BYTES);
+    let ports: Vec<_> = all.iter().filter(|it| it[1] == LISTEN).map(|it| &it[4..6]).collect();
+    let is_busy = |message: &Vec<u8>| {
+        let info = find(&message[MESSAGE_BYTES..], &[INET_DIAG_INFO])?;
+        let [sent, received] =
+            LAST_DATA.map(|at| Some(u32::from_ne_bytes(*info.get(at..)?.first_chunk()?)));
+        Some(
+            sent? < QUIET_MILLIS || received? < sent?.min(PENDING_MILLIS) || has_sent_nothing(info),
+        )
+    };
+    Ok(all
+        .iter()
+        .filter(|it| it[1] == ESTABLISHED && ports.contains(&&it[4..6]))
+        .any(|it| is_busy(it) == Some(true)))
+}
+
+/// The first request may arrive in the same clock tick as the connection, so its byte counts decide.
+fn has_sent_nothing(info: &[u8]) -> bool {
+    let [acknowledged, received] =
+        [120, 128].map(|at| info.get(at..at + 8).is_some_and(|it| it != [0; 8]));
+    received && !acknowledged
+}

@@ -1,0 +1,28 @@
+//! The network between containers. Each node has a router in a network namespace of its own, and each
+//! container's `eth0` ends there.
+//!
+//! ```text
+//!   container ── veth ── router ── uplink ── Docker's bridge ── outside
+//!       │                 │   └── TUN ── agent ── QUIC ── other routers
+//!     shim                └── queued SYNs ── agent: route, proxy, wait or refuse
+//!   (DNS, Docker API)
+//! ```
+//!
+//! The agent builds a [`Directory`]. Names, firewall rules and verdicts are pure functions of it.
+
+pub mod admission;
+mod directory;
+pub mod dns;
+pub mod docker_api;
+pub mod fuzzing;
+pub mod kernel;
+mod names;
+pub mod packet;
+mod range;
+pub mod router;
+pub mod rules;
+pub mod runtime_file;
+pub mod tunnel;
+
+pub use directory::{Details, Directory, Endpoint, Service, State};
+pub use range::Range;

@@ -1,0 +1,280 @@
+//! A node's router: a network namespace that the agent and every shim keep open, so that it lives as long
+//! as any of them. The node's firewall does not apply in it.
+//!
+//! Docker creates a container on its default bridge. [`attach`] moves the node's end of that veth pair into
+//! the router, which takes over the bridge address and translates between it and the cluster address.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use socket2::{Domain, Socket, Type};
+use tokio::net::{TcpListener, UdpSocket};
+
+use crate::Range;
+use crate::admission::Verdict;
+use crate::kernel::links::{DEFAULT, LOOPBACK, Links};
+use crate::kernel::queue::Queue;
+use crate::kernel::{Namespace, conntrack, netlink, sockets, tun};
+use crate::rules::{PROXY_PORT, Rules, UDP_MARK};
+use crate::tunnel::Tunnel;
+
+const SETTINGS: [(&str, &str); 9] = [
+    ("ipv4/ip_forward", "1"),
+    // Drops forged source addresses, on every interface but the tunnel.
+    ("ipv4/conf/all/rp_filter", "0"),
+    ("ipv4/conf/default/rp_filter", "1"),
+    // One interface answers for the addresses of another.
+    ("ipv4/conf/all/arp_ignore", "0"),
+    ("ipv4/conf/default/arp_ignore", "0"),
+    ("ipv4/conf/all/send_redirects", "0"),
+    // The proxy connects from its clients' addresses, so it avoids their ephemeral ports.
+    ("ipv4/ip_local_port_range", "1024 32767"),
+    ("ipv4/tcp_tw_reuse", "1"),
+    ("ipv6/conf/default/disable_ipv6", "1"),
+];
+
+/// A container's interface in the router.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Interface {
+    pub(crate) name: String,
+    pub(crate) index: u32,
+    pub(crate) address: Ipv4Addr,
+    /// The address that Docker gave the container.
+    pub bridge_address: Ipv4Addr,
+    pub(crate) bridge_gateway: Ipv4Addr,
+    bridge: u32,
+}
+
+impl Interface {
+    /// The connection mark of what it sends outside.
+    pub(crate) const fn mark(&self) -> u32 {
+        self.index << 4
+    }
+}
+
+/// Connects a container to the router. It sends and receives nothing until [`Router::activate`].
+///
+/// # Errors
+/// The kernel's.
+pub fn attach(
+    router: &Namespace,
+    container: &Namespace,
+    (range, address): (Range, Ipv4Addr),
+    [bridge_address, bridge_gateway]: [Ipv4Addr; 2],
+) -> io::Result<Interface> {
+    let (mut node, mut middle, mut inside) =
+        (Links::of(Namespace::node()?)?, Links::of(router)?, Links::of(container)?);
+    let own = inside.by_name("eth0")?;
+    let (port, uplink) = (node.by_index(own.peer)?, middle.by_name("uplink")?);
+    if port.peer != own.index || port.master == 0 {
+        return Err(io::Error::other(
+            "its eth0 is not on a bridge in the agent's network namespace",
+        ));
+    }
+    // Docker may have replaced its bridge since the last time.
+    node.join_bridge(uplink.peer, port.master)?;
+    node.set_up(uplink.peer, port.mtu)?;
+    middle.set_up(uplink.index, port.mtu)?;
+    middle.set_route((bridge_gateway, 32), uplink.index, None)?;
+    middle.set_route(DEFAULT, uplink.index, Some(bridge_gateway))?;
+
+    let name = format!("c{}", port.index);
+    node.move_to(port.index, router, &name)?;
+    let index = middle.by_name(&name)?.index;
+    router.sysctl(&format!("ipv4/conf/{name}/proxy_arp"), "1")?;
+    router.sysctl(&format!("ipv4/neigh/{name}/proxy_delay"), "0")?;
+    middle.set_up(index, port.mtu)?;
+    // On this interface, the address is released with the container, even if no agent runs.
+    middle.add_address(index, (bridge_address, 32))?;
+    node.forget_neighbour(port.master, bridge_address);
+
+    container.sysctl("ipv6/conf/eth0/disable_ipv6", "1")?;
+    inside.remove_address(own.index, bridge_address)?;
+    inside.add_address(own.index, (address, Range::BITS))?;
+    inside.set_route(DEFAULT, own.index, Some(range.gateway()))?;
+    // Reading a link applies its new carrier state, which the kernel may otherwise delay by a second.
+    for (links, index) in [(&mut inside, own.index), (&mut middle, index), (&mut node, uplink.peer)]
+    {
+        links.by_index(index)?;
+    }
+    node.by_index(port.master)?;
+    Ok(Interface { name, index, address, bridge_address, bridge_gateway, bridge: port.master })
+}
+
+/// The agent's handle to the router.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Router {
+    /// Its namespace.
+    pub namespace: Namespace,
+    /// The way to other nodes.
+    pub tunnel: Arc<Tunnel>,
+    /// The SYNs that wait for a verdict.
+    pub queue: Queue,
+    /// Accepts the connections with [`Verdict::Proxy`]. Their local address is the one that the client asked for.
+    pub listener: TcpListener,
+}
+
+impl Router {
+    /// Opens an earlier agent's router, or creates one.
+    ///
+    /// # Errors
+    /// If the kernel lacks a feature, or the process a privilege.
+    pub fn open(existing: Option<Namespace>) -> io::Result<Self> {
+        let namespace = existing.map_or_else(Self::create, Ok)?;
+        let needs = |module: &'static str| {
+            move |error| {
+                io::Error::other(format!("the kernel module {module} is not available: {error}"))
+            }
+        };
+        sockets::is_serving(&namespace).map_err(needs("tcp_diag"))?;
+        let queue = namespace
+            .enter(netlink::Socket::netfilter)
+            .and_then(Queue::bind)
+            .map_err(needs("nfnetlink_queue"))?;
+        let tunnel = Arc::new(Tunnel::new(namespace.enter(|| tun::open("tunnel"))?)?);
+        namespace.sysctl("ipv4/conf/tunnel/rp_filter", "0")?;
+        namespace.sysctl("ipv4/conf/tunnel/send_redirects", "0")?;
+        let socket = transparent(&namespace, Type::STREAM)?;
+        socket.set_reuse_address(true)?;
+        socket.set_tcp_keepalive(
+            &socket2::TcpKeepalive::new().with_time(std::time::Duration::from_secs(60)),
+        )?;
+        socket.bind(&SocketAddrV4::new(Ipv4Addr::LOCALHOST, PROXY_PORT).into())?;
+        socket.listen(4096)?;
+        Ok(Self { namespace, tunnel, queue, listener: TcpListener::from_std(socket.into())? })
+    }
+
+    fn create() -> io::Result<Namespace> {
+        let namespace = Namespace::create()?;
+        SETTINGS.iter().try_for_each(|(name, value)| namespace.sysctl(name, value))?;
+        let mut links = Links::of(&namespace)?;
+        links.set_up(LOOPBACK, 65_536)?;
+        links.deliver_marked(Verdict::Proxy as u32)?;
+        // Network managers leave interfaces alone whose names begin with `veth`.
+        links.add_veth("uplink", "vethflocker%d", Namespace::node()?)?;
+        Ok(namespace)
+    }
+
+    /// Installs rules. `before` are those that this agent installed last.
+    ///
+    /// # Errors
+    /// If iptables fails.
+    pub async fn install(&self, rules: &Rules, before: Option<&Rules>) -> io::Result<()> {
+        if before == Some(rules) {
+            return Ok(());
+        }
+        if before.map(|it| it.range) != Some(rules.range) {
+            let mut links = Links::of(&self.namespace)?;
+            let tunnel = links.by_name("tunnel")?.index;
+            if let Some(before) = before {
+                links.remove_route(before.range.prefix(), tunnel).ok();
+            }
+            links.set_up(tunnel, 65_535)?;
+            links.set_route(rules.range.prefix(), tunnel, None)?;
+            links.add_address(LOOPBACK, (rules.range.gateway(), 32))?;
+        }
+        self.namespace.restore_rules(&rules.script(before), before.is_none()).await?;
+        if before.is_none_or(|before| before.aliases != rules.aliases) {
+            // A flow keeps its translation for as long as its client sends.
+            conntrack::flush(&mut self.conntrack()?, UDP_MARK)?;
+        }
+        Ok(())
+    }
+
+    /// Gives a container its address, which its predecessor may have had until now.
+    ///
+    /// # Errors
+    /// If the container is gone.
+    pub fn activate(&self, interface: &Interface) -> io::Result<()> {
+        Links::of(&self.namespace)?.set_route((interface.address, 32), interface.index, None)
+    }
+
+    /// Takes a container's address away, if it still has it.
+    pub fn deactivate(&self, interface: &Interface) {
+        Links::of(&self.namespace)
+            .and_then(|mut it| it.remove_route((interface.address, 32), interface.index))
+            .ok();
+    }
+
+    /// Removes what the kernel has cached for a container that is gone.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn forget(&self, interface: &Interface) -> io::Result<()> {
+        Links::of(Namespace::node()?)?.forget_neighbour(interface.bridge, interface.bridge_address);
+        conntrack::flush(&mut self.conntrack()?, interface.mark())
+    }
+
+    /// A socket that reaches only this container, and the container's address. The container sees `client`
+    /// as its peer, or else the gateway of Docker's bridge.
+    ///
+    /// # Errors
+    /// If the container is gone.
+    pub fn socket(
+        &self,
+        to: &Interface,
+        client: Option<Ipv4Addr>,
+        is_stream: bool,
+    ) -> io::Result<(OwnedFd, Ipv4Addr)> {
+        let socket =
+            transparent(&self.namespace, if is_stream { Type::STREAM } else { Type::DGRAM })?;
+        socket.bind_device(Some(to.name.as_bytes()))?;
+        // A port that `bind` chooses could not be used towards any other destination.
+        nix::sys::socket::setsockopt(
+            &socket,
+            nix::sys::socket::sockopt::IpBindAddressNoPort,
+            &true,
+        )?;
+        let is_usable = |it: &Ipv4Addr| {
+            *it != to.address
+                && !(it.is_loopback()
+                    || it.is_unspecified()
+                    || it.is_multicast()
+                    || it.is_broadcast())
+        };
+        socket.bind(
+            &SocketAddrV4::new(client.filter(is_usable).unwrap_or(to.bridge_gateway), 0).into(),
+        )?;
+        Ok((socket.into(), to.address))
+    }
+
+    /// The socket that gets the datagrams for services that only the proxy reaches.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn redirected_udp(&self) -> io::Result<UdpSocket> {
+        let socket = self
+            .namespace
+            .enter(|| std::net::UdpSocket::bind(SocketAddr::from(([0; 4], PROXY_PORT))))?;
+        socket.set_nonblocking(true)?;
+        UdpSocket::from_std(socket)
+    }
+
+    /// A socket for [`conntrack`].
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn conntrack(&self) -> io::Result<netlink::Socket> {
+        self.namespace.enter(netlink::Socket::netfilter)
+    }
+
+    /// Whether its connection tracking table is more than half full.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        let [count, max] = ["count", "max"].map(|name| {
+            let read =
+                || std::fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}"));
+            self.namespace.enter(read).ok()?.trim().parse::<u32>().ok()
+        });
+        count.zip(max).is_some_and(|(count, max)| max > 0 && count > max / 2)
+    }
+}
+
+fn transparent(namespace: &Namespace, kind: Type) -> io::Result<Socket> {
+    let socket = namespace.enter(|| Socket::new(Domain::IPV4, kind.nonblocking(), None))?;
+    socket.set_ip_transparent_v4(true).map(|()| socket)
+}

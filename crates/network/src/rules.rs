@@ -1,0 +1,249 @@
+//! The router's iptables rules. Only a connection's first packet passes the chains that change. Pure.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use flocker_base::ServiceId;
+use flocker_model::Link;
+
+use crate::router::Interface;
+use crate::{Directory, Range, Service};
+
+pub(crate) const PROXY_PORT: u16 = 61_900;
+/// The connection mark of UDP flows between containers.
+pub(crate) const UDP_MARK: u32 = 4;
+/// The flows that each container may add while the router's table is more than half full.
+const MAX_FLOWS_WHEN_CROWDED: u32 = 2048;
+
+/// The rules that never change. Marks 1 to 3 are the values of [`crate::admission::Verdict`].
+///
+/// Proxied connections are not tracked. A packet that leaves by the tunnel through which it came has no
+/// container; a SYN is dropped, because its repetition may find one.
+const FIXED: [(&str, &str); 4] = [
+    (
+        "raw",
+        "\
+:local -
+:verdict -
+-A PREROUTING -i c+ -p tcp --syn -g verdict
+-A PREROUTING -i c+ -m socket --transparent -j local
+-A verdict -m mark --mark 1 -j local
+-A verdict -m mark --mark 0 -j syn
+-A local -j MARK --set-mark 1
+-A local -j CT --notrack
+-A OUTPUT -p udp --sport 61900 -j ACCEPT
+-A OUTPUT -j CT --notrack
+",
+    ),
+    (
+        "mangle",
+        "-A PREROUTING -p tcp --syn -m mark --mark 1 -j TPROXY --on-ip 127.0.0.1 --on-port 61900\n",
+    ),
+    (
+        "nat",
+        "\
+-A PREROUTING -i c+ -p udp -j CONNMARK --set-mark 4
+-A PREROUTING -i c+ -j aliases
+-A PREROUTING -j inbound
+-A POSTROUTING -j outbound
+",
+    ),
+    (
+        "filter",
+        "\
+:refuse -
+-A refuse -p tcp -j REJECT --reject-with tcp-reset
+-A refuse -j DROP
+-A FORWARD -i tunnel -o tunnel -p tcp --syn -j DROP
+-A FORWARD -i tunnel -o tunnel -j refuse
+-A FORWARD -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
+-A FORWARD -m mark --mark 3 -j refuse
+-A FORWARD -i tunnel -o c+ -j ACCEPT
+-A FORWARD -i uplink -o c+ -m conntrack --ctstate DNAT -j ACCEPT
+-A FORWARD -o uplink -m conntrack --ctstate INVALID -j DROP
+-A FORWARD -j policy
+-A FORWARD -m mark --mark 2 ! -o uplink -j ACCEPT
+-A FORWARD -o uplink -j REJECT --reject-with icmp-net-unreachable
+-A FORWARD -j refuse
+-A INPUT -m mark --mark 3 -j refuse
+",
+    ),
+];
+
+/// The chains that follow from a directory and the node's containers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rules {
+    pub(crate) range: Range,
+    /// Which SYNs wait for the agent.
+    syn: Vec<String>,
+    /// Where the addresses lead that no container has.
+    pub(crate) aliases: Vec<String>,
+    /// The translation from and to the addresses on Docker's bridge.
+    inbound: Vec<String>,
+    outbound: Vec<String>,
+    /// Which container may open connections to where.
+    policy: Vec<String>,
+    /// The members of each network that a local container is in.
+    networks: Vec<Vec<String>>,
+}
+
+impl Rules {
+    /// `local` has the node's containers, the newest first, each with its service and whether its networks
+    /// are all internal.
+    #[must_use]
+    pub fn of(
+        directory: &Directory,
+        local: &[(Interface, ServiceId, bool)],
+        is_crowded: bool,
+    ) -> Self {
+        let (range, mut chains) = (directory.range, BTreeMap::new());
+        let mut rules = Self { range, ..Self::default() };
+        if is_crowded {
+            rules.policy.push(format!(
+                "-i c+ -m connlimit --connlimit-above {MAX_FLOWS_WHEN_CROWDED} -j refuse"
+            ));
+        }
+        for (interface, id, is_internal) in local {
+            rules.translate(interface, *is_internal);
+            let (Some(own), name) = (directory.services.get(id), &interface.name) else { continue };
+            for network in own.networks.keys() {
+                let number = *chains.entry(network).or_insert_with(|| {
+                    let members = directory
+                        .services
+                        .iter()
+                        .filter(|(_, it)| it.networks.contains_key(network));
+                    rules
+                        .networks
+                        .push(members.flat_map(|(id, _)| accept(directory, *id)).collect());
+                    rules.networks.len() - 1
+                });
+                rules.policy.push(format!("-i {name} -j network{number}"));
+            }
+            let linked = own.links.values().flat_map(|id| accept(directory, *id));
+            rules.policy.extend(linked.map(|rule| format!("-i {name} {rule}")));
+            for (address, id, service) in directory.fixed_for(own) {
+                rules.syn.push(format!("-i {name} -d {address} -j NFQUEUE"));
+                rules.alias(&format!("-i {name} -d {address}"), id, service);
+            }
+        }
+        if let Some((Interface { bridge_gateway, .. }, ..)) = local.first() {
+            // As under Docker, a container's default gateway is its node.
+            rules.inbound.push(format!(
+                "-i c+ -d {} -j DNAT --to-destination {bridge_gateway}",
+                range.gateway()
+            ));
+            rules.syn.push(format!("-d {},{bridge_gateway} -j ACCEPT", range.gateway()));
+        }
+        let is_reached = |id, service: &Service| {
+            service.networks.keys().any(|it| chains.contains_key(it))
+                || local.iter().any(|(_, from, _)| directory.allows(*from, id))
+        };
+        for (address, id, service) in
+            directory.addresses().filter(|(_, id, it)| is_reached(*id, it))
+        {
+            rules.destination(address, id, service);
+        }
+        rules.syn.push(format!("-d {range},{}/{} -j NFQUEUE", Link::NETWORK, Link::BITS));
+        rules
+    }
+
+    fn translate(&mut self, interface: &Interface, is_internal: bool) {
+        let (Interface { name, address, bridge_address, bridge_gateway, .. }, mark) =
+            (interface, interface.mark());
+        // The queue comes before the kernel's own check of the source.
+        self.syn.push(format!("-i {name} ! -s {address} -j DROP"));
+        self.inbound.push(format!("-d {bridge_address} -j DNAT --to-destination {address}"));
+        self.outbound.push(format!(
+            "-o uplink -m connmark --mark {mark} -j SNAT --to-source {bridge_address}"
+        ));
+        // A container that reaches itself by an alias.
+        self.outbound.push(format!("-o {name} -s {address} -j SNAT --to-source {bridge_gateway}"));
+        let only = if is_internal { format!("-d {bridge_gateway} ") } else { String::new() };
+        self.policy.push(format!("-i {name} -o uplink -j CONNMARK --set-mark {mark}"));
+        self.policy.push(format!("-i {name} -o uplink {only}-j ACCEPT"));
+    }
+
+    fn destination(&mut self, address: Ipv4Addr, id: ServiceId, service: &Service) {
+        let is_permanent = service.has_volume && address == self.range.service_address(id);
+        let target = match service.endpoint(address).map(|it| it.state) {
+            None if !is_permanent || service.is_unattached => {
+                return self.alias(&format!("-d {address}"), id, service);
+            }
+            _ if service.has_volume && !service.is_direct => return,
+            Some(state)
+                if !service.has_volume
+                    && state.is_settled
+                    && state.is_healthy
+                    && !state.is_stopping =>
+            {
+                "ACCEPT"
+            }
+            // Without an agent, these are routed.
+            _ => "NFQUEUE --queue-bypass",
+        };
+        self.syn.push(format!("-d {address} -j {target}"));
+    }
+
+    fn alias(&mut self, selector: &str, id: ServiceId, service: &Service) {
+        self.aliases.push(match service.preferred() {
+            None if service.is_unattached => {
+                format!(
+                    "{selector} -p udp -j DNAT --to-destination {}:{PROXY_PORT}",
+                    self.range.gateway()
+                )
+            }
+            endpoint => {
+                let address = endpoint.map_or(self.range.service_address(id), |it| it.address);
+                format!("{selector} -j DNAT --to-destination {address}")
+            }
+        });
+    }
+
+    /// Each chain's table, name and rules. There are at least `networks` chains for networks.
+    fn chains(&self, networks: usize) -> Vec<(&str, String, Option<&Vec<String>>)> {
+        let named = [
+            ("raw", "syn", &self.syn),
+            ("nat", "aliases", &self.aliases),
+            ("nat", "inbound", &self.inbound),
+            ("nat", "outbound", &self.outbound),
+            ("filter", "policy", &self.policy),
+        ];
+        let numbered = (0..networks.max(self.networks.len()))
+            .map(|n| ("filter", format!("network{n}"), self.networks.get(n)));
+        named
+            .into_iter()
+            .map(|(table, name, rules)| (table, name.to_owned(), Some(rules)))
+            .chain(numbered)
+            .collect()
+    }
+
+    /// The input of `iptables-restore`. After the first time it has only the chains that differ: replacing a
+    /// built-in chain would drop the queued SYNs.
+    pub(crate) fn script(&self, before: Option<&Self>) -> String {
+        let old = before.map(|it| it.chains(0)).unwrap_or_default();
+        let mut changed = self.chains(before.map_or(0, |it| it.networks.len()));
+        changed.retain(|chain| !old.contains(chain));
+        let mut script = String::new();
+        for (table, fixed) in FIXED.iter().rev() {
+            let own = || changed.iter().filter(|chain| chain.0 == *table);
+            let mut text: String = own().map(|(_, name, _)| format!(":{name} -\n")).collect();
+            text.extend(before.is_none().then_some(*fixed));
+            for (_, name, rules) in own() {
+                text.extend(
+                    rules.iter().copied().flatten().map(|rule| format!("-A {name} {rule}\n")),
+                );
+            }
+            script.extend((!text.is_empty()).then(|| format!("*{table}\n{text}COMMIT\n")));
+        }
+        script
+    }
+}
+
+/// Accepts packets for a service's containers. A move does not change these rules.
+fn accept(directory: &Directory, id: ServiceId) -> impl Iterator<Item = String> {
+    let stateless = directory.services.get(&id).filter(|it| !it.has_volume);
+    let instances = stateless.into_iter().flat_map(|it| &it.endpoints).map(|it| it.address);
+    instances
+        .chain([directory.range.service_address(id)])
+        .map(|address| format!("-d {address} -j ACCEPT"))
+}

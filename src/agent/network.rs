@@ -1,0 +1,66 @@
+//! Runs this node's part of the network between containers: see [`flocker_network`].
+
+use std::sync::Arc;
+
+use flocker_gossip::map::Annotation;
+use flocker_network::router::Router;
+use flocker_network::{Range, kernel};
+
+mod connections;
+mod controller;
+mod old_nodes;
+pub(crate) mod peers;
+mod probes;
+
+use crate::agent::context::Context;
+use crate::agent::state::network::RANGE_KEY;
+use crate::supervisor::Supervisor;
+
+/// Must precede the first start of a container.
+pub(crate) async fn start(supervisor: &Supervisor, cx: &Arc<Context>) {
+    cx.network.adopt(&cx.engine.instances().await);
+    cx.engine.set_network(cx.network.clone());
+    cx.proxy.set_backend_network(cx.network.clone());
+    spawn(supervisor, cx, "network", controller::run);
+    spawn(supervisor, cx, "tunnel", peers::send_packets);
+    spawn(supervisor, cx, "container connections", connections::run);
+    spawn(supervisor, cx, "datagrams for old nodes", old_nodes::run);
+}
+
+fn spawn<F>(
+    supervisor: &Supervisor,
+    cx: &Arc<Context>,
+    name: &'static str,
+    task: fn(Arc<Context>) -> F,
+) where
+    F: Future<Output = anyhow::Result<()>> + Send + 'static,
+{
+    let cx = Arc::clone(cx);
+    supervisor.spawn(name, move |stop| {
+        let task = Box::pin(task(Arc::clone(&cx)));
+        async move { stop.run_until_cancelled(task).await.unwrap_or(Ok(())) }
+    });
+}
+
+/// Waits until the node has a router.
+async fn router(cx: &Context) -> anyhow::Result<Arc<Router>> {
+    let opened = cx.network.router.subscribe().wait_for(Option::is_some).await?.clone();
+    opened.ok_or_else(|| anyhow::anyhow!("the router is gone"))
+}
+
+/// Gives a new cluster another range if its first node has a route into the default.
+pub(crate) fn choose_range(cx: &Context) {
+    let routes = kernel::node_routes();
+    let free =
+        Range::SUGGESTED.into_iter().find(|range| !routes.iter().any(|it| range.overlaps(*it)));
+    if let Some(range) =
+        free.filter(|it| *it != Range::default() && cx.map_view().annotation(RANGE_KEY).is_none())
+        && let Err(error) = set_range(cx, range)
+    {
+        tracing::warn!(%error, "cannot set the containers' address range");
+    }
+}
+
+pub(crate) fn set_range(cx: &Context, range: Range) -> Result<(), flocker_gossip::map::MapError> {
+    cx.map.edit_annotated(&[], &[Annotation::set(RANGE_KEY.to_owned(), range.to_string().into())])
+}

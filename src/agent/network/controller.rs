@@ -1,0 +1,255 @@
+//! Keeps the directory up to date with the map and the nodes' containers, and the router with the directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, ServiceId, StoreId};
+use flocker_gossip::membership::Liveness;
+use flocker_network::rules::Rules;
+use flocker_network::{Service, kernel};
+use tokio::sync::Notify;
+
+use super::peers::Reporters;
+use super::probes;
+use crate::agent::context::Context;
+use crate::agent::context::capabilities::Capability;
+use crate::agent::routing::networks::Networks;
+use crate::agent::state::instance::{Condition, Health};
+use crate::agent::state::lifecycle::Phase;
+use crate::agent::state::network::{self, Stage};
+
+const TICK: Duration = Duration::from_secs(1);
+/// The interval of checks that no event announces.
+const SWEEP: Duration = Duration::from_secs(5);
+/// The containers of a node that is unreachable for this long are gone, and connections to them are reset.
+const LOST_AFTER: Duration = Duration::from_secs(30);
+const MAX_REPORTED_ROUTES: usize = 4096;
+
+/// The other nodes, as far as the directory depends on them.
+#[derive(Default, PartialEq)]
+struct Nodes {
+    /// Those whose reports count, and whether each is live.
+    present: BTreeMap<StoreId, bool>,
+    /// The live ones that have Docker and accept reports.
+    listening: BTreeSet<StoreId>,
+    has_old: bool,
+}
+
+impl Nodes {
+    fn of(cx: &Context) -> Self {
+        let mut nodes = Self::default();
+        for (store, member) in
+            cx.members.borrow().nodes.iter().filter(|(store, _)| **store != cx.me)
+        {
+            let (is_live, is_new) = (
+                member.liveness == Liveness::Live,
+                Capability::Network.is_in(&member.facts.version),
+            );
+            if is_live || cx.now().saturating_since(member.since) < LOST_AFTER {
+                nodes.present.insert(*store, is_live);
+                nodes.has_old |= !is_new;
+            }
+            // Containers run on while their Docker is away.
+            let has_containers =
+                member.facts.docker || cx.network.peers.borrow().contains_key(store);
+            nodes.listening.extend((is_live && is_new && has_containers).then_some(*store));
+        }
+        nodes
+    }
+}
+
+pub(super) async fn run(cx: Arc<Context>) -> anyhow::Result<()> {
+    // Verdicts must not wait for iptables.
+    let passed = Notify::new();
+    tokio::try_join!(follow(&cx, &passed), install(&cx, &passed)).map(drop)
+}
+
+async fn follow(cx: &Arc<Context>, passed: &Notify) -> anyhow::Result<()> {
+    let (mut map, mut members, mut peers) =
+        (cx.map.watch(), cx.members.clone(), cx.network.peers.subscribe());
+    let (mut exits, mut reporters, mut nodes) =
+        (cx.engine.exits(), Reporters::default(), Nodes::default());
+    let (mut next_sweep, mut services, mut is_stale) = (BootTime::default(), None, true);
+    // A node that has never had Docker has no use for a directory.
+    while !cx.docker.answers() && cx.network.local().containers.is_empty() {
+        drop(tokio::time::timeout(SWEEP, cx.network.woken.notified()).await);
+    }
+    loop {
+        if cx.now() >= next_sweep {
+            next_sweep = cx.now() + SWEEP;
+            sweep(cx).await;
+        }
+        let before = std::mem::replace(&mut nodes, Nodes::of(cx));
+        cx.network.has_old_nodes.store(nodes.has_old, Ordering::Relaxed);
+        services.take_if(|_| map.borrow_and_update().has_changed());
+        if report(cx) || is_stale || services.is_none() || nodes != before {
+            is_stale = false;
+            publish(cx, services.get_or_insert_with(|| list_services(cx)).clone(), &nodes);
+        }
+        assign_addresses(cx);
+        reporters.sync(cx, &nodes.listening);
+        passed.notify_one();
+        tokio::select! {
+            () = cx.network.woken.notified() => {}
+            changed = map.changed() => services = changed.map(|()| None)?,
+            changed = peers.changed() => is_stale = changed.map(|()| true)?,
+            changed = members.changed() => changed?,
+            _exit = exits.recv() => cx.network.prune(),
+            () = tokio::time::sleep(TICK) => {}
+        }
+    }
+}
+
+fn list_services(cx: &Context) -> BTreeMap<ServiceId, Service> {
+    let view = cx.map_view();
+    let mut services = Networks::of(&view).directory(view.services().map(|it| &it.spec));
+    for (id, service) in &mut services {
+        service.is_expected = view
+            .service(id)
+            .is_some_and(|it| !it.spec.stopped && !matches!(cx.phase(&it.spec), Phase::Exited(_)));
+    }
+    services
+}
+
+/// Updates this node's report, and returns whether it has changed.
+fn report(cx: &Context) -> bool {
+    let containers = &mut cx.network.local().containers;
+    for container in containers.iter_mut() {
+        container.endpoint.state = probes::state(cx, container);
+    }
+    // A standby must not attract its service's traffic.
+    let reported = containers
+        .iter()
+        .filter(|it| it.is_stateless() || matches!(it.stage, Stage::Active | Stage::Displaced));
+    let endpoints = reported.map(|it| &it.endpoint);
+    cx.network.report.send_if_modified(|report| {
+        let is_new = !report.endpoints.iter().eq(endpoints.clone());
+        if is_new {
+            report.endpoints = endpoints.cloned().collect();
+        }
+        is_new
+    })
+}
+
+fn publish(cx: &Context, mut services: BTreeMap<ServiceId, Service>, nodes: &Nodes) {
+    let mut endpoints = cx.network.report.borrow().endpoints.clone();
+    for (store, (_, report)) in &*cx.network.peers.borrow() {
+        let Some(is_live) = nodes.present.get(store) else { continue };
+        for mut endpoint in report.endpoints.iter().cloned() {
+            endpoint.state.is_stopping |= !is_live;
+            endpoints.push(endpoint);
+        }
+    }
+    services.values_mut().for_each(|it| it.is_unattached |= nodes.has_old);
+    let before = cx.network.directory.borrow().clone();
+    let next = before.next(network::range(&cx.map_view()), services, endpoints);
+    if next != *before {
+        cx.network.directory.send_replace(Arc::new(next));
+    }
+}
+
+/// A container that has moved or been fenced may linger here, and must not get its successor's packets.
+fn assign_addresses(cx: &Context) {
+    let Some(router) = cx.network.router.borrow().clone() else { return };
+    let directory = cx.network.directory.borrow().clone();
+    for container in &mut cx.network.local().containers {
+        let (Some(joined), own) = (&container.joined, &container.endpoint) else { continue };
+        let is_taken = directory
+            .endpoint(own.address)
+            .is_some_and(|it| it.node != cx.me && it.epoch >= own.epoch);
+        if container.stage == Stage::Active && is_taken {
+            router.deactivate(&joined.interface);
+            container.stage = Stage::Displaced;
+        } else if container.stage == Stage::Displaced
+            && !is_taken
+            && router.activate(&joined.interface).is_ok()
+        {
+            container.stage = Stage::Active;
+        }
+    }
+}
+
+async fn sweep(cx: &Context) {
+    cx.network.prune();
+    let mut routes = kernel::node_routes();
+    routes.truncate(MAX_REPORTED_ROUTES);
+    cx.network
+        .report
+        .send_if_modified(|report| std::mem::replace(&mut report.routes, routes) != report.routes);
+    let (view, running) = (cx.map_view(), cx.engine.instances().await);
+    let directory = cx.network.directory.borrow().clone();
+    for instance in running {
+        let service = view.service(&instance.one_of.map_or(instance.service, |it| it.service));
+        let Some(service) = service
+            .filter(|it| it.spec.engine.container().is_some_and(|it| it.has_cluster_address()))
+        else {
+            continue;
+        };
+        let is_working =
+            cx.network.open_router().is_ok() && cx.network.installed.borrow().1.is_none();
+        // It was started by release 0.2 or in another range, or lost its address in a partition.
+        let needs_restart =
+            match cx.network.local().containers.iter().find(|it| it.shim == instance.pid) {
+                None => instance.started < cx.started && !cx.engine.is_still(instance.service),
+                Some(own) => {
+                    let is_taken =
+                        directory.endpoint(own.endpoint.address).is_some_and(|it| it.node != cx.me);
+                    !network::range(&view).contains(own.endpoint.address)
+                        || (own.is_stateless() && is_taken)
+                }
+            };
+        if !needs_restart || !is_working || service.spec.options().job || !cx.docker.answers() {
+            continue;
+        }
+        tracing::info!(service = %service.spec.name, "restarting a container that has no valid cluster address");
+        if instance.one_of.is_none() {
+            cx.readiness.restart(instance.service);
+            cx.wake.for_volume(instance.volume);
+        } else if let Some(own) = locked(&cx.stateless.state).own.get_mut(&instance.service) {
+            own.condition = Condition { health: Health::Expired, ..own.condition };
+            cx.stateless.wake();
+        }
+    }
+}
+
+/// Installs the rules first, so that a name never resolves to an address that they refuse.
+async fn install(cx: &Context, passed: &Notify) -> anyhow::Result<()> {
+    let router = super::router(cx).await?;
+    let (mut rules, mut inputs) = (None, None);
+    loop {
+        passed.notified().await;
+        let (directory, is_crowded) = (cx.network.directory.borrow().clone(), router.is_crowded());
+        if inputs.as_ref().is_some_and(|(known, local, was_crowded)| {
+            Arc::ptr_eq(known, &directory)
+                && *local == *cx.network.local()
+                && *was_crowded == is_crowded
+        }) {
+            continue;
+        }
+        let local = cx.network.local().clone();
+        let attached = local.containers.iter().filter_map(|it| Some((it, it.joined.as_ref()?)));
+        let interfaces = attached
+            .clone()
+            .map(|(it, joined)| (joined.interface.clone(), it.endpoint.service, it.is_internal));
+        let next = Rules::of(&directory, &interfaces.collect::<Vec<_>>(), is_crowded);
+        let shims = attached.map(|(it, _)| it.shim).collect();
+        let outcome = router
+            .install(&next, rules.as_ref())
+            .await
+            .and_then(|()| cx.network.save(&local, &directory));
+        let failure =
+            outcome.err().map(|error| format!("cannot configure the containers' router: {error}"));
+        (rules, inputs) =
+            failure.is_none().then_some((next, (directory, local, is_crowded))).unzip();
+        let (_, previous) = cx.network.installed.send_replace((shims, failure.clone()));
+        if let Some(why) = failure {
+            if previous.as_ref() != Some(&why) {
+                tracing::warn!("{why}");
+            }
+            tokio::time::sleep(TICK).await;
+        }
+    }
+}

@@ -1,0 +1,333 @@
+//! This node's router and the containers that are attached to it, and what its peers report of theirs.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, ServiceId, StoreId};
+use flocker_gossip::map::{Map, MapView};
+use flocker_gossip::model::NetworkMode;
+use flocker_network::kernel::{self, Namespace, sockets};
+use flocker_network::router::Router;
+use flocker_network::{Directory, Endpoint, Range, runtime_file};
+use flocker_proxy::BackendNetwork;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, watch};
+
+use crate::agent::node::state_dir::StateDir;
+use crate::engine::docker::attachment::{ContainerNetwork, Joined, Reservation};
+use crate::engine::{Instance, Launch, ProcessGroup, cgroup};
+
+/// The annotation with the cluster's range, if that is not the default.
+pub(crate) const RANGE_KEY: &str = "network/range";
+const DIRECTORY_FILE: &str = "directory.json";
+const CONTAINERS_FILE: &str = "containers.json";
+const QUIET_POLL: Duration = Duration::from_millis(50);
+
+pub(crate) fn range(view: &MapView) -> Range {
+    view.annotation(RANGE_KEY)
+        .and_then(|it| str::from_utf8(it).ok()?.parse().ok())
+        .unwrap_or_default()
+}
+
+/// What a node tells its peers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Report {
+    pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) routes: Vec<(Ipv4Addr, u8)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Stage {
+    /// Its command does not run yet.
+    Created,
+    Active,
+    /// It runs, but a container on another node has its address.
+    Displaced,
+    /// A later container on this node has its address.
+    Replaced,
+}
+
+/// A local container.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Container {
+    /// The engine's id for it, which for a stateless service is not the service's.
+    pub(crate) instance: ServiceId,
+    pub(crate) shim: u32,
+    start_ticks: u64,
+    pub(crate) endpoint: Endpoint,
+    pub(crate) is_internal: bool,
+    pub(crate) joined: Option<Joined>,
+    pub(crate) stage: Stage,
+    /// From when nobody waits for its closed ports.
+    #[serde(skip)]
+    pub(crate) settles: Option<BootTime>,
+}
+
+impl Container {
+    pub(crate) fn is_stateless(&self) -> bool {
+        self.instance != self.endpoint.service
+    }
+
+    pub(crate) fn namespace(&self) -> Option<Namespace> {
+        Namespace::of(self.joined.as_ref()?.pid).ok()
+    }
+}
+
+/// What the next agent needs in order to take the router over.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Local {
+    router: u64,
+    /// The one that was attached last comes first.
+    pub(crate) containers: Vec<Container>,
+}
+
+pub(crate) struct NetworkState {
+    me: StoreId,
+    map: Map,
+    /// In memory, and only for root.
+    files: PathBuf,
+    local: Mutex<Local>,
+    /// It is opened for the first container.
+    pub(crate) router: watch::Sender<Option<Arc<Router>>>,
+    pub(crate) directory: watch::Sender<Arc<Directory>>,
+    pub(crate) report: watch::Sender<Report>,
+    /// Each peer's newest report, with the number of the stream that brought it.
+    pub(crate) peers: watch::Sender<BTreeMap<StoreId, (u64, Report)>>,
+    /// The shims of the containers in the last attempt to install rules, and its failure.
+    pub(crate) installed: watch::Sender<(Vec<u32>, Option<String>)>,
+    pub(crate) has_old_nodes: AtomicBool,
+    pub(crate) woken: Notify,
+}
+
+impl NetworkState {
+    pub(crate) fn new(state_dir: &StateDir, map: Map) -> Arc<Self> {
+        Arc::new(Self {
+            me: state_dir.db.store_id(),
+            map,
+            files: format!("/run/{}-network", cgroup::stem(&state_dir.folder)).into(),
+            local: Mutex::default(),
+            router: watch::Sender::default(),
+            directory: watch::Sender::default(),
+            report: watch::Sender::default(),
+            peers: watch::Sender::default(),
+            installed: watch::Sender::default(),
+            has_old_nodes: AtomicBool::new(true),
+            woken: Notify::new(),
+        })
+    }
+
+    pub(crate) fn local(&self) -> MutexGuard<'_, Local> {
+        locked(&self.local)
+    }
+
+    pub(crate) fn wake(&self) {
+        self.woken.notify_one();
+    }
+
+    /// Takes over what an earlier agent has saved about those of its containers that still run.
+    pub(crate) fn adopt(&self, running: &[Instance]) {
+        let saved = std::fs::read(self.files.join(CONTAINERS_FILE)).unwrap_or_default();
+        let mut saved: Local = serde_json::from_slice(&saved).unwrap_or_default();
+        saved.containers.retain(|it| {
+            running.iter().any(|one| (one.pid, one.start_ticks) == (it.shim, it.start_ticks))
+        });
+        // The controller gives each its address again, unless another has it.
+        saved.containers.iter_mut().for_each(|it| it.stage = Stage::Displaced);
+        *self.local() = saved;
+        self.directory
+            .send_replace(runtime_file::DirectoryFile::new(self.files.join(DIRECTORY_FILE)).get());
+    }
+
+    pub(crate) fn save(&self, local: &Local, directory: &Directory) -> io::Result<()> {
+        runtime_file::write(&self.files.join(CONTAINERS_FILE), local)?;
+        runtime_file::write(&self.files.join(DIRECTORY_FILE), directory)
+    }
+
+    /// Removes the files, unless a container outlives this agent.
+    pub(crate) fn close(&self) {
+        self.prune();
+        if self.local().containers.is_empty() {
+            std::fs::remove_dir_all(&self.files).ok();
+        }
+    }
+
+    pub(crate) fn open_router(&self) -> Result<Arc<Router>, String> {
+        let mut local = self.local();
+        if let Some(router) = self.router.borrow().clone() {
+            return Ok(router);
+        }
+        let existing =
+            local.containers.iter().find_map(|it| Namespace::held_by(it.shim, local.router));
+        let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.files);
+        let router =
+            created.and_then(|()| Router::open(existing)).map(Arc::new).map_err(|error| {
+                let why = format!("cannot set up the containers' router: {error}");
+                self.installed.send_replace((Vec::new(), Some(why.clone())));
+                why
+            })?;
+        local.router = router.namespace.id();
+        self.router.send_replace(Some(Arc::clone(&router)));
+        Ok(router)
+    }
+
+    fn socket_path(&self, shim: u32, start_ticks: u64) -> PathBuf {
+        self.files.join(format!("{shim}-{start_ticks}.sock"))
+    }
+
+    /// Forgets the containers whose shims have exited.
+    pub(crate) fn prune(&self) {
+        let has_exited = |it: &mut Container| {
+            !ProcessGroup { service: it.instance, leader: it.shim, start_ticks: it.start_ticks }
+                .leader_stands()
+        };
+        let exited: Vec<_> = self.local().containers.extract_if(.., has_exited).collect();
+        for container in exited {
+            std::fs::remove_file(self.socket_path(container.shim, container.start_ticks)).ok();
+            if let Some((router, joined)) = self.router.borrow().clone().zip(container.joined) {
+                router.deactivate(&joined.interface);
+                crate::task::spawn_blocking(move || router.forget(&joined.interface).ok());
+            }
+        }
+    }
+
+    /// Waits until a container has no request in progress.
+    pub(crate) async fn until_quiet(&self, shim: u32) {
+        let namespace = self
+            .local()
+            .containers
+            .iter()
+            .find(|it| it.shim == shim)
+            .and_then(Container::namespace);
+        while namespace.as_ref().is_some_and(|it| sockets::is_serving(it).unwrap_or(false)) {
+            tokio::time::sleep(QUIET_POLL).await;
+        }
+    }
+
+    /// What is wrong with the network on this node.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let (range, is_used) = (range(&self.map.view()), self.router.borrow().is_some());
+        self.installed.borrow().1.clone().or_else(|| {
+            let (network, bits) = is_used.then(kernel::node_routes)?.into_iter().find(|it| range.overlaps(*it))?;
+            Some(format!("their range {range} overlaps the node's route to {network}/{bits}; choose another with 'flocker network range'"))
+        })
+    }
+
+    fn free_address(&self, local: &Local, view: &MapView, service: ServiceId) -> Option<Ipv4Addr> {
+        let others = view.nodes().filter(|it| it.store != self.me);
+        let (rank, nodes) =
+            others.fold((0, 1), |(rank, all), it| (rank + u32::from(it.store < self.me), all + 1));
+        let directory = self.directory.borrow();
+        range(view).instance_addresses(service, rank, nodes).find(|address| {
+            directory.owner(*address).is_none_or(|(owner, _)| owner == service)
+                && directory.endpoint(*address).is_none_or(|it| it.node == self.me)
+                && local.containers.iter().all(|it| it.endpoint.address != *address)
+        })
+    }
+}
+
+#[async_trait]
+impl ContainerNetwork for NetworkState {
+    fn reserve(&self, launch: &Launch, shim: ProcessGroup) -> Result<Reservation, String> {
+        self.prune();
+        let (router, view) = (self.open_router()?, self.map.view());
+        let (mut local, range) = (self.local(), range(&view));
+        let (service, definition, address) = match launch.one_of {
+            Some(it) => (
+                it.service,
+                it.definition,
+                self.free_address(&local, &view, it.service).ok_or("no address is free")?,
+            ),
+            None => (launch.service, 0, range.service_address(launch.service)),
+        };
+        let mut endpoint = Endpoint::new(service, self.me, address);
+        (endpoint.epoch, endpoint.definition) = (launch.epoch, definition);
+        local.containers.push(Container {
+            instance: launch.service,
+            shim: shim.leader,
+            start_ticks: shim.start_ticks,
+            endpoint,
+            is_internal: launch
+                .container
+                .iter()
+                .any(|it| it.spec.options.network_mode == Some(NetworkMode::Internal)),
+            joined: None,
+            stage: Stage::Created,
+            settles: None,
+        });
+        self.wake();
+        let (directory, socket) =
+            (self.files.join(DIRECTORY_FILE), self.socket_path(shim.leader, shim.start_ticks));
+        Ok(Reservation { range, address, router: router.namespace.path(), directory, socket })
+    }
+
+    async fn attach(&self, shim: u32, joined: Joined) -> Result<(), String> {
+        {
+            let containers = &mut self.local().containers;
+            let index =
+                containers.iter().position(|it| it.shim == shim).ok_or("its shim has exited")?;
+            // An exited container may still be listed with the same bridge address.
+            containers[..=index].rotate_right(1);
+            let Container { endpoint, joined: slot, .. } = &mut containers[0];
+            (endpoint.hostname, endpoint.ports) = (joined.hostname.clone(), joined.ports.clone());
+            *slot = Some(joined);
+        }
+        self.wake();
+        let mut installed = self.installed.subscribe();
+        let attempt = installed.wait_for(|(shims, _)| shims.contains(&shim)).await;
+        attempt.map_err(|error| error.to_string())?.1.clone().map_or(Ok(()), Err)
+    }
+
+    fn activate(&self, shim: u32) -> Result<(), String> {
+        let containers = &mut self.local().containers;
+        let Some(own) = containers.iter_mut().find(|it| it.shim == shim) else { return Ok(()) };
+        if let Some((router, joined)) = self.router.borrow().as_ref().zip(own.joined.as_ref()) {
+            router.activate(&joined.interface).map_err(|error| error.to_string())?;
+        }
+        own.stage = Stage::Active;
+        let address = own.endpoint.address;
+        let earlier =
+            containers.iter_mut().filter(|it| it.shim != shim && it.endpoint.address == address);
+        earlier.for_each(|it| it.stage = Stage::Replaced);
+        self.wake();
+        Ok(())
+    }
+}
+
+impl BackendNetwork for NetworkState {
+    fn socket(
+        &self,
+        instance: IpAddr,
+        client: Option<IpAddr>,
+        is_stream: bool,
+    ) -> Option<io::Result<(OwnedFd, IpAddr)>> {
+        let interface = {
+            let local = self.local();
+            let mut all = local.containers.iter().filter_map(|it| it.joined.as_ref());
+            all.find(|it| it.interface.bridge_address == instance)?.interface.clone()
+        };
+        let client = match client.map(|it| it.to_canonical()) {
+            Some(IpAddr::V4(client)) => Some(client),
+            _ => None,
+        };
+        let router = self.router.borrow().clone().ok_or_else(|| io::ErrorKind::NetworkDown.into());
+        Some(
+            router
+                .and_then(|it| it.socket(&interface, client, is_stream))
+                .map(|(socket, to)| (socket, to.into())),
+        )
+    }
+
+    fn forwards_udp_clients(&self) -> bool {
+        !self.has_old_nodes.load(Ordering::Relaxed)
+    }
+}
