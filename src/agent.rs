@@ -230,7 +230,6 @@ impl Agent {
         };
         if is_new_cluster(&cx, &state_dir, options) {
             migration::relief::enable(&cx);
-            network::choose_range(&cx);
         }
         network::start(&supervisor, &cx).await;
         rpc_server.ready(Arc::clone(&cx));

@@ -13,12 +13,14 @@ pub(crate) mod peers;
 mod probes;
 
 use crate::agent::context::Context;
+use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::state::network::RANGE_KEY;
 use crate::supervisor::Supervisor;
 
 /// Must precede the first start of a container.
 pub(crate) async fn start(supervisor: &Supervisor, cx: &Arc<Context>) {
     cx.network.adopt(&cx.engine.instances().await);
+    choose_range(cx);
     cx.engine.set_network(cx.network.clone());
     cx.proxy.set_backend_network(cx.network.clone());
     spawn(supervisor, cx, "network", controller::run);
@@ -48,8 +50,16 @@ async fn router(cx: &Context) -> anyhow::Result<Arc<Router>> {
     opened.ok_or_else(|| anyhow::anyhow!("the router is gone"))
 }
 
-/// Gives a new cluster another range if its first node has a route into the default.
-pub(crate) fn choose_range(cx: &Context) {
+/// Avoids a default range that this node has a route into, while no container can have an address: this is the
+/// cluster's only node, or the first one to be upgraded.
+fn choose_range(cx: &Context) {
+    let view = cx.map_view();
+    let mut others = view.nodes().filter(|it| it.store != cx.me && !it.removed);
+    let is_first = view.node(&cx.me).is_some()
+        && others.all(|it| capabilities::lacks(cx, it.store, Capability::Network));
+    if !is_first || !cx.network.local().containers.is_empty() {
+        return;
+    }
     let routes = kernel::node_routes();
     let free =
         Range::SUGGESTED.into_iter().find(|range| !routes.iter().any(|it| range.overlaps(*it)));

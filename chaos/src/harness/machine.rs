@@ -160,7 +160,7 @@ impl Machine {
             .args(["--config-file", DOCKER_CONFIG])
             .args([Path::new("--data-root"), &data])
             .args(["--host", &format!("unix://{}", socket.display())])
-            .args(["--bip", &format!("172.{}.0.1/24", 20 + host % 10)])
+            .args(["--bip", &format!("172.20.{host}.1/24")])
             .args(if std::env::var_os(DOCKER_IPTABLES).is_some() { &[][..] } else { &NO_IPTABLES })
             .args(["--userland-proxy=false", "--exec-opt", "native.cgroupdriver=cgroupfs"])
             .args(["--cgroup-parent", &format!("/{}", self.cgroup())])

@@ -2,6 +2,7 @@
 //! rules. Needs root, docker.io, btrfs-progs, iproute2 and iptables.
 
 use std::fs::File;
+use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
@@ -12,6 +13,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use flocker::api::{ServiceState, Status};
 use flocker_chaos::harness::fleet::{self, Fleet};
 use flocker_chaos::workload::http::HttpClient;
+use rustix::process::{Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 const HOSTS: [&str; 3] = ["host-1", "host-2", "host-3"];
@@ -89,7 +91,7 @@ fn services_of_a_project_reach_each_other_on_any_port() {
         .expect("it holds");
 }
 
-async fn all(fleet: &Fleet) -> Result<()> {
+async fn all(fleet: &mut Fleet) -> Result<()> {
     fleet.load(&["busybox"])?;
     deploy(fleet, "market", MARKET)?;
     deploy(fleet, "other", OTHER)?;
@@ -102,11 +104,13 @@ async fn all(fleet: &Fleet) -> Result<()> {
     }
     check_server(fleet).await?;
 
+    let kept = address(fleet, "visitor", "server")?;
     // Either before or after the move, server and visitor are on different machines.
     let to = (find(fleet, "server")? + 1) % HOSTS.len();
     flocker(fleet, &["move", "server", "--to", HOSTS[to]])?;
     ensure!(exec_on(fleet, to, "server", "hostname")? == "kiosk\n", "the server did not move");
     check_server(fleet).await?;
+    ensure!(address(fleet, "server", "server")? == kept, "the move changed the address");
     check_modes(fleet)?;
     check_stranger(fleet, to)?;
 
@@ -124,6 +128,8 @@ async fn all(fleet: &Fleet) -> Result<()> {
             flocker(fleet, arguments).err().context("a route command took a published port")?;
         ensure!(error.to_string().contains("server publishes"), "{error}");
     }
+    check_agent_crash(fleet, (to + 1) % HOSTS.len()).await?;
+    check_range(fleet).await?;
     fleet.mesh.judge_logs()
 }
 
@@ -180,15 +186,23 @@ fn check_modes(fleet: &Fleet) -> Result<()> {
 
 /// Another project on the server's machine reaches neither its service address nor its bridge address.
 fn check_stranger(fleet: &Fleet, host: usize) -> Result<()> {
-    let (service, bridge) =
-        (address(fleet, "visitor", "server")?, address(fleet, "server", "booth")?);
+    let id = container(fleet, host, "server")?.context("no server")?;
+    let format = "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
+    let bridge: IpAddr = fleet.machine(host)?.docker(&["inspect", format, &id])?.trim().parse()?;
+    let service = address(fleet, "visitor", "server")?;
     let fetch = format!("timeout 20 wget -qO- http://{service}:8001/ || echo refused");
     let answer = exec_on(fleet, host, "stranger", &fetch)?;
     ensure!(answer == "refused\n", "another project reaches the server: {answer:?}");
     let stranger = namespace(fleet, host, "stranger")?;
     let (server, client) =
         (udp(fleet, "server", 53)?, inside(&stranger, || UdpSocket::bind("0.0.0.0:0"))?);
+    let visitor = address(fleet, "visitor", "visitor")?;
+    let forged = inside(&stranger, || {
+        Command::new("ip").args(["address", "add", &visitor.to_string(), "dev", "lo"]).status()?;
+        UdpSocket::bind((visitor, 0))
+    })?;
     for address in [service, bridge] {
+        forged.send_to(b"forged", (address, 53))?;
         client.send_to(b"stranger", (address, 53))?;
     }
     let connect = || TcpStream::connect_timeout(&(bridge, 8001).into(), SILENCE);
@@ -196,6 +210,41 @@ fn check_stranger(fleet: &Fleet, host: usize) -> Result<()> {
     server.set_read_timeout(Some(SILENCE))?;
     ensure!(server.recv(&mut [0; 16]).is_err(), "another project's datagram arrived");
     Ok(())
+}
+
+/// Names resolve without an agent, and a routed connection to another node continues with the next one.
+async fn check_agent_crash(fleet: &mut Fleet, host: usize) -> Result<()> {
+    let other = (host + 1) % HOSTS.len();
+    let listener =
+        inside(&namespace(fleet, other, "stranger")?, || TcpListener::bind("0.0.0.0:7000"))?;
+    let to: IpAddr = exec_on(fleet, other, "stranger", "hostname -i")?.trim().parse()?;
+    let mut client =
+        inside(&namespace(fleet, host, "stranger")?, || TcpStream::connect((to, 7000)))?;
+    let (mut server, from) = listener.accept()?;
+    ensure!(from == client.local_addr()?, "the server sees {from}");
+    let before = container(fleet, host, "stranger")?;
+    kill_process(fleet.agent(host)?, Signal::KILL)?;
+    fleet.mesh.node_mut(host)?.died().await?;
+    let found = exec_on(fleet, host, "stranger", "busybox nslookup -type=a stranger")?;
+    ensure!(found.contains(&to.to_string()), "without an agent, the lookup prints {found}");
+    client.write_all(b"!")?;
+    fleet.mesh.node_mut(host)?.revive().await?;
+    server.set_read_timeout(Some(WITHIN))?;
+    server.read_exact(&mut [0]).context("the connection did not survive")?;
+    ensure!(container(fleet, host, "stranger")? == before, "the container was restarted");
+    Ok(())
+}
+
+/// A range that overlaps a route is refused, and another takes effect.
+async fn check_range(fleet: &Fleet) -> Result<()> {
+    let set = |range| flocker(fleet, &["network", "range", range, "--restart"]);
+    let error = set("10.76.0.0/14").err().context("the machines' own network was accepted")?;
+    ensure!(error.to_string().contains("overlaps the route to 10.77.0.0"), "{error}");
+    set("10.208.0.0/14")?;
+    let fetch = "hostname -i | grep ^10.21 && timeout 5 wget -qO- http://server:8001/";
+    crate::project::eventually("the new range works", async || exec(fleet, "visitor", fetch))
+        .await
+        .map(drop)
 }
 
 /// Sends a datagram that needs fragments to `to`, and its copy back from the server that must get it.
@@ -213,7 +262,8 @@ fn echo(client: &UdpSocket, to: SocketAddr, server: &UdpSocket) -> Result<()> {
 
 /// The address that a name has in a container.
 fn address(fleet: &Fleet, role: &str, name: &str) -> Result<IpAddr> {
-    let found = exec(fleet, role, &format!("awk '$2 == \"{name}\" {{print $1}}' /etc/hosts"))?;
+    let script = format!("busybox nslookup -type=a {name} | awk '/^Name/ {{getline; print $2}}'");
+    let found = exec(fleet, role, &script)?;
     found.trim().parse().with_context(|| format!("{name} is {found:?} for the {role}"))
 }
 

@@ -11,7 +11,7 @@ use super::Schema;
 pub struct NetworkStatus {
     /// The range, such as `172.24.0.0/14`.
     pub range: String,
-    /// The containers, ordered by service. A node without Docker lists none.
+    /// The containers, ordered by service.
     pub containers: Vec<NetworkContainer>,
 }
 

@@ -89,6 +89,8 @@ pub struct Endpoint {
     pub epoch: Epoch,
     /// Tells the old instances of an update from the new.
     pub definition: u64,
+    /// Its number among its service's containers, from 1; 0 if it has none yet.
+    pub number: usize,
     /// Its host name.
     pub hostname: String,
     /// The TCP ports that it declares, its main port first.
@@ -102,7 +104,17 @@ impl Endpoint {
     #[must_use]
     pub fn new(service: ServiceId, node: StoreId, address: Ipv4Addr) -> Self {
         let (hostname, ports, state) = Default::default();
-        Self { service, node, address, epoch: Epoch::ZERO, definition: 0, hostname, ports, state }
+        Self {
+            service,
+            node,
+            address,
+            epoch: Epoch::ZERO,
+            definition: 0,
+            number: 0,
+            hostname,
+            ports,
+            state,
+        }
     }
 }
 
@@ -125,6 +137,14 @@ impl Service {
     /// The networks that both are in.
     pub fn shared_networks<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a String> {
         self.networks.keys().filter(|name| other.networks.contains_key(*name))
+    }
+
+    /// Containers keep their numbers. One whose number is missing, taken or beyond their count gets the lowest free one.
+    fn assign_numbers(&mut self) {
+        let mut free: BTreeSet<_> = (1..=self.endpoints.len().max(self.replicas.into())).collect();
+        let unnumbered: Vec<_> =
+            self.endpoints.iter_mut().filter(|it| !free.remove(&it.number)).collect();
+        unnumbered.into_iter().zip(free).for_each(|(endpoint, number)| endpoint.number = number);
     }
 
     pub(crate) fn running(&self) -> impl Iterator<Item = &Endpoint> {
@@ -168,6 +188,7 @@ impl Directory {
         }
         for (id, service) in &mut services {
             owners.extend([(range.service_address(*id), *id), (Link::address_of(*id), *id)]);
+            service.assign_numbers();
             let Some(details) = &mut service.details else { continue };
             details.ports.extend(service.endpoints.iter().flat_map(|it| &it.ports));
             if service.endpoints.iter().all(|it| it.ports.is_empty()) {
@@ -196,6 +217,13 @@ impl Directory {
         self.owner(address)?.1.endpoint(address)
     }
 
+    /// Whether it is the address of a stateless instance that has exited.
+    pub(crate) fn is_vacant(&self, address: Ipv4Addr) -> bool {
+        self.range.contains(address)
+            && address > self.range.gateway()
+            && self.endpoint(address).is_none()
+    }
+
     /// Whether one service may connect to another.
     #[must_use]
     pub fn allows(&self, from: ServiceId, to: ServiceId) -> bool {
@@ -222,7 +250,9 @@ impl Directory {
     pub fn destination(&self, from: Ipv4Addr, to: Ipv4Addr) -> Option<(ServiceId, &Service)> {
         let (caller, own) = self.owner(from)?;
         let fixed = self.fixed_for(own).find(|(address, ..)| *address == to);
-        let found = fixed.map(|(_, id, service)| (id, service)).or_else(|| self.owner(to));
+        // Replicas that form a cluster must notice that one of them is gone.
+        let owner = self.owner(to).filter(|(id, _)| *id != caller || !self.is_vacant(to));
+        let found = fixed.map(|(_, id, service)| (id, service)).or(owner);
         found.filter(|(id, _)| self.allows(caller, *id))
     }
 }
@@ -243,9 +273,25 @@ mod tests {
     }
 
     #[test]
+    fn a_replica_keeps_its_name_and_does_not_stand_in_for_its_sibling() {
+        let (before, [gone, left]) = (example::directory(), [0, 1].map(|it| address(WEB, it)));
+        let after = before.next(
+            before.range,
+            example::services(),
+            before.services[&WEB].endpoints[1..].to_vec(),
+        );
+        assert_eq!(after.resolve(address(DB, 0), "shop-web-2"), [left]);
+        assert!(
+            after.destination(left, gone).is_none()
+                && after.destination(address(DB, 0), gone).is_some()
+        );
+    }
+
+    #[test]
     fn the_newest_epoch_has_a_contested_address() {
         let claims = [(1, 4), (3, 5), (2, 5)].map(|(node, counter)| Endpoint {
             epoch: Epoch::new(0, counter),
+            number: 1,
             ..Endpoint::new(DB, StoreId::from_bytes([node; 16]), address(DB, 0))
         });
         let directory =

@@ -17,9 +17,9 @@ enum Selection {
 }
 
 impl Service {
-    /// The name that Compose gives the container with this index.
-    pub(crate) fn container_name(&self, index: usize) -> String {
-        format!("{}-{}-{}", self.project, self.name, self.number.map_or(index + 1, usize::from))
+    /// The name that Compose gives the container with this number.
+    pub(crate) fn container_name(&self, number: usize) -> String {
+        format!("{}-{}-{}", self.project, self.name, self.number.map_or(number, usize::from))
     }
 
     /// What a name selects in one network, and whether it is a mere alias.
@@ -34,10 +34,16 @@ impl Service {
         if name.strip_prefix("tasks.").is_some_and(|rest| rest.eq_ignore_ascii_case(&self.name)) {
             return Some((true, Selection::All));
         }
-        let mut replicas = 0..self.endpoints.len().max(self.replicas.into());
-        let index = self.endpoints.iter().position(|it| is(&it.hostname));
-        let index = index.or_else(|| replicas.find(|index| is(&self.container_name(*index))))?;
-        Some((true, Selection::One(self.endpoints.get(index).map(|it| it.address))))
+        let mut replicas = 1..=self.endpoints.len().max(self.replicas.into());
+        let number = self.endpoints.iter().find(|it| is(&it.hostname)).map(|it| it.number);
+        let number =
+            number.or_else(|| replicas.find(|number| is(&self.container_name(*number))))?;
+        Some((
+            true,
+            Selection::One(
+                self.endpoints.iter().find(|it| it.number == number).map(|it| it.address),
+            ),
+        ))
     }
 }
 
@@ -99,8 +105,8 @@ impl Directory {
         let Some(network) = own.shared_networks(other).next() else {
             return own.links.iter().find(|(_, to)| **to == id).map(|(alias, _)| alias.clone());
         };
-        let index = other.endpoints.iter().position(|it| it.address == address);
-        Some(format!("{}.{network}", other.container_name(index.unwrap_or(0))))
+        let number = other.endpoint(address).map_or(1, |it| it.number);
+        Some(format!("{}.{network}", other.container_name(number)))
     }
 }
 

@@ -18,18 +18,23 @@ use crate::admission::Verdict;
 use crate::kernel::links::{DEFAULT, LOOPBACK, Links};
 use crate::kernel::queue::Queue;
 use crate::kernel::{Namespace, conntrack, netlink, sockets, tun};
-use crate::rules::{PROXY_PORT, Rules, UDP_MARK};
+use crate::rules::{PROXY_PORT, Rules};
 use crate::tunnel::Tunnel;
 
-const SETTINGS: [(&str, &str); 9] = [
+/// A new namespace inherits these from the node, whose values would break the router.
+const CLEARED: [&str; 7] = [
+    "rp_filter",
+    "src_valid_mark",
+    "accept_local",
+    "arp_ignore",
+    "arp_filter",
+    "arp_announce",
+    "send_redirects",
+];
+const SETTINGS: [(&str, &str); 5] = [
     ("ipv4/ip_forward", "1"),
     // Drops forged source addresses, on every interface but the tunnel.
-    ("ipv4/conf/all/rp_filter", "0"),
     ("ipv4/conf/default/rp_filter", "1"),
-    // One interface answers for the addresses of another.
-    ("ipv4/conf/all/arp_ignore", "0"),
-    ("ipv4/conf/default/arp_ignore", "0"),
-    ("ipv4/conf/all/send_redirects", "0"),
     // The proxy connects from its clients' addresses, so it avoids their ephemeral ports.
     ("ipv4/ip_local_port_range", "1024 32767"),
     ("ipv4/tcp_tw_reuse", "1"),
@@ -137,7 +142,6 @@ impl Router {
             .map_err(needs("nfnetlink_queue"))?;
         let tunnel = Arc::new(Tunnel::new(namespace.enter(|| tun::open("tunnel"))?)?);
         namespace.sysctl("ipv4/conf/tunnel/rp_filter", "0")?;
-        namespace.sysctl("ipv4/conf/tunnel/send_redirects", "0")?;
         let socket = transparent(&namespace, Type::STREAM)?;
         socket.set_reuse_address(true)?;
         socket.set_tcp_keepalive(
@@ -150,6 +154,11 @@ impl Router {
 
     fn create() -> io::Result<Namespace> {
         let namespace = Namespace::create()?;
+        for scope in ["all", "default"] {
+            CLEARED
+                .iter()
+                .try_for_each(|name| namespace.sysctl(&format!("ipv4/conf/{scope}/{name}"), "0"))?;
+        }
         SETTINGS.iter().try_for_each(|(name, value)| namespace.sysctl(name, value))?;
         let mut links = Links::of(&namespace)?;
         links.set_up(LOOPBACK, 65_536)?;
@@ -178,9 +187,9 @@ impl Router {
             links.add_address(LOOPBACK, (rules.range.gateway(), 32))?;
         }
         self.namespace.restore_rules(&rules.script(before), before.is_none()).await?;
-        if before.is_none_or(|before| before.aliases != rules.aliases) {
+        for address in before.iter().flat_map(|before| rules.redirected_since(before)) {
             // A flow keeps its translation for as long as its client sends.
-            conntrack::flush(&mut self.conntrack()?, UDP_MARK)?;
+            conntrack::flush(&mut self.conntrack()?, address.to_bits())?;
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! The router's iptables rules. Only a connection's first packet passes the chains that change. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use flocker_base::ServiceId;
@@ -10,8 +10,6 @@ use crate::router::Interface;
 use crate::{Directory, Range, Service};
 
 pub(crate) const PROXY_PORT: u16 = 61_900;
-/// The connection mark of UDP flows between containers.
-pub(crate) const UDP_MARK: u32 = 4;
 /// The flows that each container may add while the router's table is more than half full.
 const MAX_FLOWS_WHEN_CROWDED: u32 = 2048;
 
@@ -42,7 +40,7 @@ const FIXED: [(&str, &str); 4] = [
     (
         "nat",
         "\
--A PREROUTING -i c+ -p udp -j CONNMARK --set-mark 4
+-A PREROUTING -i c+ -p udp -j marks
 -A PREROUTING -i c+ -j aliases
 -A PREROUTING -j inbound
 -A POSTROUTING -j outbound
@@ -61,6 +59,7 @@ const FIXED: [(&str, &str); 4] = [
 -A FORWARD -i tunnel -o c+ -j ACCEPT
 -A FORWARD -i uplink -o c+ -m conntrack --ctstate DNAT -j ACCEPT
 -A FORWARD -o uplink -m conntrack --ctstate INVALID -j DROP
+-A FORWARD -j limit
 -A FORWARD -j policy
 -A FORWARD -m mark --mark 2 ! -o uplink -j ACCEPT
 -A FORWARD -o uplink -j REJECT --reject-with icmp-net-unreachable
@@ -77,7 +76,13 @@ pub struct Rules {
     /// Which SYNs wait for the agent.
     syn: Vec<String>,
     /// Where the addresses lead that no container has.
-    pub(crate) aliases: Vec<String>,
+    aliases: Vec<String>,
+    /// The indices in `aliases` for each address that containers may send to.
+    translations: BTreeMap<Ipv4Addr, Vec<usize>>,
+    /// Marks each UDP flow with its destination, by which it can be flushed.
+    marks: Vec<String>,
+    /// Replacing this chain resets its counts.
+    limit: Vec<String>,
     /// The translation from and to the addresses on Docker's bridge.
     inbound: Vec<String>,
     outbound: Vec<String>,
@@ -99,7 +104,7 @@ impl Rules {
         let (range, mut chains) = (directory.range, BTreeMap::new());
         let mut rules = Self { range, ..Self::default() };
         if is_crowded {
-            rules.policy.push(format!(
+            rules.limit.push(format!(
                 "-i c+ -m connlimit --connlimit-above {MAX_FLOWS_WHEN_CROWDED} -j refuse"
             ));
         }
@@ -123,7 +128,7 @@ impl Rules {
             rules.policy.extend(linked.map(|rule| format!("-i {name} {rule}")));
             for (address, id, service) in directory.fixed_for(own) {
                 rules.syn.push(format!("-i {name} -d {address} -j NFQUEUE"));
-                rules.alias(&format!("-i {name} -d {address}"), id, service);
+                rules.alias(&format!("-i {name}"), address, id, service);
             }
         }
         if let Some((Interface { bridge_gateway, .. }, ..)) = local.first() {
@@ -141,8 +146,17 @@ impl Rules {
         for (address, id, service) in
             directory.addresses().filter(|(_, id, it)| is_reached(*id, it))
         {
+            if directory.is_vacant(address) {
+                let siblings = local.iter().filter(|it| it.1 == id);
+                rules
+                    .aliases
+                    .extend(siblings.map(|it| format!("-i {} -d {address} -j RETURN", it.0.name)));
+            }
+            rules.translations.entry(address).or_default();
             rules.destination(address, id, service);
         }
+        let mark = |to: &Ipv4Addr| format!("-d {to} -j CONNMARK --set-mark {}", to.to_bits());
+        rules.marks = rules.translations.keys().map(mark).collect();
         rules.syn.push(format!("-d {range},{}/{} -j NFQUEUE", Link::NETWORK, Link::BITS));
         rules
     }
@@ -167,7 +181,7 @@ impl Rules {
         let is_permanent = service.has_volume && address == self.range.service_address(id);
         let target = match service.endpoint(address).map(|it| it.state) {
             None if !is_permanent || service.is_unattached => {
-                return self.alias(&format!("-d {address}"), id, service);
+                return self.alias("-i c+", address, id, service);
             }
             _ if service.has_volume && !service.is_direct => return,
             Some(state)
@@ -184,7 +198,9 @@ impl Rules {
         self.syn.push(format!("-d {address} -j {target}"));
     }
 
-    fn alias(&mut self, selector: &str, id: ServiceId, service: &Service) {
+    fn alias(&mut self, from: &str, address: Ipv4Addr, id: ServiceId, service: &Service) {
+        let selector = format!("{from} -d {address}");
+        self.translations.entry(address).or_default().push(self.aliases.len());
         self.aliases.push(match service.preferred() {
             None if service.is_unattached => {
                 format!(
@@ -199,11 +215,31 @@ impl Rules {
         });
     }
 
+    /// The addresses that lead elsewhere than before.
+    pub(crate) fn redirected_since(&self, before: &Self) -> Vec<Ipv4Addr> {
+        let targets = |rules: &Self, indices: &[usize]| -> BTreeSet<String> {
+            indices
+                .iter()
+                .filter_map(|it| Some(rules.aliases[*it].rsplit_once(' ')?.1.to_owned()))
+                .collect()
+        };
+        let known = self
+            .translations
+            .iter()
+            .filter_map(|(to, now)| Some((*to, now, before.translations.get(to)?)));
+        known
+            .filter(|(_, now, then)| targets(self, now) != targets(before, then))
+            .map(|it| it.0)
+            .collect()
+    }
+
     /// Each chain's table, name and rules. There are at least `networks` chains for networks.
     fn chains(&self, networks: usize) -> Vec<(&str, String, Option<&Vec<String>>)> {
         let named = [
             ("raw", "syn", &self.syn),
             ("nat", "aliases", &self.aliases),
+            ("nat", "marks", &self.marks),
+            ("filter", "limit", &self.limit),
             ("nat", "inbound", &self.inbound),
             ("nat", "outbound", &self.outbound),
             ("filter", "policy", &self.policy),

@@ -48,7 +48,7 @@ fn set_range(cx: &Context, request: &RangeRequest) -> Result<(), ApiError> {
             None if capabilities::lacks(cx, *node, Capability::Network) => {}
             None => {
                 let text = format!("the routes of node {} are not known here", member.facts.name);
-                return Err(refusal(text).hint("try again on a node with Docker"));
+                return Err(refusal(text).hint("try again in a moment"));
             }
         }
     }

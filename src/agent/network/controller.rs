@@ -33,7 +33,7 @@ const MAX_REPORTED_ROUTES: usize = 4096;
 struct Nodes {
     /// Those whose reports count, and whether each is live.
     present: BTreeMap<StoreId, bool>,
-    /// The live ones that have Docker and accept reports.
+    /// The live ones that accept reports.
     listening: BTreeSet<StoreId>,
     has_old: bool,
 }
@@ -41,6 +41,10 @@ struct Nodes {
 impl Nodes {
     fn of(cx: &Context) -> Self {
         let mut nodes = Self::default();
+        if cx.now() < cx.started + LOST_AFTER {
+            // Membership may not have heard of them yet.
+            nodes.present.extend(cx.network.peers.borrow().keys().map(|it| (*it, true)));
+        }
         for (store, member) in
             cx.members.borrow().nodes.iter().filter(|(store, _)| **store != cx.me)
         {
@@ -52,10 +56,7 @@ impl Nodes {
                 nodes.present.insert(*store, is_live);
                 nodes.has_old |= !is_new;
             }
-            // Containers run on while their Docker is away.
-            let has_containers =
-                member.facts.docker || cx.network.peers.borrow().contains_key(store);
-            nodes.listening.extend((is_live && is_new && has_containers).then_some(*store));
+            nodes.listening.extend((is_live && is_new).then_some(*store));
         }
         nodes
     }
@@ -73,8 +74,11 @@ async fn follow(cx: &Arc<Context>, passed: &Notify) -> anyhow::Result<()> {
     let (mut exits, mut reporters, mut nodes) =
         (cx.engine.exits(), Reporters::default(), Nodes::default());
     let (mut next_sweep, mut services, mut is_stale) = (BootTime::default(), None, true);
-    // A node that has never had Docker has no use for a directory.
-    while !cx.docker.answers() && cx.network.local().containers.is_empty() {
+    // A cluster without Docker has no use for a directory.
+    while !cx.docker.answers()
+        && cx.network.local().containers.is_empty()
+        && peers.borrow().is_empty()
+    {
         drop(tokio::time::timeout(SWEEP, cx.network.woken.notified()).await);
     }
     loop {
@@ -147,6 +151,10 @@ fn publish(cx: &Context, mut services: BTreeMap<ServiceId, Service>, nodes: &Nod
     let before = cx.network.directory.borrow().clone();
     let next = before.next(network::range(&cx.map_view()), services, endpoints);
     if next != *before {
+        for own in &mut cx.network.local().containers {
+            own.endpoint.number = next.endpoint(own.endpoint.address).map_or(0, |it| it.number);
+        }
+        cx.network.wake();
         cx.network.directory.send_replace(Arc::new(next));
     }
 }
@@ -173,6 +181,7 @@ fn assign_addresses(cx: &Context) {
 }
 
 async fn sweep(cx: &Context) {
+    super::choose_range(cx);
     cx.network.prune();
     let mut routes = kernel::node_routes();
     routes.truncate(MAX_REPORTED_ROUTES);

@@ -74,6 +74,7 @@ async fn receive_reports(cx: &Context, from: StoreId, mut stream: DataStream) ->
                 *known = (number, report);
             }
         });
+        cx.network.wake();
     }
     Ok(())
 }

@@ -144,8 +144,16 @@ impl NetworkState {
         // The controller gives each its address again, unless another has it.
         saved.containers.iter_mut().for_each(|it| it.stage = Stage::Displaced);
         *self.local() = saved;
-        self.directory
-            .send_replace(runtime_file::DirectoryFile::new(self.files.join(DIRECTORY_FILE)).get());
+        let directory = runtime_file::DirectoryFile::new(self.files.join(DIRECTORY_FILE)).get();
+        // Other nodes' containers keep their names until those nodes report again.
+        for endpoint in
+            directory.services.values().flat_map(|it| &it.endpoints).filter(|it| it.node != self.me)
+        {
+            self.peers.send_modify(|peers| {
+                peers.entry(endpoint.node).or_default().1.endpoints.push(endpoint.clone())
+            });
+        }
+        self.directory.send_replace(directory);
     }
 
     pub(crate) fn save(&self, local: &Local, directory: &Directory) -> io::Result<()> {
@@ -195,7 +203,7 @@ impl NetworkState {
             std::fs::remove_file(self.socket_path(container.shim, container.start_ticks)).ok();
             if let Some((router, joined)) = self.router.borrow().clone().zip(container.joined) {
                 router.deactivate(&joined.interface);
-                crate::task::spawn_blocking(move || router.forget(&joined.interface).ok());
+                drop(crate::task::spawn_blocking(move || router.forget(&joined.interface)));
             }
         }
     }
@@ -307,17 +315,13 @@ impl BackendNetwork for NetworkState {
     fn socket(
         &self,
         instance: IpAddr,
-        client: Option<IpAddr>,
+        client: Option<Ipv4Addr>,
         is_stream: bool,
     ) -> Option<io::Result<(OwnedFd, IpAddr)>> {
         let interface = {
             let local = self.local();
             let mut all = local.containers.iter().filter_map(|it| it.joined.as_ref());
             all.find(|it| it.interface.bridge_address == instance)?.interface.clone()
-        };
-        let client = match client.map(|it| it.to_canonical()) {
-            Some(IpAddr::V4(client)) => Some(client),
-            _ => None,
         };
         let router = self.router.borrow().clone().ok_or_else(|| io::ErrorKind::NetworkDown.into());
         Some(

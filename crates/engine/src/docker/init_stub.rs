@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use bollard::models::{ContainerConfig, ContainerCreateBody, ImageConfig};
 use flocker_base::durable;
 use flocker_base::sync::locked;
-use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use rustix::fs::{Mode, OFlags, ResolveFlags, StatVfsMountFlags, openat2, statvfs};
 use rustix::io::Errno;
 
 /// Empty on an architecture that it is not written for.
@@ -23,6 +23,12 @@ pub(crate) fn install(directory: &Path) -> Result<PathBuf, String> {
     static WRITING: Mutex<()> = Mutex::new(());
     if PROGRAM.is_empty() {
         return Err("no init stub is available for this CPU architecture".to_owned());
+    }
+    if statvfs(directory).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::NOEXEC)) {
+        return Err(format!(
+            "the init stub cannot run from {}: mount it without 'noexec'",
+            directory.display()
+        ));
     }
     let (path, _alone) = (directory.join("gate"), locked(&WRITING));
     if !std::fs::read(&path).is_ok_and(|found| found == PROGRAM) {

@@ -183,7 +183,7 @@ fn container(
     id: &str,
 ) -> Option<Value> {
     let details = service.details.as_ref()?;
-    let index = service.endpoints.iter().position(|it| it.address == address).unwrap_or(0);
+    let replica = service.endpoint(address).map_or(1, |it| it.number);
     let health = match service
         .endpoint(address)
         .map(|it| it.state)
@@ -194,7 +194,7 @@ fn container(
         _ => "healthy",
     };
     let mut labels = details.labels.clone();
-    let number = service.number.map_or(index + 1, usize::from).to_string();
+    let number = service.number.map_or(replica, usize::from).to_string();
     for (name, value) in
         [("project", &service.project), ("service", &service.name), ("container-number", &number)]
     {
@@ -215,7 +215,7 @@ fn container(
     let variables: Vec<_> =
         details.variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
     Some(json!({
-        "Id": id, "Name": format!("/{}", service.container_name(index)), "Image": details.image, "Created": CREATED, "Mounts": [],
+        "Id": id, "Name": format!("/{}", service.container_name(replica)), "Image": details.image, "Created": CREATED, "Mounts": [],
         "State": {"Status": "running", "Running": true, "Health": {"Status": health}},
         "Config": {"Hostname": service.name, "Image": details.image, "Labels": labels, "Env": variables, "ExposedPorts": ports(json!({}))},
         "HostConfig": {"NetworkMode": networks.keys().next()},

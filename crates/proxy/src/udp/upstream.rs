@@ -20,6 +20,7 @@ use crate::io::stream::Stream;
 use crate::routing::table::Place;
 use crate::service::Service;
 use crate::upstream::pool::Route;
+use crate::upstream::source;
 
 pub(super) struct Upstream {
     pub(super) sender: Sender,
@@ -74,7 +75,7 @@ impl Upstream {
             }
             Place::Remote { node } if !from_peer => {
                 let mut header = id.as_bytes().to_vec();
-                if let Some(IpAddr::V4(client)) = client.map(|client| client.to_canonical())
+                if let Some(client) = client.map(source::as_ipv4)
                     && shared.context.connector.0.get().is_some_and(|it| it.forwards_udp_clients())
                 {
                     header.extend([0, 0].into_iter().chain(client.octets()));

@@ -14,12 +14,27 @@ pub trait BackendNetwork: Send + Sync {
     fn socket(
         &self,
         instance: IpAddr,
-        client: Option<IpAddr>,
+        client: Option<Ipv4Addr>,
         is_stream: bool,
     ) -> Option<io::Result<(OwnedFd, IpAddr)>>;
 
     /// Whether every node accepts a client's address with a UDP flow.
     fn forwards_udp_clients(&self) -> bool;
+}
+
+/// Containers have only IPv4. An IPv6 client must not pass for a private one, so its /64 is hashed into the
+/// reserved 240.0.0.0/5.
+pub(crate) fn as_ipv4(client: IpAddr) -> Ipv4Addr {
+    match client.to_canonical() {
+        IpAddr::V4(client) => client,
+        IpAddr::V6(client) if client.is_loopback() => Ipv4Addr::LOCALHOST,
+        IpAddr::V6(client) => {
+            let hash = client.octets()[..8].iter().fold(0x811c_9dc5_u32, |hash, byte| {
+                (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
+            });
+            (0xf000_0000 | (hash >> 5)).into()
+        }
+    }
 }
 
 #[derive(Clone, Default)]
@@ -31,7 +46,12 @@ impl Connector {
         client: Option<IpAddr>,
         to: SocketAddr,
     ) -> io::Result<TcpStream> {
-        match self.0.get().and_then(|it| it.socket(to.ip(), client, true)).transpose()? {
+        match self
+            .0
+            .get()
+            .and_then(|it| it.socket(to.ip(), client.map(as_ipv4), true))
+            .transpose()?
+        {
             Some((socket, ip)) => {
                 TcpSocket::from_std_stream(socket.into()).connect((ip, to.port()).into()).await
             }
@@ -44,14 +64,30 @@ impl Connector {
         client: Option<IpAddr>,
         to: SocketAddr,
     ) -> io::Result<UdpSocket> {
-        let (socket, ip) =
-            match self.0.get().and_then(|it| it.socket(to.ip(), client, false)).transpose()? {
-                Some((socket, ip)) => (UdpSocket::from_std(socket.into())?, ip),
-                None if to.is_ipv4() => {
-                    (UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?, to.ip())
-                }
-                None => (UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?, to.ip()),
-            };
+        let (socket, ip) = match self
+            .0
+            .get()
+            .and_then(|it| it.socket(to.ip(), client.map(as_ipv4), false))
+            .transpose()?
+        {
+            Some((socket, ip)) => (UdpSocket::from_std(socket.into())?, ip),
+            None if to.is_ipv4() => (UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?, to.ip()),
+            None => (UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?, to.ip()),
+        };
         socket.connect((ip, to.port())).await.map(|()| socket)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ipv6_client_is_neither_private_nor_another_network() {
+        let seen = |client: &str| as_ipv4(client.parse().expect("an address"));
+        assert_eq!(seen("::ffff:192.0.2.1"), seen("192.0.2.1"));
+        assert_eq!(seen("2001:db8::1").octets()[0] & 0xf8, 240);
+        assert_eq!(seen("2001:db8::1"), seen("2001:db8::2"));
+        assert_ne!(seen("2001:db8::1"), seen("2001:db8:0:1::1"));
     }
 }
