@@ -169,13 +169,16 @@ struct Agent {
     pool: Option<Pool>,
 }
 
+fn is_alone(state_dir: &StateDir, options: &UpOptions) -> bool {
+    state_dir.known.is_empty() && state_dir.seeds.is_empty() && options.join.is_none()
+}
+
 /// Also true if the first start failed after the cluster was founded.
 fn is_new_cluster(cx: &Context, state_dir: &StateDir, options: &UpOptions) -> bool {
     let view = cx.map_view();
-    let is_alone =
-        state_dir.known.is_empty() && state_dir.seeds.is_empty() && options.join.is_none();
     let is_empty = view.volumes().next().is_none() && view.services().next().is_none();
-    state_dir.founded || (is_alone && is_empty && view.nodes().all(|it| it.store == cx.me))
+    state_dir.founded
+        || (is_alone(state_dir, options) && is_empty && view.nodes().all(|it| it.store == cx.me))
 }
 
 impl Agent {
@@ -231,7 +234,7 @@ impl Agent {
         if is_new_cluster(&cx, &state_dir, options) {
             migration::relief::enable(&cx);
         }
-        network::start(&supervisor, &cx).await;
+        network::start(&supervisor, &cx, is_alone(&state_dir, options)).await;
         rpc_server.ready(Arc::clone(&cx));
         let Storage { shown, pool, .. } = storage;
         let (control, founded, address) = (Some(control), state_dir.founded, advertised.control);

@@ -18,9 +18,9 @@ use crate::agent::state::network::RANGE_KEY;
 use crate::supervisor::Supervisor;
 
 /// Must precede the first start of a container.
-pub(crate) async fn start(supervisor: &Supervisor, cx: &Arc<Context>) {
+pub(crate) async fn start(supervisor: &Supervisor, cx: &Arc<Context>, is_alone: bool) {
     cx.network.adopt(&cx.engine.instances().await);
-    choose_range(cx);
+    choose_range(cx, is_alone);
     cx.engine.set_network(cx.network.clone());
     cx.proxy.set_backend_network(cx.network.clone());
     spawn(supervisor, cx, "network", controller::run);
@@ -52,10 +52,11 @@ async fn router(cx: &Context) -> anyhow::Result<Arc<Router>> {
 
 /// Avoids a default range that this node has a route into, while no container can have an address: this is the
 /// cluster's only node, or the first one to be upgraded.
-fn choose_range(cx: &Context) {
+fn choose_range(cx: &Context, is_alone: bool) {
     let view = cx.map_view();
-    let mut others = view.nodes().filter(|it| it.store != cx.me && !it.removed);
-    let is_first = view.node(&cx.me).is_some()
+    let mut others = view.nodes().filter(|it| it.store != cx.me && !it.removed).peekable();
+    // A node that has just joined has an empty map too.
+    let is_first = (is_alone || others.peek().is_some())
         && others.all(|it| capabilities::lacks(cx, it.store, Capability::Network));
     if !is_first || !cx.network.local().containers.is_empty() {
         return;

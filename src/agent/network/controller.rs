@@ -181,7 +181,7 @@ fn assign_addresses(cx: &Context) {
 }
 
 async fn sweep(cx: &Context) {
-    super::choose_range(cx);
+    super::choose_range(cx, false);
     cx.network.prune();
     let mut routes = kernel::node_routes();
     routes.truncate(MAX_REPORTED_ROUTES);
