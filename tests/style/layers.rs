@@ -16,7 +16,7 @@ const LAYERED: [&str; 6] = [
 ];
 
 /// Crates from the bottom up. Cargo allows any order without a cycle; this one is the design.
-const CRATES: [(&str, &[&str]); 9] = [
+const CRATES: [(&str, &[&str]); 10] = [
     ("base", &[]),
     ("model", &["base"]),
     ("quic", &["base"]),
@@ -24,7 +24,8 @@ const CRATES: [(&str, &[&str]); 9] = [
     ("replicate", &["base"]),
     ("gossip", &["base", "model", "quic"]),
     ("manifest", &["base", "model"]),
-    ("engine", &["base", "model"]),
+    ("network", &["base", "model"]),
+    ("engine", &["base", "model", "network"]),
     ("api", &["base", "model", "manifest", "quic"]),
 ];
 
