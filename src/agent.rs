@@ -11,6 +11,7 @@
 //! | a connection between containers | `network`, then `network/connections` |
 //! | a backup, or a restore | `backup`, `api/transfer/backups`, `deploy/restore` |
 //! | a stateless service | `service/stateless` |
+//! | a database that replicates itself | `deploy/project/ensembles`, then `service/turns` |
 //! | a volume group | `deploy/project/groups`, then `volume/group` |
 //! | a job, or `depends_on` | `state/lifecycle`, `service/progress` |
 //!

@@ -1,6 +1,7 @@
 # etcd. Clients use etcd1:2379,etcd2:2379,etcd3:2379. It has no passwords, so no port is published.
 x-etcd: &etcd
-  image: ${ETCD_IMAGE:-quay.io/coreos/etcd:v3.5.21}
+  image: ${ETCD_IMAGE:-etcd}
+  build: .
   restart: unless-stopped
   environment:
     ETCD_DATA_DIR: /data/etcd

@@ -29,7 +29,8 @@ x-postgres: &postgres
     primary: {name: db, test: 'wget -qO- 127.0.0.1:8008/primary'}
 
 x-etcd: &etcd
-  image: ${ETCD_IMAGE:-quay.io/coreos/etcd:v3.5.21}
+  image: ${ETCD_IMAGE:-etcd}
+  build: ../etcd
   restart: unless-stopped
   environment:
     ETCD_DATA_DIR: /data/etcd

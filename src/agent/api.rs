@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 mod bundles;
 mod conflicts;
 mod drain;
+mod ensembles;
 pub(crate) mod exec;
 mod https;
 mod id_prefix;
@@ -68,9 +69,9 @@ use crate::api::{
     Forecast, HttpsRequest, HttpsStatus, MapReply, MapRequest, MovePreview, MoveReport,
     MoveRequest, NetworkStatus, Operations, PlacementReport, PlacementRequest, PlanReply, Progress,
     ProjectList, ProjectReply, ProjectRequest, PromoteRequest, Promoted, RangeRequest, Removed,
-    RevisionList, RollbackRequest, RouteChanged, RouteRequest, SecretReply, SecretRequest,
-    ServiceChanged, ServiceList, ServiceReply, ServiceRequest, Status, Version, VolumeChanged,
-    VolumeEdit, VolumeList, VolumeReply, VolumeRequest,
+    ReplaceRequest, RevisionList, RollbackRequest, RouteChanged, RouteRequest, SecretReply,
+    SecretRequest, ServiceChanged, ServiceList, ServiceReply, ServiceRequest, Status, Version,
+    VolumeChanged, VolumeEdit, VolumeList, VolumeReply, VolumeRequest,
 };
 use crate::manifest::Deployment;
 use moves::move_service;
@@ -85,6 +86,7 @@ pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, Status> {
         node_removal::annotate_status(&cx, &mut status);
         lifecycle::annotate_status(&cx, &mut status);
         revisions::annotate_status(&cx, &mut status);
+        ensembles::annotate_status(&cx, &mut status);
         placement::annotate_status(&cx, &mut status);
         status.attention.extend(backups::report::problems(&cx.map_view(), cx.clock.wall()));
         status
@@ -283,6 +285,10 @@ impl Operations for AgentOperations {
 
     async fn network(&self, change: Option<RangeRequest>) -> Result<NetworkStatus, ApiError> {
         network::handle(&self.cx, change.as_ref())
+    }
+
+    async fn replace(&self, request: ReplaceRequest) -> Result<Promoted, ApiError> {
+        crate::agent::migration::replace::run(&self.cx, request).await
     }
 
     async fn route(&self, request: RouteRequest) -> Result<RouteChanged, ApiError> {

@@ -59,6 +59,7 @@ use crate::agent::state::promoted::Promoted;
 use crate::agent::state::quiesce::Snapshotting;
 use crate::agent::state::readiness::{self, Admitted, Readiness};
 use crate::agent::state::stateless::StatelessState;
+use crate::agent::state::turns::Turns;
 use crate::agent::state::updates::UpdateFailures;
 use crate::agent::state::verification::VerificationState;
 use crate::agent::state::wakeups::Wake;
@@ -120,6 +121,7 @@ pub(crate) struct Context {
     pub(crate) backups: BackupState,
     pub(crate) readiness: Readiness,
     pub(crate) runs: Runs,
+    pub(crate) turns: Turns,
     pub(crate) update_failures: UpdateFailures,
     pub(crate) layout_gate: Arc<LayoutGate>,
     /// What runs here with volumes.
@@ -319,6 +321,7 @@ impl Context {
         let mut acme = locked(&self.ingress.acme);
         acme.refresh(&view, || self.certificate.sealing_key());
         let acme_hosts = acme.apply(&mut table);
+        locked(&self.network.primaries).iter().for_each(|it| it.apply(&mut table));
         let elsewhere = view.nodes().filter(|it| it.region != self.region).map(|it| it.store);
         self.proxy.set_distant(elsewhere.chain(table.silent.iter().copied()));
         self.proxy.set_routes(&table);

@@ -3,14 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flocker_base::{Name, ServiceId, StoreId, VolumeId, WallTime};
+use flocker_base::{Name, ServiceId, VolumeId, WallTime};
 use flocker_gossip::model::{RouteKey, RouteSpec, ServiceSpec, VolumeMount, VolumeSpec};
 
 mod linking;
 pub(crate) mod placing;
 pub mod project;
+pub(crate) mod recognition;
 pub(crate) mod restore;
 mod sets;
+mod siblings;
 
 use crate::agent::placement::allocate::Candidate;
 use crate::api::{ApiError, Change, ChangeKind, ChangedRecord, ErrorCode};
@@ -118,7 +120,6 @@ pub(crate) fn plan_with(
 ) -> Result<Plan, ApiError> {
     let Expanded { deployment, members, surplus } = expand(deployment, existing)?;
     let mut plan = Plan { surplus, ..Plan::default() };
-    let mut leaders = leaders(existing);
     let mut volume_ids: BTreeMap<&Name, VolumeId> =
         existing.volumes.iter().map(|(name, v)| (name, v.id)).collect();
     let mut volumes: Vec<_> = deployment.volumes.iter().map(|it| (it, Vec::new())).collect();
@@ -127,6 +128,7 @@ pub(crate) fn plan_with(
         users.extend(all.map(|s| (members.get(&s.name).map_or(&s.name, |it| &it.set), s)));
     }
     volumes.sort_by_key(|(_, users)| placer.follows(users));
+    let mut siblings = siblings::Siblings::foresee(&volumes, existing, &placer);
     for (draft, users) in volumes {
         let change = match existing.volumes.get(&draft.name) {
             Some(old) => {
@@ -134,16 +136,15 @@ pub(crate) fn plan_with(
                 change_volume(&mut plan, draft, old)?
             }
             None => {
-                let (id, mut none) = (VolumeId::new(now, random()), Vec::new());
+                let id = VolumeId::new(now, random());
                 volume_ids.insert(&draft.name, id);
-                let set = users.first().and_then(|(_, s)| Some(members.get(&s.name)?.set.clone()));
-                let others = set.map_or(&mut none, |set| leaders.entry(set).or_default());
-                create_volume(&mut plan, (draft, id), &mut placer, &users, others)?;
+                create_volume(&mut plan, (draft, id), &mut placer, &users, &mut siblings)?;
                 ChangeKind::Created
             }
         };
         plan.note(ChangedRecord::Volume, draft.name.to_string(), change);
     }
+    plan.shortfalls.extend(siblings.warnings());
     let service_ids = linking::ids(&deployment, existing, now, &mut random);
     for draft in &deployment.services {
         let mounted = |name: &Name| {
@@ -249,28 +250,15 @@ impl Plan {
     }
 }
 
-/// Who leads the volumes of each set, as often as it does.
-fn leaders(existing: &Existing) -> BTreeMap<Name, Vec<StoreId>> {
-    let mut leaders: BTreeMap<Name, Vec<StoreId>> = BTreeMap::new();
-    for service in existing.services.values() {
-        let volume = existing.volumes.values().find(|v| Some(v.id) == service.volume_id());
-        if let (Some(member), Some(volume)) = (&service.member, volume) {
-            leaders.entry(member.set.clone()).or_default().push(volume.birth.master);
-        }
-    }
-    leaders
-}
-
-/// `others` lead what else there is of the volume's set.
 fn create_volume(
     plan: &mut Plan,
     (draft, id): (&VolumeDraft, VolumeId),
     placer: &mut Placer,
     users: &Users<'_>,
-    others: &mut Vec<StoreId>,
+    siblings: &mut siblings::Siblings,
 ) -> Result<(), ApiError> {
     let policy = draft.policy();
-    let place = placer.allocate((&draft.name, &policy), users, others)?;
+    let place = siblings.allocate(placer, draft, users)?;
     for (missing, what) in
         [(place.missing_local, "in its region"), (place.missing_remote, "in other regions")]
     {
@@ -284,7 +272,6 @@ fn create_volume(
             ));
         }
     }
-    others.push(place.birth.master);
     let birth = place.birth;
     plan.volumes.push(VolumeSpec { id, name: draft.name.clone(), policy, birth });
     Ok(())

@@ -21,6 +21,7 @@ mod prepare;
 pub(crate) mod promote;
 pub(crate) mod relief;
 pub(crate) mod relocate;
+pub(crate) mod replace;
 pub(crate) mod rollback;
 pub(crate) mod shedding;
 pub(crate) mod start;
@@ -28,6 +29,7 @@ mod stop;
 
 use crate::agent::context::Context;
 use crate::agent::context::replicas::replica_nodes;
+use crate::agent::service::turns;
 use crate::agent::state::lifecycle::Phase;
 use crate::agent::state::locks::VolumeLock;
 use crate::agent::volume::eligibility::check_can_lead;
@@ -86,9 +88,12 @@ pub(crate) async fn run(
     };
     let prepared = async {
         prepare(cx, plan, &steps, PREPARE_TIMEOUTS).await?;
-        connections::await_long_requests(&steps, plan.volume.id).await
+        let settled = connections::await_long_requests(&steps, plan.volume.id).await?;
+        let turn =
+            if is_forced { None } else { Box::pin(turns::for_move(cx, plan.volume.id)).await? };
+        Ok::<_, ApiError>((settled, turn))
     };
-    let settled = tokio::select! {
+    let (settled, _turn) = tokio::select! {
         prepared = prepared => prepared?,
         leaves = until_leaving(cx) => return Err(leaves),
     };

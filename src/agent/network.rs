@@ -10,6 +10,7 @@ mod connections;
 mod controller;
 mod old_nodes;
 pub(crate) mod peers;
+mod primaries;
 mod probes;
 
 use crate::agent::context::Context;
@@ -24,6 +25,7 @@ pub(crate) async fn start(supervisor: &Supervisor, cx: &Arc<Context>, is_alone: 
     cx.engine.set_network(cx.network.clone());
     cx.proxy.set_backend_network(cx.network.clone());
     spawn(supervisor, cx, "network", controller::run);
+    spawn(supervisor, cx, "primaries", primaries::run);
     spawn(supervisor, cx, "tunnel", peers::send_packets);
     spawn(supervisor, cx, "container connections", connections::run);
     spawn(supervisor, cx, "datagrams for old nodes", old_nodes::run);

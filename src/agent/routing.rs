@@ -10,6 +10,7 @@ use flocker_proxy::{Callers, ForwardedPolicy, Place, ProxyConfig, RouteTable};
 pub(crate) mod acme;
 pub(crate) mod certificates;
 pub(crate) mod networks;
+pub(crate) mod primaries;
 
 use crate::agent::config::UpOptions;
 use certificates::Credential;

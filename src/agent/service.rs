@@ -9,6 +9,7 @@ pub(crate) mod monitor;
 pub(crate) mod progress;
 pub(crate) mod secrets;
 pub(crate) mod stateless;
+pub(crate) mod turns;
 pub(crate) mod updates;
 
 use std::sync::Arc;
@@ -23,6 +24,7 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
         bundles::spawn,
         progress::spawn,
         stateless::controller::spawn,
+        turns::spawn,
         updates::spawn,
     ] {
         spawn(supervisor, cx);

@@ -12,6 +12,7 @@ pub(crate) mod controller;
 mod diff;
 mod election_events;
 pub(crate) mod eligibility;
+mod emptying;
 pub(crate) mod executor;
 mod failover;
 pub(crate) mod fence;

@@ -111,6 +111,7 @@ pub(crate) async fn build_context<G>(
         readiness: readiness::Readiness::default(),
         runs: state::lifecycle::Runs::default(),
         update_failures: state::updates::UpdateFailures::default(),
+        turns: state::turns::Turns::default(),
         layout_gate: Arc::default(),
         instances: Mutex::default(),
         stateless: state::stateless::StatelessState::new(state_dir, data_peers.clone()),

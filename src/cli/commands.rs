@@ -27,6 +27,7 @@ mod node_add;
 pub(crate) mod nodes;
 pub(crate) mod placement;
 pub(crate) mod projects;
+mod replace;
 pub(crate) mod rollback;
 pub(crate) mod routes;
 mod scope;
@@ -226,6 +227,7 @@ pub(super) async fn service(context: &Context, args: &args::Service) -> Result<(
         args::Service::Exec(args) => services::exec(context, args).await,
         args::Service::Stats(args) => services::stats(context, args).await,
         args::Service::Restart(one) => services::restart(context, one).await,
+        args::Service::Replace(args) => replace::run(context, args).await,
         args::Service::Stop(one) => services::stop(context, one).await,
         args::Service::Start(one) => services::start(context, one).await,
         args::Service::Scale(args) => services::scale(context, args).await,

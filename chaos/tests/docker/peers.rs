@@ -228,7 +228,7 @@ async fn check_agent_crash(fleet: &mut Fleet, host: usize) -> Result<()> {
     let found = exec_on(fleet, host, "stranger", "busybox nslookup -type=a stranger")?;
     ensure!(found.contains(&to.to_string()), "without an agent, the lookup prints {found}");
     client.write_all(b"!")?;
-    fleet.mesh.node_mut(host)?.revive().await?;
+    fleet.mesh.node_mut(host)?.start(None)?;
     server.set_read_timeout(Some(WITHIN))?;
     server.read_exact(&mut [0]).context("the connection did not survive")?;
     ensure!(container(fleet, host, "stranger")? == before, "the container was restarted");

@@ -20,6 +20,7 @@ pub mod events;
 pub mod export;
 pub mod https;
 mod local_data;
+mod members;
 mod names;
 mod network;
 pub mod nodes;
@@ -50,6 +51,7 @@ pub use events::{EventEntry, EventList, EventQuery};
 pub use export::{ExportEvent, ExportRequest, Exported};
 pub use https::{HttpsHost, HttpsRequest, HttpsSettings, HttpsStatus};
 pub use local_data::{LocalData, LocalDataList};
+pub use members::ReplaceRequest;
 pub use names::{ClusterNames, ProjectNames, VolumeLocation};
 pub use network::{NetworkContainer, NetworkStatus, RangeRequest};
 pub use nodes::{
@@ -299,6 +301,11 @@ pub trait Operations: TokenOperations + NodeOperations {
     /// Shows the containers' network, after changing its range if that is requested.
     async fn network(&self, _change: Option<RangeRequest>) -> Result<NetworkStatus, ApiError> {
         Err(ApiError::internal("this agent has no container network"))
+    }
+
+    /// Replaces a member of a database cluster.
+    async fn replace(&self, _request: ReplaceRequest) -> Result<Promoted, ApiError> {
+        Err(ApiError::internal("this agent does not support members"))
     }
 
     /// Adds or removes a route.

@@ -412,6 +412,16 @@ pub trait Engine: Send + Sync {
         CheckState::Passing
     }
 
+    /// Whether a command succeeds in the service's container; `None` if it cannot be run. Its output is discarded.
+    async fn passes(
+        &self,
+        _service: ServiceId,
+        _command: &[String],
+        _timeout: Duration,
+    ) -> Option<bool> {
+        None
+    }
+
     /// Whether its main port accepts a connection now; `None` if it has none, or that is unknown.
     async fn listens(&self, _service: ServiceId) -> Option<bool> {
         None

@@ -423,6 +423,10 @@ impl Engine for ProcessEngine {
         self.inner.running(service).map_or(CheckState::Starting, |running| ready::check(&running))
     }
 
+    async fn passes(&self, id: ServiceId, command: &[String], timeout: Duration) -> Option<bool> {
+        ready::command_passes(&self.inner, id, command, timeout).await
+    }
+
     async fn listens(&self, service: ServiceId) -> Option<bool> {
         ready::listens(&*self.inner.running(service).ok()?).await
     }
@@ -485,11 +489,8 @@ impl Engine for ProcessEngine {
 
     async fn stats(&self, service: ServiceId) -> Result<Stats, EngineError> {
         let running = self.inner.running(service)?;
-        let source = match stats::of(&self.inner, &running).await {
-            Ok(stats) => return Ok(stats),
-            Err(source) => source,
-        };
-        Err(EngineError::System { action: "measure", service, source })
+        let stats = stats::of(&self.inner, &running).await;
+        stats.map_err(|source| EngineError::System { action: "measure", service, source })
     }
 
     fn exits(&self) -> broadcast::Receiver<Exit> {

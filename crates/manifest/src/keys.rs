@@ -134,8 +134,12 @@ mappings! {
             ("certificate", "secret with the PEM certificate, chain and key that nodes use to \
                 terminate TLS for the routes; the service receives plaintext [https: the service \
                 terminates TLS; others: no TLS]"),
+            ("member-of", "services with the same name here replicate one another: they stay apart, go down one at a \
+                time and never fail over; false: it is no member [recognized for common databases]"),
+            ("primary", "{name: HOST, test: COMMAND}: the host name, and the members' routes and published ports, lead \
+                to the member in which the test succeeds; with 'follow: false' only the name does"),
             ("direct", "true: the kernel carries connections from other containers, and a move ends them; \
-                false: the proxy does [true without a volume]"),
+                false: the proxy does [true for members, and without a volume]"),
             ("docker-socket", "cluster: a mount of Docker's socket lists the containers of the service's networks on \
                 all nodes, read-only; node: it is the real socket [cluster for Traefik, nginx-proxy and caddy-docker-proxy]"),
             ("carry-sessions", "false: a move or restart ends its PostgreSQL, MySQL, MariaDB and Redis sessions \

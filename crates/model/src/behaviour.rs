@@ -37,6 +37,32 @@ pub struct Behaviour {
     /// Its `ipv4_address` in each network that has one.
     #[serde(skip_serializing_if = "is_default")]
     pub addresses: BTreeMap<String, Ipv4Addr>,
+    /// Services of a project with the same name here replicate one another. In a deployment, an empty name
+    /// says that the service does not, and none leaves it to be recognized.
+    #[serde(skip_serializing_if = "is_default")]
+    pub member_of: Option<String>,
+    /// How clients find the primary among those members.
+    #[serde(skip_serializing_if = "is_default")]
+    pub primary: Option<Primary>,
+    /// `update_config.delay` of a set or a member, in milliseconds.
+    #[serde(skip_serializing_if = "is_default")]
+    pub update_delay_ms: u64,
+    /// `update_config.parallelism` of a set, if it is not 1. 0 means all.
+    #[serde(skip_serializing_if = "is_default")]
+    pub update_parallelism: Option<u16>,
+}
+
+/// A name for whichever member passes a test.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Primary {
+    /// The host name.
+    pub name: String,
+    /// The command that succeeds only in the primary.
+    pub test: Vec<String>,
+    /// Whether this member's routes and published ports lead to the primary too.
+    pub follow: bool,
 }
 
 /// A timing field of a health check.
@@ -59,6 +85,12 @@ impl ContainerOptions {
     #[must_use]
     pub fn behaviour(&self) -> Behaviour {
         self.label(LABEL).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+
+    /// The database cluster that the container is a member of.
+    #[must_use]
+    pub fn member_of(&self) -> Option<String> {
+        self.behaviour().member_of.filter(|name| !name.is_empty())
     }
 
     /// Changes the container's behaviour. The default leaves no label.

@@ -28,7 +28,7 @@ mod token;
 mod update;
 mod voters;
 
-pub use behaviour::{Behaviour, CheckField};
+pub use behaviour::{Behaviour, CheckField, Primary};
 pub use container::{ContainerSpec, HealthCheck, ImagePin, Link};
 pub use drain::DrainOptions;
 pub use hooks::SnapshotHooks;

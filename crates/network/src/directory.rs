@@ -50,7 +50,7 @@ pub struct Service {
     pub has_volume: bool,
     /// Whether TCP connections to it bypass the proxy.
     pub is_direct: bool,
-    /// Whether it is to run, so that a connection may wait for it.
+    /// Whether a connection may wait for it to start.
     pub is_expected: bool,
     /// Whether it may run without an endpoint, where only the proxy reaches it.
     pub is_unattached: bool,
@@ -131,6 +131,8 @@ pub struct State {
     pub is_settled: bool,
     /// Its agent is stopping it.
     pub is_stopping: bool,
+    /// It passes the test for the primary of a database cluster.
+    pub is_primary: bool,
 }
 
 impl Service {

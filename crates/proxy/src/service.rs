@@ -217,6 +217,10 @@ impl Service {
         wanted.iter().copied().find(|port| exposed.contains(port))
     }
 
+    pub(crate) fn is_side_port(&self, port: Option<u16>) -> bool {
+        self.exposed.load().iter().skip(1).any(|it| Some(*it) == port)
+    }
+
     pub(crate) fn set_exposed(&self, ports: &[u16]) {
         if **self.exposed.load() != ports {
             self.exposed.store(Arc::new(ports.to_vec()));

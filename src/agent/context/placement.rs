@@ -19,6 +19,7 @@ use crate::agent::placement::eligibility::{Host, Needs, Score, Tier, combined, f
 use crate::agent::placement::instances::{self, Site};
 use crate::agent::placement::moves::{Cluster, Unit};
 use crate::agent::placement::repair::Presence;
+use crate::agent::state::ensembles;
 use crate::agent::takeover::Obstacle;
 use crate::task::spawn_blocking;
 
@@ -114,13 +115,24 @@ pub(crate) fn attributes(cx: &Context, view: &MapView, store: StoreId) -> Option
     Some(host(cx, view, candidate))
 }
 
+/// The masters of the other volumes of its set or ensemble.
+fn sibling_masters(view: &MapView, volume: VolumeId) -> Vec<StoreId> {
+    let all = view.services_with(volume).flat_map(|it| ensembles::siblings(view, it));
+    all.filter_map(|it| master_of(view, it.volume_id().filter(|it| *it != volume)?)).collect()
+}
+
 /// See [`failover_order`]. It reads only a node's attributes, so every node computes the same order.
 pub(crate) fn takeover_order(cx: &Context, volume: VolumeId) -> impl Fn(StoreId) -> (Tier, Score) {
     let view = cx.map_view();
-    let needs = Needs::new(volume_rules(&view, volume), false);
+    let mut needs = Needs::new(volume_rules(&view, volume), false);
+    let siblings = sibling_masters(&view, volume);
+    siblings
+        .iter()
+        .filter_map(|it| attributes(cx, &view, *it))
+        .for_each(|it| needs.add_sibling(&it));
     move |store| {
         // This saves the reconcile loop from building a host for every replica of every volume.
-        if needs.rules.is_empty() && availability(&view, store).is_active() {
+        if needs.rules.is_empty() && siblings.is_empty() && availability(&view, store).is_active() {
             return (Tier::Eligible, Score::default());
         }
         attributes(cx, &view, store).map(|it| failover_order(&it, &needs)).unwrap_or_default()
@@ -137,7 +149,7 @@ pub(crate) fn replica_counts(view: &MapView) -> BTreeMap<StoreId, usize> {
     counts
 }
 
-fn master_of(view: &MapView, volume: VolumeId) -> Option<StoreId> {
+pub(crate) fn master_of(view: &MapView, volume: VolumeId) -> Option<StoreId> {
     let placed = view.placement(&volume).map(|it| it.holder);
     placed.or_else(|| Some(view.volume(&volume)?.spec.birth.master))
 }
@@ -197,7 +209,8 @@ pub(crate) fn unit(view: &MapView, volume: &VolumeSpec) -> Unit {
         replicas: placement.map_or(&volume.birth.replicas, |it| &it.replicas).clone(),
         rules: volume_rules(view, volume.id),
         container: services().any(|it| it.engine.container().is_some()),
-        set: services().find_map(|it| Some(it.member.as_ref()?.set.clone())),
+        set: services()
+            .find_map(|it| Some(project::unit(ensembles::siblings(view, it).first()?).clone())),
         pinned: services().any(|it| it.options().pinned),
         home: last_move(view, volume.id).and_then(|it| it.home),
         avoid: BTreeSet::new(),
@@ -211,7 +224,7 @@ pub(crate) fn cluster(cx: &Context, includes: impl Fn(VolumeId) -> bool) -> Clus
     for host in hosts.iter_mut().filter(|it| it.obstacle.is_none()) {
         host.obstacle = node_obstacle(cx, host.store());
     }
-    let members = view.services().filter(|it| it.spec.member.is_some());
+    let members = view.services().filter(|it| ensembles::has_siblings(&it.spec));
     let members: BTreeSet<VolumeId> = members.filter_map(|it| it.spec.volume_id()).collect();
     let volumes = view.volumes().map(|it| &it.spec).filter(|it| it.policy.trash.is_none());
     let volumes = volumes.filter(|it| includes(it.id) || members.contains(&it.id));

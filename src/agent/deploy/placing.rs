@@ -71,9 +71,20 @@ impl Placer {
     /// Places a new volume. `siblings` are the masters of the other volumes of its set.
     pub(super) fn allocate(
         &mut self,
+        volume: (&Name, &VolumePolicy),
+        users: &Users<'_>,
+        siblings: &[StoreId],
+    ) -> Result<Allocation, ApiError> {
+        self.allocate_before(volume, users, siblings, &[])
+    }
+
+    /// The same, with replicas that also avoid the masters of `later` siblings.
+    pub(super) fn allocate_before(
+        &mut self,
         (volume, policy): (&Name, &VolumePolicy),
         users: &Users<'_>,
         siblings: &[StoreId],
+        later: &[StoreId],
     ) -> Result<Allocation, ApiError> {
         let mut needs = self.needs(users);
         for store in siblings {
@@ -88,11 +99,17 @@ impl Placer {
         let possible = &self.hosts[..if is_pinned { 1 } else { self.hosts.len() }];
         let able = || possible.iter().filter(|it| eligible(it, &needs, Role::Service).is_ok());
         // Members of a set share a node only for the sake of replicas, which `allocate_among` weighs.
-        let has_wishes = !needs.rules.prefer.is_empty() || !needs.rules.spread.is_empty();
+        let has_wishes = !needs.rules.prefer.is_empty()
+            || !needs.rules.spread.is_empty()
+            || users.iter().any(|(_, it)| it.engine.options().member_of().is_some());
         let best = able().map(|it| score(it, &needs)).min().filter(|_| has_wishes);
         let leaders =
             able().filter(|it| best.as_ref().is_none_or(|best| score(it, &needs) == *best));
         let leaders: BTreeSet<StoreId> = leaders.map(Host::store).collect();
+        self.hosts
+            .iter()
+            .filter(|it| later.contains(&it.store()))
+            .for_each(|it| needs.add_sibling(it));
 
         let all: Vec<Candidate> = self.hosts.iter().map(|it| it.candidate.clone()).collect();
         let weighted = self.hosts.iter().zip(apart_from(&all, siblings));

@@ -102,7 +102,12 @@ fn wanted(
     let mut wanted = Wanted::default();
     // Agents that share a machine listen on loopback addresses of their own.
     let all = Some(http.ip()).filter(IpAddr::is_loopback);
+    let primaries = networks.primaries();
     for (_, service, port) in networks.published() {
+        let id = primaries
+            .iter()
+            .find(|it| it.is_followed_by(service.id))
+            .map_or(service.id, |it| it.id);
         let is_shared = http.ip().is_unspecified() || port.host_ip.is_none_or(|it| it == http.ip());
         let is_shared = is_shared && port.transport == Transport::Tcp;
         let main = service.engine.container().and_then(|it| it.port);
@@ -116,11 +121,11 @@ fn wanted(
                 let why = format!("{} publishes it, but another service uses it", service.name);
                 wanted.conflicts.insert(published, why);
             } else if is_shared && (published == http.port() || Some(published) == tls) {
-                let (address, service, is_main) = (port.host_ip, service.id, main == Some(target));
+                let (address, service, is_main) = (port.host_ip, id, main == Some(target));
                 let route = DefaultRoute { published, address, service, target, is_main };
                 wanted.default_routes.push(route);
             } else if holder.is_none() {
-                wanted.sockets.insert(socket, (service.id, target));
+                wanted.sockets.insert(socket, (id, target));
             }
         }
     }

@@ -24,6 +24,7 @@ use crate::agent::context::replicas::replica_nodes;
 use crate::agent::context::takeover::peer_can_receive;
 use crate::agent::migration;
 use crate::agent::service::stateless::executor;
+use crate::agent::state::ensembles;
 use crate::agent::state::locks::{VolumeLock, VolumeLocks};
 use crate::agent::state::mounts::SnapshotMounts;
 use crate::agent::volume::{handover, services};
@@ -296,6 +297,10 @@ fn destinations(cx: &Context, instance: &Instance) -> Vec<Move> {
         cx.service_of(instance.volume).filter(|_| cx.pinned_by(instance.volume).is_none());
     let Some(service) = service else { return Vec::new() };
     let view = cx.map_view();
+    // Its peers serve meanwhile, and it would not come back from a node that it shares with one of them.
+    if ensembles::member_with(&view, instance.volume).is_some() {
+        return Vec::new();
+    }
     let volume = view.volume(&instance.volume).map(|listed| listed.spec.clone());
     let placement = cx.placement(instance.volume).filter(|p| p.holder == cx.me);
     let (Some(volume), Some(placement)) = (volume, placement) else { return Vec::new() };

@@ -17,7 +17,7 @@ use crate::api::{ApiError, ErrorCode, PromoteRequest, Promoted};
 /// How long the answer may wait for the service to serve here.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time for another node to do all of it.
-const RPC_TIMEOUT: Duration = Duration::from_secs(50);
+pub(super) const RPC_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Promotes here, or has the node that is named do it.
 pub(crate) async fn run(cx: &Arc<Context>, request: PromoteRequest) -> Result<Promoted, ApiError> {

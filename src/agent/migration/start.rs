@@ -12,6 +12,7 @@ use crate::agent::context::placement::{cluster, unit};
 use crate::agent::migration;
 use crate::agent::placement::eligibility::{Host, Refusal, Role, eligible};
 use crate::agent::placement::moves::Unit;
+use crate::agent::state::ensembles;
 use crate::api::{ApiError, Destination, ErrorCode, MoveRequest};
 
 /// Starts a move on this node, the volume's master, and returns at once.
@@ -73,6 +74,18 @@ fn check_movable(cx: &Context, volume: VolumeId) -> Result<(), ApiError> {
         let text = format!("{pinned} stores data in a host path on {}, so it cannot move", cx.name);
         return Err(ApiError::new(ErrorCode::CannotPlace, text)
             .hint("mount a volume or a relative path instead, or add ':ro'"));
+    }
+    let view = cx.map_view();
+    if let Some(member) = ensembles::member_with(&view, volume)
+        .filter(|it| view.annotation(&ensembles::emptying_key(it)).is_some())
+    {
+        let error = ApiError::new(
+            ErrorCode::Busy,
+            format!("the replacement of {} is unfinished", member.name),
+        );
+        return Err(
+            error.hint(format!("restart it first: flocker service restart {}", member.name))
+        );
     }
     check_jobs(cx, volume)?;
     // The others would be held for as long as the target waits for it.

@@ -111,9 +111,12 @@ fn list_services(cx: &Context) -> BTreeMap<ServiceId, Service> {
     let view = cx.map_view();
     let mut services = Networks::of(&view).directory(view.services().map(|it| &it.spec));
     for (id, service) in &mut services {
-        service.is_expected = view
-            .service(id)
-            .is_some_and(|it| !it.spec.stopped && !matches!(cx.phase(&it.spec), Phase::Exited(_)));
+        // The clients of a member that is down must turn to another at once.
+        service.is_expected = view.service(id).is_none_or(|it| {
+            !it.stopped
+                && it.options().member_of().is_none()
+                && !matches!(cx.phase(it), Phase::Exited(_))
+        });
     }
     services
 }

@@ -30,6 +30,7 @@ pub(super) fn state(cx: &Context, container: &mut Container) -> State {
     };
     let latest = now + if condition.is_routable { PORT_GRACE } else { MAX_WAIT };
     container.settles = Some(container.settles.map_or(latest, |it| it.min(latest)));
+    state.is_primary = container.endpoint.state.is_primary;
     state.is_settled = container.settles <= Some(now);
     (state.is_routable, state.is_healthy, state.is_stopping) =
         (condition.is_routable, condition.is_healthy(), is_stopping);

@@ -20,9 +20,11 @@ use crate::agent::catalog::inventory;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::require_master;
 use crate::agent::context::takeover::own_condition;
+use crate::agent::migration::replace;
 use crate::agent::migration::start::{resolve_move, start_move};
 use crate::agent::migration::{connections, estimate, promote, relief, rollback};
 use crate::agent::rpc::{self, AddedRequest, Reply, Request};
+use crate::agent::service::turns;
 use crate::agent::service::{images, progress, stateless};
 use crate::agent::snapshot::{members, operations, scrub, verify};
 use crate::agent::volume::{eligibility, pending_edits, replica_gc, services};
@@ -76,7 +78,7 @@ impl Handler for RpcServer {
         let cx = Arc::clone(cx);
         let working = self.tasks.spawn_on(
             async move {
-                match request {
+                rpc::encode(&match request {
                     Either::Left(request) => {
                         answer(&cx, from, request).await.unwrap_or_else(Reply::Refused)
                     }
@@ -86,12 +88,20 @@ impl Handler for RpcServer {
                     Either::Right(AddedRequest::ExpectSessions(all)) => {
                         connections::expect(&cx, all)
                     }
-                }
+                    Either::Right(AddedRequest::MemberState(id)) => {
+                        return rpc::encode(&turns::state(&cx, id));
+                    }
+                    Either::Right(AddedRequest::Replace(request)) => {
+                        Box::pin(replace::run(&cx, request))
+                            .await
+                            .map_or_else(Reply::Refused, Reply::Promoted)
+                    }
+                })
             },
             &self.runtime,
         );
         let reply = working.await.map_err(|e| format!("the request was interrupted: {e}"))?;
-        rpc::encode(&reply).map_err(|e| e.to_string())
+        reply.map_err(|e| e.to_string())
     }
 }
 

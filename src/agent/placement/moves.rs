@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use flocker_base::{Name, StoreId, VolumeId};
-use flocker_gossip::model::{Availability, PlacementRules, RebalanceMode};
+use flocker_gossip::model::{Availability, NodeAttribute, PlacementRules, RebalanceMode};
 
 use super::eligibility::{Host, Needs, Refusal, Role, eligible, refusals, score};
 
@@ -21,7 +21,7 @@ pub(crate) struct Unit {
     pub(crate) replicas: Vec<StoreId>,
     pub(crate) rules: PlacementRules,
     pub(crate) container: bool,
-    /// The set that its service is a member of.
+    /// The set that its service is in, or the first member of its ensemble.
     pub(crate) set: Option<Name>,
     /// Whether a service keeps data in a path of its node.
     pub(crate) pinned: bool,
@@ -57,6 +57,7 @@ impl Cluster {
         let mut needs = Needs::new(unit.rules.clone(), unit.container);
         needs.storage = self.host(unit.master).and_then(|it| it.candidate.storage.clone());
         if unit.set.is_some() {
+            needs.rules.spread.push(NodeAttribute::Zone);
             let others =
                 self.units.iter().filter(|it| it.set == unit.set && it.volume != unit.volume);
             others.filter_map(|it| self.host(it.master)).for_each(|it| needs.add_sibling(it));

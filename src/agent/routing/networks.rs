@@ -6,9 +6,12 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use flocker_base::{Name, ServiceId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{
-    ContainerSpec, Endpoints, NetworkMode, ProjectSpec, PublishedPort, ServiceSpec, is_host_name,
+    ContainerSpec, Endpoints, Link, NetworkMode, ProjectSpec, PublishedPort, ServiceSpec,
+    is_host_name,
 };
 use flocker_network::{Details, Service, docker_api};
+
+use super::primaries::Primary;
 
 /// The containers of projects, ordered by project and name.
 pub(crate) struct Networks<'a>(Vec<Member<'a>>);
@@ -79,7 +82,8 @@ impl<'a> Networks<'a> {
             entry.name = service.name.to_string();
             entry.replicas = if options.global { 2 } else { service.instances };
             entry.has_volume = service.volume.is_some();
-            entry.is_direct = behaviour.direct.unwrap_or(!entry.has_volume);
+            entry.is_direct =
+                behaviour.direct.unwrap_or(!entry.has_volume || options.member_of().is_some());
             entry.is_unattached = !container.is_some_and(ContainerSpec::has_cluster_address);
             (entry.fixed, entry.links) = (behaviour.addresses, options.peers.clone());
             if let Some(own) = self.member(service.id) {
@@ -95,7 +99,40 @@ impl<'a> Networks<'a> {
             entry.details = container.filter(|_| is_viewed).map(|it| details(service, it));
             (service.id, entry)
         };
-        services.map(entry).collect()
+        let mut all: BTreeMap<_, _> = services.map(entry).collect();
+        for primary in self.primaries() {
+            let mut entry = Service::default();
+            (entry.name, entry.is_unattached, entry.is_expected) = (primary.name, true, true);
+            for member in primary.members.iter().filter_map(|(id, _)| all.get(id)) {
+                entry.project.clone_from(&member.project);
+                entry
+                    .networks
+                    .extend(member.networks.keys().map(|it| (it.clone(), Default::default())));
+            }
+            all.insert(primary.id, entry);
+        }
+        all
+    }
+
+    pub(crate) fn primaries(&self) -> Vec<Primary> {
+        let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for Member { project, service, .. } in &self.0 {
+            if let Some(primary) = service.options().behaviour().primary {
+                all.entry((project, primary.name)).or_default().push((service.id, primary.follow));
+            }
+        }
+        let is_free = |id: &ServiceId| {
+            self.0.iter().all(|it| Link::address_of(it.service.id) != Link::address_of(*id))
+        };
+        let primary = |((project, name), members)| {
+            let hashes = (0..u8::MAX)
+                .map(|attempt| blake3::hash(format!("{project}/{name}/{attempt}").as_bytes()));
+            let id = hashes
+                .filter_map(|it| Some(ServiceId::from_bytes(*it.as_bytes().first_chunk()?)))
+                .find(is_free)?;
+            Some(Primary { id, name, members, elected: None })
+        };
+        all.into_iter().filter_map(primary).collect()
     }
 
     fn add_names(&self, entry: &mut Service, own: &Member<'_>) {
@@ -132,6 +169,11 @@ impl<'a> Networks<'a> {
             endpoints.ports.iter().map(move |port| (project, service, port))
         })
     }
+}
+
+/// A service's name and aliases.
+pub(crate) fn host_names(endpoints: &Endpoints) -> impl Iterator<Item = &String> {
+    endpoints.networks.values().flatten().chain([&endpoints.name])
 }
 
 fn details(service: &ServiceSpec, container: &ContainerSpec) -> Details {

@@ -6,12 +6,18 @@ use flocker_proxy::Returning;
 use flocker_replicate::Guid;
 use serde::{Deserialize, Serialize};
 
+use crate::api::ReplaceRequest;
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AddedRequest {
     /// Starts an operation, which [`super::Request::WatchOrder`] then follows.
     ResetMembers(ResetMembers),
     /// These sessions must reach their services before any other, once the receiver runs those.
     ExpectSessions(Vec<(ServiceId, Returning)>),
+    /// Answered with a [`MemberState`] in place of a reply.
+    MemberState(ServiceId),
+    /// Promotes the receiver's replica of a member's volume.
+    Replace(ReplaceRequest),
 }
 
 /// Replaces members with their state in a snapshot, or removes them.
@@ -21,4 +27,19 @@ pub(crate) struct ResetMembers {
     pub(crate) members: Vec<Name>,
     /// The snapshot and the nodes that hold it.
     pub(crate) from: Option<(Guid, Vec<StoreId>)>,
+}
+
+/// A member of a set or an ensemble, as its node knows it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct MemberState {
+    /// It has been healthy for long enough that another may go down.
+    pub(crate) is_up: bool,
+    /// It is about to go down, or has not yet proven its update.
+    pub(crate) is_busy: bool,
+    /// It would restart if it had the turn.
+    pub(crate) is_waiting: bool,
+    /// The ids of its pending update, and of one that was rolled back.
+    pub(crate) pending: Option<u64>,
+    pub(crate) failed: Option<u64>,
 }

@@ -113,17 +113,19 @@ fn terms(cx: &Context, service: &ServiceSpec, instance: &Instance, life: Life) -
             .is_some_and(|revision| pending.is_some() || revision == lifecycle::revision(service))
     };
     let is_settled = life.condition.is_healthy() && pending.is_none();
+    let is_member = !is_settled && service.options().member_of().is_some();
     Terms {
         limits: limits::of(instance.one_of.is_none()),
         hold: match service.health_path {
             Some(_) => Hold::Path,
-            None if !is_settled && is_proven() => Hold::Check,
+            None if !is_settled && !is_member && is_proven() => Hold::Check,
             None => Hold::Port,
         },
         may_take: instance.may_take,
         monitor: pending.map(|pending| pending.policy.monitor),
         port_is_optional: !is_settled && lifecycle::listen_within(&view, service).is_some(),
-        may_restart: !service.options().job && cx.docker.can_run(service),
+        // A member's check also fails when its peers do.
+        may_restart: !is_member && !service.options().job && cx.docker.can_run(service),
     }
 }
 

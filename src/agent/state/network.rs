@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
 use crate::agent::node::state_dir::StateDir;
+use crate::agent::routing::primaries::Primary;
 use crate::engine::docker::attachment::{ContainerNetwork, Joined, Reservation};
 use crate::engine::{Instance, Launch, ProcessGroup, cgroup};
 
@@ -105,6 +106,7 @@ pub(crate) struct NetworkState {
     pub(crate) peers: watch::Sender<BTreeMap<StoreId, (u64, Report)>>,
     /// The shims of the containers in the last attempt to install rules, and its failure.
     pub(crate) installed: watch::Sender<(Vec<u32>, Option<String>)>,
+    pub(crate) primaries: Mutex<Vec<Primary>>,
     pub(crate) has_old_nodes: AtomicBool,
     pub(crate) woken: Notify,
 }
@@ -121,6 +123,7 @@ impl NetworkState {
             report: watch::Sender::default(),
             peers: watch::Sender::default(),
             installed: watch::Sender::default(),
+            primaries: Mutex::default(),
             has_old_nodes: AtomicBool::new(true),
             woken: Notify::new(),
         })
@@ -134,6 +137,23 @@ impl NetworkState {
         self.woken.notify_one();
     }
 
+    pub(crate) fn is_primary(&self, service: ServiceId) -> bool {
+        locked(&self.primaries).iter().any(|it| it.elected == Some(service))
+    }
+
+    /// The names that lead nowhere, although some of their members run.
+    pub(crate) fn without_primary(&self) -> Vec<String> {
+        let directory = self.directory.borrow().clone();
+        let runs = |(id, _): &(ServiceId, bool)| {
+            directory.services.get(id).is_some_and(|it| !it.endpoints.is_empty())
+        };
+        locked(&self.primaries)
+            .iter()
+            .filter(|it| it.elected.is_none() && it.members.iter().any(runs))
+            .map(|it| it.name.clone())
+            .collect()
+    }
+
     /// Takes over what an earlier agent has saved about those of its containers that still run.
     pub(crate) fn adopt(&self, running: &[Instance]) {
         let saved = std::fs::read(self.files.join(CONTAINERS_FILE)).unwrap_or_default();
@@ -142,7 +162,9 @@ impl NetworkState {
             running.iter().any(|one| (one.pid, one.start_ticks) == (it.shim, it.start_ticks))
         });
         // The controller gives each its address again, unless another has it.
-        saved.containers.iter_mut().for_each(|it| it.stage = Stage::Displaced);
+        for container in &mut saved.containers {
+            (container.stage, container.endpoint.state.is_primary) = (Stage::Displaced, false);
+        }
         *self.local() = saved;
         let directory = runtime_file::DirectoryFile::new(self.files.join(DIRECTORY_FILE)).get();
         // Other nodes' containers keep their names until those nodes report again.

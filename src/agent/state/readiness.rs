@@ -47,6 +47,7 @@ struct Record {
     launched: Option<WantedAs>,
     /// When it was started, and how long it took to get connections.
     start: Option<(BootTime, Option<Duration>)>,
+    healthy_since: Option<BootTime>,
     failures: u64,
     is_restarting: bool,
 }
@@ -64,6 +65,7 @@ impl Readiness {
                 return;
             }
             record.condition = Some((instance.epoch, condition));
+            record.healthy_since = condition.is_healthy().then_some(now);
             record.is_restarting |= condition.health == Health::Expired;
             if let Some((began, took @ None)) = &mut record.start {
                 *took = condition.is_routable.then(|| now.saturating_since(*began));
@@ -75,6 +77,10 @@ impl Readiness {
         let published =
             self.with(service, |record| record.condition).filter(|(of, _)| *of == epoch);
         published.map(|(_, condition)| condition).unwrap_or_default()
+    }
+
+    pub(crate) fn healthy_since(&self, service: ServiceId) -> Option<BootTime> {
+        self.with(service, |record| record.condition.and(record.healthy_since))
     }
 
     /// Whether its instance of this epoch gets connections.

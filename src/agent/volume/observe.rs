@@ -10,6 +10,7 @@ use crate::agent::context::Context;
 use crate::agent::context::placement::takeover_order;
 use crate::agent::context::replicas::{has_failover_candidate, replica_nodes};
 use crate::agent::context::takeover::campaigns_last;
+use crate::agent::state::ensembles;
 
 /// Gathers what the decision rests on.
 pub(crate) fn observe<'a>(
@@ -42,6 +43,7 @@ pub(crate) fn observe<'a>(
         },
         _ => Released::No,
     };
+    let (released, tries) = as_member(cx, spec, placement, vote, (released, tries));
     ObservedState {
         me: cx.me,
         now: cx.now(),
@@ -76,6 +78,32 @@ pub(crate) fn observe<'a>(
         can_run: service.is_none_or(|s| cx.docker.can_run(s)),
         rank: rank(cx, spec, last_master, replicas)
             .saturating_add(u32::try_from(last).unwrap_or(u32::MAX)),
+    }
+}
+
+/// A move's target may have written before it announced itself. For a member of an ensemble, only that node
+/// may then continue: the announced master would go back in time.
+fn as_member(
+    cx: &Context,
+    spec: &VolumeSpec,
+    placement: Option<&Placement>,
+    vote: Option<&LeaseView>,
+    (released, tries): (Released, Tries),
+) -> (Released, Tries) {
+    let announced = placement.map(|it| it.epoch);
+    let granted =
+        vote.and_then(|it| it.grantee).filter(|(to, _, confirmed)| *to == cx.me && *confirmed);
+    let own = cx.promoted.epoch(spec.id).max(granted.map(|(_, epoch, _)| epoch));
+    let others = cx.masters.another(spec.id, cx.me);
+    let is_settled = announced.is_none()
+        || own.max(others) <= announced
+        || matches!(released, Released::ToMe | Released::ToAnother);
+    if is_settled || ensembles::member_with(&cx.map_view(), spec.id).is_none() {
+        (released, tries)
+    } else if own > others {
+        (Released::ToMe, tries)
+    } else {
+        (released, Tries { unable: true, ..tries })
     }
 }
 

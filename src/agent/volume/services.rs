@@ -11,7 +11,7 @@ use flocker_replicate::Quiesce;
 use futures_util::future::join_all;
 
 use super::announce::still_held;
-use super::members;
+use super::{emptying, members};
 use crate::agent::context::error::StepError;
 use crate::agent::context::{Context, sessions};
 use crate::agent::service::{bundles, images, secrets, updates};
@@ -138,6 +138,7 @@ async fn start_as(
     until_off_other_volumes(cx, service, volume).await;
     bundles::unpack_for(cx, service).await?;
     updates::snapshot_if_due(cx, service).await?;
+    Box::pin(emptying::if_requested(cx, volume, service, &folder)).await?;
     members::prepare(cx, spec, service, &folder).await?;
     let launch = launch(cx, service.clone(), (volume, epoch), folder)?;
     still_held(cx, volume, epoch)?;

@@ -106,6 +106,9 @@ pub(in crate::cli) enum Service {
     /// Restart a service on the same node.
     #[command(long_about = help::SERVICE_RESTART, after_long_help = help::service_restart())]
     Restart(One),
+    /// Replace a member of a database cluster whose node is gone for good.
+    #[command(after_long_help = help::service_replace())]
+    Replace(Replace),
     /// Stop a service until it is started again.
     #[command(long_about = help::SERVICE_STOP, after_long_help = help::service_stop())]
     Stop(One),
@@ -118,6 +121,26 @@ pub(in crate::cli) enum Service {
     /// Stop and remove a service and its routes. Its volume is kept.
     #[command(visible_alias = "remove", long_about = help::SERVICE_RM, after_long_help = help::service_rm())]
     Rm(ServiceRm),
+}
+
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("data").required(true))]
+pub(in crate::cli) struct Replace {
+    /// The member.
+    #[arg(value_name = "SERVICE", value_parser = Spelled::service)]
+    pub(in crate::cli) service: Spelled,
+    /// Start without data, for a database that then copies it from the other members.
+    #[arg(long, group = "data")]
+    pub(in crate::cli) empty: bool,
+    /// Start on the newest snapshot, without the writes that the member acknowledged since.
+    #[arg(long, group = "data")]
+    from_snapshot: bool,
+    /// A node with a replica of its volume [default: the one with the fewest members].
+    #[arg(long)]
+    pub(in crate::cli) node: Option<Name>,
+    /// Do not prompt for confirmation.
+    #[arg(short, long)]
+    pub(in crate::cli) yes: bool,
 }
 
 #[derive(Debug, Args)]

@@ -117,6 +117,16 @@ requests are held until the service is ready. Instances of a service without a v
 replaced one at a time, so that some are always available. Returns when the service is ready, or \
 reports why it is not.";
 
+pub(in crate::cli) fn service_replace() -> String {
+    page(
+        &[(
+            "Have a new member copy the data from its peers:",
+            "flocker service replace db2 --empty",
+        )],
+        &[NoAgent, NotFound, Fenced],
+    )
+}
+
 pub(in crate::cli) fn service_restart() -> String {
     page(
         &[("Restart a service to reload its configuration:", "flocker service restart tally")],

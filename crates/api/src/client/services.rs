@@ -16,6 +16,7 @@ use crate::revisions::{RevisionList, RollbackRequest};
 use crate::routes::{RouteChanged, RouteRequest};
 use crate::secrets::{SecretReply, SecretRequest};
 use crate::services::{PlanReply, ServiceEvent, ServiceReply, ServiceRequest};
+use crate::{Promoted, ReplaceRequest};
 use flocker_manifest::Deployment;
 
 impl Client {
@@ -42,6 +43,14 @@ impl Client {
     /// As [`Self::status`].
     pub async fn https(&self, request: &HttpsRequest) -> Result<HttpsStatus, ApiError> {
         self.call(Method::POST, "/v1/https", Some(request), Effect::Changes).await
+    }
+
+    /// Replaces a member of a database cluster whose node is gone.
+    ///
+    /// # Errors
+    /// If its node is up, or no live node has a replica.
+    pub async fn replace(&self, request: &ReplaceRequest) -> Result<Promoted, ApiError> {
+        self.call(Method::POST, "/v1/replacements", Some(request), Effect::Changes).await
     }
 
     /// The containers' network, after this change of its range if one is given.

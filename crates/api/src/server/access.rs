@@ -47,6 +47,7 @@ const ADMIN: &[(&str, &str)] = &[
     ("POST", "/v1/secrets"),
     ("POST", "/v1/https"),
     ("POST", "/v1/network"),
+    ("POST", "/v1/replacements"),
     ("POST", "/v1/routes"),
     ("POST", "/v1/moves"),
     ("POST", "/v1/moves/forced"),

@@ -30,6 +30,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
         .route("/v1/secrets", post(secret))
         .route("/v1/https", post(https))
         .route("/v1/network", get(network).post(set_range))
+        .route("/v1/replacements", post(replace))
         .route("/v1/routes", post(route))
         .route("/v1/forecasts", post(forecast))
 }
@@ -50,6 +51,14 @@ async fn network(State(server): Shared) -> Response {
 async fn set_range(State(server): Shared, request: Request) -> Response {
     match server.body(request).await {
         Ok(body) => answer(server.within_deadline(server.operations.network(Some(body))).await),
+        Err(error) => answer::<Envelopeless>(Err(error)),
+    }
+}
+
+async fn replace(State(server): Shared, request: Request) -> Response {
+    let operations = Arc::clone(&server.operations);
+    match server.body(request).await {
+        Ok(body) => answer(server.to_the_end(async move { operations.replace(body).await }).await),
         Err(error) => answer::<Envelopeless>(Err(error)),
     }
 }

@@ -175,6 +175,21 @@ async fn run(inner: &Inner, running: &Running, check: &HealthCheck) -> Option<Re
     }
 }
 
+/// See [`crate::Engine::passes`].
+pub(super) async fn command_passes(
+    inner: &Inner,
+    service: ServiceId,
+    command: &[String],
+    timeout: Duration,
+) -> Option<bool> {
+    let (place, docker) =
+        (inner.container_place(&*inner.in_place_of(service).ok()?), inner.config.docker.as_ref()?);
+    match exec::check(&docker.socket, &place, command, timeout, &mut Tail::default()).await {
+        Err(Failure::Docker(_)) => None,
+        outcome => Some(outcome.is_ok()),
+    }
+}
+
 /// The end of what is written to it.
 #[derive(Default)]
 struct Tail(VecDeque<u8>);

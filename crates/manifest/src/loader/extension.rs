@@ -1,6 +1,6 @@
 //! A service's `x-flocker`.
 
-use flocker_model::{ContainerSpec, DrainOptions, EngineKind, SecretUse};
+use flocker_model::{ContainerSpec, DrainOptions, EngineKind, Primary, SecretUse};
 
 use super::diagnostics::Log;
 use super::routes;
@@ -13,7 +13,7 @@ use crate::yaml::{Node, Value};
 
 /// The most database users that a service may name.
 const MAX_PASSWORD_FILES: usize = 64;
-const NEUTRAL_KEYS: [&str; 2] = ["direct", "docker-socket"];
+const NEUTRAL_KEYS: [&str; 4] = ["direct", "docker-socket", "member-of", "primary"];
 const MAX_HEALTH_PATH: usize = 1024;
 
 /// Adds the extension's settings to a service whose other keys have been read.
@@ -39,10 +39,12 @@ pub(super) fn read(mut fields: Section, service: &mut Service, log: &mut Log) {
         EngineKind::Container(spec) => {
             spec.options.drain = drain(&mut fields, &draft.secrets, log);
             network(&mut fields, spec, log);
+            membership(&mut fields, spec, log);
         }
         _ => {
-            for key in
-                ["carry-sessions", "direct", "docker-socket", "drain-timeout", "password-files"]
+            for key in ["carry-sessions", "drain-timeout", "password-files"]
+                .into_iter()
+                .chain(NEUTRAL_KEYS)
             {
                 service::refuse_for_process(&mut fields, key, "", log);
             }
@@ -82,6 +84,37 @@ fn network(fields: &mut Section, spec: &mut ContainerSpec, log: &mut Log) {
         Err(Problem::new(node.line, path, what).hint(hint))
     });
     spec.options.change_behaviour(|it| (it.direct, it.cluster_socket) = (direct, cluster_socket));
+}
+
+fn membership(fields: &mut Section, spec: &mut ContainerSpec, log: &mut Log) {
+    let host_name = |node: &Node, path: &str| read::alias(read::text(node, path)?, node.line, path);
+    let member_of = fields.value("member-of", log, |node, path| match section::flag(node, path) {
+        Ok(false) => Ok(String::new()),
+        Ok(true) => Err(section::invalid(node, path, "a name, or false", "db")),
+        Err(_) => host_name(node, path),
+    });
+    let primary = fields.take("primary").map(|entry| {
+        let (mut keys, mut primary) =
+            (Section::open(entry.value, &fields.at("primary"), log), Primary::default());
+        primary.name = keys.value("name", log, host_name).unwrap_or_default();
+        let command = |node: &Node, path: &str| match node.as_str() {
+            Some(script) => Ok(["/bin/sh", "-c", script].map(str::to_owned).into()),
+            None => section::texts(node, path),
+        };
+        primary.test = keys.value("test", log, command).unwrap_or_default();
+        primary.follow = keys.flag("follow", log).unwrap_or(true);
+        if primary.name.is_empty() || primary.test.first().is_none_or(|it| it.starts_with("CMD")) {
+            log.refuse(
+                keys.line,
+                &keys.path,
+                "it needs a host name and a command, without CMD",
+                "write {name: db, test: COMMAND}",
+            );
+        }
+        keys.finish(log);
+        primary
+    });
+    spec.options.change_behaviour(|it| (it.member_of, it.primary) = (member_of, primary));
 }
 
 fn health_path(node: &Node, path: &str) -> Result<String, Problem> {

@@ -183,7 +183,7 @@ fn joined(
                 log.warn(Problem::new(line, &fields.at(key), what).hint(hint));
             }
         }
-        let hint = "it is not supported: remove it, and use the service's name";
+        let hint = "such static addresses are not supported: remove it, and use the service's name";
         fields.refuse(&["link_local_ips", "mac_address"], hint, log);
         let unused = ["driver_opts", "gw_priority", "interface_name", "priority"];
         fields.ignore(&unused, "a container has one network interface", log);

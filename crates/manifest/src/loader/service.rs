@@ -116,6 +116,9 @@ pub(super) fn read(
     let mut lifecycle = lifecycle::read(&mut fields, &mut deploy, defined, log);
     let reserves = resources::read(&mut fields, deploy.section("resources", log), &mut spec, log);
     lifecycle.placement = placement::read(deploy.section("placement", log), reserves, log);
+    if !is_process {
+        lifecycle.update.set_pace(&mut spec.options);
+    }
     spec.options.global = lifecycle.global;
     let instances = fields.either("scale", &mut deploy, "replicas", log, instances);
     deploy.ignore(&["endpoint_mode", "labels"], "it applies to Docker Swarm", log);

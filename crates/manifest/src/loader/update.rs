@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flocker_model::{FailureAction, UpdatePolicy};
+use flocker_model::{ContainerOptions, FailureAction, UpdatePolicy};
 
 use super::diagnostics::Log;
 use super::section::Section;
@@ -22,9 +22,18 @@ const ORDERS: [(&str, bool); 2] = [("start-first", false), ("stop-first", true)]
 pub(super) struct Update {
     policy: UpdatePolicy,
     stop_first: Option<bool>,
+    delay_ms: u64,
+    parallelism: Option<u16>,
 }
 
 impl Update {
+    /// The agent keeps the pace only for sets and members.
+    pub(super) fn set_pace(&self, options: &mut ContainerOptions) {
+        options.change_behaviour(|it| {
+            (it.update_delay_ms, it.update_parallelism) = (self.delay_ms, self.parallelism);
+        });
+    }
+
     /// By default, two instances of a worker never overlap: it may be a scheduler.
     pub(super) fn policy_of(&self, Service { draft, routes }: &Service) -> UpdatePolicy {
         let is_worker = draft
@@ -45,8 +54,17 @@ pub(super) fn read(deploy: &mut Section, log: &mut Log) -> Update {
     let action = fields.choice("failure_action", &ACTIONS, log);
     policy.failure_action = action.unwrap_or(policy.failure_action);
     let stop_first = fields.choice("order", &ORDERS, log);
-    let why = "instances are replaced one at a time, each as soon as the previous one is ready";
-    fields.ignore(&["parallelism", "delay"], why, log);
+    // Earlier releases accept any value.
+    let delay_ms =
+        fields.peek("delay").and_then(|it| read::span(it, "", 0, MAX_MONITOR_MS).ok()).unwrap_or(0);
+    let parallelism =
+        fields.peek("parallelism").and_then(|it| it.as_str()?.parse().ok()).filter(|it| *it != 1);
+    for key in ["parallelism", "delay"] {
+        if let Some(node) = fields.peek(key) {
+            log.note(node.line, &fields.at(key), "applies only to containers with a volume each; others are replaced one at a time, without delay");
+        }
+        fields.take(key);
+    }
     fields.ignore(
         &["max_failure_ratio"],
         "the first new instance determines whether the update continues",
@@ -54,5 +72,5 @@ pub(super) fn read(deploy: &mut Section, log: &mut Log) -> Update {
     );
     fields.finish(log);
     deploy.ignore(&["rollback_config"], "a rollback follows 'update_config'", log);
-    Update { policy, stop_first }
+    Update { policy, stop_first, delay_ms, parallelism }
 }

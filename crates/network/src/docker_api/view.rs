@@ -56,7 +56,10 @@ impl View {
         {
             let addresses: Vec<_> = if service.has_volume || service.is_unattached {
                 // It stays listed while it moves, so that its requests wait instead of failing.
-                service.is_expected.then(|| range.service_address(*id)).into_iter().collect()
+                (service.is_expected || service.preferred().is_some())
+                    .then(|| range.service_address(*id))
+                    .into_iter()
+                    .collect()
             } else {
                 service.running().map(|it| it.address).collect()
             };

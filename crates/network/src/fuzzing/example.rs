@@ -12,8 +12,13 @@ pub(crate) const DB: ServiceId = ServiceId::from_bytes([1; 16]);
 pub(crate) const WEB: ServiceId = ServiceId::from_bytes([2; 16]);
 pub(crate) const STRANGER: ServiceId = ServiceId::from_bytes([3; 16]);
 pub(crate) const FIXED: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 5);
-pub(crate) const READY: State =
-    State { is_routable: true, is_healthy: true, is_settled: true, is_stopping: false };
+pub(crate) const READY: State = State {
+    is_routable: true,
+    is_healthy: true,
+    is_settled: true,
+    is_stopping: false,
+    is_primary: false,
+};
 
 pub(crate) fn address(service: ServiceId, instance: u32) -> Ipv4Addr {
     let stateless = Range::default().instance_addresses(service, instance, 2).next();

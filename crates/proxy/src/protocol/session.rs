@@ -328,7 +328,7 @@ impl Connection<'_> {
             && history_of(&server).is_some()
             && http::is_request(from_client)
         {
-            let mut session = http::Http::new(&server);
+            let mut session = http::Http::new(&server, self.service.is_side_port(self.port));
             Box::pin(self.run(server, &mut session, Instant::now())).await;
         } else {
             self.tunnel(server).await;

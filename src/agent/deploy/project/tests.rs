@@ -11,6 +11,7 @@ use crate::manifest::project::Project;
 use crate::manifest::{RouteDraft, SecretDraft, SecretValue};
 
 mod cloning;
+mod ensembles;
 mod groups;
 mod network;
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flocker_base::sync::locked;
 use flocker_base::{BootTime, ServiceId, VolumeId};
 use flocker_gossip::model::ServiceSpec;
 
@@ -10,7 +11,7 @@ use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::state::instance::limits::WITH_VOLUME;
 use crate::agent::state::lifecycle::Phase;
-use crate::agent::state::updates;
+use crate::agent::state::{ensembles, updates};
 use crate::agent::volume::group::{self, Focus, Member};
 use crate::agent::volume::queue::Next;
 use crate::agent::volume::reconcile::RunningInstance;
@@ -35,9 +36,12 @@ fn network_since(cx: &Context, service: &ServiceSpec) -> Option<BootTime> {
 }
 
 fn observed(cx: &Context, instance: &Instance, wanted: Option<&ServiceSpec>) -> RunningInstance {
-    // An outdated one runs on until the new one's image is here and its dependencies are met.
+    // An outdated one runs on until the new one's image is here, its dependencies are met, and it has the turn.
     let waits = |it: &ServiceSpec| {
-        (cx.docker.can_run(it) && !cx.images.suffice_for(it)) || !cx.is_active(it)
+        (cx.docker.can_run(it) && !cx.images.suffice_for(it))
+            || !cx.is_active(it)
+            || (ensembles::has_siblings(it)
+                && !locked(&cx.turns.granted).contains_key(&(it.id, instance.pid)))
     };
     RunningInstance {
         epoch: instance.epoch,

@@ -62,6 +62,8 @@ pub(super) struct Http {
     poll: Option<Pattern>,
     /// The current connection was made for the next request.
     is_admitted: bool,
+    /// The connection is to a declared port other than the main one.
+    is_side_port: bool,
 }
 
 /// Whether a client's first bytes begin with an HTTP/1 request line.
@@ -140,8 +142,8 @@ impl Part {
 }
 
 impl Http {
-    pub(super) fn new(server: &Backend) -> Self {
-        Self { activity: Arc::downgrade(&server.slot.activity), ..Self::default() }
+    pub(super) fn new(server: &Backend, is_side_port: bool) -> Self {
+        Self { activity: Arc::downgrade(&server.slot.activity), is_side_port, ..Self::default() }
     }
 
     fn request_head(&mut self, bytes: &[u8]) -> Result<usize, Step> {
@@ -200,8 +202,16 @@ impl Http {
         if method != Method::Head && !matches!(head.code, Some(204 | 304)) {
             self.response = framing(head.headers)?.unwrap_or(Part::Body(u64::MAX));
         }
-        if method == Method::Get
-            && matches!(self.response, Part::ChunkSize | Part::Body(u64::MAX))
+        let is_open_ended = method == Method::Get
+            && matches!(self.response, Part::ChunkSize | Part::Body(u64::MAX));
+        if is_open_ended
+            && self.is_side_port
+            && values(head.headers, "content-type").next().is_none()
+        {
+            // Peers such as etcd's tunnel their own protocol in such a response, which never ends.
+            return Err(Step::Unfollow);
+        }
+        if is_open_ended
             && values(head.headers, "content-type").any(is_event_stream)
             && values(head.headers, "content-encoding").next().is_none()
         {

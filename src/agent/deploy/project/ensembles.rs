@@ -1,0 +1,207 @@
+//! Forms a project's ensembles: services that replicate one another, as declared or recognized. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flocker_base::clock::millis;
+use flocker_gossip::model::{Failover, ServiceSpec, VolumePolicy};
+
+use super::{Resolver, bad};
+use crate::agent::deploy::recognition::{Candidate, recognize};
+use crate::agent::routing::networks::host_names;
+use crate::api::ApiError;
+use crate::manifest::{Deployment, ServiceDraft};
+
+/// A member's snapshots only shorten its moves and replace it, so they are rare.
+const SNAPSHOT_EVERY_MS: u64 = 300_000;
+
+fn listed(deployment: &Deployment, members: &[usize]) -> String {
+    Vec::from_iter(members.iter().map(|it| deployment.services[*it].name.as_str())).join(", ")
+}
+
+/// Why these services cannot be members.
+fn contradiction(deployment: &Deployment, members: &[usize]) -> Option<String> {
+    let (mut volumes, mut primaries) = (BTreeSet::new(), BTreeSet::new());
+    for ServiceDraft { name, volume, engine, .. } in
+        members.iter().map(|it| &deployment.services[*it])
+    {
+        let Some(volume) = volume else { return Some(format!("{name} has no volume")) };
+        if !volumes.insert(volume) {
+            return Some(format!("{name} shares a volume, and so its node, with another of them"));
+        }
+        let failover = deployment
+            .volumes
+            .iter()
+            .find(|it| it.name == *volume)
+            .and_then(|it| it.policy.failover);
+        if failover.is_some_and(|it| it != Failover::Manual) {
+            return Some(format!("the volume of {name} asks for automatic failover"));
+        }
+        primaries.insert(engine.options().behaviour().primary.map(|it| it.name));
+    }
+    (primaries.len() > 1).then(|| "they do not all have the same 'primary' name".to_owned())
+}
+
+impl Resolver<'_> {
+    fn deployed(&self, draft: &ServiceDraft) -> Option<&ServiceSpec> {
+        self.mesh.services(self.record.services.get(&draft.name)?).first().copied()
+    }
+
+    /// Returns a note for each ensemble. The deployment still has the names of the file.
+    pub(super) fn form_ensembles(
+        &mut self,
+        deployment: &mut Deployment,
+    ) -> Result<Vec<String>, ApiError> {
+        // A member stays one until its file says otherwise.
+        let declared = |draft: &ServiceDraft| {
+            let kept = || self.deployed(draft)?.options().behaviour().member_of;
+            draft.engine.options().behaviour().member_of.or_else(kept)
+        };
+        let mut names: Vec<_> = deployment.services.iter().map(declared).collect();
+        if self.mesh.old_node.is_none() {
+            self.add_recognized(deployment, &mut names);
+        }
+        let mut ensembles: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (index, name) in names.iter().enumerate() {
+            name.as_ref()
+                .filter(|it| !it.is_empty())
+                .inspect(|it| ensembles.entry(*it).or_default().push(index));
+        }
+        let notes = ensembles.iter().map(|(name, members)| self.check(deployment, name, members));
+        let notes = notes.collect::<Result<_, _>>()?;
+        for (index, name) in names.into_iter().enumerate() {
+            self.configure(deployment, index, name)?;
+        }
+        Ok(notes)
+    }
+
+    fn add_recognized(&mut self, deployment: &Deployment, names: &mut [Option<String>]) {
+        let candidate = |(index, draft): (usize, &ServiceDraft)| {
+            let is_open = draft.volume.is_some() && names[index].as_deref() != Some("");
+            let container = draft.engine.container().filter(|it| is_open && !it.options.job)?;
+            let hosts = host_names(self.request.project.endpoints.get(&draft.name)?);
+            let is_set = self.sets.contains_key(&draft.name);
+            Some((
+                index,
+                Candidate::new(hosts, container, (&draft.command, &draft.environment), is_set),
+            ))
+        };
+        let (indices, candidates): (Vec<_>, Vec<_>) =
+            deployment.services.iter().enumerate().filter_map(candidate).unzip();
+        for (kind, members) in recognize(&candidates) {
+            let members: Vec<_> = members.into_iter().map(|it| indices[it]).collect();
+            let undecided: Vec<_> =
+                members.iter().copied().filter(|it| names[*it].is_none()).collect();
+            let is_deployed =
+                undecided.iter().any(|it| self.deployed(&deployment.services[*it]).is_some());
+            let deployed = || {
+                is_deployed.then(|| {
+                    format!("they are deployed already; add 'x-flocker: {{member-of: {kind}}}'")
+                })
+            };
+            if let Some(why) = contradiction(deployment, &members)
+                .or_else(deployed)
+                .filter(|_| !undecided.is_empty())
+            {
+                let all = listed(deployment, &members);
+                self.warnings.push(format!("{all} seem to replicate one another, but can fail over to an older snapshot: {why}"));
+                continue;
+            }
+            let numbered = (1..=names.len() + 1)
+                .map(|n| if n == 1 { kind.to_owned() } else { format!("{kind}-{n}") });
+            let unused = numbered.filter(|it| names.iter().flatten().all(|taken| taken != it));
+            let name = members.iter().filter_map(|it| names[*it].clone()).chain(unused).next();
+            undecided.into_iter().for_each(|it| names[it].clone_from(&name));
+        }
+    }
+
+    fn check(
+        &mut self,
+        deployment: &Deployment,
+        name: &str,
+        members: &[usize],
+    ) -> Result<String, ApiError> {
+        let (all, drafts) =
+            (listed(deployment, members), members.iter().map(|it| &deployment.services[*it]));
+        if let Some(why) = contradiction(deployment, members) {
+            return Err(bad(format!("{all} cannot be members of {name}: {why}"))
+                .hint("change that, or set 'x-flocker: {member-of: false}'"));
+        }
+        let mut taken = self.request.project.endpoints.values().flat_map(host_names);
+        let primary = drafts.clone().find_map(|it| it.engine.options().behaviour().primary);
+        if let Some(primary) =
+            primary.filter(|primary| taken.any(|it| it.eq_ignore_ascii_case(&primary.name)))
+        {
+            return Err(bad(format!(
+                "a service has the name '{}' of the primary of {name}",
+                primary.name
+            ))
+            .hint("rename one of them"));
+        }
+        if drafts
+            .clone()
+            .map(|it| usize::from(self.sets.get(&it.name).copied().unwrap_or(1)))
+            .sum::<usize>()
+            < 2
+        {
+            self.warnings.push(format!(
+                "{all} is the only member of {name}, so nothing takes over if its node fails"
+            ));
+        }
+        let is_checked = drafts.filter_map(|it| it.engine.container()).all(|it| it.check.is_some());
+        let advice = if is_checked {
+            ""
+        } else {
+            "; add a healthcheck that passes once a member has rejoined"
+        };
+        Ok(format!(
+            "members of {name}: {all}. They stay apart, go down one at a time, and never fail over{advice}"
+        ))
+    }
+
+    fn configure(
+        &self,
+        deployment: &mut Deployment,
+        index: usize,
+        name: Option<String>,
+    ) -> Result<(), ApiError> {
+        let (draft, is_member) =
+            (&mut deployment.services[index], name.as_ref().is_some_and(|it| !it.is_empty()));
+        let before = self.deployed(draft).map(|it| it.options().member_of().is_some());
+        let Some(options) = draft.engine.options_mut() else { return Ok(()) };
+        if !is_member && options.behaviour().primary.is_some() {
+            return Err(bad(format!("service {} has 'primary', but is no member", draft.name))
+                .hint("add 'member-of' to its 'x-flocker'"));
+        }
+        options.change_behaviour(|it| {
+            it.member_of = name;
+            if !is_member && !self.sets.contains_key(&draft.name) {
+                (it.update_delay_ms, it.update_parallelism) = (0, None);
+            }
+        });
+        // A primary may come back as a replica, on which its sessions must not continue.
+        options.drain.ends_sessions |= is_member;
+        let volume =
+            deployment.volumes.iter_mut().find(|it| Some(&it.name) == draft.volume.as_ref());
+        let Some(policy) = volume.map(|it| &mut it.policy) else { return Ok(()) };
+        if is_member {
+            policy.failover = Some(Failover::Manual);
+        } else if before == Some(true) {
+            policy.failover.get_or_insert(Failover::Auto);
+        }
+        if is_member && before.is_none() {
+            policy.remote_replicas.get_or_insert(0);
+            if policy.snapshot_every_ms.or(policy.lag_limit_ms).is_none() {
+                (policy.snapshot_every_ms, policy.lag_limit_ms) =
+                    (Some(SNAPSHOT_EVERY_MS), Some(4 * SNAPSHOT_EVERY_MS));
+            }
+        } else if !is_member
+            && before == Some(true)
+            && policy.snapshot_every_ms.or(policy.lag_limit_ms).is_none()
+        {
+            let usual = VolumePolicy::for_new_volume();
+            (policy.snapshot_every_ms, policy.lag_limit_ms) =
+                (Some(millis(usual.snapshot_interval)), Some(millis(usual.lag_limit)));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,62 @@
+//! Replaces a member of an ensemble whose node is gone, from a replica of its volume.
+
+use std::sync::Arc;
+
+use flocker_gossip::map::Annotation;
+
+use super::{promote, start};
+use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
+use crate::agent::context::{Context, error, lookup, placement};
+use crate::agent::rpc::{AddedRequest, Reply};
+use crate::agent::state::ensembles;
+use crate::api::{ApiError, ErrorCode, PromoteRequest, Promoted, ReplaceRequest};
+
+pub(crate) async fn run(
+    cx: &Arc<Context>,
+    mut request: ReplaceRequest,
+) -> Result<Promoted, ApiError> {
+    let (view, service) = (cx.map_view(), lookup::find_service(cx, &request.service)?);
+    let (name, usage) = (&service.name, |text: String| ApiError::new(ErrorCode::Usage, text));
+    let volume =
+        view.volume(&start::mounted(&service)?).filter(|_| service.options().member_of().is_some());
+    let volume =
+        volume.ok_or_else(|| usage(format!("{name} is not a member of a database cluster")))?;
+    let unit = placement::unit(&view, volume);
+    let last = cx.masters.of(volume.id).map_or(unit.master, |(_, node)| node);
+    if cx.is_live(last) {
+        return Err(usage(format!("{name} is on {}, which is up", cx.name_of(last)))
+            .hint("move it with its data: flocker move"));
+    }
+    let is_meant = |node: &_| {
+        cx.is_live(*node) && request.node.as_ref().is_none_or(|it| *it == cx.name_of(*node))
+    };
+    let order = placement::takeover_order(cx, volume.id);
+    let target = unit.replicas.into_iter().filter(is_meant).min_by_key(|it| order(*it)).ok_or_else(|| {
+        ApiError::new(ErrorCode::CannotPlace, format!("no such live node has a replica of volume {}", volume.name))
+            .hint("see flocker volume ls; without any replica, deploy a new member under another name")
+    })?;
+    if target != cx.me {
+        request.node = Some(cx.name_of(target));
+        return match call_peer(cx, target, &AddedRequest::Replace(request), promote::RPC_TIMEOUT)
+            .await?
+        {
+            Reply::Promoted(promoted) => Ok(promoted),
+            other => Err(unexpected_reply(&other)),
+        };
+    }
+    // Recorded first, so that it does not start on the snapshot after a crash either.
+    let key = ensembles::emptying_key(&service);
+    let record = if request.empty {
+        Annotation::set(key.clone(), cx.me.as_bytes().to_vec())
+    } else {
+        Annotation::remove(key.clone())
+    };
+    cx.map.edit_annotated(&[], &[record]).map_err(|it| error::of_map(&it))?;
+    let promoted =
+        promote::here(cx, PromoteRequest { volume: volume.name.clone(), node: None, gone: None })
+            .await;
+    if promoted.is_err() {
+        cx.map.edit_annotated(&[], &[Annotation::remove(key)]).map_err(|it| error::of_map(&it))?;
+    }
+    promoted
+}

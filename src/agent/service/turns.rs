@@ -1,0 +1,224 @@
+//! Lets the members of a set or an ensemble restart and move one at a time: see [`turns`].
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::sync::locked;
+use flocker_base::{Name, ServiceId, VolumeId};
+use flocker_gossip::control::Kind;
+use flocker_gossip::model::{FailureAction, ServiceSpec};
+use futures_util::future::join_all;
+
+#[cfg(test)]
+mod tests;
+
+use crate::agent::context::Context;
+use crate::agent::rpc::{self, AddedRequest, MemberState};
+use crate::agent::state::turns::{self, Claim, Others};
+use crate::agent::state::{ensembles, lifecycle, updates};
+use crate::api::{ApiError, ErrorCode};
+use crate::engine::Instance;
+use crate::supervisor::Supervisor;
+
+/// How long a member of an ensemble must have been healthy before the next goes down.
+const SETTLE: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a move waits for its turn.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The pause varies, so that two nodes that have withdrawn do not claim at once again.
+async fn pause(cx: &Context) {
+    let jitter = blake3::hash(format!("{} {:?}", cx.me, cx.now()).as_bytes()).as_bytes()[0];
+    tokio::time::sleep(Duration::from_millis(200 + u64::from(jitter))).await;
+}
+
+fn instance(cx: &Context, service: ServiceId) -> Option<Instance> {
+    locked(&cx.instances)
+        .iter()
+        .find(|it| it.service == service && cx.holds(it.volume) == Some(it.epoch))
+        .cloned()
+}
+
+fn wants_restart(cx: &Context, service: &ServiceSpec) -> bool {
+    let service = lifecycle::effective(&cx.map_view(), service);
+    !cx.is_current(&service) && cx.is_active(&service) && cx.images.suffice_for(&service)
+}
+
+/// The ensemble loses nothing if it goes down, and a new definition may be what it needs.
+fn is_broken(cx: &Context, instance: &Instance) -> bool {
+    let condition = cx.readiness.condition(instance.service, instance.epoch);
+    condition.is_unhealthy()
+        || !(condition.is_healthy() || cx.engine.has_been_ready(instance.service))
+}
+
+pub(crate) fn state(cx: &Context, id: ServiceId) -> MemberState {
+    // In this order: a claim ends only after its instance has stopped being healthy.
+    let (is_claimed, view) = (cx.turns.is_claimed(id), cx.map_view());
+    let Some(service) = view.service(&id).map(|it| &it.spec) else { return MemberState::default() };
+    let delay = Duration::from_millis(service.options().behaviour().update_delay_ms);
+    let (runs, pending) = (instance(cx, id).is_some(), updates::pending(&view, service));
+    let healthy_for =
+        cx.readiness.healthy_since(id).filter(|_| runs).map(|it| cx.now().saturating_since(it));
+    let is_new = !runs || cx.is_current(service);
+    let continues = updates::policy(&view, id).failure_action == FailureAction::Continue
+        && cx.readiness.failures(id) > 0;
+    MemberState {
+        is_up: healthy_for >= Some(SETTLE),
+        is_busy: is_claimed
+            || (is_new
+                && ((pending.is_some() && !continues) || healthy_for.is_some_and(|it| it < delay))),
+        is_waiting: runs && wants_restart(cx, service) && !cx.network.is_primary(id),
+        pending: pending.map(|it| it.update.id),
+        failed: updates::rolled_back(&view, service).map(|(update, _)| update.id),
+    }
+}
+
+async fn ask(cx: &Context, member: &ServiceSpec) -> Option<MemberState> {
+    let (_, node) = cx
+        .masters
+        .of(member.volume_id()?)
+        .filter(|(_, node)| !member.stopped && cx.is_live(*node))?;
+    if node == cx.me {
+        return Some(state(cx, member.id));
+    }
+    let request = rpc::encode(&AddedRequest::MemberState(member.id)).ok()?;
+    rpc::decode(&cx.wire.call(node, Kind::Agent, request, ANSWER_TIMEOUT).await.ok()?).ok()
+}
+
+async fn ask_others(cx: &Context, service: &ServiceSpec) -> Vec<(Name, Option<MemberState>)> {
+    let (view, mut asked) = (cx.map_view(), Vec::new());
+    for other in ensembles::siblings(&view, service) {
+        asked.extend(
+            (other.id != service.id)
+                .then_some(async { (other.name.clone(), ask(cx, other).await) }),
+        );
+    }
+    join_all(asked).await
+}
+
+fn obstacle(cx: &Context, service: &ServiceSpec, others: &Others) -> Option<String> {
+    if instance(cx, service.id).is_none_or(|it| is_broken(cx, &it)) {
+        // A failed update may be what has broken it, and must not spread.
+        let is_guarded =
+            updates::pending(&cx.map_view(), service).is_some_and(|it| it.update.reversible);
+        return turns::set_obstacle(others, 1).filter(|_| is_guarded);
+    }
+    match service.options().member_of() {
+        Some(_) => turns::ensemble_obstacle(others),
+        None => turns::set_obstacle(
+            others,
+            service.options().behaviour().update_parallelism.unwrap_or(1),
+        ),
+    }
+}
+
+/// Waits until the member that uses a volume may move, if a member does.
+pub(crate) async fn for_move(cx: &Context, volume: VolumeId) -> Result<Option<Claim>, ApiError> {
+    let Some(service) = ensembles::member_with(&cx.map_view(), volume).cloned() else {
+        return Ok(None);
+    };
+    let (deadline, name) = (cx.now() + MOVE_TIMEOUT, &service.name);
+    loop {
+        let claim = cx.turns.claim(service.id);
+        let others = ask_others(cx, &service).await;
+        // On its new node it would start with the new definition.
+        let is_outdated =
+            updates::pending(&cx.map_view(), &service).is_some() && !cx.is_current(&service);
+        let Some(why) = obstacle(cx, &service, &others)
+            .or(is_outdated.then(|| "its update is pending".to_owned()))
+        else {
+            return Ok(Some(claim));
+        };
+        drop(claim);
+        if cx.now() >= deadline {
+            let error = ApiError::new(
+                ErrorCode::Busy,
+                format!("member {name} must not go down now: {why}"),
+            );
+            return Err(error.hint(
+                "wait for the other members, or risk an outage with 'flocker move --force'",
+            ));
+        }
+        pause(cx).await;
+    }
+}
+
+pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
+    let cx = Arc::clone(cx);
+    supervisor.spawn("turns", move |stop| {
+        let work = Box::pin(run(Arc::clone(&cx)));
+        async move {
+            stop.run_until_cancelled(work).await;
+            Ok(())
+        }
+    });
+}
+
+async fn run(cx: Arc<Context>) {
+    // For each outdated member, the siblings' updates that were pending while it waited.
+    let mut concurrent: HashMap<ServiceId, HashSet<u64>> = HashMap::new();
+    loop {
+        pause(&cx).await;
+        let (view, mut outdated) = (cx.map_view(), locked(&cx.instances).clone());
+        outdated.retain(|it| {
+            view.service(&it.service)
+                .is_some_and(|it| ensembles::has_siblings(it) && !cx.is_current(it))
+        });
+        locked(&cx.turns.granted)
+            .retain(|key, _| outdated.iter().any(|it| (it.service, it.pid) == *key));
+        concurrent.retain(|id, _| outdated.iter().any(|it| it.service == *id));
+        for instance in outdated {
+            let is_granted =
+                locked(&cx.turns.granted).contains_key(&(instance.service, instance.pid));
+            if let Some(service) = view
+                .service(&instance.service)
+                .filter(|_| !is_granted && !cx.locks.is_locked(instance.volume))
+            {
+                try_restart(
+                    &cx,
+                    service,
+                    &instance,
+                    concurrent.entry(instance.service).or_default(),
+                )
+                .await;
+            }
+        }
+    }
+}
+
+async fn try_restart(
+    cx: &Context,
+    service: &ServiceSpec,
+    instance: &Instance,
+    concurrent: &mut HashSet<u64>,
+) {
+    let claim = wants_restart(cx, service).then(|| cx.turns.claim(service.id));
+    let (others, view) = (ask_others(cx, service).await, cx.map_view());
+    let states = || others.iter().filter_map(|(name, state)| Some((name, (*state)?)));
+    concurrent.extend(states().filter_map(|(_, it)| it.pending));
+    if let Some(own) = updates::pending(&view, service).filter(|it| it.update.reversible)
+        && let Some((name, _)) = states().find(|(_, it)| {
+            it.failed.is_some_and(|id| id >= own.update.id || concurrent.contains(&id))
+        })
+    {
+        return cx.update_failures.exited(
+            &view,
+            service,
+            &format!("it was not tried, because that of {name} failed"),
+        );
+    }
+    // The primary goes last, so that there is one election.
+    let defers = cx.network.is_primary(service.id) && states().any(|(_, it)| it.is_waiting);
+    match (claim.filter(|_| !defers), obstacle(cx, service, &others)) {
+        (Some(claim), None) => {
+            locked(&cx.turns.granted).insert((service.id, instance.pid), claim);
+            cx.wake.for_volume(instance.volume);
+        }
+        (Some(_), Some(why)) => {
+            let text = format!("the restart of {} waits: {why}", service.name);
+            cx.events.add_news(cx.clock.wall(), "service.waiting", service.name.as_str(), text);
+        }
+        (None, _) => {}
+    }
+}

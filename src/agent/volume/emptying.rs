@@ -1,0 +1,55 @@
+//! Empties the volume of a replaced member before it starts. Its snapshots keep the previous data.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
+
+use flocker_base::{Name, VolumeId};
+use flocker_gossip::map::Annotation;
+use flocker_gossip::model::ServiceSpec;
+
+use crate::agent::context::Context;
+use crate::agent::context::error::StepError;
+use crate::agent::state::{ensembles, groups};
+use crate::engine::layout;
+use crate::task::spawn_blocking;
+
+/// A request for another node is stale, because the member has started elsewhere since.
+pub(super) async fn if_requested(
+    cx: &Context,
+    volume: VolumeId,
+    service: &ServiceSpec,
+    root: &Path,
+) -> Result<(), StepError> {
+    let key = ensembles::emptying_key(service);
+    let Some(is_here) = cx.map_view().annotation(&key).map(|it| it == cx.me.as_bytes()) else {
+        return Ok(());
+    };
+    if is_here {
+        super::services::stop_all(cx, volume).await?;
+        let writable = groups::mounted_by(service).filter(|(_, read_only)| !read_only);
+        let parts: Vec<Name> = writable.map(|(name, _)| name.clone()).collect();
+        let (gate, root, root_member) =
+            (Arc::clone(&cx.layout_gate), root.to_owned(), service.options().root_member.clone());
+        spawn_blocking(move || gate.with(volume, || empty(&root, &parts, root_member.as_ref())))
+            .await??;
+    }
+    Ok(cx.map.edit_annotated(&[], &[Annotation::remove(key)])?)
+}
+
+fn empty(root: &Path, parts: &[Name], root_member: Option<&Name>) -> io::Result<()> {
+    if layout::is_group(root) {
+        return parts
+            .iter()
+            .try_for_each(|it| layout::remove_member(root, it, Some(it) == root_member));
+    }
+    for entry in fs::read_dir(root)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())
+        } else {
+            fs::remove_file(entry.path())
+        }?;
+    }
+    fs::File::open(root)?.sync_all()
+}
