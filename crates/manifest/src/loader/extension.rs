@@ -68,20 +68,13 @@ fn network(fields: &mut Section, spec: &mut ContainerSpec, log: &mut Log) {
     let direct = fields.flag("direct", log);
     let cluster_socket = fields.value("docker-socket", log, |node, path| {
         let is_cluster = read::choice(node, path, &[("cluster", true), ("node", false)])?;
-        let (what, hint) = if spec.docker_socket().is_none() {
-            (
-                "the service does not mount Docker's socket",
-                "add /var/run/docker.sock to its 'volumes'",
-            )
-        } else if is_cluster && !spec.has_cluster_address() {
-            (
-                "the service cannot reach the containers of other nodes",
-                "remove its 'network_mode' or 'runtime'",
-            )
-        } else {
-            return Ok(is_cluster);
-        };
-        Err(Problem::new(node.line, path, what).hint(hint))
+        if is_cluster && !spec.has_cluster_address() {
+            let what = "the service cannot reach the containers of other nodes";
+            return Err(
+                Problem::new(node.line, path, what).hint("remove its 'network_mode' or 'runtime'")
+            );
+        }
+        Ok(is_cluster)
     });
     spec.options.change_behaviour(|it| (it.direct, it.cluster_socket) = (direct, cluster_socket));
 }

@@ -68,6 +68,11 @@ pub(crate) fn warnings(services: &[ServiceDraft], http: &[u16]) -> Vec<String> {
                 "service {name} cannot connect to other services under its 'runtime'"
             ));
         }
+        if container.options.behaviour().cluster_socket.is_some()
+            && container.docker_socket().is_none()
+        {
+            return Some(format!("service {name} has 'docker-socket', but mounts no docker.sock"));
+        }
         let port = container.port.iter().chain(&container.ports).find(|it| http.contains(it))?;
         (container.options.network_mode == Some(NetworkMode::Host)).then(|| {
             format!("service {name} cannot bind port {port}, which the nodes' HTTP listener has: \
