@@ -84,8 +84,7 @@ pub(crate) async fn build_context<G>(
         network: state::network::NetworkState::new(state_dir, plane.map.clone()),
         started: clock.boot(),
         clock,
-        events: EventLog::open(state_dir.folder.join("events.json"))
-            .with_names(Names::of(&plane.map)),
+        events: event_log(state_dir, plane),
         map: plane.map.clone(),
         leases: plane.leases.clone(),
         members: plane.members.clone(),
@@ -126,6 +125,10 @@ pub(crate) async fn build_context<G>(
         random: Mutex::new(random),
     };
     Ok((Sessions::install(cx), guard, (endpoint, data_peers)))
+}
+
+fn event_log(state_dir: &StateDir, plane: &ControlPlane) -> EventLog {
+    EventLog::open(state_dir.folder.join("events.json")).with_names(Names::of(&plane.map))
 }
 
 #[cfg(test)]

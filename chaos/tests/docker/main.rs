@@ -10,6 +10,7 @@ mod containers;
 mod dockerd;
 mod groups;
 mod guarded;
+mod members;
 mod moves;
 mod peers;
 mod plugin;

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -38,7 +39,7 @@ services:
     hostname: kiosk
     container_name: booth
     shm_size: 16mb
-    environment: {PORT: '1234'}
+    environment: {PORT: '1234', VIRTUAL_HOST: market}
     labels: {role: server}
     ports: ['18080-18081:8001-8002', '127.0.0.1:18082:8002', '18053:53/udp', '8002:8001', '54:53/udp']
     networks: {default: , edge: {aliases: [stall]}, inner: }
@@ -48,6 +49,8 @@ services:
     image: busybox:debian
     command: [sleep, '1000']
     labels: {role: visitor}
+    volumes: ['/var/run/docker.sock:/docker.sock:ro']
+    x-flocker: {docker-socket: cluster}
     stop_grace_period: 200ms
   confined:
     image: busybox:debian
@@ -111,6 +114,7 @@ async fn all(fleet: &mut Fleet) -> Result<()> {
     ensure!(exec_on(fleet, to, "server", "hostname")? == "kiosk\n", "the server did not move");
     check_server(fleet).await?;
     ensure!(address(fleet, "server", "server")? == kept, "the move changed the address");
+    check_docker_socket(fleet, kept)?;
     check_modes(fleet)?;
     check_stranger(fleet, to)?;
 
@@ -166,6 +170,22 @@ async fn check_server(fleet: &Fleet) -> Result<()> {
         // The reply must come from this address, not from that of the bridge.
         echo(&visitor, (ip, 18053).into(), &first)?;
     }
+    Ok(())
+}
+
+/// The visitor's socket shows the server without its private variables, and no other project.
+fn check_docker_socket(fleet: &Fleet, server: IpAddr) -> Result<()> {
+    let socket =
+        namespace(fleet, find(fleet, "visitor")?, "visitor")?.with_file_name("../root/docker.sock");
+    let mut shown = String::new();
+    for path in ["json", "market-server-1/json"] {
+        let mut stream = UnixStream::connect(&socket)?;
+        write!(stream, "GET /containers/{path} HTTP/1.0\r\n\r\n")?;
+        stream.read_to_string(&mut shown)?;
+    }
+    let found = [&server.to_string(), "VIRTUAL_HOST=market", "PORT=", "stranger"]
+        .map(|it| shown.contains(it));
+    ensure!(found == [true, true, false, false], "the socket shows {shown}");
     Ok(())
 }
 

@@ -198,6 +198,10 @@ impl Project {
 
     /// Waits until every replica has what the service has written so far, and a failover is promised.
     pub(crate) async fn replicate(&self, service: &str) -> Result<()> {
+        self.replicate_as(service, true).await
+    }
+
+    pub(crate) async fn replicate_as(&self, service: &str, fails_over: bool) -> Result<()> {
         // The master knows first what its replicas have.
         let master = Self { host: self.host_of(service).await?, ..self.clone() };
         let name = master.service(service).await?.volume.context("it has no volume")?;
@@ -211,7 +215,7 @@ impl Project {
         eventually(&format!("{name} is replicated"), || async {
             let volume = volume().await?;
             let replicated = volume.replicas.iter().all(|it| it.head >= newest);
-            ensure!(replicated && volume.can_fail_over, "{volume:?}");
+            ensure!(replicated && volume.can_fail_over == fails_over, "{volume:?}");
             Ok(())
         })
         .await

@@ -255,12 +255,7 @@ async fn deploy_with(
         add_networks(&mut reply, networks);
         reply.changes.extend(ports);
         reply.warnings.extend(warnings);
-        reply.changes.extend(orphans.iter().map(|it| PlannedChange {
-            record: ChangedRecord::Service,
-            name: it.name.to_string(),
-            change: ChangeKind::Removed,
-            fields: Vec::new(),
-        }));
+        reply.changes.extend(orphans.iter().map(|it| planned_removal(&it.name)));
         add_mounts(&mut reply, mounts);
         notes.extend(project::differences::notes(&deployment.services));
         return Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Planned(reply) });
@@ -296,6 +291,15 @@ async fn deploy_with(
         remove_services(cx, record, &orphans, &mut reply).await?;
     }
     Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Deployed(reply) })
+}
+
+fn planned_removal(service: &Name) -> PlannedChange {
+    PlannedChange {
+        record: ChangedRecord::Service,
+        name: service.to_string(),
+        change: ChangeKind::Removed,
+        fields: Vec::new(),
+    }
 }
 
 /// Marks the services whose networks change.

@@ -95,14 +95,23 @@ impl Candidate {
         kind.programs.iter().any(|it| self.programs.contains(it))
     }
 
-    fn replicates(&self, other: &Self, kind: &Kind) -> bool {
+    fn names(&self, other: &Self) -> bool {
         let is_named = |word: &str| {
             let set = word.trim_end_matches(|c: char| c.is_ascii_digit()).trim_end_matches('-');
             other.hosts.iter().any(|host| host == word || (other.is_set && host == set))
         };
+        // A user or a database is often called like a service.
+        let is_account = |it: &&str| {
+            ["user=", "username=", "password=", "-db=", "database="]
+                .iter()
+                .any(|key| it.contains(key))
+        };
+        self.settings.split(' ').filter(|it| !is_account(it)).flat_map(words).any(is_named)
+    }
+
+    fn replicates(&self, other: &Self, kind: &Kind) -> bool {
         kind.shared.iter().any(|it| self.value(it).is_some() && self.value(it) == other.value(it))
-            || (kind.peers.iter().any(|it| self.value(it).is_some())
-                && words(&self.settings).any(is_named))
+            || (kind.peers.iter().any(|it| self.value(it).is_some()) && self.names(other))
     }
 }
 
@@ -124,7 +133,11 @@ pub(crate) fn recognize(all: &[Candidate]) -> Vec<(&'static str, Vec<usize>)> {
                 members.push(left.remove(next));
             }
             members.sort_unstable();
-            if members.len() > 1 || (all[first].is_set && are_joined(first, first)) {
+            // Single servers of these kinds have the same settings, and a cluster has three.
+            let are_single = ["mongodb", "rabbitmq"].contains(&kind.name)
+                && matches!(members[..], [a, b] if !all[a].names(&all[b]) && !all[b].names(&all[a]));
+            if (members.len() > 1 && !are_single) || (all[first].is_set && are_joined(first, first))
+            {
                 found.push((kind.name, members));
             }
         }
@@ -164,11 +177,17 @@ mod tests {
             ),
             (
                 "mongo",
-                &["--replSet one", "--replSet=two", "--replSet=one", "--replSet two"],
-                "mongodb[0, 2] mongodb[1, 3]",
+                &[
+                    "--replSet one",
+                    "--replSet=two",
+                    "--replSet=one",
+                    "--replSet two",
+                    "--replSet one",
+                ],
+                "mongodb[0, 2, 4]",
             ),
             ("mongo", &["--replSet one", ""], ""),
-            ("postgres", &["", "", "pg_basebackup -h a -R"], "postgres[0, 2]"),
+            ("postgres", &["", "", "pg_basebackup -h a -R POSTGRES_USER=b"], "postgres[0, 2]"),
             ("postgres", &["", "pg_basebackup -h a -D /backups"], ""),
             (
                 "redis",

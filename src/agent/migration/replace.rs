@@ -1,15 +1,29 @@
 //! Replaces a member of an ensemble whose node is gone, from a replica of its volume.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flocker_gossip::map::Annotation;
+use flocker_base::Name;
+use flocker_gossip::map::{Annotation, MapView};
+use flocker_gossip::model::ServiceSpec;
 
 use super::{promote, start};
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::context::{Context, error, lookup, placement};
 use crate::agent::rpc::{AddedRequest, Reply};
-use crate::agent::state::ensembles;
+use crate::agent::state::{ensembles, groups};
 use crate::api::{ApiError, ErrorCode, PromoteRequest, Promoted, ReplaceRequest};
+
+/// One of a member's several volumes that another service mounts too, and that service. It may hold what the other
+/// members cannot restore, such as backups or certificates.
+fn shared_part<'a>(view: &'a MapView, member: &ServiceSpec) -> Option<(&'a Name, &'a Name)> {
+    let own: BTreeSet<_> =
+        groups::mounted_by(member).filter(|(_, read_only)| !read_only).map(|(it, _)| it).collect();
+    let others = view.services_with(member.volume_id()?).filter(|it| it.id != member.id);
+    others
+        .flat_map(|it| groups::mounted_by(it).map(|(part, _)| (part, &it.name)))
+        .find(|(part, _)| own.len() > 1 && own.contains(part))
+}
 
 pub(crate) async fn run(
     cx: &Arc<Context>,
@@ -21,6 +35,12 @@ pub(crate) async fn run(
         view.volume(&start::mounted(&service)?).filter(|_| service.options().member_of().is_some());
     let volume =
         volume.ok_or_else(|| usage(format!("{name} is not a member of a database cluster")))?;
+    if let Some((part, other)) = shared_part(&view, &service).filter(|_| request.empty) {
+        return Err(usage(format!(
+            "--empty would also empty volume {part}, which {name} shares with {other}"
+        ))
+        .hint("use --from-snapshot, or first deploy the member with that mount read-only"));
+    }
     let unit = placement::unit(&view, volume);
     let last = cx.masters.of(volume.id).map_or(unit.master, |(_, node)| node);
     if cx.is_live(last) {

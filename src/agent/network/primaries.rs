@@ -73,6 +73,10 @@ async fn test(cx: Arc<Context>, member: ServiceId) {
                 Some(_) => cx.engine.passes(member, &primary.test, TEST_TIMEOUT).await,
                 None => Some(false),
             };
+            // If the test cannot run, the last result stands until another member claims the role.
+            let is_elected =
+                locked(&cx.network.primaries).iter().any(|it| it.elected == Some(member));
+            let passes = passes.or((!is_elected).then_some(false));
             let mut local = cx.network.local();
             if let Some((own, passes)) =
                 local.containers.iter_mut().find(|it| it.shim == instance.pid).zip(passes)

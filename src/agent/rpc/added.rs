@@ -32,10 +32,13 @@ pub(crate) struct ResetMembers {
 /// A member of a set or an ensemble, as its node knows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct MemberState {
     /// It has been healthy for long enough that another may go down.
     pub(crate) is_up: bool,
-    /// It is about to go down, or has not yet proven its update.
+    /// It claims the turn, or is using it.
+    pub(crate) is_claimed: bool,
+    /// That, or it has not yet proven its update.
     pub(crate) is_busy: bool,
     /// It would restart if it had the turn.
     pub(crate) is_waiting: bool,

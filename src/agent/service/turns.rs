@@ -13,9 +13,11 @@ use futures_util::future::join_all;
 #[cfg(test)]
 mod tests;
 
-use crate::agent::context::Context;
+use crate::agent::context::capabilities::Capability;
+use crate::agent::context::{Context, capabilities};
 use crate::agent::rpc::{self, AddedRequest, MemberState};
-use crate::agent::state::turns::{self, Claim, Others};
+use crate::agent::state::lifecycle::Phase;
+use crate::agent::state::turns::{self, Claim, Grant, Others};
 use crate::agent::state::{ensembles, lifecycle, updates};
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::Instance;
@@ -24,6 +26,8 @@ use crate::supervisor::Supervisor;
 /// How long a member of an ensemble must have been healthy before the next goes down.
 const SETTLE: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a restart keeps the turn if the new instance becomes neither healthy nor unhealthy.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a move waits for its turn.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -52,6 +56,21 @@ fn is_broken(cx: &Context, instance: &Instance) -> bool {
         || !(condition.is_healthy() || cx.engine.has_been_ready(instance.service))
 }
 
+fn has_failed(cx: &Context, id: ServiceId, earlier_failures: u64) -> bool {
+    cx.readiness.failures(id) > earlier_failures
+        || instance(cx, id).is_some_and(|it| cx.readiness.condition(id, it.epoch).is_unhealthy())
+}
+
+/// Whether the successor of the instance that got this turn is still starting.
+fn is_starting(cx: &Context, id: ServiceId, grant: &Grant) -> bool {
+    cx.readiness.healthy_since(id).is_none()
+        && !has_failed(cx, id, grant.failures)
+        && cx.now() < grant.since + START_TIMEOUT
+        && cx.map_view().service(&id).is_some_and(|it| {
+            cx.is_active(it) && it.volume_id().and_then(|it| cx.holds(it)).is_some()
+        })
+}
+
 pub(crate) fn state(cx: &Context, id: ServiceId) -> MemberState {
     // In this order: a claim ends only after its instance has stopped being healthy.
     let (is_claimed, view) = (cx.turns.is_claimed(id), cx.map_view());
@@ -61,10 +80,12 @@ pub(crate) fn state(cx: &Context, id: ServiceId) -> MemberState {
     let healthy_for =
         cx.readiness.healthy_since(id).filter(|_| runs).map(|it| cx.now().saturating_since(it));
     let is_new = !runs || cx.is_current(service);
-    let continues = updates::policy(&view, id).failure_action == FailureAction::Continue
-        && cx.readiness.failures(id) > 0;
+    let continues =
+        pending.as_ref().is_some_and(|it| it.policy.failure_action == FailureAction::Continue)
+            && has_failed(cx, id, 0);
     MemberState {
         is_up: healthy_for >= Some(SETTLE),
+        is_claimed,
         is_busy: is_claimed
             || (is_new
                 && ((pending.is_some() && !continues) || healthy_for.is_some_and(|it| it < delay))),
@@ -75,12 +96,15 @@ pub(crate) fn state(cx: &Context, id: ServiceId) -> MemberState {
 }
 
 async fn ask(cx: &Context, member: &ServiceSpec) -> Option<MemberState> {
-    let (_, node) = cx
-        .masters
-        .of(member.volume_id()?)
-        .filter(|(_, node)| !member.stopped && cx.is_live(*node))?;
+    let has_ended = member.stopped || matches!(cx.phase(member), Phase::Exited(_));
+    let (_, node) =
+        cx.masters.of(member.volume_id()?).filter(|(_, node)| !has_ended && cx.is_live(*node))?;
     if node == cx.me {
         return Some(state(cx, member.id));
+    }
+    if capabilities::lacks(cx, node, Capability::Network) {
+        // Releases before 0.3.0 take no turns, and cannot be asked.
+        return Some(MemberState { is_up: true, ..MemberState::default() });
     }
     let request = rpc::encode(&AddedRequest::MemberState(member.id)).ok()?;
     rpc::decode(&cx.wire.call(node, Kind::Agent, request, ANSWER_TIMEOUT).await.ok()?).ok()
@@ -90,11 +114,17 @@ async fn ask_others(cx: &Context, service: &ServiceSpec) -> Vec<(Name, Option<Me
     let (view, mut asked) = (cx.map_view(), Vec::new());
     for other in ensembles::siblings(&view, service) {
         asked.extend(
-            (other.id != service.id)
-                .then_some(async { (other.name.clone(), ask(cx, other).await) }),
+            (other.id != service.id).then_some(async move { (other, ask(cx, other).await) }),
         );
     }
-    join_all(asked).await
+    let mut others = join_all(asked).await;
+    // A new member that waits for a dependency has not joined yet, and may be waiting for this one.
+    others.retain(|(it, state)| {
+        !matches!(cx.phase(it), Phase::Waiting(_))
+            || lifecycle::fallback(&view, it).is_some()
+            || state.is_some_and(|it| it.is_up)
+    });
+    others.into_iter().map(|(it, state)| (it.name.clone(), state)).collect()
 }
 
 fn obstacle(cx: &Context, service: &ServiceSpec, others: &Others) -> Option<String> {
@@ -102,7 +132,9 @@ fn obstacle(cx: &Context, service: &ServiceSpec, others: &Others) -> Option<Stri
         // A failed update may be what has broken it, and must not spread.
         let is_guarded =
             updates::pending(&cx.map_view(), service).is_some_and(|it| it.update.reversible);
-        return turns::set_obstacle(others, 1).filter(|_| is_guarded);
+        // So may another member's restart, through the election that it causes.
+        let is_taken = others.iter().any(|(_, state)| state.is_some_and(|it| it.is_claimed));
+        return turns::set_obstacle(others, 1).filter(|_| is_guarded || is_taken);
     }
     match service.options().member_of() {
         Some(_) => turns::ensemble_obstacle(others),
@@ -165,8 +197,15 @@ async fn run(cx: Arc<Context>) {
             view.service(&it.service)
                 .is_some_and(|it| ensembles::has_siblings(it) && !cx.is_current(it))
         });
-        locked(&cx.turns.granted)
-            .retain(|key, _| outdated.iter().any(|it| (it.service, it.pid) == *key));
+        // Copied, so that no other lock is taken while this one is held.
+        let granted = locked(&cx.turns.granted).clone();
+        for (key, grant) in granted {
+            if outdated.iter().all(|it| (it.service, it.pid) != key)
+                && !is_starting(&cx, key.0, &grant)
+            {
+                locked(&cx.turns.granted).remove(&key);
+            }
+        }
         concurrent.retain(|id, _| outdated.iter().any(|it| it.service == *id));
         for instance in outdated {
             let is_granted =
@@ -212,7 +251,12 @@ async fn try_restart(
     let defers = cx.network.is_primary(service.id) && states().any(|(_, it)| it.is_waiting);
     match (claim.filter(|_| !defers), obstacle(cx, service, &others)) {
         (Some(claim), None) => {
-            locked(&cx.turns.granted).insert((service.id, instance.pid), claim);
+            let grant = Grant {
+                _claim: claim,
+                failures: cx.readiness.failures(service.id),
+                since: cx.now(),
+            };
+            locked(&cx.turns.granted).insert((service.id, instance.pid), grant);
             cx.wake.for_volume(instance.volume);
         }
         (Some(_), Some(why)) => {

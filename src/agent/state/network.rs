@@ -172,7 +172,7 @@ impl NetworkState {
             directory.services.values().flat_map(|it| &it.endpoints).filter(|it| it.node != self.me)
         {
             self.peers.send_modify(|peers| {
-                peers.entry(endpoint.node).or_default().1.endpoints.push(endpoint.clone())
+                peers.entry(endpoint.node).or_default().1.endpoints.push(endpoint.clone());
             });
         }
         self.directory.send_replace(directory);

@@ -7,18 +7,27 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 
 use flocker_base::sync::locked;
-use flocker_base::{Name, ServiceId};
+use flocker_base::{BootTime, Name, ServiceId};
 
 use crate::agent::rpc::MemberState;
 
 /// A claim, which ends when its last copy is dropped.
 pub(crate) type Claim = Arc<()>;
 
+/// The turn of an instance. It lasts until the successor is healthy or has failed.
+#[derive(Clone, Debug)]
+pub(crate) struct Grant {
+    pub(crate) _claim: Claim,
+    /// The service's failures before it.
+    pub(crate) failures: u64,
+    pub(crate) since: BootTime,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
     claims: Mutex<HashMap<ServiceId, Weak<()>>>,
     /// The instances that may restart, by service and process.
-    pub(crate) granted: Mutex<HashMap<(ServiceId, u32), Claim>>,
+    pub(crate) granted: Mutex<HashMap<(ServiceId, u32), Grant>>,
 }
 
 impl Turns {

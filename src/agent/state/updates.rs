@@ -256,7 +256,11 @@ impl UpdateFailures {
         let mut needed =
             service.options().depends_on.iter().flat_map(|it| lifecycle::named(view, &it.service));
         let Some(Pending { update, .. }) = pending(view, service) else { return };
-        if needed.any(|it| pending(view, it).is_some()) {
+        // Not so a sibling, whose update waits for the outcome of this one.
+        let siblings = super::ensembles::siblings(view, service);
+        if needed
+            .any(|it| pending(view, it).is_some() && siblings.iter().all(|other| other.id != it.id))
+        {
             return;
         }
         let (mut all, revision) = (locked(&self.all), update.revision);

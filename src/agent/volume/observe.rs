@@ -91,10 +91,11 @@ fn as_member(
     (released, tries): (Released, Tries),
 ) -> (Released, Tries) {
     let announced = placement.map(|it| it.epoch);
+    let grant = vote.and_then(|it| it.grantee).filter(|(_, _, confirmed)| *confirmed);
     let granted =
-        vote.and_then(|it| it.grantee).filter(|(to, _, confirmed)| *to == cx.me && *confirmed);
-    let own = cx.promoted.epoch(spec.id).max(granted.map(|(_, epoch, _)| epoch));
-    let others = cx.masters.another(spec.id, cx.me);
+        |to_me| grant.filter(|(to, ..)| (*to == cx.me) == to_me).map(|(_, epoch, _)| epoch);
+    let own = cx.promoted.epoch(spec.id).max(granted(true));
+    let others = cx.masters.another(spec.id, cx.me).max(granted(false));
     let is_settled = announced.is_none()
         || own.max(others) <= announced
         || matches!(released, Released::ToMe | Released::ToAnother);

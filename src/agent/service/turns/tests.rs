@@ -48,3 +48,22 @@ async fn members_that_ask_at_once_get_the_turn_one_after_another() {
     };
     join_all(MEMBERS.map(go)).await;
 }
+
+#[tokio::test]
+async fn a_new_member_that_depends_on_an_updated_one_does_not_block_it() {
+    let member = |name: &str, command: &str, more: &str| {
+        format!(
+            "{name}: {{image: db, command: [{command}], expose: [1], volumes: ['{name}:/data'], x-flocker: {{member-of: db}}, {more}}}"
+        )
+    };
+    let file = |members: &[String], volumes: &str| {
+        format!("services: {{{}}}\nvolumes: {{{volumes}}}", members.join(", "))
+    };
+    let cluster = TestCluster::with_containers(3).await;
+    cluster.up(&file(&[member("a", "v1", ""), member("b", "v1", "")], "a: , b: ")).await;
+    cluster.settle().await;
+    let grown =
+        [member("a", "v2", ""), member("b", "v1", ""), member("c", "v2", "depends_on: [a]")];
+    cluster.up(&file(&grown, "a: , b: , c: ")).await;
+    eventually("the new member runs", async || cluster.instances("c").await.pop().map(drop)).await;
+}
