@@ -48,6 +48,7 @@ services:
     image: postgres:debian
     deploy: {replicas: 3}
     links: ['pg:database']
+  stranger: {image: 'postgres:debian', entrypoint: [sleep, '9999'], stop_grace_period: 0s}
 ";
 
 #[test]
@@ -137,17 +138,30 @@ async fn deploy_without_project(fleet: &Fleet, host: usize, text: &str) -> Resul
     Ok(())
 }
 
-/// The database's own container knows where links lead, and has none.
+/// A container without a link does not reach the database, even by its address.
 fn no_way_without_a_link(fleet: &Fleet, clients: &Clients, master: usize) -> Result<()> {
     let machine = fleet.machine(master)?;
     let told = ["exec", &container(fleet, master, "reports")?, "getent", "hosts", "database"];
     let told = machine.docker(&told)?;
     let address = told.split_whitespace().next().context("no address")?;
     let psql = clients.programs.join("psql").display().to_string();
-    let id = container(fleet, master, "pg")?;
-    let ask = ["exec", &id, &psql, "-h", address, "-U", "postgres", "-c", "select 1"];
-    let refused = machine.docker(&ask).err().context("whoever has no link gets through")?;
-    ensure!(format!("{refused:#}").contains("closed the connection"), "{refused:#}");
+    let found =
+        (0..HOSTS.len()).find_map(|host| Some((host, container(fleet, host, "stranger").ok()?)));
+    let (host, id) = found.context("the stranger does not run")?;
+    let ask = [
+        "exec",
+        "--env=PGCONNECT_TIMEOUT=2",
+        &id,
+        &psql,
+        "-h",
+        address,
+        "-U",
+        "postgres",
+        "-c",
+        "select 1",
+    ];
+    let refused = fleet.machine(host)?.docker(&ask).err().context("it connects without a link")?;
+    ensure!(format!("{refused:#}").contains("connection to server"), "{refused:#}");
     Ok(())
 }
 

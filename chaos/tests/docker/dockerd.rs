@@ -36,6 +36,7 @@ services:
     volumes: ['log:/data']
     healthcheck: {{test: 'test -e /data/rounds', interval: 1s}}
     x-flocker: {{instances: 3}}
+    deploy: {{update_config: {{parallelism: 0}}}}
 volumes:
   log: {{x-flocker: {{replicas: 0, remote-replicas: 0}}}}
 "

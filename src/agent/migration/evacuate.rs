@@ -40,6 +40,8 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 const SAVED_AT_ONCE: usize = 8;
 /// Time between two looks at what is about to start, or is in another's hand.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// How long the shutdown waits for a volume's current step.
+const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The grace of a service that was removed and with it its own.
 const STOP_GRACE: Duration = Duration::from_secs(4);
 
@@ -86,9 +88,10 @@ pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) -> Vec<VolumeLo
     });
     let mut locks = Vec::new();
     let all = async {
-        let mut seen = BTreeSet::new();
+        let (mut seen, began) = (BTreeSet::new(), cx.now());
         loop {
-            // Some may only have been about to start when this began.
+            // In this order, so that a service is seen either starting or running.
+            let was_starting = is_starting(cx, began);
             cx.refresh_instances().await;
             let found = locked(&cx.instances).clone();
             // The services of a volume leave together.
@@ -99,7 +102,7 @@ pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) -> Vec<VolumeLo
             match leaving.join_next().await {
                 Some(Ok(lock)) => locks.extend(lock),
                 Some(Err(error)) => tracing::error!(%error, "an evacuation task was interrupted"),
-                None if !is_starting(cx) => break,
+                None if !was_starting => break,
                 None => tokio::time::sleep(LOOK_EVERY).await,
             }
         }
@@ -117,8 +120,12 @@ pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) -> Vec<VolumeLo
     locks
 }
 
-/// Whether a service is on its way to its first instruction.
-fn is_starting(cx: &Context) -> bool {
+/// Whether a service may be about to run: the guard has admitted it, or a step that began before the shutdown may start it.
+fn is_starting(cx: &Context, began: BootTime) -> bool {
+    let busy = locked(&cx.busy).clone();
+    if cx.now() < began + STEP_TIMEOUT && busy.iter().any(|volume| cx.holds(*volume).is_some()) {
+        return true;
+    }
     let admitted = locked(&cx.admitted).clone();
     admitted.values().any(|(volume, _)| cx.holds(*volume).is_some())
 }
