@@ -280,13 +280,14 @@ async fn a_restore_takes_nothing_of_another_project_as_root() {
     );
     let (view, service) = (cluster.nodes[0].cx.map_view(), |name| cluster.nodes[0].service(name));
     assert_eq!(view.routes().next().unwrap().service, service("web").id);
-    let web = crate::agent::routing::networks::Networks::of(&view)
-        .container(&service("drill-web"))
-        .unwrap();
-    assert_eq!(
-        (web.options.peers["db"], web.options.depends_on[0].service.as_str()),
-        (service("drill-db").id, "drill-db")
-    );
+    let all = crate::agent::routing::networks::Networks::of(&view)
+        .directory(view.services().map(|it| &it.spec));
+    let web = service("drill-web");
+    let called_db = all
+        .iter()
+        .filter(|(_, it)| it.name == "db" && it.shared_networks(&all[&web.id]).next().is_some());
+    assert_eq!(Vec::from_iter(called_db.map(|(id, _)| *id)), [service("drill-db").id]);
+    assert_eq!(web.options().depends_on[0].service.as_str(), "drill-db");
 }
 
 #[tokio::test]
