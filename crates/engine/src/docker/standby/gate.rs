@@ -119,7 +119,8 @@ unsafe fn await_resolver() {
         // SAFETY: the constants are a `struct sockaddr_in` and a `struct timespec`.
         unsafe {
             let socket = call(call::SOCKET, [2, 1, 0, 0]) as usize;
-            let outcome = call(call::CONNECT, [socket, RESOLVER.as_ptr() as usize, RESOLVER.len(), 0]);
+            let outcome =
+                call(call::CONNECT, [socket, RESOLVER.as_ptr() as usize, RESOLVER.len(), 0]);
             call(call::CLOSE, [socket, 0, 0, 0]);
             if matches!(outcome, 0 | EPERM | EBADF | EACCES | ENOSYS) {
                 return;
