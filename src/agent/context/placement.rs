@@ -116,7 +116,7 @@ pub(crate) fn attributes(cx: &Context, view: &MapView, store: StoreId) -> Option
 }
 
 /// The masters of the other volumes of its set or ensemble.
-fn sibling_masters(view: &MapView, volume: VolumeId) -> Vec<StoreId> {
+pub(crate) fn sibling_masters(view: &MapView, volume: VolumeId) -> Vec<StoreId> {
     let all = view.services_with(volume).flat_map(|it| ensembles::siblings(view, it));
     all.filter_map(|it| master_of(view, it.volume_id().filter(|it| *it != volume)?)).collect()
 }

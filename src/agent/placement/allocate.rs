@@ -7,7 +7,7 @@ use flocker_base::{Name, StoreId};
 use flocker_gossip::model::{Birth, PlacementRules, VolumePolicy};
 
 use super::eligibility::{Host, Needs, Role, eligible};
-use super::replicas::{emptiest, suitable};
+use super::replicas::{emptiest, is_one_region, suitable};
 use super::voters::choose_voters;
 
 /// A live node that may take a volume.
@@ -50,17 +50,20 @@ const PLAIN: &str = "dir";
 /// All copies are on one kind of storage, the one that can hold most of those asked for: no kind can
 /// read what another sends. Voters may be on any. The master's region is the one that can hold most of the local replicas asked for; within it
 /// the least loaded node leads, and the others are spread over zones. Remote replicas go to other
-/// regions, one a region before a second in any. If a container is to run with the volume, its copies
+/// regions, one a region before a second in any, or stay in the only region. If a container is to run with the volume, its copies
 /// go where there is Docker.
 #[must_use]
 pub fn allocate(policy: &VolumePolicy, nodes: &[Candidate], contained: bool) -> Option<Allocation> {
     let hosts: Vec<Host> = nodes.iter().map(Host::unnamed).collect();
     let needs = Needs::new(PlacementRules::default(), contained);
-    allocate_among(policy, (&hosts, &needs), nodes, |_| true)
+    let found = allocate_among(policy, (&hosts, &needs), nodes, |_| true)?;
+    let wanted = 1 + usize::from(policy.local_replicas) + usize::from(policy.remote_replicas);
+    let missing_remote = wanted - found.birth.replicas.len() - found.missing_local;
+    Some(Allocation { missing_remote, ..found })
 }
 
 /// The same with replicas on eligible `hosts`, votes on some of the `nodes`, and a master that
-/// `may_lead` accepts.
+/// `may_lead` accepts. A cluster with one region is never said to miss a remote replica.
 pub(crate) fn allocate_among(
     policy: &VolumePolicy,
     (hosts, needs): (&[Host], &Needs),
@@ -71,7 +74,8 @@ pub(crate) fn allocate_among(
     for host in hosts.iter().filter(|it| eligible(it, needs, Role::Replica).is_ok()) {
         by_kind.entry(host.candidate.storage.as_ref()).or_default().push(host);
     }
-    let on = |hosts: &Vec<&Host>| allocate_on(policy, (hosts, needs), nodes, &may_lead);
+    let one_region = is_one_region(hosts.iter().map(|host| &host.candidate));
+    let on = |hosts: &Vec<&Host>| allocate_on(policy, (hosts, needs), nodes, one_region, &may_lead);
     by_kind.values().filter_map(on).min_by_key(|found| {
         let is_plain = found.storage.as_ref().is_some_and(|kind| kind.as_str() == PLAIN);
         let master = nodes.iter().find(|n| n.store == found.birth.master);
@@ -84,6 +88,7 @@ fn allocate_on(
     policy: &VolumePolicy,
     (hosts, needs): (&[&Host], &Needs),
     nodes: &[Candidate],
+    one_region: bool,
     may_lead: impl Fn(StoreId) -> bool,
 ) -> Option<Allocation> {
     let mut sizes: BTreeMap<&Name, usize> = BTreeMap::new();
@@ -105,7 +110,8 @@ fn allocate_on(
         0
     };
     let missing_local = add(true, wanted_here);
-    let missing_remote = add(false, policy.remote_replicas.into());
+    let unplaced = add(one_region, policy.remote_replicas.into());
+    let missing_remote = if one_region { 0 } else { unplaced };
     let replicas: Vec<StoreId> = holders.iter().map(|n| n.store).collect();
     let voters = choose_voters(&replicas, nodes, &[])?;
     Some(Allocation {
@@ -210,6 +216,25 @@ mod tests {
             .map(|s| nodes.iter().find(|n| n.store == *s).expect("known").region.clone())
             .collect();
         assert_eq!(regions.len(), 3);
+    }
+
+    #[test]
+    fn the_only_region_takes_the_remote_replica_if_it_can() {
+        let witness = Candidate { witness: true, ..node(9, "us", 0) };
+        let nodes =
+            [witness, node(1, "eu", 0), node(2, "eu", 0), node(3, "eu", 0), node(4, "eu", 0)];
+        for (count, copies) in [(3, 2), (4, 3), (5, 3)] {
+            let hosts: Vec<Host> = nodes[..count].iter().map(Host::unnamed).collect();
+            let got =
+                allocate_among(&policy(1, 1), (&hosts, &Needs::default()), &nodes[..count], |_| {
+                    true
+                })
+                .expect("nodes");
+            assert_eq!(
+                (got.birth.replicas.len(), got.missing_local, got.missing_remote),
+                (copies, 0, 0)
+            );
+        }
     }
 
     #[test]

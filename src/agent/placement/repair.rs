@@ -15,7 +15,7 @@ use flocker_gossip::model::{Availability, PlacementRules, VolumePolicy, Voters};
 
 use super::allocate::{Candidate, in_zone};
 use super::eligibility::{Host, Needs, Role, eligible};
-use super::replicas::{emptier_of_two, emptiest, suitable};
+use super::replicas::{emptier_of_two, emptiest, is_one_region, suitable};
 use super::voters::{MIN_VOTERS, choose_voters};
 
 // The name under which this type was first released.
@@ -77,6 +77,8 @@ pub(crate) struct Limits {
     pub(crate) rules: PlacementRules,
     /// The replica on the first node is to be replaced, if possible by one on the second.
     pub(crate) replacement: Option<(StoreId, StoreId)>,
+    /// The masters of the other volumes of its set or ensemble, which its replicas avoid.
+    pub(crate) siblings: Vec<StoreId>,
 }
 
 /// A change.
@@ -240,7 +242,9 @@ impl Mesh {
         let wanted_here = usize::from(volume.policy.local_replicas) + 1;
         let wanted_there = usize::from(volume.policy.remote_replicas);
         let missing = here.len() + there.len() < wanted_here + wanted_there;
-        let added = (here.len() < wanted_here)
+        let members = self.nodes.iter().filter(|node| node.presence != Presence::Removed);
+        let one_region = is_one_region(members.map(|node| &node.candidate));
+        let added = (here.len() < wanted_here || (one_region && missing))
             .then(|| self.best(volume, limits, |n| n.candidate.region == *home))
             .flatten()
             .or_else(|| {
@@ -251,7 +255,11 @@ impl Mesh {
         if let Some(store) = added {
             let mut replicas = volume.replicas.to_vec();
             replicas.push(store);
-            return Some((Repair::Replicas(replicas), if missing { Due::Now } else { Due::Later }));
+            let is_first_remote = there.is_empty() && !is_here(&store);
+            return Some((
+                Repair::Replicas(replicas),
+                if missing || is_first_remote { Due::Now } else { Due::Later },
+            ));
         }
         // One is taken out only while all that are kept without it are whole.
         let without = |gone: StoreId, due| {
@@ -280,9 +288,11 @@ impl Mesh {
             return if missing { None } else { without(*lost, Due::Now) };
         }
         let surplus = |held: &[StoreId], wanted: usize| {
-            (held.len() > wanted).then(|| self.most_dispensable(volume, held)).flatten()
+            (held.len() > wanted).then(|| self.most_dispensable(volume, limits, held)).flatten()
         };
-        let surplus = surplus(&here, wanted_here).or_else(|| surplus(&there, wanted_there))?;
+        // Local replicas stand in for remote ones until those exist.
+        let kept_here = wanted_here + wanted_there.saturating_sub(there.len());
+        let surplus = surplus(&here, kept_here).or_else(|| surplus(&there, wanted_there))?;
         without(surplus, Due::Later)
     }
 
@@ -302,6 +312,11 @@ impl Mesh {
             .collect();
         let mut needs = Needs::new(limits.rules.clone(), volume.contained);
         needs.storage.clone_from(&self.node(volume.master)?.candidate.storage);
+        limits
+            .siblings
+            .iter()
+            .filter_map(|store| self.host(*store))
+            .for_each(|host| needs.add_sibling(host));
         let is_open = |node: &Node| {
             node.presence == Presence::Live
                 && fits(node)
@@ -325,8 +340,13 @@ impl Mesh {
     }
 
     /// Of these copies, the one to do without: one that is away, one that is not whole, one in a
-    /// region or zone with others, one that does not vote.
-    fn most_dispensable(&self, volume: &Kept<'_>, held: &[StoreId]) -> Option<StoreId> {
+    /// region or zone with others, one beside a sibling, one that does not vote.
+    fn most_dispensable(
+        &self,
+        volume: &Kept<'_>,
+        limits: &Limits,
+        held: &[StoreId],
+    ) -> Option<StoreId> {
         let nodes: Vec<&Candidate> =
             held.iter().filter_map(|s| self.node(*s).map(|n| &n.candidate)).collect();
         let crowd = |s: &StoreId| {
@@ -337,7 +357,14 @@ impl Mesh {
         };
         let key = |s: &StoreId| {
             let whole = volume.whole.contains(s);
-            (!self.lives(*s), !whole, crowd(s), !volume.voters.contains(s), *s)
+            (
+                !self.lives(*s),
+                !whole,
+                crowd(s),
+                limits.siblings.contains(s),
+                !volume.voters.contains(s),
+                *s,
+            )
         };
         held.iter().copied().filter(|s| *s != volume.master).max_by_key(key)
     }

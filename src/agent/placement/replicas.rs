@@ -6,6 +6,14 @@ use super::allocate::{Candidate, in_zone};
 use super::eligibility::{Host, Needs, Role, eligible, score};
 use super::instances::weight;
 
+/// Whether all nodes that store volumes are in one region. Remote replicas are then placed there, as
+/// far as it has nodes for them. A node that is down counts, so that an outage moves no replica.
+pub(super) fn is_one_region<'a>(nodes: impl Iterator<Item = &'a Candidate>) -> bool {
+    let mut regions = nodes.filter(|node| !node.witness).map(|node| &node.region);
+    let first = regions.next();
+    regions.all(|region| Some(region) == first)
+}
+
 /// The eligible nodes that suit a further replica best: apart from the `holders` by region, then by
 /// zone, then by [`score`].
 pub(super) fn suitable<'a>(

@@ -16,7 +16,7 @@ use super::announce;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::nodes::nodes;
-use crate::agent::context::placement::{host, replica_counts, volume_rules};
+use crate::agent::context::placement::{host, replica_counts, sibling_masters, volume_rules};
 use crate::agent::context::takeover::peer_can_take_over;
 use crate::agent::placement::eligibility::Host;
 use crate::agent::placement::repair::{Due, Kept, Limits, Mesh, Repair};
@@ -139,7 +139,9 @@ impl RepairPlanner {
             bytes,
         };
         let replacement = seen.replacement.map(|it| (it.from, it.to));
-        let limits = Limits { volume: Some(spec.id), rules: seen.rules.clone(), replacement };
+        let siblings = sibling_masters(&cx.map_view(), spec.id);
+        let limits =
+            Limits { volume: Some(spec.id), rules: seen.rules.clone(), replacement, siblings };
         let Some((change, due)) = mesh.next_change(&kept, &limits) else {
             self.wanted.remove(&spec.id);
             let wanted = usize::from(seen.wanted.0) + usize::from(seen.wanted.1) + 1;

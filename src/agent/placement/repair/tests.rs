@@ -308,7 +308,8 @@ fn retire_beside(count: u8, retired: u8, last: Availability) -> Vec<Repair> {
     let (mut mesh, limits) = (Mesh::new(nodes, GRACE), Limits::default());
     mesh.hosts[usize::from(count) - 1].availability = last;
     mesh.hosts[usize::from(retired) - 1].availability = Availability::Retired;
-    let (policy, mut changes) = (VolumePolicy::default(), Vec::new());
+    let (policy, mut changes) =
+        (VolumePolicy { remote_replicas: 0, ..VolumePolicy::default() }, Vec::new());
     let (mut replicas, mut voters) = (stores(&[1, 2]), stores(&[1, 2, 3]));
     loop {
         let next = |whole: &[StoreId]| {
@@ -422,4 +423,30 @@ fn another_node_for_the_same_new_replica_does_not_restart_the_wait() {
     };
     assert!(is_like(&[1, 2, 3, 4], &[1, 2, 3, 5]));
     assert!(!is_like(&[1, 2, 3, 4], &[1, 2]) && !is_like(&[1, 2], &[1, 3]));
+}
+
+#[test]
+fn the_remote_replica_is_in_the_only_region_until_another_can_take_it() {
+    let mut nodes = vec![live(1, "eu"), live(2, "eu"), live(3, "eu")];
+    let next = |nodes: &[Node], replicas: &[u8], whole: &[u8]| {
+        mend(nodes, (1, 1), replicas, whole, &[1, 2, 3])
+    };
+    assert_eq!(next(&nodes, &[1, 2], &[2]), copies(&[1, 2, 3], Due::Now));
+    assert_eq!(next(&nodes, &[1, 2, 3], &[2, 3]), None);
+    nodes.push(node(4, "us", Presence::Away(GRACE)));
+    assert_eq!(next(&nodes, &[1, 2, 3], &[2, 3]), None, "it stays");
+    assert_eq!(next(&nodes, &[1, 2, 4], &[2]), None, "an outage of a region moves nothing");
+    nodes[3] = live(4, "us");
+    assert_eq!(next(&nodes, &[1, 2, 3], &[2, 3]), copies(&[1, 2, 3, 4], Due::Now));
+    assert_eq!(next(&nodes, &[1, 2, 3, 4], &[2, 3]), None, "the new one is not whole");
+    assert_eq!(next(&nodes, &[1, 2, 3, 4], &[2, 3, 4]), copies(&[1, 2, 4], Due::Later));
+}
+
+#[test]
+fn a_new_replica_avoids_the_nodes_of_the_other_members() {
+    let mesh = Mesh::new((1..=4).map(|n| live(n, "eu")).collect(), GRACE);
+    for number in 0..20 {
+        let limits = Limits { siblings: stores(&[2, 4]), ..volume(number) };
+        assert_eq!(remote_replica(&mesh, &limits), Some(store(3)));
+    }
 }
