@@ -171,9 +171,10 @@ async fn secure(laptop: &Laptop, pebble: &Pebble) -> Result<u64> {
     laptop.refused(&enable, "TLS with 10.77.0.254:14000 failed")?;
     ensure!(laptop.json("https status")?["settings"].is_null());
     pebble.misdirect("wrong.example.com")?;
-    laptop.run("route add http://wrong.example.com web")?;
     let status = laptop.json(&format!("{enable} --roots {}", pebble.api_root.display()))?;
     ensure!(status["ordered_by"] == "host-1", "{status}");
+    let more = laptop.json(&format!("https enable wrong.example.com --directory {DIRECTORY}"))?;
+    ensure!(more["settings"] == status["settings"], "a new name keeps the settings: {more}");
     for host in 0..3 {
         fetch(laptop, pebble, host).await?;
     }

@@ -1,9 +1,23 @@
 //! Automatic HTTPS: certificates that the cluster obtains by ACME for its `http://` routes.
 
+use std::net::IpAddr;
+
 use flocker_base::{Name, WallTime};
 use serde::{Deserialize, Serialize};
 
 use super::Schema;
+
+/// Domains that no authority on the Internet can validate.
+const PRIVATE_DOMAINS: [&str; 5] = [".localhost", ".local", ".internal", ".home.arpa", ".test"];
+
+/// Whether a host name can get a certificate.
+#[must_use]
+pub fn is_public(host: &str) -> bool {
+    host.contains('.')
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.'))
+        && host.parse::<IpAddr>().is_err()
+        && !PRIVATE_DOMAINS.iter().any(|domain| host.ends_with(domain))
+}
 
 /// An automatic HTTPS operation. Each returns the resulting [`HttpsStatus`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

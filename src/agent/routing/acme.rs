@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use flocker_base::WallTime;
@@ -13,12 +12,10 @@ use flocker_gossip::sealing::SealingKey;
 use flocker_proxy::{AcmeHost, Certificate, RouteTable};
 use serde::{Deserialize, Serialize};
 
-use crate::api::HttpsSettings;
+use crate::api::https::{HttpsSettings, is_public};
 
 /// The start of the names of these secrets.
 pub(crate) const PREFIX: &str = "flocker-acme.";
-/// Domains that no authority on the Internet can validate.
-const PRIVATE_DOMAINS: [&str; 5] = [".localhost", ".local", ".internal", ".home.arpa", ".test"];
 
 /// The cluster's account with an authority.
 #[derive(Clone, Serialize, Deserialize)]
@@ -87,13 +84,6 @@ pub(crate) fn host_secret(host: &str) -> Option<SecretName> {
         name = format!("{}_{}", name.get(..SecretName::MAX_LEN - 17)?, &hash[..16]);
     }
     SecretName::new(name).ok()
-}
-
-fn is_public(host: &str) -> bool {
-    host.contains('.')
-        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.'))
-        && host.parse::<IpAddr>().is_err()
-        && !PRIVATE_DOMAINS.iter().any(|domain| host.ends_with(domain))
 }
 
 /// The hosts that get certificates; none while automatic HTTPS is off.

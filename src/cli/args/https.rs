@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use crate::cli::help;
+use crate::cli::names::Spelled;
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Https {
-    /// Obtain and renew a certificate for every public name that has an http:// route.
+    /// Serve names over HTTPS, with certificates that are renewed automatically.
     #[command(long_about = help::HTTPS_ENABLE, after_long_help = help::https_enable())]
     Enable(Enable),
     /// Show the settings, and when each certificate expires.
@@ -25,19 +26,21 @@ pub(in crate::cli) enum Https {
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Enable {
-    /// Agree to the terms of service of the certificate authority.
-    #[arg(long, required = true)]
-    agree_tos: bool,
+    /// The host names to serve, such as shop.example.com.
+    #[arg(value_name = "NAME")]
+    pub(in crate::cli) names: Vec<String>,
+    /// The service that the names lead to [default: the one that publishes port 80].
+    #[arg(long, value_name = "SERVICE", value_parser = Spelled::service, requires = "names")]
+    pub(in crate::cli) service: Option<Spelled>,
+    /// Agree to the terms of service of the certificate authority without being asked.
+    #[arg(long)]
+    pub(in crate::cli) agree_tos: bool,
     /// Contact email address for the certificate authority.
     #[arg(long, value_name = "ADDRESS")]
     pub(in crate::cli) email: Option<String>,
-    /// The authority's ACME directory.
-    #[arg(
-        long,
-        value_name = "URL",
-        default_value = "https://acme-v02.api.letsencrypt.org/directory"
-    )]
-    pub(in crate::cli) directory: String,
+    /// The authority's ACME directory [default: that of Let's Encrypt].
+    #[arg(long, value_name = "URL")]
+    pub(in crate::cli) directory: Option<String>,
     /// Verify the directory's own certificate against the roots in this PEM file, not the system's.
     #[arg(long, value_name = "FILE", requires = "directory")]
     pub(in crate::cli) roots: Option<PathBuf>,

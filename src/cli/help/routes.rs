@@ -49,7 +49,8 @@ pub(in crate::cli) fn route_rm() -> String {
 }
 
 pub(in crate::cli) const HTTPS_ENABLE: &str = "\
-Enables automatic HTTPS for the whole cluster. Every current or future public name with an \
+Routes each NAME to the service that publishes port 80, unless it has a route, and enables \
+automatic HTTPS for the whole cluster. Every current or future public name with an \
 http:// route and no https:// route gets a certificate through ACME. Every node then serves that \
 name over HTTPS and redirects HTTP to it.
 
@@ -57,8 +58,16 @@ The names must resolve to nodes, and ports 80 and 443 must be open. 'flocker sta
 failures. Run this command again to retry immediately.";
 
 pub(in crate::cli) fn https_enable() -> String {
-    let example = "flocker https enable --agree-tos --email ops@example.com";
-    page(&[("Use Let's Encrypt:", example)], &[NoAgent])
+    page(
+        &[
+            ("Use Let's Encrypt:", "flocker https enable shop.example.com www.example.com"),
+            (
+                "Choose the service, in a script:",
+                "flocker https enable api.example.com --service api --agree-tos",
+            ),
+        ],
+        &[NoAgent, NotFound, Busy],
+    )
 }
 
 pub(in crate::cli) fn https_status() -> String {
