@@ -2,10 +2,9 @@
 //! size. Errors never contain a key.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use flocker_base::WallTime;
 use http::header::{HOST, HeaderValue};
@@ -16,14 +15,12 @@ use instant_acme::{
     AccountBuilder, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, HttpClient,
     Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
-use tokio::net::TcpStream;
+use rustls::pki_types::ServerName;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
 
+use super::outbound::{connect, tls};
 use crate::agent::routing::acme::Account;
 use crate::api::HttpsSettings;
 
@@ -34,29 +31,11 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(180);
 const MAX_RESPONSE: usize = 256 * 1024;
 /// With pauses that double, the last poll would come at half of the timeout.
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.25).timeout(Duration::from_secs(75));
-/// The head start of each address over the next (RFC 8305).
-const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Clone)]
 struct Https(TlsConnector);
 
 impl Https {
-    fn new(roots: Option<&str>) -> Result<Self> {
-        let mut store = RootCertStore::empty();
-        let (trusted, _unusable) = store.add_parsable_certificates(match roots {
-            Some(pem) => CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect(),
-            None => rustls_native_certs::load_native_certs().certs,
-        });
-        ensure!(trusted > 0 || roots.is_none(), "the given roots contain no certificate");
-        ensure!(trusted > 0, "this node has no root certificates: install ca-certificates");
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(store)
-            .with_no_client_auth();
-        Ok(Self(Arc::new(config).into()))
-    }
-
     async fn send(self, mut request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse> {
         let uri = std::mem::take(request.uri_mut());
         let authority = uri.authority().filter(|_| uri.scheme_str() == Some("https"));
@@ -81,20 +60,6 @@ impl Https {
     }
 }
 
-/// Races the host's addresses, so that IPv6 that drops packets does not use up the time.
-async fn connect(host: &str, port: u16) -> Result<TcpStream> {
-    let attempt = |(rank, address): (u32, std::net::SocketAddr)| {
-        Box::pin(async move {
-            tokio::time::sleep(ATTEMPT_DELAY * rank).await;
-            TcpStream::connect(address).await
-        })
-    };
-    let attempts: Vec<_> =
-        (0..).zip(tokio::net::lookup_host((host, port)).await?).map(attempt).collect();
-    ensure!(!attempts.is_empty(), "the name has no address");
-    Ok(futures_util::future::select_ok(attempts).await?.0)
-}
-
 impl HttpClient for Https {
     fn request(
         &self,
@@ -110,7 +75,7 @@ impl HttpClient for Https {
 }
 
 fn builder(settings: &HttpsSettings) -> Result<AccountBuilder> {
-    Ok(instant_acme::Account::builder_with_http(Box::new(Https::new(settings.roots.as_deref())?)))
+    Ok(instant_acme::Account::builder_with_http(Box::new(Https(tls(settings.roots.as_deref())?))))
 }
 
 /// Creates an account, which agrees to the authority's terms of service.

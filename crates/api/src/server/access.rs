@@ -46,6 +46,7 @@ const ADMIN: &[(&str, &str)] = &[
     ("POST", "/v1/attach"),
     ("POST", "/v1/secrets"),
     ("POST", "/v1/https"),
+    ("POST", "/v1/notifications"),
     ("POST", "/v1/network"),
     ("POST", "/v1/replacements"),
     ("POST", "/v1/routes"),

@@ -1,0 +1,188 @@
+//! Sends the notifications that are this node's turn. Each receiver has its own task, so one that hangs
+//! delays nothing else. Without receivers, no status is collected.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use anyhow::Result;
+use flocker_base::{BootTime, Name};
+use flocker_gossip::map::Annotation;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+
+use super::message::Message;
+use super::tracker::{Told, Tracker};
+use super::{Failure, Receiver, deliver, read, receivers, set};
+use crate::agent::api::diagnosis::{Diagnosis, diagnose};
+use crate::agent::api::status::causes::Fault;
+use crate::agent::context::Context;
+use crate::api::ReceiverKind;
+use crate::supervisor::Supervisor;
+use crate::task::{SpawnBoxed as _, spawn_blocking};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause after the first failure, which doubles up to the longest.
+const MIN_BACKOFF: Duration = Duration::from_secs(5);
+const MAX_BACKOFF: Duration = Duration::from_secs(120);
+/// The time for the record of an attempt to reach the other nodes.
+const SPREAD: Duration = Duration::from_millis(300);
+/// One message a second, which is Slack's limit.
+const MAX_PER_POLL: usize = 3;
+
+pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
+    let cx = Arc::clone(cx);
+    supervisor.spawn("notifications", move |stop| {
+        let cx = Arc::clone(&cx);
+        async move { stop.run_until_cancelled(Box::pin(run(cx))).await.unwrap_or(Ok(())) }
+    });
+}
+
+async fn run(cx: Arc<Context>) -> Result<()> {
+    let mut senders: BTreeMap<Name, (Receiver, Arc<Mutex<Sender>>)> = BTreeMap::new();
+    let mut tasks = JoinSet::new();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        while let Some(ended) = tasks.try_join_next() {
+            ended?;
+        }
+        let mut own = receivers(&cx.map_view());
+        let is_leaving = cx.removed.is_set() || cx.shutting_down.load(Relaxed);
+        own.retain(|receiver| !is_leaving && receiver.sender(&cx) == cx.name_of(cx.me));
+        senders.retain(|_, (receiver, _)| own.contains(receiver));
+        let is_needed = own.iter().any(|receiver| receiver.kind != ReceiverKind::Heartbeat);
+        let diagnosis =
+            Arc::new(if is_needed { diagnose(&cx).await.1 } else { Diagnosis::default() });
+        for receiver in own {
+            let (_, sender) = senders.entry(receiver.name.clone()).or_insert_with(|| {
+                (receiver.clone(), Arc::new(Mutex::new(Sender::new(&cx, receiver))))
+            });
+            if let Ok(mut sender) = Arc::clone(sender).try_lock_owned() {
+                let (diagnosis, now) = (Arc::clone(&diagnosis), cx.now());
+                tasks.spawn_boxed(async move { sender.step(now, &diagnosis).await });
+            }
+        }
+    }
+}
+
+fn backoff(failures: u32) -> Duration {
+    failures
+        .checked_sub(1)
+        .map_or(Duration::ZERO, |more| (MIN_BACKOFF * (1 << more.min(10))).min(MAX_BACKOFF))
+}
+
+/// One receiver, for as long as it is this node's turn.
+pub(super) struct Sender {
+    cx: Arc<Context>,
+    receiver: Receiver,
+    tracker: Tracker,
+    next: BootTime,
+    failures: u32,
+    /// The records that the map has refused, by id. A full disk must be reported too, and only once.
+    unsaved: BTreeMap<String, Option<Told>>,
+}
+
+impl Sender {
+    pub(super) fn new(cx: &Arc<Context>, receiver: Receiver) -> Self {
+        let failures = receiver.failure(&cx.map_view()).map_or(0, |failure| failure.count);
+        let next = cx.now() + backoff(failures);
+        Self {
+            cx: Arc::clone(cx),
+            receiver,
+            tracker: Tracker::default(),
+            next,
+            failures,
+            unsaved: BTreeMap::new(),
+        }
+    }
+
+    pub(super) async fn step(&mut self, now: BootTime, diagnosis: &Diagnosis) {
+        self.save().await;
+        let mut due = self.tracker.step(now, diagnosis, &self.told());
+        due.retain(|message| !matches!(&message.fault, Fault::Receiver(name) if *name == self.receiver.name));
+        if now < self.next {
+            return;
+        }
+        let (cx, receiver) = (Arc::clone(&self.cx), self.receiver.clone());
+        let outcome = if receiver.kind == ReceiverKind::Heartbeat {
+            self.next = now + HEARTBEAT_INTERVAL;
+            deliver(&cx, &receiver, &Message::test(), async {}).await
+        } else if !due.is_empty() {
+            self.send(&due).await
+        } else {
+            return self.forgive(diagnosis).await;
+        };
+        match outcome {
+            Ok(()) => self.clear_failure().await,
+            Err(error) => {
+                let error = format!("{error:#}");
+                tracing::warn!(receiver = %receiver.name, error, "cannot send a notification");
+                self.failures = self.failures.saturating_add(1);
+                self.next = cx.now().max(now) + backoff(self.failures);
+                let failure = Failure { node: cx.name_of(cx.me), count: self.failures, error };
+                self.write(vec![set(receiver.failure_key(), &failure)]).await;
+            }
+        }
+    }
+
+    async fn send(&mut self, due: &[Message]) -> Result<()> {
+        let (cx, receiver) = (Arc::clone(&self.cx), self.receiver.clone());
+        for message in due.iter().take(MAX_PER_POLL) {
+            // A node that is cut off cannot connect, and so leaves no record of what only it sees.
+            let before = async {
+                self.unsaved.insert(message.id(), Some(Told::before(message)));
+                self.save().await;
+                tokio::time::sleep(SPREAD).await;
+            };
+            deliver(&cx, &receiver, message, before).await?;
+            self.unsaved.insert(message.id(), Told::after(message));
+            self.save().await;
+        }
+        Ok(())
+    }
+
+    /// Forgets the failures once there is nothing left to deliver.
+    async fn forgive(&mut self, diagnosis: &Diagnosis) {
+        let own = Fault::Receiver(self.receiver.name.clone());
+        if self.tracker.is_settled(diagnosis, &self.told(), &own) {
+            self.clear_failure().await;
+        }
+    }
+
+    async fn clear_failure(&mut self) {
+        self.failures = 0;
+        if self.receiver.failure(&self.cx.map_view()).is_some() {
+            self.write(vec![Annotation::remove(self.receiver.failure_key())]).await;
+        }
+    }
+
+    fn told(&self) -> Vec<Told> {
+        let view = self.cx.map_view();
+        let saved = view
+            .annotations(self.receiver.records())
+            .filter(|(id, _)| !self.unsaved.contains_key(*id));
+        let saved = saved.filter_map(|(_, value)| serde_json::from_slice::<Told>(value).ok());
+        saved.chain(self.unsaved.values().flatten().cloned()).collect()
+    }
+
+    async fn save(&mut self) {
+        let edit = |(id, told): (&String, &Option<Told>)| match told {
+            Some(told) => set(self.receiver.records() + id, told),
+            None => Annotation::remove(self.receiver.records() + id),
+        };
+        let edits: Vec<_> = self.unsaved.iter().map(edit).collect();
+        if !edits.is_empty() && self.write(edits).await {
+            self.unsaved.clear();
+        }
+    }
+
+    /// Whether the edits were stored. They are not if the receiver has been removed or replaced.
+    async fn write(&self, edits: Vec<Annotation>) -> bool {
+        let (map, stored) =
+            (self.cx.map.clone(), read::<Receiver>(&self.cx.map_view(), &self.receiver.key()));
+        stored.as_ref() == Some(&self.receiver)
+            && matches!(spawn_blocking(move || map.edit_annotated(&[], &edits)).await, Ok(Ok(())))
+    }
+}

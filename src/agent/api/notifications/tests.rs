@@ -1,0 +1,217 @@
+//! What is said when, how it is worded, and its delivery to a receiver on loopback.
+
+use std::sync::atomic::{AtomicU16, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, ClusterId, WallTime};
+use flocker_gossip::membership::Liveness;
+use http::{HeaderMap, StatusCode, Uri};
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use serde_json::Value;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+use super::message::State::{self, Firing, Resolved};
+use super::sender::Sender;
+use super::tracker::{Told, Tracker};
+use super::*;
+use crate::agent::api::diagnosis::Diagnosis;
+use crate::agent::api::status::causes::group;
+use crate::agent::wiring::testing::{TestCluster, name};
+use crate::manifest::SecretValue;
+
+fn crash() -> Finding {
+    Finding::critical("service db is not running".to_owned()).fault(Fault::Service(name("db")))
+}
+
+fn diagnosis(findings: Vec<Finding>) -> Diagnosis {
+    Diagnosis { problems: group(findings), ..Diagnosis::default() }
+}
+
+/// The messages for a timeline with a sign for every ten seconds: `x` the service is down, `.` it runs,
+/// `?` it is unknown, `n` its node is down. At `|` another node takes over.
+fn messages(timeline: &str, mut told: Vec<Told>) -> Vec<State> {
+    let (mut tracker, mut states) = (Tracker::default(), Vec::new());
+    for (tick, sign) in (0..).zip(timeline.chars()) {
+        let node = Fault::NodeDown(name("n1"));
+        let now = match sign {
+            'x' => diagnosis(vec![crash()]),
+            'n' => diagnosis(vec![crash().caused_by([node.clone()]), crash().fault(node)]),
+            '?' => Diagnosis { unknown: [name("db")].into(), ..Diagnosis::default() },
+            '|' => {
+                tracker = Tracker::default();
+                continue;
+            }
+            _ => Diagnosis::default(),
+        };
+        for message in tracker.step(BootTime::from_millis(tick * 10_000), &now, &told) {
+            told.retain(|one| one.fault != message.fault);
+            told.extend(Told::after(&message));
+            states.push(message.state);
+        }
+    }
+    states
+}
+
+#[test]
+fn a_problem_is_told_once_when_it_begins_and_once_when_it_ends() {
+    for (timeline, expected) in [
+        ("xx...xx...", &[][..]),
+        ("xxxxxx......", &[Firing, Resolved]),
+        ("x.x.x.x..x..x", &[Firing]),
+        ("xxx|xxxx|....|....", &[Firing, Resolved]),
+        ("xxx??????xxx", &[Firing]),
+        ("nnnnnnx....", &[Firing, Resolved]),
+        ("xxxnnnnnn", &[Firing, Firing]),
+        ("xxx...xxx", &[Firing, Resolved, Firing]),
+    ] {
+        assert_eq!(messages(timeline, Vec::new()), expected, "{timeline}");
+    }
+}
+
+#[test]
+fn after_an_unconfirmed_message_the_receiver_is_told_what_is_true() {
+    let told = vec![Told::before(&Message::firing(&group(vec![crash()])[0]))];
+    assert_eq!(messages("xxxxx", told.clone()), [Firing]);
+    assert_eq!(messages(".....", told), [Resolved]);
+}
+
+#[test]
+fn a_log_line_stays_text_and_a_message_stays_short() {
+    let text = format!("<!channel> *a* & \"}}\r\nClick: x\u{1b}\u{202e}{}", "é".repeat(9000));
+    let mut findings = vec![Finding::warning(text.clone()).caused_by([crash().fault]); 50];
+    findings.push(Finding::warning(text.clone()).command(text).fault(crash().fault));
+    let message = Message::firing(&group(findings)[0]);
+    let request = |kind| {
+        message
+            .request(kind, ClusterId::from_bytes([1; 16]), &name("n1"), WallTime::default())
+            .unwrap()
+    };
+    let [slack, webhook] = [ReceiverKind::Slack, ReceiverKind::Webhook]
+        .map(|kind| request(kind).body().parse::<Value>().unwrap());
+    assert!(
+        slack["text"]
+            .as_str()
+            .unwrap()
+            .starts_with("Warning: &lt;!channel&gt; *a* &amp; \"}  Click: x  é")
+    );
+    assert_eq!(slack["mrkdwn"], false);
+    assert!(webhook["text"].as_str().unwrap().starts_with("<!channel> *a* & \"}  Click"));
+    let ntfy = request(ReceiverKind::Ntfy);
+    assert_eq!((ntfy.headers().len(), ntfy.body().lines().count()), (3, 8));
+    assert!(ntfy.body().len() <= 4096);
+}
+
+/// A receiver that keeps its requests.
+struct Mock {
+    requests: Arc<Mutex<Vec<String>>>,
+    status: Arc<AtomicU16>,
+    _server: JoinSet<()>,
+}
+
+async fn add_receiver(cx: &Context, called: &str, url: &str) -> Result<ReceiverList, ApiError> {
+    handle(
+        cx,
+        NotifyRequest::Add { name: name(called), kind: None, url: SecretValue::new(url.into()) },
+    )
+    .await
+}
+
+async fn mock(cluster: &TestCluster) -> Mock {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://me:p%40ss@{}/hidden?a=b", listener.local_addr().unwrap());
+    let (requests, status) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicU16::new(200)));
+    let (kept, answer, mut server) = (Arc::clone(&requests), Arc::clone(&status), JoinSet::new());
+    let router: axum::Router = axum::Router::new().fallback(
+        move |uri: Uri, headers: HeaderMap, body: String| async move {
+            locked(&kept).push(format!("{uri} {:?} {body}", headers["authorization"]));
+            StatusCode::from_u16(answer.load(SeqCst)).unwrap()
+        },
+    );
+    server.spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let service = TowerToHyperService::new(router.clone());
+            drop(
+                hyper::server::conn::http1::Builder::new()
+                    .serve_connection(TokioIo::new(stream), service)
+                    .await,
+            );
+        }
+    });
+    add_receiver(&cluster.nodes[0].cx, "ops", &url).await.unwrap();
+    cluster.converge().await;
+    Mock { requests, status, _server: server }
+}
+
+/// Lets a node watch a failed service in steps of ten minutes.
+async fn watch(cluster: &TestCluster, node: usize, steps: u32) {
+    let cx = &cluster.nodes[node].cx;
+    let mut sender = Sender::new(cx, receivers(&cx.map_view()).remove(0));
+    for step in 0..steps {
+        sender.step(cx.now() + Duration::from_secs(600) * step, &diagnosis(vec![crash()])).await;
+    }
+    cluster.converge().await;
+}
+
+#[tokio::test]
+async fn the_next_node_repeats_a_failed_message_and_none_repeats_a_delivered_one() {
+    let cluster = TestCluster::without_controllers(3).await;
+    let (mock, cx) = (mock(&cluster).await, &cluster.nodes[2].cx);
+    let turn = || receivers(&cx.map_view())[0].sender(cx);
+    for (node, status, warnings) in [(0, 500, 0), (1, 302, 1), (2, 204, 0), (0, 200, 0)] {
+        assert_eq!(turn(), cluster.nodes[node].cx.name);
+        mock.status.store(status, SeqCst);
+        watch(&cluster, node, 2).await;
+        assert_eq!(failures(&cx.map_view()).len(), warnings);
+        assert!(!format!("{:?}", handle(cx, NotifyRequest::List).await).contains("hidden"));
+    }
+    let requests = locked(&mock.requests).clone();
+    assert_eq!(requests.len(), 3);
+    assert!(requests[2].starts_with("/hidden?a=b \"Basic bWU6cEBzcw==\" {"), "{requests:?}");
+    cluster.set_liveness(0, Liveness::Suspected);
+    assert_eq!(turn(), name("node-2"));
+    handle(cx, NotifyRequest::Remove { name: name("ops") }).await.unwrap();
+    assert_eq!(cx.map_view().annotations("notify/".to_owned()).count(), 0);
+}
+
+#[tokio::test]
+async fn a_node_with_a_full_disk_sends_once() {
+    let cluster = TestCluster::without_controllers(1).await;
+    let mock = mock(&cluster).await;
+    cluster.nodes[0].fill_disk();
+    watch(&cluster, 0, 5).await;
+    assert_eq!(locked(&mock.requests).len(), 1);
+}
+
+#[tokio::test]
+async fn a_bad_address_is_refused_without_being_shown_and_changes_nothing() {
+    let cluster = TestCluster::without_controllers(1).await;
+    let cx = &cluster.nodes[0].cx;
+    for number in 0..MAX_RECEIVERS {
+        add_receiver(cx, &format!("r{number}"), "https://[::1]?hidden").await.unwrap();
+    }
+    let root = cx.map.root();
+    for (url, cause) in [
+        ("", "must begin"),
+        ("ftp://localhost/hidden", "must begin"),
+        ("http://localhost/hidden\r\nX: y", "control character"),
+        ("http://:80/hidden", "not valid"),
+        ("http://a..b/hidden", "its host"),
+        ("http://localhost:99999/hidden", "port"),
+        ("http://localhost:0/hidden", "port"),
+        ("http://me:%hidden@localhost", "%25"),
+        (&format!("http://localhost/{}", "hidden".repeat(400)), "2048"),
+        ("http://localhost/hidden", "at most 16"),
+    ] {
+        let error = add_receiver(cx, "ops", url).await.unwrap_err();
+        assert!(
+            error.message.contains(cause) && !error.message.contains("hidden"),
+            "{url}: {error}"
+        );
+    }
+    add_receiver(cx, "r0", "https://[::1]?hidden").await.unwrap();
+    assert_eq!(cx.map.root(), root);
+}
