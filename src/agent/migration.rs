@@ -264,6 +264,7 @@ async fn switch(
     cx.settled(plan.volume.id).await;
     cx.docker_volumes.unused(&cx.name, &plan.volume)?;
     cx.refresh_instances().await;
+    cx.runs.one_offs.check_move(plan.volume.id, steps.is_forced)?;
     if !steps.is_leaving {
         start::check_jobs(cx, plan.volume.id)?;
     }
@@ -293,7 +294,7 @@ async fn switch(
     let sent =
         async { tokio::join!(copy_while_held(cx, plan), connections::announce(steps, plan)).0 };
     steps.run("last-snapshot", "sending the last snapshot", sent).await?;
-    steps.run("release", "transferring the lease", release(cx, &plan.volume, plan.target)).await?;
+    steps.run("release", "handing the volume over", release(cx, &plan.volume, plan.target)).await?;
     connections::release_returning(cx, plan.volume.id);
     let started = async {
         match take_over(cx, &plan.volume, plan.target, !steps.is_leaving).await {

@@ -1,11 +1,13 @@
 //! A spinner or a bar on the last line of a terminal, while long work goes on. Elsewhere nothing is drawn.
 
+use std::collections::HashSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use flocker_base::sync::locked;
 use indicatif::{ProgressBar, ProgressStyle};
 
+use crate::api::{Progress, StepState};
 use crate::render::values::clean;
 
 const SPINNER: &str = "{spinner} {elapsed} {wide_msg}";
@@ -64,6 +66,18 @@ impl Drop for Bar {
     }
 }
 
+/// The steps of one operation that have been printed.
+#[derive(Default)]
+pub(super) struct Printed(Mutex<HashSet<(String, String)>>);
+
+impl Printed {
+    /// Each line is printed once, and again only if its step fails.
+    pub(super) fn is_news(&self, step: &Progress) -> bool {
+        locked(&self.0).insert((step.step.clone(), step.text.clone()))
+            || step.state == StepState::Failed
+    }
+}
+
 /// Writes to the standard error without mixing with the bar.
 pub(super) fn above(write: impl FnOnce()) {
     let current = locked(&CURRENT).clone().filter(|it| !it.message().is_empty());
@@ -82,6 +96,15 @@ fn counted(text: &str) -> Option<(&str, (u64, u64))> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_step_is_printed_again_only_if_it_fails() {
+        let printed = Printed::default();
+        let step =
+            |state| Progress { step: "stop".into(), text: "stopping".into(), state, elapsed_ms: 0 };
+        let states = [StepState::Started, StepState::Done, StepState::Failed];
+        assert_eq!(states.map(|state| printed.is_news(&step(state))), [true, false, true]);
+    }
 
     #[test]
     fn only_a_final_count_makes_a_bar() {

@@ -7,10 +7,12 @@ use comfy_table::Table;
 
 use super::tables::{fails_over, lines, plain};
 use super::values::{
-    self, UNKNOWN, of_liveness, of_replica, of_service, of_severity, of_volume, or_unknown, span,
-    span_or_unknown,
+    self, UNKNOWN, of_liveness, of_replica_in, of_service, of_severity, of_volume, or_unknown,
+    span, span_or_unknown,
 };
-use crate::api::{InstanceStatus, Liveness, NodeStatus, ServiceState, Status, VolumeStatus};
+use crate::api::{
+    Attention, InstanceStatus, Liveness, NodeStatus, ServiceState, Status, VolumeStatus,
+};
 use crate::style::{Mark, Style};
 
 /// The mesh view.
@@ -56,13 +58,25 @@ fn attention(text: &mut String, status: &Status, style: &Style) {
         return;
     }
     let _ = writeln!(text, "\n{}", style.heading("Problems"));
-    for item in &status.attention {
-        let (mark, word) = of_severity(item.severity);
-        let _ = writeln!(text, "  {} {word}: {}", style.mark(mark), values::clean(&item.text));
-        if let Some(command) = &item.command {
-            let _ = writeln!(text, "      {} {}", style.arrow(), values::clean(command));
-        }
+    text.extend(status.problems().map(|(cause, effects)| problem(cause, effects, style)));
+}
+
+/// A problem, with its effects below it.
+pub(super) fn problem(cause: &Attention, effects: &[Attention], style: &Style) -> String {
+    let (mark, word) = of_severity(cause.severity);
+    let command = |entry: &Attention, indent: &str| {
+        entry
+            .command
+            .as_ref()
+            .map(|command| format!("{indent}{} {}\n", style.arrow(), values::clean(command)))
+    };
+    let mut text = format!("  {} {word}: {}\n", style.mark(mark), values::clean(&cause.text));
+    text.extend(command(cause, "      "));
+    for effect in effects {
+        let _ = writeln!(text, "      - {}", values::clean(effect.effect().unwrap_or_default()));
+        text.extend(command(effect, "        "));
     }
+    text
 }
 
 fn nodes(text: &mut String, status: &Status, style: &Style) {
@@ -131,7 +145,7 @@ fn volumes(text: &mut String, status: &Status, style: &Style) {
 }
 
 fn volume_block(text: &mut String, volume: &VolumeStatus, style: &Style) {
-    let (mark, state) = of_volume(volume.state, volume.can_fail_over);
+    let (mark, state) = of_volume(volume.state, volume.is_redundant());
     let _ = write!(
         text,
         "  {} {}  {state}, master {}, epoch {}",
@@ -150,8 +164,11 @@ fn volume_block(text: &mut String, volume: &VolumeStatus, style: &Style) {
     let mut table = plain();
     for replica in &volume.replicas {
         let is_master = Some(&replica.node) == volume.master.as_ref();
-        let (mark, lag) =
-            if is_master { (Mark::Good, "master".to_owned()) } else { of_replica(replica) };
+        let (mark, lag) = if is_master {
+            (Mark::Good, "master".to_owned())
+        } else {
+            of_replica_in(volume, replica)
+        };
         table.add_row(vec![
             format!("{} {}", style.mark(mark), replica.node),
             lag,

@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 
 use flocker_base::Name;
 
-use super::cluster::head;
+use super::cluster::{head, problem};
 use super::tables::{lines, plain};
-use super::values::{self, of_service, of_severity, of_volume};
+use super::values::{self, of_service, of_volume};
 use crate::api::{Liveness, NodeStatus, Severity, Status};
 use crate::style::{Mark, Style};
 
@@ -22,7 +22,7 @@ pub fn summary(status: &Status, style: &Style, rows: usize) -> String {
     let counts = counts(status, style);
     // The head, two headings with their gaps, and the last line with its gap.
     let free = rows.max(MIN_ROWS) - counts.lines().count() - 7;
-    let (problems, regions) = (problems(status, style), regions(status, style));
+    let (problems, regions) = (problems(status, style, free / 6), regions(status, style));
     let wanted: usize = problems.iter().map(|it| it.lines().count()).sum();
     let regions = fit(&regions, free.saturating_sub(wanted).max(free / 3), "regions");
     let mut text = head(status);
@@ -52,14 +52,14 @@ fn fit(entries: &[String], rows: usize, what: &str) -> String {
     format!("{}  and {} more {what}\n", entries[..shown].concat(), entries.len() - shown)
 }
 
-fn problems(status: &Status, style: &Style) -> Vec<String> {
-    let mut items: Vec<_> = status.attention.iter().collect();
-    items.sort_by_key(|item| item.severity != Severity::Critical);
-    let entries = items.into_iter().map(|item| {
-        let (mark, word) = of_severity(item.severity);
-        let mut entry = format!("  {} {word}: {}\n", style.mark(mark), values::clean(&item.text));
-        if let Some(command) = &item.command {
-            let _ = writeln!(entry, "      {} {}", style.arrow(), values::clean(command));
+fn problems(status: &Status, style: &Style, most_effects: usize) -> Vec<String> {
+    let mut items: Vec<_> = status.problems().collect();
+    items.sort_by_key(|(cause, _)| cause.severity != Severity::Critical);
+    let entries = items.into_iter().map(|(cause, effects)| {
+        let (shown, others) = effects.split_at(effects.len().min(most_effects));
+        let mut entry = problem(cause, shown, style);
+        if !others.is_empty() {
+            let _ = writeln!(entry, "      and {} more effect(s)", others.len());
         }
         entry
     });
@@ -106,7 +106,7 @@ fn counts(status: &Status, style: &Style) -> String {
         if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
     };
     let mut volumes = tally(&mut status.volumes.iter().map(|it| of_volume(it.state, true).1));
-    let fragile = status.volumes.iter().filter(|volume| !volume.can_fail_over).count();
+    let fragile = status.volumes.iter().filter(|volume| !volume.is_redundant()).count();
     if fragile > 0 {
         let _ = write!(volumes, "; {fragile} cannot fail over");
     }

@@ -413,3 +413,27 @@ fn a_filter_keeps_what_is_on_its_nodes() {
     assert_eq!(counts(Some("us-1"), None), Some([1, 1, 0, 0, 1]));
     assert_eq!(counts(Some("us-1"), Some("eu")), None);
 }
+
+#[test]
+fn effects_stand_below_their_cause() {
+    let mut mesh = mesh();
+    let effect = Attention { text: "data has no master".to_owned(), ..mesh.attention[0].clone() };
+    mesh.attention.extend(vec![effect.into_effect(); 100]);
+    let expected =
+        "for 12 s\n      → flocker status\n      - data has no master\n        → flocker status\n";
+    for shown in [status(&mesh, &Style::default()), summary(&mesh, &Style::default(), 24)] {
+        assert!(shown.contains(expected) && shown.matches("warning").count() == 1, "{shown}");
+    }
+}
+
+#[test]
+fn a_healthy_member_that_is_being_written_has_no_warning_mark() {
+    let mut mesh = mesh();
+    let volume = &mut mesh.volumes[0];
+    (volume.can_fail_over, volume.why_not) =
+        (false, Some(format!("db {}", VolumeStatus::OF_MEMBER)));
+    volume.replicas[1].lag_ms = Some(4_000);
+    let shown = status(&mesh, &Style::default());
+    assert!(shown.contains("● tally-data") && shown.contains("● eu-2  4.0 s behind"), "{shown}");
+    assert!(!summary(&mesh, &Style::default(), 24).contains("cannot fail over"));
+}

@@ -5,7 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use flocker_base::WallTime;
 
-use crate::api::{Liveness, ReplicaStatus, ServiceState, Severity, VolumeState};
+use crate::api::{Liveness, ReplicaStatus, ServiceState, Severity, VolumeState, VolumeStatus};
+use crate::manifest::policy::NEVER_MS;
 use crate::style::Mark;
 
 /// What is not known.
@@ -120,5 +121,18 @@ pub(super) fn of_replica(replica: &ReplicaStatus) -> (Mark, String) {
         (true, None | Some(0)) => (Mark::Good, "current".to_owned()),
         (_, Some(lag)) => (Mark::Partly, format!("{} behind", span(lag))),
         (false, None) => (Mark::Unknown, "lag ?".to_owned()),
+    }
+}
+
+/// The same, judged by how often its volume is snapshotted.
+pub(super) fn of_replica_in(volume: &VolumeStatus, replica: &ReplicaStatus) -> (Mark, String) {
+    let (mark, text) = of_replica(replica);
+    match replica.lag_ms {
+        _ if volume.snapshot_every_ms == NEVER_MS => (mark, "no periodic snapshots".to_owned()),
+        // A volume that is being written always has a snapshot on its way.
+        Some(lag) if lag / 2 < volume.snapshot_every_ms && replica.head.is_some() => {
+            (Mark::Good, text)
+        }
+        _ => (mark, text),
     }
 }

@@ -53,6 +53,18 @@ pub struct EventEntry {
     pub text: String,
 }
 
+impl EventEntry {
+    /// Whether it is a step of the election protocol. Another event reports the outcome.
+    #[must_use]
+    pub fn is_detail(&self) -> bool {
+        let is_protocol = matches!(
+            self.kind.split('.').next(),
+            Some("election" | "lease" | "promise" | "voters")
+        );
+        is_protocol && !matches!(self.kind.as_str(), "election.undecided" | "lease.late")
+    }
+}
+
 impl Schema for EventList {
     const SCHEMA: &'static str = "flocker.events/1";
 }

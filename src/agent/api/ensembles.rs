@@ -5,64 +5,69 @@ use std::collections::BTreeMap;
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{Failover, ProjectSpec, ServiceSpec};
 
+use super::status::causes::{Fault, Finding};
 use crate::agent::context::Context;
 use crate::agent::context::placement::master_of;
 use crate::agent::deploy::recognition::{Candidate, recognize};
 use crate::agent::routing::networks::host_names;
 use crate::agent::state::{ensembles, lifecycle};
-use crate::api::{Attention, ServiceState, Severity, Status};
+use crate::api::{ServiceState, Status, VolumeStatus};
 
-fn warning(text: String, command: Option<String>) -> Attention {
-    Attention { severity: Severity::Warning, text, command }
-}
-
-pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
+pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding>) {
     let view = cx.map_view();
     for member in view.services().map(|it| &it.spec) {
         let Some(name) = member.options().member_of() else { continue };
-        about_volume(cx, &view, member, status);
+        about_volume(cx, &view, member, status, found);
         let all = ensembles::siblings(&view, member);
         if all.first().is_some_and(|first| first.id == member.id)
             && all.iter().any(|it| !it.stopped)
         {
-            let risk = risk(cx, &view, &name, &all, status);
-            status.attention.extend(risk);
+            let causes = all.iter().flat_map(|one| {
+                let node = one.volume_id().and_then(|volume| master_of(&view, volume));
+                node.map(|node| Fault::NodeDown(cx.name_of(node)))
+                    .into_iter()
+                    .chain([Fault::Service(one.name.clone())])
+            });
+            let fault = Fault::Other(format!("the majority of {}", member.name));
+            found.extend(
+                risk(cx, &view, &name, &all, status)
+                    .map(|risk| risk.fault(fault).caused_by(causes)),
+            );
         }
     }
-    status.attention.extend(view.projects().flat_map(|it| undeclared(&view, &it.spec)));
-    status.attention.extend(cx.network.without_primary().into_iter().map(|name| {
-        warning(
-            format!("connections to {name} wait: not exactly one member passes its 'primary' test"),
-            None,
-        )
+    found.extend(view.projects().flat_map(|it| undeclared(&view, &it.spec)));
+    found.extend(cx.network.without_primary().into_iter().map(|name| {
+        Finding::warning(format!(
+            "connections to {name} wait: not exactly one member passes its 'primary' test"
+        ))
     }));
 }
 
 /// A member's volume must not fail over, and status must not advise it.
-fn about_volume(cx: &Context, view: &MapView, member: &ServiceSpec, status: &mut Status) {
+fn about_volume(
+    cx: &Context,
+    view: &MapView,
+    member: &ServiceSpec,
+    status: &mut Status,
+    found: &mut Vec<Finding>,
+) {
     let Some(volume) = member.volume_id().and_then(|it| view.volume(&it)) else { return };
     let (name, master) = (&member.name, master_of(view, volume.id).unwrap_or(cx.me));
     if volume.policy.failover != Failover::Manual {
         let command = Some(format!("flocker volume set {} --failover manual", volume.name));
-        return status
-            .attention
-            .push(warning(format!("member {name} can fail over to an older snapshot"), command));
+        let text = format!("member {name} can fail over to an older snapshot");
+        return found.push(Finding::warning(text).command(command));
     }
     for shown in status.volumes.iter_mut().filter(|it| it.id == volume.id) {
-        shown.why_not = Some(format!(
-            "{name} is a member of a database cluster, whose other members take over"
-        ));
+        shown.why_not = Some(format!("{name} {}", VolumeStatus::OF_MEMBER));
     }
-    let promotion = ["flocker", "volume", "promote", volume.name.as_str()];
-    let promotes = |it: &&mut Attention| {
-        it.command.as_ref().is_some_and(|it| it.split(' ').take(4).eq(promotion))
-    };
-    for entry in status.attention.iter_mut().filter(promotes).filter(|_| !cx.is_live(master)) {
+    let fault = Fault::NoMaster(volume.name.clone());
+    for entry in found.iter_mut().filter(|one| one.fault == fault && !cx.is_live(master)) {
         let node = cx.name_of(master);
         let text = format!(
             "member {name} is down until {node} returns; if that is gone for good, see 'flocker service replace --help'"
         );
-        *entry = warning(text, None);
+        *entry = Finding::warning(text).fault(fault.clone()).caused_by([Fault::NodeDown(node)]);
     }
 }
 
@@ -73,7 +78,7 @@ fn risk(
     name: &str,
     all: &[&ServiceSpec],
     status: &Status,
-) -> Option<Attention> {
+) -> Option<Finding> {
     let is_running = |it: &&&ServiceSpec| {
         status
             .services
@@ -86,7 +91,7 @@ fn risk(
     let needed = if size <= 2 { 1 } else { size / 2 + 1 };
     if count < needed {
         let text = format!("only {count} of the {size} members of {name} are healthy");
-        return Some(Attention { severity: Severity::Critical, text, command: None });
+        return Some(Finding::critical(text));
     }
     // With fewer than three zones, no placement survives the loss of each.
     let zone_of = |node| Some(format!("zone {}/{}", cx.region_of(node)?, cx.zone_of(node)?));
@@ -108,10 +113,10 @@ fn risk(
         "the loss of {domain} would leave {name} with {} of its {size} members",
         count - there
     );
-    Some(warning(text, (there > 1).then(|| "flocker rebalance".to_owned())))
+    Some(Finding::warning(text).command((there > 1).then(|| "flocker rebalance".to_owned())))
 }
 
-fn undeclared(view: &MapView, project: &ProjectSpec) -> Vec<Attention> {
+fn undeclared(view: &MapView, project: &ProjectSpec) -> Vec<Finding> {
     let candidate = |(key, name)| {
         let service = *lifecycle::named(view, name).first()?;
         let volume = view.volume(&service.volume_id()?)?;
@@ -139,7 +144,7 @@ fn undeclared(view: &MapView, project: &ProjectSpec) -> Vec<Attention> {
             "{all} seem to replicate one another, and a failover would restart one on an older snapshot: \
                             deploy them with 'x-flocker: {{member-of: {kind}}}', or with 'member-of: false' if they do not"
         );
-        warning(text, None)
+        Finding::warning(text)
     };
     recognize(&candidates).into_iter().map(advice).collect()
 }

@@ -1,13 +1,14 @@
 //! Builds the status document from local state and the peers' reports. Pure. Unknown values stay
 //! `None` and are never guessed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use flocker_base::clock::millis;
 use flocker_base::{ClusterId, Epoch, Name, StoreId, WallTime};
 use flocker_gossip::model::{Placement, PlacementState, RouteSpec, ServiceSpec, VolumeSpec};
 
 mod candidates;
+pub(crate) mod causes;
 mod failover;
 mod instances;
 mod problems;
@@ -16,10 +17,10 @@ mod space;
 use crate::agent::rpc::{CopyReport, InstanceReport, Report};
 use crate::api::{
     Attention, BranchStatus, ClusterStatus, Liveness, NodeStatus, OperationStatus, ReplicaStatus,
-    RouteStatus, ServiceState, ServiceStatus, Severity, Status, TrashStatus, VolumeState,
-    VolumeStatus,
+    RouteStatus, ServiceState, ServiceStatus, Status, TrashStatus, VolumeState, VolumeStatus,
 };
-use failover::{Late, can_fail_over, late, promotion};
+use causes::{Fault, Finding};
+use failover::can_fail_over;
 pub(super) use space::space_used;
 
 /// What the status is made of.
@@ -54,7 +55,13 @@ pub struct Sources {
 /// Makes the document.
 #[must_use]
 pub fn build(sources: &Sources) -> Status {
-    let (volumes, at_risk): (Vec<VolumeStatus>, Vec<Option<Attention>>) =
+    let (status, findings) = examine(sources);
+    Status { attention: causes::entries(&causes::group(findings)), ..status }
+}
+
+/// The document without its problems, and what they are made of.
+pub(super) fn examine(sources: &Sources) -> (Status, Vec<Finding>) {
+    let (volumes, at_risk): (Vec<VolumeStatus>, Vec<Option<Finding>>) =
         sources.volumes.iter().map(|(v, p)| volume_status(sources, v, p.as_ref())).unzip();
     let services: Vec<ServiceStatus> =
         sources.services.iter().map(|s| service_status(sources, s)).collect();
@@ -73,22 +80,43 @@ pub fn build(sources: &Sources) -> Status {
         .collect();
     let here = sources.nodes.iter().filter(|n| n.liveness != Liveness::Removed);
     let silent = here.map(|n| n.store).any(|store| !sources.has_told_all(store));
-    Status {
+    let findings = problems::all(sources, &volumes, &services, at_risk);
+    let status = Status {
         viewed_from: sources.name(sources.me),
         at: sources.at,
         oldest_fact_ms: if silent { None } else { Some(0) },
         cluster: ClusterStatus { id: sources.cluster },
-        attention: attention(sources, &volumes, &services, at_risk),
+        attention: Vec::new(),
         nodes: space::nodes_with_pools(sources),
         volumes,
         services,
         routes,
         trash: sources.trash.clone(),
         operations: sources.operations.clone(),
-    }
+    };
+    (status, findings)
 }
 
 impl Sources {
+    /// The nodes that are down among those that `counts` accepts, the latest failure first.
+    fn down(&self, counts: impl Fn(&NodeStatus) -> bool) -> Vec<Fault> {
+        let is_down =
+            |node: &&NodeStatus| matches!(node.liveness, Liveness::Suspected | Liveness::Unknown);
+        let mut nodes: Vec<_> =
+            self.nodes.iter().filter(is_down).filter(|node| counts(node)).collect();
+        nodes.sort_by_key(|node| node.suspected_for_ms.unwrap_or(u64::MAX));
+        nodes.iter().map(|node| Fault::NodeDown(node.name.clone())).collect()
+    }
+
+    /// The faults that would keep these nodes from voting or taking over.
+    fn obstacles(&self, stores: &[StoreId]) -> Vec<Fault> {
+        let mut faults = self.down(|node| stores.contains(&node.store));
+        for fault in [Fault::DiskFull, Fault::DockerDown] {
+            faults.extend(stores.iter().map(|store| fault(self.name(*store))));
+        }
+        faults
+    }
+
     /// A node's name; of one that is not in the map, its short id.
     fn name(&self, store: StoreId) -> Name {
         let known = self.nodes.iter().find(|n| n.store == store).map(|n| n.name.clone());
@@ -139,7 +167,7 @@ fn volume_status(
     sources: &Sources,
     volume: &VolumeSpec,
     placement: Option<&Placement>,
-) -> (VolumeStatus, Option<Attention>) {
+) -> (VolumeStatus, Option<Finding>) {
     let holder = sources
         .copies(volume.id)
         .filter_map(|(store, copy)| copy.lease.map(|(epoch, left)| (epoch, left, store, copy)))
@@ -169,10 +197,11 @@ fn volume_status(
     branches.sort_by(|a, b| (&a.node, &a.name).cmp(&(&b.node, &b.name)));
     let at_risk =
         fails_over.as_ref().err().filter(|it| it.is_fault && state == VolumeState::Active);
-    let at_risk = at_risk.map(|blocked| Attention {
-        severity: Severity::Warning,
-        text: format!("volume {} cannot fail over: {}", volume.name, blocked.why),
-        command: None,
+    let at_risk = at_risk.map(|blocked| {
+        let predicate = format!("cannot fail over: {}", blocked.why);
+        Finding::warning(format!("volume {} {predicate}", volume.name))
+            .plural(&volume.name, predicate)
+            .caused_by(sources.obstacles(&blocked.nodes))
     });
     let status = VolumeStatus {
         id: volume.id,
@@ -278,199 +307,6 @@ fn service_status(sources: &Sources, service: &ServiceSpec) -> ServiceStatus {
         wanted: None,
         instances: Vec::new(),
     }
-}
-
-fn attention(
-    sources: &Sources,
-    volumes: &[VolumeStatus],
-    services: &[ServiceStatus],
-    at_risk: Vec<Option<Attention>>,
-) -> Vec<Attention> {
-    let mut found = Vec::new();
-    let mut say = |severity, text: String, command: Option<String>| {
-        found.push(Attention { severity, text, command });
-    };
-    for volume in volumes {
-        about_volume(sources, volume, &mut say);
-    }
-    for (volume, placement) in &sources.volumes {
-        if let Some(text) = kept_apart(sources, volume, placement.as_ref()) {
-            say(Severity::Warning, text, None);
-        }
-    }
-    let meant: BTreeSet<_> = sources.services.iter().filter(|s| s.stopped).map(|s| s.id).collect();
-    let nowhere = |s: &&ServiceStatus| s.state == ServiceState::Stopped && !meant.contains(&s.id);
-    for service in services.iter().filter(nowhere) {
-        let text =
-            format!("service {} is not running on any node{}", service.name, why(sources, service));
-        say(Severity::Critical, text, None);
-    }
-    for service in services.iter().filter(|s| s.state == ServiceState::Unhealthy) {
-        let text = format!("service {} is unhealthy{}", service.name, why(sources, service));
-        say(Severity::Warning, text, Some(format!("flocker service logs {}", service.name)));
-    }
-    for service in services {
-        if let Some(text) = instances::too_few(service) {
-            say(Severity::Warning, text + &why(sources, service), None);
-        }
-    }
-    about_nodes(sources, &mut say);
-    found.extend(space::low_pools(sources));
-    found.extend(problems::missing_nodes(sources));
-    found.extend(problems::broken_links(sources, services));
-    found.extend(problems::detours(sources));
-    found.extend(problems::failing_services(sources, services));
-    found.extend(at_risk.into_iter().flatten());
-    found.splice(..0, problems::caution_before_force(&found));
-    found.extend(sources.conflicts.iter().cloned());
-    found.extend(sources.certificate.iter().cloned());
-    found.sort_by_key(|a| a.severity == Severity::Warning);
-    found
-}
-
-/// What needs an operator on the nodes themselves.
-fn about_nodes(sources: &Sources, say: &mut impl FnMut(Severity, String, Option<String>)) {
-    for (store, _) in sources.reports.iter().filter(|(_, report)| report.disk_full) {
-        let text = format!(
-            "the disk of node {} is full: it cannot take over volumes or store changes to the \
-             placement map",
-            sources.name(*store)
-        );
-        say(Severity::Critical, text, None);
-    }
-    for (store, report) in &sources.reports {
-        if report.condemned {
-            let text = format!(
-                "node {} can no longer vote or be master: its state directory was restored from \
-                 a backup or a snapshot, or copied. Stop its agent, move the directory away and \
-                 join again",
-                sources.name(*store)
-            );
-            say(Severity::Critical, text, None);
-        }
-        for text in node_trouble(&sources.name(*store), report) {
-            say(Severity::Warning, text, None);
-        }
-    }
-    for node in sources.nodes.iter().filter(|n| n.liveness == Liveness::Suspected) {
-        say(Severity::Warning, format!("node {} is not responding", node.name), None);
-    }
-}
-
-/// Why a service does not run where it is to, if a node says so.
-fn why(sources: &Sources, service: &ServiceStatus) -> String {
-    let said = sources.reports.iter().find_map(|(store, report)| {
-        let why = report.failing.get(&service.id)?;
-        Some(format!(" (on {}: {why})", sources.name(*store)))
-    });
-    said.unwrap_or_default()
-}
-
-/// What needs a person about one volume.
-fn about_volume(
-    sources: &Sources,
-    volume: &VolumeStatus,
-    say: &mut impl FnMut(Severity, String, Option<String>),
-) {
-    match volume.state {
-        VolumeState::NeedsDecision => {
-            let why = volume.why_not.clone().unwrap_or_default();
-            say(
-                Severity::Critical,
-                format!("volume {} has no master: {why}", volume.name),
-                Some(format!("flocker volume promote {}", volume.name)),
-            );
-        }
-        VolumeState::Electing => say(
-            Severity::Critical,
-            format!("volume {} currently has no master", volume.name),
-            Some(promotion(sources, volume).unwrap_or_else(|| "flocker status".into())),
-        ),
-        VolumeState::Frozen => say(
-            Severity::Critical,
-            format!("volume {} is frozen: its master cannot reach a quorum of voters", volume.name),
-            promotion(sources, volume),
-        ),
-        _ => {}
-    }
-    if let Some(why) = &volume.snapshot_error {
-        let text = format!("snapshots of volume {} are failing: {why}", volume.name);
-        say(Severity::Warning, text, Some(format!("flocker volume show {}", volume.name)));
-    }
-    for (store, copy) in sources.copies(volume.id) {
-        let Some(why) = &copy.damage else { continue };
-        let node = sources.name(store);
-        let text = format!("volume {}: the replica on {node} is damaged: {why}", volume.name);
-        say(Severity::Warning, text, Some(format!("flocker volume scrub {}", volume.name)));
-    }
-    for Late { node, lag, limit, has_newest, error } in late(sources, volume) {
-        let what = if has_newest { ": the next snapshot is not finished" } else { "" };
-        let why = error.map_or_else(String::new, |error| format!(" ({error})"));
-        let text = format!(
-            "volume {}: the replica on {node} is {lag} behind, more than its lag limit of {limit}{what}{why}",
-            volume.name
-        );
-        say(Severity::Warning, text, None);
-    }
-    // What was set aside because a person said so needs none.
-    for branch in volume.branches.iter().filter(|branch| !branch.name.starts_with("before-")) {
-        say(
-            Severity::Warning,
-            format!(
-                "volume {}: branch {} on {} holds unreplicated writes",
-                volume.name, branch.name, branch.node
-            ),
-            Some(format!("flocker volume branch show {} {}", volume.name, branch.name)),
-        );
-    }
-}
-
-/// What a node says of its own disks and ports.
-fn node_trouble(node: &Name, report: &Report) -> Vec<String> {
-    let docker = report.docker_lost.then(|| {
-        format!(
-            "Docker on node {node} is not responding: its containers keep running, but none can \
-             be started"
-        )
-    });
-    let storage = report.storage_trouble.iter().map(|trouble| format!("node {node}: {trouble}"));
-    let storage = docker.into_iter().chain(storage);
-    let ports = report.closed_ports.iter().map(|(port, why)| {
-        format!("node {node} cannot accept service connections on port {port}: {why}")
-    });
-    let links = report
-        .closed_links
-        .iter()
-        .map(|why| format!("the network of the containers on node {node} is impaired: {why}"));
-    let names = report.closed_names.iter();
-    let names = names.map(|why| format!("node {node} rejects clients of {why}"));
-    let acme = report.acme_failures.iter();
-    let acme = acme.map(|why| format!("node {node} cannot obtain a certificate for {why}"));
-    storage.chain(ports).chain(links).chain(names).chain(acme).collect()
-}
-
-/// Says of a volume that lacks copies that nodes are there, but keep volumes otherwise.
-fn kept_apart(
-    sources: &Sources,
-    volume: &VolumeSpec,
-    placement: Option<&Placement>,
-) -> Option<String> {
-    let holders = placement.map_or(&volume.birth.replicas, |p| &p.replicas);
-    let wanted = 1 + usize::from(volume.policy.local_replicas + volume.policy.remote_replicas);
-    let master = placement.map_or(volume.birth.master, |p| p.holder);
-    let kind = sources.nodes.iter().find(|n| n.store == master)?.storage.as_ref()?;
-    let mut free =
-        sources.nodes.iter().filter(|n| sources.lives(n.store) && !holders.contains(&n.store));
-    let others = free.clone().count();
-    (holders.len() < wanted && others > 0 && free.all(|n| n.storage.as_ref() != Some(kind))).then(
-        || {
-            format!(
-                "volume {} has {} of {wanted} replicas: no other node stores volumes on {kind}",
-                volume.name,
-                holders.len()
-            )
-        },
-    )
 }
 
 #[cfg(test)]

@@ -94,11 +94,7 @@ fn changes(
         let old = before.placement(&new.volume).filter(|it| it.holder != new.holder);
         if let Some((old, volume)) = old.zip(now.volume(&new.volume)) {
             let (name, from, to) = (&volume.name, name_of(old.holder), name_of(new.holder));
-            add(
-                "volume.master-changed",
-                name,
-                format!("the master of {name} changed from {from} to {to}"),
-            );
+            add("volume.master-changed", name, format!("volume {name} moved from {from} to {to}"));
         }
     }
     events

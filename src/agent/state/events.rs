@@ -189,6 +189,19 @@ impl EventLog {
         }
     }
 
+    /// To an agent that has restarted, every node seems to join. The log knows which of them are new.
+    fn news_of(&self, node: &Name, kind: EventKind) -> Option<EventKind> {
+        let ring = locked(&self.ring);
+        let last = ring
+            .iter()
+            .rfind(|event| event.subject == node.as_str() && event.kind.starts_with("node."));
+        match (kind, last.map(|event| event.kind.as_str())) {
+            (EventKind::Joined, Some("node.suspected" | "node.left")) => Some(EventKind::Returned),
+            (EventKind::Joined, Some(last)) if last != "node.removed" => None,
+            _ => Some(kind),
+        }
+    }
+
     /// Notes what happens to nodes, until told to stop.
     pub(crate) async fn follow(
         &self,
@@ -202,7 +215,9 @@ impl EventLog {
                 event = members.recv() => event,
             };
             match event {
-                Ok(event) => {
+                Ok(mut event) => {
+                    let Some(news) = self.news_of(&event.name, event.kind) else { continue };
+                    event.kind = news;
                     let (kind, text) = of_node(&event);
                     self.add(clock.wall(), kind, event.name.as_str(), text);
                 }
@@ -267,6 +282,20 @@ mod tests {
         log.add(AT, "node.joined", "b", "b joined".to_owned());
         log.add_news(AT, "election.asked", "data", "a asks".to_owned());
         assert_eq!(log.after(newest, Duration::ZERO).await.events.len(), 2, "said once");
+    }
+
+    #[test]
+    fn a_node_joins_once() {
+        let (log, node) = (EventLog::default(), Name::new("a").expect("a name"));
+        for (last, expected) in [
+            ("service.deployed", Some(EventKind::Joined)),
+            ("node.joined", None),
+            ("node.left", Some(EventKind::Returned)),
+            ("node.removed", Some(EventKind::Joined)),
+        ] {
+            log.add(AT, last, "a", String::new());
+            assert_eq!(log.news_of(&node, EventKind::Joined), expected, "{last}");
+        }
     }
 
     #[tokio::test]

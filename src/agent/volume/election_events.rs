@@ -55,9 +55,9 @@ fn line(cx: &Context, event: &LeaseEvent) -> Option<(&'static str, String)> {
             "lease.kept",
             format!("{me} remains master of {volume} in epoch {epoch} after restarting"),
         ),
-        LeaseEvent::Freeze { epoch, .. } => (
+        LeaseEvent::Freeze { .. } => (
             "lease.late",
-            format!("{volume} is frozen: {me}'s lease of epoch {epoch} was not renewed in time"),
+            format!("volume {volume} is frozen on {me}: too few other nodes responded in time"),
         ),
         LeaseEvent::Lost { epoch, superseded_by: Some(by), .. } => {
             ("lease.lost", format!("{me} lost {volume}: epoch {by} superseded its epoch {epoch}"))

@@ -26,7 +26,7 @@ pub(in crate::cli) async fn run(context: &Context, args: &args::Status) -> Resul
     }
     let client = context.client(READING);
     let status = unless_interrupted(client.status(), NOTHING_CHANGED).await?;
-    let needed = status.attention.len();
+    let needed = status.problems().count();
     show(context, args, status, "").await?;
     if args.check && needed > 0 {
         let text = if needed == 1 { "1 problem needs" } else { &format!("{needed} problems need") };

@@ -16,10 +16,12 @@ pub(super) struct Blocked {
     /// Whether something is broken. It is not if the volume is configured that way, or if a first
     /// snapshot or an image is still on its way.
     pub(super) is_fault: bool,
+    /// The nodes that cannot vote or take over.
+    pub(super) nodes: Vec<StoreId>,
 }
 
 const fn by_design(why: String) -> Result<(), Blocked> {
-    Err(Blocked { why, is_fault: false })
+    Err(Blocked { why, is_fault: false, nodes: Vec::new() })
 }
 
 /// Whether the volume fails over by itself; if not, why, and what would change it.
@@ -58,12 +60,7 @@ pub(super) fn can_fail_over(
     if !voters.is_quorum(&voting) {
         let absent =
             voters.members().into_iter().filter(|it| *it != master && !voting.contains(it));
-        let why = format!(
-            "too few of its voters are available to elect another master: bring {} back, or \
-             remove it permanently (flocker node rm)",
-            listed(absent.map(|store| sources.name(store)))
-        );
-        return Err(Blocked { why, is_fault: true });
+        return Err(without_quorum(&election, absent.collect()));
     }
     let mut obstacles = Vec::new();
     for store in replicas {
@@ -73,6 +70,30 @@ pub(super) fn can_fail_over(
         }
     }
     Err(explain(&election, &obstacles))
+}
+
+/// Removing a voter that is down cannot be undone and restores no quorum, so it is never advised.
+fn without_quorum(election: &Election<'_>, nodes: Vec<StoreId>) -> Blocked {
+    let Election { sources, voters, master, .. } = *election;
+    let has_spare = sources
+        .nodes
+        .iter()
+        .any(|node| sources.lives(node.store) && !voters.voters.contains(&node.store));
+    // The master replaces a voter only with the others' votes, and not if many nodes are down.
+    let is_replaceable = matches!(nodes[..], [only] if !sources.lives(only))
+        && sources.lives(master)
+        && sources.down(|_| true).len() == 1;
+    let or = match (is_replaceable, has_spare) {
+        (false, _) => "",
+        (true, true) => ", or wait until another node has taken its place",
+        (true, false) => ", or add a node",
+    };
+    let absent = listed(nodes.iter().map(|store| sources.name(*store)));
+    Blocked {
+        why: format!("too few voters are available; bring {absent} back{or}"),
+        is_fault: true,
+        nodes,
+    }
 }
 
 /// Says what keeps each replica from taking over.
@@ -88,7 +109,7 @@ fn explain(election: &Election<'_>, obstacles: &[(StoreId, Obstacle)]) -> Blocke
              (failover: in-region; to change it: flocker volume set {} --failover auto)",
             volume.name
         );
-        return Blocked { why, is_fault: false };
+        return Blocked { why, is_fault: false, nodes: Vec::new() };
     }
     // A live node that was too slow to report is no reason for an alarm.
     let will_pass = |(store, obstacle): &&(StoreId, Obstacle)| match obstacle {
@@ -108,7 +129,11 @@ fn explain(election: &Election<'_>, obstacles: &[(StoreId, Obstacle)]) -> Blocke
         }
     };
     let why = eligible.iter().map(describe).collect::<Vec<_>>().join("; ");
-    Blocked { why, is_fault: !eligible.iter().any(will_pass) }
+    Blocked {
+        why,
+        is_fault: !eligible.iter().any(will_pass),
+        nodes: eligible.iter().map(|(store, _)| *store).collect(),
+    }
 }
 
 /// Names for a sentence.

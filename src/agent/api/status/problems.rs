@@ -1,62 +1,252 @@
-//! The status entries for missing nodes, broken links and services that fail without stopping.
+//! Finds what is wrong with nodes, volumes, services and links, and what may have caused it. Pure.
 
 use std::collections::BTreeSet;
 
-use flocker_base::StoreId;
+use flocker_base::{Name, StoreId};
+use flocker_gossip::model::{Placement, ServiceSpec, VolumeSpec};
 
-use super::{Sources, why};
-use crate::api::{Attention, Liveness, ServiceState, ServiceStatus, Severity};
+use super::causes::{Fault, Finding};
+use super::failover::{Late, late, promotion};
+use super::{Sources, instances, space};
+use crate::agent::rpc::Report;
+use crate::api::{Liveness, ServiceState, ServiceStatus, VolumeState, VolumeStatus};
 
 /// The most broken links that are listed, and the most services that are named for one.
 const MAX_LINKS: usize = 10;
 const MAX_NAMED: usize = 5;
 
-fn warning(text: String, command: Option<String>) -> Attention {
-    Attention { severity: Severity::Warning, text, command }
-}
-
-/// Members that this agent has never heard from, as after a power cut.
-pub(super) fn missing_nodes(sources: &Sources) -> impl Iterator<Item = Attention> {
-    sources.nodes.iter().filter(|node| node.liveness == Liveness::Unknown).map(|node| {
-        let text = format!(
-            "node {0} is missing: it has not responded since this agent started. Start it, or \
-             remove it if it is permanently lost (flocker node rm {0})",
-            node.name
-        );
-        warning(text, None)
-    })
-}
-
-/// Services that crash while they start, and updates that do not take effect.
-pub(super) fn failing_services(
+pub(super) fn all(
     sources: &Sources,
+    volumes: &[VolumeStatus],
     services: &[ServiceStatus],
-) -> impl Iterator<Item = Attention> {
+    at_risk: Vec<Option<Finding>>,
+) -> Vec<Finding> {
+    let mut found = about_nodes(sources);
+    found.extend(at_risk.into_iter().flatten());
+    for (volume, (spec, placement)) in volumes.iter().zip(&sources.volumes) {
+        found.extend(without_master(sources, volume));
+        found.extend(about_replicas(sources, volume));
+        found.extend(kept_apart(sources, spec, placement.as_ref()).map(Finding::warning));
+    }
     let updates: BTreeSet<_> =
-        sources.reports.values().flat_map(|it| &it.failing_updates).collect();
-    services.iter().filter_map(move |service| {
-        let has = |state| service.instances.iter().any(|it| it.state == state);
-        let (name, reason) = (&service.name, why(sources, service));
-        let text = match service.state {
-            ServiceState::Running if updates.contains(&service.id) => {
-                format!("the update of service {name} is failing; the previous version still runs{reason}")
-            }
-            // With some instances running, their number is reported instead.
-            ServiceState::Starting if has(ServiceState::Running) => return None,
-            ServiceState::Starting if has(ServiceState::Unhealthy) => {
-                format!("service {name} has no healthy instance{reason}")
-            }
-            ServiceState::Starting if !reason.is_empty() => {
-                format!("service {name} is not ready{reason}")
-            }
-            _ => return None,
+        sources.reports.values().flat_map(|report| &report.failing_updates).collect();
+    for (service, spec) in services.iter().zip(&sources.services) {
+        found.extend(about_service(sources, service, spec));
+        if service.state == ServiceState::Running && updates.contains(&service.id) {
+            let (name, reason) = (&service.name, why(sources, service));
+            let text = format!(
+                "the update of service {name} is failing; the previous version still runs{reason}"
+            );
+            found.push(Finding::warning(text).command(format!("flocker service show {name}")));
+        }
+    }
+    found.extend(space::low_pools(sources));
+    found.extend(broken_links(sources, services));
+    found.extend(detours(sources));
+    found.extend(sources.conflicts.iter().chain(&sources.certificate).cloned().map(Finding::from));
+    found
+}
+
+fn about_nodes(sources: &Sources) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for node in &sources.nodes {
+        let state = match node.liveness {
+            Liveness::Suspected => "is not responding",
+            Liveness::Unknown => "is missing since this agent started",
+            Liveness::Live | Liveness::Removed => continue,
         };
-        Some(warning(text, Some(format!("flocker service show {name}"))))
+        let text = format!("node {} {state}: start it, or check its network", node.name);
+        found.push(Finding::warning(text).fault(Fault::NodeDown(node.name.clone())));
+    }
+    for (store, report) in &sources.reports {
+        let node = sources.name(*store);
+        if report.disk_full {
+            let text = format!(
+                "the disk of node {node} is full: it cannot take over volumes or store changes to \
+                 the placement map"
+            );
+            found.push(Finding::critical(text).fault(Fault::DiskFull(node.clone())));
+        }
+        if report.condemned {
+            found.push(Finding::critical(format!(
+                "node {node} can no longer vote or be master: its state directory was restored from \
+                 a backup or a snapshot, or copied. Stop its agent, move the directory away and \
+                 join again"
+            )));
+        }
+        if report.docker_lost {
+            let text = format!(
+                "Docker on node {node} is not responding: its containers keep running, but none \
+                 can be started"
+            );
+            found.push(Finding::warning(text).fault(Fault::DockerDown(node.clone())));
+        }
+        found.extend(node_trouble(&node, report).into_iter().map(Finding::warning));
+    }
+    found
+}
+
+fn without_master(sources: &Sources, volume: &VolumeStatus) -> Option<Finding> {
+    let name = &volume.name;
+    let (state, command) = match volume.state {
+        VolumeState::NeedsDecision => (
+            format!("has no master: {}", volume.why_not.as_deref().unwrap_or_default()),
+            Some(format!("flocker volume promote {name}")),
+        ),
+        VolumeState::Electing => ("currently has no master".to_owned(), promotion(sources, volume)),
+        VolumeState::Frozen => (
+            "is frozen: its master cannot reach a quorum of voters".to_owned(),
+            promotion(sources, volume),
+        ),
+        _ => return None,
+    };
+    let causes = sources.down(|node| volume.voters.contains(&node.name));
+    let found = Finding::critical(format!("volume {name} {state}"))
+        .fault(Fault::NoMaster(name.clone()))
+        .caused_by(causes);
+    Some(match (command, volume.state) {
+        (None, VolumeState::Electing) => found.plural(name, "currently have no master".to_owned()),
+        (command, _) => found.command(command),
     })
+}
+
+fn about_replicas(sources: &Sources, volume: &VolumeStatus) -> Vec<Finding> {
+    let (name, mut found) = (&volume.name, Vec::new());
+    let no_snapshots = || Fault::Other(format!("snapshots of {name}"));
+    if let Some(why) = &volume.snapshot_error {
+        let failing = Finding::warning(format!("snapshots of volume {name} are failing: {why}"));
+        let cause = volume.master.clone().map(Fault::DiskFull);
+        found.push(
+            failing
+                .command(format!("flocker volume show {name}"))
+                .fault(no_snapshots())
+                .caused_by(cause),
+        );
+    }
+    for (store, copy) in sources.copies(volume.id) {
+        let Some(why) = &copy.damage else { continue };
+        let text =
+            format!("volume {name}: the replica on {} is damaged: {why}", sources.name(store));
+        found.push(Finding::warning(text).command(format!("flocker volume scrub {name}")));
+    }
+    for Late { node, lag, limit, has_newest, error } in late(sources, volume) {
+        let what = if has_newest { ": the next snapshot is not finished" } else { "" };
+        let why = error.map_or_else(String::new, |error| format!(" ({error})"));
+        let text = format!(
+            "volume {name}: the replica on {node} is {lag} behind, more than its lag limit of {limit}{what}{why}"
+        );
+        let late =
+            Finding::warning(text).plural(name, format!("have an outdated replica on {node}"));
+        found.push(late.caused_by([
+            Fault::NodeDown(node.clone()),
+            Fault::DiskFull(node),
+            no_snapshots(),
+        ]));
+    }
+    // The operator asked for the branch before a rollback.
+    for branch in volume.branches.iter().filter(|branch| !branch.name.starts_with("before-")) {
+        let text = format!(
+            "volume {name}: branch {} on {} holds unreplicated writes",
+            branch.name, branch.node
+        );
+        found.push(
+            Finding::warning(text)
+                .command(format!("flocker volume branch show {name} {}", branch.name)),
+        );
+    }
+    found
+}
+
+fn about_service(
+    sources: &Sources,
+    service: &ServiceStatus,
+    spec: &ServiceSpec,
+) -> Option<Finding> {
+    let has = |state| service.instances.iter().any(|instance| instance.state == state);
+    let (name, reason) = (&service.name, why(sources, service));
+    let warning = |state: &str, command: &str| {
+        Finding::warning(format!("service {name} {state}{reason}"))
+            .command(format!("flocker service {command} {name}"))
+    };
+    let found = match service.state {
+        ServiceState::Stopped if !spec.stopped => {
+            Finding::critical(format!("service {name} is not running on any node{reason}"))
+        }
+        ServiceState::Unhealthy => warning("is unhealthy", "logs"),
+        ServiceState::Starting if has(ServiceState::Running) => {
+            Finding::warning(instances::too_few(service)? + &reason)
+        }
+        ServiceState::Starting if has(ServiceState::Unhealthy) => {
+            warning("has no healthy instance", "show")
+        }
+        ServiceState::Starting if !reason.is_empty() => warning("is not ready", "show"),
+        _ => return None,
+    };
+    let mut causes = Vec::from_iter(service.volume.clone().map(Fault::NoMaster));
+    causes.extend(
+        service.node.clone().filter(|_| spec.engine.container().is_some()).map(Fault::DockerDown),
+    );
+    // Instances that are missing although none has failed were on a node that is down.
+    if service.volume.is_none() && reason.is_empty() && !has(ServiceState::Unhealthy) {
+        causes.extend(sources.down(|node| !node.witness));
+    }
+    Some(found.fault(Fault::Service(name.clone())).caused_by(causes))
+}
+
+/// Why a service does not run where it is to, if a node says so.
+fn why(sources: &Sources, service: &ServiceStatus) -> String {
+    let said = sources.reports.iter().find_map(|(store, report)| {
+        let why = report.failing.get(&service.id)?;
+        Some(format!(" (on {}: {why})", sources.name(*store)))
+    });
+    said.unwrap_or_default()
+}
+
+/// What a node says of its own disks and ports.
+fn node_trouble(node: &Name, report: &Report) -> Vec<String> {
+    let storage = report.storage_trouble.iter().map(|trouble| format!("node {node}: {trouble}"));
+    let ports = report.closed_ports.iter().map(|(port, why)| {
+        format!("node {node} cannot accept service connections on port {port}: {why}")
+    });
+    let links = report
+        .closed_links
+        .iter()
+        .map(|why| format!("the network of the containers on node {node} is impaired: {why}"));
+    let names = report.closed_names.iter();
+    let names = names.map(|why| format!("node {node} rejects clients of {why}"));
+    let acme = report.acme_failures.iter();
+    let acme = acme.map(|why| format!("node {node} cannot obtain a certificate for {why}"));
+    storage.chain(ports).chain(links).chain(names).chain(acme).collect()
+}
+
+/// Says of a volume that lacks copies that nodes are there, but keep volumes otherwise.
+fn kept_apart(
+    sources: &Sources,
+    volume: &VolumeSpec,
+    placement: Option<&Placement>,
+) -> Option<String> {
+    let holders = placement.map_or(&volume.birth.replicas, |p| &p.replicas);
+    let wanted = 1 + usize::from(volume.policy.local_replicas + volume.policy.remote_replicas);
+    let master = placement.map_or(volume.birth.master, |p| p.holder);
+    let kind = sources.nodes.iter().find(|n| n.store == master)?.storage.as_ref()?;
+    let mut free = sources
+        .nodes
+        .iter()
+        .filter(|n| sources.lives(n.store) && !n.witness && !holders.contains(&n.store));
+    let others = free.clone().count();
+    (holders.len() < wanted && others > 0 && free.all(|n| n.storage.as_ref() != Some(kind))).then(
+        || {
+            format!(
+                "volume {} has {} of {wanted} replicas: no other node stores volumes on {kind}",
+                volume.name,
+                holders.len()
+            )
+        },
+    )
 }
 
 /// Links that do not work although both nodes are live, this node's own first.
-pub(super) fn broken_links(sources: &Sources, services: &[ServiceStatus]) -> Vec<Attention> {
+fn broken_links(sources: &Sources, services: &[ServiceStatus]) -> Vec<Finding> {
     let mut links: Vec<(StoreId, StoreId, &str)> = Vec::new();
     for (from, report) in &sources.reports {
         for to in
@@ -81,20 +271,20 @@ pub(super) fn broken_links(sources: &Sources, services: &[ServiceStatus]) -> Vec
         let names: Vec<&str> = cut_off.take(MAX_NAMED).map(|it| it.name.as_str()).collect();
         let text = format!("node {node} cannot reach the {ports} of node {peer}");
         if names.is_empty() {
-            return warning(text, None);
+            return Finding::warning(text);
         }
         let text = format!("{text}, so it cannot forward requests to {} there", names.join(", "));
-        Attention { severity: Severity::Critical, text, command: None }
+        Finding::critical(text)
     };
-    let mut found: Vec<Attention> = links.iter().take(MAX_LINKS).map(describe).collect();
+    let mut found: Vec<Finding> = links.iter().take(MAX_LINKS).map(describe).collect();
     if links.len() > MAX_LINKS {
-        found.push(warning(format!("{} more links are broken", links.len() - MAX_LINKS), None));
+        found.push(Finding::warning(format!("{} more links are broken", links.len() - MAX_LINKS)));
     }
     found
 }
 
 /// Data links that work only through a third node.
-pub(super) fn detours(sources: &Sources) -> impl Iterator<Item = Attention> {
+fn detours(sources: &Sources) -> impl Iterator<Item = Finding> {
     let all =
         sources.reports.iter().flat_map(|(from, it)| it.detours.iter().map(move |it| (from, it)));
     all.take(MAX_LINKS).map(|(from, (to, third))| {
@@ -103,20 +293,6 @@ pub(super) fn detours(sources: &Sources) -> impl Iterator<Item = Attention> {
             "node {from} cannot reach the data port of node {to} directly: requests and replication \
              go through {third}"
         );
-        warning(text, None)
-    })
-}
-
-/// A node cannot tell dead peers from a partition, in which the other side may be serving. So a
-/// forced promotion is never the first step: this entry goes before any that names one.
-pub(super) fn caution_before_force(found: &[Attention]) -> Option<Attention> {
-    let mut commands = found.iter().filter_map(|it| it.command.as_deref());
-    commands.any(|command| command.contains(" --force")).then(|| Attention {
-        severity: Severity::Critical,
-        text: "too few voters are reachable from here. This node may be cut off while the others \
-               keep serving: run 'flocker status' on one of them. Force a promotion only if they \
-               are powered off, or there will be two masters"
-            .to_owned(),
-        command: Some("flocker node ls".to_owned()),
+        Finding::warning(text)
     })
 }

@@ -3,6 +3,7 @@
 use flocker_replicate::{PoolSpace, VolumeSpace};
 
 use super::Sources;
+use super::causes::{Fault, Finding};
 use crate::api::{Attention, NodeStatus, PoolStatus, Severity, SpaceUsed};
 
 /// A measurement as the API shows it.
@@ -25,7 +26,7 @@ pub(super) fn nodes_with_pools(sources: &Sources) -> Vec<NodeStatus> {
 }
 
 /// An entry for each pool that is low on space. A witness stores no volumes.
-pub(super) fn low_pools(sources: &Sources) -> impl Iterator<Item = Attention> {
+pub(super) fn low_pools(sources: &Sources) -> impl Iterator<Item = Finding> {
     sources.nodes.iter().filter(|node| !node.witness).filter_map(|node| {
         let pool = sources.reports.get(&node.store)?.pool.filter(|pool| pool.is_low())?;
         let (severity, effect) = if pool.is_in_reserve() {
@@ -34,12 +35,15 @@ pub(super) fn low_pools(sources: &Sources) -> impl Iterator<Item = Attention> {
             (Severity::Warning, "snapshots will be removed early if it fills further")
         };
         let text = format!(
-            "the pool of node {} has {} MiB free of {} MiB: {effect}. Grow the pool, delete data, \
-             branches or the snapshots of revisions, or move services away",
+            "the pool of node {} has {} MiB free of {} MiB: {effect}. Grow the pool or move \
+             services away; 'flocker volume show' lists what uses the space",
             node.name,
             pool.free_bytes >> 20,
             pool.used_bytes.saturating_add(pool.free_bytes) >> 20,
         );
-        Some(Attention { severity, text, command: None })
+        Some(
+            Finding::from(Attention { severity, text, command: None })
+                .caused_by([Fault::DiskFull(node.name.clone())]),
+        )
     })
 }

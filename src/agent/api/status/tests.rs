@@ -9,6 +9,7 @@ use flocker_gossip::model::{
 
 use super::*;
 use crate::agent::rpc::ReplicaReport;
+use crate::api::Severity;
 
 pub(super) const fn store(n: u8) -> StoreId {
     StoreId::from_bytes([n; 16])
@@ -432,7 +433,8 @@ fn a_volume_that_should_fail_over_and_cannot_is_a_problem() {
     for replica in [1, 3] {
         sources.reports.get_mut(&store(replica)).expect("it reports").disk_full = true;
     }
-    let warning = "volume data cannot fail over: eu-1 has a full disk; us-3 has a full disk";
+    let warning =
+        "as a result, volume data cannot fail over: eu-1 has a full disk; us-3 has a full disk";
     assert!(!build(&sources).volumes[0].can_fail_over);
     assert!(problems(&sources).iter().any(|it| it == warning), "{:?}", problems(&sources));
     sources.volumes[0].0.policy.failover = Failover::Manual;
@@ -486,7 +488,7 @@ fn a_node_that_may_be_cut_off_is_never_told_to_force_first() {
         for node in sources.nodes.iter_mut().filter(|node| node.store != store(viewer)) {
             node.liveness = Liveness::Suspected;
         }
-        let first = build(&sources).attention.remove(0);
+        let first = build(&sources).attention.remove(1);
         assert!(first.text.contains("may be cut off"), "{}", first.text);
         assert_eq!(first.command.as_deref(), Some("flocker node ls"));
     }
