@@ -4,72 +4,145 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use flocker_chaos::harness::mesh::{Mesh, PATIENCE, running_on};
+use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::process::Command;
+use tokio::process::{Child, Command};
+
+mod browser;
+
+use browser::Browser;
 
 const NODES: [(&str, &str); 3] = [("eu-1", "eu"), ("eu-2", "eu"), ("us-1", "us")];
-/// What the service prints, and how a page must show it.
-const PRINTED: &str = "<img id=injected src=x><b>&amp;";
-const ESCAPED: &str = "&lt;img id=injected src=x&gt;&lt;b&gt;&amp;amp;";
+/// The service prints this, and has it in a variable.
+const MARKUP: &str = "<img id=injected src=x><b>&amp;";
+const DRAIN: &str = r#"{"drain": {"node": "eu-1"}}"#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_page_shows_the_cluster_in_chromium_and_a_log_as_text() {
+async fn the_page_shows_the_cluster_in_chromium_and_only_an_admin_changes_it() {
     let mut mesh = Mesh::start(&NODES).await.expect("a mesh");
-    if let Err(error) = run(&mesh).await {
+    if let Err(error) = Box::pin(run(&mut mesh)).await {
         mesh.keep();
         panic!("{error:#}\nlogs and state are in {}", mesh.folder().display());
     }
 }
 
-async fn run(mesh: &Mesh) -> Result<()> {
-    let script = format!("echo '{PRINTED}'; exec '{}' tally", mesh.binary().display());
+async fn run(mesh: &mut Mesh) -> Result<()> {
+    let mut page = Browser::start(&mesh.folder().join("chromium")).await?;
+    deploy(mesh, "first").await?;
+    mesh.nodes()[2].run(&["snapshot", "create", "data"]).await?;
+    let (_plain, [default, _]) = serve(mesh, &[]).await?;
+    let (_admin, [admin, read_only]) = serve(mesh, &["--admin"]).await?;
+
+    page.open(&default).await?;
+    for text in ["Nodes (3)", "data: master", "Project chaos", "Events (", "read-only"] {
+        page.shows("body", text).await?;
+    }
+    page.shows(".services [data-label=Memory]", "iB").await?;
+    page.shows(".log", &format!("first {MARKUP}")).await?;
+    deploy(mesh, "second").await?;
+    page.shows(".log", "second").await?;
+    for (url, status) in [(&read_only, 403), (&default, 405)] {
+        page.open(url).await?;
+        page.shows("#logs", "environment.WORD").await?;
+        page.until("$('.tick') != null && !$('img, button[aria-label]')").await?;
+        page.until("!$('#logs table').textContent.includes('first')").await?;
+        ensure!(post(&mut page, DRAIN).await? == status, "{url} is not read-only");
+    }
+    page.open(&format!("{admin}0")).await?;
+    page.shows("#error", "invalid token").await?;
+    page.until("$('main').innerText.trim() === ''").await?;
+
+    page.open("about:blank").await?;
+    page.open(&admin).await?;
+    Box::pin(act(mesh, &mut page)).await?;
+
+    mesh.node_mut(0)?.kill().await?;
+    page.shows(".node.down", "eu-1").await?;
+    page.shows("#problems", "eu-1").await?;
+    for width in [1280, 360] {
+        page.resize(width).await?;
+        page.until(&format!("document.documentElement.scrollWidth <= {width}")).await?;
+    }
+    Ok(())
+}
+
+async fn act(mesh: &Mesh, page: &mut Browser) -> Result<()> {
+    page.click("[aria-label='Drain eu-1']").await?;
+    page.until("$('.report').textContent !== 'Checking…'").await?;
+    page.click("dialog [autofocus]").await?;
+    page.until("!$('dialog')").await?;
+    for bad in ["{", r#"{"stop": {"service": "db"}}"#, &format!("{DRAIN:5000}")] {
+        ensure!(post(page, bad).await? == 400, "{bad} was accepted");
+    }
+    ensure!(mesh.status(2).await?.nodes.iter().all(|node| node.availability.is_active()));
+
+    page.shows("#logs table", &format!("first {MARKUP}")).await?;
+    confirm(page, "Roll back db", "revision 1").await?;
+    ensure!(mesh.nodes()[2].run(&["service", "show", "db"]).await?.contains("first <"));
+    confirm(page, "Restart db", "was restarted").await?;
+    confirm(page, "Restore data", "branch").await?;
+    let before = mesh.master(2).await?;
+    confirm(page, "Move db", "db moved").await?;
+    let name = NODES[before].0;
+    mesh.until(2, PATIENCE, "db has moved", |status| {
+        running_on(status).is_some_and(|node| node != name)
+    })
+    .await?;
+    confirm(page, &format!("Drain {name}"), "is drained").await?;
+    confirm(page, &format!("Undrain {name}"), "is active").await
+}
+
+async fn confirm(page: &mut Browser, button: &str, outcome: &str) -> Result<()> {
+    page.click(&format!("[aria-label^='{button}']")).await?;
+    page.click("dialog .primary").await?;
+    page.shows("dialog h2", ": done").await?;
+    page.shows("dialog .report", outcome).await?;
+    page.until("!$('img')").await?;
+    page.click("dialog button").await?;
+    page.until("!$('dialog')").await
+}
+
+/// Sends an action with the page's token, and returns the HTTP status.
+async fn post(page: &mut Browser, body: &str) -> Result<Value> {
+    let headers = "{Authorization: 'Bearer ' + location.hash.slice(1)}";
+    let options = format!("{{method: 'POST', headers: {headers}, body: {body:?}}}");
+    page.evaluate(&format!("fetch('/apply', {options}).then((reply) => reply.status)")).await
+}
+
+async fn deploy(mesh: &Mesh, word: &str) -> Result<()> {
+    let script = format!("printenv WORD; exec '{}' tally", mesh.binary().display());
     let file = format!(
         "services:
-  db: {{command: [sh, -c, {script:?}], volumes: ['data:/data'], x-flocker: {{health: /healthz}}}}
+  db:
+    command: [sh, -c, {script:?}]
+    environment: {{WORD: '{word} {MARKUP}'}}
+    volumes: ['data:/data']
+    deploy: {{update_config: {{monitor: 1s}}}}
+    x-flocker: {{health: /healthz}}
 volumes:
   data: {{x-flocker: {{replicas: 1, remote-replicas: 0}}}}
 "
     );
     mesh.deploy_text(0, &file).await?;
-    mesh.until(2, PATIENCE, "the service runs", |it| running_on(it).is_some()).await?;
-    mesh.nodes()[2].run(&["snapshot", "create", "data"]).await?;
+    mesh.until(2, PATIENCE, "db runs", |status| running_on(status).is_some()).await.map(drop)
+}
 
+/// Starts `flocker ui`. Returns its address and its read-only address, with both panels open.
+async fn serve(mesh: &Mesh, flags: &[&str]) -> Result<(Child, [String; 2])> {
     let mut server = Command::new(mesh.binary())
-        .args(["ui", "--port", "0"])
+        .args(["ui", "--json"])
+        .args(flags)
         .env("FLOCKER_SOCKET", mesh.nodes()[2].client().socket())
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
-    let mut lines = BufReader::new(server.stdout.take().context("no output")?).lines();
-    let url = lines.next_line().await?.context("it printed no address")?;
-    let (address, token) = url.split_once('#').context("the address has no token")?;
-
-    let page = render(mesh, &format!("{address}?snapshots=data&logs=db#{token}")).await?;
-    for wanted in ["Nodes (3)", "<h3>us</h3>", "data: master", "tick", "Events (", ESCAPED] {
-        ensure!(page.contains(wanted), "the page lacks {wanted}: {page}");
-    }
-    ensure!(!page.contains("<img"), "a log became markup: {page}");
-
-    let page = render(mesh, &format!("{address}?logs=db#wrong")).await?;
-    ensure!(page.contains("invalid token") && !page.contains("eu-1"), "{page}");
-    Ok(())
-}
-
-/// The document after its scripts have run.
-async fn render(mesh: &Mesh, url: &str) -> Result<String> {
-    let profile = tempfile::tempdir_in(mesh.folder())?;
-    let output = Command::new("chromium")
-        .args(["--headless", "--disable-gpu", "--no-first-run", "--no-proxy-server"])
-        .args(["--disable-background-networking", "--disable-component-update", "--disable-sync"])
-        .arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
-        .args(rustix::process::geteuid().is_root().then_some("--no-sandbox"))
-        .arg(format!("--user-data-dir={}", profile.path().display()))
-        // Virtual time is paused while a request is pending.
-        .args(["--virtual-time-budget=1000", "--dump-dom", url])
-        .kill_on_drop(true)
-        .output()
-        .await
-        .context("cannot run chromium: install the Debian package chromium")?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8(output.stdout)?.replace(" class=\"\"", ""))
+    let mut printed = Vec::new();
+    BufReader::new(server.stdout.as_mut().context("no output")?)
+        .read_until(b'}', &mut printed)
+        .await?;
+    let document: Value = serde_json::from_slice(&printed)?;
+    let url = |field: &str| {
+        document[field].as_str().unwrap_or_default().replace('#', "?snapshots=data&logs=db#")
+    };
+    Ok((server, ["url", "read_only_url"].map(url)))
 }

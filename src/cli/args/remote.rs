@@ -68,12 +68,43 @@ pub(in crate::cli) struct NodeAdd {
     /// The node's region [default: 'default'].
     #[arg(long, value_name = "NAME")]
     pub(in crate::cli) region: Option<Name>,
-    /// The flocker binary to install [default: this one].
-    #[arg(long, value_name = "FILE")]
+    /// The flocker binary to install, or a directory of release files [default: this release].
+    #[arg(long, value_name = "PATH")]
     pub(in crate::cli) binary: Option<PathBuf>,
+    /// Install Docker and other missing packages without asking.
+    #[arg(long, short)]
+    pub(in crate::cli) yes: bool,
+    /// Install no packages, and do not ask.
+    #[arg(long, conflicts_with = "yes")]
+    pub(in crate::cli) no_packages: bool,
     /// Additional `flocker up` options for the node's configuration file.
     #[arg(last = true, value_name = "OPTION")]
     pub(in crate::cli) options: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Upgrade {
+    /// Nodes that the context does not list, each as `[ssh://][USER@]HOST[:PORT]`.
+    #[arg(value_name = "HOST")]
+    pub(in crate::cli) hosts: Vec<Host>,
+    /// The flocker binary to install, or a directory of release files [default: this release].
+    #[arg(long, value_name = "PATH")]
+    pub(in crate::cli) binary: Option<PathBuf>,
+    /// Upgrade only this node. May be repeated.
+    #[arg(long, value_name = "NODE")]
+    pub(in crate::cli) node: Vec<Name>,
+    /// Check the cluster and list the nodes to upgrade, but change nothing.
+    #[arg(long)]
+    pub(in crate::cli) dry_run: bool,
+    /// Stop services that cannot move, as on a single node, while their agent restarts.
+    #[arg(long)]
+    pub(in crate::cli) allow_downtime: bool,
+    /// Continue although 'flocker status' lists problems. Every node must still be live.
+    #[arg(long)]
+    pub(in crate::cli) ignore_problems: bool,
+    /// Do not ask for confirmation.
+    #[arg(long, short)]
+    pub(in crate::cli) yes: bool,
 }
 
 #[derive(Debug, Args)]
@@ -102,6 +133,9 @@ pub(in crate::cli) struct Ui {
     /// The port on 127.0.0.1; 0 picks a free port.
     #[arg(long, value_name = "PORT", default_value_t = 0)]
     pub(in crate::cli) port: u16,
+    /// Let the page restart, move, drain, roll back and restore, after a confirmation.
+    #[arg(long)]
+    pub(in crate::cli) admin: bool,
 }
 
 #[derive(Debug, Subcommand)]

@@ -16,7 +16,26 @@ Sets up a machine over SSH: checks it, installs flocker and its systemd unit, an
 current context's cluster. With --create, or if there is no context and no local agent, creates a \
 cluster and a context. A machine that is already a member is left unchanged.
 
-The account must be root or have passwordless sudo. This command does not install Docker.";
+The account must be root or have passwordless sudo. If Docker or another package is missing, the \
+command offers to install it from the machine's distribution.";
+
+pub(in crate::cli) const UPGRADE: &str = "\
+Upgrades the nodes to this release over SSH, one at a time: checks the new binary and the cluster, \
+drains the node, restarts its agent, waits for it, and undrains it.
+
+It stops at the first problem, and continues where it stopped when it is run again. If the new \
+agent does not start, that node returns to its previous binary. A node accepts no connections \
+while its agent restarts. --timeout applies to each step [default: 10m].";
+
+pub(in crate::cli) fn upgrade() -> String {
+    page(
+        &[
+            ("Upgrade the current context's cluster:", "flocker upgrade"),
+            ("Try a build on one node:", "flocker upgrade --node eu-1 --binary ./flocker"),
+        ],
+        &[Degraded, NoAgent, NotFound, TimedOut, crate::api::ErrorCode::CannotPlace],
+    )
+}
 
 pub(in crate::cli) const DOCTOR: &str = "\
 Checks the cluster (connectivity in both directions, versions, storage) and its machines (agent, \
@@ -93,7 +112,13 @@ pub(in crate::cli) fn completion() -> String {
 }
 
 pub(in crate::cli) fn ui() -> String {
-    page(&[("For another cluster:", "flocker --context prod ui")], &[NoAgent, AddressInUse])
+    page(
+        &[
+            ("For another cluster:", "flocker --context prod ui"),
+            ("With actions:", "flocker ui --admin"),
+        ],
+        &[NoAgent, AddressInUse],
+    )
 }
 
 pub(in crate::cli) fn api_token_create() -> String {

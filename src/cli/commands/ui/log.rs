@@ -12,9 +12,8 @@ use crate::cli::commands::services::{broken, gone};
 use crate::engine::LogQuery;
 use crate::render::Harmless;
 
-const MAX_LINES: u64 = 200;
+const MAX_LINES: u64 = 1000;
 const MAX_BYTES: usize = 256 * 1024;
-/// The page's other requests wait meanwhile.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Serialize)]
@@ -26,9 +25,13 @@ impl Schema for Log {
     const SCHEMA: &'static str = "flocker.ui-log/1";
 }
 
-pub(super) async fn tail(client: &Client, service: Name) -> Result<Log, ApiError> {
+pub(super) async fn tail(
+    client: &Client,
+    service: Name,
+    node: Option<Name>,
+) -> Result<Log, ApiError> {
     let query = LogQuery { tail: Some(MAX_LINES), since: None, follow: false };
-    let request = AttachRequest { service, node: None, to: AttachTo::Log(query) };
+    let request = AttachRequest { service, node, to: AttachTo::Log(query) };
     let reading = async {
         let (mut stream, mut bytes) = (client.attach(&request).await?, Vec::new());
         loop {
