@@ -138,6 +138,8 @@ mappings! {
                 time and never fail over; false: it is no member [recognized for common databases]"),
             ("primary", "{name: HOST, test: COMMAND}: the host name, and the members' routes and published ports, lead \
                 to the member in which the test succeeds; with 'follow: false' only the name does"),
+            ("schedule", "runs the service as a job at these times, in UTC: five cron fields such as '30 2 * * *', \
+                or @hourly, @daily, @weekly, @monthly or @yearly"),
             ("direct", "true: the kernel carries connections from other containers, and a move ends them; \
                 false: the proxy does [true for members, and without a volume]"),
             ("docker-socket", "cluster: a mount of Docker's socket lists the containers of the service's networks on \
@@ -209,7 +211,8 @@ mappings! {
         keys: &[
             ("replicas", "replicas in the master's region, excluding the master, 0 to 7 [1]"),
             ("remote-replicas", "replicas in other regions, 0 to 7 [1]"),
-            ("snapshot-every", "interval between snapshots while data changes, 100ms to 1d [5s]"),
+            ("snapshot-every", "interval between snapshots while data changes, 100ms to 1d, or never [5s]"),
+            ("storage", "pool (the node's storage) or dir (a plain directory) [as before, or pool]"),
             ("lag-limit", "maximum replica lag for automatic failover, 100ms to 1y [1m]"),
             ("failover", "action when the master is lost: auto (the best replica takes over), \
                 in-region (the best replica in its region) or manual (wait for 'flocker volume \

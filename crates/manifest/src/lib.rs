@@ -19,6 +19,7 @@ pub mod policy;
 pub mod project;
 mod read;
 pub mod route;
+pub mod schedule;
 mod secrets;
 mod words;
 mod yaml;
@@ -32,6 +33,7 @@ pub use error::{Fault, ManifestError};
 pub use policy::PolicyDraft;
 pub use read::did_you_mean;
 pub use secrets::{SecretDraft, SecretSource, SecretValue, read_file};
+pub use words::split as split_words;
 
 use flocker_base::{Name, ProxyProtocol};
 use flocker_model::{EngineKind, RouteKey, SecretName, SecretUse, VolumePolicy};

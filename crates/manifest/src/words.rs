@@ -3,7 +3,10 @@
 //! `shlex` does not fit: it drops everything from a word that starts with `#`, which Compose passes on.
 
 /// The words, or what is not closed.
-pub(super) fn split(line: &str) -> Result<Vec<String>, &'static str> {
+///
+/// # Errors
+/// What is wrong with the line.
+pub fn split(line: &str) -> Result<Vec<String>, &'static str> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut characters = line.chars();

@@ -41,6 +41,9 @@ pub struct Behaviour {
     /// says that the service does not, and none leaves it to be recognized.
     #[serde(skip_serializing_if = "is_default")]
     pub member_of: Option<String>,
+    /// Whether its volume is a plain directory, or in its node's pool. By default it stays where it is.
+    #[serde(skip_serializing_if = "is_default")]
+    pub plain_directory: Option<bool>,
     /// How clients find the primary among those members.
     #[serde(skip_serializing_if = "is_default")]
     pub primary: Option<Primary>,
@@ -50,6 +53,12 @@ pub struct Behaviour {
     /// `update_config.parallelism` of a set, if it is not 1. 0 means all.
     #[serde(skip_serializing_if = "is_default")]
     pub update_parallelism: Option<u16>,
+    /// The times at which the job runs, as a cron expression.
+    #[serde(skip_serializing_if = "is_default")]
+    pub schedule: Option<String>,
+    /// It was deployed only for `flocker run`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub on_demand: bool,
 }
 
 /// A name for whichever member passes a test.
@@ -91,6 +100,15 @@ impl ContainerOptions {
     #[must_use]
     pub fn member_of(&self) -> Option<String> {
         self.behaviour().member_of.filter(|name| !name.is_empty())
+    }
+
+    /// Whether it runs only in one-off containers: on a schedule, or on demand.
+    #[must_use]
+    pub fn is_dormant(&self) -> bool {
+        self.job && {
+            let behaviour = self.behaviour();
+            behaviour.on_demand || behaviour.schedule.is_some()
+        }
     }
 
     /// Changes the container's behaviour. The default leaves no label.

@@ -85,3 +85,56 @@ pub struct LogQuery {
     /// Keep streaming new output.
     pub follow: bool,
 }
+
+/// What a command changes of its service's settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct Overrides {
+    /// `USER[:GROUP]`.
+    pub user: Option<String>,
+    /// The working directory.
+    pub directory: Option<String>,
+    /// Additional variables.
+    pub variables: Vec<(String, String)>,
+    /// Whether it gets all capabilities.
+    pub privileged: bool,
+    /// Whether it runs on in the background, without input or output.
+    pub detach: bool,
+}
+
+/// One side of a copy: it writes a tar archive, or reads one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum CopyEnd {
+    /// Archives a path.
+    Source {
+        /// With `/.` at its end, only the contents of that directory.
+        path: String,
+        /// Whether a link at that path is followed.
+        follow: bool,
+    },
+    /// Extracts into a directory. Any other path becomes the name of the archive's first entry.
+    Destination {
+        /// With `/.` at its end, it has to be a directory.
+        path: String,
+        /// Whether owners and set-id bits are kept.
+        owners: bool,
+    },
+}
+
+/// A process of a service, with the ids that it has on its node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Process {
+    /// Its effective user.
+    pub uid: u32,
+    /// Its id.
+    pub pid: u32,
+    /// Its parent's.
+    pub parent: u32,
+    /// The processor time that it and its exited children have used.
+    pub cpu_ms: u64,
+    /// The start of its command line.
+    pub command: String,
+}

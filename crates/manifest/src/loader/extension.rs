@@ -9,11 +9,12 @@ use super::service::{self, Service};
 use crate::error::Problem;
 use crate::keys::SERVICE_FLOCKER;
 use crate::read;
+use crate::schedule::Schedule;
 use crate::yaml::{Node, Value};
 
 /// The most database users that a service may name.
 const MAX_PASSWORD_FILES: usize = 64;
-const NEUTRAL_KEYS: [&str; 4] = ["direct", "docker-socket", "member-of", "primary"];
+const NEUTRAL_KEYS: [&str; 5] = ["direct", "docker-socket", "member-of", "primary", "schedule"];
 const MAX_HEALTH_PATH: usize = 1024;
 
 /// Adds the extension's settings to a service whose other keys have been read.
@@ -40,6 +41,8 @@ pub(super) fn read(mut fields: Section, service: &mut Service, log: &mut Log) {
             spec.options.drain = drain(&mut fields, &draft.secrets, log);
             network(&mut fields, spec, log);
             membership(&mut fields, spec, log);
+            let schedule = fields.value("schedule", log, schedule);
+            spec.options.change_behaviour(|behaviour| behaviour.schedule = schedule);
         }
         _ => {
             for key in ["carry-sessions", "drain-timeout", "password-files"]
@@ -108,6 +111,14 @@ fn membership(fields: &mut Section, spec: &mut ContainerSpec, log: &mut Log) {
         primary
     });
     spec.options.change_behaviour(|it| (it.member_of, it.primary) = (member_of, primary));
+}
+
+fn schedule(node: &Node, path: &str) -> Result<String, Problem> {
+    let text = read::text(node, path)?;
+    text.parse::<Schedule>().map(|_| text.trim().to_owned()).map_err(|error| {
+        Problem::new(node.line, path, error.to_string())
+            .hint("write minute, hour, day, month and weekday, such as '30 2 * * *', or @daily")
+    })
 }
 
 fn health_path(node: &Node, path: &str) -> Result<String, Problem> {

@@ -136,6 +136,7 @@ pub(super) fn assign(
     log: &mut Log,
 ) {
     share_networks(services, &mut lifecycles, log);
+    schedule_jobs(services, &mut lifecycles, log);
     let lifecycles = &lifecycles;
     let edges = lifecycles.values().flat_map(|it| &it.depends_on);
     let awaited: BTreeSet<&Name> =
@@ -193,6 +194,33 @@ pub(super) fn assign(
         }
     }
     check_cycles(lifecycles, log);
+}
+
+/// A service with a schedule is a job that nothing can wait for or connect to.
+fn schedule_jobs(
+    services: &BTreeMap<Name, Service>,
+    lifecycles: &mut BTreeMap<Name, Lifecycle>,
+    log: &mut Log,
+) {
+    for (name, Service { draft, routes }) in services {
+        if draft.engine.options().behaviour().schedule.is_none() {
+            continue;
+        }
+        for dependant in lifecycles.values().filter(|other| other.depends_on.contains_key(name)) {
+            let what = format!("the service depends on '{name}', which runs on a schedule");
+            log.refuse(dependant.at.0, &dependant.at.1, what, "remove the dependency");
+        }
+        let Some(own) = lifecycles.get_mut(name) else { continue };
+        own.job = true;
+        if !routes.is_empty() {
+            log.refuse(own.at.0, &own.at.1, "a scheduled job cannot have routes", "remove them");
+        }
+        if let Some((policy, line, path)) = own.restart.take()
+            && policy != RestartPolicy::Never
+        {
+            log.note(line, &path, "has no effect: a scheduled job runs once for each time");
+        }
+    }
 }
 
 /// A service that uses another's network stack depends on it. The other is not probed: its ports may be served

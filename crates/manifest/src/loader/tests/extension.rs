@@ -33,3 +33,20 @@ fn one_run_reports_every_error_of_the_extension() {
         assert_eq!(errors.len(), 6, "{errors:#?}");
     }
 }
+
+#[test]
+fn a_schedule_makes_a_job_that_nothing_may_wait_for() {
+    let (project, ..) = with("image: a, restart: always", "schedule: '@daily'").expect("loads");
+    assert!(service(&project, "a").engine.options().is_dormant());
+    let dependant = "services: {a: {image: a, x-flocker: {schedule: '@daily'}}, \
+                     b: {image: b, depends_on: [a]}}";
+    for (outcome, cause) in [
+        (with("image: a", "schedule: '0 24 * * *'"), "the hour '24'"),
+        (with("image: a, scale: 2", "schedule: '@daily'"), "runs once"),
+        (with("command: a", "schedule: '@daily'"), "only to containers"),
+        (one(dependant), "runs on a schedule"),
+    ] {
+        let errors = outcome.expect_err(cause);
+        assert!(errors.concat().contains(cause), "{errors:?}");
+    }
+}
