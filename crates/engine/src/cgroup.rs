@@ -335,6 +335,11 @@ impl Cgroup {
         })
     }
 
+    /// The part of a container's group that has its shim.
+    pub(super) fn of_shim(&self) -> Self {
+        self.inner(ATTENDANT)
+    }
+
     /// Whether this process is in it or below.
     pub(super) fn holds_this_process(&self) -> bool {
         let mine = groups_of(std::process::id());

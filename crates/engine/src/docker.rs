@@ -48,6 +48,7 @@ pub(super) mod stats;
 mod user;
 pub(super) mod writable_layer;
 
+pub use init_stub::IDLE_ENTRYPOINT;
 pub use mounts::has_empty_part;
 pub use populate::is_used as is_volume_used;
 pub use selinux::uses_selinux;

@@ -2,7 +2,7 @@
 //! Who holds its ends keeps it alive: it is killed when nobody takes its output any more.
 
 use bytes::Bytes;
-pub use flocker_model::exec::{Input, Order, Output, Window};
+pub use flocker_model::exec::{CopyEnd, Input, Order, Output, Overrides, Process, Window};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -14,6 +14,21 @@ const PIECE: usize = 32 * 1024;
 /// What the command started and left behind may hold its output open: it is heard for so long after the
 /// last word.
 const LAST_WORDS: std::time::Duration = std::time::Duration::from_millis(500);
+
+/// What [`crate::Engine::session`] starts.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Session {
+    /// A command in the running service.
+    Exec(Order, Overrides),
+    /// A copy from or to its container, by a process that is frozen and killed with it.
+    Copy(CopyEnd),
+    /// A new container, whose output goes to the caller and not to a log. The caller has to stop it, and
+    /// learns how it ended from [`crate::Engine::exits`].
+    Start(Box<crate::Launch>, Option<Window>),
+    /// Its log, with a time before each line.
+    TimedLog(crate::LogQuery),
+}
 
 /// The ends of a command that runs.
 #[derive(Debug)]

@@ -340,6 +340,18 @@ impl Engine for FakeEngine {
         Ok(Attached { input, output })
     }
 
+    async fn session(
+        &self,
+        service: ServiceId,
+        what: &crate::Session,
+    ) -> Result<Attached, EngineError> {
+        let crate::Session::Start(launch, _) = what else {
+            return Err(EngineError::NotHere { service });
+        };
+        self.start(launch).await?;
+        Ok(Attached { input: mpsc::channel(1).0, output: mpsc::channel(1).1 })
+    }
+
     async fn logs(&self, service: ServiceId, _: LogQuery) -> mpsc::Receiver<io::Result<Bytes>> {
         let (sender, receiver) = mpsc::channel(1);
         let log = self.state().logs.get(&service).cloned();

@@ -3,7 +3,7 @@
 //! The process makes a session of its own, tells the engine, and waits. The engine meanwhile
 //! writes down whose process it is and has it guarded. Only then does the command take the
 //! process over, with the same pid and start time. When the engine dies first, the wait ends and
-//! the command never runs. This must not start a runtime or read a file.
+//! the command never runs. This must not start a runtime or read a file before that.
 
 use std::ffi::OsString;
 use std::io::{IoSliceMut, IsTerminal, Read, Write};
@@ -28,6 +28,8 @@ pub(super) const INPUT: u8 = b'i';
 pub const SUBCOMMAND: &str = "launch";
 /// Before the `--`: the command has an input, which comes after the word.
 pub(super) const WITH_INPUT: &str = "--with-input";
+/// In place of a program: the process copies files from or to a container.
+pub(super) const COPY: &str = "--copy";
 
 /// Waits for the word on standard input (a socket), then becomes `command`.
 ///
@@ -42,12 +44,26 @@ pub fn run(command: &[OsString]) -> anyhow::Result<()> {
     if with_input.is_some() {
         take_input(&control)?;
     }
+    if let ([request], true) = (arguments, program == COPY) {
+        drop(control);
+        return copy(request.as_encoded_bytes());
+    }
     let error = Command::new(program).args(arguments).exec();
     let text = format!("cannot run {}: {error}", program.display());
     let mut reply = vec![FAILED];
     reply.extend_from_slice(text.as_bytes());
     control.write_all(&reply).ok();
     bail!("{text}")
+}
+
+/// With the container's root as its own, no link leads this process to the node's files.
+fn copy(request: &[u8]) -> anyhow::Result<()> {
+    let (pid, cgroup, end): (u32, String, _) = serde_json::from_slice(request)?;
+    rustix::process::chdir(format!("/proc/{pid}/root")).context("cannot enter the container")?;
+    anyhow::ensure!(crate::cgroup::is_below(pid, &cgroup), "the container has exited");
+    rustix::process::chroot(".").context("cannot enter the container")?;
+    let output = std::fs::File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
+    Ok(crate::archive::run(&end, std::io::stdin().lock(), output)?)
 }
 
 /// Makes a session, waits for the word, and gives back the socket that it came from.

@@ -24,6 +24,7 @@ use flocker_model::ContainerSpec;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, mpsc};
 
+pub mod archive;
 pub mod bundle;
 pub mod bundle_union;
 pub mod cgroup;
@@ -48,7 +49,7 @@ mod record;
 pub mod secrets;
 mod watch;
 
-pub use exec::{Attached, Order};
+pub use exec::{Attached, Order, Session};
 // The names of the first release.
 pub use cgroup::Cgroups;
 pub use flocker_model::exec::Ended;
@@ -455,6 +456,19 @@ pub trait Engine: Send + Sync {
     /// # Errors
     /// [`EngineError::NotHere`], [`EngineError::Frozen`] or [`EngineError::Command`].
     async fn attach(&self, service: ServiceId, order: &Order) -> Result<Attached, EngineError>;
+
+    /// Starts what [`Self::attach`] cannot express.
+    ///
+    /// # Errors
+    /// Those of [`Self::attach`] and [`Self::start`].
+    async fn session(&self, service: ServiceId, _what: &Session) -> Result<Attached, EngineError> {
+        Err(EngineError::NotHere { service })
+    }
+
+    /// The service's processes; none if it does not run here.
+    async fn processes(&self, _service: ServiceId) -> Vec<exec::Process> {
+        Vec::new()
+    }
 
     /// What the service has said here, of all its starts, as far as it is kept. Nothing if it never ran here.
     async fn logs(&self, service: ServiceId, query: LogQuery) -> mpsc::Receiver<io::Result<Bytes>>;

@@ -4,27 +4,28 @@
 //! that has grown too large is therefore copied aside and cut, never renamed; a line written
 //! between the two may be lost. Services write no times; how far the file had come by when is noted.
 
-use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use flocker_base::{ServiceId, WallTime};
 pub use flocker_model::exec::LogQuery;
 use tokio::sync::mpsc;
 
+mod times;
+
+use times::Times;
+
 /// The longest piece read at a time.
 const PIECE: u64 = 64 * 1024;
 /// Time between two looks for more.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Most notes of when the file had come how far; then every second one goes.
-const MAX_NOTES: usize = 4096;
-/// The shortest time between two.
-const NOTE_EVERY: Duration = Duration::from_secs(1);
+/// The last time that RFC 3339 can express.
+const LAST_MILLIS: u64 = 253_402_300_799_999;
 
 /// What a service's log is called.
 pub(super) fn name_of(service: ServiceId) -> String {
@@ -33,12 +34,13 @@ pub(super) fn name_of(service: ServiceId) -> String {
 
 /// Whose log has this name, or older content with it.
 pub(super) fn service_of(name: &str) -> Option<ServiceId> {
+    let name = name.strip_suffix(times::SUFFIX).unwrap_or(name);
     name.strip_suffix(".1").unwrap_or(name).strip_suffix(".log")?.parse().ok()
 }
 
 /// Removes a log with what is kept beside it.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
-    for path in [path, &previous(path)] {
+    for path in [path, &previous(path), &times::path(path)] {
         match std::fs::remove_file(path) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
             _ => {}
@@ -64,42 +66,83 @@ struct State {
     older: u64,
     /// Where the file begins.
     begins: u64,
-    /// By this time all before that place was written.
-    notes: VecDeque<(WallTime, u64)>,
+    /// The end at the last note. The lengths in notes count from `older`.
+    noted: u64,
 }
 
 impl Journal {
     pub(super) fn new(path: PathBuf, now: WallTime) -> Self {
         // What can't be read now is met again when it is asked for.
         let begins = length(&previous(&path)).unwrap_or_default();
-        let end = begins + length(&path).unwrap_or_default();
-        let state = State { older: 0, begins, notes: [(now, end)].into() };
-        Self { path, state: Mutex::new(state) }
+        let journal = Self { path, state: Mutex::new(State { older: 0, begins, noted: 0 }) };
+        drop(journal.note(&mut journal.state(), now));
+        journal
+    }
+
+    /// Notes when the log reached its end, and returns that place.
+    fn note(&self, state: &mut State, now: WallTime) -> io::Result<u64> {
+        let end = state.begins + length(&self.path)?;
+        if std::mem::replace(&mut state.noted, end) != end {
+            let note = (self.modified().unwrap_or(now).min(now), end - state.older);
+            // A full disk must not keep the log from being read or cut.
+            drop(Times::open(&self.path).and_then(|mut times| times.push(note)));
+        }
+        Ok(end)
+    }
+
+    fn modified(&self) -> Option<WallTime> {
+        let modified = self.path.metadata().ok()?.modified().ok()?;
+        Some(WallTime::default() + modified.duration_since(UNIX_EPOCH).ok()?)
+    }
+
+    /// The piece at this place, with a time before each line that begins in it.
+    fn stamp(&self, mut place: u64, piece: &[u8], mut begins_line: bool) -> Vec<u8> {
+        let (state, times) = (self.state(), Times::open(&self.path).ok());
+        let (mut stamped, mut stamp, mut until) = (Vec::new(), String::new(), 0);
+        for line in piece.split_inclusive(|byte| *byte == b'\n') {
+            let offset = place.saturating_sub(state.older);
+            if offset >= until {
+                let note = times.as_ref().and_then(|times| times.around(|note| note.1 <= offset).1);
+                let note = note.unwrap_or_else(|| (self.modified().unwrap_or_default(), u64::MAX));
+                let time = UNIX_EPOCH + Duration::from_millis(note.0.as_millis().min(LAST_MILLIS));
+                (stamp, until) = (format!("{} ", humantime::format_rfc3339_nanos(time)), note.1);
+            }
+            if std::mem::replace(&mut begins_line, true) {
+                stamped.extend_from_slice(stamp.as_bytes());
+            }
+            stamped.extend_from_slice(line);
+            place += line.len() as u64;
+        }
+        stamped
     }
 
     /// Notes how far the file has come, and if it has outgrown the limit keeps its newest content beside it
     /// and empties it. Says whether it did.
     pub(super) fn tend(&self, limit_bytes: u64, now: WallTime) -> io::Result<bool> {
         let mut state = self.state();
-        let length = length(&self.path)?;
-        let end = state.begins + length;
-        state.note(now, end);
+        let length = self.note(&mut state, now)? - state.begins;
         if length <= limit_bytes {
             return Ok(false);
         }
         let skipped = length - limit_bytes;
         let kept = copy_tail(&self.path, &previous(&self.path), skipped)?;
         OpenOptions::new().write(true).open(&self.path)?.set_len(0)?;
-        state.older = state.begins + skipped;
+        let dropped = state.begins + skipped - state.older;
+        let shift = |_, (time, length): times::Note| Some((time, length.checked_sub(dropped)?));
+        drop(Times::open(&self.path).and_then(|mut times| times.rewrite(shift)));
+        state.older += dropped;
         state.begins = state.older + kept;
         Ok(true)
     }
 
     /// Where an answer to the query begins, and where all ends that there is now.
     fn range(&self, query: &LogQuery, now: WallTime) -> io::Result<(u64, u64)> {
-        let state = self.state();
-        let end = state.begins + length(&self.path)?;
-        let since = query.since.map_or(0, |span| state.at(now, span));
+        let mut state = self.state();
+        let end = self.note(&mut state, now)?;
+        let older = query.since.and_then(|span| {
+            Times::open(&self.path).ok()?.around(|note| now.saturating_since(note.0) >= span).0
+        });
+        let since = older.map_or(0, |(_, length)| state.older.saturating_add(length));
         let tail = query.tail.map_or(Ok(0), |lines| self.newest(&state, end, lines))?;
         Ok((since.max(tail).max(state.older), end))
     }
@@ -154,46 +197,34 @@ impl Journal {
     }
 }
 
-impl State {
-    fn note(&mut self, now: WallTime, end: u64) {
-        let last = self.notes.back().copied().unwrap_or_default();
-        if last.1 == end || now.saturating_since(last.0) < NOTE_EVERY {
-            return;
-        }
-        self.notes.push_back((now, end));
-        if self.notes.len() > MAX_NOTES {
-            let mut stays = false;
-            self.notes.retain(|_| {
-                stays = !stays;
-                stays
-            });
-        }
-    }
-
-    /// The newest place before which all is older than that.
-    fn at(&self, now: WallTime, span: Duration) -> u64 {
-        let older = |(at, _): &&(WallTime, u64)| now.saturating_since(*at) >= span;
-        self.notes.iter().rev().find(older).map_or(0, |(_, place)| *place)
-    }
-}
-
 /// Sends what is asked for, piece by piece, until there is no more or nobody takes it.
-pub(super) async fn send(
+pub(super) async fn send<T>(
     journal: Arc<Journal>,
-    query: LogQuery,
+    (query, is_timed): (LogQuery, bool),
     now: WallTime,
-    pieces: mpsc::Sender<io::Result<Bytes>>,
+    pieces: mpsc::Sender<T>,
+    wrap: fn(io::Result<Bytes>) -> T,
 ) {
     let (looking, reading) = (Arc::clone(&journal), journal);
     let range = tokio::task::spawn_blocking(move || looking.range(&query, now)).await;
     let sent = async {
         let (mut from, end) = range??;
+        let mut begins_line = true;
         while query.follow || from < end {
             let reading = Arc::clone(&reading);
-            let (at, piece) = tokio::task::spawn_blocking(move || reading.read(from)).await??;
-            from = at + piece.len() as u64;
+            let read = tokio::task::spawn_blocking(move || {
+                let (at, piece) = reading.read(from)?;
+                let (next, is_timed) = (at + piece.len() as u64, is_timed && !piece.is_empty());
+                io::Result::Ok((
+                    next,
+                    if is_timed { reading.stamp(at, &piece, begins_line) } else { piece },
+                ))
+            });
+            let (next, piece) = read.await??;
+            from = next;
             if !piece.is_empty() {
-                if pieces.send(Ok(piece.into())).await.is_err() {
+                begins_line = piece.ends_with(b"\n");
+                if pieces.send(wrap(Ok(piece.into()))).await.is_err() {
                     break;
                 }
             } else if query.follow {
@@ -209,7 +240,7 @@ pub(super) async fn send(
     };
     if let Err(error) = sent.await {
         // A reader that is gone needs no error.
-        drop(pieces.send(Err(error)).await);
+        drop(pieces.send(wrap(Err(error))).await);
     }
 }
 

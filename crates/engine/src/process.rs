@@ -25,6 +25,7 @@ use super::cgroup::{self, Cgroup, Cgroups};
 use super::docker::attachment::ContainerNetwork;
 use super::docker::gc::Collector;
 use super::docker::{self, layer_usage, writable_layer};
+use super::exec::{Overrides, Process, Session};
 use super::group::Sent;
 use super::log::{self, Journal};
 use super::record::{Record, boot_id};
@@ -320,16 +321,7 @@ impl Inner {
 #[async_trait]
 impl Engine for ProcessEngine {
     async fn start(&self, launch: &Launch) -> Result<Instance, EngineError> {
-        let reserved = start::Reserved::new(&self.inner, launch)?;
-        let (reply, started) = oneshot::channel();
-        let (engine, launch) = (self.clone(), launch.clone());
-        let name = launch.name.clone();
-        lock(&self.tasks).spawn(async move {
-            let result = start::start(&engine, reserved, launch).await;
-            reply.send(result).ok();
-        });
-        let lost = || EngineError::Start { name, reason: "the engine is shutting down".to_owned() };
-        started.await.unwrap_or_else(|_| Err(lost()))
+        start::spawn(self, launch, None).await
     }
 
     async fn prepare(&self, launch: &Launch) -> Result<(), EngineError> {
@@ -462,17 +454,22 @@ impl Engine for ProcessEngine {
     }
 
     async fn attach(&self, service: ServiceId, order: &Order) -> Result<Attached, EngineError> {
-        let running = self.inner.in_place_of(service)?;
-        attach::attach(self, &running, order).await.map_err(|reason| {
-            let (command, log) = (order.command.join(" "), self.log_path(service));
-            EngineError::Command { command, reason, log }
-        })
+        self.session(service, &Session::Exec(order.clone(), Overrides::default())).await
+    }
+
+    async fn session(&self, service: ServiceId, what: &Session) -> Result<Attached, EngineError> {
+        attach::open(self, service, what).await
+    }
+
+    async fn processes(&self, service: ServiceId) -> Vec<Process> {
+        let Ok(running) = self.inner.running(service) else { return Vec::new() };
+        stats::processes(&self.inner, &running).await.unwrap_or_default()
     }
 
     async fn logs(&self, service: ServiceId, query: LogQuery) -> mpsc::Receiver<io::Result<Bytes>> {
         let (pieces, reader) = mpsc::channel(PIECES_QUEUED);
         let (journal, now) = (self.inner.journal(service), self.inner.clock.wall());
-        self.carry(log::send(journal, query, now, pieces));
+        self.carry(log::send(journal, (query, false), now, pieces, |piece| piece));
         reader
     }
 

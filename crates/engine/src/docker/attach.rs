@@ -1,31 +1,36 @@
-//! A command in a running container with input and output of its own. It is killed when nobody takes what it
-//! says any more, and with its container.
+//! The input and output of a command in a running container, or of a new container. A command is killed when
+//! nobody takes its output any more, and with its container.
 
 use std::convert::Infallible;
 use std::path::Path;
-use std::pin::Pin;
 
 use bollard::Docker as Client;
 use bollard::container::LogOutput;
-use bollard::errors::Error;
 use bollard::exec::{ResizeExecOptions, StartExecOptions, StartExecResults};
 use bollard::models::ExecConfig;
-use futures_util::{Stream, StreamExt as _};
-use tokio::io::{AsyncWrite, AsyncWriteExt as _};
+use bollard::query_parameters::ResizeContainerTTYOptions;
+use futures_util::StreamExt as _;
+use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
 
 use super::exec::{container, kill};
-use super::{Place, connect, words};
+use super::{Place, connect, shim, words};
 use crate::Ended;
-use crate::exec::{Attached, Input, Order, Output, QUEUE, Window};
+use crate::exec::{Attached, Input, Order, Output, Overrides, QUEUE, Window};
 
-type Said = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
+/// The engine's side of an [`Attached`].
+pub(crate) struct Console {
+    terminal: Option<Window>,
+    input: mpsc::Receiver<Input>,
+    pub(crate) output: mpsc::Sender<Output>,
+}
 
-/// The command in its container.
-struct Command {
+/// A command or a container, by Docker's id.
+#[derive(Clone)]
+struct Target {
     client: Client,
     id: String,
-    place: Place,
+    is_container: bool,
 }
 
 /// Runs the command, and answers with its ends and the work that carries what goes through them.
@@ -33,68 +38,104 @@ pub(crate) async fn attach(
     socket: &Path,
     place: Place,
     order: &Order,
+    overrides: &Overrides,
 ) -> Result<(Attached, impl Future<Output = ()> + Send + use<>), String> {
     let client = connect(socket).await?;
     let container = container(&client, socket, &place).await?;
-    let tty = order.terminal.is_some();
+    let (tty, detach) = (order.terminal.is_some(), overrides.detach);
     let config = ExecConfig {
         cmd: Some(order.command.clone()),
-        attach_stdin: Some(true),
-        attach_stdout: Some(true),
-        attach_stderr: Some(true),
+        attach_stdin: Some(!detach),
+        attach_stdout: Some(!detach),
+        attach_stderr: Some(!detach),
         tty: Some(tty),
+        user: overrides.user.clone(),
+        working_dir: overrides.directory.clone(),
+        env: Some(
+            overrides.variables.iter().map(|(name, value)| format!("{name}={value}")).collect(),
+        ),
+        privileged: Some(overrides.privileged),
         ..ExecConfig::default()
     };
     let id = client.create_exec(&container, config).await.map_err(|error| words(&error))?.id;
-    let options = StartExecOptions { detach: false, tty, output_capacity: None };
+    let options = StartExecOptions { detach, tty, output_capacity: None };
     let started = client.start_exec(&id, Some(options)).await.map_err(|error| words(&error))?;
-    let StartExecResults::Attached { output, input } = started else {
-        return Err("Docker did not attach to the command's output".to_owned());
+    let command = Target { client, id, is_container: false };
+    command.resize(order.terminal).await;
+    let (attached, mut console) = Console::new(order.terminal);
+    let work = async move {
+        let StartExecResults::Attached { output, input } = started else {
+            return drop(console.output.send(Output::Ended(Ended::Code(0))).await);
+        };
+        if console.carry(&command, (output, input)).await {
+            drop(console.output.send(command.ended().await).await);
+        } else {
+            kill(&command.client, &command.id, &place).await;
+        }
     };
-    let command = Command { client, id, place };
-    if let Some(size) = order.terminal {
-        command.resize(size).await;
-    }
-    let (to_it, heard) = mpsc::channel(QUEUE);
-    let (said, from_it) = mpsc::channel(QUEUE);
-    let attached = Attached { input: to_it, output: from_it };
-    Ok((attached, carry(command, (input, output), heard, said)))
+    Ok((attached, work))
 }
 
-async fn carry(
-    command: Command,
-    (input, mut output): (Pin<Box<dyn AsyncWrite + Send>>, Said),
-    heard: mpsc::Receiver<Input>,
-    said: mpsc::Sender<Output>,
-) {
-    let saying = async {
-        while let Some(Ok(word)) = output.next().await {
-            let word = match word {
-                LogOutput::StdErr { message } => Output::Err(message),
-                word => Output::Out(word.into_bytes()),
-            };
-            if said.send(word).await.is_err() {
-                return;
+impl Console {
+    pub(crate) fn new(terminal: Option<Window>) -> (Attached, Self) {
+        let ((to_it, input), (output, from_it)) = (mpsc::channel(QUEUE), mpsc::channel(QUEUE));
+        (Attached { input: to_it, output: from_it }, Self { terminal, input, output })
+    }
+
+    /// Attaches to a container that has not started. Returns the work that sizes its terminal once it has, and
+    /// the work that carries its input and output.
+    pub(crate) async fn attach(
+        mut self,
+        socket: &Path,
+        id: String,
+    ) -> Result<
+        (impl Future<Output = ()> + Send + use<>, impl Future<Output = ()> + Send + use<>),
+        String,
+    > {
+        let client = connect(socket).await?;
+        let streams = shim::hear(&client, &id, true).await.map_err(|error| words(&error))?;
+        let target = Target { client, id, is_container: true };
+        let (sized, size) = (target.clone(), self.terminal);
+        let work = async move {
+            self.carry(&target, streams).await;
+        };
+        Ok((async move { sized.resize(size).await }, work))
+    }
+
+    /// Returns whether the output was delivered to its end.
+    async fn carry(
+        &mut self,
+        target: &Target,
+        (mut from, to): (shim::Output, shim::Input),
+    ) -> bool {
+        let Self { input, output, .. } = self;
+        let delivering = async {
+            while let Some(piece) = from.next().await {
+                let piece = match piece {
+                    Ok(LogOutput::StdErr { message }) => Output::Err(message),
+                    Ok(other) => Output::Out(other.into_bytes()),
+                    // Docker resets the connection if input is left unread.
+                    Err(_) => break,
+                };
+                if output.send(piece).await.is_err() {
+                    return false;
+                }
             }
+            true
+        };
+        tokio::select! {
+            is_complete = delivering => is_complete,
+            () = output.closed() => false,
+            never = feed(target, to, input) => match never {},
         }
-        // Who is gone does not want to know.
-        drop(said.send(command.ended().await).await);
-    };
-    let is_over = tokio::select! {
-        () = saying => true,
-        () = said.closed() => false,
-        never = feed(&command, input, heard) => match never {},
-    };
-    if !is_over {
-        kill(&command.client, &command.id, &command.place).await;
     }
 }
 
 /// Passes on what is said to the command, for as long as it listens.
 async fn feed(
-    command: &Command,
-    mut input: Pin<Box<dyn AsyncWrite + Send>>,
-    mut heard: mpsc::Receiver<Input>,
+    target: &Target,
+    mut input: shim::Input,
+    heard: &mut mpsc::Receiver<Input>,
 ) -> Infallible {
     let mut listens = true;
     while let Some(word) = heard.recv().await {
@@ -112,16 +153,23 @@ async fn feed(
                 drop(input.shutdown().await);
                 listens = false;
             }
-            Input::Window(size) => command.resize(size).await,
+            Input::Window(size) => target.resize(Some(size)).await,
         }
     }
     std::future::pending().await
 }
 
-impl Command {
-    async fn resize(&self, size: Window) {
-        let options = ResizeExecOptions { height: size.rows, width: size.columns };
-        if let Err(error) = self.client.resize_exec(&self.id, options).await {
+impl Target {
+    async fn resize(&self, size: Option<Window>) {
+        let Some(Window { rows, columns }) = size else { return };
+        let resized = if self.is_container {
+            let options = ResizeContainerTTYOptions { h: rows.into(), w: columns.into() };
+            self.client.resize_container_tty(&self.id, options).await
+        } else {
+            let options = ResizeExecOptions { height: rows, width: columns };
+            self.client.resize_exec(&self.id, options).await
+        };
+        if let Err(error) = resized {
             tracing::debug!(error = words(&error), "cannot resize the terminal");
         }
     }

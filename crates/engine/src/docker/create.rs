@@ -66,6 +66,11 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
     let config = image.config.unwrap_or_default();
     let port = port(&container.spec, &config);
     let mut body = settings::merge(body(order, port, &config, slices), &container.spec.options)?;
+    if order.is_attached {
+        (body.open_stdin, body.stdin_once) = (Some(true), Some(true));
+        let none = HostConfigLogConfig { typ: Some("none".to_owned()), config: None };
+        body.host_config.get_or_insert_default().log_config = Some(none);
+    }
     network::set_mode(&mut body, &container.spec);
     network::join(client, order, &mut body).await?;
     let stop_signal = body.stop_signal.clone().or_else(|| config.stop_signal.clone());

@@ -18,6 +18,9 @@ const PLACE: &str = "/.flocker-gate";
 pub(super) const AWAIT_NETWORK: &str = "-";
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+/// An entrypoint that does nothing until its input ends. It works in any container with a cluster address.
+pub const IDLE_ENTRYPOINT: [&str; 3] = [PLACE, "", PLACE];
+
 /// Writes the stub to a directory, unless it is there, and returns its path.
 pub(crate) fn install(directory: &Path) -> Result<PathBuf, String> {
     static WRITING: Mutex<()> = Mutex::new(());

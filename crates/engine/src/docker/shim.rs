@@ -82,6 +82,9 @@ pub(crate) struct Order {
     pub(crate) layers: PathBuf,
     /// The program that holds its command back, if the container is to stand by.
     pub(crate) gate: Option<PathBuf>,
+    /// The engine takes the container's input and output. It is told the id, and answers before the start.
+    #[serde(default)]
+    pub(crate) is_attached: bool,
     /// Its place in the cluster's network, and the init stub that waits for that.
     pub(crate) network: Option<(Reservation, PathBuf)>,
     pub(crate) launch: Launch,
@@ -137,7 +140,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
         let mut control = UnixStream::from_std(control)?;
         let order = receive(&mut control).await.context("no request received")?;
         let order: Order = serde_json::from_slice(&order).context("invalid request")?;
-        let mut attended = match start(&order).await {
+        let mut attended = match start(&order, &mut control).await {
             Ok(attended) => attended,
             Err(NotRunning::Failed(reason)) => return refuse(&mut control, &reason).await,
             Err(NotRunning::Exited(code)) => {
@@ -209,8 +212,8 @@ async fn refuse(control: &mut UnixStream, reason: &str) -> anyhow::Result<ExitCo
     Ok(ExitCode::FAILURE)
 }
 
-type Output = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
-type Input = Pin<Box<dyn AsyncWrite + Send>>;
+pub(super) type Output = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
+pub(super) type Input = Pin<Box<dyn AsyncWrite + Send>>;
 
 struct Shim {
     client: Client,
@@ -229,7 +232,7 @@ struct Shim {
     asked: tokio::signal::unix::Signal,
 }
 
-async fn start(order: &Order) -> Result<Shim, NotRunning> {
+async fn start(order: &Order, control: &mut UnixStream) -> Result<Shim, NotRunning> {
     let asked = signal(SignalKind::terminate())
         .map_err(|e| format!("cannot install signal handlers: {e}"))?;
     let client = super::connect(&order.socket).await?;
@@ -238,8 +241,13 @@ async fn start(order: &Order) -> Result<Shim, NotRunning> {
         writable_layer::restore(&client, order, &created).await?;
     }
     // Before it starts, so that not a word is lost.
-    let heard = hear(&client, &created.id, order.gate.is_some()).await;
-    let (output, input) = heard.map_err(|error| words(&error))?;
+    let (output, input): (Output, Input) = if order.is_attached {
+        let told = control.write_all(&framed(&[&[STARTED], created.id.as_bytes()].concat())).await;
+        told.and(receive(control).await).map_err(|e| format!("the agent disconnected: {e}"))?;
+        (Box::pin(futures_util::stream::pending()), Box::pin(tokio::io::sink()))
+    } else {
+        hear(&client, &created.id, order.gate.is_some()).await.map_err(|error| words(&error))?
+    };
     let mut output = Some(output);
     let running = create::start(&client, order, &mut created).await.and_then(|running| {
         let process = Running::handle(running.pid).and_then(watch::readable_fd);
@@ -278,7 +286,7 @@ async fn start(order: &Order) -> Result<Shim, NotRunning> {
 }
 
 /// What it says from now on, and where it listens if it is to hear something.
-async fn hear(client: &Client, id: &str, stdin: bool) -> Result<(Output, Input), Error> {
+pub(super) async fn hear(client: &Client, id: &str, stdin: bool) -> Result<(Output, Input), Error> {
     let options = AttachContainerOptions {
         stream: true,
         stdin,

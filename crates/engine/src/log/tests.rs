@@ -87,9 +87,32 @@ fn what_was_written_since_is_known_from_the_time_on_that_it_was_watched() {
     assert_eq!((since(5), since(15)), ("".into(), "late".into()));
     assert_eq!((since(40), since(45)), ("late".into(), "early late".into()));
     assert_eq!(since(500), "before early late");
-    let mut state = journal.state();
-    for second in 0..20_000 {
-        state.note(at(100 + second), 1000 + second);
+}
+
+#[test]
+fn lines_keep_their_times_through_rotations_and_a_restart() {
+    let folder = tempfile::tempdir().expect("folder");
+    let path = folder.path().join("log");
+    let (mut writer, journal) = (open(&path).expect("opens"), Journal::new(path.clone(), at(0)));
+    for second in 1..=7 {
+        writeln!(writer, "{second}").expect("writes");
+        journal.tend(4, at(second)).expect("notes");
     }
-    assert!(state.notes.len() <= MAX_NOTES);
+    let line = |second| format!("1970-01-01T00:16:4{second}.000000000Z {second}\n");
+    for journal in [journal, Journal::new(path, at(60))] {
+        let first = journal.read(0).expect("reads").0;
+        let stamped = journal.stamp(first, read(&journal, 0).as_bytes(), true);
+        assert_eq!(String::from_utf8_lossy(&stamped), [5, 6, 7].map(line).concat());
+        assert_eq!(journal.stamp(first + 1, b"\n", false), b"\n");
+    }
+}
+
+#[test]
+fn the_notes_of_a_slow_log_are_bounded() {
+    let folder = tempfile::tempdir().expect("folder");
+    let path = folder.path().join("log");
+    let full = times::MAX_NOTES * 16;
+    open(&times::path(&path)).and_then(|file| file.set_len(full)).expect("fills");
+    Times::open(&path).and_then(|mut times| times.push((at(1), 1))).expect("notes");
+    assert_eq!(length(&times::path(&path)).expect("exists"), full / 2 + 16);
 }

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::io;
 use std::os::fd::OwnedFd;
 
+use flocker_base::ServiceId;
 use rustix::fs::OFlags;
 use rustix::pty::OpenptFlags;
 use rustix::termios::Winsize;
@@ -14,8 +15,12 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::exec::{Beside, Ends};
-use super::{Inner, ProcessEngine, Running, docker};
-use crate::exec::{Attached, Input, Order, Output, QUEUE, Window, hear};
+use super::{Inner, ProcessEngine, Running, docker, start};
+use crate::docker::attach::Console;
+use crate::exec::{
+    Attached, CopyEnd, Input, Order, Output, Overrides, QUEUE, Session, Window, hear,
+};
+use crate::{EngineError, launch, log, process_tree};
 
 /// What a terminal's user types to say that there is no more.
 const END_OF_INPUT: u8 = 4;
@@ -29,23 +34,92 @@ struct Ours {
     terminal: Option<OwnedFd>,
 }
 
+pub(super) async fn open(
+    engine: &ProcessEngine,
+    service: ServiceId,
+    what: &Session,
+) -> Result<Attached, EngineError> {
+    let inner = &engine.inner;
+    let (command, begun) = match what {
+        Session::Exec(order, overrides) => {
+            let running = inner.in_place_of(service)?;
+            (order.command.join(" "), attach(engine, &running, order, overrides).await)
+        }
+        Session::Copy(end) => {
+            ("cp".to_owned(), copy(engine, &*inner.in_place_of(service)?, end).await)
+        }
+        Session::Start(launch, terminal) => {
+            let (attached, console) = Console::new(*terminal);
+            return start::spawn(engine, launch, Some(console)).await.map(|_| attached);
+        }
+        Session::TimedLog(query) => {
+            let (attached, Console { output, .. }) = Console::new(None);
+            let (journal, now) = (inner.journal(service), inner.clock.wall());
+            engine.carry(log::send(journal, (*query, true), now, output, |piece| {
+                piece.map_or_else(|error| Output::Lost(error.to_string()), Output::Out)
+            }));
+            return Ok(attached);
+        }
+    };
+    begun.map_err(|reason| EngineError::Command { command, reason, log: engine.log_path(service) })
+}
+
+/// Docker's own copy would write outside the guard's reach, and does not see the volume of a standby.
+async fn copy(
+    engine: &ProcessEngine,
+    running: &Running,
+    end: &CopyEnd,
+) -> Result<Attached, String> {
+    let container = running.record.launch.container.as_ref();
+    if container.ok_or("the service has no container")?.spec.is_sandboxed() {
+        return Err("the container's runtime hides its files from the node".to_owned());
+    }
+    let cgroup = engine.inner.container_box(&running.record).ok_or("the container has exited")?;
+    let all = process_tree::enclosed(&cgroup).map_err(|error| error.to_string())?;
+    let first = all.iter().min_by_key(|process| (process.start_ticks, process.pid));
+    let request = (first.ok_or("the container has exited")?.pid, cgroup.path(), end);
+    let request = serde_json::to_string(&request).map_err(|error| error.to_string())?;
+    let order = Order { command: vec![launch::COPY.to_owned(), request], terminal: None };
+    let (attached, work) = beside(&engine.inner, running, &order).await?;
+    engine.carry(work);
+    Ok(attached)
+}
+
+/// A plain process gets its overrides from `env`.
+fn with_env(order: &Order, overrides: &Overrides) -> Result<Order, String> {
+    if overrides.user.is_some() || overrides.privileged || overrides.detach {
+        return Err("--user, --privileged and --detach need a container".to_owned());
+    }
+    let directory = overrides.directory.iter().map(|path| format!("--chdir={path}"));
+    let variables = overrides.variables.iter().map(|(name, value)| format!("{name}={value}"));
+    let mut command = Vec::new();
+    if *overrides != Overrides::default() {
+        command.push("env".to_owned());
+        command.extend(directory.chain(["--".to_owned()]).chain(variables));
+    }
+    command.extend_from_slice(&order.command);
+    Ok(Order { command, terminal: order.terminal })
+}
+
 /// Runs the command where the service is, in a container or not.
-pub(super) async fn attach(
+async fn attach(
     engine: &ProcessEngine,
     running: &Running,
     order: &Order,
+    overrides: &Overrides,
 ) -> Result<Attached, String> {
     let inner = &engine.inner;
     match (&running.record.launch.container, &inner.config.docker) {
         (None, _) => {
-            let (attached, work) = beside(inner, running, order).await?;
+            let (attached, work) = beside(inner, running, &with_env(order, overrides)?).await?;
             engine.carry(work);
             Ok(attached)
         }
         (Some(_), None) => Err("this node does not run containers".to_owned()),
         (Some(_), Some(config)) => {
             let place = inner.container_place(running);
-            let (attached, work) = docker::attach::attach(&config.socket, place, order).await?;
+            let (attached, work) =
+                docker::attach::attach(&config.socket, place, order, overrides).await?;
             engine.carry(work);
             Ok(attached)
         }

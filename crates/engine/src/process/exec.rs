@@ -109,7 +109,9 @@ impl Beside {
         command.stdin(OwnedFd::from(theirs)).stdout(ends.output).stderr(ends.errors);
         command.env_clear().arg(shim::SUBCOMMAND);
         command.args(ends.input.is_some().then_some(shim::WITH_INPUT)).arg("--").args(words);
-        start::set_environment(&mut command, &record.launch, record.address);
+        if record.launch.container.is_none() {
+            start::set_environment(&mut command, &record.launch, record.address);
+        }
         start::set_marks(&mut command, config, &record.launch);
         let mut child =
             command.spawn().map_err(|e| format!("cannot run {}: {e}", config.exe.display()))?;
@@ -140,7 +142,11 @@ impl Beside {
         let mut word = [0];
         control.read_exact(&mut word).await.map_err(lost)?;
         self.group = ProcessGroup::led_by(running.record.launch.service, self.pid);
-        if let Some(cgroup) = inner.cgroup(running) {
+        let cgroup = match running.record.launch.container {
+            Some(_) => Some(inner.cgroup(running).ok_or("the container has exited")?.of_shim()),
+            None => inner.cgroup(running),
+        };
+        if let Some(cgroup) = cgroup {
             cgroup
                 .add(self.pid)
                 .map_err(|e| format!("cannot add it to the service's control group: {e}"))?;

@@ -14,6 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 use super::{Inner, ProcessConfig, ProcessEngine, Record, Slot, standby};
+use crate::docker::attach::Console;
 use crate::docker::{init_stub, shim};
 use crate::watch::Running;
 use crate::{EngineError, Instance, Launch, ProcessGroup, cgroup, launch, log, mark, port};
@@ -68,11 +69,27 @@ impl Drop for Reserved {
     }
 }
 
-/// Runs on the engine's own task: a caller that goes away does not cut it short.
-pub(super) async fn start(
+/// Starts it on the engine's own task: a caller that goes away does not cut it short.
+pub(super) async fn spawn(
+    engine: &ProcessEngine,
+    launch: &Launch,
+    console: Option<Console>,
+) -> Result<Instance, EngineError> {
+    let reserved = Reserved::new(&engine.inner, launch)?;
+    let (reply, started) = tokio::sync::oneshot::channel();
+    let (own, name, launch) = (engine.clone(), launch.name.clone(), launch.clone());
+    engine.carry(async move {
+        reply.send(start(&own, reserved, launch, console).await).ok();
+    });
+    let lost = || EngineError::Start { name, reason: "the engine is shutting down".to_owned() };
+    started.await.unwrap_or_else(|_| Err(lost()))
+}
+
+async fn start(
     engine: &ProcessEngine,
     reserved: Reserved,
     mut launch: Launch,
+    console: Option<Console>,
 ) -> Result<Instance, EngineError> {
     let name = launch.name.clone();
     let limit = match &engine.inner.config.docker {
@@ -91,7 +108,7 @@ pub(super) async fn start(
             return Err(failed(reason));
         }
     };
-    let outcome = tokio::time::timeout(limit, held.release(&reserved, launch))
+    let outcome = tokio::time::timeout(limit, held.release(engine, launch, console))
         .await
         .unwrap_or_else(|_| Err(format!("it did not start within {limit:?}")));
     match outcome {
@@ -179,12 +196,19 @@ pub(super) fn set_environment(
     command.env("HOST", address.ip().to_string()).env("PORT", address.port().to_string());
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Logged,
+    Attached,
+    Standby,
+}
+
 /// The request for a container's shim; nothing for a plain process.
 fn order(
     inner: &Inner,
     launch: &Launch,
     group: &ProcessGroup,
-    stands_by: bool,
+    mode: Mode,
 ) -> Result<Vec<u8>, String> {
     let Some(container) = launch.container.clone() else { return Ok(Vec::new()) };
     let docker = inner.config.docker.as_ref().ok_or("this node does not run containers")?;
@@ -205,7 +229,8 @@ fn order(
         secrets: inner.secrets.mounts(launch)?,
         bundles: crate::bundle::directory(&inner.config.state_dir),
         layers: crate::docker::writable_layer::directory(&inner.config.state_dir),
-        gate: stands_by.then(stub).transpose()?,
+        gate: (mode == Mode::Standby).then(stub).transpose()?,
+        is_attached: mode == Mode::Attached,
         network,
         launch: launch.clone(),
         container,
@@ -217,14 +242,31 @@ fn order(
 
 impl HeldBack {
     /// Record, gate, go.
-    async fn release(&mut self, reserved: &Reserved, launch: Launch) -> Result<Record, String> {
-        let inner = &reserved.inner;
+    async fn release(
+        &mut self,
+        engine: &ProcessEngine,
+        launch: Launch,
+        console: Option<Console>,
+    ) -> Result<Record, String> {
+        let inner = &engine.inner;
+        let mode = if console.is_some() { Mode::Attached } else { Mode::Logged };
         let group = self.enclose(inner, &launch).await?;
-        let order = order(inner, &launch, &group, false)?;
+        let order = order(inner, &launch, &group, mode)?;
         let record = self.record(inner, group, launch).await?;
         self.let_go(&order).await?;
         if record.launch.container.is_some() {
-            let started = self.started(inner).await?;
+            let started = match console.zip(inner.config.docker.as_ref()) {
+                Some((console, docker)) => {
+                    let id = String::from_utf8_lossy(&self.reply().await?).into_owned();
+                    let (resize, work) = console.attach(&docker.socket, id).await?;
+                    engine.carry(work);
+                    self.control.write_all(&shim::framed(&[])).await.map_err(lost)?;
+                    let started = self.started(inner).await?;
+                    resize.await;
+                    started
+                }
+                None => self.started(inner).await?,
+            };
             if started.joined.is_some() {
                 self.run_command(inner, &record).await?;
             }
@@ -250,7 +292,7 @@ impl HeldBack {
         launch: &Launch,
     ) -> Result<(ProcessGroup, shim::Started), String> {
         let group = self.enclose(inner, launch).await?;
-        let order = order(inner, launch, &group, true)?;
+        let order = order(inner, launch, &group, Mode::Standby)?;
         self.let_go(&order).await?;
         Ok((group, self.started(inner).await?))
     }

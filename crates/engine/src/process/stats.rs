@@ -1,13 +1,17 @@
 //! What a service takes of its machine: the kernel says it of each process, Docker of a container.
 
 use std::fs;
-use std::io;
+use std::io::{self, Read as _};
 use std::time::Duration;
 
 use super::Inner;
+use crate::exec::Process;
 use crate::group::Stat;
 use crate::watch::Running;
 use crate::{Stats, docker};
+
+/// The most that is shown of a command line.
+const MAX_COMMAND_BYTES: u64 = 500;
 
 pub(super) async fn of(inner: &Inner, running: &Running) -> io::Result<Stats> {
     let mut network = None;
@@ -32,6 +36,23 @@ pub(super) async fn of(inner: &Inner, running: &Running) -> io::Result<Stats> {
 pub(super) async fn disk_bytes(inner: &Inner, running: &Running) -> io::Result<u64> {
     let read = |pid| Some(transferred(&fs::read_to_string(format!("/proc/{pid}/io")).ok()?));
     Ok(each_process(inner, running, read).await?.into_iter().fold(0, u64::saturating_add))
+}
+
+pub(super) async fn processes(inner: &Inner, running: &Running) -> io::Result<Vec<Process>> {
+    each_process(inner, running, describe).await
+}
+
+fn describe(pid: u32) -> Option<Process> {
+    let (stat, mut process, mut line) = (Stat::read(pid)?, Process::default(), Vec::new());
+    let status = fs::read(format!("/proc/{pid}/status")).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    process.uid = status.split_once("\nUid:")?.1.split_whitespace().nth(1)?.parse().ok()?;
+    let command = fs::File::open(format!("/proc/{pid}/cmdline")).ok()?;
+    command.take(MAX_COMMAND_BYTES).read_to_end(&mut line).ok()?;
+    process.command = String::from_utf8_lossy(&line).trim_end_matches('\0').replace('\0', " ");
+    process.cpu_ms = stat.cpu_ticks * 1000 / rustix::param::clock_ticks_per_second().max(1);
+    (process.pid, process.parent) = (pid, stat.parent);
+    Some(process)
 }
 
 /// Reads each process of the service: of a container, those inside it.

@@ -59,6 +59,7 @@ async fn requested(security_option: &str, change: fn(&mut Order)) -> Result<Valu
         secrets: vec![(root.join("secret"), "/run/secrets/a".to_owned())],
         bundles: PathBuf::new(),
         gate: None,
+        is_attached: false,
         launch: Launch {
             service: ServiceId::from_bytes([1; 16]),
             name: Name::new("a").expect("a name"),
