@@ -17,6 +17,7 @@ mod docker_volume;
 pub(crate) mod link;
 pub(crate) mod machine;
 pub(crate) mod messages;
+pub(crate) mod session;
 
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::docker::inventory::DaemonError;

@@ -6,19 +6,25 @@ use std::time::Duration;
 
 use flocker_base::{Name, ServiceId, StoreId};
 use flocker_gossip::model::ServiceSpec;
+use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
+
+mod inventory;
+pub(crate) mod session;
 
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_service};
 use crate::agent::context::nodes::has_docker;
 use crate::agent::service::stateless;
 use crate::agent::state;
+use crate::agent::state::lifecycle::one_off;
 use crate::agent::volume::pending_edits::master_of;
 use crate::api::attach::{PeerRequest, Said, hear, say};
 use crate::api::{ApiError, AttachRequest, AttachTo, Duplex, ErrorCode};
 use crate::engine::beside::{Attached, Input};
 use crate::engine::{Engine, EngineError, LogQuery, Order};
+use crate::transfer::session::Request;
 
 /// Words of a log that wait to be taken.
 const QUEUE: usize = 16;
@@ -44,7 +50,7 @@ pub(super) async fn run(cx: &Arc<Context>, request: AttachRequest, mut stream: B
     });
     let refused = match (begun, request.to) {
         (Ok((spec, node)), AttachTo::Log(query)) => {
-            return deliver(stream, |said| logs(cx, spec, node, query, said)).await;
+            return deliver(stream, |said| logs(cx, spec, node, (query, false), said)).await;
         }
         (Ok((spec, node)), AttachTo::Command(order)) => {
             match command(cx, &spec, node, order, &mut stream).await {
@@ -112,6 +118,9 @@ async fn id_there(
 type Subject = (ServiceId, Option<ServiceId>);
 
 fn subject(node: StoreId, spec: &ServiceSpec) -> Subject {
+    if spec.options().is_dormant() {
+        return (spec.id, Some(one_off::id_of(spec.id, one_off::SCHEDULED)));
+    }
     (spec.id, spec.volume.is_none().then(|| state::stateless::id_of(node, spec.id, 0)))
 }
 
@@ -199,23 +208,24 @@ async fn logs(
     cx: &Arc<Context>,
     spec: ServiceSpec,
     only: Option<StoreId>,
-    mut query: LogQuery,
+    (mut query, is_timed): (LogQuery, bool),
     said: mpsc::Sender<Said>,
 ) -> Result<(), ApiError> {
     let place = || only.or_else(|| place_of(cx, &spec));
     let mut node = match place() {
         Some(node) => node,
+        None if spec.options().is_dormant() && spec.volume.is_none() => return Ok(()),
         None => last_place(cx, &spec).await?,
     };
     if only.is_none() {
-        log_of_failed_update(cx, &spec, query, &said).await;
+        log_of_failed_update(cx, &spec, (query, is_timed), &said).await;
     }
     if only.is_none() && !query.follow && spec.volume.is_none() {
         // An instance that has just replaced a crashed one, on another node, has printed nothing yet.
-        if !log_of(cx, node, subject(node, &spec), query, &said).await?
+        if !log_of(cx, node, subject(node, &spec), (query, is_timed), &said).await?
             && let Ok(before) = last_place(cx, &spec).await
         {
-            log_of(cx, before, subject(before, &spec), query, &said).await?;
+            log_of(cx, before, subject(before, &spec), (query, is_timed), &said).await?;
         }
         return Ok(());
     }
@@ -231,7 +241,8 @@ async fn logs(
             }
         };
         let sending = async {
-            let sent = log_of(cx, node, subject(node, &spec), query, &said).await.map(drop);
+            let sent =
+                log_of(cx, node, subject(node, &spec), (query, is_timed), &said).await.map(drop);
             match sent {
                 Err(error) if query.follow => {
                     if !is_lost {
@@ -262,7 +273,7 @@ async fn logs(
 async fn log_of_failed_update(
     cx: &Context,
     spec: &ServiceSpec,
-    query: LogQuery,
+    (query, is_timed): (LogQuery, bool),
     said: &mpsc::Sender<Said>,
 ) {
     let Some((node, instance)) = state::updates::failed_instance(&cx.map_view(), spec) else {
@@ -271,7 +282,7 @@ async fn log_of_failed_update(
     let note = async |text: String| drop(said.send(Said::Note(text)).await);
     note(format!("output of the failed update, on {}:", cx.name_of(node))).await;
     let query = LogQuery { follow: false, ..query };
-    if let Err(error) = log_of(cx, node, (instance, None), query, said).await {
+    if let Err(error) = log_of(cx, node, (instance, None), (query, is_timed), said).await {
         note(error.message).await;
     }
     note("output of the current version:".to_owned()).await;
@@ -282,14 +293,23 @@ async fn log_of(
     cx: &Context,
     node: StoreId,
     subject: Subject,
-    query: LogQuery,
+    (query, is_timed): (LogQuery, bool),
     said: &mpsc::Sender<Said>,
 ) -> Result<bool, ApiError> {
     if node == cx.me {
         let service = id_there(&*cx.engine, subject.0, subject.1).await;
+        if is_timed {
+            return session::timed_log(cx, service, query, said).await;
+        }
         return own_log(&*cx.engine, service, query, said).await;
     }
-    let (mut stream, mut has_output) = (ask(cx, node, subject, AttachTo::Log(query)).await?, false);
+    let mut stream: Box<dyn Duplex> = if is_timed {
+        let request = Request::NodeLog { service: subject.0, instance: subject.1, query };
+        Box::new(session::open(cx, node, &request).await?)
+    } else {
+        Box::new(ask(cx, node, subject, AttachTo::Log(query)).await?)
+    };
+    let mut has_output = false;
     loop {
         match hear::<Said>(&mut stream).await {
             Ok(Some(Said::Ended(_))) => return Ok(has_output),
@@ -324,20 +344,18 @@ async fn own_log(
     Ok(has_output)
 }
 
-/// Runs a command beside the service, and carries its words here if that is elsewhere.
-async fn command(
-    cx: &Arc<Context>,
+/// The node on which a command enters the service.
+fn running_on(
+    cx: &Context,
     spec: &ServiceSpec,
     node: Option<StoreId>,
-    order: Order,
-    stream: &mut Box<dyn Duplex>,
-) -> Result<(), ApiError> {
+) -> Result<StoreId, ApiError> {
     if spec.stopped {
         let text = format!("cannot run a command: service {} is stopped", spec.name);
         return Err(ApiError::new(ErrorCode::Usage, text)
             .hint(format!("start it: flocker service start {}", spec.name)));
     }
-    let node = match (node, spec.volume_id()) {
+    Ok(match (node, spec.volume_id()) {
         (Some(node), _) => node,
         (None, Some(volume)) => lookup::master(cx, volume)?,
         (None, None) => place_of(cx, spec).ok_or_else(|| {
@@ -347,12 +365,28 @@ async fn command(
             )
             .hint(format!("see what it is waiting for: flocker service show {}", spec.name))
         })?,
-    };
+    })
+}
+
+/// Runs a command beside the service, and carries its words here if that is elsewhere.
+async fn command(
+    cx: &Arc<Context>,
+    spec: &ServiceSpec,
+    node: Option<StoreId>,
+    order: Order,
+    stream: &mut Box<dyn Duplex>,
+) -> Result<(), ApiError> {
+    let node = running_on(cx, spec, node)?;
     if node == cx.me {
         let service = id_there(&*cx.engine, spec.id, None).await;
         return own_command(&*cx.engine, service, &order, stream).await;
     }
     let peer = ask(cx, node, subject(node, spec), AttachTo::Command(order)).await?;
+    relay(peer, stream).await;
+    Ok(())
+}
+
+async fn relay(peer: impl Duplex, stream: &mut Box<dyn Duplex>) {
     let ((mut from_peer, mut to_peer), (mut from_here, mut to_here)) =
         (tokio::io::split(peer), tokio::io::split(stream));
     let answer = async {
@@ -370,7 +404,6 @@ async fn command(
         () = answer => {}
         () = input => {}
     }
-    Ok(())
 }
 
 async fn own_command(
@@ -379,7 +412,22 @@ async fn own_command(
     order: &Order,
     stream: &mut impl Duplex,
 ) -> Result<(), ApiError> {
-    let Attached { input, mut output } = begin(engine, service, order).await?;
+    let mut attached = begin(service, || engine.attach(service, order)).await?;
+    if let Some(last) = carry(&mut attached, stream).await {
+        finish(stream, &last).await;
+    }
+    Ok(())
+}
+
+async fn finish(stream: &mut impl Duplex, last: &Said) {
+    drop((say(stream, last).await, stream.shutdown().await));
+}
+
+/// Carries input and output. Returns the last word without sending it, or `None` if the client is gone.
+async fn carry(
+    Attached { input, output }: &mut Attached,
+    stream: &mut impl Duplex,
+) -> Option<Said> {
     let (mut reader, mut writer) = tokio::io::split(stream);
     let listening = async {
         while let Ok(Some(word)) = hear::<Input>(&mut reader).await {
@@ -391,27 +439,27 @@ async fn own_command(
     };
     let saying = async {
         while let Some(word) = output.recv().await {
-            if say(&mut writer, &Said::from(word)).await.is_err() {
-                return;
+            match Said::from(word) {
+                last @ (Said::Ended(_) | Said::Failed(_)) => return Some(last),
+                word => say(&mut writer, &word).await.ok()?,
             }
         }
-        drop(writer.shutdown().await);
+        Some(Said::failed(&ApiError::internal("lost contact with the command")))
     };
     tokio::select! {
-        () = saying => {}
-        () = listening => {}
+        last = saying => last,
+        () = listening => None,
     }
-    Ok(())
 }
 
-async fn begin(
-    engine: &dyn Engine,
+/// Repeats an attempt while the service is frozen.
+async fn begin<'a>(
     service: ServiceId,
-    order: &Order,
+    attempt: impl Fn() -> BoxFuture<'a, Result<Attached, EngineError>>,
 ) -> Result<Attached, ApiError> {
     let begun = async {
         loop {
-            match engine.attach(service, order).await {
+            match attempt().await {
                 Err(EngineError::Frozen { .. }) => tokio::time::sleep(FROZEN_LOOK).await,
                 begun => return begun,
             }

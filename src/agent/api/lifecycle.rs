@@ -6,11 +6,14 @@ use flocker_gossip::model::{Condition, Dependency, ServiceSpec};
 use crate::agent::context::Context;
 use crate::agent::context::placement::{hosts, needs_of};
 use crate::agent::placement::instances::{Site, shares};
-use crate::agent::state::lifecycle::{Phase, before_update, effective, is_unhealthy, named};
+use crate::agent::state::lifecycle::{
+    Phase, before_update, effective, is_unhealthy, named, schedule,
+};
 use crate::agent::state::{local_data, updates};
 use crate::agent::volume::pending_edits;
 use crate::api::{
-    ApiError, Attention, ChangeKind, ChangedRecord, DeployReply, ServiceState, Severity, Status,
+    ApiError, Attention, ChangeKind, ChangedRecord, DeployReply, ErrorCode, ServiceState, Severity,
+    Status,
 };
 
 /// A service as it is expected to run now: not at all if it waits or has exited, and on each node that can run it if
@@ -96,7 +99,10 @@ pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
             (&spec.name, matches!(shown.state, ServiceState::Stopped | ServiceState::Unknown));
         match cx.phase(spec) {
             Phase::Active => {}
-            Phase::Exited(0) => shown.state = ServiceState::Completed,
+            Phase::Exited(0) => {
+                shown.state = ServiceState::Completed;
+                status.attention.extend(schedule_problem(cx, spec));
+            }
             Phase::Exited(code) => {
                 shown.state = ServiceState::Failed;
                 let text =
@@ -123,6 +129,21 @@ pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
     }
 }
 
+/// A scheduled job whose last finished run has failed, or that is overdue.
+fn schedule_problem(cx: &Context, service: &ServiceSpec) -> Option<Attention> {
+    let (name, now) = (&service.name, cx.clock.wall());
+    let job = schedule::job(&cx.map_view(), service, now)?;
+    let text = match job.runs.iter().find(|run| run.has_ended()) {
+        _ if job.next.is_some_and(|next| next + schedule::CATCH_UP < now) => {
+            format!("job {name} is behind its schedule")
+        }
+        Some(run) if run.exit_code != Some(0) => format!("job {name} failed: {}", run.result()),
+        _ => return None,
+    };
+    let command = Some(format!("flocker jobs /{name}"));
+    Some(Attention { severity: Severity::Warning, text, command })
+}
+
 /// Records that a service runs as it is until its update has met its dependencies. `view` is the map
 /// before any of those has been changed.
 pub(super) fn keep_running(cx: &Context, view: &MapView, new: &ServiceSpec) {
@@ -140,6 +161,11 @@ pub(super) fn keep_running(cx: &Context, view: &MapView, new: &ServiceSpec) {
 
 /// Runs a service that has exited once more.
 pub(super) async fn rerun(cx: &Context, service: &ServiceSpec) -> Result<ServiceSpec, ApiError> {
+    if service.options().is_dormant() {
+        let text = format!("service {} runs only on a schedule or on demand", service.name);
+        let hint = format!("run it now: flocker run {}", service.name);
+        return Err(ApiError::new(ErrorCode::Usage, text).hint(hint));
+    }
     let (view, wanted) = (
         cx.map_view(),
         ServiceSpec { restarts: service.restarts.wrapping_add(1), ..service.clone() },
@@ -171,7 +197,8 @@ pub(super) async fn rerun_exited(cx: &Context, reply: &mut DeployReply) -> Resul
             .name
             .parse()
             .ok()
-            .and_then(|name| Some(cx.map_view().service_named(&name)?.spec.clone()));
+            .and_then(|name| Some(cx.map_view().service_named(&name)?.spec.clone()))
+            .filter(|it| !it.options().is_dormant());
         if let Some(spec) =
             spec.filter(|it| matches!(cx.phase(it), Phase::Exited(code) if code != 0 || is_changed))
         {

@@ -131,6 +131,9 @@ impl<'a> Setting<'a> {
         request: &ProjectRequest,
         images: &ImageVolumes,
     ) -> Result<Resolution, ApiError> {
+        if request.project.deployment.services.iter().any(|it| it.engine.options().is_dormant()) {
+            capabilities::require(cx, Capability::Sessions)?;
+        }
         let mut resolution =
             project::resolve_after(self.history.as_ref(), request, &self.mesh, images)?;
         let Resolved { deployment, warnings, .. } = &mut resolution.resolved;
@@ -143,6 +146,7 @@ impl<'a> Setting<'a> {
         }) {
             capabilities::require(cx, Capability::VolumeChanges)?;
         }
+        crate::agent::volume::storage::check(cx, deployment)?;
         warnings.extend(self.cloning.warnings.iter().chain(&self.warning).cloned());
         let known = || self.history.as_ref()?.directory.clone();
         resolution.history.directory = self.directory.map(str::to_owned).or_else(known);
@@ -235,6 +239,7 @@ async fn deploy_with(
     let Resolved { record, mut deployment, orphans, mut warnings, mut notes } = resolved;
     let mounts = reported.unwrap_or(&mounts);
     history.checkouts = kept.checkouts;
+    history.carry_over(last.unwrap_or(&History::default()), &request.project, &record);
     warnings.extend(kept.warnings);
     let clones = project_clones::snapshots(cx, request, &setting.cloning).await?;
     notes.extend(clones.iter().map(ToString::to_string));

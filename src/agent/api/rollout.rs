@@ -192,7 +192,7 @@ async fn wait_until(
                     "is stopped"
                 } else if goal == Goal::Restored {
                     "is back at its previous definition"
-                } else if cx.is_active(spec) {
+                } else if cx.is_active(spec) || spec.options().is_dormant() {
                     "is ready"
                 } else {
                     "has completed"
@@ -268,7 +268,7 @@ async fn reasons<'a>(
         let here = cx.holds(volume).map(|_| cx.me);
         match here.or_else(|| remote_master(cx, volume)) {
             Some(master) => at.entry(master).or_default().push(spec),
-            None => drop(reasons.insert(spec.id, "its volume has no master yet".to_owned())),
+            None => drop(reasons.insert(spec.id, "waiting for its volume".to_owned())),
         }
     }
     for (node, specs) in at {
@@ -348,7 +348,7 @@ fn reason(wanted: &ServiceSpec, node: &Name, standing: Option<&ServiceReport>) -
     match standing.runs {
         None if wanted.stopped => None,
         Some(_) if wanted.stopped => Some(format!("stopping on {node}")),
-        _ if !standing.leads => Some(format!("{node} does not currently hold the volume's lease")),
+        _ if !standing.leads => Some(format!("waiting for its volume on {node}")),
         Some(RunningReport { current: false, .. }) => Some(format!("waiting to restart on {node}")),
         Some(RunningReport { ready: true, .. }) => None,
         Some(_) => {
@@ -432,7 +432,7 @@ mod tests {
             (false, standing(true, None, true), Some("not running on eu-1: no such program")),
             (false, standing(true, runs(false, true), false), Some("not responding yet")),
             (false, standing(true, runs(true, false), false), Some("waiting to restart")),
-            (false, standing(false, runs(true, true), false), Some("hold the volume's lease")),
+            (false, standing(false, runs(true, true), false), Some("waiting for its volume")),
             (true, standing(true, runs(true, true), false), Some("stopping on")),
             (true, standing(false, None, false), None),
         ] {

@@ -134,9 +134,15 @@ fn add_options(lines: &mut Lines, service: &ServiceSpec, volume: &str) {
     lines.add_some("drain-timeout", drain.timeout_ms.map(|millis| format!("{millis}ms")));
     let files = drain.password_files.iter().map(|(user, path)| format!("{user}: {path}"));
     lines.add_some("password-files", files.reduce(|all, next| format!("{all}, {next}")));
-    lines.add_some("job", options.job.then(|| format!("run {}", u64::from(service.restarts) + 1)));
-    let behaviour = options.behaviour();
+    let (behaviour, runs_once) = (options.behaviour(), options.job && !options.is_dormant());
+    lines.add_some("job", runs_once.then(|| format!("run {}", u64::from(service.restarts) + 1)));
+    let on_demand = behaviour.on_demand.then(|| "on demand".to_owned());
+    lines.add_some("schedule", behaviour.schedule.clone().or(on_demand));
     let has_variables = service.engine.container().is_some() && !behaviour.plain;
+    lines.add_some(
+        "storage",
+        behaviour.plain_directory.map(|it| if it { "dir" } else { "pool" }.to_owned()),
+    );
     lines.add_some("default variables", has_variables.then(|| "HOST, PORT, links".to_owned()));
     for dependency in &options.depends_on {
         let optional =
@@ -153,8 +159,12 @@ pub(super) fn of_volume(policy: &VolumePolicy) -> Vec<Line> {
     let mut lines = Lines::default();
     lines.add("replicas", &policy.local_replicas.to_string());
     lines.add("remote-replicas", &policy.remote_replicas.to_string());
-    lines.add("snapshot-every", &span(policy.snapshot_interval));
-    lines.add("lag-limit", &span(policy.lag_limit));
+    if policy.snapshot_interval.as_millis() == u128::from(crate::manifest::policy::NEVER_MS) {
+        lines.add("snapshot-every", "never");
+    } else {
+        lines.add("snapshot-every", &span(policy.snapshot_interval));
+        lines.add("lag-limit", &span(policy.lag_limit));
+    }
     let failover = match policy.failover {
         Failover::Auto => "auto",
         Failover::InRegion => "in-region",

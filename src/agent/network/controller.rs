@@ -18,7 +18,7 @@ use crate::agent::context::Context;
 use crate::agent::context::capabilities::Capability;
 use crate::agent::routing::networks::Networks;
 use crate::agent::state::instance::{Condition, Health};
-use crate::agent::state::lifecycle::Phase;
+use crate::agent::state::lifecycle::{Phase, one_off};
 use crate::agent::state::network::{self, Stage};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -151,6 +151,11 @@ fn publish(cx: &Context, mut services: BTreeMap<ServiceId, Service>, nodes: &Nod
         }
     }
     services.values_mut().for_each(|it| it.is_unattached |= nodes.has_old);
+    for endpoint in endpoints.iter().filter(|it| one_off::is_one_off(it.service)) {
+        let of = services.iter().find(|(id, _)| one_off::belongs_to(endpoint.service, **id));
+        let entry = of.map(|(_, service)| (endpoint.service, one_off_entry(service.clone())));
+        services.extend(entry);
+    }
     let before = cx.network.directory.borrow().clone();
     let next = before.next(network::range(&cx.map_view()), services, endpoints);
     if next != *before {
@@ -160,6 +165,16 @@ fn publish(cx: &Context, mut services: BTreeMap<ServiceId, Service>, nodes: &Nod
         cx.network.wake();
         cx.network.directory.send_replace(Arc::new(next));
     }
+}
+
+/// A one-off container is in its service's networks, but has none of its names.
+fn one_off_entry(service: Service) -> Service {
+    let mut entry = Service::default();
+    (entry.project, entry.name) = (service.project, format!("{}-run", service.name));
+    (entry.links, entry.external_links) = (service.links, service.external_links);
+    entry.networks.extend(service.networks.into_keys().map(|name| (name, BTreeSet::new())));
+    entry.is_direct = true;
+    entry
 }
 
 /// A container that has moved or been fenced may linger here, and must not get its successor's packets.

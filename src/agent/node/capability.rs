@@ -22,10 +22,16 @@ pub(crate) enum Capability {
     Backups = 6,
     /// They have no router, and cannot read a client's address at the start of a UDP flow.
     Network = 7,
+    /// They keep every volume in their pool.
+    Storage = 8,
+    /// They lack the stream for sessions, and would start a scheduled job at once.
+    Sessions = 9,
+    /// They send no notifications.
+    Notifications = 10,
 }
 
 impl Capability {
-    const LAST: Self = Self::Network;
+    const LAST: Self = Self::Notifications;
 
     /// What needs it, after "cannot".
     pub(crate) const fn purpose(self) -> &'static str {
@@ -38,6 +44,9 @@ impl Capability {
             Self::Transfers => "transfer files",
             Self::Backups => "use backups",
             Self::Network => "change the containers' network",
+            Self::Storage => "choose a volume's storage",
+            Self::Notifications => "send notifications",
+            Self::Sessions => "run one-off or scheduled containers",
         }
     }
 

@@ -50,6 +50,8 @@ pub(crate) enum StreamKind {
     Endpoints = 12,
     Packets = 13,
     Probe = 14,
+    /// One of Compose's commands. Unknown to release 0.2.
+    Session = 15,
 }
 
 impl StreamKind {
@@ -81,6 +83,7 @@ impl StreamKind {
             12 => Some(Self::Endpoints),
             13 => Some(Self::Packets),
             14 => Some(Self::Probe),
+            15 => Some(Self::Session),
             _ => None,
         }
     }
@@ -221,6 +224,10 @@ impl DataDialer {
     /// To read logs of services that run elsewhere, and to run commands beside them.
     pub(crate) async fn attach(&self, to: StoreId) -> io::Result<impl Duplex + use<>> {
         self.open(to, StreamKind::Attach).await
+    }
+
+    pub(crate) async fn session(&self, to: StoreId) -> io::Result<impl Duplex + use<>> {
+        self.open(to, StreamKind::Session).await
     }
 
     /// To import, export and take over files.

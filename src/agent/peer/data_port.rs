@@ -203,6 +203,7 @@ async fn dispatch(from: StoreId, kind: StreamKind, mut stream: DataStream, servi
             }
         }
         StreamKind::Transfer => endpoint::serve_peer(&services.cx, from, stream),
+        StreamKind::Session => exec::session::serve(&services.cx, Box::new(stream)).await,
         StreamKind::Attach => exec::serve(&*services.cx.engine, stream).await,
         StreamKind::Detour | StreamKind::Detoured => stream.send.reset(CloseCode::Protocol),
     }

@@ -27,6 +27,7 @@ use crate::agent::rpc::{self, AddedRequest, Reply, Request};
 use crate::agent::service::turns;
 use crate::agent::service::{images, progress, stateless};
 use crate::agent::snapshot::{members, operations, scrub, verify};
+use crate::agent::state::lifecycle::schedule::History;
 use crate::agent::volume::{eligibility, pending_edits, replica_gc, services};
 use crate::api::{ApiError, ErrorCode, EventEntry, MoveRequest};
 use crate::task::spawn_blocking;
@@ -90,6 +91,10 @@ impl Handler for RpcServer {
                     }
                     Either::Right(AddedRequest::MemberState(id)) => {
                         return rpc::encode(&turns::state(&cx, id));
+                    }
+                    Either::Right(AddedRequest::JobVersion(id, version)) => {
+                        cx.until_map(|view| History::of(view, id).version >= version).await;
+                        return rpc::encode(&History::of(&cx.map_view(), id).version);
                     }
                     Either::Right(AddedRequest::Replace(request)) => {
                         Box::pin(replace::run(&cx, request))

@@ -1,7 +1,7 @@
 //! The requests that release 0.2 does not know. They are sent in place of a [`super::Request`], which
 //! is public and exhaustive, and so cannot gain variants.
 
-use flocker_base::{Name, ServiceId, StoreId, VolumeId};
+use flocker_base::{Epoch, Name, ServiceId, StoreId, VolumeId};
 use flocker_proxy::Returning;
 use flocker_replicate::Guid;
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,8 @@ pub(crate) enum AddedRequest {
     MemberState(ServiceId),
     /// Promotes the receiver's replica of a member's volume.
     Replace(ReplaceRequest),
+    /// Answered with the version of a scheduled job's history, after a short wait for this one.
+    JobVersion(ServiceId, Option<(Epoch, u64)>),
 }
 
 /// Replaces members with their state in a snapshot, or removes them.

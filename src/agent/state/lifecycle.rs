@@ -14,6 +14,9 @@ use flocker_gossip::model::{
 };
 use tokio::sync::Notify;
 
+pub(crate) mod one_off;
+pub(crate) mod schedule;
+
 use super::instance::limits;
 use super::readiness::{self, add_fields};
 use crate::agent::placement::instances::number_of;
@@ -30,7 +33,7 @@ pub(crate) enum Phase {
     Active,
     /// Its revision has never been started, and this dependency is not met. An older revision keeps running: see [`fallback`].
     Waiting(Dependency),
-    /// It has exited with this code, and is not restarted.
+    /// It has exited with this code, and is not restarted. Also with 0 if it runs only in one-off containers.
     Exited(i32),
 }
 
@@ -58,6 +61,9 @@ pub(crate) fn progress(view: &MapView, service: ServiceId) -> Cow<'_, ServicePro
 }
 
 pub(crate) fn phase(view: &MapView, service: &ServiceSpec) -> Phase {
+    if service.options().is_dormant() {
+        return Phase::Exited(0);
+    }
     let depends_on = &service.options().depends_on;
     if depends_on.is_empty() && view.progress(&service.id).is_none_or(|it| it.spec.exited.is_none())
     {
@@ -243,6 +249,9 @@ pub(crate) struct Runs {
     all: Mutex<HashMap<ServiceId, Run>>,
     /// An instance has started, or its health has changed.
     pub(crate) changed: Notify,
+    pub(crate) one_offs: one_off::Sessions,
+    /// How often each instance has exited by itself since it was last stopped.
+    pub(crate) restarts: Mutex<HashMap<ServiceId, u32>>,
 }
 
 impl Runs {

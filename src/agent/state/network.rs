@@ -22,10 +22,11 @@ use flocker_proxy::BackendNetwork;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
+use super::lifecycle::one_off::is_one_off;
 use crate::agent::node::state_dir::StateDir;
 use crate::agent::routing::primaries::Primary;
 use crate::engine::docker::attachment::{ContainerNetwork, Joined, Reservation};
-use crate::engine::{Instance, Launch, ProcessGroup, cgroup};
+use crate::engine::{Instance, Launch, OneOf, ProcessGroup, cgroup};
 
 /// The annotation with the cluster's range, if that is not the default.
 pub(crate) const RANGE_KEY: &str = "network/range";
@@ -76,7 +77,7 @@ pub(crate) struct Container {
 
 impl Container {
     pub(crate) fn is_stateless(&self) -> bool {
-        self.instance != self.endpoint.service
+        self.instance != self.endpoint.service || is_one_off(self.instance)
     }
 
     pub(crate) fn namespace(&self) -> Option<Namespace> {
@@ -271,7 +272,9 @@ impl ContainerNetwork for NetworkState {
         self.prune();
         let (router, view) = (self.open_router()?, self.map.view());
         let (mut local, range) = (self.local(), range(&view));
-        let (service, definition, address) = match launch.one_of {
+        let one_off =
+            is_one_off(launch.service).then_some(OneOf { service: launch.service, definition: 0 });
+        let (service, definition, address) = match launch.one_of.or(one_off) {
             Some(it) => (
                 it.service,
                 it.definition,

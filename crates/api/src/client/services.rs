@@ -145,6 +145,14 @@ impl Client {
         self.upgrade("/v1/attach", Some(request), PROTOCOL).await
     }
 
+    /// Opens a stream for a session of the command line. The deadline is for the beginning alone.
+    ///
+    /// # Errors
+    /// As [`Self::status`]; `NotFound` if the agent is older than release 0.3.
+    pub async fn session(&self) -> Result<impl Duplex + use<>, ApiError> {
+        self.upgrade("/v1/sessions", None, PROTOCOL).await
+    }
+
     /// Opens a stream of [`TRANSFER_PROTOCOL`]. The deadline is for the beginning alone.
     ///
     /// # Errors

@@ -27,6 +27,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
         .route("/v1/revisions", post(revisions))
         .route("/v1/rollbacks", post(rollback))
         .route("/v1/attach", post(attach))
+        .route("/v1/sessions", post(session))
         .route("/v1/secrets", post(secret))
         .route("/v1/https", post(https))
         .route("/v1/network", get(network).post(set_range))
@@ -132,10 +133,20 @@ async fn rollback(State(server): Shared, request: Request) -> Response {
     })
 }
 
-async fn attach(State(server): Shared, mut request: Request) -> Response {
+async fn attach(State(server): Shared, request: Request) -> Response {
+    upgrade(&server, request, true).await
+}
+
+/// A session's request is its first frame.
+async fn session(State(server): Shared, request: Request) -> Response {
+    upgrade(&server, request, false).await
+}
+
+async fn upgrade(server: &Arc<Server>, mut request: Request, has_body: bool) -> Response {
     let asked = request.headers().get(header::UPGRADE).is_some_and(|it| it == PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);
-    let body: Result<AttachRequest, ApiError> = server.body(request).await;
+    let body: Result<Option<AttachRequest>, ApiError> =
+        if has_body { server.body(request).await.map(Some) } else { Ok(None) };
     let slot = Arc::clone(&server.attached).try_acquire_owned();
     let (body, slot) = match (body, slot) {
         (Ok(body), Ok(slot)) if asked => (body, slot),
@@ -155,9 +166,10 @@ async fn attach(State(server): Shared, mut request: Request) -> Response {
     server.running.spawn(async move {
         let _slot = slot;
         let attached = async {
-            match upgrade.await {
-                Ok(stream) => operations.attach(body, Box::new(TokioIo::new(stream))).await,
-                Err(error) => tracing::debug!(%error, "API connection upgrade failed"),
+            match (upgrade.await.map(TokioIo::new), body) {
+                (Ok(stream), Some(body)) => operations.attach(body, Box::new(stream)).await,
+                (Ok(stream), None) => operations.session(Box::new(stream)).await,
+                (Err(error), _) => tracing::debug!(%error, "API connection upgrade failed"),
             }
         };
         stop.run_until_cancelled(attached).await;

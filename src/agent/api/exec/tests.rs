@@ -104,7 +104,7 @@ async fn the_log_of_a_crashed_instance_is_shown_while_none_runs() {
     eventually("the crash is noticed", async || last_place(&node.cx, &spec).await.ok()).await;
 
     let (said, mut heard) = mpsc::channel(QUEUE);
-    logs(&node.cx, spec, None, LogQuery::default(), said).await.expect("a log");
+    logs(&node.cx, spec, None, (LogQuery::default(), false), said).await.expect("a log");
     assert_eq!(heard.recv().await, Some(Said::Out(OUTPUT.into())));
 }
 
@@ -140,7 +140,9 @@ async fn the_log_of_an_update_that_was_rolled_back_comes_before_that_of_the_old_
 
     for node in &cluster.nodes {
         let (said, mut heard) = mpsc::channel(QUEUE);
-        logs(&node.cx, node.service("app"), None, LogQuery::default(), said).await.expect("a log");
+        logs(&node.cx, node.service("app"), None, (LogQuery::default(), false), said)
+            .await
+            .expect("a log");
         let mut output = Vec::new();
         while let Some(word) = heard.recv().await {
             if let Said::Out(bytes) = word {

@@ -405,3 +405,14 @@ async fn the_plan_names_the_services_that_will_differ_from_docker_compose() {
         .filter_map(|note| note.strip_prefix("unlike under Docker Compose")?.rsplit(' ').next());
     assert_eq!(Vec::from_iter(named), ["(unset)", "(pair)", "(checked)", "(worker)"]);
 }
+
+#[tokio::test]
+async fn a_deployment_of_some_services_keeps_the_history_of_the_others() {
+    let cluster = TestCluster::with_containers(1).await;
+    let file = "services: {a: {image: old, volumes: [/a]}, b: {image: b, volumes: [/b]}}";
+    cluster.up(file).await;
+    cluster.settle().await;
+    cluster.up(&file.replace("old", "new").replace("image: b", "image: b, profiles: [b]")).await;
+    let history = state::projects::history(&cluster.nodes[0].cx.map_view(), &name("test")).unwrap();
+    assert_eq!((history.services.len(), history.mounts.len()), (2, 2));
+}

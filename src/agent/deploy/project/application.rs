@@ -94,8 +94,11 @@ pub(crate) fn check(
         }
         // An edit in the same directory may change an image, but does not replace all of them.
         Some(_) => {
-            let is_kept = |old: &Fingerprint| new.values().any(|new| new.program == old.program);
-            replaced.clone().filter(|_| old.len() > 1 && !old.values().any(is_kept))
+            let is_kept = |(key, old): (&Name, &Fingerprint)| {
+                project.disabled_services.contains(key)
+                    || new.values().any(|new| new.program == old.program)
+            };
+            replaced.clone().filter(|_| old.len() > 1 && !old.iter().any(is_kept))
         }
         None => replaced.clone(),
     };

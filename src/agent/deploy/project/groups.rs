@@ -48,7 +48,13 @@ fn keys_of(draft: &ServiceDraft) -> impl Iterator<Item = &Name> {
 
 /// Whether a service mounts a volume, or needs one to stay on its node.
 pub(super) fn has_volume(draft: &ServiceDraft) -> bool {
-    keys_of(draft).next().is_some() || draft.engine.options().pinned
+    keys_of(draft).next().is_some() || needs_lease(draft)
+}
+
+/// A volume's lease keeps a pinned service on its node, and chooses the one node that runs a scheduled job.
+fn needs_lease(draft: &ServiceDraft) -> bool {
+    let options = draft.engine.options();
+    options.pinned || options.behaviour().schedule.is_some()
 }
 
 /// Adds a mount of the volume `key` to a container.
@@ -79,14 +85,12 @@ impl Resolver<'_> {
         let mut seeds: Vec<Component> = Vec::new();
         for (index, draft) in deployment.services.iter().enumerate() {
             let mut keys: BTreeSet<Name> = keys_of(draft).cloned().collect();
-            // A volume's lease is what keeps a service on its node.
-            let anchor = Name::new(fit(&format!("{}-node", draft.name)))
-                .ok()
-                .filter(|_| draft.engine.options().pinned);
+            let anchor =
+                Name::new(fit(&format!("{}-node", draft.name))).ok().filter(|_| needs_lease(draft));
             keys.extend(
                 anchor.filter(|key| keys.is_empty() || self.record.volumes.contains_key(key)),
             );
-            // It also keeps two services together that have one network stack.
+            // A lease also keeps two services together that have one network stack.
             let mut shares = deployment.services.iter().filter(|it| {
                 it.name == draft.name
                     || it.engine.options().network_of.as_ref() == Some(&draft.name)

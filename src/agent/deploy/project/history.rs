@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::Name;
+use flocker_gossip::model::ProjectSpec;
 use serde::{Deserialize, Serialize};
 
 use super::application::Fingerprint;
 use super::mounts::Mounts;
 use crate::api::VolumeLocation;
+use crate::manifest::project::Project;
 
 /// A project that release 0.2 deployed last has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,4 +34,27 @@ pub(crate) struct History {
     /// Whether this is the history of a new clone's source.
     #[serde(skip)]
     pub(crate) is_inherited: bool,
+}
+
+impl History {
+    /// Keeps what `last` knows of the services that this deployment leaves out, and of their volumes.
+    pub(crate) fn carry_over(&mut self, last: &Self, project: &Project, record: &ProjectSpec) {
+        let is_left_out = |key: &Name| project.disabled_services.contains(key);
+        if last.is_inherited || !last.services.keys().chain(record.services.keys()).any(is_left_out)
+        {
+            return;
+        }
+        let is_absent = |key: &Name| project.deployment.volumes.iter().all(|own| own.name != *key);
+        let old = last.clone();
+        self.services.extend(old.services.into_iter().filter(|(key, _)| is_left_out(key)));
+        self.mounts.extend(old.mounts.into_iter().filter(|(key, _)| is_left_out(key)));
+        self.aliases.extend(old.aliases.into_iter().filter(|(key, _)| is_absent(key)));
+        self.foreign.extend(old.foreign.into_iter().filter(|(key, _)| is_absent(key)));
+        for path in record.volume_details.values().filter_map(|details| details.path.as_ref()) {
+            if project.storage.local_paths.values().all(|sent| sent != path) {
+                let checkout = old.checkouts.get(path).unwrap_or(&old.directory);
+                self.checkouts.insert(path.clone(), checkout.clone());
+            }
+        }
+    }
 }

@@ -125,8 +125,8 @@ impl Controller {
     /// Looks, and starts what is to be done. Answers when to look again.
     async fn look(&mut self) -> Duration {
         let (cx, now) = (Arc::clone(&self.cx), self.cx.now());
-        let running: Vec<_> =
-            cx.engine.instances().await.into_iter().filter(|i| i.one_of.is_some()).collect();
+        let mut running = cx.engine.instances().await;
+        running.retain(|i| i.one_of.is_some() && !lifecycle::one_off::is_one_off(i.service));
         cx.stateless.runs(&running, now);
         self.monitors.sync(&cx, &running);
         let view = cx.map_view();

@@ -132,6 +132,13 @@ async fn end(cx: &Context, id: ServiceId, grace: Duration) -> Result<(), StepErr
 
 /// What an agent does with its instances before it ends by wish. If others can, they serve first.
 pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) {
+    let mut one_offs = cx.engine.instances().await;
+    one_offs.retain(|it| it.one_of.is_some() && lifecycle::one_off::is_one_off(it.service));
+    let stops: Vec<_> = one_offs.iter().map(|it| cx.engine.stop(it.service, STOP_GRACE)).collect();
+    tokio::join!(futures_util::future::join_all(stops), evacuate_services(cx, hand_over));
+}
+
+async fn evacuate_services(cx: &Arc<Context>, hand_over: bool) {
     cx.stateless.wake();
     if hand_over && !cx.live_peers().is_empty() {
         let replaced = async {

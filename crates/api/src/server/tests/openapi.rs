@@ -65,6 +65,7 @@ const CALLS: &[(&str, &str, &str, Option<Generate>, Reply)] = &[
     ("POST", "/v1/rollbacks", "Roll a service back", Some(request::<RollbackRequest>), Reply::Lines(reply::<ServiceEvent>)),
     ("POST", "/v1/attach", "Read a log or run a command", Some(request::<AttachRequest>), Reply::Upgrade(attach::PROTOCOL)),
     ("POST", "/v1/secrets", "List, set or remove secrets", Some(request::<SecretRequest>), Reply::Json(reply::<SecretReply>)),
+    ("POST", "/v1/notifications", "Manage the receivers of notifications", Some(request::<NotifyRequest>), Reply::Json(reply::<ReceiverList>)),
     ("POST", "/v1/https", "Manage automatic HTTPS", Some(request::<HttpsRequest>), Reply::Json(reply::<HttpsStatus>)),
     ("POST", "/v1/routes", "Add or remove a route", Some(request::<RouteRequest>), Reply::Json(reply::<RouteChanged>)),
     ("POST", "/v1/moves", "Move a service", Some(request::<MoveRequest>), Reply::Lines(reply::<MoveEvent>)),
@@ -76,6 +77,7 @@ const CALLS: &[(&str, &str, &str, Option<Generate>, Reply)] = &[
     ("POST", "/v1/files", "Read a file of a snapshot", Some(request::<FileRequest>), Reply::Raw("application/octet-stream")),
     ("POST", "/v1/exports", "Export a snapshot to a directory of the node", Some(request::<ExportRequest>), Reply::Lines(reply::<ExportEvent>)),
     ("POST", "/v1/transfers", "Import, export or take over files, for the flocker command", None, Reply::Upgrade(TRANSFER_PROTOCOL)),
+    ("POST", "/v1/sessions", "Inspect, enter or run containers, for the flocker command", None, Reply::Upgrade(attach::PROTOCOL)),
 ];
 
 fn operation(
@@ -161,7 +163,7 @@ fn the_description_is_that_of_the_types() {
 }
 
 #[test]
-fn every_route_is_described_and_only_exports_and_transfers_have_no_role() {
+fn every_route_is_described_and_only_the_command_lines_own_have_no_role() {
     let sources = [
         include_str!("../../server.rs"),
         include_str!("../members.rs"),
@@ -174,5 +176,8 @@ fn every_route_is_described_and_only_exports_and_transfers_have_no_role() {
     let routes: BTreeSet<&str> = routes.filter_map(|it| it.split('"').next()).collect();
     assert_eq!(routes, CALLS.iter().map(|it| it.1).collect());
     let local = CALLS.iter().filter(|it| required(it.0, it.1).is_none());
-    assert_eq!(local.map(|it| it.1).collect::<Vec<_>>(), ["/v1/exports", "/v1/transfers"]);
+    assert_eq!(
+        local.map(|it| it.1).collect::<Vec<_>>(),
+        ["/v1/exports", "/v1/transfers", "/v1/sessions"]
+    );
 }

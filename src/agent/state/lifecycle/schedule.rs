@@ -1,0 +1,147 @@
+//! The history of a scheduled job, and what is due next. Pure.
+//!
+//! Each master writes an annotation of its own, so that a former one cannot overwrite its successor's.
+
+use std::time::Duration;
+
+use flocker_base::{Epoch, Name, ServiceId, WallTime};
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::ServiceSpec;
+use serde::{Deserialize, Serialize};
+
+use crate::manifest::schedule::Schedule;
+use crate::transfer::session::{Job, JobRun};
+
+/// A service's id, `/` and a node's id follow it in a key.
+pub(crate) const PREFIX: &str = "schedule/";
+const KEPT_RUNS: usize = 10;
+/// A job that is further behind runs once for all the times that it has missed.
+pub(crate) const CATCH_UP: Duration = Duration::from_secs(300);
+/// A history that is further ahead was written by a wrong clock.
+const MAX_AHEAD: Duration = Duration::from_secs(3 * 3600);
+/// How long a job leaves its volume idle for a move. A drain tries several times in it.
+const YIELD: Duration = Duration::from_secs(20);
+
+/// The writer's epoch, and a count of changes.
+pub(crate) type Version = Option<(Epoch, u64)>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct History {
+    pub(crate) version: Version,
+    /// `None` while the job is stopped.
+    pub(crate) schedule: Option<String>,
+    /// No time up to this one is run any more.
+    pub(crate) through: WallTime,
+    /// The newest first.
+    pub(crate) runs: Vec<JobRun>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Record the end of a run that another agent has begun.
+    Finish,
+    /// Count from now on, by the present schedule.
+    Reset,
+    Run(WallTime),
+}
+
+/// The schedule that is in force.
+pub(crate) fn of(service: &ServiceSpec) -> Option<String> {
+    service.options().behaviour().schedule.filter(|_| !service.stopped)
+}
+
+impl History {
+    pub(crate) fn of(view: &MapView, service: ServiceId) -> Self {
+        let all = view.annotations(format!("{PREFIX}{service}/"));
+        let all = all.filter_map(|(_, bytes)| serde_json::from_slice::<Self>(bytes).ok());
+        all.max_by_key(|history| history.version).unwrap_or_default()
+    }
+
+    fn next_after(&self, time: WallTime) -> Option<WallTime> {
+        self.schedule.as_ref()?.parse::<Schedule>().ok()?.next_after(time)
+    }
+
+    pub(crate) fn step(
+        &self,
+        schedule: Option<&str>,
+        now: WallTime,
+        is_moving: bool,
+    ) -> Option<Step> {
+        let last = self.runs.first();
+        if last.is_some_and(|run| !run.has_ended()) {
+            return Some(Step::Finish);
+        }
+        if self.schedule.as_deref() != schedule || self.through > now + MAX_AHEAD {
+            return Some(Step::Reset);
+        }
+        let due = self.next_after(self.through)?;
+        let ended =
+            last.and_then(|run| Some(run.started + Duration::from_millis(run.duration_ms?)));
+        let start = if is_moving { due.max(ended.unwrap_or(due)) + YIELD } else { due };
+        (start <= now).then_some(Step::Run(due))
+    }
+
+    pub(crate) fn begin(&mut self, scheduled: WallTime, now: WallTime, node: Name) {
+        let merged = now > scheduled + CATCH_UP
+            && self.next_after(scheduled).is_some_and(|next| next <= now);
+        self.through = if merged { now } else { scheduled };
+        let (duration_ms, exit_code, error) = (None, None, None);
+        self.runs.insert(
+            0,
+            JobRun { scheduled, started: now, node, merged, duration_ms, exit_code, error },
+        );
+        self.runs.truncate(KEPT_RUNS);
+    }
+}
+
+/// What is shown of a service that has a schedule.
+pub(crate) fn job(view: &MapView, service: &ServiceSpec, now: WallTime) -> Option<Job> {
+    let schedule = service.options().behaviour().schedule?;
+    let mut history = History::of(view, service.id);
+    if history.schedule != of(service) {
+        (history.schedule, history.through) = (of(service), now);
+    }
+    Some(Job { schedule, next: history.next_after(history.through), runs: history.runs })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MINUTELY: Option<&str> = Some("* * * * *");
+
+    /// The times that are run at this second.
+    fn run_due(history: &mut History, second: u64, is_moving: bool) -> Vec<u64> {
+        let (now, mut times) = (WallTime::from_millis(second * 1000), Vec::new());
+        while let Some(Step::Run(time)) = history.step(MINUTELY, now, is_moving) {
+            history.begin(time, now, Name::new("a").unwrap());
+            assert_eq!(history.step(MINUTELY, now, false), Some(Step::Finish), "runs overlap");
+            (history.runs[0].exit_code, history.runs[0].duration_ms) = (Some(1), Some(0));
+            times.push(time.as_millis() / 1000);
+        }
+        times
+    }
+
+    #[test]
+    fn each_time_runs_once_unless_the_job_is_far_behind() {
+        let mut history = History { schedule: MINUTELY.map(str::to_owned), ..History::default() };
+        for (second, is_moving, expected) in [
+            (59, false, &[][..]),
+            (60, false, &[60]),
+            (50, false, &[]),
+            (61, false, &[]),
+            (139, true, &[]),
+            (190, true, &[120]),
+            (480, false, &[180, 240, 300, 360, 420, 480]),
+            (90_000, false, &[540]),
+            (90_120, false, &[90_060, 90_120]),
+        ] {
+            assert_eq!(run_due(&mut history, second, is_moving), expected, "at {second}");
+        }
+        assert_eq!(history.runs.iter().position(|run| run.merged), Some(2));
+        assert_eq!(history.runs.len(), KEPT_RUNS);
+        assert_eq!(history.step(None, history.through, false), Some(Step::Reset));
+        assert_eq!(history.step(MINUTELY, WallTime::default(), false), Some(Step::Reset));
+    }
+}

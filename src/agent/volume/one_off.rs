@@ -1,0 +1,303 @@
+//! One-off containers: those of `flocker run`, and the runs of scheduled jobs.
+//!
+//! One that has a volume is an instance of that volume under an id of its own. So it starts only under the
+//! lease, is fenced and frozen with the volume's services, and is stopped before a last snapshot.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use flocker_base::sync::locked;
+use flocker_base::{Epoch, Name, ServiceId, StoreId, VolumeId};
+use flocker_gossip::model::{HealthCheck, RestartPolicy, ServiceSpec};
+use flocker_model::exec::Window;
+use tokio::sync::broadcast::Receiver;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+pub(super) mod quiesce;
+mod scheduler;
+#[cfg(test)]
+mod tests;
+
+use super::{members, services, staging};
+use crate::agent::context::placement::{hosts, needs_of};
+use crate::agent::context::{Context, ExclusiveGuard, lookup};
+use crate::agent::placement::instances::{Site, spread};
+use crate::agent::service::{bundles, images, progress, stateless};
+use crate::agent::state::instance::limits::STOP_GRACE;
+use crate::agent::state::lifecycle::one_off::{
+    MAX_SESSIONS, SCHEDULED, belongs_to, id_of, is_one_off,
+};
+use crate::agent::state::lifecycle::schedule;
+use crate::agent::state::{backups, ensembles};
+use crate::api::{ApiError, ErrorCode};
+use crate::engine::docker::label;
+use crate::engine::{Attached, Ended, Exit, Launch, OneOf, Session};
+use crate::supervisor::Supervisor;
+use crate::task::{SpawnBoxed as _, spawn_blocking};
+
+/// How long a start waits for a volume that is moving, failing over or busy.
+const VOLUME_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const TICK: Duration = Duration::from_secs(1);
+
+pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
+    let (first, second) = (Arc::clone(cx), Arc::clone(cx));
+    supervisor.spawn("one-off containers", move |stop| watch(Arc::clone(&first), stop));
+    supervisor.spawn("scheduled jobs", move |stop| scheduler::run(Arc::clone(&second), stop));
+}
+
+/// Stops the one-off containers that have lost their session or their service, and counts the others' restarts.
+async fn watch(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
+    let (mut exits, mut stops, mut stopping) = (cx.engine.exits(), JoinSet::new(), BTreeSet::new());
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return Ok(()),
+            () = sleep(TICK) => {}
+            Some(id) = stops.join_next() => drop(stopping.remove(&id?)),
+            Ok(exit) = exits.recv() => if exit.asked || is_one_off(exit.service) {
+                locked(&cx.runs.restarts).remove(&exit.service);
+            } else {
+                *locked(&cx.runs.restarts).entry(exit.service).or_default() += 1;
+            },
+        }
+        let (running, view) = (cx.engine.instances().await, cx.map_view());
+        for id in running.iter().map(|one| one.service).filter(|id| is_one_off(*id)) {
+            let service = view.services().map(|it| &it.spec).find(|spec| belongs_to(id, spec.id));
+            let is_wanted = service.is_some_and(|spec| match id == id_of(spec.id, SCHEDULED) {
+                true => schedule::of(spec).is_some(),
+                false => locked(&cx.runs.one_offs.0).contains_key(&id),
+            });
+            if !is_wanted && stopping.insert(id) {
+                let (engine, grace) =
+                    (Arc::clone(&cx.engine), service.map_or(STOP_GRACE, |spec| spec.stop_grace));
+                stops.spawn_boxed(async move { (engine.stop(id, grace).await, id).1 });
+            }
+        }
+    }
+}
+
+/// The epoch under which this node's copy is writable, unless it is being handed over or replaced.
+fn writable(cx: &Context, volume: VolumeId) -> Option<Epoch> {
+    let is_free = !cx.locks.is_paused(volume) && !cx.shutting_down.load(Relaxed);
+    let handed_over = ensembles::handover(&cx.map_view(), volume).map(|(epoch, _)| epoch);
+    cx.holds(volume).filter(|epoch| {
+        is_free && cx.promoted.epoch(volume) == Some(*epoch) && handed_over != Some(*epoch)
+    })
+}
+
+async fn poll<T>(probe: impl Fn() -> Option<T>) -> Result<T, ApiError> {
+    let polling = async {
+        loop {
+            if let Some(found) = probe() {
+                return found;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(VOLUME_TIMEOUT, polling).await.map_err(|_late| unavailable())
+}
+
+fn unavailable() -> ApiError {
+    ApiError::new(ErrorCode::Busy, "the volume is busy, moving or without a master")
+        .hint("see 'flocker status', and try again")
+}
+
+fn failed(cause: impl std::fmt::Display) -> ApiError {
+    ApiError::internal(format!("{cause}"))
+}
+
+/// The volume's master, after any move or failover that is in progress.
+pub(crate) async fn master(cx: &Context, volume: VolumeId) -> Result<StoreId, ApiError> {
+    poll(|| {
+        lookup::master(cx, volume)
+            .ok()
+            .filter(|node| *node != cx.me || writable(cx, volume).is_some())
+    })
+    .await
+}
+
+/// The node for a one-off container without a volume: one that runs the service, or else could.
+pub(crate) fn node_for(cx: &Context, service: &ServiceSpec) -> Result<StoreId, ApiError> {
+    let eligible = || {
+        let live = hosts(cx, |_| false)
+            .into_iter()
+            .filter(|host| host.obstacle.is_none() && !host.candidate.witness);
+        let sites: Vec<_> = live.map(Site::new).collect();
+        spread(service.id, 1, needs_of(&cx.map_view(), service), &sites).into_keys().next()
+    };
+    stateless::nodes_of(cx, service.id).first().copied().or_else(eligible).ok_or_else(|| {
+        ApiError::new(ErrorCode::CannotPlace, format!("no node can run {}", service.name))
+            .hint(format!("see why: flocker service show {}", service.name))
+    })
+}
+
+/// The right to run one container of a service here. While it exists, only a forced move takes the volume away.
+pub(crate) struct Slot {
+    cx: Arc<Context>,
+    pub(crate) id: ServiceId,
+    service: ServiceSpec,
+    lease: Option<(VolumeId, Epoch)>,
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        locked(&self.cx.runs.one_offs.0).remove(&self.id);
+    }
+}
+
+impl Slot {
+    pub(crate) async fn for_command(
+        cx: &Arc<Context>,
+        service: &ServiceSpec,
+        command: &str,
+    ) -> Result<Arc<Self>, ApiError> {
+        let running: Vec<_> = cx.engine.instances().await.iter().map(|one| one.service).collect();
+        let what = format!("'flocker {command}' of {}", service.name);
+        Self::take(cx, service, (1..=MAX_SESSIONS, &running), what).map(Arc::new)
+    }
+
+    fn take(
+        cx: &Arc<Context>,
+        service: &ServiceSpec,
+        (slots, taken): (RangeInclusive<u8>, &[ServiceId]),
+        what: String,
+    ) -> Result<Self, ApiError> {
+        // A move pauses the volume before it looks at the sessions, so one of the two sees the other.
+        let mut sessions = locked(&cx.runs.one_offs.0);
+        let lease =
+            service.volume_id().map(|id| Some(id).zip(writable(cx, id)).ok_or_else(unavailable));
+        let (lease, mut ids) = (lease.transpose()?, slots.map(|slot| id_of(service.id, slot)));
+        let id =
+            ids.find(|id| !sessions.contains_key(id) && !taken.contains(id)).ok_or_else(|| {
+                let text =
+                    format!("{} is at its limit of {MAX_SESSIONS} runs and copies", service.name);
+                ApiError::new(ErrorCode::Busy, text).hint("wait for one to finish")
+            })?;
+        sessions.insert(id, (service.volume_id(), what));
+        Ok(Self { cx: Arc::clone(cx), id, service: service.clone(), lease })
+    }
+
+    /// Starts the container, which is stopped once the slot is dropped.
+    pub(crate) async fn start_attached(
+        self: &Arc<Self>,
+        terminal: Option<Window>,
+        adjust: impl FnOnce(&mut Launch) + Send + 'static,
+    ) -> Result<Attached, ApiError> {
+        self.fetch().await?;
+        let slot = Arc::clone(self);
+        // If the client goes away, the volume must still wait until the container is known.
+        let starting = self.cx.moves.tasks.spawn(Box::pin(async move {
+            let (mut launch, _exclusive) = slot.prepare().await?;
+            adjust(&mut launch);
+            let started =
+                slot.cx.engine.session(slot.id, &Session::Start(Box::new(launch), terminal)).await;
+            slot.cx.refresh_instances().await;
+            started.map_err(failed)
+        }));
+        starting.await.map_err(failed)?
+    }
+
+    async fn fetch(&self) -> Result<(), ApiError> {
+        let Self { cx, service, .. } = self;
+        if let Some(image) = service.engine.container().map(|container| container.pinned_image()) {
+            Box::pin(images::have(cx, service.volume_id(), &image)).await.map_err(failed)?;
+        }
+        bundles::unpack_for(cx, service).await.map_err(failed)
+    }
+
+    /// The guard keeps the volume's controller and operations waiting until the container has started.
+    async fn prepare(&self) -> Result<(Launch, Option<ExclusiveGuard<'_>>), ApiError> {
+        let (cx, id) = (&*self.cx, self.id);
+        let (under, folder, guard) = match self.lease {
+            Some((volume, epoch)) => {
+                let guard =
+                    poll(|| cx.exclusive(volume).filter(|_| !cx.locks.is_paused(volume))).await?;
+                writable(cx, volume).filter(|now| *now == epoch).ok_or_else(unavailable)?;
+                ((volume, epoch), Box::pin(self.directory(volume)).await?, Some(guard))
+            }
+            None => ((VolumeId::from_bytes(*id.as_bytes()), Epoch::ZERO), "/".into(), None),
+        };
+        let mut launch =
+            services::launch(cx, self.service.clone(), under, folder).map_err(failed)?;
+        launch.name = Name::new(format!("{:.59}-run", launch.name.as_str())).map_err(failed)?;
+        (launch.service, launch.health_path, launch.wanted_as) = (id, None, None);
+        launch.one_of = self.lease.is_none().then_some(OneOf { service: id, definition: 0 });
+        if let Some(spec) = launch.container.as_mut().map(|container| &mut container.spec) {
+            let (interval, timeout, retries, start_period) = Default::default();
+            let test = vec!["NONE".to_owned()];
+            spec.check = Some(HealthCheck { test, interval, timeout, retries, start_period });
+            spec.options.restart = RestartPolicy::Never;
+            // The service's own container keeps its files and its host name.
+            spec.options.set_label(label::LAYER, None);
+            if !self.service.options().config.contains_key("Hostname") {
+                spec.options.config.remove("Hostname");
+            }
+        }
+        Ok((launch, guard))
+    }
+
+    async fn directory(&self, volume: VolumeId) -> Result<PathBuf, ApiError> {
+        let (cx, view) = (&self.cx, self.cx.map_view());
+        let spec = &view.volume(&volume).ok_or_else(unavailable)?.spec;
+        cx.docker_volumes.unused(&cx.name, spec)?;
+        let backend = Arc::clone(&cx.backend);
+        let live = spawn_blocking(move || {
+            backend.live(volume).map(|live| live.filter(|root| !staging::is_incomplete(root)))
+        });
+        let live = live.await.map_err(failed)?.map_err(failed)?;
+        let Some(root) = live.filter(|_| !backups::awaits_restore(&view, volume)) else {
+            let text = format!("the import or restore of volume {} is unfinished", spec.name);
+            return Err(ApiError::new(ErrorCode::Busy, text));
+        };
+        members::prepare(cx, spec, &self.service, &root).await.map_err(failed)?;
+        Ok(root)
+    }
+
+    /// Waits for the container's exit, and commits its writes. `exits` is from before its start.
+    pub(crate) async fn exit_code(&self, mut exits: Receiver<Exit>) -> Result<u8, ApiError> {
+        let ended = loop {
+            match exits.recv().await {
+                Ok(exit) if exit.service == self.id => break (exit.how, exit.asked),
+                Ok(_) => {}
+                Err(RecvError::Lagged(_)) if !self.cx.engine.is_still(self.id) => {}
+                Err(_) => break (Ended::Unknown, false),
+            }
+        };
+        let node = &self.cx.name;
+        match ended {
+            (_, true) => {
+                Err(failed(format!("the container was stopped on {node} before it finished")))
+            }
+            (Ended::Code(code), _) => {
+                self.commit().await.map(|()| u8::try_from(code).unwrap_or(u8::MAX))
+            }
+            _ => self.commit().await.and(Err(failed(format!(
+                "the container ended on {node} with an unknown exit code"
+            )))),
+        }
+    }
+
+    /// Sends what was written to the live replicas. Fails if the volume may have moved on without it.
+    pub(crate) async fn commit(&self) -> Result<(), ApiError> {
+        let (cx, Some((volume, epoch))) = (&*self.cx, self.lease) else { return Ok(()) };
+        let has_left = || cx.masters.of(volume).is_some_and(|(newest, _)| newest > epoch);
+        let kept =
+            poll(|| if has_left() { Some(None) } else { writable(cx, volume).map(Some) }).await;
+        if kept == Ok(Some(epoch)) {
+            progress::replicate(cx, volume).await;
+            if cx.holds(volume) == Some(epoch) {
+                return Ok(());
+            }
+        }
+        let text =
+            format!("{} lost the volume meanwhile, so the last writes may be missing", cx.name);
+        Err(ApiError::new(ErrorCode::Fenced, text))
+    }
+}

@@ -1,0 +1,79 @@
+//! One-off containers and scheduled jobs, on nodes whose containers are fakes.
+
+use flocker_base::WallTime;
+use flocker_gossip::map::Annotation;
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::agent::state::lifecycle::schedule::{History, PREFIX};
+use crate::agent::testing::{TestCluster, TestNode, eventually};
+use crate::api::{Destination, MoveRequest, Operations as _};
+use crate::supervisor::BackOff;
+
+/// The service `app` has these keys.
+async fn cluster(keys: &str) -> (TestCluster, Supervisor, ServiceSpec) {
+    let cluster = TestCluster::with_containers(3).await;
+    let supervisor =
+        Supervisor::new(Arc::clone(&cluster.nodes[0].cx.clock), BackOff::default()).unwrap();
+    cluster.nodes.iter().for_each(|node| spawn(&supervisor, &node.cx));
+    cluster.up(&format!("services: {{app: {{image: app, {keys}}}}}")).await;
+    let service = cluster.nodes[0].service("app");
+    (cluster, supervisor, service)
+}
+
+fn away(cluster: &TestCluster, service: &ServiceSpec, from: &TestNode) -> MoveRequest {
+    let to = cluster.nodes.iter().find(|node| node.cx.me != from.cx.me).unwrap();
+    MoveRequest { service: service.name.clone(), to: Destination::Node(to.cx.name.clone()) }
+}
+
+#[tokio::test]
+async fn a_run_ends_with_its_session_and_only_a_forced_move_interrupts_it() {
+    let (cluster, _tasks, service) = cluster("volumes: [/data]").await;
+    let volume = service.volume_id().unwrap();
+    let node = cluster.master_of(volume).await;
+    let start = async || {
+        let slot = Slot::for_command(&node.cx, &service, "run").await.unwrap();
+        slot.start_attached(None, |_| {}).await.unwrap();
+        slot
+    };
+    let (exits, slot) = (node.cx.engine.exits(), start().await);
+    let abandoned = start().await.id;
+    eventually("it is stopped", async || (!node.engine.is_running(abandoned)).then_some(())).await;
+    let request = away(&cluster, &service, node);
+    let refusal = node.api.move_service(request.clone(), mpsc::channel(1).0).await.unwrap_err();
+    assert!(refusal.message.contains("'flocker run' of app") && node.engine.is_running(slot.id));
+
+    node.write(volume, "file", "written");
+    node.api.force_move(request, mpsc::channel(1).0).await.unwrap();
+    assert!(slot.exit_code(exits).await.unwrap_err().message.contains("was stopped"));
+    assert_eq!(slot.commit().await.unwrap_err().code, ErrorCode::Fenced);
+    assert_eq!(cluster.master_of(volume).await.read(volume, "file"), "written");
+    assert!(Slot::for_command(&node.cx, &service, "run").await.is_err());
+}
+
+#[tokio::test]
+async fn a_job_that_is_due_runs_on_one_node_and_its_result_moves_with_it() {
+    let (cluster, _tasks, service) = cluster("x-flocker: {schedule: '0 0 29 2 *'}").await;
+    let (volume, id) = (service.volume_id().unwrap(), id_of(service.id, SCHEDULED));
+    let node = cluster.master_of(volume).await;
+    let history = || History::of(&node.cx.map_view(), service.id);
+    eventually("the schedule has begun", async || history().version).await;
+    assert!(node.cx.engine.instances().await.is_empty());
+    let overdue =
+        serde_json::to_vec(&History { through: WallTime::default(), ..history() }).unwrap();
+    let key = format!("{PREFIX}{}/{}", service.id, node.cx.me);
+    node.cx.map.edit_annotated(&[], &[Annotation::set(key, overdue)]).unwrap();
+
+    eventually("it runs", async || node.engine.is_running(id).then_some(())).await;
+    let knows = |node: &&TestNode| History::of(&node.cx.map_view(), service.id).runs.len() == 1;
+    assert!(cluster.nodes.iter().filter(knows).count() >= 2, "it began before a quorum knew");
+    let request = away(&cluster, &service, node);
+    let moved = async || node.api.move_service(request.clone(), mpsc::channel(1).0).await.ok();
+    assert!(moved().await.is_none());
+    node.engine.exit(id, 3);
+    eventually("it moves", moved).await;
+
+    let status = cluster.master_of(volume).await.api.status().await.unwrap();
+    assert!(status.attention.iter().any(|problem| problem.text == "job app failed: exit code 3"));
+    assert_eq!(history().runs.len(), 1);
+}

@@ -1,0 +1,150 @@
+//! The requests of Compose's commands. A session begins with one in a frame of JSON, and continues with the
+//! messages of [`crate::api::attach`]. An agent passes it on to the node that it concerns.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use flocker_base::{Name, ServiceId, WallTime};
+use flocker_model::exec::{CopyEnd, LogQuery, Order, Overrides, Process};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt as _;
+
+use crate::api::attach::{MOST_BYTES, Said, hear};
+use crate::api::{ApiError, Duplex, ErrorCode};
+use crate::manifest::SecretValue;
+
+/// The largest document that answers a request.
+const MAX_ANSWER_BYTES: usize = 64 << 20;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Answered with an [`Inventory`].
+    Inspect { services: Vec<Name>, processes: bool },
+    /// Answered with the receiver's own [`Container`]s.
+    InspectNode { services: Vec<Name>, processes: bool },
+    /// Answered with the receiver's name.
+    Pull { image: String, platform: Option<String>, logins: BTreeMap<String, SecretValue> },
+    /// A log with times, from wherever the service is.
+    Log { service: Name, node: Option<Name>, query: LogQuery },
+    /// The receiver's own: that of a service, or else of this instance.
+    NodeLog { service: ServiceId, instance: Option<ServiceId>, query: LogQuery },
+    /// `container` is a node and an id there. `hops` counts the agents that have passed it on.
+    Enter { service: Name, container: Option<(Name, ServiceId)>, action: Action, hops: u8 },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Action {
+    Exec(Order, Overrides),
+    Copy(CopyEnd),
+    /// An empty command is the service's, unless the entrypoint is replaced.
+    Run {
+        order: Order,
+        overrides: Overrides,
+        entrypoint: Option<Vec<String>>,
+    },
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Inventory {
+    pub(crate) definitions: BTreeMap<Name, Definition>,
+    /// Ordered by service, node and id.
+    pub(crate) containers: Vec<Container>,
+    /// The live nodes that did not answer.
+    pub(crate) silent: Vec<Name>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Definition {
+    pub(crate) image: Option<String>,
+    /// Its published ports and routes.
+    pub(crate) ports: Vec<String>,
+    /// Without the members of its own database cluster, which have to start together.
+    pub(crate) depends_on: Vec<Name>,
+    pub(crate) stopped: bool,
+    pub(crate) on_demand: bool,
+    pub(crate) job: Option<Job>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Container {
+    pub(crate) service: Name,
+    pub(crate) node: Name,
+    pub(crate) id: ServiceId,
+    pub(crate) pid: u32,
+    pub(crate) one_off: bool,
+    /// `starting`, `healthy` or `unhealthy`, if it has a health check.
+    pub(crate) health: Option<String>,
+    pub(crate) age_ms: u64,
+    pub(crate) restarts: u32,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) processes: Vec<Process>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Job {
+    pub(crate) schedule: String,
+    #[serde(rename = "next_unix_ms")]
+    pub(crate) next: Option<WallTime>,
+    /// The newest first.
+    pub(crate) runs: Vec<JobRun>,
+}
+
+/// One run of a scheduled job. It is stored in the map.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JobRun {
+    #[serde(rename = "scheduled_unix_ms")]
+    pub(crate) scheduled: WallTime,
+    #[serde(rename = "started_unix_ms")]
+    pub(crate) started: WallTime,
+    pub(crate) node: Name,
+    /// Whether it also stands for the later times until its start.
+    pub(crate) merged: bool,
+    pub(crate) duration_ms: Option<u64>,
+    pub(crate) exit_code: Option<u8>,
+    /// Why it has ended without an exit code.
+    pub(crate) error: Option<String>,
+}
+
+impl JobRun {
+    pub(crate) const fn has_ended(&self) -> bool {
+        self.exit_code.is_some() || self.error.is_some()
+    }
+
+    pub(crate) fn result(&self) -> String {
+        let code = self.exit_code.map(|code| format!("exit code {code}"));
+        code.or_else(|| self.error.clone()).unwrap_or_else(|| "running".to_owned())
+    }
+}
+
+impl Request {
+    pub(crate) async fn send(&self, stream: &mut impl Duplex) -> Result<(), ApiError> {
+        let bytes = serde_json::to_vec(self).map_err(broken)?;
+        if bytes.len() > MOST_BYTES {
+            let text = format!("the request is larger than {MOST_BYTES} bytes");
+            return Err(ApiError::new(ErrorCode::Usage, text));
+        }
+        flocker_quic::frame::write_frame(stream, &bytes).await.map_err(broken)?;
+        stream.flush().await.map_err(broken)
+    }
+}
+
+/// Reads the document that answers a request.
+pub(crate) async fn answer<T: DeserializeOwned>(mut stream: impl Duplex) -> Result<T, ApiError> {
+    let mut document = Vec::new();
+    loop {
+        match hear(&mut stream).await.map_err(broken)? {
+            Some(Said::Out(bytes)) if document.len() < MAX_ANSWER_BYTES => {
+                document.extend_from_slice(&bytes)
+            }
+            Some(Said::Ended(_)) => return serde_json::from_slice(&document).map_err(broken),
+            Some(Said::Failed(text)) => return Err(Said::error_of(&text)),
+            Some(_) => return Err(broken("the answer is invalid or too large")),
+            None => return Err(broken(io::ErrorKind::UnexpectedEof)),
+        }
+    }
+}
+
+pub(crate) fn broken(cause: impl std::fmt::Display) -> ApiError {
+    ApiError::internal(format!("the session failed: {cause}"))
+}
