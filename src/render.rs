@@ -10,6 +10,7 @@ mod cluster;
 pub(crate) mod network;
 mod nodes;
 mod placement;
+pub(crate) mod projects;
 mod sanitize;
 mod secrets;
 mod services;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::values::{clean, of_replica, of_service, or_unknown, span, time};
+use super::values::{clean, of_replica_in, of_service, or_unknown, span, time};
 use crate::api::{
     ChangeKind, ChangedRecord, PlanReply, RevisionList, ServiceDetails, ServiceFailure,
     VolumeStatus,
@@ -64,7 +64,7 @@ pub fn service(it: &ServiceDetails, style: &Style) -> String {
 fn volume(it: &VolumeStatus) -> String {
     let others = it.replicas.iter().filter(|copy| Some(&copy.node) != it.master.as_ref());
     let copies: Vec<String> =
-        others.map(|copy| format!("{} {}", copy.node, of_replica(copy).1)).collect();
+        others.map(|copy| format!("{} {}", copy.node, of_replica_in(it, copy).1)).collect();
     let copies = if copies.is_empty() { "none".to_owned() } else { copies.join(", ") };
     let master = or_unknown(it.master.as_ref());
     format!("  volume {}: master {master}, replicas: {copies}\n", it.name)

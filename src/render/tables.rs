@@ -2,7 +2,7 @@
 
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table};
 
-use super::values::{self, of_replica, of_service, of_volume, or_unknown};
+use super::values::{self, of_replica_in, of_service, of_volume, or_unknown};
 use crate::api::{InstanceStats, InstanceStatus, ServiceState, ServiceStatus, VolumeStatus};
 use crate::style::Style;
 
@@ -97,7 +97,7 @@ pub fn volumes(volumes: &[VolumeStatus], style: &Style) -> String {
     }
     table.set_header(header);
     for volume in volumes {
-        let (mark, state) = of_volume(volume.state, volume.can_fail_over);
+        let (mark, state) = of_volume(volume.state, volume.is_redundant());
         let mut row = vec![
             Cell::new(&volume.name),
             Cell::new(format!("{} {state}", style.mark(mark))),
@@ -123,7 +123,7 @@ fn copies(volume: &VolumeStatus) -> String {
         .replicas
         .iter()
         .filter(|replica| Some(&replica.node) != volume.master.as_ref())
-        .map(|replica| format!("{} {}", replica.node, of_replica(replica).1))
+        .map(|replica| format!("{} {}", replica.node, of_replica_in(volume, replica).1))
         .collect();
     if others.is_empty() { "none".to_owned() } else { others.join("\n") }
 }

@@ -1,9 +1,163 @@
-//! The arguments of `flocker logs` and `flocker down`.
+//! The arguments of Compose's commands.
 
-use clap::Args;
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
 
-use super::services::LogLines;
+use clap::{Args, Subcommand};
+
+use super::services::{Exec, LogLines, ProcessOptions};
+use crate::cli::help;
 use crate::cli::names::Spelled;
+
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum Compose {
+    /// List the Compose projects.
+    #[command(after_long_help = help::project_ls())]
+    Ls {
+        /// Has no effect: stopped projects are listed too.
+        #[arg(short, long)]
+        all: bool,
+    },
+    /// List the services of a Compose project.
+    #[command(long_about = help::PS, after_long_help = help::ps())]
+    Ps(Ps),
+    /// Print the logs of a Compose project's services.
+    #[command(long_about = help::PROJECT_LOGS, after_long_help = help::project_logs())]
+    Logs(ProjectLogs),
+    /// Run a command in a running service.
+    #[command(long_about = help::SERVICE_EXEC, after_long_help = help::exec())]
+    Exec(Exec),
+    /// Run a command in a new container of a service.
+    #[command(long_about = help::RUN, after_long_help = help::run())]
+    Run(Run),
+    /// Copy files between a service and this machine.
+    #[command(long_about = help::CP, after_long_help = help::cp())]
+    Cp(Cp),
+    /// Start a project's stopped services, with their dependencies.
+    #[command(after_long_help = help::of_services("start"))]
+    Start(Services),
+    /// Stop a project's services until they are started again.
+    #[command(after_long_help = help::of_services("stop"))]
+    Stop(Services),
+    /// Restart a project's services, one at a time.
+    #[command(after_long_help = help::of_services("restart"))]
+    Restart(Services),
+    /// Pull a project's images, for its next deployment.
+    #[command(after_long_help = help::of_services("pull"))]
+    Pull(Pull),
+    /// List the processes of a project's services.
+    #[command(after_long_help = help::of_services("top"))]
+    Top(Services),
+    /// Show the resource usage of a project's services.
+    #[command(after_long_help = help::of_services("stats"))]
+    Stats {
+        #[command(flatten)]
+        services: Services,
+        /// Print it once, also on a terminal.
+        #[arg(long)]
+        no_stream: bool,
+    },
+    /// Show a project's scheduled jobs and their last results.
+    #[command(after_long_help = help::of_services("jobs"))]
+    Jobs(Services),
+    /// Remove the services of a Compose project, and keep its volumes.
+    #[command(long_about = help::DOWN, after_long_help = help::down())]
+    Down(Down),
+    /// Print the names that may follow these words. The completion scripts run this.
+    #[command(hide = true)]
+    CompleteNames {
+        #[arg(last = true)]
+        words: Vec<String>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Services {
+    /// Services, by their names in the Compose file [default: all].
+    #[arg(value_name = "SERVICE", value_parser = Spelled::service)]
+    pub(in crate::cli) names: Vec<Spelled>,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Ps {
+    #[command(flatten)]
+    pub(in crate::cli) selected: Services,
+    /// Has no effect: stopped services are listed too.
+    #[arg(short, long)]
+    all: bool,
+    /// Print only the names, as -q does.
+    #[arg(long)]
+    pub(in crate::cli) services: bool,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Files {
+    /// A Compose file. Several are merged in order.
+    #[arg(short = 'f', long = "file", value_name = "FILE")]
+    pub(in crate::cli) files: Vec<PathBuf>,
+    /// Read the Compose file's variables from this file instead of `.env`. May be repeated.
+    #[arg(long = "env-file", value_name = "FILE")]
+    pub(in crate::cli) env_files: Vec<PathBuf>,
+    /// Activate this profile. May be repeated.
+    #[arg(long = "profile", value_name = "PROFILE")]
+    pub(in crate::cli) profiles: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Run {
+    /// Has no effect: the container is always removed.
+    #[arg(long)]
+    rm: bool,
+    #[command(flatten)]
+    pub(in crate::cli) process: ProcessOptions,
+    /// Replace the entrypoint; an empty one removes it.
+    #[arg(long, value_name = "COMMAND")]
+    pub(in crate::cli) entrypoint: Option<String>,
+    /// Do not start its dependencies.
+    #[arg(long)]
+    pub(in crate::cli) no_deps: bool,
+    #[command(flatten)]
+    pub(in crate::cli) source: Files,
+    /// The service, and then a command in place of its own. Options after the service belong to the command.
+    #[arg(value_names = ["SERVICE", "COMMAND"], num_args = 1.., required = true, trailing_var_arg = true)]
+    pub(in crate::cli) words: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Cp {
+    /// The source; `-` reads a tar archive from the standard input.
+    #[arg(value_name = "SERVICE:PATH|PATH")]
+    pub(in crate::cli) source: String,
+    /// The destination; `-` writes a tar archive to the standard output.
+    #[arg(value_name = "PATH|SERVICE:PATH")]
+    pub(in crate::cli) destination: String,
+    /// Keep the files' owners.
+    #[arg(short, long)]
+    pub(in crate::cli) archive: bool,
+    /// Follow the source if it is a symbolic link.
+    #[arg(short = 'L', long)]
+    pub(in crate::cli) follow_link: bool,
+    /// Which instance, counted from 1 in the order of `flocker ps` [default: from the first, to all].
+    #[arg(long, value_name = "NUMBER")]
+    pub(in crate::cli) index: Option<NonZeroUsize>,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Pull {
+    #[command(flatten)]
+    pub(in crate::cli) services: Services,
+    /// Also pull the images of their dependencies.
+    #[arg(long)]
+    pub(in crate::cli) include_deps: bool,
+    /// Only warn of an image that cannot be pulled.
+    #[arg(long)]
+    pub(in crate::cli) ignore_pull_failures: bool,
+    /// Has no effect: images that are built are never pulled.
+    #[arg(long)]
+    ignore_buildable: bool,
+    #[command(flatten)]
+    pub(in crate::cli) source: Files,
+}
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Down {
@@ -22,4 +176,10 @@ pub(in crate::cli) struct ProjectLogs {
     pub(in crate::cli) services: Vec<Spelled>,
     #[command(flatten)]
     pub(in crate::cli) lines: LogLines,
+    /// Do not print the service's name before each line.
+    #[arg(long)]
+    pub(in crate::cli) no_log_prefix: bool,
+    /// Has no effect: the names are never coloured.
+    #[arg(long)]
+    no_color: bool,
 }

@@ -1,10 +1,11 @@
 //! The arguments of `flocker deploy` and `flocker service`.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use clap::{Args, Subcommand};
-use flocker_base::Name;
+use clap::{ArgAction, Args, Subcommand};
+use flocker_base::{Clock as _, Name, SystemClock, WallTime};
 
 use crate::cli::help;
 use crate::cli::names::{Spelled, normalize};
@@ -16,13 +17,17 @@ fn clone_source(text: &str) -> Result<crate::api::CloneSource, String> {
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Deploy {
-    /// The Compose file; `-` is the standard input [default: compose.yaml and its override file].
-    #[arg(value_name = "FILE", conflicts_with = "files")]
+    /// A service to deploy with its dependencies, or the Compose file; `-` is the standard input [default: all
+    /// services of compose.yaml and its override file].
+    #[arg(value_name = "SERVICE|FILE")]
     pub(in crate::cli) file: Option<PathBuf>,
-    /// A Flocker 1 `deployment.yml`: deploys the applications that it assigns to a node, and moves
-    /// those with a volume to that node.
-    #[arg(value_name = "PLACES")]
-    pub(in crate::cli) places: Option<PathBuf>,
+    /// More services. Or a Flocker 1 `deployment.yml`: deploys the applications that it assigns to a node, and
+    /// moves those with a volume to that node.
+    #[arg(value_name = "SERVICE|PLACES")]
+    pub(in crate::cli) more: Vec<PathBuf>,
+    /// Deploy the named services without their dependencies.
+    #[arg(long, requires = "file")]
+    pub(in crate::cli) no_deps: bool,
     /// A Compose file. Several are merged in order.
     #[arg(short = 'f', long = "file", value_name = "FILE")]
     pub(in crate::cli) files: Vec<PathBuf>,
@@ -188,9 +193,43 @@ pub(in crate::cli) struct LogLines {
     /// Number of lines to show from the end of the log, or `all`.
     #[arg(short = 'n', long, value_name = "LINES", default_value = "1000", value_parser = tail)]
     pub(in crate::cli) tail: Tail,
-    /// Show only lines newer than this, such as `10m`.
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    /// Show only lines newer than this, such as `10m`, `2026-03-01` or `2026-03-01T08:00:00Z`.
+    #[arg(long, value_name = "TIME", value_parser = since)]
     pub(in crate::cli) since: Option<Duration>,
+    /// Show the time of each line.
+    #[arg(short, long)]
+    pub(in crate::cli) timestamps: bool,
+}
+
+fn since(text: &str) -> Result<Duration, &'static str> {
+    let age = || Some(SystemClock.wall().saturating_since(WallTime::default() + unix_time(text)?));
+    humantime::parse_duration(text)
+        .ok()
+        .or_else(age)
+        .ok_or("expected a duration such as 10m, or an RFC 3339 time")
+}
+
+/// A date, a time or Unix seconds. Without an offset it is in UTC.
+fn unix_time(text: &str) -> Option<Duration> {
+    let parse = |text: &str| {
+        let mut forms = ["", ":00", "T00:00:00"].into_iter();
+        let time =
+            forms.find_map(|rest| humantime::parse_rfc3339_weak(&format!("{text}{rest}")).ok());
+        time?.duration_since(UNIX_EPOCH).ok()
+    };
+    match text.rfind(['+', '-']) {
+        None => text.parse::<u32>().ok().map(|seconds| Duration::from_secs(seconds.into())),
+        Some(at @ 11..) => {
+            let (local, offset) =
+                (parse(&text[..at])?, parse(&format!("1970-01-01T{}", &text[at + 1..]))?);
+            if text[at..].starts_with('+') {
+                local.checked_sub(offset)
+            } else {
+                Some(local + offset)
+            }
+        }
+        Some(_) => parse(text),
+    }
 }
 
 /// How many lines.
@@ -212,12 +251,52 @@ pub(in crate::cli) struct Exec {
     /// The service.
     #[arg(value_name = "SERVICE", value_parser = Spelled::service)]
     pub(in crate::cli) service: Spelled,
-    /// Do not allocate a terminal; use pipes.
-    #[arg(short = 'T', long)]
-    pub(in crate::cli) no_tty: bool,
-    /// The program and its arguments, after `--`.
-    #[arg(value_name = "COMMAND", required = true, last = true)]
+    #[command(flatten)]
+    pub(in crate::cli) process: ProcessOptions,
+    /// Run the command in the background.
+    #[arg(short, long)]
+    pub(in crate::cli) detach: bool,
+    /// Give the command all capabilities.
+    #[arg(long)]
+    pub(in crate::cli) privileged: bool,
+    /// Which instance, counted from 1 in the order of `flocker ps`.
+    #[arg(long, value_name = "NUMBER")]
+    pub(in crate::cli) index: Option<NonZeroUsize>,
+    /// The program and its arguments.
+    #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
     pub(in crate::cli) command: Vec<String>,
+}
+
+/// What `exec` and `run` have in common.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ProcessOptions {
+    /// Pass the standard input on.
+    #[arg(short, long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
+        default_value_t = true, default_missing_value = "true")]
+    pub(in crate::cli) interactive: bool,
+    /// Allocate a terminal [default: if input and output are one].
+    #[arg(short, long, conflicts_with = "no_tty")]
+    pub(in crate::cli) tty: bool,
+    /// Do not allocate a terminal; use pipes.
+    #[arg(short = 'T', long, alias = "no-TTY")]
+    pub(in crate::cli) no_tty: bool,
+    /// Run as this user, by name or id.
+    #[arg(short, long, value_name = "USER[:GROUP]")]
+    pub(in crate::cli) user: Option<String>,
+    /// Set a variable, by default to its value in this shell. May be repeated.
+    #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = variable)]
+    pub(in crate::cli) env: Vec<(String, Option<String>)>,
+    /// The working directory.
+    #[arg(short, long, value_name = "DIR")]
+    pub(in crate::cli) workdir: Option<String>,
+}
+
+fn variable(text: &str) -> Result<(String, Option<String>), &'static str> {
+    match text.split_once('=') {
+        _ if text.is_empty() || text.starts_with('=') => Err("the variable has no name"),
+        Some((name, value)) => Ok((name.to_owned(), Some(value.to_owned()))),
+        None => Ok((text.to_owned(), std::env::var(text).ok())),
+    }
 }
 
 #[derive(Debug, Args)]
@@ -228,4 +307,25 @@ pub(in crate::cli) struct ServiceRm {
     /// Do not prompt for confirmation.
     #[arg(short, long)]
     pub(in crate::cli) yes: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_may_be_a_date_or_have_an_offset() {
+        for text in [
+            "86400",
+            "1970-01-02",
+            "1970-01-02T00:00:00Z",
+            "1970-01-02T05:30+05:30",
+            "1970-01-01T23:00:00-01:00",
+        ] {
+            assert_eq!(unix_time(text), Some(Duration::from_secs(86_400)), "{text}");
+        }
+        for text in ["", "-1", "yesterday", "1970-02-30", "1970-01-02T00:00+é"] {
+            assert!(since(text).is_err(), "{text}");
+        }
+    }
 }

@@ -5,25 +5,29 @@ mod check;
 mod files;
 mod local_images;
 mod logins;
+pub(super) mod pull;
+mod selection;
 mod takeover;
 
 pub(super) use local_images::local_docker_socket;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use clap::{Args as _, FromArgMatches as _};
 use flocker_base::Name;
 use flocker_model::{EngineKind, ImagePin};
 
-use super::services::change;
+use super::services::show_changed;
 use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, relocate, unless_interrupted};
 use crate::api::{
     ApiError, DeployReply, ErrorCode, NodeStatus, PlanReply, ProjectOutcome, ProjectReply,
-    ProjectRequest, ServiceRequest, ServiceStatus,
+    ProjectRequest, ServiceReply, ServiceRequest, ServiceStatus,
 };
 use crate::cli::args::Move;
+use crate::cli::args::projects::Files;
 use crate::cli::args::services::Deploy;
 use crate::cli::error;
 use crate::cli::names::Spelled;
@@ -39,30 +43,114 @@ const WAITING: Duration = Duration::from_secs(300);
 const ANSWER: Duration = Duration::from_secs(15);
 
 pub(in crate::cli) async fn deploy(context: &Context, args: &Deploy) -> Result<(), Ended> {
-    if let (Some(file), Some(places)) = (&args.file, &args.places) {
+    let (files, services) = selection::split(args)?;
+    if let [file, places] = &files[..] {
         let loaded = manifest::load_placed(file, places);
         let (deployment, places) = loaded.map_err(|error| error::of_manifest(&error))?;
         return deploy_version1(context, args, deployment, places).await;
     }
     let options = Options {
-        files: args.file.iter().chain(&args.files).cloned().collect(),
+        files: [files, args.files.clone()].concat(),
         env_files: args.env_files.clone(),
         profiles: args.profiles.clone(),
         ..options(args.project_name.as_deref())?
     };
-    let (loaded, diagnostics, self_named) =
-        loader::load_with_self_named(&options).map_err(|error| refusal(context, error))?;
-    report(context, &diagnostics);
-    match loaded {
-        Loaded::Project(project, builds) => {
-            let directory =
-                loader::directory(&options).map_err(|error| error::of_manifest(&error))?;
-            deploy_project(context, args, *project, builds, self_named, &directory).await
-        }
-        Loaded::Version1(deployment) => {
+    let source =
+        load(context, options, &services, |_| !args.no_deps).map_err(|ended| match ended {
+            // The argument may as well be a misspelt file.
+            Ended::Failed(error) if error.code == ErrorCode::NotFound => {
+                ApiError { code: ErrorCode::FileMissing, ..error }.into()
+            }
+            ended => ended,
+        });
+    match source? {
+        Source::Project(prepared) => deploy_project(context, args, *prepared).await,
+        Source::Version1(deployment) => {
             deploy_version1(context, args, deployment, BTreeMap::new()).await
         }
     }
+}
+
+enum Source {
+    Project(Box<Prepared>),
+    Version1(Deployment),
+}
+
+struct Prepared {
+    project: Project,
+    builds: Vec<Build>,
+    self_named: BTreeSet<Name>,
+    directory: PathBuf,
+    is_partial: bool,
+}
+
+/// Loads the files. With `services`, it keeps only those and the dependencies that it `follows`.
+fn load(
+    context: &Context,
+    mut options: Options,
+    services: &[Name],
+    follows: impl Fn(&Name) -> bool,
+) -> Result<Source, Ended> {
+    let mut loaded = loader::load_with_self_named(&options);
+    let has_all = matches!(&loaded, Ok((Loaded::Project(project, _), ..))
+        if !services.iter().any(|name| project.disabled_services.contains(name)));
+    // Naming a service activates it. The standard input cannot be read again.
+    if !services.is_empty() && !has_all && !options.files.contains(&"-".into()) {
+        options.profiles = vec!["*".to_owned()];
+        loaded = loader::load_with_self_named(&options);
+    }
+    let (loaded, diagnostics, self_named) = loaded.map_err(|error| refusal(context, error))?;
+    report(context, &diagnostics);
+    let (mut project, mut builds) = match loaded {
+        Loaded::Project(project, builds) => (*project, builds),
+        Loaded::Version1(deployment) if services.is_empty() => {
+            return Ok(Source::Version1(deployment));
+        }
+        Loaded::Version1(_) => return Err(no_project().into()),
+    };
+    let is_partial = !services.is_empty();
+    if is_partial {
+        selection::keep(&mut project, &mut builds, services, follows)?;
+    }
+    let directory = loader::directory(&options).map_err(|error| error::of_manifest(&error))?;
+    Ok(Source::Project(Box::new(Prepared { project, builds, self_named, directory, is_partial })))
+}
+
+fn no_project() -> ApiError {
+    ApiError::new(ErrorCode::Usage, "Flocker 1 files do not belong to a project")
+}
+
+/// Deploys a service for `flocker run` without starting it, and its dependencies that are not `present`. Returns
+/// their names in the cluster, and leaves the standard output to the command.
+pub(super) async fn on_demand(
+    context: &Context,
+    (service, no_deps): (&Spelled, bool),
+    options: Options,
+    present: &[Name],
+) -> Result<Vec<Name>, Ended> {
+    let services = [selection::key(&service.to_string())?];
+    let follows = |name: &Name| !no_deps && !present.contains(name);
+    let Source::Project(mut prepared) = load(context, options, &services, follows)? else {
+        return Err(no_project().into());
+    };
+    selection::make_dormant(&mut prepared.project, &services[0], present)?;
+    let defaults = Deploy::augment_args(clap::Command::new("deploy")).get_matches_from(["deploy"]);
+    let defaults = Deploy::from_arg_matches(&defaults)
+        .map_err(|error| ApiError::internal(error.to_string()))?;
+    let (reply, _) = submit(context, &defaults, *prepared).await?;
+    if let ProjectOutcome::Deployed(changes) = &reply.outcome {
+        warn(&changes.warnings);
+    }
+    Ok(reply.services.into_values().collect())
+}
+
+pub(super) fn options_with(context: &Context, source: &Files) -> Result<Options, ApiError> {
+    Ok(Options {
+        files: source.files.clone(),
+        env_files: source.env_files.clone(),
+        profiles: source.profiles.clone(),
+        ..options(context.global.project_name.as_deref())?
+    })
 }
 
 /// The loader's options for this process's directory and environment.
@@ -101,15 +189,9 @@ pub(super) fn refusal(context: &Context, error: LoadError) -> Ended {
     }
 }
 
-async fn deploy_project(
-    context: &Context,
-    args: &Deploy,
-    mut project: Project,
-    builds: Vec<Build>,
-    self_named: BTreeSet<Name>,
-    directory: &Path,
-) -> Result<(), Ended> {
+async fn deploy_project(context: &Context, args: &Deploy, prepared: Prepared) -> Result<(), Ended> {
     if args.check {
+        let Prepared { project, builds, .. } = prepared;
         return check::show(
             context,
             Some(project.name),
@@ -118,10 +200,39 @@ async fn deploy_project(
             builds,
         );
     }
-    context.announce(&project.name)?;
+    context.announce(&prepared.project.name)?;
+    let (reply, is_takeover) = Box::pin(submit(context, args, prepared)).await?;
+    for note in reply.notes.iter().filter(|_| !context.quiet()) {
+        output::note(&format!("note: {}", clean(note)));
+    }
+    match reply.outcome {
+        ProjectOutcome::Planned(plan) => return show_plan(context, plan),
+        ProjectOutcome::Deployed(changes) => show_changes(context, changes)?,
+        ProjectOutcome::Fetching(_) => {
+            return Err(ApiError::internal("nothing was deployed").into());
+        }
+    }
+    let waiting = wait(context, reply.services.into_values().collect());
+    match (args.wait, is_takeover) {
+        (false, _) => Ok(()),
+        (true, false) => waiting.await,
+        (true, true) => takeover::unless_terminated(waiting).await,
+    }
+}
+
+/// Sends the project with its files and images. Also returns whether that was a takeover.
+async fn submit(
+    context: &Context,
+    args: &Deploy,
+    prepared: Prepared,
+) -> Result<(ProjectReply, bool), Ended> {
+    let Prepared { mut project, builds, self_named, directory, is_partial } = prepared;
     let client = context.client(CHANGING);
     let options = takeover::options(args, self_named);
     let found = Box::pin(takeover::inspect(context, args, &project, options.clone())).await?;
+    if is_partial {
+        check_partial(context, args, (&project, &directory), found.is_found).await?;
+    }
     let sent = files::send(context, &mut project.storage, (!args.plan).then_some(&client), &found);
     let local = unless_interrupted(sent, NOTHING_CHANGED).await?;
     let sent = local_images::send(context, &project.deployment, &builds, args.plan);
@@ -148,22 +259,30 @@ async fn deploy_project(
     } else {
         send(context, &request, directory).await?
     };
-    for note in reply.notes.iter().filter(|_| !context.quiet()) {
-        output::note(&format!("note: {}", clean(note)));
-    }
-    match reply.outcome {
-        ProjectOutcome::Planned(plan) => return show_plan(context, plan),
-        ProjectOutcome::Deployed(changes) => show_changes(context, changes)?,
-        ProjectOutcome::Fetching(_) => {
-            return Err(ApiError::internal("nothing was deployed").into());
-        }
-    }
-    let waiting = wait(context, reply.services.into_values().collect());
-    match (args.wait, is_takeover) {
-        (false, _) => Ok(()),
-        (true, false) => waiting.await,
-        (true, true) => takeover::unless_terminated(waiting).await,
-    }
+    Ok((reply, is_takeover))
+}
+
+/// Refuses a deployment of some services where the agent has to see all of them.
+async fn check_partial(
+    context: &Context,
+    args: &Deploy,
+    (project, directory): (&Project, &Path),
+    is_takeover: bool,
+) -> Result<(), ApiError> {
+    let deployed = context.names().await?.projects.into_iter().find(|own| own.name == project.name);
+    let elsewhere =
+        deployed.and_then(|own| own.directory).filter(|own| Path::new(own) != directory);
+    let text = if is_takeover || args.clone_from.is_some() {
+        "a project is cloned, or taken over from Docker Compose, only as a whole".to_owned()
+    } else if let Some(other) = elsewhere.filter(|_| !project.explicit_name && !args.adopt) {
+        format!(
+            "project {} was deployed from {other}, and without -p or 'name:' it may be another application",
+            project.name
+        )
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(ErrorCode::Usage, text).hint("deploy all of its services first"))
 }
 
 /// Repeats the request while the agent is fetching images.
@@ -212,9 +331,8 @@ async fn deploy_version1(
         [args.remove_orphans, args.adopt, args.no_adopt, args.keep_login, args.takeover.take_over];
     let has_source = args.clone_from.is_some() || args.takeover.take_over_from.is_some();
     if args.project_name.is_some() || has_source || flags.contains(&true) {
-        let what = "Flocker 1 files do not belong to a project";
         let hint = "omit -p, --remove-orphans, --adopt, --no-adopt, --clone-from, --take-over and --keep-login";
-        return Err(ApiError::new(ErrorCode::Usage, what).hint(hint).into());
+        return Err(no_project().hint(hint).into());
     }
     if args.check {
         return check::show(
@@ -243,10 +361,18 @@ async fn deploy_version1(
 }
 
 async fn wait(context: &Context, services: Vec<Name>) -> Result<(), Ended> {
+    show_changed(context, until_ready(context, services).await?)
+}
+
+pub(super) async fn until_ready(
+    context: &Context,
+    services: Vec<Name>,
+) -> Result<ServiceReply, ApiError> {
     let within = context.timeout().unwrap_or(WAITING);
     let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
     let client = context.client_with(within.saturating_add(ANSWER));
-    change(context, &client, ServiceRequest::Await { services, within_ms }).await
+    let request = ServiceRequest::Await { services, within_ms };
+    unless_interrupted(client.service(&request, context.steps()), MAY_GO_ON).await
 }
 
 /// The nodes on which services with volumes are to be, each given by its name or address.

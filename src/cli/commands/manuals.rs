@@ -5,6 +5,8 @@ use std::path::Path;
 use clap::CommandFactory as _;
 use clap_complete::Shell;
 
+pub(super) mod names;
+
 use crate::cli::args::Cli;
 use crate::cli::error;
 use crate::cli::output::{self, Ended};
@@ -19,7 +21,7 @@ pub(in crate::cli) fn completion(shell: Shell) -> Result<(), Ended> {
         .subcommands(visible);
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, "flocker", &mut script);
-    output::bytes(&script)
+    output::result(&names::extend(shell, &String::from_utf8_lossy(&script)))
 }
 
 /// Writes a manual page for each command.

@@ -1,33 +1,36 @@
 //! `flocker service`.
 
-use std::io::{self, IsTerminal as _, Read as _, Write as _};
+use std::io::{self, IsTerminal as _, Read, Write as _};
 use std::time::Duration;
 
 use bytes::Bytes;
 use flocker_base::Name;
+use flocker_model::exec::Overrides;
 use rustix::termios::{OptionalActions, Termios};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWrite;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
+use super::projects::session;
 use super::scope::Use;
 use super::{Context, MAY_GO_ON, NOTHING_CHANGED, READING, unless_interrupted};
 use crate::api::attach::{Said, hear, say};
 use crate::api::client::Client;
 use crate::api::{
-    ApiError, AttachRequest, AttachTo, ErrorCode, Schema, ServiceReply, ServiceRequest,
+    ApiError, AttachRequest, AttachTo, Duplex, ErrorCode, Schema, ServiceReply, ServiceRequest,
 };
-use crate::cli::args::services::{Exec, LogLines, Logs, One, Scale, Stats, Tail};
+use crate::cli::args::services::{Exec, LogLines, Logs, One, ProcessOptions, Scale, Stats, Tail};
 use crate::cli::names::Kind;
 use crate::cli::output::{self, Ended};
 use crate::engine::beside::{Input, Window};
 use crate::engine::{LogQuery, Order};
 use crate::render::Harmless;
 use crate::render::values::clean;
+use crate::transfer::session::{Action, Request};
 
 /// Time for a service to stop or start. The agent gives up sooner.
-const SETTLING: Duration = Duration::from_secs(3600);
+pub(super) const SETTLING: Duration = Duration::from_secs(3600);
 /// The longest line of a log that is one document.
 const MAX_LINE: usize = 64 * 1024;
 
@@ -92,12 +95,20 @@ pub(in crate::cli) async fn show(context: &Context, One { service }: &One) -> Re
 }
 
 pub(in crate::cli) async fn stats(context: &Context, args: &Stats) -> Result<(), Ended> {
-    let client = context.client(READING);
     let mut services = Vec::new();
     for service in &args.services {
         services.push(context.name_of(service, Use::Read).await?);
     }
-    let request = ServiceRequest::Stats { services };
+    print_stats(context, services, "").await
+}
+
+/// `prefix` comes before the table.
+pub(super) async fn print_stats(
+    context: &Context,
+    services: Vec<Name>,
+    prefix: &str,
+) -> Result<(), Ended> {
+    let (client, request) = (context.client(READING), ServiceRequest::Stats { services });
     let mut reply = unless_interrupted(client.service(&request, |_| {}), NOTHING_CHANGED).await?;
     if let ServiceReply::Stats(stats) = &mut reply {
         context.retain_own(&mut stats.instances, Kind::Service, |own| own.service.as_str()).await?;
@@ -105,6 +116,7 @@ pub(in crate::cli) async fn stats(context: &Context, args: &Stats) -> Result<(),
     match reply {
         ServiceReply::Stats(stats) if context.json() => output::document(stats),
         ServiceReply::Stats(stats) => {
+            output::result(prefix)?;
             for node in &stats.silent {
                 output::note(&format!("{node} did not report its services"));
             }
@@ -146,9 +158,14 @@ pub(super) async fn print_log(
     };
     let query = LogQuery { tail, since: lines.since, follow: lines.follow };
     let prefix = width.map(|width| (service.clone(), width));
-    let request = AttachRequest { service, node, to: AttachTo::Log(query) };
-    let client = context.client(READING);
-    let mut stream = unless_interrupted(client.attach(&request), NOTHING_CHANGED).await?;
+    let opening = async {
+        if lines.timestamps {
+            return session::open(context, &Request::Log { service, node, query }).await;
+        }
+        let request = AttachRequest { service, node, to: AttachTo::Log(query) };
+        Ok(Box::new(context.client(READING).attach(&request).await?) as Box<dyn Duplex>)
+    };
+    let mut stream = unless_interrupted(opening, NOTHING_CHANGED).await?;
     let mut printer = Printer {
         json: context.json(),
         terminal: io::stdout().is_terminal().then(Harmless::default),
@@ -221,13 +238,38 @@ impl Printer {
 }
 
 pub(in crate::cli) async fn exec(context: &Context, args: &Exec) -> Result<(), Ended> {
-    let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal() && !args.no_tty;
-    let terminal = has_terminal.then(window);
-    let order = Order { command: args.command.clone(), terminal };
-    let to = AttachTo::Command(order);
-    let service = context.name_of(&args.service, Use::Enter).await?;
-    let request = AttachRequest { service, node: None, to };
-    let stream = context.client(READING).attach(&request).await?;
+    let (mut order, mut overrides) = order(&args.process, &args.command);
+    (overrides.detach, overrides.privileged) = (args.detach, args.privileged);
+    order.terminal.take_if(|_| args.detach);
+    let targets = session::targets(context, &args.service, args.index, false).await?;
+    let (service, container) = targets.into_iter().next().ok_or_else(nonsense)?;
+    let modes = (order.terminal.is_some(), args.process.interactive && !args.detach);
+    // Agents of every release serve this form.
+    let stream: Box<dyn Duplex> = if overrides == Overrides::default() && container.is_none() {
+        let request = AttachRequest { service, node: None, to: AttachTo::Command(order) };
+        Box::new(context.client(READING).attach(&request).await?)
+    } else {
+        session::enter(context, (service, container), Action::Exec(order, overrides)).await?
+    };
+    interact(stream, modes).await
+}
+
+pub(super) fn order(options: &ProcessOptions, command: &[String]) -> (Order, Overrides) {
+    let has_terminal = io::stdin().is_terminal() && (options.tty || io::stdout().is_terminal());
+    let mut overrides = Overrides::default();
+    (overrides.user, overrides.directory) = (options.user.clone(), options.workdir.clone());
+    let set = options.env.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
+    overrides.variables.extend(set);
+    let terminal = (has_terminal && options.interactive && !options.no_tty).then(window);
+    (Order { command: command.to_vec(), terminal }, overrides)
+}
+
+/// Connects this program's input and output to a command, and ends as that does.
+pub(super) async fn interact(
+    stream: Box<dyn Duplex>,
+    (has_terminal, has_input): (bool, bool),
+) -> Result<(), Ended> {
+    let input = if has_input { read_input(io::stdin()) } else { mpsc::channel(1).1 };
     let (mut reader, writer) = tokio::io::split(stream);
     let system = |e: io::Error| ApiError::internal(format!("cannot use this terminal: {e}"));
     let resized = signal(SignalKind::window_change()).map_err(system)?;
@@ -235,7 +277,8 @@ pub(in crate::cli) async fn exec(context: &Context, args: &Exec) -> Result<(), E
     let raw = if has_terminal { Some(Raw::enter().map_err(system)?) } else { None };
     let outcome = tokio::select! {
         outcome = listen(&mut reader) => outcome,
-        () = speak(writer, resized, has_terminal) => Err(gone().into()),
+        () = speak(writer, input, resized, has_terminal) => Err(gone().into()),
+        _ = tokio::signal::ctrl_c() => Err(Ended::Code(ErrorCode::Interrupted.exit_code())),
         _ = ended.recv() => Err(ApiError::new(ErrorCode::Interrupted, "interrupted").into()),
     };
     // Before anything else is printed.
@@ -265,8 +308,12 @@ async fn listen(reader: &mut (impl tokio::io::AsyncRead + Unpin)) -> Result<u8, 
 
 /// Sends what comes on the standard input, and the terminal's size when that changes. It never ends: when
 /// nobody listens any more, the command has ended, and how is on its way.
-async fn speak(mut writer: impl AsyncWrite + Unpin, mut resized: Signal, has_terminal: bool) {
-    let mut input = read_input();
+async fn speak(
+    mut writer: impl AsyncWrite + Unpin,
+    mut input: mpsc::Receiver<Bytes>,
+    mut resized: Signal,
+    has_terminal: bool,
+) {
     let mut is_open = true;
     loop {
         let word = tokio::select! {
@@ -287,12 +334,12 @@ async fn speak(mut writer: impl AsyncWrite + Unpin, mut resized: Signal, has_ter
     std::future::pending::<()>().await;
 }
 
-/// The standard input, read by a thread that may wait for it beyond this program's last word.
-fn read_input() -> mpsc::Receiver<Bytes> {
+/// An input, read by a thread that may wait for it beyond this program's last word.
+pub(super) fn read_input(mut from: impl Read + Send + 'static) -> mpsc::Receiver<Bytes> {
     let (pieces, input) = mpsc::channel(4);
     let reading = std::thread::Builder::new().name("input".to_owned()).spawn(move || {
-        let (mut stdin, mut buffer) = (io::stdin().lock(), vec![0; 16 * 1024]);
-        while let Ok(read @ 1..) = stdin.read(&mut buffer) {
+        let mut buffer = vec![0; 64 * 1024];
+        while let Ok(read @ 1..) = from.read(&mut buffer) {
             if pieces.blocking_send(Bytes::copy_from_slice(&buffer[..read])).is_err() {
                 return;
             }

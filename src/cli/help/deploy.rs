@@ -96,6 +96,7 @@ pub(in crate::cli) fn deploy() -> String {
                 "flocker deploy -f compose.yaml -f live.yaml -p shop",
             ),
             ("Validate the files without an agent:", "flocker deploy --check"),
+            ("Deploy one service and its dependencies:", "flocker deploy web"),
             ("Deploy a file:", "flocker deploy shop.yaml"),
             ("Preview the changes:", "flocker deploy shop.yaml --plan"),
             ("Wait until all services are ready:", "flocker deploy shop.yaml --wait --timeout 2m"),

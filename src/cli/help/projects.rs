@@ -1,10 +1,11 @@
-//! The help of `flocker ps`, `flocker logs` and `flocker down`.
+//! The help of Compose's commands.
 
 use super::page;
-use crate::api::ErrorCode::{Busy, FileMissing, NoAgent, NotFound, TimedOut};
+use crate::api::ErrorCode::{Busy, Fenced, FileMissing, NoAgent, NotFound, TimedOut};
 
 pub(in crate::cli) const PS: &str = "\
-Lists the services of a Compose project by their names in the cluster. With -q, prints only the \
+Lists the services of a Compose project by their names in the cluster, with the image, health, age, \
+restarts and ports of each container. With -q, prints only the \
 names, one per line. 'flocker service ls' lists the services of all projects.";
 
 pub(in crate::cli) const PROJECT_LOGS: &str = "\
@@ -47,5 +48,63 @@ pub(in crate::cli) fn down() -> String {
             ("Also remove the data, without prompting:", "flocker down -p shop --volumes --yes"),
         ],
         &[NoAgent, NotFound, TimedOut, FileMissing, Busy],
+    )
+}
+
+pub(in crate::cli) const RUN: &str = "\
+Runs a command in a new container with the service's deployed image, variables, secrets, networks \
+and volumes, and exits with its exit code. The container gets no traffic. It is stopped if this \
+command is interrupted, and its volume does not move while it runs.
+
+A service that is not deployed, such as one in an inactive profile, is taken from the Compose \
+file. Dependencies that are missing or stopped are started first.";
+
+pub(in crate::cli) const CP: &str = "\
+Copies a file or directory as 'docker compose cp' does. A source that ends in '/.' stands for the \
+directory's contents. Paths in the container start at its root. A copy into a volume is sent to \
+its replicas before the command ends. Of a stopped service, only the mounts can be written.";
+
+pub(in crate::cli) fn project_ls() -> String {
+    page(&[("List all projects:", "flocker ls")], &[NoAgent])
+}
+
+/// For a command that takes any number of a project's services.
+pub(in crate::cli) fn of_services(command: &str) -> String {
+    page(
+        &[
+            ("For the project in this directory:", format!("flocker {command}").as_str()),
+            ("For one service of a project:", format!("flocker {command} -p shop app").as_str()),
+        ],
+        &[NoAgent, NotFound, TimedOut, FileMissing],
+    )
+}
+
+pub(in crate::cli) fn exec() -> String {
+    page(
+        &[
+            ("Open a shell:", "flocker exec web sh"),
+            ("Load a dump:", "flocker exec -T -u postgres db psql <dump.sql"),
+        ],
+        &[NoAgent, NotFound, Fenced],
+    )
+}
+
+pub(in crate::cli) fn run() -> String {
+    page(
+        &[
+            ("Run a task:", "flocker run --rm web ./manage.py migrate"),
+            ("Open a shell, also if the service crashes:", "flocker run --entrypoint sh web"),
+        ],
+        &[NoAgent, NotFound, Fenced, Busy],
+    )
+}
+
+pub(in crate::cli) fn cp() -> String {
+    page(
+        &[
+            ("Fetch a file:", "flocker cp db:/tmp/dump.sql ."),
+            ("Send a directory's contents:", "flocker cp ./uploads/. web:/srv/uploads"),
+        ],
+        &[NoAgent, NotFound, Fenced, FileMissing, Busy],
     )
 }

@@ -57,9 +57,9 @@ Prints the standard output and standard error of a service (container or process
 Each node keeps at least the last 8 MiB that the service logged there, across restarts; use \
 --node to read the log on a node where it ran before.
 
-With --follow, output continues even when the service moves to another node. Log lines have no \
-timestamps: --since uses the time at which the agent saw the log grow, accurate to about a \
-second. Output from before the agent started is only known to be older than that. On a terminal, \
+With --follow, output continues even when the service moves to another node. The times of \
+--timestamps and --since are accurate to about a second. Output from while the agent was down has \
+the time of its last line. On a terminal, \
 control characters other than colours are filtered out.";
 
 pub(in crate::cli) fn service_logs() -> String {

@@ -1,0 +1,77 @@
+//! `flocker run`.
+
+use flocker_base::Name;
+
+use super::{lifecycle, members, session};
+use crate::api::{ApiError, ClusterNames, ErrorCode};
+use crate::cli::args::projects::Run;
+use crate::cli::commands::{Context, deploy, services};
+use crate::cli::names::{self, Scope, Spelled};
+use crate::cli::output::Ended;
+use crate::manifest::{loader, split_words};
+use crate::transfer::session::Action;
+
+pub(super) async fn run(context: &Context, args: &Run) -> Result<(), Ended> {
+    let entrypoint = args.entrypoint.as_deref().map(|line| match line.trim() {
+        "" => Ok(vec![String::new()]),
+        line => split_words(line),
+    });
+    let invalid = |why| ApiError::new(ErrorCode::Usage, format!("invalid --entrypoint: {why}"));
+    let entrypoint = entrypoint.transpose().map_err(invalid)?;
+    let usage = |why| ApiError::new(ErrorCode::Usage, why);
+    let (service, command) =
+        args.words.split_first().ok_or_else(|| usage("no service".to_owned()))?;
+    let command = command.strip_prefix(&["--".to_owned()]).unwrap_or(command);
+    let service = prepare(context, &Spelled::service(service).map_err(usage)?, args).await?;
+    let (order, overrides) = services::order(&args.process, command);
+    let modes = (order.terminal.is_some(), args.process.interactive);
+    let action = Action::Run { order, overrides, entrypoint };
+    services::interact(session::enter(context, (service, None), action).await?, modes).await
+}
+
+/// Deploys and starts what is missing, and returns the service's name in the cluster.
+async fn prepare(context: &Context, spelled: &Spelled, args: &Run) -> Result<Name, Ended> {
+    let options = deploy::options_with(context, &args.source)?;
+    let scope = if args.source.files.is_empty() && args.source.env_files.is_empty() {
+        context.scope()?
+    } else {
+        Scope::Named(loader::name(&options).map_err(|error| deploy::refusal(context, error))?)
+    };
+    let find = |all: &ClusterNames| {
+        let name: Name = names::resolve(all, &scope, spelled)?.name()?;
+        Ok::<_, ApiError>(members(all, &name).into_iter().next().unwrap_or(name))
+    };
+    let look = async || {
+        let all = context.names().await?;
+        let found =
+            session::inspect(context, all.services.iter().cloned().collect(), false).await?;
+        Ok::<_, ApiError>((all, found.definitions))
+    };
+    let (mut all, mut definitions) = look().await?;
+    let is_deployed = |name: &Name| definitions.get(name).is_some_and(|own| !own.on_demand);
+    let is_missing = match find(&all) {
+        Err(error) if error.code != ErrorCode::NotFound => return Err(error.into()),
+        found => !found.is_ok_and(|name| is_deployed(&name)),
+    };
+    let mut deployed = Vec::new();
+    if is_missing && !spelled.is_cluster_wide() && loader::directory(&options).is_ok() {
+        let own = names::project_of(&all, &scope)
+            .ok()
+            .flatten()
+            .into_iter()
+            .flat_map(|own| &own.services);
+        let present = own.filter(|(_, name)| members(&all, name).iter().any(is_deployed));
+        let present: Vec<_> = present.map(|(key, _)| key.clone()).collect();
+        deployed = deploy::on_demand(context, (spelled, args.no_deps), options, &present).await?;
+        (all, definitions) = look().await?;
+    }
+    let service = find(&all)?;
+    if !args.no_deps {
+        lifecycle::start_dependencies(context, &definitions, &service).await?;
+    }
+    deployed.retain(|name| *name != service);
+    if !deployed.is_empty() {
+        deploy::until_ready(context, deployed).await?;
+    }
+    Ok(service)
+}
