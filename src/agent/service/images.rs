@@ -16,6 +16,8 @@ use flocker_gossip::model::{
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+mod cleanup;
+
 use crate::agent::context::Context;
 use crate::agent::context::replicas::{has_failover_candidate, replica_nodes};
 use crate::agent::node::image_store::{Answer, Wanted};
@@ -307,9 +309,10 @@ fn likely(cx: &Context, volume: Option<VolumeId>) -> Vec<StoreId> {
     peers
 }
 
-/// Keeps what is wanted here at hand.
+/// Keeps what is wanted here at hand, and removes what no revision uses.
 pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
-    let cx = Arc::clone(cx);
+    let (cx, other) = (Arc::clone(cx), Arc::clone(cx));
+    supervisor.spawn("image cleanup", move |stop| cleanup::run(Arc::clone(&other), stop));
     supervisor.spawn("images", move |stop| run(Arc::clone(&cx), stop));
 }
 

@@ -1,5 +1,5 @@
 //! This node's images: which there are, and how one leaves and comes. Nothing here decides where an image is
-//! wanted, and none is ever removed.
+//! wanted.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use bollard::Docker as Client;
 use bollard::errors::Error;
 use bollard::query_parameters::{
-    CreateImageOptions, ImportImageOptions, ListImagesOptions, TagImageOptions,
+    CreateImageOptions, ImportImageOptions, ListImagesOptions, RemoveImageOptions, TagImageOptions,
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
@@ -121,6 +121,30 @@ impl LocalImages {
         let options = TagImageOptions { repo: Some(repo.to_owned()), tag: Some(tag.to_owned()) };
         let asked = async { Ok(connect(&self.0).await?.tag_image(image, Some(options)).await) };
         self.soon(asked).await?.map_err(|error| words(&error))
+    }
+
+    /// Removes a name, and the image with its last one.
+    ///
+    /// # Errors
+    /// A container uses the image, the name is unknown, or Docker does not answer.
+    pub async fn untag(&self, name: &str) -> Result<(), String> {
+        let options = None::<RemoveImageOptions>;
+        let asked = async { Ok(connect(&self.0).await?.remove_image(name, options, None).await) };
+        self.soon(asked).await?.map(drop).map_err(|error| words(&error))
+    }
+
+    /// Each name of an image here, with that image's id.
+    ///
+    /// # Errors
+    /// Docker does not answer.
+    pub async fn tags(&self) -> Result<Vec<(String, String)>, String> {
+        let asked =
+            async { Ok(connect(&self.0).await?.list_images(None::<ListImagesOptions>).await) };
+        let images = self.soon(asked).await?.map_err(|error| words(&error))?;
+        let names = images
+            .iter()
+            .flat_map(|image| image.repo_tags.iter().map(|name| (name.clone(), image.id.clone())));
+        Ok(names.collect())
     }
 
     /// A Docker that hangs must not keep from giving the service to another node.
