@@ -13,7 +13,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed={SOURCE}");
     let given = |name: &str| std::env::var(name).map_err(|error| format!("{name}: {error}"));
     let gate = Path::new(&given("OUT_DIR")?).join("gate");
-    if !WRITTEN_FOR.contains(&given("CARGO_CFG_TARGET_ARCH")?.as_str()) {
+    if given("CARGO_CFG_TARGET_OS")? != "linux"
+        || !WRITTEN_FOR.contains(&given("CARGO_CFG_TARGET_ARCH")?.as_str())
+    {
         std::fs::write(&gate, "")?;
         return Ok(());
     }
@@ -21,11 +23,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     compiler.args(["--edition", "2024", "--crate-name", "gate", "--crate-type", "bin"]);
     compiler.args(["--target", &given("TARGET")?, "-C", "panic=abort", "-C", "opt-level=s"]);
     compiler.args(["-C", "relocation-model=static", "-C", "strip=symbols"]);
-    for option in ["-nostartfiles", "-static", "-no-pie"] {
-        compiler.arg("-C").arg(format!("link-arg={option}"));
-    }
-    if let Ok(linker) = given("RUSTC_LINKER") {
-        compiler.arg("-C").arg(format!("linker={linker}"));
+    let linker = given("RUSTC_LINKER").ok();
+    if linker.as_ref().is_some_and(|linker| linker.contains("zigcc")) {
+        // Zig, which `scripts/release` uses, links nothing statically for a glibc target.
+        compiler.args(["-C", "linker=rust-lld"]);
+    } else {
+        compiler.args(["-C", "link-args=-nostartfiles -static -no-pie"]);
+        compiler.args(linker.map(|linker| format!("-Clinker={linker}")));
     }
     let built = compiler.arg("-o").arg(&gate).arg(SOURCE).status()?;
     if built.success() { Ok(()) } else { Err(format!("{SOURCE} cannot be built").into()) }
