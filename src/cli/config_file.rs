@@ -118,9 +118,19 @@ pub(super) fn arguments_for_up(given: &ArgMatches) -> Result<Vec<OsString>, ApiE
 
 /// The socket of the Docker that this machine's agent uses.
 pub(super) fn docker_socket() -> PathBuf {
+    path_setting("docker", defaults::DOCKER_SOCKET)
+}
+
+/// The state directory of this machine's agent.
+#[cfg(target_os = "linux")]
+pub(super) fn state_dir() -> PathBuf {
+    path_setting("state-dir", defaults::SYSTEM_STATE_DIR)
+}
+
+fn path_setting(setting: &str, default: &str) -> PathBuf {
     let settings = read(Path::new(DEFAULT_PATH)).unwrap_or_default();
-    let set = settings.into_iter().find(|(name, _)| name == "docker");
-    set.map_or_else(|| defaults::DOCKER_SOCKET.into(), |(_, value)| value.into())
+    let set = settings.into_iter().find(|(name, _)| name == setting);
+    set.map_or_else(|| default.into(), |(_, value)| value.into())
 }
 
 fn values(matches: &ArgMatches, arg: &Arg) -> Vec<String> {

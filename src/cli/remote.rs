@@ -17,6 +17,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::net::UnixStream;
 
+pub(super) mod binaries;
 pub(super) mod contexts;
 pub(super) mod docker;
 pub(super) mod files;
@@ -25,7 +26,7 @@ pub(super) mod ssh;
 pub(super) mod target;
 
 use crate::api::client::{Client, Dialer};
-use crate::api::{ApiError, ErrorCode};
+use crate::api::{ApiError, ErrorCode, NodeInfo, NodeState};
 pub(super) use host::Host;
 use ssh::{Prompts, Session};
 
@@ -75,6 +76,28 @@ pub(super) async fn cluster_of(session: &Arc<Session>) -> Result<ClusterId, ApiE
     Ok(client(session, PROBE_TIMEOUT).cluster().await?.id)
 }
 
+/// The node at the other end of a session, as it describes itself.
+pub(super) async fn own_node(session: &Arc<Session>) -> Result<NodeInfo, ApiError> {
+    let nodes = client(session, PROBE_TIMEOUT).nodes().await?.nodes;
+    let own = nodes.into_iter().find(|node| node.is_self);
+    own.ok_or_else(|| {
+        ApiError::new(ErrorCode::NoAgent, format!("{} has not joined yet", session.host()))
+    })
+}
+
+/// Refuses a node that knows of its removal. Its agent still responds, with a view that is out of date.
+pub(super) async fn require_member(session: &Arc<Session>) -> Result<(), ApiError> {
+    match own_node(session).await {
+        Ok(node) if node.state == NodeState::Removed => Err(removed(session.host())),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn removed(host: &Host) -> ApiError {
+    ApiError::new(ErrorCode::NoAgent, format!("{host} was removed from its cluster"))
+        .hint("take it out of the context with 'flocker context rm CONTEXT HOST'")
+}
+
 impl Remote {
     /// The cluster, as a question to the user names it.
     pub(super) fn describe(&self) -> String {
@@ -120,7 +143,11 @@ impl Nodes {
 
     async fn attempt(&self, host: &Host, prompts: Prompts) -> Result<Remote, ApiError> {
         let session = Arc::new(Session::open(host, prompts).await?);
-        let cluster = cluster_of(&session).await?;
+        // `--host` may name a removed node, whose data can still be exported.
+        let cluster = match self.context {
+            Some(_) => tokio::try_join!(cluster_of(&session), require_member(&session))?.0,
+            None => cluster_of(&session).await?,
+        };
         if let Some(expected) = self.cluster.filter(|expected| *expected != cluster) {
             return Err(other_cluster(host, cluster, expected)
                 .hint("correct the context with 'flocker context rm' and 'flocker context add'"));

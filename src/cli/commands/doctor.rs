@@ -29,7 +29,7 @@ const MACHINE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for the nodes to probe their peers twice, and to look for a detour.
 const PROBING: Duration = Duration::from_secs(11);
 /// Problems on the machine are findings, not a failure of the command.
-const CHECK_MACHINE: &str = "flocker doctor --local --json; code=$?; [ $code = 3 ] || exit $code";
+const CHECK_MACHINE: &str = r#""$1" doctor --local --json; code=$?; [ $code = 3 ] || exit $code"#;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Report {
@@ -88,8 +88,11 @@ async fn of_this_machine(context: &Context, with_cluster: bool) -> Report {
 
 async fn of_nodes(nodes: &Nodes) -> Report {
     let prompts = if nodes.hosts.len() == 1 { Prompts::Allowed } else { Prompts::Never };
-    let check = async |host| match Session::open(host, prompts).await {
-        Ok(session) => (of_machine(&session).await, Some(Arc::new(session))),
+    let check = async |host| match Session::open(host, prompts).await.map(Arc::new) {
+        Ok(session) => match remote::require_member(&session).await {
+            Ok(()) => (of_machine(&session).await, Some(session)),
+            Err(error) => (vec![findings::of_error("agent", &error)], None),
+        },
         Err(error) => (vec![findings::of_error("ssh", &error)], None),
     };
     let (mut sections, mut status) = (Vec::new(), None);
@@ -123,16 +126,31 @@ async fn after_probes(client: &Client, status: Status) -> Status {
     client.status().await.unwrap_or(status)
 }
 
+/// The findings of this `flocker` program on the machine.
+async fn ask(session: &Session, program: &str) -> Result<Vec<Finding>, ApiError> {
+    let words = ssh::as_root(&ssh::script(CHECK_MACHINE, &[program]));
+    let text = session.run(&words, Stdio::null(), MACHINE_TIMEOUT).await?;
+    let report = serde_json::from_str::<Envelope<Report>>(&text);
+    let report =
+        report.map_err(|cause| ApiError::internal(format!("cannot read its report: {cause}")))?;
+    Ok(report.body.sections.into_iter().flat_map(|section| section.findings).collect())
+}
+
+/// Fails if this `flocker` program could not give the machine's containers a network.
+pub(super) async fn require_network(session: &Session, program: &str) -> Result<(), ApiError> {
+    let mut findings = ask(session, program).await?.into_iter();
+    match findings.find(|finding| finding.check == "network" && finding.level == Level::Problem) {
+        Some(Finding { text, fix, .. }) => {
+            Err(ApiError::new(ErrorCode::Degraded, text).hint(fix.unwrap_or_default()))
+        }
+        None => Ok(()),
+    }
+}
+
 async fn of_machine(session: &Session) -> Vec<Finding> {
-    let words = ssh::as_root(&ssh::script(CHECK_MACHINE, &[]));
-    let report = session.run(&words, Stdio::null(), MACHINE_TIMEOUT).await.and_then(|text| {
-        let report = serde_json::from_str::<Envelope<Report>>(&text);
-        report.map_err(|it| ApiError::internal(format!("cannot read its report: {it}")))
-    });
-    let mut found: Vec<Finding> = match report {
-        Ok(report) => report.body.sections.into_iter().flat_map(|it| it.findings).collect(),
-        Err(error) => vec![findings::of_error("agent", &error)],
-    };
+    let mut found = ask(session, "flocker")
+        .await
+        .unwrap_or_else(|error| vec![findings::of_error("agent", &error)]);
     let before = SystemClock.wall().as_millis();
     let theirs = session.run(&["date", "+%s%3N"], Stdio::null(), READING).await;
     if let Some(theirs) = theirs.ok().and_then(|text| text.trim().parse().ok()) {

@@ -7,19 +7,21 @@ use std::time::Duration;
 use flocker_base::{ClusterId, Name};
 use serde::Serialize;
 
-mod install;
-mod survey;
+mod address;
+pub(super) mod install;
+mod packages;
+pub(super) mod survey;
 
 use super::{CHANGING, Context, READING, unless_interrupted};
 use crate::api::client::Client;
-use crate::api::{ApiError, ErrorCode, NodeState, Schema, TokenCreate, TokenRevoke};
+use crate::api::{ApiError, ErrorCode, NodeInfo, NodeState, Schema, TokenCreate, TokenRevoke};
 use crate::cli::args::remote::NodeAdd;
 use crate::cli::config_file::{self, Setting};
 use crate::cli::output::{self, Ended};
 use crate::cli::remote::contexts::Contexts;
 use crate::cli::remote::ssh::{Prompts, Session};
 use crate::cli::remote::target::Target;
-use crate::cli::remote::{self, Host};
+use crate::cli::remote::{self, Host, binaries};
 use survey::Survey;
 
 /// The context of a first cluster that the user did not name.
@@ -28,8 +30,6 @@ const DEFAULT_CONTEXT: &str = "default";
 const TOKEN_LIFE_MS: u64 = 10 * 60 * 1000;
 /// Time for the new agent to start, as in its systemd unit.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
-/// The pause between two attempts to reach the new agent.
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The outcome.
 #[derive(Debug, Serialize)]
@@ -80,7 +80,17 @@ async fn add(context: &Context, args: &NodeAdd) -> Result<Added, ApiError> {
     let session = Arc::new(Session::open(host, Prompts::Allowed).await?);
     let expected = cluster.existing.as_ref().map(|(id, _)| *id);
     let (id, change) = match remote::cluster_of(&session).await {
-        Ok(id) => (id, "unchanged"),
+        Ok(id) => {
+            remote::require_member(&session).await.map_err(|error| {
+                error.hint("to add it as a new node, first stop its agent and move its state directory away")
+            })?;
+            if !settings.is_empty() || args.binary.is_some() {
+                let text = "note: a node keeps its options and its binary; to change them, edit \
+                    /etc/flocker/flocker.conf there, or run 'flocker upgrade'";
+                say(context, &session, text);
+            }
+            (id, "unchanged")
+        }
         Err(_no_agent) => {
             let id = set_up(context, args, &session, settings, &cluster).await?;
             (id, if expected.is_some() { "joined" } else { "created" })
@@ -151,32 +161,40 @@ async fn set_up(
     context: &Context,
     args: &NodeAdd,
     session: &Arc<Session>,
-    settings: Vec<Setting>,
+    mut settings: Vec<Setting>,
     cluster: &Cluster,
 ) -> Result<ClusterId, ApiError> {
-    let step = |text: &str| {
-        if !context.quiet() && !context.json() {
-            output::note(&format!("{}: {text}", session.host()));
-        }
-    };
-    let setting = |name: &str| settings.iter().find(|it| it.0 == name).map(|it| it.1.as_str());
-    step("checking the machine");
-    let survey = Survey::take(session, setting("state-dir"), setting("docker")).await?;
-    let plan = survey.plan(args.binary.is_some()).map_err(|error| ApiError {
+    let step = |text: &str| say(context, session, text);
+    let unchanged = |error: ApiError| ApiError {
         message: format!("{} was not changed: {}", session.host(), error.message),
         ..error
-    })?;
+    };
+    step("checking the machine");
+    let survey = Survey::take(session, &settings).await?;
+    let choose =
+        || binaries::choose(args.binary.as_deref(), survey.get("arch").unwrap_or("unknown"));
+    let binary = survey
+        .plan(args.binary.is_some())
+        .and_then(|installs| installs.then(choose).transpose())
+        .map_err(unchanged)?;
     let inviter = cluster.existing.as_ref().map(|(_, client)| client);
-    if let Some(client) = inviter {
-        check_name(client, setting("name").map(str::to_owned).or_else(|| survey.name())).await?;
+    let nodes = match inviter {
+        Some(client) => client.nodes().await?.nodes,
+        None => Vec::new(),
+    };
+    check_name(&nodes, setting(&settings, "name").or(survey.name().as_deref()))?;
+    if address::SETTINGS.iter().all(|name| setting(&settings, name).is_none()) {
+        let peer = nodes.iter().find(|node| node.is_self).and_then(|node| Some(node.control?.ip()));
+        for (name, address) in address::settings(session, peer).await? {
+            step(&format!("other nodes will reach it at {address} (--{name})"));
+            settings.push((name, address));
+        }
     }
-    for warning in &plan.warnings {
-        step(&format!("warning: {warning}"));
-    }
-    if plan.install_binary {
+    if let Some(binary) = &binary {
         step("installing flocker");
-        install::binary(session, args.binary.as_deref()).await?;
+        install::binary(session, binary, "/usr/bin/flocker").await?;
     }
+    Box::pin(offer_packages(context, args, session, survey, &settings)).await?;
     if let Err(why) = install::restic(session).await {
         step(&format!(
             "note: {}; for backups, {}",
@@ -198,16 +216,52 @@ async fn set_up(
     started
 }
 
+fn say(context: &Context, session: &Session, text: &str) {
+    if !context.quiet() && !context.json() {
+        output::note(&format!("{}: {text}", session.host()));
+    }
+}
+
+fn setting<'a>(settings: &'a [Setting], name: &str) -> Option<&'a str> {
+    settings.iter().find(|(own, _)| own == name).map(|(_, value)| value.as_str())
+}
+
+/// Installs missing packages if the user agrees, and warns of what is still missing.
+async fn offer_packages(
+    context: &Context,
+    args: &NodeAdd,
+    session: &Session,
+    mut survey: Survey,
+    settings: &[Setting],
+) -> Result<(), ApiError> {
+    if let Some(offer) = packages::Offer::of(&survey).filter(|_| !args.no_packages) {
+        if args.yes || (!context.json() && !context.quiet() && offer.is_accepted(session).await) {
+            say(context, session, &format!("installing {}", offer.packages));
+            offer.install(session).await?;
+            survey = Survey::take(session, settings).await?;
+        } else {
+            say(
+                context,
+                session,
+                &format!("note: not installing {} without --yes", offer.packages),
+            );
+        }
+    }
+    for warning in survey.warnings() {
+        say(context, session, &format!("warning: {warning}"));
+    }
+    Ok(())
+}
+
 fn token_request(host: &Host) -> TokenCreate {
     let note = Some(format!("node add {host}").chars().take(60).collect());
     TokenCreate { valid_for_ms: TOKEN_LIFE_MS, uses: Some(1), region: None, name: None, note }
 }
 
 /// Machines from one image often have one host name.
-async fn check_name(client: &Client, name: Option<String>) -> Result<(), ApiError> {
-    let nodes = client.nodes().await?.nodes;
+fn check_name(nodes: &[NodeInfo], name: Option<&str>) -> Result<(), ApiError> {
     let mut members = nodes.iter().filter(|node| node.state != NodeState::Removed);
-    match members.find(|node| Some(node.name.as_str()) == name.as_deref()) {
+    match members.find(|node| Some(node.name.as_str()) == name) {
         None => Ok(()),
         Some(node) => {
             let text = format!("the cluster already has a node named {}", node.name);
@@ -224,19 +278,11 @@ async fn start(
     limit: Duration,
 ) -> Result<ClusterId, ApiError> {
     install::start(session, settings, join).await?;
-    let answered = async {
-        loop {
-            match remote::cluster_of(session).await {
-                Ok(id) => return Some(id),
-                Err(_) if install::has_failed(session).await => return None,
-                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
-            }
-        }
+    let (host, why) = match install::started(session, limit).await {
+        Ok(id) => return install::remove_join_file(session).await.map(|()| id),
+        Err(error) => (session.host(), error.message),
     };
-    if let Ok(Some(id)) = tokio::time::timeout(limit, answered).await {
-        return install::remove_join_file(session).await.map(|()| id);
-    }
-    let (host, why) = (session.host(), install::give_up(session).await?);
+    install::give_up(session).await?;
     let text = format!("the agent on {host} did not start and has been disabled: {why}");
     Err(ApiError::new(ErrorCode::NoAgent, text).hint(
         "nodes must reach each other on UDP ports 4523 and 4524; see 'journalctl -u flocker' there",

@@ -12,6 +12,8 @@ use super::{
 use crate::api::{self, ApiError, ErrorCode, NodeDetails, NodeState, TokenState};
 use crate::cli::args::{Node, NodeLabel, NodeRm, Token, TokenCreate, TokenRevoke};
 use crate::cli::output::{self, Ended};
+use crate::cli::remote::contexts::Contexts;
+use crate::cli::remote::{self, Remote};
 
 pub(in crate::cli) async fn token(context: &Context, args: &Token) -> Result<(), Ended> {
     match args {
@@ -162,7 +164,14 @@ async fn remove(context: &Context, args: &NodeRm) -> Result<(), Ended> {
     }
     // By its store: the name may be another's by now.
     let request = api::NodeRemove { node: found.node.store.to_string(), force: args.force };
-    let removed = unless_interrupted(client.remove_node(&request), MAY_GO_ON).await?;
+    let removed =
+        match context.remote().filter(|used| found.node.is_self && used.nodes.hosts.len() > 1) {
+            Some(used) => {
+                unless_interrupted(Box::pin(remove_through_another(&used, &request)), MAY_GO_ON)
+                    .await?
+            }
+            None => unless_interrupted(client.remove_node(&request), MAY_GO_ON).await?,
+        };
     if context.json() {
         return output::document(removed);
     }
@@ -173,6 +182,25 @@ async fn remove(context: &Context, args: &NodeRm) -> Result<(), Ended> {
         output::note(&format!("note: {what}"));
     }
     output::result(&format!("removed node {} ({})\n", removed.node, removed.store.short()))
+}
+
+/// A node cannot remove itself, so another of its context does. The context then forgets it.
+async fn remove_through_another(
+    used: &Remote,
+    request: &api::NodeRemove,
+) -> Result<api::NodeRemoved, ApiError> {
+    let mut others = used.nodes.clone();
+    others.hosts.retain(|host| host != used.session.host());
+    let removed =
+        remote::client(&others.connect().await?.session, CHANGING).remove_node(request).await?;
+    // If this fails, commands still pass over the removed node.
+    drop(Contexts::update(|all| {
+        if let Some(entry) = others.context.and_then(|name| all.contexts.get_mut(&name)) {
+            entry.hosts.retain(|host| host != used.session.host());
+        }
+        Ok(())
+    }));
+    Ok(removed)
 }
 
 fn ask_for_the_name(context: &Context, found: &NodeDetails) -> Result<(), ApiError> {

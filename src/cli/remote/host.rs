@@ -22,6 +22,10 @@ pub(in crate::cli) struct Host {
 }
 
 impl Host {
+    pub(in crate::cli) fn name(&self) -> &str {
+        &self.name
+    }
+
     /// The agent's socket on that machine, if it is not the default one.
     pub(in crate::cli) fn socket(&self) -> Option<&str> {
         self.socket.as_deref()

@@ -104,9 +104,7 @@ pub(super) fn of_machine(facts: &Facts) -> Vec<Finding> {
         ),
     }));
     let obstacle = facts.network.filter(|_| facts.docker.is_ok());
-    found.extend(
-        obstacle.map(|why| problem("network", why, "install iptables, and run 'modprobe tun'")),
-    );
+    found.extend(obstacle.map(|(why, fix)| problem("network", why, fix)));
     found.push(firewall(facts));
     found
 }
@@ -178,13 +176,16 @@ pub(super) fn of_cluster(status: &Status) -> Vec<Finding> {
             "flocker node add USER@HOST",
         ),
     }];
-    let (links, others): (Vec<_>, Vec<_>) =
-        status.attention.iter().partition(|it| it.text.contains(" cannot reach the "));
+    let (links, mut others): (Vec<_>, Vec<_>) = status
+        .problems()
+        .map(|(cause, _)| cause)
+        .partition(|it| it.text.contains(" cannot reach the "));
     let open = "allow the control and data ports (UDP 4523 and 4524 by default) in both directions";
     let mut ports: Vec<Finding> = links.iter().map(|it| problem("ports", &it.text, open)).collect();
     for node in &nodes {
         if node.liveness != Liveness::Live {
             let text = format!("node {} is not responding", node.name);
+            others.retain(|other| !other.text.starts_with(&text));
             ports.push(problem("ports", text, format!("start its agent, and {open}")));
         } else if node.control.is_some_and(|at| at.ip().is_loopback()) && nodes.len() == 1 {
             let text = format!("node {} advertises a loopback address", node.name);
@@ -287,7 +288,10 @@ mod tests {
                 Facts { routes: vec!["tcp://:80-81".to_owned()], ..healthy() },
                 Some("ufw allow 80:81/tcp"),
             ),
-            (Facts { network: Some("no"), ..healthy() }, Some("install iptables")),
+            (
+                Facts { network: Some(("no", "install iptables")), ..healthy() },
+                Some("install iptables"),
+            ),
             (Facts { ufw: rules("4523,4524/tcp ALLOW x"), ..healthy() }, Some("ufw allow")),
             (Facts { ufw: rules("4523 ALLOW x\n4524 DENY x"), ..healthy() }, Some("ufw allow")),
             (

@@ -1,11 +1,10 @@
 //! Reads the facts about this machine that `flocker doctor` judges. It sends no packet to a peer.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use flocker_base::Name;
-use rustix::net::sockopt;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::process::Command;
@@ -37,8 +36,8 @@ pub(super) struct Facts {
     pub(super) ports: [u16; 2],
     /// The ports that clients connect to, such as `tcp://:80`.
     pub(super) routes: Vec<String>,
-    /// Why containers would get no network.
-    pub(super) network: Option<&'static str>,
+    /// Why containers would get no network, and the fix.
+    pub(super) network: Option<(&'static str, &'static str)>,
     /// What `ufw` and `firewall-cmd` list, if they are active.
     pub(super) ufw: Option<String>,
     pub(super) firewalld: Option<String>,
@@ -78,12 +77,21 @@ pub(super) async fn inspect(status: &Result<Status, ApiError>, has_backups: bool
     }
 }
 
-fn network_obstacle() -> Option<&'static str> {
+fn network_obstacle() -> Option<(&'static str, &'static str)> {
     let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
     if !path.split(':').any(|it| Path::new(it).join("iptables-restore").exists()) {
-        return Some("iptables is not installed");
+        return Some(("iptables is not installed", "install iptables"));
     }
-    (!Path::new("/dev/net/tun").exists()).then_some("/dev/net/tun is missing")
+    #[cfg(target_os = "linux")]
+    if rustix::fs::statvfs(config_file::state_dir())
+        .is_ok_and(|mount| mount.f_flag.contains(rustix::fs::StatVfsMountFlags::NOEXEC))
+    {
+        return Some((
+            "the state directory is mounted with noexec",
+            "mount it without that option",
+        ));
+    }
+    (!Path::new("/dev/net/tun").exists()).then_some(("/dev/net/tun is missing", "modprobe tun"))
 }
 
 /// What a program prints, if it exists and prints anything.
@@ -110,11 +118,21 @@ async fn ping_docker(path: &Path) -> Result<(), String> {
 }
 
 /// The path MTU as far as the kernel knows it.
+#[cfg(target_os = "linux")]
 fn mtu_to(peer: SocketAddr) -> Option<u32> {
+    use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
+
+    use rustix::net::sockopt;
+
     let socket = match peer {
         SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)),
         SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)),
     };
     let socket = socket.ok().filter(|socket| socket.connect(peer).is_ok())?;
     if peer.is_ipv4() { sockopt::ip_mtu(&socket).ok() } else { sockopt::ipv6_mtu(&socket).ok() }
+}
+
+#[cfg(not(target_os = "linux"))]
+const fn mtu_to(_peer: SocketAddr) -> Option<u32> {
+    None
 }

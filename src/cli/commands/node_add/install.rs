@@ -5,13 +5,17 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::ApiError;
+use flocker_base::ClusterId;
+
+use crate::api::{ApiError, ErrorCode};
 use crate::cli::commands::CHANGING;
 use crate::cli::config_file::{self, Setting};
-use crate::cli::error;
+use crate::cli::remote::binaries::Binary;
 use crate::cli::remote::ssh::{self, Session};
+use crate::cli::{error, remote};
 use crate::render::values::clean;
 use crate::restic;
 
@@ -22,28 +26,34 @@ const UNIT_FILE: &str = "/usr/lib/systemd/system/flocker.service";
 const UNIT: &str = include_str!("../../../../scripts/debian/flocker.service");
 /// Makes a reboot stop the containers only after the agent has handed them over.
 const SLICE_ORDER: &str = include_str!("../../../../scripts/debian/slice.conf");
+const NEEDRESTART: &str = include_str!("../../../../scripts/debian/needrestart.conf");
+/// The pause between two attempts to reach a starting agent.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Time to send the binary.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// Installs its input as the program `$2`, if that is complete (`$1` bytes) and prints its version for `$3`.
+/// Installs its input as the program `$2`, if that is complete (`$1` bytes) and prints the name `$3` for `$4`.
 const INSTALL: &str = r#"
 set -e
 new=$(mktemp "${2%/*}/.flocker.XXXXXX")
 trap 'rm -f "$new"' EXIT
+trap "exit 1" HUP PIPE
 cat >"$new"
 [ "$(wc -c <"$new")" -eq "$1" ] || { echo "the upload is incomplete" >&2; exit 1; }
 chmod 755 "$new"
-"$new" "$3" | grep -q "^${2##*/} " || exit 1
+said=$("$new" "$4" 2>&1 | head -n 1)
+case $said in "$3 "*) ;; *) echo "the binary does not run as $3${said:+: $said}" >&2; exit 1 ;; esac
 sync "$new"
 mv -f "$new" "$2"
 "#;
 
-/// Writes its input to the file `$1`, with the mode `$2`.
+/// Writes its input to the file `$1`, with the mode `$2`, if it is complete (`$3` bytes).
 const WRITE: &str = r#"
 set -e
 (umask 022; mkdir -p "${1%/*}")
 umask 077
 cat >"$1.new"
+[ "$(wc -c <"$1.new")" -eq "$3" ]
 chmod "$2" "$1.new"
 sync "$1.new"
 mv -f "$1.new" "$1"
@@ -57,17 +67,19 @@ const START: &str = "systemctl reset-failed flocker 2>/dev/null; \
 const HAS_FAILED: &str = "systemctl is-failed --quiet flocker || \
      [ \"$(systemctl show --value --property NRestarts flocker)\" -gt 0 ]";
 
-const GIVE_UP: &str = "systemctl disable --quiet --now flocker; \
-     journalctl --unit flocker --lines 50 --output cat --no-pager; exit 0";
+const LOG: &str = "journalctl --unit flocker --lines 50 --output cat --no-pager";
 
 async fn as_root(session: &Session, script: &str, arguments: &[&str]) -> Result<String, ApiError> {
     session.run(&ssh::as_root(&ssh::script(script, arguments)), Stdio::null(), CHANGING).await
 }
 
-/// Installs this file, or the running binary.
-pub(super) async fn binary(session: &Session, file: Option<&Path>) -> Result<(), ApiError> {
-    let path = file.unwrap_or(Path::new("/proc/self/exe"));
-    upload(session, path, "/usr/bin/flocker", "--version").await
+/// Installs the binary under the path `to`.
+pub(in crate::cli) async fn binary(
+    session: &Session,
+    binary: &Binary,
+    to: &str,
+) -> Result<(), ApiError> {
+    upload(session, &binary.path, to, ["flocker", "--version"]).await
 }
 
 /// Copies this machine's restic to one that has no recent one. The error says why it still has none.
@@ -75,29 +87,35 @@ pub(super) async fn restic(session: &Session) -> Result<(), String> {
     let theirs = as_root(session, "restic version", &[]).await.unwrap_or_default();
     let Err(why) = restic::judge_version(&theirs) else { return Ok(()) };
     let (own, _) = restic::installed().await.map_err(|_none| why.clone())?;
-    upload(session, &own, "/usr/local/bin/restic", "version").await.map_err(|_other_platform| why)
+    upload(session, &own, "/usr/local/bin/restic", ["restic", "version"])
+        .await
+        .map_err(|_other_platform| why)
 }
 
-async fn upload(session: &Session, path: &Path, to: &str, version: &str) -> Result<(), ApiError> {
+async fn upload(
+    session: &Session,
+    path: &Path,
+    to: &str,
+    [name, version]: [&str; 2],
+) -> Result<(), ApiError> {
     let opened = File::open(path).and_then(|file| Ok((file.metadata()?.len().to_string(), file)));
     let (length, file) =
         opened.map_err(|it| error::of_io(format!("cannot read {}: {it}", path.display()), &it))?;
-    let words = ssh::as_root(&ssh::script(INSTALL, &[&length, to, version]));
+    let words = ssh::as_root(&ssh::script(INSTALL, &[&length, to, name, version]));
     session.run(&words, file.into(), UPLOAD_TIMEOUT).await.map(drop).map_err(|error| {
         error.hint("if the binary does not run on that machine, specify another with --binary FILE")
     })
 }
 
 async fn write(session: &Session, path: &str, mode: &str, text: &str) -> Result<(), ApiError> {
-    // An anonymous file in memory: the text may be a token.
-    let input = || -> io::Result<File> {
-        let memory = rustix::fs::memfd_create("input", rustix::fs::MemfdFlags::CLOEXEC)?;
-        let mut file = File::from(memory);
-        file.write_all(text.as_bytes())?;
-        io::Seek::rewind(&mut file).map(|()| file)
+    // A pipe, because the text may be a token. Its buffer is filled by a thread of its own.
+    let input = || -> io::Result<io::PipeReader> {
+        let ((reader, mut writer), text) = (io::pipe()?, text.to_owned());
+        std::thread::Builder::new().spawn(move || writer.write_all(text.as_bytes())).map(|_| reader)
     };
     let input = input().map_err(|it| ApiError::internal(format!("cannot prepare {path}: {it}")))?;
-    let words = ssh::as_root(&ssh::script(WRITE, &[path, mode]));
+    let length = text.len().to_string();
+    let words = ssh::as_root(&ssh::script(WRITE, &[path, mode, &length]));
     session.run(&words, input.into(), CHANGING).await.map(drop)
 }
 
@@ -114,15 +132,51 @@ pub(super) async fn start(
         config.push_str(&format!("join-file = {JOIN_FILE}\n"));
     }
     write(session, config_file::DEFAULT_PATH, "644", &config).await?;
+    units(session).await?;
+    as_root(session, START, &[]).await.map(drop)
+}
+
+/// Writes the files that `scripts/debian/install-units` installs.
+pub(in crate::cli) async fn units(session: &Session) -> Result<(), ApiError> {
     write(session, UNIT_FILE, "644", UNIT).await?;
     for slice in ["flocker", "flocker-"] {
         let path = format!("/usr/lib/systemd/system/{slice}.slice.d/order.conf");
         write(session, &path, "644", SLICE_ORDER).await?;
     }
-    as_root(session, START, &[]).await.map(drop)
+    write(session, "/etc/needrestart/conf.d/flocker.conf", "644", NEEDRESTART).await
 }
 
-pub(super) async fn has_failed(session: &Session) -> bool {
+/// Waits until the agent responds. If it exits instead, the error is the last one in its log.
+pub(in crate::cli) async fn started(
+    session: &Arc<Session>,
+    limit: Duration,
+) -> Result<ClusterId, ApiError> {
+    let responded = async {
+        loop {
+            match remote::cluster_of(session).await {
+                Ok(id) => return Some(id),
+                Err(_) if has_failed(session).await => return None,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    };
+    let why = match tokio::time::timeout(limit, responded).await {
+        Ok(Some(id)) => return Ok(id),
+        Ok(None) => {
+            let log = as_root(session, LOG, &[]).await.unwrap_or_default();
+            clean(
+                log.lines()
+                    .rev()
+                    .find_map(|line| line.strip_prefix("error: "))
+                    .unwrap_or("it exited"),
+            )
+        }
+        Err(_elapsed) => "it did not respond in time".to_owned(),
+    };
+    Err(ApiError::new(ErrorCode::NoAgent, why))
+}
+
+pub(in crate::cli) async fn has_failed(session: &Session) -> bool {
     as_root(session, HAS_FAILED, &[]).await.is_ok()
 }
 
@@ -130,10 +184,8 @@ pub(super) async fn remove_join_file(session: &Session) -> Result<(), ApiError> 
     as_root(session, r#"rm -f "$1""#, &[JOIN_FILE]).await.map(drop)
 }
 
-/// Stops an agent that does not come up, and returns the last error in its log.
-pub(super) async fn give_up(session: &Session) -> Result<String, ApiError> {
-    let log = as_root(session, GIVE_UP, &[]).await?;
-    remove_join_file(session).await?;
-    let error = log.lines().rev().find_map(|line| line.strip_prefix("error: "));
-    Ok(error.map_or_else(|| "the agent did not respond in time".to_owned(), clean))
+/// Stops an agent that does not come up.
+pub(super) async fn give_up(session: &Session) -> Result<(), ApiError> {
+    as_root(session, "systemctl disable --quiet --now flocker; exit 0", &[]).await?;
+    remove_join_file(session).await
 }

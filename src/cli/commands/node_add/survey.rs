@@ -4,8 +4,11 @@ use std::collections::BTreeMap;
 use std::process::Stdio;
 
 use super::install::CONFIG_HEADER;
+use super::packages::PROGRAMS;
+use super::setting;
 use crate::api::{ApiError, ErrorCode};
 use crate::cli::commands::CHANGING;
+use crate::cli::config_file::Setting;
 use crate::cli::remote::ssh::{self, Session};
 use crate::cli::{config_file, defaults};
 use crate::render::values::clean;
@@ -16,10 +19,14 @@ const SCRIPT: &str = r#"
 echo "system=$(uname -s)"
 echo "arch=$(uname -m)"
 echo "hostname=$(uname -n)"
-echo "version=$(flocker --version 2>/dev/null)"
+echo "version=$(/usr/bin/flocker --version 2>/dev/null)"
 [ -d /run/systemd/system ] && echo systemd=yes
 [ -S "$2" ] && echo docker=yes
-command -v mkfs.btrfs >/dev/null && echo btrfs=yes
+[ -r /etc/os-release ] && (. /etc/os-release; echo "distribution=$ID $ID_LIKE")
+PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin
+for program in dockerd iptables mkfs.btrfs restic; do
+  command -v $program >/dev/null && echo $program=yes
+done
 for state in "$1" "$(sed -n 's/^state-dir = //p' "$3" 2>/dev/null)"; do
   [ -n "$state" ] && { [ -e "$state/identity" ] || [ -e "$state/outside" ]; } && echo state=yes
 done
@@ -30,38 +37,31 @@ exit 0
 
 /// What a machine has.
 #[derive(Debug)]
-pub(super) struct Survey(BTreeMap<String, String>);
-
-/// What is to be done there.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Plan {
-    pub(super) install_binary: bool,
-    pub(super) warnings: Vec<&'static str>,
-}
+pub(in crate::cli) struct Survey(BTreeMap<String, String>);
 
 impl Survey {
-    pub(super) async fn take(
-        session: &Session,
-        state_dir: Option<&str>,
-        docker: Option<&str>,
-    ) -> Result<Self, ApiError> {
+    pub(super) async fn take(session: &Session, settings: &[Setting]) -> Result<Self, ApiError> {
         let arguments = [
-            state_dir.unwrap_or(defaults::SYSTEM_STATE_DIR),
-            docker.unwrap_or(defaults::DOCKER_SOCKET),
+            setting(settings, "state-dir").unwrap_or(defaults::SYSTEM_STATE_DIR),
+            setting(settings, "docker").unwrap_or(defaults::DOCKER_SOCKET),
             config_file::DEFAULT_PATH,
             CONFIG_HEADER,
         ];
         let words = ssh::as_root(&ssh::script(SCRIPT, &arguments));
-        Ok(Self::parse(&session.run(&words, Stdio::null(), CHANGING).await?))
+        let mut survey = Self::parse(&session.run(&words, Stdio::null(), CHANGING).await?);
+        survey.0.extend(
+            settings.iter().filter(|(name, _)| name == "storage" || name == "witness").cloned(),
+        );
+        Ok(survey)
     }
 
-    fn parse(text: &str) -> Self {
+    pub(in crate::cli) fn parse(text: &str) -> Self {
         let pairs = text.lines().filter_map(|line| line.split_once('='));
         let pairs = pairs.filter(|(_, value)| !value.is_empty());
         Self(pairs.map(|(name, value)| (name.to_owned(), clean(value))).collect())
     }
 
-    fn get(&self, name: &str) -> Option<&str> {
+    pub(in crate::cli) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
     }
 
@@ -70,8 +70,8 @@ impl Survey {
         defaults::name_from_host(self.get("hostname")?).map(|name| name.to_string())
     }
 
-    /// `has_binary`: the user named the binary to install.
-    pub(super) fn plan(&self, has_binary: bool) -> Result<Plan, ApiError> {
+    /// Whether a binary is to be installed, or why the machine is refused. `has_binary`: the user named one.
+    pub(super) fn plan(&self, has_binary: bool) -> Result<bool, ApiError> {
         let refuse = |text: &str, hint: &str| Err(ApiError::new(ErrorCode::Usage, text).hint(hint));
         if self.get("system") != Some("Linux") || self.get("systemd").is_none() {
             let hint = "run 'flocker up' there under its service manager";
@@ -86,32 +86,42 @@ impl Survey {
             return refuse(&format!("{file} has settings that would be overridden"), hint);
         }
         let own = concat!("flocker ", env!("CARGO_PKG_VERSION"));
-        let arch = self.get("arch").unwrap_or("unknown");
-        let install_binary = match self.get("version") {
-            _ if has_binary => true,
-            Some(version) if version == own => false,
+        match self.get("version").filter(|_| !has_binary) {
+            None => Ok(true),
+            Some(version) if version == own => Ok(false),
             Some(version) => {
                 let hint = "upgrade it, or replace it with --binary FILE";
-                return refuse(&format!("it has {version}, but this is {own}"), hint);
+                refuse(&format!("it has {version}, but this is {own}"), hint)
             }
-            None if arch == std::env::consts::ARCH => true,
-            None => {
-                let hint = format!("specify a flocker binary for {arch} with --binary FILE");
-                return refuse("this binary is for another architecture", &hint);
-            }
+        }
+    }
+
+    /// Whether a program is missing that a node with its settings uses.
+    pub(super) fn lacks(&self, program: &str) -> bool {
+        let is_needed = match program {
+            _ if self.get("witness") == Some("true") => false,
+            "dockerd" => self.get("docker").is_none(),
+            "mkfs.btrfs" => !self
+                .get("storage")
+                .is_some_and(|kind| kind.starts_with("dir") || kind.starts_with("zfs")),
+            _ => true,
         };
-        let missing = [
-            (
-                "docker",
-                "Docker is not running, so the node cannot run containers: install docker.io",
-            ),
-            (
-                "btrfs",
-                "mkfs.btrfs is required for btrfs storage but is missing: install btrfs-progs",
-            ),
-        ];
-        let warnings = missing.iter().filter(|it| self.get(it.0).is_none()).map(|it| it.1);
-        Ok(Plan { install_binary, warnings: warnings.collect() })
+        is_needed && self.get(program).is_none()
+    }
+
+    pub(super) fn warnings(&self) -> Vec<String> {
+        // This machine's restic may be copied there.
+        let missing =
+            PROGRAMS.iter().filter(|(program, _)| *program != "restic" && self.lacks(program));
+        let missing = missing.map(|(program, purpose)| {
+            format!("{program} is missing, so the node cannot {purpose}")
+        });
+        let is_stopped = self.get("dockerd").is_some() && self.get("docker").is_none();
+        missing
+            .chain(is_stopped.then(|| {
+                "Docker is not running: start it with 'systemctl enable --now docker'".to_owned()
+            }))
+            .collect()
     }
 }
 
@@ -119,22 +129,21 @@ impl Survey {
 mod tests {
     use super::*;
 
-    fn plan(more: &str, has_binary: bool) -> Result<Plan, String> {
-        let arch = std::env::consts::ARCH;
-        let text = format!("system=Linux\narch={arch}\nversion=\nsystemd=yes\nbtrfs=yes\n{more}");
+    fn plan(more: &str, has_binary: bool) -> Result<bool, String> {
+        let text = format!("system=Linux\nversion=\nsystemd=yes\n{more}");
         Survey::parse(&text).plan(has_binary).map_err(|error| error.message)
     }
 
     #[test]
     fn a_binary_is_installed_unless_this_version_is_there() {
-        let installs = |more, has_binary| plan(more, has_binary).map(|it| it.install_binary);
-        assert_eq!(installs("", false), Ok(true));
+        assert_eq!(plan("", false), Ok(true));
+        assert_eq!(plan(concat!("version=flocker ", env!("CARGO_PKG_VERSION")), false), Ok(false));
+        assert_eq!(plan("version=flocker 0.1.0\narch=m68k", true), Ok(true));
         assert_eq!(
-            installs(concat!("version=flocker ", env!("CARGO_PKG_VERSION")), false),
-            Ok(false)
+            Survey::parse("iptables=yes\nstorage=dir").warnings().len(),
+            1,
+            "Docker is missing"
         );
-        assert_eq!(installs("version=flocker 0.1.0\narch=m68k", true), Ok(true));
-        assert_eq!(plan("", false).expect("a plan").warnings.len(), 1, "Docker is missing");
     }
 
     #[test]
@@ -143,7 +152,6 @@ mod tests {
             ("state=yes", "state of a node"),
             ("config=/etc/default/flocker", "/etc/default/flocker has settings"),
             ("version=flocker 0.1.0", "it has flocker 0.1.0"),
-            ("arch=m68k", "another architecture"),
             ("system=FreeBSD", "Linux with systemd"),
         ] {
             assert!(plan(more, false).expect_err(more).contains(part), "{more}");
