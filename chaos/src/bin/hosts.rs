@@ -5,8 +5,11 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
 use clap::Parser;
+use flocker_base::durable::write_plain;
 use flocker_chaos::harness::binary;
 use flocker_chaos::harness::fleet::{self, Fleet};
+use flocker_chaos::harness::machine::Machine;
+use flocker_chaos::harness::netns::Hosts;
 use flocker_chaos::say;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -24,6 +27,10 @@ struct Arguments {
     /// Images that the first machine has, as `scripts/image` makes them; the others get them from it.
     #[arg(long, value_delimiter = ',', default_value = "busybox")]
     images: Vec<String>,
+    /// Start no agents, and give every machine the images. `$FLOCKER_HOSTS/host-N/enter COMMAND` runs a
+    /// command on a machine.
+    #[arg(long, requires = "command")]
+    no_agents: bool,
     #[arg(long, hide = true)]
     apart: bool,
     /// What to run instead of a shell.
@@ -58,9 +65,12 @@ fn code(ended: std::process::ExitStatus) -> ExitCode {
 
 #[tokio::main]
 async fn inside(arguments: Arguments) -> Result<ExitCode> {
-    let Arguments { hosts, images, command, .. } = arguments;
+    let Arguments { hosts, images, command, no_agents, .. } = arguments;
     let archives: Result<Vec<PathBuf>> = images.iter().map(|i| fleet::image(i)).collect();
     let archives = archives?;
+    if no_agents {
+        return Box::pin(without_agents(hosts, &archives, &command)).await;
+    }
     let names: Vec<_> = (1..=hosts).map(|n| (format!("host-{n}"), "here")).collect();
     let fleet = Box::pin(Fleet::start(&names)).await?;
     let (first, node) = (fleet.machine(0)?, &fleet.mesh.nodes()[0]);
@@ -89,6 +99,28 @@ async fn inside(arguments: Arguments) -> Result<ExitCode> {
         .env("PATH", paths.context("a folder's name has a colon")?)
         .env("FLOCKER_SOCKET", fleet.mesh.folder().join(node.name()).join("api.sock"))
         .env("DOCKER_HOST", format!("unix://{}", first.socket().display()));
+    let ended = tokio::task::spawn_blocking(move || command.status()).await?;
+    Ok(code(ended.with_context(|| format!("cannot run {program}"))?))
+}
+
+async fn without_agents(count: u8, archives: &[PathBuf], words: &[String]) -> Result<ExitCode> {
+    let directory = tempfile::Builder::new().prefix("flocker-hosts-").tempdir()?;
+    let disks: Vec<_> = (1..=count).map(|n| directory.path().join(format!("host-{n}"))).collect();
+    let hosts = Hosts::make(disks.clone(), "4g")?;
+    let mut machines = Vec::new();
+    for (host, disk) in disks.iter().enumerate() {
+        let machine = Machine::start(&hosts, host, disk).await?;
+        for archive in archives {
+            machine.docker(&["load", "--input", &archive.display().to_string()])?;
+        }
+        let launcher = machine.launcher().join(std::ffi::OsStr::new(" "));
+        let script = format!("#!/bin/sh\nexec {} \"$@\"\n", launcher.display());
+        write_plain(&disk.join("enter"), script.as_bytes(), 0o700)?;
+        machines.push(machine);
+    }
+    let (program, words) = words.split_first().context("no command is given")?;
+    let mut command = Command::new(program);
+    command.args(words).env("FLOCKER_HOSTS", directory.path());
     let ended = tokio::task::spawn_blocking(move || command.status()).await?;
     Ok(code(ended.with_context(|| format!("cannot run {program}"))?))
 }

@@ -1,0 +1,73 @@
+#!/bin/sh
+# The steps of `flocker upgrade` on a node, as root: STEP [RUN [ARGUMENT]]
+set -eu
+installed=/usr/bin/flocker staged=/usr/bin/.flocker-new previous=/usr/bin/.flocker-previous
+journal=/var/lib/flocker-upgrade owner=/run/flocker-upgrade.owner
+
+fail() {
+  echo "$1" >&2
+  exit 1
+}
+
+checksum() { sha256sum <"$1" | cut -d " " -f 1; }
+
+# The running binary, which a package may have replaced on the disk.
+running() {
+  exe=/proc/$(systemctl show --value --property MainPID flocker)/exe
+  case $(readlink "$exe") in "$installed" | "$installed (deleted)") echo "$exe" ;; esac
+}
+
+# One script does all of it, so that losing the client does not leave the agent stopped.
+start_staged() {
+  trap "" HUP PIPE
+  systemctl daemon-reload
+  systemctl stop flocker
+  mv -f "$staged" "$installed"
+  sync /usr/bin
+  systemctl reset-failed flocker 2>/dev/null || true
+  systemctl restart --no-block flocker
+}
+
+case $1 in
+  inspect | claim) ;;
+  *) [ "$(cat "$owner")" = "$2" ] || fail "another upgrade has taken over, or the machine has rebooted" ;;
+esac
+
+case $1 in
+  inspect)
+    exe=$(running)
+    echo "arch=$(uname -m)"
+    sum=$(checksum "$installed")
+    echo "installed=$sum"
+    if [ -n "$exe" ]; then
+      [ "$(readlink "$exe")" = "$installed" ] || sum=$(checksum "$exe")
+      echo "running=$sum"
+    fi
+    [ ! -e "$journal" ] || printf "journal=%s\n" "$(cat "$journal")"
+    ;;
+  claim) echo "$2" >"$owner" ;;
+  confirm-claim) ;;
+  check)
+    "$staged" config show --local >/dev/null
+    "$staged" --version
+    ;;
+  unstage) rm -f "$staged" ;;
+  begin)
+    cp -f "$(running)" "$previous"
+    printf %s "$3" >"$journal.new"
+    sync "$previous" "$journal.new"
+    mv -f "$journal.new" "$journal"
+    sync /var/lib
+    ;;
+  install)
+    [ "$(checksum "$staged")" = "$3" ] || fail "$staged does not match its checksum"
+    start_staged
+    ;;
+  revert)
+    install -m 755 "$previous" "$staged"
+    sync "$staged"
+    start_staged
+    ;;
+  finish) rm -f "$journal" "$previous" "$staged" ;;
+  *) fail "unknown step: $1" ;;
+esac
