@@ -33,17 +33,25 @@ pub fn volume(it: &VolumeDetails, style: &Style) -> String {
     let service = it.service.as_ref().map_or_else(|| "none".to_owned(), ToString::to_string);
     let limit = it.size_limit.map_or_else(|| "none".to_owned(), bytes);
     let failover = format!("{:?}", it.failover).to_lowercase();
+    let snapshots = match it.snapshot_every_ms {
+        crate::manifest::policy::NEVER_MS => {
+            "no periodic snapshots: replicas lack the writes since the last one".to_owned()
+        }
+        every => format!(
+            "snapshot every {} if data changed; lag limit for failover: {}",
+            span(every),
+            span(it.lag_limit_ms)
+        ),
+    };
     let mut text = format!(
         "{}  (id {})\n  service {service}, master {}, size limit {limit}\n  desired replicas: {} \
-         local, {} remote; failover: {failover}\n  snapshot every {} if data changed; lag limit \
-         for failover: {}\n  retention: all snapshots for {}, hourly for {}, daily for {}\n",
+         local, {} remote; failover: {failover}\n  {snapshots}\n  \
+         retention: all snapshots for {}, hourly for {}, daily for {}\n",
         it.name,
         it.id,
         or_unknown(it.master.as_ref()),
         it.replicas,
         it.remote_replicas,
-        span(it.snapshot_every_ms),
-        span(it.lag_limit_ms),
         span(it.keep_all_ms),
         span(it.keep_hourly_ms),
         span(it.keep_daily_ms),

@@ -41,3 +41,25 @@ async fn check(fleet: &mut Fleet) -> Result<()> {
     eventually("it runs without data", || project.expect("b", "ls /data; hostname -i", &expected))
         .await
 }
+
+#[test]
+fn a_volume_changes_its_storage_and_moves_with_its_data() {
+    fleet::run(&HOSTS, &["busybox"], async |fleet| change_storage(fleet).await).expect("it holds");
+}
+
+async fn change_storage(fleet: &mut Fleet) -> Result<()> {
+    fleet.load(&["busybox"])?;
+    let mut project = Project::copy_of(fleet, &fixture("storage")).await?;
+    let mut expected = String::new();
+    for (storage, btrfs_mounts) in [("dir", 0), ("pool", 1), ("dir", 0)] {
+        project.deploy_with(&[("STORAGE", storage)]).await?;
+        project.exec("db", &format!("echo {storage} >>/data/log")).await?;
+        expected += &format!("{storage}\n");
+        project.move_on("db").await?;
+        let script = "cat /data/log; grep ' /data btrfs' /proc/mounts | wc -l";
+        project.expect("db", script, &format!("{expected}{btrfs_mounts}\n")).await?;
+    }
+    project.replicate("db").await?;
+    project.fail_over(fleet, "db").await?;
+    eventually("it has failed over", || project.expect("db", "cat /data/log", &expected)).await
+}

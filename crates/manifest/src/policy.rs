@@ -11,6 +11,10 @@ pub const MAX_REPLICAS: u8 = 7;
 /// Smallest size limit: below it not even an empty database fits.
 pub const MIN_SIZE: u64 = 1024 * 1024;
 
+/// The snapshot interval that stands for `never`. To older agents it is ten years.
+pub const NEVER_MS: u64 = 315_576_000_000;
+const NEVER: Duration = Duration::from_millis(NEVER_MS);
+
 /// How long what is run round a snapshot may take, in milliseconds.
 pub(super) const HOOK_TIMES: std::ops::RangeInclusive<u64> = 100..=600_000;
 
@@ -56,12 +60,23 @@ impl PolicyDraft {
     #[must_use]
     pub fn onto(&self, policy: &VolumePolicy) -> VolumePolicy {
         let span = |wish: Option<u64>, or: Duration| wish.map_or(or, Duration::from_millis);
+        let snapshot_interval = span(self.snapshot_every_ms, policy.snapshot_interval);
+        let (lag_limit, failover) = if snapshot_interval == NEVER {
+            (NEVER, Failover::Manual)
+        } else if policy.snapshot_interval == NEVER {
+            (
+                VolumePolicy::default().lag_limit.max(snapshot_interval.saturating_mul(4)),
+                policy.failover,
+            )
+        } else {
+            (policy.lag_limit, policy.failover)
+        };
         VolumePolicy {
             local_replicas: self.replicas.unwrap_or(policy.local_replicas),
             remote_replicas: self.remote_replicas.unwrap_or(policy.remote_replicas),
-            snapshot_interval: span(self.snapshot_every_ms, policy.snapshot_interval),
-            lag_limit: span(self.lag_limit_ms, policy.lag_limit),
-            failover: self.failover.unwrap_or(policy.failover),
+            snapshot_interval,
+            lag_limit: span(self.lag_limit_ms, lag_limit),
+            failover: self.failover.unwrap_or(failover),
             keep: Keeping {
                 all: span(self.keep_all_ms, policy.keep.all),
                 hourly: span(self.keep_hourly_ms, policy.keep.hourly),
@@ -93,6 +108,14 @@ impl PolicyDraft {
 /// # Errors
 /// What is wrong, and what to do.
 pub fn check(policy: &VolumePolicy) -> Result<(), (&'static str, &'static str)> {
+    if policy.snapshot_interval == NEVER
+        && (policy.failover != Failover::Manual || policy.lag_limit < NEVER)
+    {
+        return Err((
+            "a volume without periodic snapshots cannot fail over automatically",
+            "omit 'failover' and 'lag-limit', or give 'snapshot-every' a time",
+        ));
+    }
     if policy.lag_limit < policy.snapshot_interval {
         return Err((
             "'lag-limit' is smaller than 'snapshot-every': no replica could ever take over \
@@ -181,6 +204,20 @@ mod tests {
         assert_eq!(PolicyDraft::default().onto(&old), old);
         let none = PolicyDraft { size: Some(0), ..Default::default() };
         assert_eq!(none.onto(&old), VolumePolicy { size_limit: None, ..old });
+    }
+
+    #[test]
+    fn a_volume_without_periodic_snapshots_never_fails_over_automatically() {
+        let every = |ms, failover| PolicyDraft {
+            snapshot_every_ms: Some(ms),
+            failover,
+            ..Default::default()
+        };
+        let usual = VolumePolicy::default();
+        let never = every(NEVER_MS, None).onto(&usual);
+        assert_eq!((never.failover, check(&never)), (Failover::Manual, Ok(())));
+        assert!(check(&every(NEVER_MS, Some(Failover::Auto)).onto(&usual)).is_err());
+        assert_eq!(every(5000, Some(Failover::Auto)).onto(&never), usual);
     }
 
     proptest! {

@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_base::{Epoch, VolumeId, WallTime};
+use flocker_base::{Epoch, Head, VolumeId, WallTime};
 
 use crate::file_tree::{self, Pace, Sound, Tree};
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
@@ -65,6 +66,29 @@ pub trait Backend: Send + Sync + Debug {
         guid: Guid,
         quiesce: &dyn Quiesce,
     ) -> Result<Option<SnapshotInfo>>;
+
+    /// Takes a snapshot, changed or not, whose sequence number is above that of `after`: the history continues from
+    /// another storage. Nothing may be writing.
+    ///
+    /// # Errors
+    /// As [`Backend::snapshot`].
+    fn snapshot_after(&self, volume: VolumeId, _after: Head, _keep: &Keep) -> Result<SnapshotInfo> {
+        Err(BackendError::Unsupported { volume, what: "its storage cannot be changed".to_owned() })
+    }
+
+    /// The storage of a volume that is a plain directory beside the pool.
+    fn outside_pool(&self, _volume: VolumeId) -> Option<Arc<dyn Backend>> {
+        None
+    }
+
+    /// Takes a writable volume, on which nothing runs, into a plain directory or into the pool. A volume that does not
+    /// exist is created there. A backend with one storage only creates it.
+    ///
+    /// # Errors
+    /// [`BackendError::Full`], or what the disk said. The volume keeps its data.
+    fn change_storage(&self, volume: VolumeId, _to_plain: bool, _keep: &Keep) -> Result<()> {
+        if self.exists(volume)? { Ok(()) } else { self.create(volume) }
+    }
 
     /// Which of these writable volumes may have changed since their newest snapshot: one query for
     /// all of them, much cheaper than a snapshot of each. A volume that is left out did not change;

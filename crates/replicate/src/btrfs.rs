@@ -19,7 +19,6 @@ use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
@@ -27,7 +26,7 @@ use flocker_base::{Epoch, Head, VolumeId, WallTime};
 use crate::backend::Backend;
 use crate::error::{BackendError, Result};
 use crate::file_tree::{self, FolderTree, Pace, Sound, Tree};
-use crate::hooks::Quiesce;
+use crate::hooks::{Quiesce, Still};
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
 use crate::space::{PoolSpace, VolumeSpace};
@@ -170,7 +169,13 @@ impl Backend for BtrfsBackend {
         guid: Guid,
         quiesce: &dyn Quiesce,
     ) -> Result<Option<SnapshotInfo>> {
-        self.volume(volume)?.snapshot(epoch, now, guid, quiesce)
+        self.volume(volume)?.snapshot(epoch, now, guid, quiesce, None)
+    }
+
+    fn snapshot_after(&self, volume: VolumeId, after: Head, keep: &Keep) -> Result<SnapshotInfo> {
+        let taken =
+            self.volume(volume)?.snapshot(keep.epoch, keep.now, keep.guid, &Still, Some(after))?;
+        taken.ok_or(BackendError::NotWritable(volume))
     }
 
     fn changed(&self, volumes: &[VolumeId]) -> Result<BTreeSet<VolumeId>> {
@@ -300,7 +305,7 @@ impl Backend for BtrfsBackend {
         let volume = self.volume(volume)?;
         volume.record().anywhere(&snapshot)?;
         fs::create_dir(into).map_err(|e| BackendError::io("create", into, e))?;
-        copy(&volume.snapshot_path(&snapshot), into)
+        crate::fs::copy::archive(&volume.snapshot_path(&snapshot), into)
     }
 
     fn open(&self, volume: VolumeId, snapshot: Guid) -> Result<Box<dyn Tree>> {
@@ -368,21 +373,4 @@ impl Backend for BtrfsBackend {
 #[must_use]
 pub fn is_btrfs(folder: &Path) -> bool {
     File::open(folder).and_then(ioctl::info).is_ok()
-}
-
-/// Copies a folder with all that the system keeps of files: the program that every system has does it
-/// right, down to holes, links and access lists, and shares the content where it can.
-fn copy(from: &Path, into: &Path) -> Result<()> {
-    let copied = Command::new("cp")
-        .args(["--archive", "--reflink=auto", "--no-target-directory", "--"])
-        .args([from, into])
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .output()
-        .map_err(|e| BackendError::io("run 'cp' for", into, e))?;
-    if copied.status.success() {
-        return Ok(());
-    }
-    let said = String::from_utf8_lossy(&copied.stderr).lines().next().unwrap_or("").to_owned();
-    Err(BackendError::io("write", into, std::io::Error::other(said)))
 }

@@ -29,7 +29,7 @@ use crate::backend::Backend;
 use crate::error::{BackendError, Result};
 use crate::file_tree::{self as looks, Pace, Sound, Tree};
 use crate::fs::lock::{Lock, is_there, lock, probe};
-use crate::hooks::Quiesce;
+use crate::hooks::{Quiesce, Still};
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
 use crate::space::{PoolSpace, VolumeSpace};
@@ -212,7 +212,13 @@ impl Backend for DirBackend {
     ) -> Result<Option<SnapshotInfo>> {
         let volume = self.volume(volume)?;
         let _turn = self.snapshots.wait();
-        volume.snapshot(epoch, now, guid, quiesce)
+        volume.snapshot(epoch, now, guid, quiesce, None)
+    }
+
+    fn snapshot_after(&self, volume: VolumeId, after: Head, keep: &Keep) -> Result<SnapshotInfo> {
+        let taken =
+            self.volume(volume)?.snapshot(keep.epoch, keep.now, keep.guid, &Still, Some(after))?;
+        taken.ok_or(BackendError::NotWritable(volume))
     }
 
     fn changed(&self, volumes: &[VolumeId]) -> Result<BTreeSet<VolumeId>> {

@@ -1,6 +1,7 @@
 //! File system operations that the backends share. Nothing here knows a backend.
 
 pub(crate) mod beneath;
+pub(crate) mod copy;
 pub(crate) mod failpoint;
 pub(crate) mod flags;
 pub(crate) mod lock;

@@ -12,7 +12,7 @@
 //!
 //! ```layers
 //! replicator tree
-//! session dir btrfs zfs remote_tree transfer
+//! session dir dual btrfs zfs remote_tree transfer
 //! backend
 //! file_tree
 //! fs
@@ -32,6 +32,7 @@ pub mod backend;
 pub mod bandwidth;
 pub mod btrfs;
 pub mod dir;
+mod dual;
 mod error;
 pub mod fence;
 mod file_tree;
@@ -52,6 +53,7 @@ pub use backend::Backend;
 pub use bandwidth::{BandwidthError, BandwidthLimit};
 pub use btrfs::BtrfsBackend;
 pub use dir::DirBackend;
+pub use dual::{DualBackend, PREVIOUS_STORAGE};
 pub use error::BackendError;
 pub use fence::Reason;
 pub use fence::{Fence, FenceRefusal};

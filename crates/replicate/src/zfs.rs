@@ -258,7 +258,12 @@ impl Backend for ZfsBackend {
         guid: Guid,
         _quiesce: &dyn Quiesce,
     ) -> Result<Option<SnapshotInfo>> {
-        self.volume(volume)?.snapshot(epoch, now, guid)
+        self.volume(volume)?.snapshot(epoch, now, guid, None)
+    }
+
+    fn snapshot_after(&self, volume: VolumeId, after: Head, keep: &Keep) -> Result<SnapshotInfo> {
+        let taken = self.volume(volume)?.snapshot(keep.epoch, keep.now, keep.guid, Some(after))?;
+        taken.ok_or(BackendError::NotWritable(volume))
     }
 
     fn changed(&self, volumes: &[VolumeId]) -> Result<BTreeSet<VolumeId>> {

@@ -422,6 +422,8 @@ fn entries(cx: &Context, volume: &Name, catalog: &Catalog) -> Vec<BranchEntry> {
 pub(crate) fn why(branch: &str) -> &'static str {
     if branch.starts_with("before-import-") {
         "the state before an import"
+    } else if branch.starts_with(flocker_replicate::PREVIOUS_STORAGE) {
+        "the data on its previous storage"
     } else if branch.starts_with("before-") {
         "the state before a rollback or a removal"
     } else if branch.starts_with("by-hand-") {

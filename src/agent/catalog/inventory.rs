@@ -40,11 +40,18 @@ pub(crate) async fn own(
             Err(BackendError::NoVolume(_)) => return Ok(Inventory::default()),
             Err(error) => return Err(error),
         };
+        let branches = backend.branches(volume)?;
+        if let Some(previous) =
+            branches.iter().find(|it| it.name == flocker_replicate::PREVIOUS_STORAGE)
+        {
+            snapshots.extend_from_slice(&previous.snapshots);
+            snapshots.sort_by_key(|it| it.head);
+        }
         let more = cut(&mut snapshots, before);
         if before.is_some() {
             return Ok(Inventory { snapshots, more, ..Inventory::default() });
         }
-        let branches = backend.branches(volume)?.into_iter().filter_map(|branch| {
+        let branches = branches.into_iter().filter_map(|branch| {
             Some(BranchInventory {
                 tip: branch.snapshots.last()?.clone(),
                 snapshots: branch.snapshots.len() as u64,
@@ -54,15 +61,16 @@ pub(crate) async fn own(
         });
         let branches = branches.take(PAGE).collect();
         let usage = backend.usage(volume)?;
-        Ok(Inventory { snapshots, more, branches, usage, ..Inventory::default() })
+        let storage = backend.outside_pool(volume).unwrap_or(backend);
+        let not_replicated = storage.not_replicated().iter().map(ToString::to_string).collect();
+        Ok(Inventory { snapshots, more, branches, usage, not_replicated, ..Inventory::default() })
     });
     let read = read.await.map_err(|e| ApiError::internal(e.to_string()))?;
     let held = read.map_err(|e| ApiError::internal(e.to_string()))?;
     let progress = cx.replicator.progress().borrow().get(&volume).cloned();
     let snapshot_error = progress.and_then(|it| it.snapshot_error);
     let (check, space) = (cx.verification.of(volume), cx.health.space.volume(volume));
-    let not_replicated = cx.backend.not_replicated().iter().map(ToString::to_string).collect();
-    Ok(Inventory { space, not_replicated, snapshot_error, check, ..held })
+    Ok(Inventory { space, snapshot_error, check, ..held })
 }
 
 /// Leaves the newest page of those before this one, the newest first. Answers whether more follow.

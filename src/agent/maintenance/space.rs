@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Head, StoreId, VolumeId};
-use flocker_replicate::{PoolSpace, Thinned};
+use flocker_replicate::{PoolSpace, SessionError, Thinned};
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::context::Context;
@@ -28,9 +28,11 @@ pub(super) async fn watch_pool(cx: Arc<Context>, stop: CancellationToken) -> Res
     let watch = async {
         loop {
             let pool = measure_pool(&cx).await;
+            let sizes = locked(&cx.health.space.volumes).clone();
             if pool.is_some_and(PoolSpace::needs_thinning) {
-                thin(&cx, &mut unreported).await;
+                record(cx.replicator.thin(&sizes).await, &mut unreported);
             }
+            record(cx.replicator.thin_outside_pool(&sizes).await, &mut unreported);
             for (volume, summary) in unreported.take_due(cx.now()) {
                 report(&cx, volume, &summary);
             }
@@ -57,9 +59,8 @@ async fn measure_pool(cx: &Context) -> Option<PoolSpace> {
     pool
 }
 
-async fn thin(cx: &Context, unreported: &mut Unreported) {
-    let sizes = locked(&cx.health.space.volumes).clone();
-    match cx.replicator.thin(&sizes).await {
+fn record(thinned: Result<Vec<Thinned>, SessionError>, unreported: &mut Unreported) {
+    match thinned {
         Ok(all) => {
             for thinned in all {
                 let heads: Vec<_> = thinned.removed.iter().map(|it| it.head.to_string()).collect();

@@ -42,10 +42,19 @@ pub(crate) async fn run(
         .hint("use --from-snapshot, or first deploy the member with that mount read-only"));
     }
     let unit = placement::unit(&view, volume);
-    let last = cx.masters.of(volume.id).map_or(unit.master, |(_, node)| node);
+    let handover = ensembles::handover(&view, volume.id).map(|(led, to)| (led.next(), to));
+    let last = handover
+        .into_iter()
+        .chain(cx.masters.of(volume.id))
+        .max_by_key(|it| it.0)
+        .map_or(unit.master, |(_, node)| node);
     if cx.is_live(last) {
         return Err(usage(format!("{name} is on {}, which is up", cx.name_of(last)))
-            .hint("move it with its data: flocker move"));
+            .hint(if handover.is_some() {
+            "if that node cannot start it, return it to its previous node: flocker volume promote"
+        } else {
+            "move it with its data: flocker move"
+        }));
     }
     let is_meant = |node: &_| {
         cx.is_live(*node) && request.node.as_ref().is_none_or(|it| *it == cx.name_of(*node))

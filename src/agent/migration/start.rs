@@ -22,6 +22,7 @@ pub(crate) fn start_move(
     is_forced: bool,
 ) -> Result<u64, ApiError> {
     let plan = resolve_move(cx, request)?;
+    cx.runs.one_offs.check_move(plan.volume.id, is_forced)?;
     let text = format!("move {} to {}", request.service, cx.name_of(plan.target));
     let lock = cx.locks.acquire(plan.volume.id, text, cx.now()).map_err(|other| {
         ApiError::new(ErrorCode::Busy, format!("{} is in progress ({})", other.text, other.step))

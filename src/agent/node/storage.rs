@@ -7,7 +7,9 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use flocker_base::{Clock, Name, StoreId, durable};
 use flocker_replicate::btrfs::{POOL_MIN_BYTES, Pool, is_btrfs};
-use flocker_replicate::{Backend, BtrfsBackend, DirBackend, ReplicatorConfig, ZfsBackend};
+use flocker_replicate::{
+    Backend, BtrfsBackend, DirBackend, DualBackend, ReplicatorConfig, ZfsBackend,
+};
 
 use crate::agent::config::UpOptions;
 use crate::agent::config::storage::StorageChoice;
@@ -133,7 +135,17 @@ impl Opening<'_> {
         Ok((StorageChoice::Dir, self.open(&StorageChoice::Dir)?))
     }
 
+    /// Opens the pool, and the plain directories that volumes can choose instead.
     fn open(&self, choice: &StorageChoice) -> Result<Storage> {
+        if matches!(choice, StorageChoice::Auto | StorageChoice::Dir) {
+            return self.open_pool(choice);
+        }
+        let plain = Arc::new(DirBackend::open(self.home.join("plain"))?);
+        let storage = self.open_pool(choice)?;
+        Ok(Storage { backend: Arc::new(DualBackend::new(storage.backend, plain)?), ..storage })
+    }
+
+    fn open_pool(&self, choice: &StorageChoice) -> Result<Storage> {
         match choice {
             StorageChoice::Auto | StorageChoice::Dir => {
                 let folder = self.home.join("volumes");

@@ -97,7 +97,7 @@ async fn guarded<T>(
         loop {
             tokio::time::sleep(WATCH_INTERVAL).await;
             import.map_or(Ok(()), Session::require_lease)?;
-            check_space(cx, 0, 0).await?;
+            check_space(cx, import.map(Session::volume_id), 0, 0).await?;
         }
     };
     tokio::select! {

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use flocker_base::{Name, StoreId, WallTime};
-use flocker_replicate::tree;
+use flocker_replicate::{PREVIOUS_STORAGE, tree};
 use tokio::sync::mpsc;
 
 use super::{changed, naming, operations};
 use crate::agent::catalog::inventory;
 use crate::agent::catalog::selector::{self, Catalog, Known, choose};
 use crate::agent::context::Context;
-use crate::agent::context::lookup::find_volume;
+use crate::agent::context::lookup::{find_volume, master};
 use crate::agent::rpc::SnapshotCommand;
 use crate::agent::state::snapshot_names;
 use crate::api::{ApiError, ErrorCode, Progress, VolumeChanged};
@@ -26,29 +26,51 @@ pub(crate) async fn drop_branch(
     let spec = find_volume(cx, volume)?;
     let (catalog, _) = inventory::gather(cx, spec.spec.id).await;
     let named = catalog.branches.iter().any(|(_, it)| it.name == branch);
+    // A replica that was behind in a change of storage has an older tip, which the master has too.
+    let master = master(cx, spec.spec.id).ok();
+    let of_master = |known: &&Known| master.is_some_and(|it| known.nodes.contains(&it));
+    let is_previous = |name: &str, tip| {
+        [name, branch] == [PREVIOUS_STORAGE; 2]
+            && catalog.line.iter().filter(of_master).any(|it| it.info.guid == tip)
+    };
+    let has_previous = catalog.branches.iter().any(|(_, it)| is_previous(&it.name, it.tip.guid));
     // By its name, or by the id of its newest snapshot where several nodes use the name.
     let chosen = choose(branch, volume, &catalog, cx.clock.wall());
     let tip = match chosen {
         Ok(known) => known.info.guid,
-        Err(error) if named => return Err(error),
+        Err(error) if named && !has_previous => return Err(error),
         Err(_) => [0; 16],
     };
-    let all: Vec<_> = catalog.branches.iter().filter(|(_, it)| it.tip.guid == tip).collect();
+    let all: Vec<_> = catalog
+        .branches
+        .iter()
+        .filter(|(_, it)| it.tip.guid == tip || is_previous(&it.name, it.tip.guid))
+        .collect();
     if all.is_empty() {
         let text = format!("volume {volume} has no branch {}", tree::shown(branch.as_bytes()));
         return Err(
             ApiError::not_found(text).hint(format!("list them: flocker volume branch ls {volume}"))
         );
     }
-    let warnings = may_stay(&catalog, |node| cx.name_of(node));
+    let mut warnings = may_stay(&catalog, |node| cx.name_of(node));
+    let until =
+        all.iter().filter(|(_, it)| it.name == PREVIOUS_STORAGE).map(|(_, it)| it.tip.head).max();
+    for (name, guid) in &catalog.names {
+        if catalog.line.iter().any(|it| it.info.guid == *guid && Some(it.info.head) <= until) {
+            warnings.push(format!("snapshot {name} goes with it, if it was taken on that storage"));
+        }
+    }
     let nodes: Vec<String> = all.iter().map(|(node, _)| cx.name_of(*node).to_string()).collect();
     if dry_run {
         let text = format!("branch {branch} of {volume} would be dropped on {}", nodes.join(", "));
         return Ok(VolumeChanged { dry_run, warnings, ..changed(volume, text) });
     }
     for (node, it) in &all {
-        let order =
-            SnapshotCommand::DropBranch { volume: spec.spec.id, branch: it.name.clone(), tip };
+        let order = SnapshotCommand::DropBranch {
+            volume: spec.spec.id,
+            branch: it.name.clone(),
+            tip: it.tip.guid,
+        };
         operations::run_on(cx, *node, order, progress).await?;
     }
     let text = format!("branch {branch} of {volume} was dropped on {}", nodes.join(", "));

@@ -106,9 +106,18 @@ fn check_limit(volume: &VolumeSpec, bytes: u64) -> Result<(), ApiError> {
     Err(ApiError::new(ErrorCode::CannotPlace, text).hint("raise its 'size'"))
 }
 
-pub(super) async fn check_space(cx: &Context, pending: u64, written: u64) -> Result<(), ApiError> {
-    let pool = blocking(cx, |backend| backend.pool_space()).await?;
-    let needed = needed(cx.backend.name(), pending, written);
+pub(super) async fn check_space(
+    cx: &Context,
+    volume: Option<VolumeId>,
+    pending: u64,
+    written: u64,
+) -> Result<(), ApiError> {
+    let (pool, needed) = blocking(cx, move |backend| {
+        let outside = volume.and_then(|it| backend.outside_pool(it));
+        let storage = outside.as_deref().unwrap_or(backend);
+        Ok((storage.pool_space()?, needed(storage.name(), pending, written)))
+    })
+    .await?;
     let Some(pool) = pool.filter(|_| !fits(pool, needed)) else { return Ok(()) };
     let [needed, free, reserve] = [needed, pool.free_bytes, pool.reserve()].map(HumanBytes);
     Err(too_small(
@@ -118,11 +127,15 @@ pub(super) async fn check_space(cx: &Context, pending: u64, written: u64) -> Res
 }
 
 impl Session {
+    pub(super) const fn volume_id(&self) -> VolumeId {
+        self.volume.id
+    }
+
     pub(super) async fn open(cx: &Arc<Context>, import: Import) -> Result<Self, ApiError> {
         let (epoch, root) = writable(cx, import.volume).await?;
         let volume = spec(cx, import.volume)?;
         check_limit(&volume, import.bytes)?;
-        check_space(cx, import.pool_bytes, 0).await?;
+        check_space(cx, Some(volume.id), import.pool_bytes, 0).await?;
         let text = format!("import into {}", volume.name);
         let lock = cx.locks.acquire(volume.id, text, cx.now()).map_err(|other| {
             ApiError::new(
@@ -255,14 +268,15 @@ impl Session {
         let (cx, root, volume) = (Arc::clone(&self.cx), self.root.clone(), self.volume.id);
         let (epoch, limit) = (self.epoch, self.volume.policy.size_limit);
         let unpacking = link.receive_stream(move |input| {
+            let storage =
+                cx.backend.outside_pool(volume).unwrap_or_else(|| Arc::clone(&cx.backend));
             let mut reached = 0;
             let mut check = |written| {
                 reached = written;
                 if epoch_of(&cx, volume) != Some(epoch) {
                     return Err(BackendError::NotWritable(volume).into());
                 }
-                let has_room =
-                    fits(cx.backend.pool_space()?, needed(cx.backend.name(), 0, written));
+                let has_room = fits(storage.pool_space()?, needed(storage.name(), 0, written));
                 let is_in_limit = limit.is_none_or(|limit| written <= limit);
                 if has_room && is_in_limit { Ok(()) } else { Err(TransferError::Full) }
             };
@@ -273,7 +287,7 @@ impl Session {
         match unpacked {
             Ok(totals) => {
                 check_limit(&self.volume, totals.bytes)?;
-                check_space(&self.cx, 0, totals.bytes).await.map(|()| totals)
+                check_space(&self.cx, Some(volume), 0, totals.bytes).await.map(|()| totals)
             }
             Err(TransferError::Full) => {
                 check_limit(&self.volume, reached)?;

@@ -1,7 +1,7 @@
 //! What the map says of ensembles: the services of a project that replicate one another. Pure.
 
-use flocker_base::VolumeId;
-use flocker_gossip::map::MapView;
+use flocker_base::{Epoch, StoreId, VolumeId};
+use flocker_gossip::map::{Annotation, MapView};
 use flocker_gossip::model::ServiceSpec;
 
 use super::lifecycle::named;
@@ -33,4 +33,31 @@ pub(crate) fn member_with(view: &MapView, volume: VolumeId) -> Option<&ServiceSp
 /// The annotation that names the node on which a replaced member must start without data.
 pub(crate) fn emptying_key(service: &ServiceSpec) -> String {
     format!("start-empty/{}", service.id)
+}
+
+/// Each source has its own key, so that the order of two handovers does not depend on clocks.
+fn handover_key(volume: VolumeId, source: StoreId) -> String {
+    format!("handover/{volume}/{source}")
+}
+
+/// Stored before a member's lease is released. From then on only the target may run it, whoever restarts.
+pub(crate) fn record_handover(
+    volume: VolumeId,
+    (source, epoch): (StoreId, Epoch),
+    target: StoreId,
+) -> Annotation {
+    Annotation::set(
+        handover_key(volume, source),
+        postcard::to_stdvec(&(epoch, target)).unwrap_or_default(),
+    )
+}
+
+/// The epoch under which a member's volume was last handed over, and the target, until a later master is announced.
+pub(crate) fn handover(view: &MapView, volume: VolumeId) -> Option<(Epoch, StoreId)> {
+    member_with(view, volume)?;
+    let placement = view.placement(&volume)?;
+    let records =
+        placement.replicas.iter().filter_map(|it| view.annotation(&handover_key(volume, *it)));
+    let newest = records.filter_map(|it| postcard::from_bytes::<(Epoch, StoreId)>(it).ok()).max();
+    newest.filter(|(epoch, _)| *epoch >= placement.epoch)
 }

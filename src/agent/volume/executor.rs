@@ -11,11 +11,11 @@ use futures_util::future::OptionFuture;
 
 use super::announce::{announce, still_held};
 use super::reconcile::Step;
-use super::{handover, replica_gc, services, staging};
+use super::{handover, replica_gc, services, staging, storage};
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::replicas::failover_candidates;
-use crate::agent::state::backups;
+use crate::agent::state::{backups, ensembles};
 use crate::engine::EngineError;
 use crate::task::spawn_blocking;
 
@@ -177,12 +177,12 @@ async fn promote(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(
     // The note comes first: a crash in between leaves a note on a replica, which costs nothing;
     // a writable copy without a note would lose its tail.
     cx.promoted.note(volume, epoch)?;
-    let backend = Arc::clone(&cx.backend);
+    let shared = Arc::clone(cx);
     let promoted = spawn_blocking(move || {
         if !is_there {
-            backend.create(volume)?;
+            storage::create(&shared, volume, epoch)?;
         }
-        backend.promote(volume)
+        shared.backend.promote(volume)
     })
     .await?;
     match promoted {
@@ -214,6 +214,13 @@ async fn start(
     service: Option<ServiceId>,
 ) -> Result<(), StepError> {
     let (Some(service), volume) = (service, spec.id) else { return Ok(()) };
+    if let Some((_, target)) =
+        ensembles::handover(&cx.map_view(), volume).filter(|(led, _)| *led == epoch)
+    {
+        // The target may take over at any time, and would lack what the member wrote here.
+        cx.leases.release(volume, Some(target)).await?;
+        return Ok(());
+    }
     let unused = cx.docker_volumes.unused(&cx.name, spec);
     unused.map_err(|error| StepError::Unfit(format!("{}; {}", error.message, error.hint)))?;
     let backend = Arc::clone(&cx.backend);

@@ -9,9 +9,11 @@ use flocker_gossip::model::VolumeSpec;
 
 use super::eligibility::check_can_lead;
 use crate::agent::context::Context;
+use crate::agent::context::error::of_map;
 use crate::agent::context::placement::takeover_order;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::rpc::{Reply, Request};
+use crate::agent::state::ensembles;
 use crate::agent::state::masters::Masters;
 use crate::api::{ApiError, ErrorCode};
 
@@ -126,6 +128,12 @@ pub(crate) async fn release(
     volume: &VolumeSpec,
     to: StoreId,
 ) -> Result<(), ApiError> {
+    if ensembles::member_with(&cx.map_view(), volume.id).is_some()
+        && let Some(epoch) = cx.promoted.epoch(volume.id)
+    {
+        let record = ensembles::record_handover(volume.id, (cx.me, epoch), to);
+        cx.map.edit_annotated(&[], &[record]).map_err(|it| of_map(&it))?;
+    }
     let text = format!("{} is transferring {} to {}", cx.name, volume.name, cx.name_of(to));
     cx.events.add(cx.clock.wall(), "lease.given", volume.name.as_str(), text);
     let released = cx.leases.release(volume.id, Some(to)).await;

@@ -92,13 +92,22 @@ fn as_member(
 ) -> (Released, Tries) {
     let announced = placement.map(|it| it.epoch);
     let grant = vote.and_then(|it| it.grantee).filter(|(_, _, confirmed)| *confirmed);
-    let granted =
-        |to_me| grant.filter(|(to, ..)| (*to == cx.me) == to_me).map(|(_, epoch, _)| epoch);
+    let handover = ensembles::handover(&cx.map_view(), spec.id).map(|(led, to)| (to, led.next()));
+    // A reboot releases a node's leases to that node, whatever it had recorded.
+    let is_given_away =
+        handover.is_some_and(|(to, _)| to != cx.me) && !cx.elections().of(spec.id).invited;
+    // A replacement here overrides the record.
+    let handover = handover.filter(|(_, epoch)| cx.promoted.epoch(spec.id) < Some(*epoch));
+    let grants = [grant.map(|(to, epoch, _)| (to, epoch)), handover];
+    let granted = |to_me| {
+        grants.iter().flatten().filter(|(to, _)| (*to == cx.me) == to_me).map(|it| it.1).max()
+    };
     let own = cx.promoted.epoch(spec.id).max(granted(true));
     let others = cx.masters.another(spec.id, cx.me).max(granted(false));
     let is_settled = announced.is_none()
         || own.max(others) <= announced
-        || matches!(released, Released::ToMe | Released::ToAnother);
+        || released == Released::ToAnother
+        || (released == Released::ToMe && !is_given_away);
     if is_settled || ensembles::member_with(&cx.map_view(), spec.id).is_none() {
         (released, tries)
     } else if own > others {

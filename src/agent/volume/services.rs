@@ -11,13 +11,13 @@ use flocker_replicate::Quiesce;
 use futures_util::future::join_all;
 
 use super::announce::still_held;
-use super::{emptying, members};
+use super::one_off::quiesce::{freezer, unlisted};
+use super::{emptying, members, storage};
 use crate::agent::context::error::StepError;
 use crate::agent::context::{Context, sessions};
 use crate::agent::service::{bundles, images, secrets, updates};
 use crate::agent::state::instance::limits::{self, STOP_GRACE, WITH_VOLUME};
 use crate::agent::state::layout_gate::Writers;
-use crate::agent::state::quiesce::Freezer;
 use crate::agent::state::{lifecycle, readiness};
 use crate::engine::{Container, EngineError, Instance, Launch};
 
@@ -138,6 +138,8 @@ async fn start_as(
     until_off_other_volumes(cx, service, volume).await;
     bundles::unpack_for(cx, service).await?;
     updates::snapshot_if_due(cx, service).await?;
+    let folder =
+        Box::pin(storage::change_if_chosen(cx, (spec, epoch), service)).await?.unwrap_or(folder);
     Box::pin(emptying::if_requested(cx, volume, service, &folder)).await?;
     members::prepare(cx, spec, service, &folder).await?;
     let launch = launch(cx, service.clone(), (volume, epoch), folder)?;
@@ -168,7 +170,7 @@ async fn until_off_other_volumes(cx: &Context, service: &ServiceSpec, volume: Vo
 }
 
 /// How the service is started with its volume.
-fn launch(
+pub(super) fn launch(
     cx: &Context,
     service: ServiceSpec,
     (volume, epoch): (VolumeId, Epoch),
@@ -221,26 +223,16 @@ async fn prepare_one(
 }
 
 /// How to hold these services of a volume still for the end of a snapshot.
-pub(super) fn quiesce(cx: &Context, volume: VolumeId, services: &[ServiceId]) -> Arc<dyn Quiesce> {
-    let freezer = |service: &ServiceId| -> Arc<dyn Quiesce> {
-        let (leases, clock) = (cx.leases.clone(), Arc::clone(&cx.clock));
-        let lease_stands = move || {
-            let held = leases.view(volume).and_then(|view| view.held);
-            // Late, it is frozen by the guard.
-            held.is_some_and(|held| !held.frozen && clock.boot() < held.until)
-        };
-        let (locks, is_mounted) = (cx.locks.clone(), cx.docker_volumes.watch_mounts(volume));
-        Arc::new(Freezer {
-            engine: Arc::clone(&cx.engine),
-            snapshotting: Arc::clone(&cx.snapshotting),
-            service: *service,
-            lease_stands: Box::new(lease_stands),
-            is_alone: Box::new(move || locks.is_paused(volume) && !is_mounted()),
-        })
-    };
-    let all = match services {
+pub(super) fn quiesce(
+    cx: &Arc<Context>,
+    volume: VolumeId,
+    services: &[ServiceId],
+) -> Arc<dyn Quiesce> {
+    let freezer = |id: &ServiceId| -> Arc<dyn Quiesce> { Arc::new(freezer(cx, volume, *id)) };
+    let mut all = match services {
         [] => vec![cx.docker_volumes.users(&cx.backend, volume)],
         services => services.iter().map(freezer).collect(),
     };
+    all.push(unlisted(cx, volume, services));
     Arc::new(Writers { gate: Arc::clone(&cx.layout_gate), map: cx.map.clone(), volume, all })
 }

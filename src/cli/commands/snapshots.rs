@@ -150,12 +150,13 @@ async fn change_if_sure(
 ) -> Result<(), Ended> {
     let mut seen = None;
     if !sure {
-        let VolumeReply::Changed(VolumeChanged { text, snapshot, .. }) =
+        let VolumeReply::Changed(VolumeChanged { text, snapshot, warnings, .. }) =
             ask(context, request(true, None), NOTHING_CHANGED).await?
         else {
             return Err(nonsense());
         };
-        confirm(context, &format!("{}. Continue?", clean(&text)))?;
+        let warnings: String = warnings.iter().flat_map(|it| ["; ", it]).collect();
+        confirm(context, &format!("{}. Continue?", clean(&(text + &warnings))))?;
         seen = snapshot;
     }
     change(context, request(false, seen)).await

@@ -73,9 +73,42 @@ pub(super) fn assign(
     for (name, Service { draft, .. }) in services.iter_mut() {
         let is_shared = |key: &Name| users.get(key).is_some_and(|users| users.len() > 1);
         attach(draft, &parts[name], is_shared, assigner.log);
+        choose_storage(draft, &parts[name], &assigner.volumes, assigner.log);
     }
     let storage = Storage { volumes: assigner.volumes.sources, ..assigner.storage };
     (assigner.volumes.drafts, storage)
+}
+
+/// Makes the storage of a service's volumes a part of its definition, so that a change is an update.
+fn choose_storage(
+    draft: &mut ServiceDraft,
+    parts: &[(Mount, Wanted)],
+    volumes: &Volumes,
+    log: &mut Log,
+) {
+    for (mount, Wanted { line, path, .. }) in parts {
+        let Some(is_plain) = mount.part().and_then(|it| volumes.plain.get(it.member.as_ref()?))
+        else {
+            continue;
+        };
+        match draft.engine.options_mut() {
+            None => log.refuse(
+                *line,
+                path,
+                "'storage' needs a service with 'image'",
+                "remove the key from the volume",
+            ),
+            Some(options) if options.behaviour().plain_directory == Some(!is_plain) => {
+                log.refuse(
+                    *line,
+                    path,
+                    "the volumes of a service must have the same 'storage'",
+                    "choose one",
+                );
+            }
+            Some(options) => options.change_behaviour(|it| it.plain_directory = Some(*is_plain)),
+        }
+    }
 }
 
 /// Gives a service its volumes: in the form of release 0.1 if it has one plain volume to itself.

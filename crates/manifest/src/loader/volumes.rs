@@ -26,6 +26,8 @@ pub(super) struct Volumes {
     pub(super) sources: BTreeMap<Name, VolumeSource>,
     /// Those that the `local` driver binds to a path of the node.
     pub(super) binds: BTreeMap<Name, String>,
+    /// Those that choose a storage, and whether that is a plain directory.
+    pub(super) plain: BTreeMap<Name, bool>,
     /// Those whose `name` is their key. That counts as no name, unless another key has it too.
     self_named: BTreeSet<Name>,
 }
@@ -46,9 +48,14 @@ impl Volumes {
         let is_self_named = given.as_ref().is_some_and(|(name, _)| *name == entry.key);
         let source = source(&mut fields, given, entry, project, log);
         let mut draft = VolumeDraft::with_defaults(key.clone());
-        let own = fields.section("x-flocker", log);
+        let mut own = fields.section("x-flocker", log);
         let (line, path, errors) = (own.line, own.path.clone(), log.errors());
+        let is_plain = own.choice("storage", &[("pool", false), ("dir", true)], log);
+        self.plain.extend(is_plain.map(|it| (key.clone(), it)));
         draft.policy = policy(own, log);
+        if is_plain == Some(true) && draft.policy.size > Some(0) {
+            log.note(line, &path, "'size' is reported, but not enforced, with 'storage: dir'");
+        }
         if let Err((what, hint)) = policy::check(&draft.policy())
             && log.errors() == errors
         {
@@ -89,6 +96,10 @@ fn policy(mut fields: Section, log: &mut Log) -> PolicyDraft {
         }
         fields.value(key, log, read::command)
     });
+    let snapshot_every_ms = fields.value("snapshot-every", log, |node, path| match &node.value {
+        Value::Scalar(text) if text == "never" => Ok(policy::NEVER_MS),
+        _ => read::span(node, path, 100, DAY_MS),
+    });
     let mut span =
         |key, least, most| fields.value(key, log, |node, path| read::span(node, path, least, most));
     let policy = PolicyDraft {
@@ -97,7 +108,7 @@ fn policy(mut fields: Section, log: &mut Log) -> PolicyDraft {
         before_snapshot,
         after_snapshot,
         hook_timeout_ms: span("hook-timeout", *HOOK_TIMES.start(), *HOOK_TIMES.end()),
-        snapshot_every_ms: span("snapshot-every", 100, DAY_MS),
+        snapshot_every_ms,
         lag_limit_ms: span("lag-limit", 100, 365 * DAY_MS),
         keep_all_ms: span("keep-all", 0, 365 * DAY_MS),
         keep_hourly_ms: span("keep-hourly", 0, 3650 * DAY_MS),

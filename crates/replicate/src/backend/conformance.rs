@@ -16,6 +16,7 @@ use crate::hooks::{Quiesce, Still};
 use crate::model::{Destroy, Guid, Keep, SnapshotInfo, StreamHeader, UNKNOWN_LENGTH};
 use crate::retention::Retention;
 
+mod conversions;
 mod disks;
 mod faults;
 pub mod kills;
@@ -37,7 +38,8 @@ pub fn run(fresh: Fresh<'_>) {
 
 /// Runs every check but these.
 pub fn run_but(left_out: &[&str], fresh: Fresh<'_>) {
-    let checks: [(&str, Check); 14] = [
+    let checks: [(&str, Check); 15] = [
+        ("a history continues from another storage", conversions::continues_a_history),
         ("a new volume is empty and standing", new_volume),
         ("a snapshot is taken only if something changed", snapshot_if_changed),
         ("a volume that was written to is told of", changed),

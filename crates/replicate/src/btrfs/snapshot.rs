@@ -27,6 +27,7 @@ impl Volume {
         now: WallTime,
         guid: Guid,
         quiesce: &dyn Quiesce,
+        after: Option<Head>,
     ) -> Result<Option<SnapshotInfo>> {
         let mut work = self.work();
         let record = self.writable()?;
@@ -37,7 +38,7 @@ impl Volume {
         }
         let mut info = SnapshotInfo {
             volume: self.id,
-            head: Head::new(epoch, record.next_seq()),
+            head: Head::new(epoch, record.next_seq().max(after.map_or(0, |it| it.seq.0 + 1))),
             guid,
             parent: newest.as_ref().map(|newest| newest.guid),
             taken_at: now,
@@ -55,7 +56,8 @@ impl Volume {
         };
         // A new epoch opens with a snapshot of its own, so that every replica can tell whose line is
         // the newer.
-        if let Some(newest) = newest.as_ref().filter(|newest| newest.head.epoch == epoch)
+        if let Some(newest) =
+            newest.as_ref().filter(|newest| newest.head.epoch == epoch && after.is_none())
             && !self.differs(&mut work, &newest.guid, &guid)?
         {
             record.withdraw(self.folder())?;

@@ -57,6 +57,7 @@ impl Volume {
         now: WallTime,
         guid: Guid,
         quiesce: &dyn Quiesce,
+        after: Option<Head>,
     ) -> Result<Option<SnapshotInfo>> {
         let mut work = self.work();
         self.end_roll_back(&mut work)?;
@@ -70,7 +71,9 @@ impl Volume {
         let captured = self.capture(&mut work, base, quiesce)?;
         let captured = match (captured, newest) {
             (Some(captured), _) => captured,
-            (None, Some(newest)) if newest.info.head.epoch == epoch => return Ok(None),
+            (None, Some(newest)) if newest.info.head.epoch == epoch && after.is_none() => {
+                return Ok(None);
+            }
             // A new epoch opens with a snapshot of its own, so that every replica can tell whose
             // line is the newer.
             (None, Some(newest)) => Captured::same_as(newest),
@@ -79,7 +82,7 @@ impl Volume {
         let seq = newest.map_or(0, |kept| kept.info.head.seq.0) + 1;
         let info = SnapshotInfo {
             volume: self.id,
-            head: Head::new(epoch, seq),
+            head: Head::new(epoch, seq.max(after.map_or(0, |it| it.seq.0 + 1))),
             guid,
             parent: newest.map(|kept| kept.info.guid),
             taken_at: now,

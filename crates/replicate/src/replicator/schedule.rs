@@ -358,9 +358,8 @@ impl Schedule {
             }
             Err(error) => {
                 master.failures += 1;
-                let wait = self.config.back_off(master.failures, jitter).max(master.interval);
                 master.error = Some(error);
-                now + wait
+                now + self.config.back_off(master.failures, jitter).max(master.retry_interval())
             }
         };
         self.changed.insert(volume);

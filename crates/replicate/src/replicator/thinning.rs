@@ -2,12 +2,14 @@
 //! are made in [`crate::space`].
 
 use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::sync::locked;
 use flocker_base::{StoreId, VolumeId};
 
 use super::{Inner, Replicator};
+use crate::backend::Backend;
 use crate::model::{Guid, SnapshotInfo};
 use crate::retention::{Retention, Rule};
 use crate::session::{SessionError, blocking};
@@ -41,8 +43,40 @@ impl Replicator {
         &self,
         sizes: &BTreeMap<VolumeId, VolumeSpace>,
     ) -> Result<Vec<Thinned>, SessionError> {
+        let mut sizes = sizes.clone();
+        let pooled = blocking(&self.inner.backend, move |backend| {
+            sizes.retain(|volume, _| backend.outside_pool(*volume).is_none());
+            Ok(sizes)
+        });
+        self.thin_in(&self.inner.backend, &pooled.await?).await
+    }
+
+    /// The same for the plain directories beside the pool, whose disk has its own reserve.
+    ///
+    /// # Errors
+    /// If that disk cannot be measured.
+    pub async fn thin_outside_pool(
+        &self,
+        sizes: &BTreeMap<VolumeId, VolumeSpace>,
+    ) -> Result<Vec<Thinned>, SessionError> {
+        let mut sizes = sizes.clone();
+        let found = blocking(&self.inner.backend, move |backend| {
+            sizes.retain(|volume, _| backend.outside_pool(*volume).is_some());
+            Ok((sizes.keys().find_map(|volume| backend.outside_pool(*volume)), sizes))
+        });
+        match found.await? {
+            (Some(storage), sizes) => self.thin_in(&storage, &sizes).await,
+            (None, _) => Ok(Vec::new()),
+        }
+    }
+
+    async fn thin_in(
+        &self,
+        storage: &Arc<dyn Backend>,
+        sizes: &BTreeMap<VolumeId, VolumeSpace>,
+    ) -> Result<Vec<Thinned>, SessionError> {
         let inner = &self.inner;
-        let pool = blocking(&inner.backend, |backend| backend.pool_space()).await?;
+        let pool = blocking(storage, |backend| backend.pool_space()).await?;
         let Some(mut pool) = pool.filter(|pool| pool.needs_thinning()) else {
             return Ok(Vec::new());
         };
@@ -75,7 +109,7 @@ impl Replicator {
             }
             if done.len() > before {
                 rounds += 1;
-                let Some(now) = inner.reclaim().await else { break };
+                let Some(now) = Inner::reclaim(storage).await else { break };
                 pool = now;
             }
         }
@@ -142,7 +176,7 @@ impl Inner {
         released.retain(|store| pinned.remove(store).is_some());
         let retention = Retention { rule: Rule::Newest(1), pinned };
         let thinned = self.remove_early(volume, retention, released).await?;
-        self.reclaim().await;
+        Self::reclaim(&self.backend).await;
         Some(thinned)
     }
 
@@ -164,8 +198,8 @@ impl Inner {
     }
 
     /// Waits for the space of removed snapshots, and measures the pool again.
-    async fn reclaim(&self) -> Option<PoolSpace> {
-        let measured = blocking(&self.backend, |backend| {
+    async fn reclaim(storage: &Arc<dyn Backend>) -> Option<PoolSpace> {
+        let measured = blocking(storage, |backend| {
             backend.reclaim()?;
             backend.pool_space()
         });

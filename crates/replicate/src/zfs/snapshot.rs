@@ -14,6 +14,7 @@ impl Volume {
         epoch: Epoch,
         taken_at: WallTime,
         guid: Guid,
+        after: Option<Head>,
     ) -> Result<Option<SnapshotInfo>> {
         let mut work = self.work();
         let now = self.look(&mut work)?;
@@ -35,9 +36,11 @@ impl Volume {
         if let Some(last) = now.record.lineage(&now.line()).last() {
             info.head = Head::new(epoch, info.head.seq.0.max(last.head.seq.0 + 1));
         }
+        info.head = Head::new(epoch, info.head.seq.0.max(after.map_or(0, |it| it.seq.0 + 1)));
         let full = self.full_name(dataset, &info);
         self.pool.gather.snapshot(full.clone()).inspect_err(|_| self.forget())?;
-        if let Some(newest) = newest.filter(|newest| newest.head.epoch == epoch) {
+        if let Some(newest) = newest.filter(|newest| newest.head.epoch == epoch && after.is_none())
+        {
             let (number, newest) = now.anywhere(&newest.guid)?;
             let same = self.is_same(&self.full_name(number, &newest), &full);
             // After an error too: someone may have destroyed the one that this would go on from.

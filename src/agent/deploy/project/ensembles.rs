@@ -9,6 +9,7 @@ use super::{Resolver, bad};
 use crate::agent::deploy::recognition::{Candidate, recognize};
 use crate::agent::routing::networks::host_names;
 use crate::api::ApiError;
+use crate::manifest::policy::NEVER_MS;
 use crate::manifest::{Deployment, ServiceDraft};
 
 /// A member's snapshots only shorten its moves and replace it, so they are rare.
@@ -137,11 +138,21 @@ impl Resolver<'_> {
             ))
             .hint("rename one of them"));
         }
-        if drafts
-            .clone()
-            .map(|it| usize::from(self.sets.get(&it.name).copied().unwrap_or(1)))
-            .sum::<usize>()
-            < 2
+        let left_out = self
+            .request
+            .project
+            .disabled_services
+            .iter()
+            .filter_map(|key| self.record.services.get(key));
+        let has_others = left_out
+            .flat_map(|service| self.mesh.services(service))
+            .any(|other| other.options().member_of().as_deref() == Some(name));
+        if !has_others
+            && drafts
+                .clone()
+                .map(|it| usize::from(self.sets.get(&it.name).copied().unwrap_or(1)))
+                .sum::<usize>()
+                < 2
         {
             self.warnings.push(format!(
                 "{all} is the only member of {name}, so nothing takes over if its node fails"
@@ -167,6 +178,8 @@ impl Resolver<'_> {
         let (draft, is_member) =
             (&mut deployment.services[index], name.as_ref().is_some_and(|it| !it.is_empty()));
         let before = self.deployed(draft).map(|it| it.options().member_of().is_some());
+        let was_plain =
+            self.deployed(draft).and_then(|it| it.options().behaviour().plain_directory);
         let Some(options) = draft.engine.options_mut() else { return Ok(()) };
         if !is_member && options.behaviour().primary.is_some() {
             return Err(bad(format!("service {} has 'primary', but is no member", draft.name))
@@ -180,24 +193,32 @@ impl Resolver<'_> {
         });
         // A primary may come back as a replica, on which its sessions must not continue.
         options.drain.ends_sessions |= is_member;
+        // An unchanged file leaves the interval as the operator has set it.
+        let is_plain = options
+            .behaviour()
+            .plain_directory
+            .filter(|it| Some(*it) != was_plain || before != Some(true));
         let volume =
             deployment.volumes.iter_mut().find(|it| Some(&it.name) == draft.volume.as_ref());
         let Some(policy) = volume.map(|it| &mut it.policy) else { return Ok(()) };
         if is_member {
             policy.failover = Some(Failover::Manual);
-        } else if before == Some(true) {
+        } else if before == Some(true) && policy.snapshot_every_ms != Some(NEVER_MS) {
             policy.failover.get_or_insert(Failover::Auto);
         }
         if is_member && before.is_none() {
             policy.remote_replicas.get_or_insert(0);
-            if policy.snapshot_every_ms.or(policy.lag_limit_ms).is_none() {
-                (policy.snapshot_every_ms, policy.lag_limit_ms) =
-                    (Some(SNAPSHOT_EVERY_MS), Some(4 * SNAPSHOT_EVERY_MS));
-            }
-        } else if !is_member
-            && before == Some(true)
-            && policy.snapshot_every_ms.or(policy.lag_limit_ms).is_none()
-        {
+        }
+        if policy.snapshot_every_ms.or(policy.lag_limit_ms).is_some() {
+            return Ok(());
+        }
+        if is_member && is_plain == Some(true) {
+            // A snapshot of a plain directory freezes the member, which could start an election.
+            policy.snapshot_every_ms = Some(NEVER_MS);
+        } else if is_member && (before.is_none() || is_plain.is_some()) {
+            (policy.snapshot_every_ms, policy.lag_limit_ms) =
+                (Some(SNAPSHOT_EVERY_MS), Some(4 * SNAPSHOT_EVERY_MS));
+        } else if !is_member && before == Some(true) {
             let usual = VolumePolicy::for_new_volume();
             (policy.snapshot_every_ms, policy.lag_limit_ms) =
                 (Some(millis(usual.snapshot_interval)), Some(millis(usual.lag_limit)));

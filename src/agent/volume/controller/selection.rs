@@ -11,6 +11,7 @@ use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::state::instance::limits::WITH_VOLUME;
 use crate::agent::state::lifecycle::Phase;
+use crate::agent::state::lifecycle::one_off::is_one_off;
 use crate::agent::state::{ensembles, updates};
 use crate::agent::volume::group::{self, Focus, Member};
 use crate::agent::volume::queue::Next;
@@ -57,8 +58,10 @@ impl Controller {
     pub(super) fn select(&mut self, volume: VolumeId) -> Selected {
         let cx = Arc::clone(&self.cx);
         let (services, instances) = (cx.services_of(volume), cx.instances_of(volume));
+        // A one-off container concerns the controller only once it has lost its lease.
         let removed = instances
             .iter()
+            .filter(|it| !is_one_off(it.service) || cx.holds(volume) != Some(it.epoch))
             .map(|it| it.service)
             .filter(|id| services.iter().all(|it| it.id != *id));
         let mut all: Vec<Selected> =

@@ -126,3 +126,38 @@ async fn errors_and_events_show_names_in_place_of_ids() {
     let events = cx.events.after(0, std::time::Duration::ZERO).await.events;
     assert!(events.iter().any(|event| event.text == named), "{events:?}");
 }
+
+#[tokio::test]
+async fn after_a_recorded_handover_a_member_starts_only_on_the_target() {
+    let cluster = TestCluster::with_containers(3).await;
+    let member = "{image: db, expose: [1], volumes: ['data:/data'], x-flocker: {member-of: db}}";
+    cluster.up(&format!("services: {{db: {member}}}\nvolumes: {{data: }}")).await;
+    cluster.settle().await;
+    let (source, before) = cluster.running("db").await;
+    let (cx, id) = (&source.cx, before.volume);
+    let replica = async || {
+        cluster.nodes.iter().find(|it| it.cx.me != cx.me && it.cx.replicator.head(id).is_some())
+    };
+    let target = eventually("it has a replica", replica).await;
+    // The target is silent, and the source has seen no grant, as after a restart.
+    let silence = target.cx.locks.acquire(id, String::new(), cx.now()).expect("unlocked");
+    silence.pause_reconcile();
+    let record = super::ensembles::record_handover(id, (cx.me, before.epoch), target.cx.me);
+    cx.map.edit_annotated(&[], &[record]).expect("recorded");
+    super::services::stop_all(cx, id).await.expect("stops");
+    eventually("the source releases", async || cx.holds(id).is_none().then_some(())).await;
+    cx.reopen(id);
+    let (volume, placement) = (source.volume("data"), cx.placement(id));
+    let tries = crate::agent::volume::reconcile::Tries::default();
+    let seen = crate::agent::volume::observe::observe(
+        cx,
+        &volume,
+        placement.as_ref(),
+        (None, None),
+        None,
+        tries,
+    );
+    assert_eq!(crate::agent::volume::reconcile::next_step(&seen), Step::Rest);
+    drop(silence);
+    eventually("the target runs it", async || target.cx.instance_of(id)).await;
+}

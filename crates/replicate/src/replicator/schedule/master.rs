@@ -76,6 +76,11 @@ pub(super) struct Target {
 }
 
 impl Master {
+    /// The least time before a failed snapshot is tried again, also if periodic snapshots are rare or off.
+    pub(super) fn retry_interval(&self) -> Duration {
+        self.interval.min(Duration::from_secs(300))
+    }
+
     pub(super) const fn new(
         epoch: Epoch,
         interval: Duration,
