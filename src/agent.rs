@@ -74,7 +74,7 @@ mod state;
 pub mod takeover;
 mod telemetry;
 mod volume;
-mod wiring;
+pub(crate) mod wiring;
 
 #[cfg(test)]
 pub(crate) use wiring::testing;
@@ -253,8 +253,15 @@ impl Agent {
         agent.spawn_api((socket, api), (authority.fingerprint(), authority.is_outside()), tokens);
         telemetry::spawn(&agent.supervisor, &agent.cx, options.metrics, api::mesh_status);
         plugin::spawn(&agent.supervisor, &agent.cx);
+        api::notifications::spawn(&agent.supervisor, &agent.cx);
         hooks::spawn(&agent.supervisor, &agent.cx, hook_state);
-        for spawn in [maintenance::spawn, scrub::spawn, service::spawn, snapshot::endpoint::spawn] {
+        for spawn in [
+            maintenance::spawn,
+            scrub::spawn,
+            service::spawn,
+            volume::one_off::spawn,
+            snapshot::endpoint::spawn,
+        ] {
             spawn(&agent.supervisor, &agent.cx);
         }
         Ok(agent)

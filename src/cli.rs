@@ -180,19 +180,20 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
         // These need no agent, or connect by themselves.
         Command::Context(_) | Command::Config(_) | Command::Doctor(_) | Command::Version => {}
         Command::Node(args::Node::Add(_)) | Command::Deploy(args::Deploy { check: true, .. }) => {}
+        Command::Upgrade(_) => {}
+        Command::Compose(_) => {}
         _ => context.connect().await?,
     }
     match command {
         Command::Context(command) => commands::contexts::run(context, command).await,
         Command::Config(command) => commands::config::run(context, command).await,
         Command::Ui(args) => commands::ui::run(context, &args).await,
+        Command::Upgrade(args) => commands::upgrade::run(context, &args).await,
         Command::Doctor(args) => commands::doctor::run(context, &args).await,
         Command::Status(args) => commands::status::run(context, &args).await,
         Command::Deploy(args) => deploy::deploy(context, &args).await,
         Command::Rollback(args) => commands::rollback::run(context, &args).await,
-        Command::Ps => projects::ps(context).await,
-        Command::Logs(args) => projects::logs(context, &args).await,
-        Command::Down(args) => projects::down(context, &args).await,
+        Command::Compose(command) => Box::pin(projects::run(context, command)).await,
         Command::Service(args) => commands::service(context, &args).await,
         Command::Volume(args) => commands::volume(context, args).await,
         Command::Snapshot(command) => snapshots::snapshot(context, command).await,
@@ -202,6 +203,7 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
         Command::Rebalance(args) => commands::placement::rebalance(context, &args).await,
         Command::Route(command) => routes::route(context, command).await,
         Command::Network(command) => commands::network::run(context, command).await,
+        Command::Notify(command) => commands::notify::run(context, command).await,
         Command::Https(command) => commands::https::run(context, command).await,
         Command::Secret(command) => secrets::secret(context, command).await,
         Command::ApiToken(command) => commands::api_tokens::run(context, command).await,

@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 
 mod bundles;
 mod conflicts;
+mod diagnosis;
 mod drain;
 mod ensembles;
 pub(crate) mod exec;
@@ -28,6 +29,7 @@ pub(crate) mod listener;
 mod moves;
 mod network;
 mod nodes;
+pub(crate) mod notifications;
 mod placement;
 mod project_clones;
 mod project_files;
@@ -56,7 +58,6 @@ use crate::agent::context::nodes::old_node;
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::deploy::project::history::History;
 use crate::agent::deploy::{self, Existing};
-use crate::agent::maintenance::node_removal;
 use crate::agent::migration::start::{mounted, resolve_move};
 use crate::agent::migration::{connections, estimate, promote};
 use crate::agent::rpc::{Reply, Request};
@@ -67,30 +68,20 @@ use crate::api::{
     ApiError, AttachRequest, BundleReply, BundleRequest, ClusterNames, ClusterStatus, DeployReply,
     DownRequest, Duplex, ErrorCode, EventList, EventQuery, ExportRequest, Exported, FileRequest,
     Forecast, HttpsRequest, HttpsStatus, MapReply, MapRequest, MovePreview, MoveReport,
-    MoveRequest, NetworkStatus, Operations, PlacementReport, PlacementRequest, PlanReply, Progress,
-    ProjectList, ProjectReply, ProjectRequest, PromoteRequest, Promoted, RangeRequest, Removed,
-    ReplaceRequest, RevisionList, RollbackRequest, RouteChanged, RouteRequest, SecretReply,
-    SecretRequest, ServiceChanged, ServiceList, ServiceReply, ServiceRequest, Status, Version,
-    VolumeChanged, VolumeEdit, VolumeList, VolumeReply, VolumeRequest,
+    MoveRequest, NetworkStatus, NotifyRequest, Operations, PlacementReport, PlacementRequest,
+    PlanReply, Progress, ProjectList, ProjectReply, ProjectRequest, PromoteRequest, Promoted,
+    RangeRequest, ReceiverList, Removed, ReplaceRequest, RevisionList, RollbackRequest,
+    RouteChanged, RouteRequest, SecretReply, SecretRequest, ServiceChanged, ServiceList,
+    ServiceReply, ServiceRequest, Status, Version, VolumeChanged, VolumeEdit, VolumeList,
+    VolumeReply, VolumeRequest,
 };
 use crate::manifest::Deployment;
 use moves::move_service;
 use placement::{RuleChange, Rules};
-use reports::gather;
 
 /// The status of the mesh, as this node sees it.
 pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, Status> {
-    Box::pin(async move {
-        let mut status = status::build(&gather(&cx).await);
-        projects::add_published_ports(&cx, &mut status);
-        node_removal::annotate_status(&cx, &mut status);
-        lifecycle::annotate_status(&cx, &mut status);
-        revisions::annotate_status(&cx, &mut status);
-        ensembles::annotate_status(&cx, &mut status);
-        placement::annotate_status(&cx, &mut status);
-        status.attention.extend(backups::report::problems(&cx.map_view(), cx.clock.wall()));
-        status
-    })
+    Box::pin(async move { diagnosis::diagnose(&cx).await.0 })
 }
 
 /// The agent's operations.
@@ -194,6 +185,10 @@ impl Operations for AgentOperations {
         Box::pin(exec::run(&self.cx, request, stream)).await;
     }
 
+    async fn session(&self, stream: Box<dyn Duplex>) {
+        exec::session::serve(&self.cx, stream).await;
+    }
+
     async fn promote(&self, request: PromoteRequest) -> Result<Promoted, ApiError> {
         Box::pin(promote::run(&self.cx, request)).await
     }
@@ -277,6 +272,10 @@ impl Operations for AgentOperations {
 
     async fn secret(&self, request: SecretRequest) -> Result<SecretReply, ApiError> {
         secrets::handle(&self.cx, request)
+    }
+
+    async fn notify(&self, request: NotifyRequest) -> Result<ReceiverList, ApiError> {
+        notifications::handle(&self.cx, request).await
     }
 
     async fn https(&self, request: HttpsRequest) -> Result<HttpsStatus, ApiError> {

@@ -184,7 +184,7 @@ fn rerun_jobs(plan: &mut Plan, existing: &Existing) {
     for change in services.filter(|it| it.change == ChangeKind::Unchanged) {
         let old =
             Name::new(change.name.as_str()).ok().and_then(|name| existing.services.get(&name));
-        if let Some(job) = old.filter(|it| it.options().job) {
+        if let Some(job) = old.filter(|it| it.options().job && !it.options().is_dormant()) {
             plan.services
                 .push(ServiceSpec { restarts: job.restarts.wrapping_add(1), ..job.clone() });
             change.change = ChangeKind::Changed;

@@ -11,6 +11,7 @@ pub(super) mod https;
 mod identity;
 pub(super) mod network;
 mod nodes;
+pub(super) mod notify;
 pub(super) mod placement;
 pub(super) mod projects;
 pub(super) mod remote;
@@ -133,7 +134,7 @@ pub(super) enum Command {
     /// Show the cluster as seen from this node.
     #[command(long_about = help::STATUS, after_long_help = help::status())]
     Status(Status),
-    /// Serve a live, read-only web page of the cluster on this machine.
+    /// Serve a live web page of the cluster on this machine.
     #[command(after_long_help = help::ui())]
     Ui(remote::Ui),
     /// Create or update services, volumes and routes from a Compose file.
@@ -142,15 +143,8 @@ pub(super) enum Command {
     /// Roll a service back to an earlier definition.
     #[command(long_about = help::ROLLBACK, after_long_help = help::rollback())]
     Rollback(services::Rollback),
-    /// List the services of a Compose project.
-    #[command(long_about = help::PS, after_long_help = help::ps())]
-    Ps,
-    /// Print the logs of a Compose project's services.
-    #[command(long_about = help::PROJECT_LOGS, after_long_help = help::project_logs())]
-    Logs(projects::ProjectLogs),
-    /// Remove the services of a Compose project, and keep its volumes.
-    #[command(long_about = help::DOWN, after_long_help = help::down())]
-    Down(projects::Down),
+    #[command(flatten)]
+    Compose(projects::Compose),
     /// Manage services: list, inspect, stop, start, read logs and run commands.
     #[command(subcommand, arg_required_else_help = true)]
     Service(Service),
@@ -169,6 +163,9 @@ pub(super) enum Command {
     /// Manage automatic HTTPS certificates for routes.
     #[command(subcommand, arg_required_else_help = true)]
     Https(https::Https),
+    /// Send problems to Slack, ntfy or a webhook.
+    #[command(subcommand, arg_required_else_help = true)]
+    Notify(notify::Notify),
     /// Show and configure the network between containers.
     #[command(subcommand, arg_required_else_help = true)]
     Network(network::Network),
@@ -214,6 +211,9 @@ pub(super) enum Command {
     /// Check the machines and the cluster, and suggest fixes.
     #[command(long_about = help::DOCTOR, after_long_help = help::doctor())]
     Doctor(remote::Doctor),
+    /// Upgrade the cluster to this release, one node at a time.
+    #[command(long_about = help::UPGRADE, after_long_help = help::upgrade())]
+    Upgrade(remote::Upgrade),
     /// Show the agent's configuration.
     #[command(subcommand, arg_required_else_help = true)]
     Config(remote::Config),
@@ -244,10 +244,10 @@ impl Command {
     /// Whether `-p` has a meaning for it.
     pub(super) const fn takes_project(&self) -> bool {
         match self {
-            Self::Deploy(_) | Self::Rollback(_) | Self::Ps | Self::Logs(_) | Self::Down(_) => true,
+            Self::Deploy(_) | Self::Rollback(_) | Self::Compose(_) => true,
             Self::Service(_) | Self::Secret(_) | Self::Move(_) | Self::Snapshot(_) => true,
             Self::Volume(volume) => !matches!(volume, Volume::One(snapshots::Volume::Create(_))),
-            Self::Route(_) => true,
+            Self::Route(_) | Self::Https(https::Https::Enable(_)) => true,
             Self::Backup(backup) => !matches!(
                 backup,
                 backups::Backup::Enable(_)

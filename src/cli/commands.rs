@@ -25,6 +25,7 @@ pub(crate) mod manuals;
 pub(crate) mod network;
 mod node_add;
 pub(crate) mod nodes;
+pub(crate) mod notify;
 pub(crate) mod placement;
 pub(crate) mod projects;
 mod replace;
@@ -38,12 +39,13 @@ pub(crate) mod status;
 mod transfers;
 pub(crate) mod ui;
 pub(crate) mod up;
+pub(crate) mod upgrade;
 
 use super::args::{self, Format, Global};
 use super::defaults;
 use super::names::Kind;
 use super::output::{self, Ended};
-use super::progress::Bar;
+use super::progress::{Bar, Printed};
 use super::remote::contexts::Contexts;
 use super::remote::target::{self, Choice, Target};
 use super::remote::{self, Remote};
@@ -165,10 +167,12 @@ impl Context {
 
     /// Prints each step of an operation, and keeps the latest in a bar.
     pub(super) fn steps(&self) -> impl Fn(&Progress) {
-        let bar = self.bar();
+        let (bar, printed) = (self.bar(), Printed::default());
         move |step| {
             if !self.json() && !self.quiet() {
-                output::note(&crate::render::step(step, &self.style));
+                if printed.is_news(step) {
+                    output::note(&crate::render::step(step, &self.style));
+                }
                 bar.show(&format!("{}: {}", step.step, step.text));
             }
         }

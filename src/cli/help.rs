@@ -11,6 +11,7 @@ pub(super) mod backups;
 pub(crate) mod conflicts;
 mod deploy;
 mod nodes;
+pub(super) mod notify;
 mod placement;
 mod projects;
 mod remote;
@@ -63,12 +64,9 @@ from the newest snapshot that a replica has acknowledged as durable.
 If the output does not fit the terminal, a summary of problems, regions and counts is shown.";
 
 pub(super) const EVENTS: &str = "\
-Shows the last 1,000 events, oldest first: deployments, changes of master, nodes that joined, \
-shut down, restarted, stopped \
-responding, returned or were removed, and each volume's lease history: which node requested the \
-lease and why, which nodes granted it, how long each step took, and what was late or lost. These \
-are the events that this node has seen, timed by its clock. Another node \
-may have seen them slightly earlier or later, and each node reports its own part of an election.
+Shows the last 1,000 events, oldest first: deployments, failures, volumes that moved, and nodes that \
+joined, shut down, stopped responding or returned. These are the events that this node has seen, \
+timed by its clock. '-o wide' and --json add this node's part in each election.
 
 With --follow, new events are printed until Ctrl-C. With --json, the output is one document, plus \
 one for each batch of new events.";

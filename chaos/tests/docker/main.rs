@@ -6,6 +6,7 @@ mod backup_faults;
 mod bucket;
 mod cases;
 mod client_address;
+mod commands;
 mod containers;
 mod dockerd;
 mod groups;

@@ -12,6 +12,7 @@ mod instances;
 mod keeping;
 mod kills;
 mod mending;
+mod notifications;
 mod pending;
 mod ports;
 mod projects;

@@ -33,6 +33,7 @@ use super::{Envelope, Schema};
 use flocker_manifest::Deployment;
 
 mod members;
+mod notifications;
 mod projects;
 mod services;
 mod volumes;

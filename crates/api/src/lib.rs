@@ -24,6 +24,7 @@ mod members;
 mod names;
 mod network;
 pub mod nodes;
+mod notifications;
 pub mod placement;
 pub mod projects;
 pub mod promote;
@@ -58,6 +59,7 @@ pub use nodes::{
     NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList, NodeOperations,
     NodeRemove, NodeRemoved, NodeState, NodeVolume,
 };
+pub use notifications::{NotifyRequest, ReceiverKind, ReceiverList, ReceiverStatus};
 pub use placement::{
     Availability, MarkRequest, PlacementEvent, PlacementReport, PlacementRequest, PlannedMove,
     RebalanceMode,
@@ -219,6 +221,9 @@ pub trait Operations: TokenOperations + NodeOperations {
     /// there is no more to say; dropped, or once the caller is gone, it ends the command.
     async fn attach(&self, _request: AttachRequest, _stream: Box<dyn Duplex>) {}
 
+    /// Serves one of the command line's sessions with containers, such as `flocker run`, on this stream.
+    async fn session(&self, _stream: Box<dyn Duplex>) {}
+
     /// Stops a service and forgets it with its routes. Its volume stays.
     async fn remove_service(&self, service: Name) -> Result<Removed, ApiError>;
 
@@ -291,6 +296,11 @@ pub trait Operations: TokenOperations + NodeOperations {
     /// Lists, sets or removes secrets. No answer has a value in it.
     async fn secret(&self, _request: SecretRequest) -> Result<SecretReply, ApiError> {
         Err(ApiError::internal("this agent does not support secrets"))
+    }
+
+    /// Lists, adds, removes or tests the receivers of notifications.
+    async fn notify(&self, _request: NotifyRequest) -> Result<ReceiverList, ApiError> {
+        Err(ApiError::internal("this agent does not support notifications"))
     }
 
     /// Switches automatic HTTPS on or off, or shows its state.

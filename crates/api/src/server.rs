@@ -37,6 +37,7 @@ use super::{Duplex, Envelope, Operations, Schema};
 
 mod access;
 mod members;
+mod notifications;
 mod progress;
 mod projects;
 mod services;
@@ -170,6 +171,7 @@ fn router(server: Arc<Server>) -> Router {
         .route("/v1/map", post(map))
         .route("/v1/version", get(version))
         .route("/v1/openapi.json", get(([(header::CONTENT_TYPE, "application/json")], OPENAPI)))
+        .route("/v1/notifications", post(notifications::notify))
         .merge(members::routes())
         .merge(projects::routes())
         .merge(services::routes())
