@@ -62,6 +62,9 @@ fn about_volume(
         shown.why_not = Some(format!("{name} {}", VolumeStatus::OF_MEMBER));
     }
     let fault = Fault::NoMaster(volume.name.clone());
+    for one in found.iter_mut().filter(|one| one.fault == fault) {
+        one.entry.command.take_if(|command| !command.contains("--force"));
+    }
     for entry in found.iter_mut().filter(|one| one.fault == fault && !cx.is_live(master)) {
         let node = cx.name_of(master);
         let text = format!(

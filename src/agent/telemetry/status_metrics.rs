@@ -49,12 +49,13 @@ pub(super) struct StatusMetrics(Arc<Status>);
 
 impl Collector for StatusMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Status { attention, nodes, volumes, services, .. } = &*self.0;
+        let Status { nodes, volumes, services, .. } = &*self.0;
         let flag =
             |label, name: &str, is_set: bool| (vec![(label, name.to_owned())], u64::from(is_set));
         let problems = [(Severity::Critical, "critical"), (Severity::Warning, "warning")].map(
             |(severity, name)| {
-                let count = attention.iter().map(|it| u64::from(it.severity == severity)).sum();
+                let count =
+                    self.0.problems().map(|(cause, _)| u64::from(cause.severity == severity)).sum();
                 (vec![("severity", name.to_owned())], count)
             },
         );

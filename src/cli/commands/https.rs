@@ -16,6 +16,7 @@ use super::{
 use crate::api::https::is_public;
 use crate::api::{
     ApiError, ErrorCode, HttpsRequest, HttpsSettings, HttpsStatus, RouteRequest, RouteStatus,
+    ServiceReply, ServiceRequest,
 };
 use crate::cli::args::https::{Enable, Https};
 use crate::cli::error;
@@ -146,10 +147,39 @@ async fn new_routes(context: &Context, args: &Enable) -> Result<Vec<(String, Nam
                     names::belongs_to(&all, name, Kind::Service, one.service.as_str())
                 });
             }
-            web_service(&routes)?
+            let service = web_service(&routes)?;
+            unless_interrupted(check_main_port(context, &service), NOTHING_CHANGED).await?;
+            service
         }
     };
     Ok(new.into_iter().map(|host| (host, service.clone())).collect())
+}
+
+/// A route leads to the main port, which `expose` can make another than the published one.
+async fn check_main_port(context: &Context, service: &Name) -> Result<(), ApiError> {
+    let (client, show) =
+        (context.client(READING), ServiceRequest::Show { service: service.clone() });
+    let ServiceReply::Details(details) = client.service(&show, |_| {}).await? else {
+        return Err(ApiError::internal("unexpected response from the agent"));
+    };
+    let exposed = details.definition.iter().find(|setting| setting.name == "expose");
+    let main = exposed.and_then(|setting| setting.value.split(',').next()?.parse::<u16>().ok());
+    let projects = client.projects().await?.projects;
+    let endpoints = projects.iter().find_map(|project| {
+        project.endpoints.get(project.services.iter().find(|(_, name)| *name == service)?.0)
+    });
+    let ports = endpoints.into_iter().flat_map(|own| &own.ports).flat_map(|port| port.pairs());
+    match (ports.min_by_key(|(published, _)| *published != 80), main) {
+        (Some((_, target)), Some(main)) if target != main => Err(usage(
+            format!(
+                "service {service} publishes its port {target}, but a name would lead to its port {main}"
+            ),
+            &format!(
+                "list {target} first in its 'expose' and deploy, or accept {main} with --service"
+            ),
+        )),
+        _ => Ok(()),
+    }
 }
 
 fn host(name: &str) -> Result<String, ApiError> {

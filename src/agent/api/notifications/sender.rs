@@ -101,7 +101,12 @@ impl Sender {
     pub(super) async fn step(&mut self, now: BootTime, diagnosis: &Diagnosis) {
         self.save().await;
         let mut due = self.tracker.step(now, diagnosis, &self.told());
-        due.retain(|message| !matches!(&message.fault, Fault::Receiver(name) if *name == self.receiver.name));
+        let own = Fault::Receiver(self.receiver.name.clone());
+        due.retain(|message| message.fault != own);
+        // The record of another node's failure can arrive late, after a partition.
+        let recorded =
+            self.receiver.failure(&self.cx.map_view()).map_or(0, |failure| failure.count);
+        self.failures = self.failures.max(recorded);
         if now < self.next {
             return;
         }
@@ -111,8 +116,11 @@ impl Sender {
             deliver(&cx, &receiver, &Message::test(), async {}).await
         } else if !due.is_empty() {
             self.send(&due).await
+        } else if self.failures > 0 && self.tracker.is_settled(diagnosis, &self.told(), &own) {
+            // With nothing left to deliver, the failure ends once the receiver can be reached.
+            Box::pin(async { receiver.address(&cx)?.connect().await.map(drop) }).await
         } else {
-            return self.forgive(diagnosis).await;
+            return;
         };
         match outcome {
             Ok(()) => self.clear_failure().await,
@@ -141,14 +149,6 @@ impl Sender {
             self.save().await;
         }
         Ok(())
-    }
-
-    /// Forgets the failures once there is nothing left to deliver.
-    async fn forgive(&mut self, diagnosis: &Diagnosis) {
-        let own = Fault::Receiver(self.receiver.name.clone());
-        if self.tracker.is_settled(diagnosis, &self.told(), &own) {
-            self.clear_failure().await;
-        }
     }
 
     async fn clear_failure(&mut self) {

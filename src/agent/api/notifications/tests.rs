@@ -215,3 +215,18 @@ async fn a_bad_address_is_refused_without_being_shown_and_changes_nothing() {
     add_receiver(cx, "r0", "https://[::1]?hidden").await.unwrap();
     assert_eq!(cx.map.root(), root);
 }
+
+#[tokio::test]
+async fn a_failure_outlasts_its_message_until_the_receiver_can_be_reached() {
+    let cluster = TestCluster::without_controllers(1).await;
+    let (cx, socket) = (&cluster.nodes[0].cx, tokio::net::TcpSocket::new_v4().unwrap());
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    add_receiver(cx, "ops", &format!("http://{}", socket.local_addr().unwrap())).await.unwrap();
+    watch(&cluster, 0, 3).await;
+    let mut sender = Sender::new(cx, receivers(&cx.map_view()).remove(0));
+    sender.step(cx.now() + Duration::from_secs(600), &Diagnosis::default()).await;
+    assert_eq!(failures(&cx.map_view()).len(), 1);
+    let _listener = socket.listen(1).unwrap();
+    sender.step(cx.now() + Duration::from_secs(1200), &Diagnosis::default()).await;
+    assert_eq!(failures(&cx.map_view()).len(), 0);
+}

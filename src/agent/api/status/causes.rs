@@ -29,6 +29,15 @@ pub(crate) enum Fault {
 impl Fault {
     /// A text's first clause without its figures. A label such as `volume data:` ends no clause.
     fn of_text(text: &str) -> Self {
+        // These change their wording, or their list of volumes, while they last.
+        match text.splitn(6, ' ').collect::<Vec<_>>()[..] {
+            ["job", name, ..] => return Self::Other(format!("job {name}")),
+            ["the", "last", "backup", ..] | [_, _, "no", "recent", "backup", ..] => {
+                return Self::Other("backups".to_owned());
+            }
+            ["checking", "or", "pruning", ..] => return Self::Other("backup checks".to_owned()),
+            _ => {}
+        }
         let mut kept = Vec::new();
         for (index, word) in text.split(' ').take_while(|word| !word.starts_with('(')).enumerate() {
             let bare = word.trim_end_matches([':', ',', ';']);
@@ -248,6 +257,8 @@ mod tests {
     #[test]
     fn figures_and_reasons_do_not_make_a_new_fault() {
         for (one, other, is_same) in [
+            ("the last backup failed for db", "there is no recent backup of cache, db", true),
+            ("job x failed: code 1", "job x is behind its schedule", true),
             (
                 "volume a: the replica on n1 is 2m behind, more",
                 "volume a: the replica on n1 is 2m 3s behind, more",
