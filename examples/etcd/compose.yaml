@@ -9,6 +9,7 @@ x-etcd: &etcd
     ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
     ETCD_INITIAL_CLUSTER: etcd1=http://etcd1:2380,etcd2=http://etcd2:2380,etcd3=http://etcd3:2380
     ETCD_AUTO_COMPACTION_RETENTION: 1h
+    ETCD_PRE_VOTE: 'true'
   # A linearizable read, which only a member that has caught up answers.
   healthcheck: {test: [CMD, etcdctl, endpoint, health], interval: 3s, timeout: 10s, start_period: 2m}
   x-flocker: {member-of: etcd}

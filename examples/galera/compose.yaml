@@ -3,7 +3,7 @@ x-galera: &galera
   image: ${GALERA_IMAGE:-mariadb:11.4}
   restart: unless-stopped
   stop_grace_period: 1m
-  environment: {MARIADB_ROOT_PASSWORD: '${DB_PASSWORD:?}'}
+  environment: {MARIADB_DATABASE: app, MARIADB_ROOT_PASSWORD: '${DB_PASSWORD:?}'}
   entrypoint:
     - bash
     - -c
@@ -36,4 +36,4 @@ services:
   galera2: {<<: *galera, hostname: galera2, volumes: ['galera2:/var/lib/mysql']}
   galera3: {<<: *galera, hostname: galera3, volumes: ['galera3:/var/lib/mysql']}
 
-volumes: {galera1: {}, galera2: {}, galera3: {}}
+volumes: {galera1: &fast {x-flocker: {storage: dir}}, galera2: *fast, galera3: *fast}

@@ -15,7 +15,7 @@ x-mongo: &mongo
     - |
       umask 077
       echo "$$CLUSTER_PASSWORD" >/tmp/key
-      exec mongod --replSet rs0 --bind_ip_all --keyFile /tmp/key --quiet
+      exec mongod --replSet rs0 --bind_ip_all --keyFile /tmp/key --quiet --setParameter shutdownTimeoutMillisForSignaledShutdown=2000
   healthcheck:
     # Even an idle primary writes every 10 to 20 seconds.
     test: >-
@@ -44,4 +44,4 @@ services:
         until on rs0/mongo1,mongo2,mongo3 "db.getUser('root') || db.createUser({user: 'root', pwd: \"$$quoted\", roles: ['root']})"
         do sleep 2; done
 
-volumes: {mongo1: {}, mongo2: {}, mongo3: {}}
+volumes: {mongo1: &fast {x-flocker: {storage: dir}}, mongo2: *fast, mongo3: *fast}

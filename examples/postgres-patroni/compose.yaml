@@ -37,7 +37,8 @@ x-etcd: &etcd
     ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
     ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
     ETCD_INITIAL_CLUSTER: etcd1=http://etcd1:2380,etcd2=http://etcd2:2380,etcd3=http://etcd3:2380
-    ETCD_AUTO_COMPACTION_RETENTION: 1h
+    ETCD_ENABLE_V2: 'true'
+    ETCD_PRE_VOTE: 'true'
   # A linearizable read, which only a member that has caught up answers.
   healthcheck: {test: [CMD, etcdctl, endpoint, health], interval: 3s, timeout: 10s, start_period: 2m}
   x-flocker: {member-of: etcd}
@@ -63,12 +64,15 @@ configs:
   patroni:
     content: |
       scope: postgres
-      etcd3: {hosts: 'etcd1:2379,etcd2:2379,etcd3:2379'}
+      # Not etcd3: with that API, Patroni 3.0 takes the leader key from its successor after a pause, and commits are lost.
+      etcd: {hosts: 'etcd1:2379,etcd2:2379,etcd3:2379'}
       restapi: {listen: '0.0.0.0:8008'}
       bootstrap:
         initdb: [data-checksums]
         dcs:
-          loop_wait: 3
+          ttl: 20
+          loop_wait: 2
+          retry_timeout: 9
           synchronous_mode: true
           synchronous_mode_strict: true
           postgresql: {use_pg_rewind: true}
@@ -80,4 +84,4 @@ configs:
         authentication: {superuser: {username: postgres}, replication: {username: replicator}}
         pg_hba: [local all all peer, host all all all scram-sha-256, host replication replicator all scram-sha-256]
 
-volumes: {pg1: {}, pg2: {}, pg3: {}, etcd1: {}, etcd2: {}, etcd3: {}}
+volumes: {pg1: &fast {x-flocker: {storage: dir}}, pg2: *fast, pg3: *fast, etcd1: {}, etcd2: {}, etcd3: {}}
