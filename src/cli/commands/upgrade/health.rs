@@ -82,7 +82,7 @@ mod tests {
         let head = flocker_base::Head::new(flocker_base::Epoch::new(0, 1), 1);
         let current = serde_json::json!({"node": "a", "head": head, "acked": true});
         let status = serde_json::json!({
-            "viewed_from": "a", "at": flocker_base::WallTime::from_millis(0), "cluster": {"id": id},
+            "viewed_from": "a", "at_unix_ms": 0, "cluster": {"id": id},
             "attention": [], "routes": [], "trash": [], "operations": [],
             "nodes": [{"store": id, "name": "a", "region": "eu", "liveness": "live", "is_self": true}],
             "services": [{"id": id, "name": "db", "state": "unhealthy", "instances": []}],
