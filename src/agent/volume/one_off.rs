@@ -39,6 +39,7 @@ use crate::agent::state::{backups, ensembles};
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::docker::label;
 use crate::engine::{Attached, Ended, Exit, Launch, OneOf, Session};
+use crate::manifest::policy::NEVER_MS;
 use crate::supervisor::Supervisor;
 use crate::task::{SpawnBoxed as _, spawn_blocking};
 
@@ -291,7 +292,11 @@ impl Slot {
         let kept =
             poll(|| if has_left() { Some(None) } else { writable(cx, volume).map(Some) }).await;
         if kept == Ok(Some(epoch)) {
-            progress::replicate(cx, volume).await;
+            // A volume without periodic snapshots must not be frozen for one.
+            let interval = cx.map_view().volume(&volume).map(|it| it.spec.policy.snapshot_interval);
+            if interval != Some(Duration::from_millis(NEVER_MS)) {
+                progress::replicate(cx, volume).await;
+            }
             if cx.holds(volume) == Some(epoch) {
                 return Ok(());
             }
