@@ -21,6 +21,8 @@ mod config_file;
 mod defaults;
 mod error;
 mod help;
+#[cfg_attr(not(target_os = "linux"), path = "cli/local/macos.rs")]
+mod local;
 mod log;
 mod names;
 pub mod options;
@@ -30,12 +32,10 @@ mod remote;
 mod spellings;
 pub mod storage;
 
-use crate::agent::config::ApiListener;
 use crate::api::{ApiError, ErrorCode};
-use crate::demo::DemoOptions;
 use args::{Cli, Command};
 use commands::{
-    Context, conflicts, deploy, events, identity, nodes, projects, routes, secrets, snapshots, up,
+    Context, conflicts, deploy, events, identity, nodes, projects, routes, secrets, snapshots,
 };
 use output::Ended;
 
@@ -48,7 +48,7 @@ const READER_GONE: u8 = 141;
 #[must_use]
 pub fn main() -> ExitCode {
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
-    if let Some(outcome) = own_use(&arguments) {
+    if let Some(outcome) = local::own_use(&arguments) {
         return outcome.unwrap_or_else(|error| failed(&error::of_any(&error), false));
     }
     match configured(&arguments) {
@@ -85,25 +85,6 @@ fn configured(arguments: &[OsString]) -> Result<Vec<OsString>, ApiError> {
 fn failed(error: &ApiError, json: bool) -> ExitCode {
     output::note(&error::line(error, json));
     ExitCode::from(error.code.exit_code())
-}
-
-/// The subcommands that flocker starts itself with. They have to come before any thread, file or
-/// parsing of what belongs to a service's own command, so they are told apart by their word alone.
-fn own_use(arguments: &[OsString]) -> Option<anyhow::Result<ExitCode>> {
-    let done = |()| ExitCode::SUCCESS;
-    let (_program, rest) = arguments.split_first()?;
-    let (word, rest) = rest.split_first()?;
-    match word.to_str()? {
-        crate::engine::launch::SUBCOMMAND => {
-            let command = rest.strip_prefix(&[OsString::from("--")]).unwrap_or(rest);
-            Some(crate::engine::launch::run(command).map(done))
-        }
-        crate::engine::docker::ATTEND => Some(crate::engine::docker::attend()),
-        crate::guard::SUBCOMMAND => {
-            Some(crate::guard::GuardOptions::parse(rest).and_then(crate::guard::run).map(done))
-        }
-        _ => None,
-    }
 }
 
 /// Help and version, or wrong usage.
@@ -147,20 +128,13 @@ fn run(context: &Context, command: Command) -> Result<ExitCode, Ended> {
         Command::Completion { shell } => commands::manuals::completion(shell).map(done),
         Command::Man { directory } => commands::manuals::man(&directory).map(done),
         Command::DialStdio(args) => Ok(commands::dial_stdio::run(context, &args).map(done)?),
-        Command::Up(args) => {
-            let _log = log::to_stderr(&args.log, args.log_format, context.style().colour)?;
-            let api = args.api_listen.zip(args.api_cert.clone());
-            let api = api.map(|(address, certificate)| ApiListener { address, certificate });
-            let options = up::options(context, *args)?;
-            up::allow_open_files();
-            long(runtime()?.block_on(Box::pin(crate::agent::run_with_api(options, api))))
-        }
-        Command::Demo(args) => demo(context, args),
+        Command::Up(args) => local::up(context, *args).map(done),
+        Command::Demo(args) => local::demo(context, args),
         Command::Identity(args::Identity::Csr(args)) => {
             identity::csr(context, &args)?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Repair(command) => conflicts::repair(context, command).map(|()| ExitCode::SUCCESS),
+        Command::Repair(command) => local::repair(context, command).map(done),
         Command::Tally => {
             let _log = log::to_stderr("info", args::LogFormat::Text, false)?;
             long(crate::tally::TallyOptions::from_environment().and_then(|options| {
@@ -214,23 +188,6 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
         Command::Pending(command) => conflicts::pending(context, command).await,
         _ => commands::version(context).await,
     }
-}
-
-fn demo(context: &Context, args: args::Demo) -> Result<ExitCode, Ended> {
-    let _log = log::to_stderr("warn", args::LogFormat::Text, context.style().colour)?;
-    let options = DemoOptions {
-        once: args.once,
-        dir: args.dir,
-        seed: args.seed,
-        json: context.json(),
-        style: context.style(),
-    };
-    let outcome = runtime()?.block_on(Box::pin(crate::demo::run(options)));
-    outcome.map_err(|error| error::of_any(&error).into())
-}
-
-fn runtime() -> Result<tokio::runtime::Runtime, ApiError> {
-    built(tokio::runtime::Builder::new_multi_thread().enable_all().build())
 }
 
 fn single_threaded() -> Result<tokio::runtime::Runtime, ApiError> {

@@ -20,9 +20,9 @@
 //! names restic style supervisor task
 //! ```
 
-pub mod agent;
+#![cfg_attr(not(target_os = "linux"), allow(unused, reason = "only the client is built"))]
+
 pub mod cli;
-pub mod demo;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod names;
@@ -36,5 +36,19 @@ mod transfer;
 
 pub use flocker_api as api;
 pub use flocker_engine as engine;
-pub use flocker_engine::guard;
 pub use flocker_manifest as manifest;
+
+cfg_if::cfg_if! {
+    if #[cfg(target_os = "linux")] {
+        pub mod agent;
+        pub mod demo;
+
+        pub use flocker_engine::guard;
+    } else {
+        /// What the command line shares with the agent, which runs only on Linux.
+        pub mod agent {
+            pub(crate) mod api_token;
+            pub mod config;
+        }
+    }
+}

@@ -13,10 +13,19 @@ use flocker_replicate::transfer::TransferError;
 
 pub(crate) mod backup;
 pub(crate) mod compose;
-mod docker_volume;
 pub(crate) mod link;
 pub(crate) mod machine;
 pub(crate) mod messages;
+
+cfg_if::cfg_if! {
+    if #[cfg(target_os = "linux")] {
+        mod docker_volume;
+        mod new_path;
+    } else {
+        mod macos;
+        use macos::{self as docker_volume, self as new_path};
+    }
+}
 pub(crate) mod session;
 
 use crate::api::{ApiError, ErrorCode};

@@ -118,7 +118,8 @@ impl Context {
             // A long-running command stays with its cluster when the current context changes.
             (Some(former), _) => former.nodes.clone(),
             (None, Target::Remote(nodes)) => nodes,
-            (None, Target::Default | Target::Local) => return Ok(()),
+            (None, Target::Default) => return super::local::require_linux(),
+            (None, Target::Local) => return Ok(()),
         };
         let remote = Box::pin(nodes.connect()).await?;
         let used = remote.session.host();

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 
 pub use crate::agent::config::{Advertise, NoAdvertise, OutsideFiles, UpOptions};
+#[cfg(target_os = "linux")]
 pub use crate::demo::DemoOptions;
 
 /// Reads a range of ports such as `50000-50999`.

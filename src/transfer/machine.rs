@@ -4,20 +4,17 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use flocker_base::{Clock as _, Name, SystemClock};
-use flocker_replicate::transfer::{
-    Scanner, Totals, TransferError, measure, send_tar, unpack, write_tar,
-};
+use flocker_replicate::transfer::{Scanner, Totals, measure, send_tar, write_tar};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
-use rustix::fs::{CWD, RenameFlags};
 
 use super::compose::{self, Stopped, Survey};
 use super::link::{Link, encode, on_thread};
 use super::messages::{Command, MachineCommand, Outcome, Place, Query, Written};
-use super::{docker_volume, of_docker, of_transfer};
+use super::{docker_volume, new_path, of_docker, of_transfer};
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::docker::inventory::Daemon;
 use crate::manifest::project::Project;
@@ -230,7 +227,7 @@ impl Machine {
                 let mut out = BufWriter::with_capacity(ARCHIVE_BUFFER, self.archive()?);
                 link.receive_stream(move |input| write_tar(input, name.as_str(), &mut out)).await?
             }
-            Place::Path(path) => link.receive_stream(move |input| create(input, &path)).await?,
+            Place::Path(path) => return new_path::receive(path, link).await,
         };
         Ok(Written { totals: totals.map_err(|error| of_transfer(&error))?, kept: None })
     }
@@ -271,24 +268,4 @@ impl Machine {
 
 fn no_archive() -> ApiError {
     ApiError::internal("no archive is open on this machine")
-}
-
-/// Unpacks a stream beside `path`, and gives it that name when it is complete, unless the name is taken.
-fn create(input: &mut dyn io::BufRead, path: &Path) -> Result<Totals, TransferError> {
-    let failed =
-        |source| TransferError::Io { action: "create", path: path.display().to_string(), source };
-    let parent = path.parent().unwrap_or(path);
-    let staging = tempfile::Builder::new().prefix(".flocker-export-").tempdir_in(parent);
-    let staging = staging.map_err(failed)?;
-    let totals = unpack(input, staging.path(), "content", &mut |_| Ok(()))?;
-    let place = || {
-        rustix::fs::syncfs(File::open(staging.path())?)?;
-        let content = staging.path().join("content");
-        match rustix::fs::renameat_with(CWD, &content, CWD, path, RenameFlags::NOREPLACE) {
-            // Some file systems do not know the flag.
-            Err(rustix::io::Errno::INVAL) if !path.exists() => std::fs::rename(content, path),
-            renamed => Ok(renamed?),
-        }
-    };
-    place().map(|()| totals).map_err(failed)
 }

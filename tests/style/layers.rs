@@ -42,7 +42,7 @@ fn crates_depend_only_on_what_the_design_allows() {
         let path = format!("{}/crates/{name}/Cargo.toml", env!("CARGO_MANIFEST_DIR"));
         let manifest = std::fs::read_to_string(&path).expect(&path);
         let (_, section) = manifest.split_once("[dependencies]\n").expect("has dependencies");
-        let lines = section.lines().take_while(|line| !line.starts_with('['));
+        let lines = section.lines().take_while(|line| *line != "[dev-dependencies]");
         for line in lines.filter_map(|line| line.strip_prefix("flocker-")) {
             let other = line.split(['.', ' ']).next().unwrap_or(line);
             assert!(allowed.contains(&other), "{name} may not depend on {other}");

@@ -10,15 +10,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::fs::{FlockOperation, OFlags};
-use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
-use tokio::net::{UnixListener, UnixStream};
+use rustix::net::SocketAddrUnix;
+use tokio::net::{UnixListener, UnixSocket, UnixStream};
 
 use super::error::{ApiError, ErrorCode};
 
 /// How long the owner of a socket file is given to accept.
 const PROBE: Duration = Duration::from_secs(1);
 /// Connections that the kernel queues.
-const BACKLOG: i32 = 128;
+const BACKLOG: u32 = 128;
 /// Owner and group may connect. Whoever can is as good as root of the cluster.
 const MODE: u32 = 0o660;
 
@@ -77,18 +77,11 @@ impl Drop for ApiSocket {
 
 /// The mode is set before the socket listens, so that nobody connects under another one.
 fn listen(path: &Path, address: &SocketAddrUnix) -> io::Result<(UnixListener, (u64, u64))> {
-    let socket = rustix::net::socket_with(
-        AddressFamily::UNIX,
-        SocketType::STREAM,
-        SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
-        None,
-    )?;
+    let socket = UnixSocket::new_stream()?;
     rustix::net::bind(&socket, address)?;
     fs::set_permissions(path, fs::Permissions::from_mode(MODE))?;
     let made = fs::symlink_metadata(path)?;
-    rustix::net::listen(&socket, BACKLOG)?;
-    let listener = UnixListener::from_std(std::os::unix::net::UnixListener::from(socket))?;
-    Ok((listener, (made.dev(), made.ino())))
+    Ok((socket.listen(BACKLOG)?, (made.dev(), made.ino())))
 }
 
 fn make_folder(path: &Path) -> Result<(), ApiError> {

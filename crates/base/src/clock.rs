@@ -4,6 +4,7 @@
 use std::fmt;
 use std::ops::{Add, Sub};
 use std::sync::Mutex;
+#[cfg(target_os = "linux")]
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
 
@@ -131,6 +132,7 @@ pub struct SystemClock;
 
 impl Clock for SystemClock {
     /// Never goes back within a process.
+    #[cfg(target_os = "linux")]
     fn boot(&self) -> BootTime {
         static SUSPENDED: Suspended = Suspended::new();
         // In this order, a suspend between the two is counted. In the other it would not be, and the
@@ -141,6 +143,12 @@ impl Clock for SystemClock {
             boot - nanos(ClockId::Monotonic)
         });
         BootTime(Duration::from_nanos(u64::try_from(awake + suspended).unwrap_or_default()))
+    }
+
+    /// On macOS this clock counts suspend. No lease runs there.
+    #[cfg(not(target_os = "linux"))]
+    fn boot(&self) -> BootTime {
+        BootTime(Duration::from_nanos(u64::try_from(nanos(ClockId::Monotonic)).unwrap_or_default()))
     }
 
     /// Read through libc, as everything else in the process reads it, so that a test that shifts
@@ -161,9 +169,11 @@ fn nanos(clock: ClockId) -> i64 {
 /// How long the machine was suspended since its boot, in nanoseconds, as far as is known. It changes
 /// in suspend alone. Each look reads two clocks one after the other, and what passes between the
 /// readings makes it too little by that, never too much: the most ever seen is the truth, or next to it.
+#[cfg(target_os = "linux")]
 #[derive(Debug)]
 struct Suspended(AtomicI64);
 
+#[cfg(target_os = "linux")]
 impl Suspended {
     /// Two looks that differ by less are as good as one.
     const SURE: i64 = 1_000;

@@ -153,6 +153,12 @@ impl Destination<'_> {
     }
 
     fn write(&mut self, mut entry: Entry<'_, impl Read>, target: &Path) -> io::Result<()> {
+        if cfg!(target_os = "macos")
+            && !target.is_symlink()
+            && target.canonicalize().is_ok_and(|real| real.file_name() != target.file_name())
+        {
+            return Err(io::Error::other("a file exists whose name differs only in case"));
+        }
         let header = entry.header().clone();
         let partial = target.with_file_name(format!(".flocker-cp-{}", std::process::id()));
         let made = match header.entry_type() {

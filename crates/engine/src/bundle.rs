@@ -195,6 +195,7 @@ pub fn identify(archive: impl Read) -> io::Result<BundleId> {
 ///
 /// # Errors
 /// If the directory exists, or cannot be written.
+#[cfg(target_os = "linux")]
 pub fn unpack(archive: &Path, directory: &Path) -> io::Result<()> {
     fs::create_dir(directory)?;
     let mut archive = Archive::new(io::BufReader::new(File::open(archive)?));

@@ -20,39 +20,42 @@ use bollard::errors::Error;
 use bollard::query_parameters::{ListContainersOptions, RemoveContainerOptions};
 use flocker_base::ServiceId;
 
-use super::ProcessGroup;
-use super::cgroup::Cgroup;
-
-pub(super) mod attach;
-pub mod attachment;
-mod create;
-pub(super) mod exec;
-pub(super) mod gc;
 pub mod images;
-pub(super) mod init_stub;
 pub mod inventory;
-pub(super) mod layer_usage;
 mod layers;
-mod mounts;
-mod nested;
-pub mod network;
-mod overlay;
-mod populate;
 pub mod registry;
-pub mod revive;
 mod selinux;
-mod settings;
-pub(super) mod shim;
-pub(super) mod standby;
-pub(super) mod stats;
-mod user;
-pub(super) mod writable_layer;
 
-pub use init_stub::IDLE_ENTRYPOINT;
-pub use mounts::has_empty_part;
-pub use populate::is_used as is_volume_used;
 pub use selinux::uses_selinux;
-pub use shim::{SUBCOMMAND as ATTEND, run as attend};
+
+cfg_if::cfg_if! {
+    if #[cfg(target_os = "linux")] {
+        pub(super) mod attach;
+        pub mod attachment;
+        mod create;
+        pub(super) mod exec;
+        pub(super) mod gc;
+        pub(super) mod init_stub;
+        pub(super) mod layer_usage;
+        mod mounts;
+        mod nested;
+        pub mod network;
+        mod overlay;
+        mod populate;
+        pub mod revive;
+        mod settings;
+        pub(super) mod shim;
+        pub(super) mod standby;
+        pub(super) mod stats;
+        mod user;
+        pub(super) mod writable_layer;
+
+        pub use init_stub::IDLE_ENTRYPOINT;
+        pub use mounts::has_empty_part;
+        pub use populate::is_used as is_volume_used;
+        pub use shim::{SUBCOMMAND as ATTEND, run as attend};
+    }
+}
 
 /// The labels that say whose a container is.
 pub mod label {
@@ -146,13 +149,14 @@ fn words(error: &Error) -> String {
 }
 
 /// Where a running container is.
+#[cfg(target_os = "linux")]
 pub(super) struct Place {
     /// The stem of the guard's control groups.
     pub(super) guard: String,
     /// Which start of its service it is.
-    pub(super) start: ProcessGroup,
+    pub(super) start: super::ProcessGroup,
     /// Its own control group.
-    pub(super) cgroup: Option<Cgroup>,
+    pub(super) cgroup: Option<super::cgroup::Cgroup>,
     /// Where its service's output goes.
     pub(super) log: PathBuf,
 }

@@ -11,6 +11,8 @@
 //! ends it when the lease ends. An engine must never touch a process or container that it cannot
 //! prove to have started.
 
+#![cfg_attr(not(target_os = "linux"), allow(unused, reason = "only the client is built"))]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -26,39 +28,49 @@ use tokio::sync::{broadcast, mpsc};
 
 pub mod archive;
 pub mod bundle;
-pub mod bundle_union;
-pub mod cgroup;
 pub mod docker;
+mod error;
 pub mod exec;
-#[cfg(any(test, feature = "testing"))]
-pub mod fake;
-pub mod foreign_containers;
-pub mod group;
-pub mod guard;
-mod health;
-mod holds;
-pub mod launch;
-pub mod layout;
 pub mod log;
-pub mod mark;
-mod port;
-pub mod process;
-mod process_tree;
-mod readiness;
-mod record;
 pub mod secrets;
-mod watch;
 
+pub use error::EngineError;
 pub use exec::{Attached, Order, Session};
-// The names of the first release.
-pub use cgroup::Cgroups;
 pub use flocker_model::exec::Ended;
-pub use flocker_network::kernel::netlink;
-pub use group::ProcessGroup;
 pub use log::LogQuery;
-pub use record::boot_id;
 pub use secrets::SecretFile;
-pub use {exec as beside, foreign_containers as outsiders};
+// The name of the first release.
+pub use exec as beside;
+
+cfg_if::cfg_if! {
+    if #[cfg(target_os = "linux")] {
+        pub mod bundle_union;
+        pub mod cgroup;
+        #[cfg(any(test, feature = "testing"))]
+        pub mod fake;
+        pub mod foreign_containers;
+        pub mod group;
+        pub mod guard;
+        mod health;
+        mod holds;
+        pub mod launch;
+        pub mod layout;
+        pub mod mark;
+        mod port;
+        pub mod process;
+        mod process_tree;
+        mod readiness;
+        mod record;
+        mod watch;
+
+        pub use cgroup::Cgroups;
+        pub use flocker_network::kernel::netlink;
+        pub use group::ProcessGroup;
+        pub use record::boot_id;
+        // The name of the first release.
+        pub use foreign_containers as outsiders;
+    }
+}
 
 /// Everything needed to start a service once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -219,105 +231,9 @@ pub enum CheckState {
     Failing(String),
 }
 
-/// Why an engine could not do as told.
-#[derive(Debug, thiserror::Error)]
-pub enum EngineError {
-    /// It runs already.
-    #[error("service {service} is already running as pid {pid}: stop it first")]
-    AlreadyRuns {
-        /// Which service.
-        service: ServiceId,
-        /// Its leader.
-        pid: u32,
-    },
-    /// Another call is starting it.
-    #[error("service {service} is already starting: wait for it to finish")]
-    Starting {
-        /// Which service.
-        service: ServiceId,
-    },
-    /// It does not run here.
-    #[error("service {service} is not running on this node")]
-    NotHere {
-        /// Which service.
-        service: ServiceId,
-    },
-    /// The start failed.
-    #[error("cannot start service '{name}': {reason}")]
-    Start {
-        /// Its name.
-        name: Name,
-        /// What went wrong and what to do.
-        reason: String,
-    },
-    /// It did not become ready in time.
-    #[error("service {service} is not ready after {}ms: {reason}; see {}", waited.as_millis(), log.display())]
-    NotReady {
-        /// Which service.
-        service: ServiceId,
-        /// How long it had.
-        waited: Duration,
-        /// What the newest probe met.
-        reason: String,
-        /// Where its output is.
-        log: PathBuf,
-    },
-    /// It ended before it was ready.
-    #[error("service {service} exited ({how}) before it was ready: see {}", log.display())]
-    Ended {
-        /// Which service.
-        service: ServiceId,
-        /// How.
-        how: Ended,
-        /// Where its output is.
-        log: PathBuf,
-    },
-    /// It could not be frozen or thawed in time.
-    #[error("service {service} (pid {pid}) did not {action} within {}ms: a process is stuck in \
-        the kernel", within.as_millis())]
-    Stuck {
-        /// Which service.
-        service: ServiceId,
-        /// Its leader.
-        pid: u32,
-        /// What it should have done.
-        action: &'static str,
-        /// How long it had.
-        within: Duration,
-    },
-    /// It is frozen, so nothing can be run in its place.
-    #[error("service {service} is currently frozen")]
-    Frozen {
-        /// Which service.
-        service: ServiceId,
-    },
-    /// A command in its place failed.
-    #[error("'{command}' failed ({reason}): see {}", log.display())]
-    Command {
-        /// The command.
-        command: String,
-        /// How it ended, or why it could not begin.
-        reason: String,
-        /// Where its output is.
-        log: PathBuf,
-    },
-    /// The system refused.
-    #[error("cannot {action} service {service}: {source}")]
-    System {
-        /// What was attempted, as a verb.
-        action: &'static str,
-        /// Which service.
-        service: ServiceId,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// The engine's own files are unreadable or unfit.
-    #[error("cannot open the process engine: {0}")]
-    Open(String),
-}
-
 /// Asked between a service's fork and its first instruction; the guard is told of the process
 /// here, so that no instant exists at which a service runs unguarded.
+#[cfg(target_os = "linux")]
 #[async_trait]
 pub trait LaunchGate: Send + Sync {
     /// Lets it run, or says why not.
@@ -328,6 +244,7 @@ pub trait LaunchGate: Send + Sync {
 }
 
 /// Starts, freezes and ends services.
+#[cfg(target_os = "linux")]
 #[async_trait]
 pub trait Engine: Send + Sync {
     /// Starts the service; it may not be ready yet. Dropping the future does not undo the start.

@@ -42,38 +42,47 @@
 //! - A drain that is refused has ended no database session.
 //! - This crate knows nothing of gossip or leases: it believes the [`RouteTable`] it is given.
 
-mod codec;
-mod config;
-mod context;
-#[cfg(any(test, feature = "fuzzing"))]
-pub mod fuzzing;
-mod http;
-mod io;
-mod listener;
-mod protocol;
-mod proxy;
-mod routing;
-mod service;
-mod tcp;
-mod tunnel;
-mod udp;
-mod upstream;
+#![cfg_attr(not(target_os = "linux"), allow(unused, reason = "only the client is built"))]
 
-pub use codec::ssh::key::{SshKey, SshKeyError};
+mod config;
+
 pub use config::{ConfigError, ForwardedPolicy, ProxyConfig, TrustedNet};
-pub use io::stream::Stream;
-pub use proxy::{Discontinuity, Proxy};
-pub use routing::certificate::{Certificate, CertificateError, MAX_PEM_BYTES};
-pub use routing::table::{AcmeHost, Callers, DefaultRoute, Place, RouteTable};
-pub use service::activity::{ConnectionKind, ConnectionStatus, Obstacle, Work};
-pub use service::barrier::Returning;
-pub use service::continuity::{History, SessionPolicy};
-pub use service::settle::Settled;
-pub use service::stats::RouteStats;
-pub use service::{Drained, ServiceStats, Unfinished};
-pub use udp::{MAX_UDP_FLOWS, UdpFlows, UdpRouter};
-pub use upstream::dial::Dial;
-pub use upstream::source::BackendNetwork;
+
+cfg_if::cfg_if! {
+    if #[cfg(target_os = "linux")] {
+        mod codec;
+        mod context;
+        #[cfg(any(test, feature = "fuzzing"))]
+        pub mod fuzzing;
+        mod http;
+        mod io;
+        mod listener;
+        mod protocol;
+        mod proxy;
+        mod routing;
+        mod service;
+        mod tcp;
+        mod tunnel;
+        mod udp;
+        mod upstream;
+
+        pub use codec::ssh::key::{SshKey, SshKeyError};
+        pub use io::stream::Stream;
+        pub use proxy::{Discontinuity, Proxy};
+        pub use routing::certificate::{Certificate, CertificateError, MAX_PEM_BYTES};
+        pub use routing::table::{AcmeHost, Callers, DefaultRoute, Place, RouteTable};
+        pub use service::activity::{ConnectionKind, ConnectionStatus, Obstacle, Work};
+        pub use service::barrier::Returning;
+        pub use service::continuity::{History, SessionPolicy};
+        pub use service::settle::Settled;
+        pub use service::stats::RouteStats;
+        pub use service::{Drained, ServiceStats, Unfinished};
+        pub use udp::{MAX_UDP_FLOWS, UdpFlows, UdpRouter};
+        pub use upstream::dial::Dial;
+        pub use upstream::source::BackendNetwork;
+    }
+}
 
 /// The former name of [`MAX_PEM_BYTES`].
+#[cfg(target_os = "linux")]
 pub const MOST_PEM_BYTES: usize = MAX_PEM_BYTES;

@@ -4,7 +4,6 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 
-use rustix::net::sockopt;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::error::QuicError;
@@ -34,8 +33,16 @@ pub(crate) fn bind(at: SocketAddr, buffer: usize) -> Result<UdpSocket, QuicError
     Ok(socket.into())
 }
 
+#[cfg(not(target_os = "linux"))]
+fn enlarge(socket: &Socket, buffer: usize, _at: SocketAddr) -> io::Result<()> {
+    socket.set_recv_buffer_size(buffer.min(ENOUGH))?;
+    socket.set_send_buffer_size(buffer.min(ENOUGH))
+}
+
 /// Past the system's limit where this process may (CAP_NET_ADMIN), else up to it.
+#[cfg(target_os = "linux")]
 fn enlarge(socket: &Socket, buffer: usize, at: SocketAddr) -> io::Result<()> {
+    use rustix::net::sockopt;
     if sockopt::set_socket_recv_buffer_size_force(socket, buffer).is_err() {
         socket.set_recv_buffer_size(buffer)?;
     }

@@ -172,6 +172,7 @@ pub enum BackendError {
 
 impl BackendError {
     /// Whether stored data cannot be read, or is not what was written: what another copy can mend.
+    #[cfg(target_os = "linux")]
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {

@@ -13,18 +13,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{BackendError, Result};
 
-mod copy;
 mod diff;
 mod digest;
-mod directory;
-mod mount;
 
 pub use self::digest::{Pace, Print, Sound, print};
 pub use crate::fs::xattr::Attribute;
-pub use copy::{Copied, Restored, restore, write_out};
 pub use diff::{Difference, diff};
-pub use directory::FolderTree;
-pub use mount::{MOUNTING, Mounted, Opener, sweep};
+
+cfg_if::cfg_if! {
+    if #[cfg(target_os = "linux")] {
+        mod copy;
+        mod directory;
+        mod mount;
+
+        pub use copy::{Copied, Restored, restore, write_out};
+        pub use directory::FolderTree;
+        pub use mount::{MOUNTING, Mounted, Opener, sweep};
+    }
+}
 
 /// One snapshot, opened. All calls block.
 ///

@@ -28,49 +28,61 @@
 //! - Nothing that a user wrote is destroyed: what leaves the main line becomes a branch.
 //! - Nothing here decides who is master, and nothing here starts or stops a service.
 
-pub mod backend;
+#![cfg_attr(
+    not(target_os = "linux"),
+    allow(unused, unreachable_pub, reason = "only the client is built")
+)]
+
 pub mod bandwidth;
-pub mod btrfs;
-pub mod dir;
-mod dual;
 mod error;
 pub mod fence;
 mod file_tree;
 mod fs;
 pub mod hooks;
 pub mod model;
-mod remote_tree;
-pub mod replicator;
 pub mod retention;
-pub mod session;
 pub mod space;
 pub mod transfer;
 pub mod transport;
 pub mod tree;
-pub mod zfs;
 
-pub use backend::Backend;
 pub use bandwidth::{BandwidthError, BandwidthLimit};
-pub use btrfs::BtrfsBackend;
-pub use dir::DirBackend;
-pub use dual::{DualBackend, PREVIOUS_STORAGE};
 pub use error::BackendError;
 pub use fence::Reason;
 pub use fence::{Fence, FenceRefusal};
-pub use file_tree::{FileInfo, FileKind, FolderTree, Mounted, Sound, Tree};
+pub use file_tree::{FileInfo, FileKind, Sound, Tree};
 pub use hooks::{Hooks, NoHooks};
 pub use hooks::{Quiesce, Still};
 pub use model::{
     Ancestor, BranchInfo, Destroy, Duty, Guid, Keep, ReplicaProgress, SnapshotInfo, StreamHeader,
     Usage, VolumeProgress, short_guid,
 };
-pub use remote_tree::RemoteTree;
-pub use replicator::{
-    BeingRead, Deferred, Heads, Limits, Reading, ReplicateError, Replicator, ReplicatorConfig,
-    ScheduleConfig, SnapshotPause, Thinned,
-};
 pub use retention::{Retention, Rule, Scale};
-pub use session::{SessionConfig, SessionError};
 pub use space::{PoolSpace, VolumeSpace};
 pub use transport::{Stream, Transport};
-pub use zfs::ZfsBackend;
+
+cfg_if::cfg_if! {
+    if #[cfg(target_os = "linux")] {
+        pub mod backend;
+        pub mod btrfs;
+        pub mod dir;
+        mod dual;
+        mod remote_tree;
+        pub mod replicator;
+        pub mod session;
+        pub mod zfs;
+
+        pub use backend::Backend;
+        pub use btrfs::BtrfsBackend;
+        pub use dir::DirBackend;
+        pub use dual::{DualBackend, PREVIOUS_STORAGE};
+        pub use file_tree::{FolderTree, Mounted};
+        pub use remote_tree::RemoteTree;
+        pub use replicator::{
+            BeingRead, Deferred, Heads, Limits, Reading, ReplicateError, Replicator, ReplicatorConfig,
+            ScheduleConfig, SnapshotPause, Thinned,
+        };
+        pub use session::{SessionConfig, SessionError};
+        pub use zfs::ZfsBackend;
+    }
+}

@@ -23,11 +23,13 @@ mod records;
 mod scan;
 mod snapshot;
 mod tar;
+#[cfg(target_os = "linux")]
 mod unpack;
 
 pub use self::tar::{send_tar, write_tar};
 pub use scan::{Scanner, measure};
 pub use snapshot::send_snapshot;
+#[cfg(target_os = "linux")]
 pub use unpack::unpack;
 
 /// The most files, directories and links in one tree.

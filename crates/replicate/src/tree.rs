@@ -4,4 +4,5 @@
 //! root. No symbolic link is followed, so no path leads out of the snapshot.
 
 pub use crate::file_tree::*;
+#[cfg(target_os = "linux")]
 pub use crate::remote_tree::{RemoteTree, serve};

@@ -8,7 +8,6 @@ use clap::{Args, Subcommand};
 use flocker_base::{Name, WallTime};
 
 use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, confirm, unless_interrupted};
-use crate::agent::repair;
 use crate::api::{
     ApiError, ConflictList, ErrorCode, MapReply, MapRequest, PendingList, QuarantineList, Settled,
 };
@@ -238,6 +237,7 @@ async fn settle(context: &Context, request: MapRequest) -> Result<(), Ended> {
     }
 }
 
+#[cfg(target_os = "linux")]
 pub(in crate::cli) fn repair(context: &Context, command: Repair) -> Result<(), Ended> {
     let Repair::Map(args) = command;
     let folder = args.state_dir.unwrap_or_else(defaults::state_dir);
@@ -251,7 +251,7 @@ pub(in crate::cli) fn repair(context: &Context, command: Repair) -> Result<(), E
             ),
         )?;
     }
-    let report = repair::map(&folder)?;
+    let report = crate::agent::repair::map(&folder)?;
     if context.json() {
         return output::document(report);
     }

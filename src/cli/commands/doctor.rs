@@ -51,7 +51,10 @@ pub(in crate::cli) async fn run(context: &Context, args: &Doctor) -> Result<(), 
     let work = async {
         Ok(match if args.local { Target::Local } else { context.target()? } {
             Target::Remote(nodes) => of_nodes(&nodes).await,
-            Target::Default | Target::Local => of_this_machine(context, !args.local).await,
+            Target::Default | Target::Local => {
+                crate::cli::local::require_linux()?;
+                of_this_machine(context, !args.local).await
+            }
         })
     };
     let report = unless_interrupted(Box::pin(work), NOTHING_CHANGED).await?;

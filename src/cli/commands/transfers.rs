@@ -86,15 +86,10 @@ pub(super) struct Termination(Vec<tokio::signal::unix::Signal>);
 
 impl Termination {
     pub(super) fn listen() -> Result<Self, ApiError> {
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
         // Under `nohup`, the end of the terminal session must not end the transfer.
-        let is_nohup = ignored
-            .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-            .is_some_and(|mask| mask & 1 == 1);
         let kinds = [SignalKind::interrupt(), SignalKind::terminate()].into_iter();
         let all = kinds
-            .chain((!is_nohup).then(SignalKind::hangup))
+            .chain((!ignores_hangup()).then(SignalKind::hangup))
             .map(signal)
             .collect::<io::Result<_>>();
         all.map(Self).map_err(|error| ApiError::internal(format!("cannot handle signals: {error}")))
@@ -108,6 +103,18 @@ impl Termination {
         })
         .await;
     }
+}
+
+fn ignores_hangup() -> bool {
+    let Ok(status) = std::fs::read_to_string("/proc/self/status") else {
+        // macOS has no /proc. A child inherits an ignored signal, and so survives it.
+        let child = std::process::Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).status();
+        return child.is_ok_and(|status| status.success());
+    };
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    ignored
+        .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .is_some_and(|mask| mask & 1 == 1)
 }
 
 /// Shows the progress. If the request `changes` something, the first Ctrl-C asks the agent to undo its work,

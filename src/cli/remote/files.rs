@@ -48,7 +48,11 @@ pub(in crate::cli) async fn fetch<T>(
     let there = Path::new(staging).join(DATA);
     let work = async {
         let written = write(there.clone()).await?;
-        download(session, staging, partial.path()).await.map(|()| written)
+        download(session, staging, partial.path()).await?;
+        if cfg!(target_os = "macos") {
+            require_every_name(session, staging, partial.path()).await?;
+        }
+        Ok(written)
     };
     let outcome = crate::cli::commands::unless_interrupted(work, "nothing was written here").await;
     let remove = ssh::script(AS_AGENT, &["rm", "-rf", "--", staging]);
@@ -70,6 +74,22 @@ pub(in crate::cli) async fn fetch<T>(
 fn exists(path: &Path) -> ApiError {
     ApiError::new(ErrorCode::Usage, format!("{} already exists", path.display()))
         .hint("specify a path that does not exist")
+}
+
+/// On a file system that ignores case, `tar` replaces `A` with `a` and reports nothing.
+async fn require_every_name(session: &Session, staging: &str, copy: &Path) -> Result<(), ApiError> {
+    const COUNT: &str = r#"find "$1" -print0 | LC_ALL=C tr -cd '\000' | wc -c"#;
+    let words = ssh::script(AS_AGENT, &ssh::script(COUNT, &[staging]));
+    let there = session.run(&words, Stdio::null(), STEP_TIMEOUT).await?;
+    let here = Command::new("sh").args(["-c", COUNT, "sh"]).arg(copy).output().await;
+    let here = here.map_err(|it| ApiError::internal(format!("cannot count the files: {it}")))?;
+    let (here, there) = (String::from_utf8_lossy(here.stdout.trim_ascii()), there.trim());
+    if here == there {
+        return Ok(());
+    }
+    let text = format!("only {here} of {there} entries arrived: names may differ only in case");
+    Err(ApiError::new(ErrorCode::Usage, text)
+        .hint("use a case-sensitive file system, or 'flocker volume export --tar'"))
 }
 
 async fn download(session: &Session, staging: &str, into: &Path) -> Result<(), ApiError> {

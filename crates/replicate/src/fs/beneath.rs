@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat, openat2};
+use rustix::fs::{CWD, Mode, OFlags, openat};
 use rustix::io::Errno;
 
 use crate::fs::path;
@@ -50,7 +50,9 @@ impl Root {
         path::check_path(path)
             .map_err(|reason| io::Error::new(io::ErrorKind::InvalidInput, reason))?;
         let path = if path.is_empty() { b"." } else { path };
+        #[cfg(target_os = "linux")]
         if !NO_OPENAT2.load(Ordering::Relaxed) {
+            use rustix::fs::{ResolveFlags, openat2};
             let resolve =
                 ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
             loop {

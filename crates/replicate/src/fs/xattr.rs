@@ -56,6 +56,10 @@ fn path_at(folder: &OwnedFd, name: &[u8]) -> Vec<u8> {
 
 /// The attributes of a name in a directory. A symbolic link is not followed.
 pub(crate) fn read_at(folder: &OwnedFd, name: &[u8]) -> io::Result<Vec<Attribute>> {
+    if cfg!(target_os = "macos") {
+        // It has no /proc, and its special files have no attributes.
+        return Ok(Vec::new());
+    }
     let (path, mut names) = (path_at(folder, name), vec![0; VALUE_MAX]);
     match llistxattr(path.as_slice(), names.as_mut_slice()) {
         Err(Errno::NOTSUP) => Ok(Vec::new()),

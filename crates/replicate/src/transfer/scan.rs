@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use flocker_base::WallTime;
 use rustix::fs::{
-    AtFlags, Dir, FileType, Mode, OFlags, SeekFrom, Stat, fstat, major, minor, openat, readlinkat,
-    statat,
+    AtFlags, Dev, Dir, FileType, Mode, OFlags, SeekFrom, Stat, fstat, major, minor, openat,
+    readlinkat, statat,
 };
 use rustix::io::Errno;
 
@@ -21,6 +21,19 @@ use super::{Entry, Kind, MAX_ENTRIES, Result, Sink as _, Totals, TransferError, 
 use crate::fs::beneath::Root;
 use crate::fs::path::vanished;
 use crate::fs::xattr::{self, Attribute};
+
+cfg_if::cfg_if! {
+    if #[cfg(target_os = "linux")] {
+        use rustix::fs::syncfs;
+        const NO_ATIME: OFlags = OFlags::NOATIME;
+    } else {
+        fn syncfs(_file: File) -> rustix::io::Result<()> {
+            rustix::fs::sync();
+            Ok(())
+        }
+        const NO_ATIME: OFlags = OFlags::empty();
+    }
+}
 
 /// The unit in which files are read, and in which large ones are compared between passes.
 const BLOCK: usize = 256 * 1024;
@@ -35,7 +48,7 @@ type Blocks = BTreeMap<u64, [u8; 16]>;
 /// What changes whenever a file does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stamp {
-    inode: (u64, u64),
+    inode: (Dev, u64),
     size: u64,
     changed: (i64, u32),
 }
@@ -56,7 +69,7 @@ struct Sent {
     /// `None` if the entry has to be sent again in any case.
     stamp: Option<Stamp>,
     /// For a large file, its inode and its content.
-    blocks: Option<Box<((u64, u64), Blocks)>>,
+    blocks: Option<Box<((Dev, u64), Blocks)>>,
 }
 
 /// A source, and what has been sent of it.
@@ -80,7 +93,7 @@ impl Scanner {
     pub fn send(&mut self, out: &mut dyn Write, now: WallTime, is_last: bool) -> Result<Totals> {
         if !is_last {
             // A write through a shared mapping changes the time stamp only if the page was clean.
-            let synced = File::open(&self.path).and_then(|file| Ok(rustix::fs::syncfs(file)?));
+            let synced = File::open(&self.path).and_then(|file| Ok(syncfs(file)?));
             synced.map_err(|error| failed(&self.path, b"", error))?;
         }
         let mut pass = Pass {
@@ -153,19 +166,20 @@ impl Found<'_> {
     fn open(&self) -> io::Result<File> {
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let open = |flags| openat(self.directory, self.name, flags, Mode::empty());
-        match open(flags | OFlags::NOATIME) {
+        match open(flags | NO_ATIME) {
             Err(Errno::PERM) => Ok(open(flags)?.into()),
             opened => Ok(opened?.into()),
         }
     }
 
+    #[allow(clippy::useless_conversion, reason = "a mode has 16 bits on macOS")]
     fn entry(&self, kind: Kind, attributes: Vec<Attribute>) -> Entry {
         let Stat { st_mode, st_uid: uid, st_gid: gid, st_mtime, st_mtime_nsec, .. } = *self.stat;
         let modified = (st_mtime, u32::try_from(st_mtime_nsec).unwrap_or(0));
         Entry {
             path: self.path.into(),
             kind,
-            mode: st_mode & 0o7777,
+            mode: u32::from(st_mode) & 0o7777,
             uid,
             gid,
             modified,
@@ -227,7 +241,7 @@ struct Pass<'a> {
     before: HashMap<Box<[u8]>, Sent>,
     after: HashMap<Box<[u8]>, Sent>,
     /// The first name of each file that has several, and whether this pass has sent it.
-    links: HashMap<(u64, u64), (Vec<u8>, bool)>,
+    links: HashMap<(Dev, u64), (Vec<u8>, bool)>,
     /// A time stamp before this second can be relied on.
     settled: i64,
     buffer: Vec<u8>,

@@ -1,0 +1,63 @@
+//! The commands that run an agent, or a part of one, on this machine. They need Linux.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+pub(super) use super::commands::conflicts::repair;
+use super::commands::{Context, up};
+use super::output::Ended;
+use super::{args, built, error, log};
+use crate::agent::config::ApiListener;
+use crate::api::ApiError;
+use crate::demo::DemoOptions;
+
+/// Fails if this machine cannot be a node.
+pub(super) const fn require_linux() -> Result<(), ApiError> {
+    Ok(())
+}
+
+/// The subcommands that flocker starts itself with. They have to come before any thread, file or
+/// parsing of what belongs to a service's own command, so they are told apart by their word alone.
+pub(super) fn own_use(arguments: &[OsString]) -> Option<anyhow::Result<ExitCode>> {
+    let done = |()| ExitCode::SUCCESS;
+    let (_program, rest) = arguments.split_first()?;
+    let (word, rest) = rest.split_first()?;
+    match word.to_str()? {
+        crate::engine::launch::SUBCOMMAND => {
+            let command = rest.strip_prefix(&[OsString::from("--")]).unwrap_or(rest);
+            Some(crate::engine::launch::run(command).map(done))
+        }
+        crate::engine::docker::ATTEND => Some(crate::engine::docker::attend()),
+        crate::guard::SUBCOMMAND => {
+            Some(crate::guard::GuardOptions::parse(rest).and_then(crate::guard::run).map(done))
+        }
+        _ => None,
+    }
+}
+
+pub(super) fn up(context: &Context, args: args::Up) -> Result<(), Ended> {
+    let _log = log::to_stderr(&args.log, args.log_format, context.style().colour)?;
+    let api = args.api_listen.zip(args.api_cert.clone());
+    let api = api.map(|(address, certificate)| ApiListener { address, certificate });
+    let options = up::options(context, args)?;
+    up::allow_open_files();
+    let outcome = runtime()?.block_on(Box::pin(crate::agent::run_with_api(options, api)));
+    outcome.map_err(|error| error::of_any(&error).into())
+}
+
+pub(super) fn demo(context: &Context, args: args::Demo) -> Result<ExitCode, Ended> {
+    let _log = log::to_stderr("warn", args::LogFormat::Text, context.style().colour)?;
+    let options = DemoOptions {
+        once: args.once,
+        dir: args.dir,
+        seed: args.seed,
+        json: context.json(),
+        style: context.style(),
+    };
+    let outcome = runtime()?.block_on(Box::pin(crate::demo::run(options)));
+    outcome.map_err(|error| error::of_any(&error).into())
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime, ApiError> {
+    built(tokio::runtime::Builder::new_multi_thread().enable_all().build())
+}
