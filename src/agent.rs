@@ -252,9 +252,14 @@ impl Agent {
         let authority = state_dir.identity.authority();
         agent.spawn_api((socket, api), (authority.fingerprint(), authority.is_outside()), tokens);
         telemetry::spawn(&agent.supervisor, &agent.cx, options.metrics, api::mesh_status);
-        plugin::spawn(&agent.supervisor, &agent.cx);
-        api::notifications::spawn(&agent.supervisor, &agent.cx);
-        hooks::spawn(&agent.supervisor, &agent.cx, hook_state);
+        agent.spawn_controllers(hook_state);
+        Ok(agent)
+    }
+
+    fn spawn_controllers(&self, hook_state: Arc<HookState>) {
+        plugin::spawn(&self.supervisor, &self.cx);
+        api::notifications::spawn(&self.supervisor, &self.cx);
+        hooks::spawn(&self.supervisor, &self.cx, hook_state);
         for spawn in [
             maintenance::spawn,
             scrub::spawn,
@@ -262,9 +267,8 @@ impl Agent {
             volume::one_off::spawn,
             snapshot::endpoint::spawn,
         ] {
-            spawn(&agent.supervisor, &agent.cx);
+            spawn(&self.supervisor, &self.cx);
         }
-        Ok(agent)
     }
 
     fn spawn_tasks(

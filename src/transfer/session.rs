@@ -135,7 +135,7 @@ pub(crate) async fn answer<T: DeserializeOwned>(mut stream: impl Duplex) -> Resu
     loop {
         match hear(&mut stream).await.map_err(broken)? {
             Some(Said::Out(bytes)) if document.len() < MAX_ANSWER_BYTES => {
-                document.extend_from_slice(&bytes)
+                document.extend_from_slice(&bytes);
             }
             Some(Said::Ended(_)) => return serde_json::from_slice(&document).map_err(broken),
             Some(Said::Failed(text)) => return Err(Said::error_of(&text)),

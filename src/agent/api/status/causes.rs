@@ -167,7 +167,7 @@ fn merged(effects: &[&Finding]) -> Vec<Attention> {
                     "volumes {} and {} more {predicate}",
                     names[..MAX_NAMED].join(", "),
                     all - MAX_NAMED
-                )
+                );
             }
         }
         Some(entry)

@@ -119,7 +119,7 @@ async fn collect(cx: &Context) {
                 match Box::pin(remove(cx, &name, tag.as_deref())).await {
                     Ok(()) => drop(collector.unused.remove(&name)),
                     Err(why) => {
-                        tracing::debug!(image = name, why, "an unused image is kept for now")
+                        tracing::debug!(image = name, why, "an unused image is kept for now");
                     }
                 }
                 continue;

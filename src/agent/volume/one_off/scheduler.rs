@@ -152,10 +152,9 @@ async fn is_newest(slot: &Slot, version: Version) -> bool {
         let answer = cx.wire.call(node, Kind::Agent, request, RPC_TIMEOUT).await.ok()?;
         Some((node, rpc::decode::<Version>(&answer).ok()?))
     };
-    let answers = join_all(nodes.into_iter().map(ask)).await.into_iter().flatten();
+    let mut answers = join_all(nodes.into_iter().map(ask)).await.into_iter().flatten();
     let agreeing = answers.clone().filter(|(_, known)| *known == version).map(|(node, _)| node);
-    placement.voters.is_quorum(&agreeing.collect())
-        && answers.clone().all(|(_, known)| known <= version)
+    placement.voters.is_quorum(&agreeing.collect()) && answers.all(|(_, known)| known <= version)
 }
 
 async fn store(slot: &Slot, history: &mut History) -> Result<(), ApiError> {

@@ -130,7 +130,7 @@ async fn receive(
                 }
             }
             Some(Said::Err(bytes)) if why.len() < MAX_ERROR_BYTES => {
-                why += &String::from_utf8_lossy(&bytes)
+                why += &String::from_utf8_lossy(&bytes);
             }
             Some(Said::Err(_) | Said::Note(_)) => {}
             Some(Said::Ended(0)) => return Ok(()),

@@ -17,7 +17,10 @@ pub(super) fn continues_a_history(master: &dyn Backend, _: &dyn Backend) {
             // It is optional for a backend that is never one of a node's two storages.
             Err(BackendError::Unsupported { .. }) => return,
             taken => {
-                assert_eq!(taken.expect("snapshot").head, Head::new(epoch(1), u64::from(after) + 1))
+                assert_eq!(
+                    taken.expect("snapshot").head,
+                    Head::new(epoch(1), u64::from(after) + 1)
+                );
             }
         }
     }
