@@ -145,7 +145,10 @@ async fn the_page_is_served_and_its_data_needs_the_token() {
     assert!(get("/data/status", "wrong").await.starts_with("HTTP/1.0 401"));
     assert!(get("/data/status", token).await.contains("pg has no master"));
     assert!(get("/data/secrets", token).await.starts_with("HTTP/1.0 404"));
-    let script = get("/page.js", "").await;
+    let mut script = String::new();
+    for name in ["actions", "details", "dom", "page", "projects", "store"] {
+        script += &get(&format!("/{name}.js"), "").await;
+    }
     assert!(script.contains("createElement") && !script.contains("HTML"), "markup is never parsed");
     ui.kill().await.expect("ends");
     agent.stop().await;

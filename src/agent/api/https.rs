@@ -33,7 +33,7 @@ pub(crate) async fn handle(cx: &Context, request: HttpsRequest) -> Result<HttpsS
             let edit = account.map_err(Into::into).and_then(|account| put(cx, name, &account));
             let edit = edit.map_err(|error| ApiError::internal(error.to_string()))?;
             secrets::write(cx, vec![edit])?;
-            cx.events.add(cx.clock.wall(), "certificate.account", cx.name.as_str(), text);
+            cx.events.add_news(cx.clock.wall(), "certificate.account", cx.name.as_str(), text);
         }
     }
     cx.refresh_routes();
