@@ -76,7 +76,7 @@ impl ScriptUse {
             let text = locked(&sessions.scripts).get(&hash);
             let is_loaded = match text {
                 Some(text) => !resp::is_error(
-                    &call(server, &resp::command(&[b"SCRIPT", &b"LOAD"[..], &text])).await?,
+                    &call(server, &resp::command(&[&b"SCRIPT"[..], b"LOAD", &text])).await?,
                 ),
                 None => false,
             };
