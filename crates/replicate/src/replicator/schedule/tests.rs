@@ -362,6 +362,15 @@ fn a_failing_snapshot_is_shown_and_retried() {
 }
 
 #[test]
+fn a_failed_first_snapshot_does_not_wait_for_a_long_interval() {
+    let (mut core, Event::Duties(mut duties)) = (schedule(), duty(1, &[A])) else { panic!() };
+    duties[0].interval = Duration::from_secs(86_400);
+    core.step(at(0), EVEN, Event::Duties(duties));
+    core.step(at(0), EVEN, Event::Snapshotted(V, Err("not writable yet".into())));
+    assert_eq!(core.step(at(5000), EVEN, Event::Tick), [Command::Snapshot(V)]);
+}
+
+#[test]
 fn a_new_epoch_starts_over_and_a_lost_duty_ends() {
     let mut core = schedule();
     core.step(at(0), EVEN, duty(1, &[A]));
