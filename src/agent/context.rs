@@ -266,6 +266,11 @@ impl Context {
         self.leases.held(volume, self.clock.boot())
     }
 
+    /// The same, if this node has also made the volume writable under it.
+    pub(crate) fn writable_epoch(&self, volume: VolumeId) -> Option<Epoch> {
+        self.holds(volume).filter(|epoch| self.promoted.is_writable(volume, *epoch))
+    }
+
     pub(crate) fn lease(&self, volume: VolumeId) -> Option<LeaseView> {
         self.leases.view(volume)
     }
@@ -419,10 +424,7 @@ impl Context {
 
     /// The epoch under which this node is a working master: every service that is to run answers, jobs apart.
     pub(crate) fn serves(&self, volume: VolumeId) -> Option<Epoch> {
-        let epoch = self.holds(volume)?;
-        if self.promoted.epoch(volume) != Some(epoch) {
-            return None;
-        }
+        let epoch = self.writable_epoch(volume)?;
         let (serving, services) = (self.serving(), self.active_with(volume));
         let serves = |it: &ServiceSpec| serving.get(&it.id).is_some_and(|it| it.epoch == epoch);
         services.iter().all(|it| it.options().job || serves(it)).then_some(epoch)

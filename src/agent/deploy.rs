@@ -9,7 +9,6 @@ use flocker_gossip::model::{RouteKey, RouteSpec, ServiceSpec, VolumeMount, Volum
 mod linking;
 pub(crate) mod placing;
 pub mod project;
-pub(crate) mod recognition;
 pub(crate) mod restore;
 mod sets;
 mod siblings;

@@ -18,6 +18,8 @@ pub mod loader;
 pub mod policy;
 pub mod project;
 mod read;
+#[doc(hidden)]
+pub mod recognition;
 pub mod route;
 pub mod schedule;
 mod secrets;

@@ -18,6 +18,7 @@ mod files;
 mod hardware;
 mod health;
 mod lifecycle;
+mod members;
 mod merge;
 mod mounts;
 mod networks;

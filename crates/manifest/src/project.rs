@@ -10,7 +10,9 @@ use crate::Deployment;
 
 mod storage;
 
-pub use storage::{FileMount, LocalFiles, Origin, Storage, VolumeSource, anonymous_key, key};
+pub use storage::{
+    FileMount, LocalFiles, Origin, Storage, VolumeSource, anonymous_key, copy_key, is_copy_key, key,
+};
 
 /// An application to deploy. Names come from the Compose file, lowercased and with `-` replacing
 /// characters not allowed in a [`Name`]. The agent maps them to cluster-wide names.

@@ -41,6 +41,9 @@ pub struct Behaviour {
     /// says that the service does not, and none leaves it to be recognized.
     #[serde(skip_serializing_if = "is_default")]
     pub member_of: Option<String>,
+    /// Only in a deployment: the name of the cluster that it seems to be in, and that cluster's number of services.
+    #[serde(skip_serializing_if = "is_default")]
+    pub recognized: Option<(String, usize)>,
     /// Whether its volume is a plain directory, or in its node's pool. By default it stays where it is.
     #[serde(skip_serializing_if = "is_default")]
     pub plain_directory: Option<bool>,

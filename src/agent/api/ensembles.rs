@@ -1,6 +1,6 @@
 //! What status says of ensembles, and of services that seem to be one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{Failover, ProjectSpec, ServiceSpec};
@@ -8,14 +8,13 @@ use flocker_gossip::model::{Failover, ProjectSpec, ServiceSpec};
 use super::status::causes::{Fault, Finding};
 use crate::agent::context::Context;
 use crate::agent::context::placement::master_of;
-use crate::agent::deploy::recognition::{Candidate, recognize};
-use crate::agent::routing::networks::host_names;
 use crate::agent::state::{ensembles, lifecycle};
 use crate::api::{ServiceState, Status, VolumeStatus};
+use crate::manifest::recognition::{Candidate, needs_majority, recognize};
 
 pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding>) {
     let view = cx.map_view();
-    for member in view.services().map(|it| &it.spec) {
+    for member in view.services().map(|it| &it.spec).filter(|it| !ensembles::was_setup(&view, it)) {
         let Some(name) = member.options().member_of() else { continue };
         about_volume(cx, &view, member, status, found);
         let all = ensembles::siblings(&view, member);
@@ -74,7 +73,7 @@ fn about_volume(
     }
 }
 
-/// Whether one failure can take the majority, or both members of a pair.
+/// Whether one failure can take the majority, or both members of a pair that needs none.
 fn risk(
     cx: &Context,
     view: &MapView,
@@ -91,14 +90,17 @@ fn risk(
     let up: Vec<_> =
         all.iter().filter(is_running).filter_map(|it| master_of(view, it.volume_id()?)).collect();
     let (size, count) = (all.len(), up.len());
-    let needed = if size <= 2 { 1 } else { size / 2 + 1 };
+    let votes = |it: &&ServiceSpec| {
+        it.engine.container().is_some_and(|own| needs_majority(own, &it.command))
+    };
+    let needed = if size <= 2 && !all.iter().all(votes) { 1 } else { size / 2 + 1 };
     if count < needed {
         let text = format!("only {count} of the {size} members of {name} are healthy");
         return Some(Finding::critical(text));
     }
     // With fewer than three zones, no placement survives the loss of each.
     let zone_of = |node| Some(format!("zone {}/{}", cx.region_of(node)?, cx.zone_of(node)?));
-    let zones: std::collections::BTreeSet<_> = view
+    let zones: BTreeSet<_> = view
         .nodes()
         .filter(|it| !it.removed && !it.witness)
         .filter_map(|it| zone_of(it.store))
@@ -121,31 +123,28 @@ fn risk(
 
 fn undeclared(view: &MapView, project: &ProjectSpec) -> Vec<Finding> {
     let candidate = |(key, name)| {
-        let service = *lifecycle::named(view, name).first()?;
+        let instances = lifecycle::named(view, name);
+        let service = *instances.first()?;
         let volume = view.volume(&service.volume_id()?)?;
         let is_open = volume.policy.failover != Failover::Manual
             && service.options().behaviour().member_of.is_none();
-        let (hosts, container) = (
-            host_names(project.endpoints.get(key)?),
-            service.engine.container().filter(|it| is_open && !it.options.job)?,
-        );
+        let container = service.engine.container().filter(|it| is_open && !it.options.job)?;
+        let (endpoints, settings) =
+            (project.endpoints.get(key)?, (&service.command[..], &service.environment));
         Some((
-            name.as_str(),
-            Candidate::new(
-                hosts,
-                container,
-                (&service.command, &service.environment),
-                service.member.is_some(),
-            ),
+            (name.as_str(), volume.id),
+            Candidate::new(endpoints, container, settings, instances.len())?,
         ))
     };
     let (names, candidates): (Vec<_>, Vec<_>) =
         project.services.iter().filter_map(candidate).unzip();
     let advice = |(kind, members): (_, Vec<usize>)| {
-        let all = Vec::from_iter(members.into_iter().map(|it| names[it])).join(", ");
+        let (all, volumes): (Vec<_>, BTreeSet<_>) = members.into_iter().map(|it| names[it]).unzip();
+        let apart = if volumes.len() < all.len() { "separate volumes and " } else { "" };
+        let all = all.join(", ");
         let text = format!(
             "{all} seem to replicate one another, and a failover would restart one on an older snapshot: \
-                            deploy them with 'x-flocker: {{member-of: {kind}}}', or with 'member-of: false' if they do not"
+                            deploy them with {apart}'x-flocker: {{member-of: {kind}}}', or with 'member-of: false' if they do not"
         );
         Finding::warning(text)
     };

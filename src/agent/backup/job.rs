@@ -34,9 +34,7 @@ pub(crate) fn definitions_writer(cx: &Context) -> StoreId {
 
 pub(super) fn is_writer(cx: &Context, subject: Subject) -> bool {
     match subject {
-        Some(volume) => {
-            cx.holds(volume).is_some_and(|epoch| cx.promoted.epoch(volume) == Some(epoch))
-        }
+        Some(volume) => cx.writable_epoch(volume).is_some(),
         None => definitions_writer(cx) == cx.me && !cx.removed.is_set(),
     }
 }

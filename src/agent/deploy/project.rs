@@ -12,6 +12,7 @@ mod adoption;
 pub(crate) mod application;
 pub mod cloning;
 mod containers;
+mod copies;
 pub(crate) mod differences;
 pub mod endpoints;
 mod ensembles;
@@ -116,6 +117,8 @@ pub(crate) fn resolve_after(
     let name = &request.project.name;
     let record = mesh.projects.iter().find(|it| it.name == *name).cloned();
     let record = record.unwrap_or_else(|| ProjectSpec::new(name.clone()));
+    let with_copies = copies::keep(request, &record, mesh);
+    let request = with_copies.as_ref().unwrap_or(request);
     let unknown = History { is_inherited: record.cloned_from.is_some(), ..History::default() };
     let history = history.unwrap_or(&unknown);
     let mut resolver = Resolver {

@@ -78,7 +78,7 @@ async fn until_failed<'a>(
             break;
         }
         // A copy that can't be made writable has nothing to send back: it is given up as any other is.
-        let is_writable = led.is_some() && cx.promoted.epoch(volume) == led;
+        let is_writable = led.is_some() && cx.writable_epoch(volume) == led;
         let failing =
             before.iter().find(|(before, it)| cx.readiness.failures(it.id) >= before + FAILURES);
         if let Some((_, service)) = failing.filter(|_| is_writable) {

@@ -217,8 +217,7 @@ async fn mount(cx: &Arc<Context>, name: &Name, id: String) -> Result<Reply, Stri
 
 /// Whether this node may write to the volume, and nothing else has it in hand.
 fn leads(cx: &Context, volume: VolumeId) -> bool {
-    let held = cx.holds(volume);
-    held.is_some() && cx.promoted.epoch(volume) == held && !cx.locks.is_paused(volume)
+    cx.writable_epoch(volume).is_some() && !cx.locks.is_paused(volume)
 }
 
 /// A mount that is counted, and is not if nobody comes to tell Docker of it.

@@ -44,6 +44,8 @@ pub(crate) struct MemberState {
     pub(crate) is_busy: bool,
     /// It would restart if it had the turn.
     pub(crate) is_waiting: bool,
+    /// It has failed, and takes no connections with the definition of its pending update.
+    pub(crate) is_crashing: bool,
     /// The ids of its pending update, and of one that was rolled back.
     pub(crate) pending: Option<u64>,
     pub(crate) failed: Option<u64>,

@@ -56,6 +56,11 @@ fn is_broken(cx: &Context, instance: &Instance) -> bool {
         || !(condition.is_healthy() || cx.engine.has_been_ready(instance.service))
 }
 
+/// Whether it takes connections, whatever its health check says.
+fn serves(cx: &Context, id: ServiceId) -> bool {
+    instance(cx, id).is_some_and(|it| cx.readiness.has(id, it.epoch))
+}
+
 fn has_failed(cx: &Context, id: ServiceId, earlier_failures: u64) -> bool {
     cx.readiness.failures(id) > earlier_failures
         || instance(cx, id).is_some_and(|it| cx.readiness.condition(id, it.epoch).is_unhealthy())
@@ -90,6 +95,10 @@ pub(crate) fn state(cx: &Context, id: ServiceId) -> MemberState {
             || (is_new
                 && ((pending.is_some() && !continues) || healthy_for.is_some_and(|it| it < delay))),
         is_waiting: runs && wants_restart(cx, service) && !cx.network.is_primary(id),
+        is_crashing: is_new
+            && pending.is_some()
+            && cx.readiness.failures(id) > 0
+            && !serves(cx, id),
         pending: pending.map(|it| it.update.id),
         failed: updates::rolled_back(&view, service).map(|(update, _)| update.id),
     }
@@ -124,11 +133,24 @@ async fn ask_others(cx: &Context, service: &ServiceSpec) -> Vec<(Name, Option<Me
             || lifecycle::fallback(&view, it).is_some()
             || state.is_some_and(|it| it.is_up)
     });
+    // The operator has reduced this pair to a single server, which has no majority to keep.
+    if matches!(others[..], [(other, _)] if other.stopped) {
+        others.clear();
+    }
     others.into_iter().map(|(it, state)| (it.name.clone(), state)).collect()
 }
 
 fn obstacle(cx: &Context, service: &ServiceSpec, others: &Others) -> Option<String> {
     if instance(cx, service.id).is_none_or(|it| is_broken(cx, &it)) {
+        // Its check may be at fault, so it is not given up for a definition that does not even start.
+        let crashing = others.iter().find(|(_, state)| state.is_some_and(|it| it.is_crashing));
+        if let Some((name, _)) = crashing
+            && service.options().member_of().is_some()
+            && serves(cx, service.id)
+            && updates::policy(&cx.map_view(), service.id).failure_action != FailureAction::Continue
+        {
+            return Some(format!("{name} does not start with its new definition"));
+        }
         // A failed update may be what has broken it, and must not spread.
         let is_guarded =
             updates::pending(&cx.map_view(), service).is_some_and(|it| it.update.reversible);
@@ -158,6 +180,7 @@ pub(crate) async fn for_move(cx: &Context, volume: VolumeId) -> Result<Option<Cl
         let is_outdated =
             updates::pending(&cx.map_view(), &service).is_some() && !cx.is_current(&service);
         let Some(why) = obstacle(cx, &service, &others)
+            .or_else(|| turns::majority_obstacle(&others).filter(|_| serves(cx, service.id)))
             .or(is_outdated.then(|| "its update is pending".to_owned()))
         else {
             return Ok(Some(claim));
@@ -247,8 +270,10 @@ async fn try_restart(
             &format!("it was not tried, because that of {name} failed"),
         );
     }
-    // The primary goes last, so that there is one election.
-    let defers = cx.network.is_primary(service.id) && states().any(|(_, it)| it.is_waiting);
+    // The primary goes last, so that there is one election. If it is unhealthy, the others wait for it.
+    let defers = cx.network.is_primary(service.id)
+        && !is_broken(cx, instance)
+        && states().any(|(_, it)| it.is_waiting);
     match (claim.filter(|_| !defers), obstacle(cx, service, &others)) {
         (Some(claim), None) => {
             let grant = Grant {

@@ -44,11 +44,6 @@ pub(super) struct Session {
     lock: VolumeLock,
 }
 
-/// The epoch under which this node may write to the volume.
-fn epoch_of(cx: &Context, volume: VolumeId) -> Option<Epoch> {
-    cx.holds(volume).filter(|epoch| cx.promoted.epoch(volume) == Some(*epoch))
-}
-
 fn not_master(cx: &Context) -> ApiError {
     ApiError::new(ErrorCode::Fenced, format!("{} is not the master of the volume", cx.name))
         .hint("try again in a moment: flocker status")
@@ -60,7 +55,7 @@ pub(super) async fn writable(cx: &Context, volume: VolumeId) -> Result<(Epoch, P
         loop {
             // A volume with a service is announced only once that is ready.
             let is_settled = cx.placement(volume).is_some() || cx.service_of(volume).is_some();
-            if let Some(epoch) = epoch_of(cx, volume).filter(|_| is_settled)
+            if let Some(epoch) = cx.writable_epoch(volume).filter(|_| is_settled)
                 && let Ok(Some(root)) = blocking(cx, move |backend| backend.live(volume)).await
             {
                 return (epoch, root);
@@ -273,7 +268,7 @@ impl Session {
             let mut reached = 0;
             let mut check = |written| {
                 reached = written;
-                if epoch_of(&cx, volume) != Some(epoch) {
+                if cx.writable_epoch(volume) != Some(epoch) {
                     return Err(BackendError::NotWritable(volume).into());
                 }
                 let has_room = fits(storage.pool_space()?, needed(storage.name(), 0, written));
@@ -310,7 +305,7 @@ impl Session {
     }
 
     pub(super) fn require_lease(&self) -> Result<(), ApiError> {
-        let holds = epoch_of(&self.cx, self.volume.id) == Some(self.epoch);
+        let holds = self.cx.writable_epoch(self.volume.id) == Some(self.epoch);
         if holds { Ok(()) } else { Err(not_master(&self.cx)) }
     }
 

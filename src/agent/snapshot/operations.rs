@@ -167,8 +167,7 @@ pub(crate) fn spec(cx: &Context, volume: VolumeId) -> Result<VolumeSpec, ApiErro
 
 /// The epoch under which this node may work on the volume's live folder.
 pub(super) fn leads(cx: &Context, volume: &VolumeSpec) -> Result<flocker_base::Epoch, ApiError> {
-    let epoch = cx.holds(volume.id).filter(|e| cx.promoted.epoch(volume.id) == Some(*e));
-    epoch.ok_or_else(|| {
+    cx.writable_epoch(volume.id).ok_or_else(|| {
         let text = format!("{} is not currently the master of volume {}", cx.name, volume.name);
         ApiError::new(ErrorCode::Fenced, text).hint("try again in a moment: flocker status")
     })

@@ -202,9 +202,7 @@ async fn copy(
             return Ok(None);
         }
         let may = || {
-            let held = all.holds(id);
-            let leads = held.is_some() && all.promoted.epoch(id) == held;
-            (leads && (is_locked || !all.locks.is_paused(id)))
+            (all.writable_epoch(id).is_some() && (is_locked || !all.locks.is_paused(id)))
                 .then_some(())
                 .ok_or(BackendError::NotWritable(id))
         };

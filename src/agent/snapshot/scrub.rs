@@ -111,8 +111,7 @@ fn born(volume: VolumeId) -> WallTime {
 }
 
 fn leads(cx: &Context, volume: VolumeId) -> bool {
-    let held = cx.holds(volume);
-    held.is_some() && cx.promoted.epoch(volume) == held
+    cx.writable_epoch(volume).is_some()
 }
 
 /// Compares the copies of a volume that this node leads, and sees to those that are damaged. Answers what

@@ -4,7 +4,7 @@ use flocker_base::{Epoch, StoreId, VolumeId};
 use flocker_gossip::map::{Annotation, MapView};
 use flocker_gossip::model::ServiceSpec;
 
-use super::lifecycle::named;
+use super::lifecycle::{self, Phase, named};
 use crate::agent::deploy::project::unit;
 
 pub(crate) fn has_siblings(service: &ServiceSpec) -> bool {
@@ -22,7 +22,16 @@ pub(crate) fn siblings<'a>(view: &'a MapView, service: &ServiceSpec) -> Vec<&'a 
         return service.member.as_ref().map(|it| named(view, &it.set)).unwrap_or_default();
     };
     let all = project.services.values().flat_map(|it| named(view, it));
-    all.filter(|it| it.options().member_of() == name).collect()
+    all.filter(|it| it.options().member_of() == name)
+        .filter(|it| it.id == service.id || !was_setup(view, it))
+        .collect()
+}
+
+/// A container that sets a cluster up can have its members' image and settings. It completes without having listened.
+pub(crate) fn was_setup(view: &MapView, service: &ServiceSpec) -> bool {
+    lifecycle::phase(view, service) == Phase::Exited(0)
+        && lifecycle::may_be_worker(service)
+        && lifecycle::listens(view, service) != Some(true)
 }
 
 /// The member of an ensemble that uses this volume.

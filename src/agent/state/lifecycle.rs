@@ -70,6 +70,15 @@ pub(crate) fn phase(view: &MapView, service: &ServiceSpec) -> Phase {
         return Phase::Active;
     }
     let (own, revision) = (progress(view, service.id), revision(service));
+    // Turns order the updates of members. If a sick one waited for a sibling, each would wait for the other.
+    let takes_turns_with = |other: &Dependency| {
+        own.fallback.as_ref().is_some_and(|(of, _)| *of == revision)
+            && service.options().member_of().is_some_and(|name| {
+                named(view, &other.service)
+                    .iter()
+                    .any(|it| it.options().member_of().as_ref() == Some(&name))
+            })
+    };
     match own.exited {
         Some((exited, code)) if exited == revision && policy(service) != RestartPolicy::Always => {
             Phase::Exited(code)
@@ -85,6 +94,7 @@ pub(crate) fn phase(view: &MapView, service: &ServiceSpec) -> Phase {
         }
         _ => depends_on
             .iter()
+            .filter(|it| !takes_turns_with(it))
             .find(|it| {
                 !is_met(view, it, service.options().behaviour().optional.contains(&it.service))
             })

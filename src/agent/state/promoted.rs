@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex, Weak};
 
 use flocker_base::durable::{self, DurableError};
 use flocker_base::sync::locked;
@@ -37,8 +37,12 @@ pub(crate) enum PromotedError {
 #[derive(Debug)]
 pub(crate) struct Promoted {
     folder: PathBuf,
-    notes: Mutex<HashMap<VolumeId, Epoch>>,
+    notes: Mutex<HashMap<VolumeId, (Epoch, Weak<()>)>>,
 }
+
+/// While this exists, the storage may not have made the volume writable yet.
+#[derive(Debug)]
+pub(crate) struct InProgress(Arc<()>);
 
 impl Promoted {
     /// Reads the notes in the folder, which is made if it is not there.
@@ -58,7 +62,7 @@ impl Promoted {
             if let Some((_, bytes)) = durable::read(&path, VERSION, MAX_NOTE)? {
                 let epoch = postcard::from_bytes(&bytes)
                     .map_err(|_not_an_epoch| PromotedError::Foreign(path.clone()))?;
-                notes.insert(volume, epoch);
+                notes.insert(volume, (epoch, Weak::new()));
             }
         }
         Ok(Self { folder: folder.to_owned(), notes: Mutex::new(notes) })
@@ -70,17 +74,25 @@ impl Promoted {
     }
 
     pub(crate) fn epoch(&self, volume: VolumeId) -> Option<Epoch> {
-        self.lock().get(&volume).copied()
+        self.lock().get(&volume).map(|(epoch, _)| *epoch)
+    }
+
+    /// Whether the volume's promotion under this epoch has finished.
+    pub(crate) fn is_writable(&self, volume: VolumeId, epoch: Epoch) -> bool {
+        self.lock()
+            .get(&volume)
+            .is_some_and(|(noted, work)| *noted == epoch && work.strong_count() == 0)
     }
 
     /// Notes, durably, that the volume is about to be writable under this epoch.
-    pub(crate) fn note(&self, volume: VolumeId, epoch: Epoch) -> Result<(), PromotedError> {
+    pub(crate) fn note(&self, volume: VolumeId, epoch: Epoch) -> Result<InProgress, PromotedError> {
         let path = self.folder.join(volume.to_string());
         let bytes = postcard::to_stdvec(&epoch)
             .map_err(|_unwritable| PromotedError::Foreign(path.clone()))?;
         durable::write(&path, VERSION, &bytes)?;
-        self.lock().insert(volume, epoch);
-        Ok(())
+        let work = InProgress(Arc::default());
+        self.lock().insert(volume, (epoch, Arc::downgrade(&work.0)));
+        Ok(work)
     }
 
     /// Forgets, durably, that the volume was writable: its tail is kept.
@@ -95,7 +107,7 @@ impl Promoted {
         Ok(())
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<VolumeId, Epoch>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<VolumeId, (Epoch, Weak<()>)>> {
         locked(&self.notes)
     }
 }
@@ -105,6 +117,17 @@ mod tests {
     use flocker_base::WallTime;
 
     use super::*;
+
+    #[test]
+    fn a_volume_is_writable_only_after_its_promotion_has_finished() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (volume, epoch) = (VolumeId::from_bytes([1; 16]), Epoch::new(1, 7));
+        let notes = Promoted::open(folder.path()).expect("opens");
+        let work = notes.note(volume, epoch).expect("notes");
+        assert!(notes.epoch(volume) == Some(epoch) && !notes.is_writable(volume, epoch));
+        drop(work);
+        assert!(notes.is_writable(volume, epoch) && !notes.is_writable(volume, epoch.next()));
+    }
 
     #[test]
     fn notes_outlive_the_agent_and_a_damaged_one_is_refused() {

@@ -58,10 +58,14 @@ pub(crate) fn ensemble_obstacle(others: &Others) -> Option<String> {
     if let Some((name, _)) = others.iter().find(|(_, state)| state.is_some_and(|it| !it.is_up)) {
         return Some(format!("{name} is not healthy yet"));
     }
+    majority_obstacle(others).or_else(|| set_obstacle(others, 1))
+}
+
+/// Whether too many members are stopped or unreachable for another to go down. Pure.
+pub(crate) fn majority_obstacle(others: &Others) -> Option<String> {
     let (up, size) = (others.iter().filter(|(_, state)| state.is_some()).count(), others.len() + 1);
     let down = others.iter().find(|(_, state)| state.is_none()).filter(|_| up * 2 <= size);
-    let minority = down.map(|(name, _)| format!("{name} is down, so no majority would remain"));
-    minority.or_else(|| set_obstacle(others, 1))
+    down.map(|(name, _)| format!("{name} is down, so no majority would remain"))
 }
 
 #[cfg(test)]

@@ -176,7 +176,7 @@ async fn promote(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(
     still_held(cx, volume, epoch)?;
     // The note comes first: a crash in between leaves a note on a replica, which costs nothing;
     // a writable copy without a note would lose its tail.
-    cx.promoted.note(volume, epoch)?;
+    let _in_progress = cx.promoted.note(volume, epoch)?;
     let shared = Arc::clone(cx);
     let promoted = spawn_blocking(move || {
         if !is_there {

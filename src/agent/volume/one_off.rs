@@ -88,9 +88,7 @@ async fn watch(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> 
 fn writable(cx: &Context, volume: VolumeId) -> Option<Epoch> {
     let is_free = !cx.locks.is_paused(volume) && !cx.shutting_down.load(Relaxed);
     let handed_over = ensembles::handover(&cx.map_view(), volume).map(|(epoch, _)| epoch);
-    cx.holds(volume).filter(|epoch| {
-        is_free && cx.promoted.epoch(volume) == Some(*epoch) && handed_over != Some(*epoch)
-    })
+    cx.writable_epoch(volume).filter(|epoch| is_free && handed_over != Some(*epoch))
 }
 
 async fn poll<T>(probe: impl Fn() -> Option<T>) -> Result<T, ApiError> {

@@ -138,12 +138,10 @@ pub(super) fn assign(
     share_networks(services, &mut lifecycles, log);
     schedule_jobs(services, &mut lifecycles, log);
     let lifecycles = &lifecycles;
-    let edges = lifecycles.values().flat_map(|it| &it.depends_on);
-    let awaited: BTreeSet<&Name> =
-        edges.filter(|(_, it)| **it == Condition::Completed).map(|(name, _)| name).collect();
+    let jobs = jobs(lifecycles);
     for (name, Service { draft, routes, .. }) in services.iter_mut() {
         let Some(lifecycle) = lifecycles.get(name) else { continue };
-        let (is_job, (line, path)) = (lifecycle.job || awaited.contains(name), &lifecycle.at);
+        let (is_job, (line, path)) = (jobs.contains(name), &lifecycle.at);
         let is_single = draft.instances.unwrap_or(1) == 1 && !lifecycle.global;
         let finite =
             lifecycle.restart.as_ref().filter(|(policy, ..)| *policy != RestartPolicy::Always);
@@ -194,6 +192,19 @@ pub(super) fn assign(
         }
     }
     check_cycles(lifecycles, log);
+}
+
+/// The services that are declared as jobs, or whose completion another awaits.
+pub(super) fn jobs(lifecycles: &BTreeMap<Name, Lifecycle>) -> BTreeSet<Name> {
+    let edges = lifecycles.values().flat_map(|it| &it.depends_on);
+    let awaited = edges.filter(|(_, it)| **it == Condition::Completed).map(|(name, _)| name);
+    lifecycles
+        .iter()
+        .filter(|(_, it)| it.job)
+        .map(|(name, _)| name)
+        .chain(awaited)
+        .cloned()
+        .collect()
 }
 
 /// A service with a schedule is a job that nothing can wait for or connect to.

@@ -23,7 +23,7 @@ pub(super) struct Membership {
     /// The keys of its networks in the file.
     pub(super) networks: BTreeSet<String>,
     pub(super) links: Vec<Link>,
-    endpoints: Endpoints,
+    pub(super) endpoints: Endpoints,
     addresses: BTreeMap<String, Ipv4Addr>,
 }
 

@@ -12,7 +12,7 @@ use super::mounts::{Mounts, Source, Wanted};
 use super::service::Service;
 use super::translate::Definitions;
 use super::volumes::Volumes;
-use super::{name_of, section, service};
+use super::{members, name_of, section, service};
 use crate::project::{self, FileMount, LocalFiles, Origin, Storage, VolumeSource};
 use crate::{ServiceDraft, VolumeDraft, read};
 
@@ -39,6 +39,8 @@ struct Assigner<'a> {
     directory: &'a Path,
     /// The relative paths that some service may write to.
     writable: BTreeSet<PathBuf>,
+    /// The files of which each service gets its own copy, if they are writable.
+    copied: BTreeSet<PathBuf>,
     log: &'a mut Log,
 }
 
@@ -56,7 +58,8 @@ pub(super) fn assign(
             _ => None,
         });
     let (writable, storage) = (writable.collect(), Storage::default());
-    let mut assigner = Assigner { volumes, storage, defined, directory, writable, log };
+    let copied = members::copied_files(services, mounts);
+    let mut assigner = Assigner { volumes, storage, defined, directory, writable, copied, log };
     let mut parts = BTreeMap::new();
     for (name, Service { draft, .. }) in services.iter_mut() {
         let wanted = assigner.with_borrowed(name, mounts);
@@ -239,7 +242,7 @@ impl Assigner<'_> {
                     bind(draft, (source, flags), wanted, self.log);
                     continue;
                 }
-                Source::Local(local) => self.local(draft, local, wanted),
+                Source::Local(local) => self.local(draft, owner, local, wanted),
                 Source::Config(files) => {
                     self.files(draft, files.clone(), wanted);
                     continue;
@@ -299,7 +302,13 @@ impl Assigner<'_> {
 
     /// A relative path is a part of the volume for the topmost writable path that contains it. Without one it
     /// is deployed as files.
-    fn local(&mut self, draft: &ServiceDraft, local: &Path, wanted: &Wanted) -> Option<VolumePart> {
+    fn local(
+        &mut self,
+        draft: &ServiceDraft,
+        owner: &Name,
+        local: &Path,
+        wanted: &Wanted,
+    ) -> Option<VolumePart> {
         let (line, path, shown) =
             (wanted.line, wanted.path.as_str(), relative(local, self.directory));
         let Some(top) = self.writable.iter().find(|top| local.starts_with(top)).cloned() else {
@@ -316,14 +325,17 @@ impl Assigner<'_> {
             self.files(draft, LocalFiles::new(Origin::Path(local.to_owned())), wanted);
             return None;
         };
-        let key = project::key(&Name::new("local").ok()?, &relative(&top, self.directory));
+        let stored = relative(&top, self.directory);
+        let (key, kind) = if self.copied.contains(&top) {
+            (project::copy_key(owner, &stored)?, "this member's own")
+        } else {
+            (project::key(&Name::new("local").ok()?, &stored), "the replicated")
+        };
         if !self.volumes.sources.contains_key(&key) {
-            let what = format!(
-                "'{shown}' is writable, so it is copied into the replicated volume '{key}'"
-            );
+            let what = format!("'{shown}' is writable, so it is copied into {kind} volume '{key}'");
             self.log.note(line, path, what);
         }
-        self.storage.local_paths.insert(key.clone(), relative(&top, self.directory));
+        self.storage.local_paths.insert(key.clone(), stored);
         let subpath = local.strip_prefix(&top).ok()?.display().to_string();
         let key =
             self.generated(key, VolumeSource::Local(LocalFiles::new(Origin::Path(top))), wanted)?;

@@ -11,7 +11,7 @@ use super::networks::{self, Membership};
 use super::section::{self, Section};
 use super::service::{self, Service};
 use super::volumes::Volumes;
-use super::{Build, Variables, lifecycle, name_of, routes, secrets, storage};
+use super::{Build, Variables, lifecycle, members, name_of, routes, secrets, storage};
 use crate::error::Problem;
 use crate::project::Project;
 use crate::yaml::{Entry, Node, Value};
@@ -146,6 +146,7 @@ pub(super) fn project(
         memberships.extend(read.membership.map(|membership| (name.clone(), membership)));
         services.insert(name, read.service);
     }
+    members::mark(&mut services, &mounts, &memberships, &lifecycle::jobs(&lifecycles));
     let log = &mut *files.log;
     let (volumes, storage) =
         storage::assign(&mut services, &mounts, volumes, (defined, &context.directory), log);

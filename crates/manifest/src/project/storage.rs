@@ -100,6 +100,18 @@ impl LocalFiles {
     }
 }
 
+/// The key of one member's copy of the file at this relative path.
+#[must_use]
+pub fn copy_key(service: &Name, path: &str) -> Option<Name> {
+    Some(key(&Name::new("copy").ok()?, &format!("{service}/{path}")))
+}
+
+/// Whether the key of a relative path is a [`copy_key`]. All others begin with `local`.
+#[must_use]
+pub fn is_copy_key(key: &Name) -> bool {
+    key.as_str().starts_with("copy-")
+}
+
 /// The key of a service's anonymous volume at this path. `is_declared` tells the keys of named volumes.
 #[must_use]
 pub fn anonymous_key(service: &Name, target: &str, is_declared: impl Fn(&Name) -> bool) -> Name {

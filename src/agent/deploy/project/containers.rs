@@ -40,6 +40,7 @@ impl Resolver<'_> {
                     behaviour.inherited.clear();
                 }
             }
+            behaviour.recognized = None;
             let renamed = behaviour.optional.iter().filter_map(|key| self.record.services.get(key));
             behaviour.optional = renamed.cloned().collect();
         });

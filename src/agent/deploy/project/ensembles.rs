@@ -6,10 +6,10 @@ use flocker_base::clock::millis;
 use flocker_gossip::model::{Failover, ServiceSpec, VolumePolicy};
 
 use super::{Resolver, bad};
-use crate::agent::deploy::recognition::{Candidate, recognize};
 use crate::agent::routing::networks::host_names;
 use crate::api::ApiError;
 use crate::manifest::policy::NEVER_MS;
+use crate::manifest::recognition::needs_majority;
 use crate::manifest::{Deployment, ServiceDraft};
 
 /// A member's snapshots only shorten its moves and replace it, so they are rare.
@@ -27,7 +27,9 @@ fn contradiction(deployment: &Deployment, members: &[usize]) -> Option<String> {
     {
         let Some(volume) = volume else { return Some(format!("{name} has no volume")) };
         if !volumes.insert(volume) {
-            return Some(format!("{name} shares a volume, and so its node, with another of them"));
+            return Some(format!(
+                "{name} shares a volume, and so its node, with another of them: before the first deployment, add ':ro' to the relative paths that they share, and give each its own volumes"
+            ));
         }
         let failover = deployment
             .volumes
@@ -75,21 +77,39 @@ impl Resolver<'_> {
         Ok(notes)
     }
 
-    fn add_recognized(&mut self, deployment: &Deployment, names: &mut [Option<String>]) {
-        let candidate = |(index, draft): (usize, &ServiceDraft)| {
-            let is_open = draft.volume.is_some() && names[index].as_deref() != Some("");
-            let container = draft.engine.container().filter(|it| is_open && !it.options.job)?;
-            let hosts = host_names(self.request.project.endpoints.get(&draft.name)?);
-            let is_set = self.sets.contains_key(&draft.name);
-            Some((
-                index,
-                Candidate::new(hosts, container, (&draft.command, &draft.environment), is_set),
-            ))
+    /// The clusters that the loader has recognized, without their services that keep no data.
+    fn recognized(
+        &self,
+        deployment: &Deployment,
+        names: &[Option<String>],
+    ) -> Vec<(String, Vec<usize>)> {
+        let mut clusters: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (index, draft) in self.request.project.deployment.services.iter().enumerate() {
+            if let Some(cluster) = draft.engine.options().behaviour().recognized {
+                clusters.entry(cluster).or_default().push(index);
+            }
+        }
+        let with_data = |((name, size), mut members): ((String, usize), Vec<usize>)| {
+            let is_partial = members.len() < size;
+            members.retain(|index| {
+                let draft = &deployment.services[*index];
+                draft.volume.is_some()
+                    && !draft.engine.options().job
+                    && names[*index].as_deref() != Some("")
+            });
+            (is_partial || self.size(deployment, &members) > 1).then_some((name, members))
         };
-        let (indices, candidates): (Vec<_>, Vec<_>) =
-            deployment.services.iter().enumerate().filter_map(candidate).unzip();
-        for (kind, members) in recognize(&candidates) {
-            let members: Vec<_> = members.into_iter().map(|it| indices[it]).collect();
+        clusters.into_iter().filter_map(with_data).collect()
+    }
+
+    /// The number of these services' instances.
+    fn size(&self, deployment: &Deployment, members: &[usize]) -> usize {
+        let sizes = members.iter().map(|it| self.sets.get(&deployment.services[*it].name));
+        sizes.map(|it| usize::from(it.copied().unwrap_or(1))).sum()
+    }
+
+    fn add_recognized(&mut self, deployment: &Deployment, names: &mut [Option<String>]) {
+        for (kind, members) in self.recognized(deployment, names) {
             let undecided: Vec<_> =
                 members.iter().copied().filter(|it| names[*it].is_none()).collect();
             let is_deployed =
@@ -108,7 +128,7 @@ impl Resolver<'_> {
                 continue;
             }
             let numbered = (1..=names.len() + 1)
-                .map(|n| if n == 1 { kind.to_owned() } else { format!("{kind}-{n}") });
+                .map(|n| if n == 1 { kind.clone() } else { format!("{kind}-{n}") });
             let unused = numbered.filter(|it| names.iter().flatten().all(|taken| taken != it));
             let name = members.iter().filter_map(|it| names[*it].clone()).chain(unused).next();
             undecided.into_iter().for_each(|it| names[it].clone_from(&name));
@@ -147,16 +167,16 @@ impl Resolver<'_> {
         let has_others = left_out
             .flat_map(|service| self.mesh.services(service))
             .any(|other| other.options().member_of().as_deref() == Some(name));
-        if !has_others
-            && drafts
-                .clone()
-                .map(|it| usize::from(self.sets.get(&it.name).copied().unwrap_or(1)))
-                .sum::<usize>()
-                < 2
-        {
-            self.warnings.push(format!(
-                "{all} is the only member of {name}, so nothing takes over if its node fails"
-            ));
+        let votes = |it: &ServiceDraft| {
+            it.engine.container().is_some_and(|own| needs_majority(own, &it.command))
+        };
+        match self.size(deployment, members) {
+            _ if has_others => {}
+            ..2 => self.warnings.push(format!("{all} is the only member of {name}, so nothing takes over if its node fails")),
+            2 if drafts.clone().all(votes) => self.warnings.push(format!(
+                "{name} needs a majority, and loses it while one of its two members is down: add a third"
+            )),
+            _ => {}
         }
         let is_checked = drafts.filter_map(|it| it.engine.container()).all(|it| it.check.is_some());
         let advice = if is_checked {

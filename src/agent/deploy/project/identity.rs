@@ -65,7 +65,7 @@ impl Resolver<'_> {
             deployment.volumes.iter().map(|own| own.name.clone()).chain(mounted).collect();
         let mut matches = Matches::new();
         for key in &keys {
-            matches.extend(self.exact_match(key).map(|found| (key.clone(), found)));
+            matches.extend(self.exact_match(key, deployment).map(|found| (key.clone(), found)));
         }
         // An anonymous volume gets only what nothing else claims.
         let (anonymous, others): (Vec<_>, Vec<_>) =
@@ -126,7 +126,7 @@ impl Resolver<'_> {
         found.map(|(_, (own, _))| own)
     }
 
-    fn path_of(&self, key: &Name) -> Option<&str> {
+    pub(super) fn path_of(&self, key: &Name) -> Option<&str> {
         self.record.volume_details.get(key)?.path.as_deref()
     }
 
@@ -136,11 +136,12 @@ impl Resolver<'_> {
             && self.record.volume_details.get(key).is_none_or(|own| !own.is_member || own.was_root)
     }
 
-    fn exact_match(&self, key: &Name) -> Option<(Name, PathBuf)> {
+    fn exact_match(&self, key: &Name, deployment: &Deployment) -> Option<(Name, PathBuf)> {
         let recorded = || self.existing_keys.iter();
         if let Some(path) = self.request.project.storage.local_paths.get(key) {
-            let containing =
-                recorded().filter_map(|own| Some((own.clone(), below(path, self.path_of(own)?)?)));
+            let containing = recorded()
+                .filter(|own| !self.is_anothers_copy(key, own, deployment))
+                .filter_map(|own| Some((own.clone(), below(path, self.path_of(own)?)?)));
             let innermost = containing.min_by_key(|(_, rest)| rest.components().count());
             return innermost.map(|(own, rest)| (own, rest.to_owned()));
         }
@@ -190,7 +191,7 @@ impl Resolver<'_> {
     }
 
     /// The recorded volumes that were last mounted where the file mounts this one.
-    fn previous_keys(&self, key: &Name, deployment: &Deployment) -> Vec<&Name> {
+    pub(super) fn previous_keys(&self, key: &Name, deployment: &Deployment) -> Vec<&Name> {
         let mut found = Vec::new();
         for draft in &deployment.services {
             let whole = draft.volume.as_ref().map(|own| (own, &draft.volume_path, ""));
@@ -214,7 +215,9 @@ impl Resolver<'_> {
 
     fn check_contains_none(&self, path: &str) -> Result<(), ApiError> {
         let mut paths = self.existing_keys.iter().filter_map(|own| self.path_of(own));
-        let Some(inner) = paths.find(|inner| below(inner, path).is_some()) else { return Ok(()) };
+        let Some(inner) = paths.find(|inner| *inner != path && below(inner, path).is_some()) else {
+            return Ok(());
+        };
         let (path, inner) = (relative(path), relative(inner));
         Err(bad(format!(
             "{path} contains {inner}, whose data is in a volume and no longer in the local directory"

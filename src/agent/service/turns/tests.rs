@@ -1,8 +1,11 @@
 //! Members on nodes whose containers are fakes.
 
+use flocker_gossip::map::{Amendment, Edit};
+
 use super::*;
+use crate::agent::state::instance::{Condition, Health};
 use crate::agent::wiring::testing::{TestCluster, eventually};
-use crate::engine::fake::NO_SUCH_PROGRAM;
+use crate::engine::fake::{NEVER_READY, NO_SUCH_PROGRAM};
 
 const MEMBERS: [&str; 3] = ["db-1", "db-2", "db-3"];
 
@@ -49,21 +52,100 @@ async fn members_that_ask_at_once_get_the_turn_one_after_another() {
     join_all(MEMBERS.map(go)).await;
 }
 
+/// The members `a`, `b` and so on, with these commands. Each depends on `a`.
+fn chain(commands: &[&str]) -> String {
+    let member = |(name, command)| {
+        let needs = if name == 'a' { "" } else { "a" };
+        let service = format!(
+            "{name}: {{image: db, command: [{command}], expose: [1], volumes: ['{name}:/data'], \
+             depends_on: [{needs}], x-flocker: {{member-of: db}}}}, "
+        );
+        (service, format!("{name}: , "))
+    };
+    let (services, volumes): (String, String) = ('a'..).zip(commands).map(member).unzip();
+    format!("services: {{{services}}}\nvolumes: {{{volumes}}}")
+}
+
+async fn pair() -> TestCluster {
+    let cluster = TestCluster::with_containers(3).await;
+    cluster.up(&chain(&["v1"; 2])).await;
+    cluster.running("b").await;
+    cluster.settle().await;
+    cluster
+}
+
+async fn until_updated(cluster: &TestCluster, name: &str) {
+    eventually("it runs its new definition", async || {
+        let (node, _) = cluster.instances(name).await.pop()?;
+        let service = node.service(name);
+        (service.command == ["v2"] && node.cx.is_current(&service)).then_some(())
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_new_member_that_depends_on_an_updated_one_does_not_block_it() {
-    let member = |name: &str, command: &str, more: &str| {
+    let cluster = pair().await;
+    cluster.up(&chain(&["v2", "v1", "v2"])).await;
+    until_updated(&cluster, "c").await;
+}
+
+#[tokio::test]
+async fn a_sick_member_gets_its_update_before_the_sibling_that_it_depends_on() {
+    let cluster = TestCluster::with_containers(3).await;
+    cluster.up(&chain(&["v1", NEVER_READY])).await;
+    eventually("b starts", async || cluster.instances("b").await.pop().map(drop)).await;
+    cluster.up(&chain(&["v2"; 2])).await;
+    until_updated(&cluster, "b").await;
+    until_updated(&cluster, "a").await;
+}
+
+#[tokio::test]
+async fn a_primary_may_restart_while_its_only_replica_is_stopped() {
+    let cluster = pair().await;
+    let (node, _) = cluster.running("b").await;
+    let view = node.cx.map_view();
+    let listed = view.service(&node.service("b").id).expect("a service");
+    let stopped = ServiceSpec { stopped: true, ..listed.spec.clone() };
+    node.cx.map.edit([Edit::Amend(Amendment::to(listed, &stopped))]).expect("stops");
+    cluster.converge().await;
+    let (node, _) = cluster.running("a").await;
+    let (cx, primary) = (&node.cx, node.service("a"));
+    assert_eq!(obstacle(cx, &primary, &ask_others(cx, &primary).await), None);
+}
+
+#[tokio::test]
+async fn an_unhealthy_member_that_serves_waits_for_a_sibling_that_crashes() {
+    let cluster = pair().await;
+    let (node, instance) = cluster.running("a").await;
+    let other = [(
+        node.service("b").name,
+        Some(MemberState { is_crashing: true, ..MemberState::default() }),
+    )];
+    for is_routable in [true, false] {
+        node.cx.readiness.publish(
+            &instance,
+            Condition { health: Health::Unhealthy, is_routable },
+            node.cx.now(),
+        );
+        assert_eq!(obstacle(&node.cx, &node.service("a"), &other).is_some(), is_routable);
+    }
+}
+
+#[tokio::test]
+async fn a_completed_setup_container_does_not_count_as_a_member_that_is_down() {
+    let cluster = TestCluster::with_containers(3).await;
+    let service = |name, command| {
         format!(
-            "{name}: {{image: db, command: [{command}], expose: [1], volumes: ['{name}:/data'], x-flocker: {{member-of: db}}, {more}}}"
+            "{name}: {{image: kafka, command: [{command}], restart: 'no', volumes: [/data], environment: [KAFKA_ZOOKEEPER_CONNECT=z]}}"
         )
     };
-    let file = |members: &[String], volumes: &str| {
-        format!("services: {{{}}}\nvolumes: {{{volumes}}}", members.join(", "))
-    };
-    let cluster = TestCluster::with_containers(3).await;
-    cluster.up(&file(&[member("a", "v1", ""), member("b", "v1", "")], "a: , b: ")).await;
-    cluster.settle().await;
-    let grown =
-        [member("a", "v2", ""), member("b", "v1", ""), member("c", "v2", "depends_on: [a]")];
-    cluster.up(&file(&grown, "a: , b: , c: ")).await;
-    eventually("the new member runs", async || cluster.instances("c").await.pop().map(drop)).await;
+    let all = [service("a", "serve"), service("b", "serve"), service("topics", NEVER_READY)];
+    cluster.up(&format!("services: {{{}}}", all.join(", "))).await;
+    let (node, setup) =
+        eventually("it starts", async || cluster.instances("topics").await.pop()).await;
+    let count = || ensembles::siblings(&node.cx.map_view(), &node.service("a")).len();
+    assert_eq!(count(), 3);
+    node.engine.exit(setup.service, 0);
+    eventually("two members remain", async || (count() == 2).then_some(())).await;
 }

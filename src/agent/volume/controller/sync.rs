@@ -77,10 +77,7 @@ impl Controller {
 
     /// What this node owes the volume's replicas, if it is its working master.
     fn duty(&self, spec: &VolumeSpec) -> Option<(Duty, Vec<ServiceId>)> {
-        let epoch = self.cx.holds(spec.id)?;
-        if self.cx.promoted.epoch(spec.id) != Some(epoch) {
-            return None;
-        }
+        let epoch = self.cx.writable_epoch(spec.id)?;
         let placement = self.cx.placement(spec.id);
         let cx = &self.cx;
         let others =

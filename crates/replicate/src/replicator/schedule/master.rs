@@ -77,7 +77,7 @@ pub(super) struct Target {
 
 impl Master {
     /// The least time before a failed snapshot is tried again, also if periodic snapshots are rare or off.
-    /// An epoch's first one may fail merely because the copy is still being made writable.
+    /// An epoch's first one is retried sooner, because the replicas wait for it.
     pub(super) fn retry_interval(&self) -> Duration {
         self.interval.min(Duration::from_secs(if self.newest.is_some() { 300 } else { 5 }))
     }

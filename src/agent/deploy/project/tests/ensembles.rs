@@ -2,7 +2,7 @@
 
 use flocker_gossip::model::Failover;
 
-use super::groups::load;
+use super::groups::{load, load_files};
 use super::*;
 
 const PAIR: &str = "
@@ -58,5 +58,83 @@ fn a_contradictory_declaration_is_refused() {
         let error =
             World::default().deploy(&load("shop", &declared.replace(from, to))).expect_err(cause);
         assert!(error.message.contains(cause), "{error}");
+    }
+}
+
+/// Redis servers with these names, which all mount one configuration file without `:ro`.
+fn configured(names: &str, config: &str) -> ProjectRequest {
+    let service = |name| {
+        format!("  {name}: {{image: redis, volumes: [/data, './redis.conf:/redis.conf']}}\n")
+    };
+    let text = format!("services:\n{}", names.chars().map(service).collect::<String>());
+    load_files("shop", &[("compose.yaml", &text), ("redis.conf", config)])
+}
+
+#[test]
+fn a_mounted_file_counts_without_its_comments() {
+    for (config, is_cluster) in [
+        ("cluster-enabled yes", true),
+        ("\u{feff}# cluster-enabled no\r\n\tCLUSTER-ENABLED  yes\r\n", true),
+        ("\u{feff}# cluster-enabled yes\nport 1 # cluster-enabled yes", false),
+        ("<!--\ncluster-enabled yes\n-->", false),
+    ] {
+        let mut world = World::default();
+        world.deploy(&configured("ab", config)).expect("deploys");
+        assert_eq!(world.service("a").options().member_of().is_some(), is_cluster, "{config}");
+        assert_eq!(world.volume_of("a") != world.volume_of("b"), is_cluster, "{config}");
+    }
+}
+
+#[test]
+fn each_member_keeps_its_own_copy_of_a_shared_file() {
+    let (mut world, cluster) = (World::default(), "cluster-enabled yes");
+    for (names, config, changed) in [
+        ("abc", cluster, 3),
+        ("abc", cluster, 0),
+        ("abcd", cluster, 1),
+        ("abcd", "port 1", 0),
+        ("b", cluster, 0),
+    ] {
+        let (_, plan) = world.deploy(&configured(names, config)).expect("deploys");
+        assert_eq!((plan.services.len(), plan.volumes.len()), (changed, changed));
+    }
+}
+
+#[test]
+fn services_that_join_a_single_server_get_their_own_copies() {
+    let mut world = World::default();
+    for (names, added) in [("a", 1), ("abc", 2), ("abc", 0)] {
+        let (_, plan) = world.deploy(&configured(names, "cluster-enabled yes")).expect("deploys");
+        assert_eq!((plan.services.len(), plan.volumes.len()), (added, added));
+    }
+}
+
+#[test]
+fn a_file_that_deployed_services_share_stays_shared() {
+    let mut world = World::default();
+    world.deploy(&configured("ab", "port 1")).expect("deploys");
+    let (resolved, plan) = world.deploy(&configured("ab", "cluster-enabled yes")).expect("deploys");
+    assert!(plan.services.is_empty() && plan.volumes.is_empty());
+    assert!(warns(&resolved, "shares a volume"));
+}
+
+#[test]
+fn a_member_that_is_deployed_before_the_others_is_recognized() {
+    let (mut world, mut request) = (World::default(), pair(""));
+    let left_out = request.project.deployment.services.remove(1);
+    request.project.endpoints.remove(&left_out.name);
+    request.project.disabled_services.push(left_out.name);
+    world.deploy(&request).expect("deploys");
+    assert_eq!(failover(&world), Failover::Manual);
+    world.deploy(&pair("")).expect("deploys");
+    assert_eq!(world.service("b").options().member_of().as_deref(), Some("redis"));
+}
+
+#[test]
+fn a_pair_is_warned_of_only_if_it_needs_a_majority() {
+    for (image, is_warned) in [("etcd", true), ("redis", false)] {
+        let request = load("shop", &PAIR.replace("KEYS", "member-of: db").replace("redis", image));
+        let (resolved, _) = World::default().deploy(&request).expect("deploys");
+        assert_eq!(warns(&resolved, "add a third"), is_warned);
     }
 }

@@ -6,13 +6,15 @@ use super::*;
 use crate::manifest::loader::{self, Loaded, Options};
 
 pub(super) fn load(project: &str, text: &str) -> ProjectRequest {
+    load_files(project, &[("compose.yaml", text)])
+}
+
+pub(super) fn load_files(project: &str, files: &[(&str, &str)]) -> ProjectRequest {
     let directory = tempfile::tempdir().expect("a directory");
-    flocker_base::durable::write_plain(
-        &directory.path().join("compose.yaml"),
-        text.as_bytes(),
-        0o600,
-    )
-    .expect("writes");
+    for (name, text) in files {
+        let path = directory.path().join(name);
+        flocker_base::durable::write_plain(&path, text.as_bytes(), 0o600).expect("writes");
+    }
     let options = Options {
         directory: directory.path().into(),
         project_name: Some(project.into()),
