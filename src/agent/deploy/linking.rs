@@ -9,8 +9,16 @@ use super::{Existing, bad};
 use crate::api::ApiError;
 use crate::manifest::{Deployment, ServiceDraft};
 
-/// So often another id is taken, if what links to a service would not tell it from another.
+/// How many ids are tried to find one whose address no other service has.
 const ATTEMPTS: usize = 100;
+
+/// An id whose address depends only on the name. Redis and others store their peers' addresses, and would not find
+/// them again after `down` and a new deployment.
+fn with_stable_address(id: ServiceId, name: &Name) -> ServiceId {
+    let mut bytes = *id.as_bytes();
+    bytes[13..].copy_from_slice(&blake3::hash(name.as_str().as_bytes()).as_bytes()[..3]);
+    ServiceId::from_bytes(bytes)
+}
 
 /// The ids of all services by name, with new ones for those that are to be made.
 pub(super) fn ids<'a>(
@@ -26,6 +34,9 @@ pub(super) fn ids<'a>(
         let mut new = || ServiceId::new(now, random());
         ids.entry(&draft.name).or_insert_with(|| {
             let mut id = new();
+            if draft.engine.options().member_of().is_some() {
+                id = with_stable_address(id, &draft.name);
+            }
             for _ in 0..ATTEMPTS {
                 if addresses.insert(Link::address_of(id)) {
                     break;

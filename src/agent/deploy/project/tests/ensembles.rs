@@ -1,6 +1,6 @@
 //! Services that replicate one another.
 
-use flocker_gossip::model::Failover;
+use flocker_gossip::model::{Failover, Link};
 
 use super::groups::{load, load_files};
 use super::*;
@@ -137,4 +137,16 @@ fn a_pair_is_warned_of_only_if_it_needs_a_majority() {
         let (resolved, _) = World::default().deploy(&request).expect("deploys");
         assert_eq!(warns(&resolved, "add a third"), is_warned);
     }
+}
+
+#[test]
+fn a_member_that_is_deployed_again_gets_its_address_back() {
+    let mut world = World::default();
+    let [before, after] = [(); 2].map(|()| {
+        world.mesh.existing.services.clear();
+        world.deploy(&pair("")).expect("deploys");
+        world.service("a").id
+    });
+    assert_ne!(before, after);
+    assert_eq!(Link::address_of(before), Link::address_of(after));
 }
