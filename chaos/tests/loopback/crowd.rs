@@ -56,8 +56,10 @@ async fn thousands(mesh: &Mesh, files: usize) -> Result<()> {
     // Each takes a file, and some are kept for the node's own work.
     let (served, expected) = (crowd.served.len(), MOST.min(files / 5 * 4));
     ensure!(served >= expected, "{served} are served, of the others {:?}", crowd.refused.first());
-    let late = HttpClient::new(at, HOST).get("/", PATIENCE).await;
-    ensure!(late.is_err(), "another is served, though there was no room");
+    // At the system's limit, each file that the node closes makes room: its own, and its connections to the service.
+    let room = (MOST - served).min(4 * AT_ONCE);
+    let late = Crowd::connect(at, room + 1).await.served.len();
+    ensure!(late <= room, "{late} more are served, though there was no room");
     let crowd = crowd.ask_again().await;
     ensure!(crowd.refused.is_empty(), "not all are served again: {}", crowd.refused[0]);
     say(&format!("of {MOST} clients {served} were served twice in {} ms", since(began)));
