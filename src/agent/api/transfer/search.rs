@@ -15,7 +15,7 @@ use crate::agent::context::nodes::has_docker;
 use crate::agent::deploy::project::{identity, unit};
 use crate::agent::state;
 use crate::api::ApiError;
-use crate::manifest::project::{Project, VolumeSource};
+use crate::manifest::project::{Project, VolumeSource, is_copy_key};
 use crate::transfer::compose::{Survey, docker_name, query};
 use crate::transfer::messages::{
     Command, Inspection, MachineCommand, Query, THIS_MACHINE, TakeoverOptions, VolumeCommand,
@@ -96,7 +96,12 @@ async fn filled(
         let history = state::projects::history(&view, name).filter(|_| standing != Standing::New);
         let copied = history.unwrap_or_default().copied;
         for (key, path) in &project.storage.local_paths {
-            let own = record.volume_details.iter().find(|(_, details)| {
+            // A new member needs the local file, whatever filled the other members' copies.
+            let mut candidates = record
+                .volume_details
+                .iter()
+                .filter(|(own, _)| *own == key || !(is_copy_key(key) && is_copy_key(own)));
+            let own = candidates.find(|(_, details)| {
                 let outer = details.path.as_ref().filter(|_| details.seed.is_none());
                 outer.is_some_and(|outer| Path::new(path).starts_with(outer))
             });

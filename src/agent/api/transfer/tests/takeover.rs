@@ -1,5 +1,7 @@
 //! First deployments of the project `my_shop`, which Docker Compose has on a node.
 
+use flocker_base::Name;
+
 use super::*;
 
 mod mismatches;
@@ -454,11 +456,28 @@ async fn a_directory_that_a_service_has_emptied_does_not_get_composes_files_agai
     world.deploy(file, "--take-over").await.outcome.unwrap();
     world.cluster.settle().await;
     fs::remove_file(world.cluster.mounts("db")["/jobs"].join("job")).unwrap();
+    assert_eq!(filled(&world).await, BTreeSet::from([name("local-jobs")]));
+}
 
+#[tokio::test]
+async fn a_member_that_is_added_after_a_takeover_gets_the_local_file() {
+    let world = World::new(1).await;
+    let file = "services:\n  a: &member {image: db, volumes: ['./conf:/conf'], x-flocker: {member-of: db}}\n  b: *member";
+    let conf = world.path("My_Shop/conf");
+    write(&conf, "settings");
+    for container in ["a-1", "b-1"] {
+        world.container(0, "my_shop", container, &[(conf.to_str().unwrap(), "/conf")]);
+    }
+    world.deploy(file, "--take-over").await.outcome.unwrap();
+    write(&world.path("My_Shop/compose.yaml"), &format!("{file}\n  c: *member"));
+    assert_eq!(filled(&world).await, ["copy-a-conf", "copy-b-conf"].map(name).into());
+}
+
+/// The keys of the relative paths that the next deployment would not send.
+async fn filled(world: &World) -> BTreeSet<Name> {
     let loaded = loader::load(&Options { directory: world.path("My_Shop"), ..Options::default() });
     let Ok((Loaded::Project(project, _), _)) = loaded else { panic!("{loaded:?}") };
     let (grant, options) = (Grant::for_project(&project), TakeoverOptions::default());
     let inspect = Request::Inspect { project: *project, is_plan: false, options };
-    let found = request::<Inspection>(&world.cluster, inspect, grant, "").await.outcome.unwrap();
-    assert_eq!(found.filled, BTreeSet::from([name("local-jobs")]));
+    request::<Inspection>(&world.cluster, inspect, grant, "").await.outcome.unwrap().filled
 }
