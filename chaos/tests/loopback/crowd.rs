@@ -56,10 +56,10 @@ async fn thousands(mesh: &Mesh, files: usize) -> Result<()> {
     // Each takes a file, and some are kept for the node's own work.
     let (served, expected) = (crowd.served.len(), MOST.min(files / 5 * 4));
     ensure!(served >= expected, "{served} are served, of the others {:?}", crowd.refused.first());
-    // At the system's limit, each file that the node closes makes room: its own, and its connections to the service.
-    let room = (MOST - served).min(4 * AT_ONCE);
-    let late = Crowd::connect(at, room + 1).await.served.len();
-    ensure!(late <= room, "{late} more are served, though there was no room");
+    // Each file that the node closes makes room for a client, but never in the eighth that it reserves.
+    let limit = MOST.min(files - files / 8);
+    let late = Crowd::connect(at, limit.saturating_sub(served) + 1).await.served.len();
+    ensure!(served + late <= limit, "{served} and {late} more are served, with room for {limit}");
     let crowd = crowd.ask_again().await;
     ensure!(crowd.refused.is_empty(), "not all are served again: {}", crowd.refused[0]);
     say(&format!("of {MOST} clients {served} were served twice in {} ms", since(began)));
