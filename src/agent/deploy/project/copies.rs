@@ -8,7 +8,7 @@ use flocker_gossip::model::{MountSource, ProjectSpec};
 use super::{Mesh, Resolver};
 use crate::api::ProjectRequest;
 use crate::manifest::project::{Project, copy_key, is_copy_key};
-use crate::manifest::{Deployment, PolicyDraft, VolumeDraft};
+use crate::manifest::{Deployment, VolumeDraft};
 
 /// The request with copies of each file that has copies already, even if its users no longer seem to be members.
 /// `None` if there are no such files.
@@ -36,9 +36,7 @@ pub(super) fn keep(
                     let key = part.member.insert(copy_key(&draft.name, path)?);
                     storage.volumes.insert(key.clone(), source.clone());
                     storage.local_paths.insert(key.clone(), path.clone());
-                    deployment
-                        .volumes
-                        .push(VolumeDraft { name: key.clone(), policy: PolicyDraft::default() });
+                    deployment.volumes.push(VolumeDraft::with_defaults(key.clone()));
                 }
             }
         }
