@@ -63,7 +63,7 @@ main() {
     fail "/usr/bin/flocker of a node or a package would be hidden: use 'flocker upgrade', or another --prefix"
   fi
   client=flocker-$(uname -sm | sed 's/^Linux /linux-/; s/^Darwin /macos-/; s/arm64$/aarch64/')
-  nodes='flocker-linux-x86_64 flocker-linux-aarch64'
+  nodes='flocker-linux-x86_64 flocker-linux-aarch64 restic-linux-x86_64 restic-linux-aarch64'
 
   work=$(mktemp -d)
   trap 'rm -rf "$work"; rm -f "$prefix/bin/flocker.new"' EXIT
