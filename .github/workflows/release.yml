@@ -14,7 +14,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - name: Check that the tag is the version
@@ -23,11 +23,12 @@ jobs:
       - name: Install the tools
         run: |
           sudo apt-get update
-          sudo apt-get install --yes --no-install-recommends libc6-arm64-cross python3-venv qemu-user
+          sudo apt-get install --yes --no-install-recommends debian-archive-keyring libc6-arm64-cross python3-venv qemu-user
           rustup default 1.90
           rustup target add aarch64-unknown-linux-gnu aarch64-apple-darwin x86_64-apple-darwin
+      - run: scripts/test test compatibility
       - run: scripts/release --out dist
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist
           path: dist
@@ -41,7 +42,7 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 15
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: dist
           path: dist
@@ -49,6 +50,24 @@ jobs:
       - run: installed/bin/flocker context ls
       - run: installed/bin/flocker demo --once
         if: runner.os == 'Linux'
+      - name: Run it with the oldest supported glibc
+        if: runner.os == 'Linux'
+        run: docker run --rm --volume "$PWD/installed:/installed:ro" almalinux:8 /installed/bin/flocker --version
+      - name: Install the package, start a container and back its volume up
+        if: runner.os == 'Linux'
+        run: |
+          sudo apt-get install --yes --no-install-recommends ./dist/flocker_*_"$(dpkg --print-architecture)".deb
+          sudo systemctl start flocker
+          cat >compose.yaml <<'EOF'
+          services:
+            web: {image: busybox, init: true, command: httpd -f -h /etc, ports: ['8081:80'], volumes: ['data:/data']}
+          volumes: {data: {}}
+          EOF
+          sudo flocker deploy --wait
+          curl --fail --max-time 60 http://127.0.0.1:8081/hostname
+          sudo mkdir /srv/backups
+          sudo flocker backup enable /srv/backups >/dev/null
+          sudo flocker backup create
 
   draft:
     needs: install
@@ -58,7 +77,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: dist
           path: dist
