@@ -15,6 +15,7 @@ use serde::Serialize;
 use super::args::Up;
 use super::{defaults, error};
 use crate::api::{ApiError, ErrorCode, Schema};
+use crate::settings_file;
 
 /// Where the file is, unless `--config` names another.
 pub(super) const DEFAULT_PATH: &str = "/etc/flocker/flocker.conf";
@@ -39,22 +40,39 @@ fn flags(command: &Command) -> impl Iterator<Item = (&str, &Arg)> {
 
 /// The argument that says what a setting does; `None` for a switch that is off.
 fn argument(arg: &Arg, (name, value): &Setting) -> Option<String> {
-    match (arg.get_action().takes_values(), value.as_str()) {
+    match (arg.get_action().takes_values(), value.to_ascii_lowercase().as_str()) {
         (false, "false") => None,
         (false, "true") => Some(format!("--{name}")),
         _ => Some(format!("--{name}={value}")),
     }
 }
 
+/// The value in the text after `=`.
+fn unquote(text: &str) -> Result<&str, &'static str> {
+    match settings_file::value(text) {
+        // Up to release 0.3, quotes and comments became part of a path. A node's data may be there.
+        _ if Path::new(text.trim()).is_dir() => Ok(text.trim()),
+        None => Err("the closing quote is missing"),
+        Some((value, _)) if value.contains('\u{fffd}') => Err("the value is not in UTF-8"),
+        Some((value, _)) if value.starts_with(['“', '„', '‘']) => Err("use straight quotes"),
+        Some((value, rest)) if rest.is_empty() || rest.starts_with('#') => Ok(value),
+        Some(_) => Err("text follows the closing quote"),
+    }
+}
+
+/// A value as it must be written to be read again; `None` if it cannot be.
+fn quote(value: &str) -> Option<String> {
+    let forms = ["", "\"", "'"].map(|quote| format!("{quote}{value}{quote}"));
+    forms.into_iter().find(|form| settings_file::value(&format!(" {form}")) == Some((value, "")))
+}
+
 /// An error is the number of the line and what is wrong with it.
-fn parse(text: &str) -> Result<Vec<Setting>, (usize, String)> {
+fn parse(file: impl AsRef<[u8]>) -> Result<Vec<Setting>, (usize, String)> {
     let (command, mut settings) = (command(), Vec::new());
-    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
+    for (number, line) in settings_file::lines(file.as_ref()) {
         let (name, value) = line.split_once('=').ok_or((number, "expected NAME = VALUE".into()))?;
-        let setting = (name.trim().to_owned(), value.trim().to_owned());
+        let value = unquote(value).map_err(|why| (number, why.to_owned()))?;
+        let setting = (name.trim().to_owned(), value.to_owned());
         let Some((_, arg)) = flags(&command).find(|(name, _)| *name == setting.0) else {
             let near = crate::manifest::did_you_mean(&setting.0, flags(&command).map(|it| it.0));
             let near = near.map(|near| format!("; {near}")).unwrap_or_default();
@@ -74,8 +92,8 @@ fn parse(text: &str) -> Result<Vec<Setting>, (usize, String)> {
 
 /// Reads a file. Only the default one may be missing.
 fn read(path: &Path) -> Result<Vec<Setting>, ApiError> {
-    let mut text = String::new();
-    match File::open(path).and_then(|file| file.take(MAX_FILE + 1).read_to_string(&mut text)) {
+    let mut bytes = Vec::new();
+    match File::open(path).and_then(|file| file.take(MAX_FILE + 1).read_to_end(&mut bytes)) {
         Err(it) if it.kind() == io::ErrorKind::NotFound && path == Path::new(DEFAULT_PATH) => {}
         Err(it) => return Err(error::of_io(format!("cannot read {}: {it}", path.display()), &it)),
         Ok(length) if length as u64 > MAX_FILE => {
@@ -84,7 +102,7 @@ fn read(path: &Path) -> Result<Vec<Setting>, ApiError> {
         }
         Ok(_) => {}
     }
-    parse(&text).map_err(|(line, why)| {
+    parse(bytes).map_err(|(line, why)| {
         ApiError::new(ErrorCode::Usage, format!("{}:{line}: {why}", path.display()))
             .hint("'flocker up --help' lists the settings")
     })
@@ -118,19 +136,17 @@ pub(super) fn arguments_for_up(given: &ArgMatches) -> Result<Vec<OsString>, ApiE
 
 /// The socket of the Docker that this machine's agent uses.
 pub(super) fn docker_socket() -> PathBuf {
-    path_setting("docker", defaults::DOCKER_SOCKET)
+    own_setting("docker").map_or_else(|| defaults::DOCKER_SOCKET.into(), PathBuf::from)
 }
 
-/// The state directory of this machine's agent.
-#[cfg(target_os = "linux")]
-pub(super) fn state_dir() -> PathBuf {
-    path_setting("state-dir", defaults::SYSTEM_STATE_DIR)
+/// The HTTPS port of this machine's agent.
+pub(super) fn https_port() -> u16 {
+    own_setting("https-port").and_then(|port| port.parse().ok()).unwrap_or(443)
 }
 
-fn path_setting(setting: &str, default: &str) -> PathBuf {
-    let settings = read(Path::new(DEFAULT_PATH)).unwrap_or_default();
-    let set = settings.into_iter().find(|(name, _)| name == setting);
-    set.map_or_else(|| default.into(), |(_, value)| value.into())
+fn own_setting(setting: &str) -> Option<String> {
+    let settings = read(Path::new(DEFAULT_PATH)).ok()?;
+    settings.into_iter().find(|(name, _)| name == setting).map(|(_, value)| value)
 }
 
 fn values(matches: &ArgMatches, arg: &Arg) -> Vec<String> {
@@ -153,7 +169,10 @@ pub(super) fn settings_of(arguments: &[String]) -> Result<Vec<Setting>, ApiError
         }
         let name = arg.get_long().unwrap_or_default();
         for value in values(&matches, arg) {
-            if NOT_SETTINGS.contains(&name) || value.contains(char::is_control) {
+            if NOT_SETTINGS.contains(&name)
+                || value.contains(char::is_control)
+                || quote(&value).is_none()
+            {
                 let text = format!("--{name} cannot be written to a configuration file as given");
                 return Err(ApiError::new(ErrorCode::Usage, text));
             }
@@ -165,7 +184,11 @@ pub(super) fn settings_of(arguments: &[String]) -> Result<Vec<Setting>, ApiError
 
 /// Settings as the lines of a file.
 pub(super) fn lines(settings: &[Setting]) -> String {
-    settings.iter().map(|(name, value)| format!("{name} = {value}\n")).collect()
+    settings.iter().map(|(name, value)| line(name, value)).collect()
+}
+
+fn line(name: &str, value: &str) -> String {
+    format!("{name} = {}\n", quote(value).as_deref().unwrap_or(value))
 }
 
 /// The options that an agent would start with.
@@ -221,7 +244,7 @@ impl Effective {
                     let _ = writeln!(text, "{prefix}{name} =");
                 }
                 for value in values {
-                    let _ = writeln!(text, "{prefix}{name} = {value}");
+                    let _ = write!(text, "{prefix}{}", line(name, value));
                 }
             }
         }
@@ -255,9 +278,11 @@ mod tests {
             ("lease = 1h", "--lease"),
             ("witness = yes", "--witness"),
             ("region", "NAME = VALUE"),
+            ("state-dir = '/a", "quote is missing"),
+            ("seeds = 'a', 'b'", "follows the closing"),
             ("token = secret", "unknown setting"),
         ] {
-            let (number, why) = parse(&format!("name = a\n{line}")).expect_err(line);
+            let (number, why) = parse(format!("name = a\n{line}")).expect_err(line);
             assert!(number == 2 && why.contains(part), "{why}");
         }
     }
@@ -266,8 +291,32 @@ mod tests {
     fn flags_survive_as_a_file() {
         let settings = settings_of(&words("--witness --seeds a,b --lease 5s")).expect("valid");
         assert_eq!(lines(&settings), "witness = true\nlease = 5s\nseeds = a\nseeds = b\n");
-        assert_eq!(parse(&lines(&settings)), Ok(settings));
+        assert_eq!(parse(lines(&settings)), Ok(settings));
         assert!(settings_of(&["--docker=/a\nwitness = true".to_owned()]).is_err());
         assert!(settings_of(&words("--token secret")).is_err());
+    }
+
+    #[test]
+    fn quotes_comments_and_encodings_do_not_change_a_setting() {
+        let given = matches(&[]).expect("valid");
+        for text in [
+            "state-dir = \"/a#b\" # disk",
+            "state-dir = /a#b\t# disk",
+            "\u{feff}# first\rstate-dir='/a#b'\rwitness = FALSE\r",
+        ] {
+            let wide = [0xfeff].into_iter().chain(text.encode_utf16()).flat_map(u16::to_le_bytes);
+            for file in [Vec::from(text), wide.collect()] {
+                assert_eq!(arguments(&parse(file).expect(text), &given), ["--state-dir=/a#b"]);
+            }
+        }
+        let settings = settings_of(&["--state-dir=/a #\"b".to_owned()]).expect("valid");
+        assert_eq!(parse(lines(&settings)), Ok(settings));
+    }
+
+    #[test]
+    fn a_directory_that_was_created_with_a_comment_in_its_name_stays_in_use() {
+        let directory = tempfile::Builder::new().suffix(" # disk").tempdir().expect("a directory");
+        let path = directory.path().to_str().expect("UTF-8");
+        assert_eq!(unquote(path), Ok(path));
     }
 }

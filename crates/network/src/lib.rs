@@ -18,6 +18,7 @@ pub mod fuzzing;
 pub mod kernel;
 mod names;
 pub mod packet;
+pub mod probe;
 mod range;
 pub mod router;
 pub mod rules;

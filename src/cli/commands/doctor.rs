@@ -10,11 +10,14 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 mod findings;
+mod firewall;
 mod machine;
 
 use super::{Context, NOTHING_CHANGED, READING, unless_interrupted};
 use crate::api::client::Client;
-use crate::api::{ApiError, Envelope, ErrorCode, Liveness, NodeStatus, Schema, Status};
+use crate::api::{
+    ApiError, Envelope, ErrorCode, HttpsRequest, Liveness, NodeStatus, Schema, Status,
+};
 use crate::cli::args::remote::Doctor;
 use crate::cli::output::{self, Ended};
 use crate::cli::remote::ssh::{self, Prompts, Session};
@@ -25,7 +28,7 @@ use crate::style::{Mark, Style};
 use findings::{Finding, Level};
 
 /// Time for the checks of one machine.
-const MACHINE_TIMEOUT: Duration = Duration::from_secs(30);
+const MACHINE_TIMEOUT: Duration = Duration::from_secs(240);
 /// Time for the nodes to probe their peers twice, and to look for a detour.
 const PROBING: Duration = Duration::from_secs(11);
 /// Problems on the machine are findings, not a failure of the command.
@@ -79,7 +82,14 @@ async fn of_this_machine(context: &Context, with_cluster: bool) -> Report {
     let status = context.client(READING).status().await;
     let has_backups = status.is_ok()
         && context.client(READING).backups().await.is_ok_and(|backups| backups.enabled);
-    let findings = findings::of_machine(&machine::inspect(&status, has_backups).await);
+    let has_https = status.is_ok()
+        && context
+            .client(READING)
+            .https(&HttpsRequest::Status)
+            .await
+            .is_ok_and(|https| !https.hosts.is_empty());
+    let facts = Box::pin(machine::inspect(&status, has_backups, has_https)).await;
+    let findings = findings::of_machine(&facts);
     let mut sections = vec![Section { subject: "this machine".to_owned(), findings }];
     if let Some(status) = status.ok().filter(|_| with_cluster) {
         let status = after_probes(&context.client(READING), status).await;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::firewall;
 use super::machine::Facts;
 use crate::api::{ApiError, Liveness, NodeStatus, Severity, Status};
 
@@ -31,11 +32,11 @@ pub(super) struct Finding {
     pub(super) fix: Option<String>,
 }
 
-fn ok(check: &str, text: impl Into<String>) -> Finding {
+pub(super) fn ok(check: &str, text: impl Into<String>) -> Finding {
     Finding { check: check.to_owned(), level: Level::Ok, text: text.into(), fix: None }
 }
 
-fn warning(check: &str, text: impl Into<String>, fix: impl Into<String>) -> Finding {
+pub(super) fn warning(check: &str, text: impl Into<String>, fix: impl Into<String>) -> Finding {
     Finding { level: Level::Warning, fix: Some(fix.into()), ..ok(check, text) }
 }
 
@@ -71,12 +72,16 @@ pub(super) fn of_machine(facts: &Facts) -> Vec<Finding> {
     if facts.enabled == Some(false) {
         found.push(warning("agent", "not enabled at boot", "systemctl enable flocker"));
     }
+    if facts.stops_on_oom {
+        let text = "systemd stops the agent and its services if the OOM killer takes restic";
+        found.push(warning("agent", text, "set OOMPolicy=continue with: systemctl edit flocker"));
+    }
     found.push(match &facts.docker {
         Ok(()) => ok("docker", "answers"),
         Err(why) => warning(
             "docker",
             format!("containers cannot run on this machine: {why}"),
-            "install Docker, then: systemctl enable --now docker",
+            "install Docker if it is missing, and see: systemctl status docker",
         ),
     });
     found.extend(facts.restic.as_ref().map(|version| match version {
@@ -103,62 +108,10 @@ pub(super) fn of_machine(facts: &Facts) -> Vec<Finding> {
             "ip link set INTERFACE mtu 1280, or raise the MTU of the tunnel",
         ),
     }));
-    let obstacle = facts.network.filter(|_| facts.docker.is_ok());
-    found.extend(obstacle.map(|(why, fix)| problem("network", why, fix)));
-    found.push(firewall(facts));
+    let obstacle = facts.network.as_ref().filter(|_| facts.docker.is_ok());
+    found.extend(obstacle.map(|(why, fix)| problem("network", why, *fix)));
+    found.push(firewall::judge(&facts.firewall, facts.ports, &facts.client_ports));
     found
-}
-
-/// Whether a rule such as `4523/udp`, `4523:4524/udp` or `4523` covers a port.
-fn allows(rule: &str, port: u16, suffix: &str) -> bool {
-    rule.strip_suffix(suffix).unwrap_or(rule).split(',').any(|ports| {
-        let (first, last) = ports.split_once([':', '-']).unwrap_or((ports, ports));
-        matches!((first.parse(), last.parse()), (Ok(first), Ok(last)) if (first..=last).contains(&port))
-    })
-}
-
-fn firewall(facts: &Facts) -> Finding {
-    let [control, data] = facts.ports;
-    let (name, rules, fix) = match (&facts.ufw, &facts.firewalld) {
-        (Some(rules), _) => {
-            let allowing = rules.lines().filter(|line| line.contains("ALLOW"));
-            (
-                "ufw",
-                allowing.collect::<Vec<_>>().join(" "),
-                format!("ufw allow {control},{data}/udp"),
-            )
-        }
-        (None, Some(rules)) => {
-            let ports = format!("--add-port={control}/udp --add-port={data}/udp");
-            let fix = format!("firewall-cmd --permanent {ports} && firewall-cmd --reload");
-            ("firewalld", rules.clone(), fix)
-        }
-        (None, None) => return ok("firewall", "no active ufw or firewalld was found"),
-    };
-    let rules = rules.replace(" https", " 443").replace(" http", " 80");
-    let is_open =
-        |port, suffix: &str| rules.split_whitespace().any(|rule| allows(rule, port, suffix));
-    if facts.ports.iter().all(|port| is_open(*port, "/udp")) {
-        // Docker's published ports bypass these firewalls, and Flocker's do not.
-        let rule = |route: &String| {
-            let (transport, ports) =
-                route.split_once("://:").filter(|(it, _)| ["tcp", "udp"].contains(it))?;
-            (!is_open(ports.split('-').next()?.parse().ok()?, &format!("/{transport}"))).then(|| match name {
-                "ufw" => format!("ufw allow {}/{transport}", ports.replace('-', ":")),
-                _ => format!("firewall-cmd --add-port={ports}/{transport} && firewall-cmd --runtime-to-permanent"),
-            })
-        };
-        let missing: Vec<_> = facts.routes.iter().filter_map(rule).collect();
-        if !missing.is_empty() {
-            return warning(
-                "firewall",
-                format!("{name} keeps outside clients from published ports"),
-                missing.join("; "),
-            );
-        }
-        return ok("firewall", format!("{name} allows UDP ports {control} and {data}"));
-    }
-    warning("firewall", format!("{name} has no rule for UDP ports {control} and {data}"), fix)
 }
 
 pub(super) fn without_cluster() -> Vec<Finding> {
@@ -265,19 +218,18 @@ mod tests {
             synchronised: Some(true),
             mtu: Some((1500, name)),
             ports: [4523, 4524],
-            ufw: Some("Status: active\n4523:4524/udp ALLOW Anywhere".to_owned()),
-            firewalld: None,
-            routes: Vec::new(),
+            firewall: firewall::Firewall::Inactive,
+            client_ports: BTreeSet::new(),
+            stops_on_oom: false,
             network: None,
         }
     }
 
     #[test]
     fn each_fault_of_a_machine_is_one_finding_with_a_fix() {
-        let rules = |text: &str| Some(text.to_owned());
         for (facts, wanted) in [
             (healthy(), None),
-            (Facts { ufw: None, firewalld: rules("ports: 4000-5000/udp"), ..healthy() }, None),
+            (Facts { stops_on_oom: true, ..healthy() }, Some("OOMPolicy")),
             (Facts { agent: Err(ApiError::internal("x")), ..healthy() }, Some("start flocker")),
             (Facts { enabled: Some(false), ..healthy() }, Some("enable flocker")),
             (Facts { docker: Err("x".into()), ..healthy() }, Some("install Docker")),
@@ -285,18 +237,8 @@ mod tests {
             (Facts { synchronised: Some(false), ..healthy() }, Some("set-ntp")),
             (Facts { mtu: healthy().mtu.map(|it| (1200, it.1)), ..healthy() }, Some("mtu 1280")),
             (
-                Facts { routes: vec!["tcp://:80-81".to_owned()], ..healthy() },
-                Some("ufw allow 80:81/tcp"),
-            ),
-            (
-                Facts { network: Some(("no", "install iptables")), ..healthy() },
+                Facts { network: Some(("no".into(), "install iptables")), ..healthy() },
                 Some("install iptables"),
-            ),
-            (Facts { ufw: rules("4523,4524/tcp ALLOW x"), ..healthy() }, Some("ufw allow")),
-            (Facts { ufw: rules("4523 ALLOW x\n4524 DENY x"), ..healthy() }, Some("ufw allow")),
-            (
-                Facts { ufw: None, firewalld: rules("ports: 80/tcp"), ..healthy() },
-                Some("--add-port"),
             ),
         ] {
             let fixes: Vec<String> =
