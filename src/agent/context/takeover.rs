@@ -39,7 +39,8 @@ fn containers(view: &MapView, volume: VolumeId) -> impl Iterator<Item = &Contain
 /// This node's condition for one volume.
 pub(crate) fn volume_condition(cx: &Context, volume: VolumeId) -> VolumeCondition {
     let (view, now) = (cx.map_view(), cx.now());
-    let abstains_until = cx.health.abstentions.until(volume, now);
+    let abstains_until =
+        cx.health.abstentions.until(volume, now).filter(|_| !is_only_choice(cx, volume));
     VolumeCondition {
         abstains_for: abstains_until.map(|until| until.saturating_since(now).as_secs() + 1),
         needs_docker: containers(&view, volume).next().is_some(),
@@ -48,6 +49,15 @@ pub(crate) fn volume_condition(cx: &Context, volume: VolumeId) -> VolumeConditio
             Some(MissingImage { name: it.image.clone(), ..missing })
         }),
     }
+}
+
+/// Whether no other node has the volume or could take it, so that abstaining would only keep it down.
+fn is_only_choice(cx: &Context, volume: VolumeId) -> bool {
+    cx.placement(volume).is_some_and(|placement| {
+        let mut peers =
+            placement.replicas.iter().filter(|peer| **peer != cx.me && cx.is_live(**peer));
+        !peers.any(|peer| *peer == placement.holder || peer_can_receive(cx, volume, *peer))
+    })
 }
 
 /// Whether this node does not campaign for a volume. The voters judge its replica.
@@ -106,7 +116,7 @@ pub(crate) fn peer_can_receive(cx: &Context, volume: VolumeId, store: StoreId) -
 pub(crate) fn refusal(cx: &Context, obstacle: &Obstacle) -> ApiError {
     let hint = match obstacle {
         Obstacle::DiskFull => "free some space there, or choose another node",
-        Obstacle::NoDocker => "start dockerd there, or choose another node",
+        Obstacle::NoDocker => "check dockerd there, or choose another node",
         Obstacle::Abstaining(_) => "try again later, or choose another node",
         _ => "choose another node",
     };
@@ -132,5 +142,16 @@ mod tests {
         let is_told = async || volume().await.why_not.filter(|why| why.contains("full disk"));
         eventually("the full disks are the reason", is_told).await;
         assert!(!volume().await.can_fail_over);
+    }
+
+    #[tokio::test]
+    async fn the_only_possible_master_does_not_abstain() {
+        let cluster = TestCluster::start(1).await;
+        cluster.deploy(DATABASE).await;
+        let volume = cluster.nodes[0].volume("data").id;
+        let cx = &cluster.master_of(volume).await.cx;
+        eventually("it is announced", async || cx.placement(volume)).await;
+        cx.health.abstentions.begin(volume, cx.now());
+        assert!(!super::abstains(cx, volume, false));
     }
 }

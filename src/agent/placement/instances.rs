@@ -13,7 +13,7 @@ use super::eligibility::{Host, Needs, Role, Tier, score, tier};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Site {
     pub(crate) host: Host,
-    /// Services that it cannot run at the moment.
+    /// Services that keep failing there. It gets only the instances that no other node can take.
     pub(crate) unable: Vec<ServiceId>,
     /// The instances that it runs. Needed only if it is cordoned, or the service has constraints.
     pub(crate) runs: BTreeMap<ServiceId, u16>,
@@ -65,8 +65,8 @@ pub(crate) fn spread(
     mut needs: Needs,
     sites: &[Site],
 ) -> BTreeMap<StoreId, u16> {
-    let able = sites.iter().filter(|site| !site.unable.contains(&service));
-    let mut able: Vec<_> = able
+    let mut able: Vec<_> = sites
+        .iter()
         .map(|it| (Reverse(weight(service.as_bytes(), it.host.store())), it, it.host.clone()))
         .collect();
     let mut chosen = BTreeMap::new();
@@ -89,7 +89,7 @@ pub(crate) fn spread(
             // A cordoned node keeps its instances, whatever joins the cluster.
             let is_new = !is_anchored && (tier != Tier::Eligible || host.availability.is_active());
             let place = (in_region, zone.copied().unwrap_or(0), *weight, node.store);
-            Some((is_new, tier, score(host, &needs), place, index))
+            Some((site.unable.contains(&service), is_new, tier, score(host, &needs), place, index))
         });
         let Some((.., index)) = ranked.min() else { break };
         let (_, site, host) = &mut able[index];
@@ -228,6 +228,17 @@ mod tests {
         sites[1].unable.push(service(9));
         let chosen = spread(service(9), 3, plain(true), &sites);
         assert_eq!(chosen, [(sites[2].host.store(), 3)].into());
+    }
+
+    #[test]
+    fn the_only_possible_node_keeps_trying() {
+        // The first has no Docker.
+        let mut sites = [site(1, "eu", "a"), site(2, "eu", "a"), site(3, "eu", "a")];
+        sites[1].unable.push(service(1));
+        let chosen = spread(service(1), 2, plain(true), &sites[..2]);
+        assert_eq!(chosen, [(sites[1].host.store(), 2)].into());
+        assert_eq!(counts(1, json!({"constraints": ["node.hostname == n2"]}), &sites), [0, 1, 0]);
+        assert_eq!(counts(2, json!({"max_per_node": 1}), &sites[1..]), [1, 1]);
     }
 
     proptest! {

@@ -290,6 +290,7 @@ impl Controller {
                 && now.saturating_since(own.since) >= STATELESS.stable
         };
         if here.iter().any(|(_, own)| lasts(own)) {
+            self.unable.remove(&spec.id);
             self.failed.remove(&spec.id);
         }
         if !counts.is_empty() && !counts.contains_key(&cx.me) && is_singleton(&cx.map_view(), spec)
