@@ -29,7 +29,7 @@ use output::Output;
 /// The first release whose exit codes tell a missing repository, a lock and a wrong key apart.
 const MIN_VERSION: [u32; 3] = [0, 17, 1];
 pub(crate) const INSTALL_HINT: &str = "install restic 0.17.1 or later in /usr/local/bin";
-const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 /// SSH must neither ask a question nor wait for a dead server.
 const SFTP_OPTIONS: &str =
     "--option=sftp.args=-oBatchMode=yes -oConnectTimeout=20 -oServerAliveInterval=60";
@@ -45,12 +45,21 @@ pub(crate) fn judge_version(output: &str) -> Result<String, String> {
     Ok(version.to_owned())
 }
 
-/// The path and the version of the first restic on the `PATH`, if that is recent enough.
+/// The path and the version of the first restic on the `PATH` if that is recent enough, or else of
+/// the one in Flocker's Debian package.
 pub(crate) async fn installed() -> Result<(PathBuf, String), String> {
     let search = std::env::var_os("PATH").unwrap_or_default();
     let mut all = std::env::split_paths(&search).map(|directory| directory.join("restic"));
-    let path =
-        all.find(|path| path.is_absolute() && path.is_file()).ok_or("restic is not installed")?;
+    let found = match all.find(|path| path.is_absolute() && path.is_file()) {
+        Some(path) => with_version(path).await,
+        None => Err("restic is not installed".to_owned()),
+    };
+    let packaged =
+        PathBuf::from(format!("/usr/lib/flocker/restic-linux-{}", std::env::consts::ARCH));
+    if found.is_err() && packaged.is_file() { with_version(packaged).await } else { found }
+}
+
+async fn with_version(path: PathBuf) -> Result<(PathBuf, String), String> {
     let running =
         Command::new(&path).arg("version").stdin(Stdio::null()).kill_on_drop(true).output();
     let output = timeout(VERSION_TIMEOUT, running).await.unwrap_or_else(|late| Err(late.into()));
@@ -212,6 +221,7 @@ impl Restic {
         command.env("RESTIC_PROGRESS_FPS", "2").env("TZ", "UTC");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.process_group(0).kill_on_drop(true);
+        priority::prefer_as_oom_victim(&mut command);
         command
     }
 
@@ -221,8 +231,8 @@ impl Restic {
             .command(&call)
             .spawn()
             .map_err(|error| ResticError::Other(format!("cannot run restic: {error}")))?;
-        if let Some(pid) = child.id() {
-            priority::lower(pid, self.is_background);
+        if let Some(pid) = child.id().filter(|_| self.is_background) {
+            priority::lower(pid);
         }
         let (mut stdin, mut output, patience) =
             (child.stdin.take(), Output::default(), call.patience());

@@ -4,7 +4,9 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 
+use rustix::fs::{Mode, OFlags, open};
 use rustix::process::{Pid, setpriority_pgrp};
+use tokio::process::Command;
 
 /// A nice value counts only within a cgroup, and containers are in others. So restic gets a cgroup
 /// with a tenth of the default weight: the root, the file and the value for versions 1 and 2.
@@ -16,10 +18,23 @@ fn set(path: impl AsRef<Path>, value: &str) -> io::Result<()> {
     File::options().write(true).open(path)?.write_all(value.as_bytes())
 }
 
-/// The process, which leads its own group, is the first to be killed when memory runs out.
-pub(super) fn lower(pid: u32, is_background: bool) {
-    drop(set(format!("/proc/{pid}/oom_score_adj"), "1000"));
-    if is_background && let Err(error) = lower_share(pid) {
+/// Makes the command the first to be killed when memory runs out. The score is set before it runs,
+/// so that none of its children inherits the agent's.
+#[expect(unsafe_code, reason = "std has no safe hook between fork and exec")]
+pub(super) fn prefer_as_oom_victim(command: &mut Command) {
+    let raise_score = || {
+        if let Ok(file) = open(c"/proc/self/oom_score_adj", OFlags::WRONLY, Mode::empty()) {
+            rustix::io::write(file, b"1000").ok();
+        }
+        Ok(())
+    };
+    // SAFETY: the hook allocates nothing, and open, write and close are async-signal-safe.
+    unsafe { command.pre_exec(raise_score) };
+}
+
+/// Lowers the CPU and I/O priority of a process that leads its own group.
+pub(super) fn lower(pid: u32) {
+    if let Err(error) = lower_share(pid) {
         tracing::debug!(%error, "cannot lower the priority of restic");
     }
 }
@@ -35,4 +50,16 @@ fn lower_share(pid: u32) -> io::Result<()> {
     set(cgroup.join(file), weight)?;
     drop(set(cgroup.join("io.weight"), "10"));
     set(cgroup.join("cgroup.procs"), &pid.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn even_the_first_child_of_restic_is_a_preferred_victim() {
+        let mut command = Command::new("sh");
+        prefer_as_oom_victim(command.args(["-c", "cat /proc/self/oom_score_adj & wait"]));
+        assert_eq!(command.output().await.unwrap().stdout, b"1000\n");
+    }
 }

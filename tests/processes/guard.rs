@@ -107,6 +107,18 @@ async fn dies_at(pid: u32, deadline: BootTime) {
 }
 
 #[tokio::test]
+async fn the_first_guard_may_be_slow_but_must_not_keep_exiting() {
+    let folder = Sandbox::new();
+    let client = ClientConfig::new(exe(), guard_dir(folder.path()), Incarnation(1));
+    let hasty = ClientConfig { spawn_deadline: Duration::ZERO, ..client };
+    let broken = ClientConfig { exe: "/bin/false".into(), ..hasty.clone() };
+    let error = Guard::connect_or_spawn(broken).await.expect_err("no guard");
+    assert!(error.to_string().contains("it exited"), "{error}");
+    drop(Guard::connect_or_spawn(hasty).await.expect("a guard"));
+    guard_leaves(folder.path()).await;
+}
+
+#[tokio::test]
 async fn it_kills_at_the_deadline_though_the_agent_was_killed() {
     let folder = Sandbox::new();
     let mut stand_in = StandIn::start(folder.path()).await;

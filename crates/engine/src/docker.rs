@@ -57,6 +57,20 @@ cfg_if::cfg_if! {
     }
 }
 
+/// What a container has written outside its mounts. The paths are the container's.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LayerUsage {
+    /// The size of all its files.
+    pub bytes: u64,
+    /// The deepest directory that holds most of that.
+    pub directory: PathBuf,
+    /// The outermost directories that hold a file, and the files in the root directory.
+    pub paths: Vec<PathBuf>,
+    /// A directory that holds a file of a database.
+    pub database: Option<PathBuf>,
+}
+
 /// The labels that say whose a container is.
 pub mod label {
     /// Which guard answers for it: the stem of its control groups' names.
@@ -84,7 +98,7 @@ pub struct DockerConfig {
     pub socket: PathBuf,
     /// What every container is labelled with beside [`label`].
     pub labels: BTreeMap<String, String>,
-    /// A container that is not running after this has failed to start.
+    /// A container that is not running after this has failed to start, unless Docker still responds.
     pub start_limit: Duration,
 }
 

@@ -41,6 +41,7 @@ pub fn run(command: &[OsString]) -> anyhow::Result<()> {
         bail!("'flocker {SUBCOMMAND}' is for internal use: no command was given");
     };
     let mut control = await_word()?;
+    crate::oom::unprotect().ok();
     if with_input.is_some() {
         take_input(&control)?;
     }

@@ -34,7 +34,7 @@ pub mod exec;
 pub mod log;
 pub mod secrets;
 
-pub use error::EngineError;
+pub use error::{CHECK_FAILED, EngineError};
 pub use exec::{Attached, Order, Session};
 pub use flocker_model::exec::Ended;
 pub use log::LogQuery;
@@ -56,6 +56,7 @@ cfg_if::cfg_if! {
         pub mod launch;
         pub mod layout;
         pub mod mark;
+        pub mod oom;
         mod port;
         pub mod process;
         mod process_tree;
@@ -71,6 +72,9 @@ cfg_if::cfg_if! {
         pub use foreign_containers as outsiders;
     }
 }
+
+/// A process or a container that takes longer to start is stuck, however slow the machine is.
+const MAX_START_TIME: Duration = Duration::from_secs(600);
 
 /// Everything needed to start a service once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -347,7 +351,12 @@ pub trait Engine: Send + Sync {
 
     /// The directory with most of what a container has written outside its mounts, and the bytes in
     /// all. Logs, caches and temporary files do not count. Blocks.
-    fn written_outside_mounts(&self, _service: ServiceId) -> Option<(PathBuf, u64)> {
+    fn written_outside_mounts(&self, service: ServiceId) -> Option<(PathBuf, u64)> {
+        self.layer_usage(service).map(|usage| (usage.directory, usage.bytes))
+    }
+
+    /// The same in more detail. Blocks.
+    fn layer_usage(&self, _service: ServiceId) -> Option<docker::LayerUsage> {
         None
     }
 

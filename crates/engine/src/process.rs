@@ -43,6 +43,7 @@ mod logs;
 mod ready;
 mod standby;
 mod start;
+mod start_timeout;
 mod stats;
 
 pub use config::ProcessConfig;
@@ -183,6 +184,9 @@ impl ProcessEngine {
     /// From here on the service is seen by every call, and its end noticed.
     fn watch(&self, running: Arc<Running>) {
         let service = running.record.launch.service;
+        if running.record.launch.container.is_some() {
+            crate::oom::protect(running.record.pid, crate::oom::SHIM).ok();
+        }
         self.inner.slots().insert(service, Slot::Running(Arc::clone(&running)));
         if let Some(check) = running.record.check().cloned() {
             self.carry(ready::test(Arc::clone(&self.inner), Arc::clone(&running), check));
@@ -423,7 +427,7 @@ impl Engine for ProcessEngine {
         ready::listens(&*self.inner.running(service).ok()?).await
     }
 
-    fn written_outside_mounts(&self, service: ServiceId) -> Option<(PathBuf, u64)> {
+    fn layer_usage(&self, service: ServiceId) -> Option<docker::LayerUsage> {
         let cgroup = self.inner.container_box(&self.inner.running(service).ok()?.record)?;
         layer_usage::of_process(*cgroup.pids().ok()?.first()?)
     }

@@ -16,6 +16,9 @@ pub(crate) enum StepError {
     Backend(#[from] BackendError),
     #[error(transparent)]
     Engine(#[from] EngineError),
+    /// A start failed after so long that another node should try next.
+    #[error(transparent)]
+    Stalled(EngineError),
     #[error("cannot fetch a newer snapshot: {0}")]
     Replicate(#[from] ReplicateError),
     #[error(transparent)]

@@ -18,7 +18,7 @@ pub(super) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<(
             cx.health.oom_kills.sample(cx.now());
             // This comes first, so that membership has had time to find the other nodes.
             tokio::time::sleep(INTERVAL).await;
-            report_missing_docker(&cx);
+            report_missing_docker(&cx).await;
         }
     };
     stop.run_until_cancelled(checking).await;
@@ -26,10 +26,11 @@ pub(super) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<(
 }
 
 /// No node is assigned such a service, so none would report why it does not run.
-fn report_missing_docker(cx: &Context) {
+async fn report_missing_docker(cx: &Context) {
     if cx.docker.answers() {
         return;
     }
+    let is_listening = tokio::net::UnixStream::connect(&cx.docker.socket).await.is_ok();
     let view = cx.map_view();
     let services = view.services().map(|listed| &listed.spec);
     let mut containers = services
@@ -38,7 +39,11 @@ fn report_missing_docker(cx: &Context) {
     if containers.peek().is_none() || candidates(cx).iter().any(|it| it.docker && !it.witness) {
         return;
     }
-    let why = "no reachable node has a running Docker daemon: start dockerd on one";
+    let why = if is_listening {
+        "Docker is running but does not respond in time: the service starts when it does"
+    } else {
+        "no reachable node has a running Docker daemon: start dockerd on one"
+    };
     containers.for_each(|service| cx.events.failed(cx.clock.wall(), &cx.name, service, why));
 }
 
@@ -52,7 +57,7 @@ mod tests {
     async fn a_container_on_a_mesh_without_docker_has_that_as_its_reason() {
         let cluster = TestCluster::start(1).await;
         cluster.deploy("services:\n  web:\n    image: nginx\n").await;
-        report_missing_docker(&cluster.nodes[0].cx);
+        report_missing_docker(&cluster.nodes[0].cx).await;
         let status = cluster.nodes[0].api.status().await.expect("a status");
         let [entry] = &status.attention[..] else { panic!("{:?}", status.attention) };
         assert!(entry.text.contains("web") && entry.text.contains("Docker"), "{}", entry.text);

@@ -156,7 +156,7 @@ fn choose_target(cx: &Context, to: &Destination, unit: &Unit) -> Result<StoreId,
     let host = Host { obstacle: None, ..host.clone() };
     eligible(&host, &cluster.needs(unit), Role::Service).map(|()| node).map_err(|refusal| {
         let hint = match refusal {
-            Refusal::NoDocker => "start dockerd there, or choose another node".to_owned(),
+            Refusal::NoDocker => "check dockerd there, or choose another node".to_owned(),
             Refusal::Marked(_) => {
                 format!("choose another node, or run: flocker node undrain {name}")
             }

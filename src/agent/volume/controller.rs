@@ -151,7 +151,7 @@ impl Controller {
                 let is_idle = self.cx.instances_of(volume).is_empty();
                 match &result {
                     Err(StepError::Unfit(_)) => {}
-                    Err(_) if is_idle => self.count_failure(volume, epoch),
+                    Err(error) if is_idle => self.count_failure(volume, epoch, error),
                     _ => drop(self.unwritable.remove(&volume)),
                 }
                 return self.member_started(service, result);
@@ -161,8 +161,8 @@ impl Controller {
         };
         // What does not suit the service does so nowhere.
         let is_unfit = matches!(result, Err(StepError::Unfit(_)));
-        if let (Some(epoch), Err(_), false) = (leads, &result, is_unfit) {
-            self.count_failure(volume, epoch);
+        if let (Some(epoch), Err(error), false) = (leads, &result, is_unfit) {
+            self.count_failure(volume, epoch, error);
         }
         match result {
             Ok(()) => {
@@ -212,9 +212,10 @@ impl Controller {
         }
     }
 
-    fn count_failure(&mut self, volume: VolumeId, epoch: Epoch) {
+    fn count_failure(&mut self, volume: VolumeId, epoch: Epoch, error: &StepError) {
+        let weight = if matches!(error, StepError::Stalled(_)) { u32::MAX } else { 1 };
         let (of, failures) = self.unwritable.entry(volume).or_insert((epoch, 0));
-        *failures = if *of == epoch { failures.saturating_add(1) } else { 1 };
+        *failures = if *of == epoch { failures.saturating_add(weight) } else { weight };
         *of = epoch;
     }
 

@@ -16,7 +16,7 @@ use super::{emptying, members, storage};
 use crate::agent::context::error::StepError;
 use crate::agent::context::{Context, sessions};
 use crate::agent::service::{bundles, images, secrets, updates};
-use crate::agent::state::instance::limits::{self, STOP_GRACE, WITH_VOLUME};
+use crate::agent::state::instance::limits::{self, STALLED_START, STOP_GRACE, WITH_VOLUME};
 use crate::agent::state::layout_gate::Writers;
 use crate::agent::state::{lifecycle, readiness};
 use crate::engine::{Container, EngineError, Instance, Launch};
@@ -148,7 +148,10 @@ async fn start_as(
         cx.readiness.launched(launch.service, wanted, cx.now());
     }
     cx.runs.begin(service.id, service);
-    let started = cx.engine.start(&launch).await;
+    let stalled_at = cx.now() + STALLED_START;
+    let started = cx.engine.start(&launch).await.map_err(|error| {
+        if cx.now() < stalled_at { StepError::Engine(error) } else { StepError::Stalled(error) }
+    });
     let instance = started.inspect_err(|_| cx.runs.retain(|it| it != service.id))?;
     tracing::info!(service = %launch.name, pid = instance.pid, address = %instance.address, %epoch, "started");
     Ok(())

@@ -235,7 +235,7 @@ struct Shim {
 async fn start(order: &Order, control: &mut UnixStream) -> Result<Shim, NotRunning> {
     let asked = signal(SignalKind::terminate())
         .map_err(|e| format!("cannot install signal handlers: {e}"))?;
-    let client = super::connect(&order.socket).await?;
+    let client = super::connect_for(&order.socket, crate::MAX_START_TIME.as_secs()).await?;
     let mut created = create::create(&client, order).await?;
     if order.gate.is_none() {
         writable_layer::restore(&client, order, &created).await?;

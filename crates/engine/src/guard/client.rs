@@ -42,7 +42,8 @@ pub struct ClientConfig {
     pub watchdog: Option<PathBuf>,
     /// A guard that does not answer within this is replaced.
     pub call_deadline: Duration,
-    /// A guard that is not there within this after it was started counts as failed.
+    /// A guard that is not there within this after it was started counts as failed. The agent's first
+    /// guard is waited for longer, unless it keeps exiting.
     pub spawn_deadline: Duration,
 }
 
@@ -124,7 +125,7 @@ impl Guard {
     /// # Errors
     /// [`GuardError::Unreachable`], or [`GuardError::Superseded`] if a newer agent was here.
     pub async fn connect_or_spawn(config: ClientConfig) -> Result<(Self, GuardLink), GuardError> {
-        let connection = Connection::open(&config).await?;
+        let connection = Connection::open(&config, crate::MAX_START_TIME).await?;
         let (commands, queue) = mpsc::channel(QUEUED);
         let (shown, status) = watch::channel(GuardStatus::Live);
         let limit = config.call_deadline * 3 + config.spawn_deadline * 2;
@@ -340,7 +341,7 @@ impl GuardLink {
     }
 
     async fn try_reconnect(&mut self) -> Result<(), GuardError> {
-        let mut connection = Connection::open(&self.config).await?;
+        let mut connection = Connection::open(&self.config, self.config.spawn_deadline).await?;
         self.wanted.retain(|group, _| !group.is_gone());
         for wanted in self.wanted.values() {
             let request = Request::Protect(*wanted);

@@ -120,8 +120,7 @@ fn stand_apart(notes: &Notes) {
             .say(format!("cannot lock memory ({e}): fencing may be delayed under memory pressure"));
     }
     rustix::process::setpriority_process(None, -20).ok();
-    let oom = OpenOptions::new().write(true).open("/proc/self/oom_score_adj");
-    oom.and_then(|mut file| file.write_all(b"-1000")).ok();
+    crate::oom::protect(std::process::id(), crate::oom::GUARD).ok();
     let mut files = rustix::process::getrlimit(Resource::Nofile);
     files.current = files.maximum;
     rustix::process::setrlimit(Resource::Nofile, files).ok();

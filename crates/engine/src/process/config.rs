@@ -44,7 +44,7 @@ impl ProcessConfig {
             ports: 20_000..=29_999,
             log_limit_bytes: 8 << 20,
             freeze_limit: Duration::from_millis(100),
-            start_limit: Duration::from_secs(10),
+            start_limit: crate::MAX_START_TIME,
             enclose: true,
             docker: None,
         }

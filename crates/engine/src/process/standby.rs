@@ -10,7 +10,7 @@ use flocker_base::ServiceId;
 use tokio::sync::{Semaphore, watch};
 
 use super::start::{HeldBack, fork};
-use super::{Inner, ProcessEngine, Slot, lock};
+use super::{Inner, ProcessEngine, Slot, lock, start_timeout};
 use crate::docker::shim::Started;
 use crate::docker::standby::is_possible;
 use crate::docker::writable_layer::layer_key;
@@ -165,7 +165,6 @@ pub(super) async fn prepare(engine: &ProcessEngine, launch: &Launch) -> Result<(
 }
 
 async fn make(inner: &Inner, wanted: &Launch, number: u64) -> Result<StandingBy, String> {
-    let docker = inner.config.docker.as_ref().ok_or("this node does not run containers")?;
     let _turn = inner.standing.turns.acquire().await.map_err(|error| error.to_string())?;
     let (service, mut launch) = (wanted.service, wanted.clone());
     let given_up = || "the standby container was discarded".to_owned();
@@ -176,9 +175,7 @@ async fn make(inner: &Inner, wanted: &Launch, number: u64) -> Result<StandingBy,
     let mut held = fork(inner, &launch, std::net::SocketAddr::new(launch.host, 0))?;
     let attendant = Some(held.pid);
     let made = if inner.standing.change(service, number, |next| next.attendant = attendant) {
-        let (limit, made) = (docker.start_limit, held.prepare(inner, &launch));
-        let made = tokio::time::timeout(limit, made).await;
-        made.unwrap_or_else(|_| Err(format!("it did not start within {limit:?}")))
+        start_timeout::limit(&inner.config, &launch, held.prepare(inner, &launch)).await
     } else {
         Err(given_up())
     };
@@ -193,13 +190,10 @@ async fn make(inner: &Inner, wanted: &Launch, number: u64) -> Result<StandingBy,
 
 /// Starts the service in the container that stands by for just this launch, if there is one. One for another
 /// launch, and one that cannot be used, are ended: the service then starts as usual.
-pub(super) async fn resume(
-    engine: &ProcessEngine,
-    launch: &Launch,
-    limit: Duration,
-) -> Option<Instance> {
+pub(super) async fn resume(engine: &ProcessEngine, launch: &Launch) -> Option<Instance> {
     let (inner, service, wanted) = (&engine.inner, launch.service, without_volume(launch));
-    let Ok(claimed) = tokio::time::timeout(limit, inner.standing.claim(&wanted)).await else {
+    let claim = async { Ok(inner.standing.claim(&wanted).await) };
+    let Ok(claimed) = start_timeout::limit(&inner.config, launch, claim).await else {
         end(inner, service, |_| true).await;
         return None;
     };
@@ -209,8 +203,7 @@ pub(super) async fn resume(
     let StandingBy { mut held, group, started } = *standing;
     let outcome = if made_for == wanted {
         let resumed = held.resume(inner, (group, started), launch.clone());
-        let resumed = tokio::time::timeout(limit, resumed).await;
-        resumed.unwrap_or_else(|_| Err(format!("it did not start within {limit:?}")))
+        start_timeout::limit(&inner.config, launch, Box::pin(resumed)).await
     } else {
         Err("it was created for a different definition or epoch".to_owned())
     };

@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use super::{Inner, ProcessConfig, ProcessEngine, Record, Slot, standby};
+use super::{Inner, ProcessConfig, ProcessEngine, Record, Slot, standby, start_timeout};
 use crate::docker::attach::Console;
 use crate::docker::{init_stub, shim};
 use crate::watch::Running;
@@ -92,11 +92,7 @@ async fn start(
     console: Option<Console>,
 ) -> Result<Instance, EngineError> {
     let name = launch.name.clone();
-    let limit = match &engine.inner.config.docker {
-        Some(docker) if launch.container.is_some() => docker.start_limit,
-        _ => engine.inner.config.start_limit,
-    };
-    if let Some(instance) = standby::resume(engine, &launch, limit).await {
+    if let Some(instance) = standby::resume(engine, &launch).await {
         return Ok(instance);
     }
     let failed = |reason| EngineError::Start { name, reason };
@@ -108,10 +104,8 @@ async fn start(
             return Err(failed(reason));
         }
     };
-    let outcome = tokio::time::timeout(limit, held.release(engine, launch, console))
-        .await
-        .unwrap_or_else(|_| Err(format!("it did not start within {limit:?}")));
-    match outcome {
+    let released = Box::pin(held.release(engine, launch.clone(), console));
+    match start_timeout::limit(&engine.inner.config, &launch, released).await {
         Ok(record) => Ok(held.runs(engine, record)),
         Err(reason) => {
             engine.inner.forget(reserved.service);
@@ -217,7 +211,7 @@ fn order(
          root",
     )?;
     let stub = || init_stub::install(&inner.config.state_dir);
-    let network = inner.network.get().filter(|_| container.spec.has_cluster_address());
+    let network = inner.network.get().filter(|_| container.spec.is_bridged());
     let network =
         network.map(|it| Ok::<_, String>((it.reserve(launch, *group)?, stub()?))).transpose()?;
     let order = shim::Order {

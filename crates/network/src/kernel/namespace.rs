@@ -14,7 +14,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 const CURRENT: &str = "/proc/thread-self/ns/net";
-const IPTABLES_TIMEOUT: Duration = Duration::from_secs(20);
+const IPTABLES_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A network namespace, which exists at least as long as this handle.
 #[derive(Debug)]
@@ -102,7 +102,16 @@ impl Namespace {
 
     /// Runs `iptables-restore`. Without `flush`, only the chains that the text declares are replaced.
     pub(crate) async fn restore_rules(&self, rules: &str, flush: bool) -> io::Result<()> {
-        let mut command = Command::new("iptables-restore");
+        self.restore("iptables-restore", rules, flush).await
+    }
+
+    /// Replaces the IPv6 tables that the text names.
+    pub(crate) async fn restore_ipv6_rules(&self, rules: &str) -> io::Result<()> {
+        self.restore("ip6tables-restore", rules, true).await
+    }
+
+    async fn restore(&self, program: &str, rules: &str, flush: bool) -> io::Result<()> {
+        let mut command = Command::new(program);
         let path = std::env::var("PATH").unwrap_or_else(|_| "/usr/bin".to_owned());
         command
             .env("PATH", format!("{path}:/usr/sbin:/sbin:/usr/local/sbin"))
@@ -129,6 +138,6 @@ impl Namespace {
             Ok(output) => String::from_utf8_lossy(&output.stderr).trim().replace('\n', " "),
             Err(error) => error.to_string(),
         };
-        Err(io::Error::other(format!("iptables-restore failed: {why}")))
+        Err(io::Error::other(format!("{program} failed: {why}")))
     }
 }

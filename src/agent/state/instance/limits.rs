@@ -11,6 +11,8 @@ const fn seconds(count: u64) -> Duration {
 pub(crate) struct Limits {
     /// How long an optional port that has never been open is waited for.
     pub(crate) listen_seconds: u32,
+    /// That wait ends early once the instance has been idle for this long.
+    pub(crate) listen_idle: Duration,
     /// The interval and the timeout of probes after the first success.
     pub(crate) probe_interval: Duration,
     pub(crate) probe_timeout: Duration,
@@ -28,6 +30,7 @@ pub(crate) struct Limits {
 
 pub(crate) const WITH_VOLUME: Limits = Limits {
     listen_seconds: 30,
+    listen_idle: seconds(2),
     probe_interval: seconds(5),
     probe_timeout: seconds(3),
     tolerance: seconds(15),
@@ -37,8 +40,13 @@ pub(crate) const WITH_VOLUME: Limits = Limits {
     drain: seconds(5),
 };
 
+/// A database's port is still optional, because a configuration file may have changed it.
+pub(crate) const DATABASE: Limits =
+    Limits { listen_seconds: 3600, listen_idle: seconds(120), ..WITH_VOLUME };
+
 pub(crate) const STATELESS: Limits = Limits {
     listen_seconds: 1,
+    listen_idle: seconds(2),
     probe_interval: seconds(1),
     probe_timeout: seconds(1),
     tolerance: Duration::ZERO,
@@ -62,6 +70,8 @@ pub(crate) const IDLE_INTERVAL: Duration = seconds(5);
 pub(crate) const CHECK_HOLD: Duration = seconds(25);
 /// An instance that is not ready after this long is reported.
 pub(crate) const SLOW_START: Duration = seconds(90);
+/// A master steps down after one start that fails this late, if a replica can take over.
+pub(crate) const STALLED_START: Duration = seconds(180);
 /// Time for an update's instance to become ready if it listens, and if it does not.
 pub(crate) const UPDATE_READY: Duration = seconds(60);
 pub(crate) const UPDATE_LISTEN: Duration = seconds(1800);
@@ -69,9 +79,8 @@ pub(crate) const UPDATE_LISTEN: Duration = seconds(1800);
 pub(crate) const UPDATE_UNREADY: Duration = seconds(10);
 /// An instance is idle if it uses less than one part in so many of a core, for the time below.
 pub(crate) const IDLE_PARTS: u32 = 20;
-/// That time before an update fails, and before an optional port is no longer waited for.
+/// That time before an update fails.
 pub(crate) const UPDATE_IDLE: Duration = seconds(15);
-pub(crate) const WORKER_IDLE: Duration = seconds(2);
 /// Time to create the next container before an instance is stopped.
 pub(crate) const PREPARE: Duration = seconds(10);
 /// The grace period of an instance whose service has been removed.

@@ -10,7 +10,7 @@ use rustix::process::{Pid, PidfdFlags, Signal};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::process::Command;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{ClientConfig, GuardError};
 use crate::group::Stat;
@@ -29,7 +29,8 @@ pub(super) struct Connection {
 
 impl Connection {
     /// Finds the folder's guard or starts one. One that is there and does not answer is killed.
-    pub(super) async fn open(config: &ClientConfig) -> Result<Self, GuardError> {
+    /// A new one has `limit` to become ready.
+    pub(super) async fn open(config: &ClientConfig, limit: Duration) -> Result<Self, GuardError> {
         let unreachable =
             |reason: String| GuardError::Unreachable { dir: config.runtime_dir.clone(), reason };
         if !config.runtime_dir.is_absolute() {
@@ -51,11 +52,11 @@ impl Connection {
                 }
             }
         }
-        let late = || format!("it was not ready {:?} after starting", config.spawn_deadline);
-        let spawned = timeout(config.spawn_deadline, Self::spawn(config)).await;
+        let late = || format!("it was not ready {limit:?} after starting");
+        let spawned = timeout(limit, Self::spawn(config)).await;
         let stream = spawned.unwrap_or_else(|_elapsed| Err(late())).map_err(unreachable)?;
         // It listens before it is ready to answer: on a busy machine that takes a while.
-        Self::greet(stream, config, config.spawn_deadline).await
+        Self::greet(stream, config, limit).await
     }
 
     async fn greet(
@@ -87,7 +88,9 @@ impl Connection {
 
     /// Tries until one is there: another that still holds the folder may just be going.
     async fn spawn(config: &ClientConfig) -> Result<UnixStream, String> {
+        let retry_until = Instant::now() + config.spawn_deadline;
         loop {
+            let is_last_try = Instant::now() >= retry_until;
             let mut child = start(config)?;
             loop {
                 if let Ok(stream) = dial(&config.runtime_dir).await {
@@ -96,6 +99,9 @@ impl Connection {
                 match child.try_wait() {
                     Ok(Some(status)) => {
                         let log = config.runtime_dir.join(LOG);
+                        if is_last_try {
+                            return Err(format!("it exited ({status}): see {}", log.display()));
+                        }
                         tracing::warn!(
                             "the guard exited immediately ({status}): see {}",
                             log.display()
