@@ -36,6 +36,7 @@
 //! api_token takeover
 //! ```
 
+use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener as StdListener};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -92,6 +93,7 @@ use config::{ApiListener, UpOptions};
 use context::Context;
 use ingress::published;
 use maintenance::node_removal::{self, NodeRemoval};
+pub(crate) use maintenance::pool::PoolFailed;
 use migration::evacuate;
 use node::address::Advertised;
 use node::certificate;
@@ -132,14 +134,27 @@ pub async fn run(options: UpOptions) -> Result<()> {
 /// # Errors
 /// As [`run`].
 pub async fn run_with_api(options: UpOptions, api: Option<ApiListener>) -> Result<()> {
+    Box::pin(run_node(&options, api, || ())).await
+}
+
+/// The same, and calls `on_ready` once the node is up.
+pub(crate) async fn run_node(
+    options: &UpOptions,
+    api: Option<ApiListener>,
+    on_ready: impl FnOnce(),
+) -> Result<()> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let random =
         StdRng::try_from_rng(&mut SysRng).context("cannot get random data from the system")?;
-    let mut agent = Agent::start(&options, api, clock, random).await?;
-    agent.greet(&options);
+    let mut agent = Agent::start(options, api, clock, random).await?;
+    on_ready();
+    agent.greet(options);
     node::systemd::notify("READY=1");
-    let why = agent.wait(&options).await;
-    node::systemd::notify("STOPPING=1");
+    let why = agent.wait(options).await;
+    // Otherwise systemd would end the process that takes this one's place.
+    if !why.as_ref().is_err_and(anyhow::Error::is::<PoolFailed>) {
+        node::systemd::notify("STOPPING=1");
+    }
     let hand_over = !matches!(why, Ok(End::ParentGone));
     let pool = agent.pool.take();
     agent.stop(hand_over).await;
@@ -252,11 +267,14 @@ impl Agent {
         let authority = state_dir.identity.authority();
         agent.spawn_api((socket, api), (authority.fingerprint(), authority.is_outside()), tokens);
         telemetry::spawn(&agent.supervisor, &agent.cx, options.metrics, api::mesh_status);
-        agent.spawn_controllers(hook_state);
+        agent.spawn_controllers(hook_state, options.witness);
         Ok(agent)
     }
 
-    fn spawn_controllers(&self, hook_state: Arc<HookState>) {
+    fn spawn_controllers(&self, hook_state: Arc<HookState>, is_witness: bool) {
+        if let Some(pool) = self.pool.clone().filter(|_| !is_witness) {
+            maintenance::pool::spawn(&self.supervisor, &self.cx, pool);
+        }
         plugin::spawn(&self.supervisor, &self.cx);
         api::notifications::spawn(&self.supervisor, &self.cx);
         hooks::spawn(&self.supervisor, &self.cx, hook_state);
@@ -280,6 +298,7 @@ impl Agent {
         fencing: Fencing,
     ) {
         let cx = &self.cx;
+        node_removal::restore_flag(cx);
         let removal = Arc::new(NodeRemoval {
             cx: Arc::clone(cx),
             data_peers: peers.clone(),
@@ -419,7 +438,8 @@ impl Agent {
                  node:\n  flocker token create\n  flocker up --join TOKEN@HOST\n",
             );
         }
-        anstream::print!("{text}");
+        // Standard output may be a file on a full disk.
+        drop(anstream::stdout().write_all(text.as_bytes()));
     }
 
     /// Waits for a reason to stop; an error if it is not a wish.
@@ -437,6 +457,7 @@ impl Agent {
                 tracing::info!("the parent process exited: stopping");
                 return Ok(End::ParentGone);
             }
+            failed = maintenance::pool::recover(&self.cx, self.pool.clone()) => bail!(failed),
             ended = &mut control.ended => match ended {
                 Ok(Ok(())) | Err(_) => bail!("the control plane has stopped"),
                 Ok(Err(error)) => return Err(error),

@@ -1,12 +1,16 @@
 //! The commands that run an agent, or a part of one, on this machine. They need Linux.
 
 use std::ffi::OsString;
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
+
+use flocker_replicate::btrfs::PoolError;
 
 pub(super) use super::commands::conflicts::repair;
 use super::commands::{Context, up};
 use super::output::Ended;
 use super::{args, built, error, log};
+use crate::agent::PoolFailed;
 use crate::agent::config::ApiListener;
 use crate::api::ApiError;
 use crate::demo::DemoOptions;
@@ -36,13 +40,48 @@ pub(super) fn own_use(arguments: &[OsString]) -> Option<anyhow::Result<ExitCode>
 }
 
 pub(super) fn up(context: &Context, args: args::Up) -> Result<(), Ended> {
-    let _log = log::to_stderr(&args.log, args.log_format, context.style().colour)?;
+    let log = log::to_stderr(&args.log, args.log_format, context.style().colour)?;
     let api = args.api_listen.zip(args.api_cert.clone());
     let api = api.map(|(address, certificate)| ApiListener { address, certificate });
+    let marker = args.config.as_deref().map(up::Marker::beside);
     let options = up::options(context, args)?;
     up::allow_open_files();
-    let outcome = runtime()?.block_on(Box::pin(crate::agent::run_with_api(options, api)));
+    if let Err(error) = crate::engine::oom::protect_agent() {
+        tracing::debug!(%error, "cannot protect the agent from the OOM killer");
+    }
+    let on_ready = || {
+        if let Some(marker) = marker {
+            marker.record(&options.state_dir);
+        }
+    };
+    let runtime = runtime()?;
+    let outcome = runtime.block_on(Box::pin(crate::agent::run_node(&options, api, on_ready)));
+    if let Some(error) = outcome.as_ref().err().filter(|error| needs_restart(error)) {
+        tracing::warn!("restarting: {error}");
+        drop(log);
+        let error = restart();
+        return Err(error::of_io(format!("cannot restart the agent: {error}"), &error).into());
+    }
     outcome.map_err(|error| error::of_any(&error).into())
+}
+
+/// Whether the pool has failed, or cannot be mounted yet after that.
+fn needs_restart(error: &anyhow::Error) -> bool {
+    let cannot_mount =
+        matches!(error.downcast_ref(), Some(PoolError::Refused { action: "mount", .. }));
+    error.is::<PoolFailed>() || (cannot_mount && PoolFailed::restarts() > 0)
+}
+
+/// Replaces this process, which closes all its files in the pool. Returns only if that fails.
+fn restart() -> std::io::Error {
+    // A package upgrade may have replaced the file.
+    let program = std::env::current_exe().ok().filter(|path| path.exists());
+    let mut arguments = std::env::args_os();
+    Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()))
+        .arg0(arguments.next().unwrap_or_default())
+        .args(arguments)
+        .env(PoolFailed::RESTARTS, PoolFailed::restarts().saturating_add(1).to_string())
+        .exec()
 }
 
 pub(super) fn demo(context: &Context, args: args::Demo) -> Result<ExitCode, Ended> {

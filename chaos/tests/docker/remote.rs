@@ -47,6 +47,12 @@ fn set_up(laptop: &Laptop) -> Result<()> {
     laptop.refused("--host root@10.77.0.1 status", "flocker is not installed")?;
     let first = add(0, "host-1 --create prod", "");
     ensure!(laptop.json(&first)?["change"] == "created");
+    // As if the state disk were late.
+    let late =
+        r#"mount -t tmpfs late "$0" && ! flocker up --config /etc/flocker/flocker.conf 2>&1"#;
+    let state = laptop.home().join("host-1/state");
+    let said = output(laptop.on(0).args(["unshare", "--mount", "sh", "-c", late]).arg(state))?;
+    ensure!(said.contains("state is missing"), "{said}");
     laptop.refused(&add(1, "host-1", ""), "has a node named host-1")?;
     // An address that the machine does not have.
     laptop.refused(

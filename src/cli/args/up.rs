@@ -20,7 +20,7 @@ pub(in crate::cli) struct Up {
     /// A file with these options, one `NAME = VALUE` per line; flags take precedence [default for
     /// root without --state-dir: /etc/flocker/flocker.conf].
     #[arg(long, env = "FLOCKER_CONFIG", hide_env_values = true, value_name = "FILE")]
-    config: Option<PathBuf>,
+    pub(in crate::cli) config: Option<PathBuf>,
     /// Join a cluster with the string printed by `flocker token create`. Other users of this
     /// machine can see it; use `--join-file` to hide it.
     #[arg(

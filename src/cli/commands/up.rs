@@ -8,6 +8,10 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::Resource;
 
+mod missing_state;
+
+pub(in crate::cli) use missing_state::Marker;
+
 use super::{Context, join};
 use crate::agent::config::{OutsideFiles, UpOptions};
 use crate::api::{ApiError, ErrorCode};
@@ -43,15 +47,12 @@ pub(in crate::cli) fn options(context: &Context, args: args::Up) -> Result<UpOpt
     }
     let seeds = seeds(&args.seeds, &args.seed_file)?;
     // The agent hands paths below it to processes that work elsewhere.
-    let state_dir = args.state_dir.unwrap_or_else(defaults::state_dir);
+    let state_dir = args.state_dir.clone().unwrap_or_else(defaults::state_dir);
     let state_dir = std::path::absolute(&state_dir).map_err(|error| {
         let what = format!("cannot use the directory '{}': {error}", state_dir.display());
         ApiError::new(ErrorCode::Usage, what).hint("set --state-dir to a directory")
     })?;
-    let has_joined = ["identity", "outside"].iter().any(|file| state_dir.join(file).exists());
-    let join = secret(args.join_file.as_deref(), "the join file", args.join, has_joined)?;
-    let token = secret(args.token_file.as_deref(), "the token file", args.token, has_joined)?;
-    let join = join::line(join, token, &seeds, has_joined)?;
+    let join = join_line(&args, &state_dir, &seeds)?;
     let outside = match (args.ca_cert, args.cert, args.key) {
         (Some(ca_cert), Some(cert), Some(key)) => {
             Some(OutsideFiles { ca_cert, cert, key, secrets_key: args.secrets_key })
@@ -99,6 +100,32 @@ pub(in crate::cli) fn options(context: &Context, args: args::Up) -> Result<UpOpt
         exit_with_parent: args.exit_with_parent,
         style: context.style(),
     })
+}
+
+/// The cluster to join, if any. It fails for a node whose state is missing.
+fn join_line(
+    args: &args::Up,
+    state_dir: &Path,
+    seeds: &[String],
+) -> Result<Option<String>, ApiError> {
+    let has_joined = ["identity", "outside"].iter().any(|file| state_dir.join(file).exists());
+    let join = secret(args.join_file.as_deref(), "the join file", args.join.clone(), has_joined);
+    let token =
+        secret(args.token_file.as_deref(), "the token file", args.token.clone(), has_joined);
+    let line = join.and_then(|join| join::line(join, token?, seeds, has_joined));
+    if !has_joined {
+        missing_state::require_mounted(state_dir)?;
+        // This takes precedence over a missing token, which is an error that systemd does not retry.
+        if let (Some(config), Ok(None) | Err(_)) = (&args.config, &line) {
+            Marker::beside(config).require_first_start(state_dir).map_err(|error| match &line {
+                Err(cause) => {
+                    error.hint(format!("it cannot join as a new node: {}", cause.message))
+                }
+                Ok(_) => error,
+            })?;
+        }
+    }
+    line
 }
 
 /// What a file says, or else what was given. A node that has joined needs neither: the file may have gone since.
