@@ -28,8 +28,8 @@ use survey::Survey;
 const DEFAULT_CONTEXT: &str = "default";
 /// How long the join token is valid. It is revoked as soon as it has served.
 const TOKEN_LIFE_MS: u64 = 10 * 60 * 1000;
-/// Time for the new agent to start, as in its systemd unit.
-const START_TIMEOUT: Duration = Duration::from_secs(300);
+/// Time for the new agent to start on a slow machine. One that fails is noticed at once.
+const START_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The outcome.
 #[derive(Debug, Serialize)]
@@ -171,8 +171,8 @@ async fn set_up(
     };
     step("checking the machine");
     let survey = Survey::take(session, &settings).await?;
-    let choose =
-        || binaries::choose(args.binary.as_deref(), survey.get("arch").unwrap_or("unknown"));
+    let arch = survey.get("arch").unwrap_or("unknown").to_owned();
+    let choose = || binaries::choose(args.binary.as_deref(), &arch);
     let binary = survey
         .plan(args.binary.is_some())
         .and_then(|installs| installs.then(choose).transpose())
@@ -195,12 +195,11 @@ async fn set_up(
         install::binary(session, binary, "/usr/bin/flocker").await?;
     }
     Box::pin(offer_packages(context, args, session, survey, &settings)).await?;
-    if let Err(why) = install::restic(session).await {
-        step(&format!(
-            "note: {}; for backups, {}",
-            crate::render::values::clean(&why),
-            crate::restic::INSTALL_HINT
-        ));
+    if let Err(note) = install::restic(session, args.binary.as_deref(), &arch).await {
+        step(&note);
+    }
+    if args.create.is_some() && inviter.is_none() {
+        install::forget_earlier_node(session).await?;
     }
     let token = match inviter {
         Some(client) => Some(client.create_token(&token_request(session.host())).await?),

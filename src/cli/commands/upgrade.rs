@@ -188,6 +188,12 @@ impl Rollout<'_> {
                 drop(machine.step("unstage").await);
             }
             let version = checked?;
+            let release = self.args.binary.as_deref();
+            if let Err(note) =
+                Box::pin(install::restic(&machine.session, release, machine.arch())).await
+            {
+                self.say(next, &note);
+            }
             if machine.journal.is_none() {
                 let unready = match &self.requirement {
                     Requirement::NoWorseThan(unready) => unready.clone(),

@@ -43,6 +43,16 @@ pub(in crate::cli) fn choose(given: Option<&Path>, arch: &str) -> Result<Binary,
     }
 }
 
+/// The release's restic for an architecture: beside the value of `--binary`, or installed with this program.
+pub(in crate::cli) fn restic(given: Option<&Path>, arch: &str) -> Result<Option<Binary>, ApiError> {
+    let name = format!("restic-linux-{}", arch.replace('/', "_"));
+    let beside =
+        given.map(|path| if path.is_dir() { path.join(&name) } else { path.with_file_name(&name) });
+    let installed = installed_directories().into_iter().map(|directory| directory.join(&name));
+    let found = beside.into_iter().chain(installed).find(|file| file.exists());
+    found.map(|file| verified(&file, true)).transpose()
+}
+
 /// This program's directory, and the one where the installer puts the nodes' binaries.
 fn installed_directories() -> Vec<PathBuf> {
     let program = std::env::current_exe().and_then(|path| path.canonicalize()).unwrap_or_default();
@@ -105,5 +115,11 @@ mod tests {
         write(&file, "abd");
         assert!(refusal(Some(release)).contains("does not match"));
         assert!(refusal(Some(&file)).contains("does not match"));
+
+        assert!(restic(Some(release), "m68k").expect("optional").is_none());
+        write(&release.join("restic-linux-m68k"), "abc");
+        assert!(restic(Some(release), "m68k").is_err(), "it has no checksum");
+        write(&release.join(CHECKSUMS), &format!("{ABC}  restic-linux-m68k\n"));
+        assert!(restic(Some(&file), "m68k").expect("listed").is_some());
     }
 }

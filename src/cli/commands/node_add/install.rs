@@ -1,6 +1,7 @@
 //! The changes that `flocker node add` makes on a machine. They use the Debian package's paths, so the
 //! package can take over later. The join token is never part of a command line.
 
+use std::env::consts::{ARCH, OS};
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -12,8 +13,9 @@ use flocker_base::ClusterId;
 
 use crate::api::{ApiError, ErrorCode};
 use crate::cli::commands::CHANGING;
+use crate::cli::commands::up::Marker;
 use crate::cli::config_file::{self, Setting};
-use crate::cli::remote::binaries::Binary;
+use crate::cli::remote::binaries::{self, Binary};
 use crate::cli::remote::ssh::{self, Session};
 use crate::cli::{error, remote};
 use crate::render::values::clean;
@@ -82,14 +84,32 @@ pub(in crate::cli) async fn binary(
     upload(session, &binary.path, to, ["flocker", "--version"]).await
 }
 
-/// Copies this machine's restic to one that has no recent one. The error says why it still has none.
-pub(super) async fn restic(session: &Session) -> Result<(), String> {
-    let theirs = as_root(session, "restic version", &[]).await.unwrap_or_default();
-    let Err(why) = restic::judge_version(&theirs) else { return Ok(()) };
-    let (own, _) = restic::installed().await.map_err(|_none| why.clone())?;
-    upload(session, &own, "/usr/local/bin/restic", ["restic", "version"])
-        .await
-        .map_err(|_other_platform| why)
+/// Gives a machine without a recent restic that of the release, or else this machine's own. `release`
+/// is the value of `--binary`. The error is a note for the user.
+pub(in crate::cli) async fn restic(
+    session: &Session,
+    release: Option<&Path>,
+    arch: &str,
+) -> Result<(), String> {
+    // Some distributions leave this directory out of sudo's path, but not out of the agent's.
+    let theirs = as_root(session, "PATH=/usr/local/bin:$PATH restic version", &[]).await;
+    let Err(mut why) = restic::judge_version(&theirs.unwrap_or_default()) else { return Ok(()) };
+    let note = |why: &str| format!("note: {}; for backups, {}", clean(why), restic::INSTALL_HINT);
+    let released = binaries::restic(release, arch).map_err(|error| note(&error.message))?;
+    let own = restic::installed().await.ok().filter(|_| OS == "linux" && arch == ARCH);
+    for path in released.map(|binary| binary.path).into_iter().chain(own.map(|(path, _)| path)) {
+        match upload(session, &path, "/usr/local/bin/restic", ["restic", "version"]).await {
+            Ok(()) => return Ok(()),
+            Err(error) => why = error.message,
+        }
+    }
+    Err(note(&why))
+}
+
+/// Lets a machine whose earlier node has no state left create a cluster.
+pub(super) async fn forget_earlier_node(session: &Session) -> Result<(), ApiError> {
+    let Marker(path) = Marker::beside(config_file::DEFAULT_PATH.as_ref());
+    as_root(session, r#"rm -f "$1""#, &[&path.to_string_lossy()]).await.map(drop)
 }
 
 async fn upload(

@@ -12,12 +12,17 @@ use crate::cli::remote::ssh::{self, Session};
 
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(1200);
 
+pub(super) const MODULES: &str = "a kernel module of iptables";
+/// RHEL 10 keeps those modules here. The machine's shell fills in the version of the running kernel.
+const EXTRA_MODULES: &str = "kernel-modules-extra-$(uname -r)";
+
 /// The programs that a node uses, and what it cannot do without each.
-pub(super) const PROGRAMS: [(&str, &str); 4] = [
+pub(super) const PROGRAMS: [(&str, &str); 5] = [
     ("dockerd", "run containers"),
     ("iptables", "run containers"),
     ("mkfs.btrfs", "use btrfs storage"),
     ("restic", "make backups"),
+    (MODULES, "run containers"),
 ];
 
 /// A new machine's first unattended upgrade may still hold the lock.
@@ -26,13 +31,13 @@ const APT: &str = "apt-get -qq update; DEBIAN_FRONTEND=noninteractive NEEDRESTAR
 const DNF: &str = "dnf -q -y install";
 
 /// By the `ID` in `os-release`: the command, and the package of each of [`PROGRAMS`] if there is one.
-const DISTRIBUTIONS: [(&str, &str, [&str; 4]); 6] = [
-    ("debian", APT, ["docker.io", "iptables", "btrfs-progs", "restic"]),
-    ("rhel", DNF, ["", "iptables", "", ""]),
-    ("amzn", DNF, ["docker", "iptables", "", ""]),
-    ("fedora", DNF, ["moby-engine", "iptables-nft", "btrfs-progs", "restic"]),
-    ("suse", "zypper -q -n install", ["docker", "iptables", "btrfsprogs", "restic"]),
-    ("arch", "pacman -S --needed --noconfirm", ["docker", "iptables", "btrfs-progs", "restic"]),
+const DISTRIBUTIONS: [(&str, &str, [&str; 5]); 6] = [
+    ("debian", APT, ["docker.io", "iptables", "btrfs-progs", "restic", ""]),
+    ("rhel", DNF, ["", "iptables", "", "", EXTRA_MODULES]),
+    ("amzn", DNF, ["docker", "iptables", "", "", ""]),
+    ("fedora", DNF, ["moby-engine", "iptables-nft", "btrfs-progs", "restic", EXTRA_MODULES]),
+    ("suse", "zypper -q -n install", ["docker", "iptables", "btrfsprogs", "restic", ""]),
+    ("arch", "pacman -S --needed --noconfirm", ["docker", "iptables", "btrfs-progs", "restic", ""]),
 ];
 
 /// Packages that a machine lacks and can install.
@@ -91,6 +96,7 @@ mod tests {
             ("rocky rhel centos fedora", Some("iptables")),
             ("rhel fedora\niptables=yes", None),
             ("debian\nwitness=true", None),
+            ("almalinux rhel\niptables=yes\nmodules=missing", Some(EXTRA_MODULES)),
             ("nixos", None),
         ] {
             let offer = Offer::of(&Survey::parse(&format!("distribution={facts}")));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::Stdio;
 
 use super::install::CONFIG_HEADER;
-use super::packages::PROGRAMS;
+use super::packages::{MODULES, PROGRAMS};
 use super::setting;
 use crate::api::{ApiError, ErrorCode};
 use crate::cli::commands::CHANGING;
@@ -27,6 +27,9 @@ PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin
 for program in dockerd iptables mkfs.btrfs restic; do
   command -v $program >/dev/null && echo $program=yes
 done
+if [ -e "/lib/modules/$(uname -r)/modules.dep" ] && ! modprobe --dry-run --quiet --all xt_TPROXY xt_conntrack; then
+  echo modules=missing
+fi
 for state in "$1" "$(sed -n 's/^state-dir = //p' "$3" 2>/dev/null)"; do
   [ -n "$state" ] && { [ -e "$state/identity" ] || [ -e "$state/outside" ]; } && echo state=yes
 done
@@ -104,13 +107,14 @@ impl Survey {
             "mkfs.btrfs" => !self
                 .get("storage")
                 .is_some_and(|kind| kind.starts_with("dir") || kind.starts_with("zfs")),
+            MODULES => self.get("modules") == Some("missing"),
             _ => true,
         };
         is_needed && self.get(program).is_none()
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
-        // This machine's restic may be copied there.
+        // The release's restic is copied there.
         let missing =
             PROGRAMS.iter().filter(|(program, _)| *program != "restic" && self.lacks(program));
         let missing = missing.map(|(program, purpose)| {
