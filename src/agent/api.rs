@@ -23,6 +23,7 @@ mod ensembles;
 pub(crate) mod exec;
 mod https;
 mod id_prefix;
+mod image_copies;
 pub(crate) mod image_pins;
 mod lifecycle;
 pub(crate) mod listener;
@@ -33,9 +34,10 @@ pub(crate) mod notifications;
 mod placement;
 mod project_clones;
 mod project_files;
-mod project_images;
+pub(crate) mod project_images;
 mod project_removal;
 mod projects;
+mod recovery;
 mod registry_logins;
 pub(crate) mod reports;
 mod revisions;
@@ -108,6 +110,7 @@ impl Operations for AgentOperations {
 
     async fn deploy(&self, mut deployment: Deployment) -> Result<DeployReply, ApiError> {
         let mut warnings = deploy::check_volumes_stay(&deployment, &existing(&self.cx))?;
+        Box::pin(self.fetches.check(&self.cx, &deployment)).await?;
         warnings.extend(image_pins::pin(&self.cx, &mut deployment, false).await);
         let applied = apply(&self.cx, &deployment, None, &BTreeMap::new(), &Rules::new()).await;
         let (mut reply, ruled) = applied?;
@@ -134,7 +137,7 @@ impl Operations for AgentOperations {
     }
 
     async fn local_data(&self) -> Result<crate::api::LocalDataList, ApiError> {
-        Ok(super::state::local_data::all(&self.cx.map_view()).map(|(.., data)| data).collect())
+        Ok(super::state::local_data::listed(&self.cx.map_view()).map(|(.., data)| data).collect())
     }
 
     async fn names(&self) -> Result<ClusterNames, ApiError> {

@@ -22,8 +22,9 @@ pub(crate) mod acme;
 mod clock_drift;
 mod disk_health;
 mod event_history;
-mod local_data;
+pub(crate) mod local_data;
 pub(crate) mod node_removal;
+pub(crate) mod pool;
 mod reachability;
 mod route_conflicts;
 mod service_health;
@@ -130,7 +131,9 @@ async fn look(cx: &Arc<Context>, limits: &mut Limits, wall: &mut WallClockCheck)
     wall.look(cx).await;
     for volume in view.volumes() {
         limit(cx, &volume.spec, limits).await;
-        expire(cx, &volume.spec).await;
+        if wall.is_steady(cx) {
+            expire(cx, &volume.spec).await;
+        }
     }
     limits.retain(|volume, _| view.volume(volume).is_some());
     sweep(cx, &view).await;

@@ -4,6 +4,7 @@
 pub mod allocate;
 pub(crate) mod drain;
 pub(crate) mod eligibility;
+pub(crate) mod images;
 pub(crate) mod instances;
 pub(crate) mod moves;
 pub(crate) mod pressure;

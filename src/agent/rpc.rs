@@ -22,7 +22,7 @@ use crate::api::{
     MoveRequest, Progress, PromoteRequest, Promoted, VolumeChanged,
 };
 
-pub(crate) use added::{AddedRequest, MemberState, ResetMembers};
+pub(crate) use added::{AddedRequest, ImageLayout, InspectImage, MemberState, ResetMembers};
 pub use balance::{BalanceReport, BalanceRequest, Headroom, Utilization};
 pub use report::{CopyReport, InstanceReport, ReplicaReport, Report, TakeoverReport};
 pub use service_report::{RunningReport, ServiceReport};

@@ -10,6 +10,7 @@ pub(crate) mod ensembles;
 pub(crate) mod events;
 pub(crate) mod groups;
 pub(crate) mod health;
+pub(crate) mod images;
 pub(crate) mod ingress;
 pub(crate) mod instance;
 pub(crate) mod layout_gate;

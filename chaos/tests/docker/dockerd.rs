@@ -56,8 +56,8 @@ services:
 /// An image that is nowhere.
 const NOWHERE: &str = "
 services:
-  nowhere: {image: 'nowhere:1', expose: [80], volumes: ['nowhere:/data']}
-  nothing: {image: 'nowhere:1', expose: [80]}
+  nowhere: {image: 'nowhere:1', pull_policy: never, expose: [80], volumes: ['nowhere:/data']}
+  nothing: {image: 'nowhere:1', pull_policy: never, expose: [80]}
 volumes: {nowhere: }
 ";
 
@@ -87,17 +87,8 @@ async fn all(fleet: &mut Fleet) -> Result<()> {
         say(&format!("Docker failed at '{step}', and all is as wanted {} ms later", since(began)));
     }
     layers(fleet).await?;
-    fleet.mesh.deploy_text(1, NOWHERE).await?;
-    let named = |s: &Status| {
-        ["nowhere", "nothing"].iter().all(|name| {
-            let begins = format!("service {name} is not running on any node (on host-");
-            s.attention.iter().any(|it| {
-                it.text.starts_with(&begins)
-                    && it.text.contains("image 'nowhere:1' is not available from")
-            })
-        })
-    };
-    fleet.mesh.until(2, WITHIN, "an image that no one has is named", named).await?;
+    let refusal = fleet.mesh.deploy_text(1, NOWHERE).await.err().context("it was deployed")?;
+    ensure!(format!("{refusal:#}").contains("image 'nowhere:1'"), "{refusal:#}");
     fleet.mesh.judge_logs()
 }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Schema;
 
-/// The containers with a notable amount of data outside their volumes.
+/// The containers with data outside their volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -39,26 +39,32 @@ pub struct LocalData {
     pub min_bytes: u64,
     /// The services of its volume, which move together. Empty if it has no volume.
     pub group: Vec<Name>,
+    /// The other places in the container that hold some of the data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_paths: Vec<String>,
 }
 
 impl LocalData {
     /// An entry for a service without a volume.
     #[must_use]
     pub const fn new(service: Name, node: Name, path: String, min_bytes: u64) -> Self {
-        Self { service, node, path, min_bytes, group: Vec::new() }
+        Self { service, node, path, min_bytes, group: Vec::new(), other_paths: Vec::new() }
     }
 }
 
 impl std::fmt::Display for LocalData {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "service {} has {} MiB or more outside its volumes on {}, mostly in {}, which a \
-             move, a failover or an update discards",
-            self.service,
-            self.min_bytes >> 20,
-            self.node,
-            self.path.escape_debug()
-        )
+        let Self { service, node, .. } = self;
+        match self.min_bytes >> 20 {
+            0 => write!(f, "service {service} has files outside its volumes on {node}, in ")?,
+            mib => write!(
+                f,
+                "service {service} has {mib} MiB or more outside its volumes on {node}, mostly in "
+            )?,
+        }
+        for path in [&self.path].into_iter().chain(&self.other_paths) {
+            write!(f, "{}, ", path.escape_debug())?;
+        }
+        f.write_str("which a move, a failover or an update discards")
     }
 }

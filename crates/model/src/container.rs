@@ -72,6 +72,22 @@ pub struct ImagePin {
 }
 
 impl ImagePin {
+    /// The form in which a reference is stored if Docker confirms that it is a registry's. The containerd
+    /// image store also gives a local image its id as a digest, so such a reference is marked with a tag,
+    /// which a pull ignores.
+    #[must_use]
+    pub fn confirmed(digest: &str, id: &str) -> String {
+        if digest.ends_with(id) { digest.replace('@', ":pulled@") } else { digest.to_owned() }
+    }
+
+    /// Whether a registry is known to have had the image.
+    #[must_use]
+    pub fn is_from_registry(&self) -> bool {
+        self.digest
+            .as_ref()
+            .is_some_and(|digest| !digest.ends_with(&self.id) || digest.contains(":pulled@"))
+    }
+
     /// The first twelve digits of its id.
     #[must_use]
     pub fn short_id(&self) -> String {
@@ -82,6 +98,7 @@ impl ImagePin {
     /// `REPOSITORY:ID` or `REPOSITORY:TAG-ID`. A long tag is shortened to fit Docker's 128 characters.
     #[must_use]
     pub fn name(&self, image: &str) -> String {
+        let image = image.split_once('@').map_or(image, |(name, _digest)| name);
         match image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')) {
             Some((repository, tag)) => format!("{repository}:{tag:.115}-{}", self.short_id()),
             None => format!("{image}:{}", self.short_id()),

@@ -107,7 +107,7 @@ pub enum RuleError {
     Form,
     /// Nodes have no such attribute.
     #[error(
-        "'{0}' is not one of node.hostname, node.id, node.region, node.zone and node.labels.NAME"
+        "'{0}' is not one of node.hostname, node.id, node.region, node.zone, node.platform.arch and node.labels.NAME"
     )]
     Attribute(String),
     /// The label's name is invalid.

@@ -36,6 +36,8 @@ pub(super) async fn diagnose(cx: &Arc<Context>) -> (Status, Diagnosis) {
     found.extend(status.attention.drain(..).map(Finding::from));
     ensembles::examine(cx, &mut status, &mut found);
     found.extend(notifications::failures(&cx.map_view()));
+    found.extend(super::recovery::advice(&status, &found));
+    found.extend(super::image_copies::findings(cx));
     let problems = causes::group(found);
     status.attention = causes::entries(&problems);
 

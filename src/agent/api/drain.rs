@@ -2,11 +2,12 @@
 //! module checks beforehand that everything has a place, and then watches.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::clock::millis;
 use flocker_base::{BootTime, Name, StoreId};
-use flocker_gossip::map::{Edit, NodeChange};
+use flocker_gossip::map::{Edit, MapView, NodeChange};
 use flocker_gossip::model::Availability;
 use futures_util::future::join_all;
 use tokio::sync::mpsc;
@@ -14,11 +15,15 @@ use tokio::sync::mpsc;
 use super::nodes::{edit, find};
 use super::placement::{require_upgraded, shown};
 use crate::agent::context::Context;
+use crate::agent::context::capabilities::{Capability, lacks};
+use crate::agent::context::nodes::has_docker;
 use crate::agent::context::placement::{availability, cluster, needs_of};
+use crate::agent::context::rpc_client::query_peer;
+use crate::agent::maintenance::local_data::refresh;
 use crate::agent::migration::relief;
 use crate::agent::placement::drain::{leftover, stranded};
 use crate::agent::placement::voters::MIN_VOTERS;
-use crate::agent::rpc::BalanceRequest;
+use crate::agent::rpc::{AddedRequest, BalanceRequest};
 use crate::agent::service::stateless;
 use crate::agent::state::local_data;
 use crate::api::{ApiError, ErrorCode, MarkRequest, PlacementReport, Progress, StepState};
@@ -28,11 +33,12 @@ const MAX_WAIT: Duration = Duration::from_secs(86_400);
 /// A node that is down for less than this may still run its instances.
 const DOWN_AFTER: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most entries that an error lists.
 const MAX_LISTED: usize = 20;
 
 pub(super) async fn mark(
-    cx: &Context,
+    cx: &Arc<Context>,
     request: &MarkRequest,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<PlacementReport, ApiError> {
@@ -58,6 +64,8 @@ pub(super) async fn mark(
     let (verb, is_drain) =
         (if nodes.len() == 1 { "is" } else { "are" }, mark >= Availability::Drained);
     let (mut report, stuck) = if is_drain { preview(cx, &nodes, mark) } else { Default::default() };
+    let lost = if is_drain { lost_files(cx, &nodes).await } else { Vec::new() };
+    report.notes.extend_from_slice(&lost);
     if request.dry_run {
         report.summary = format!("{names} would be {mark}; nothing was changed");
         return Ok(report);
@@ -68,6 +76,27 @@ pub(super) async fn mark(
         return Err(ApiError::new(ErrorCode::CannotPlace, text)
             .hint("nothing was changed; add capacity, or move the rest with --partial"));
     }
+    for text in lost {
+        let step = "files".to_owned();
+        drop(progress.try_send(Progress { step, text, state: StepState::Done, elapsed_ms: 0 }));
+    }
+    set_availability(cx, &nodes, mark)?;
+    report.summary = format!("{names} {verb} {mark}");
+    if is_drain {
+        let within = Duration::from_millis(request.within_ms).min(MAX_WAIT);
+        let watch = Watch { cx, nodes: &nodes, mark, began: cx.now(), progress };
+        watch.until_empty(&stuck, within).await?;
+        correct(cx, &mut report);
+    }
+    Ok(report)
+}
+
+fn set_availability(
+    cx: &Context,
+    nodes: &BTreeSet<StoreId>,
+    mark: Availability,
+) -> Result<(), ApiError> {
+    let view = cx.map_view();
     let changed: Vec<StoreId> =
         nodes.iter().copied().filter(|it| availability(&view, *it) != mark).collect();
     if !changed.is_empty() {
@@ -87,14 +116,38 @@ pub(super) async fn mark(
             format!("{name} is {mark}"),
         );
     }
-    report.summary = format!("{names} {verb} {mark}");
-    if is_drain {
-        let within = Duration::from_millis(request.within_ms).min(MAX_WAIT);
-        let watch = Watch { cx, nodes: &nodes, mark, began: cx.now(), progress };
-        watch.until_empty(&stuck, within).await?;
-        correct(cx, &mut report);
-    }
-    Ok(report)
+    Ok(())
+}
+
+/// Names the files outside volumes that a drain of these nodes discards. They are measured now.
+async fn lost_files(cx: &Arc<Context>, nodes: &BTreeSet<StoreId>) -> Vec<String> {
+    let measure = |node: StoreId| async move {
+        let found: BTreeMap<String, String> = if node == cx.me {
+            refresh(cx).await?
+        } else {
+            query_peer(cx, node, &AddedRequest::MeasureLocalData, MEASURE_TIMEOUT).await?
+        };
+        let has_arrived = |view: &MapView| {
+            found.iter().all(|(key, value)| view.annotation(key) == Some(value.as_bytes()))
+        };
+        cx.until_map(has_arrived).await;
+        has_arrived(&cx.map_view()).then_some(node)
+    };
+    let live: Vec<_> =
+        nodes.iter().copied().filter(|node| cx.is_live(*node) && has_docker(cx, *node)).collect();
+    let able: Vec<_> =
+        live.iter().copied().filter(|node| !lacks(cx, *node, Capability::Images)).collect();
+    let measured = join_all(able.into_iter().map(measure)).await;
+    let unknown = live.iter().filter(|node| !measured.contains(&Some(**node))).map(|node| {
+        format!(
+            "{} did not list its containers' files outside volumes, which a move discards",
+            cx.name_of(*node)
+        )
+    });
+    let view = cx.map_view();
+    let lost = local_data::listed(&view)
+        .filter(|(service, node, _)| nodes.contains(node) && !service.options().global);
+    lost.map(|(.., data)| data.to_string()).chain(unknown).collect()
 }
 
 fn listed(items: impl ExactSizeIterator<Item = String>, separator: &str) -> String {
@@ -156,9 +209,6 @@ fn preview(
             None => report.notes.push(format!("{name} starts on other nodes before it stops here")),
         }
     }
-    let lost = local_data::all(&view)
-        .filter(|(service, node, _)| nodes.contains(node) && !service.options().global);
-    report.notes.extend(lost.map(|(.., data)| data.to_string()));
     let retired = cluster.hosts.iter().filter(|it| nodes.contains(&it.store()));
     for node in retired.filter(|_| mark == Availability::Retired) {
         for unit in &cluster.units {
@@ -273,6 +323,9 @@ impl Watch<'_> {
                 }
                 None => drop(silent.insert(*node)),
             }
+        }
+        for (service, node) in super::image_copies::last_copies(cx, &live) {
+            all.insert((service, node, "the only copy of the image of "), None);
         }
         let view = cx.map_view();
         for volume in view.volumes().map(|it| &it.spec).filter(|it| it.policy.trash.is_none()) {

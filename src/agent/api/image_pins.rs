@@ -11,14 +11,16 @@ use flocker_gossip::model::{ContainerSpec, EngineKind, ImagePin, PullPolicy, Ser
 use futures_util::{StreamExt as _, stream};
 
 use crate::agent::context::Context;
+use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::nodes::old_node;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::deploy::project::{is_same_command, unit};
 use crate::agent::node::image_store::is_name;
 use crate::agent::rpc::{Reply, Request};
+use crate::engine::docker::images::ImageIdentity;
 use crate::manifest::{Deployment, ServiceDraft};
 
-const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+const ASK_TIMEOUT: Duration = Duration::from_secs(6);
 const MAX_NODES_ASKED: usize = 64;
 /// The most images in one request.
 const MAX_IMAGES: usize = 50;
@@ -27,9 +29,17 @@ const MAX_IMAGES: usize = 50;
 pub(crate) async fn own(cx: &Context, images: &[String], tag: bool) -> Vec<(String, ImagePin)> {
     let mut found = Vec::new();
     for image in images.iter().filter(|it| is_name(it) && cx.docker.answers()).take(MAX_IMAGES) {
-        let Ok(Some(facts)) = cx.images.local.identify(image).await else { continue };
-        let created = facts.created_ms();
-        let (id, architecture, digest) = (facts.id, facts.architecture, facts.digest);
+        let Ok(Some(details)) = cx.images.local.details(image).await else { continue };
+        let created = details.identity.created_ms();
+        let ImageIdentity { id, architecture, mut digest, .. } = details.identity;
+        if id.is_empty() {
+            continue;
+        }
+        if image.contains('@') {
+            digest = Some(image.clone());
+        } else if details.is_pulled {
+            digest = digest.map(|digest| ImagePin::confirmed(&digest, &id));
+        }
         let pin = ImagePin { id, architecture, digest, created, source: Some(cx.me) };
         if !tag || cx.images.local.tag(&pin.id, &pin.name(image)).await.is_ok() {
             found.push((image.clone(), pin));
@@ -77,13 +87,59 @@ fn choose(
     })?;
     Some(before.filter(|before| is_same_image(before, chosen)).cloned().unwrap_or_else(|| {
         let seen = newest.into_iter().chain(before).map(|it| it.created).max();
-        ImagePin { created: seen.unwrap_or_default(), ..chosen.clone() }
+        // A copy from a peer has lost its digest.
+        let digest = chosen.digest.clone().or_else(|| {
+            found
+                .iter()
+                .filter(|other| other.id == chosen.id)
+                .find_map(|other| other.digest.clone())
+        });
+        ImagePin { created: seen.unwrap_or_default(), digest, ..chosen.clone() }
     }))
 }
 
 /// Docker's two image stores give one image different ids, but the same registry digest.
 fn is_same_image(a: &ImagePin, b: &ImagePin) -> bool {
-    a.id == b.id || (a.digest.is_some() && a.digest == b.digest && a.architecture == b.architecture)
+    let hash = |pin: &ImagePin| Some(pin.digest.as_ref()?.rsplit_once('@')?.1.to_owned());
+    a.id == b.id || (hash(a).is_some() && hash(a) == hash(b) && a.architecture == b.architecture)
+}
+
+/// What the live nodes have under a deployment's tags, and under the pinned names of their deployed versions.
+async fn survey(cx: &Context, deployment: &Deployment) -> Vec<(String, ImagePin)> {
+    let pins_digests = capabilities::require(cx, Capability::Images).is_ok();
+    let containers = deployment.services.iter().filter_map(|draft| draft.engine.container());
+    let mut images: BTreeSet<_> = containers.map(|container| container.image.clone()).collect();
+    images.retain(|image| pins_digests || !image.contains('@'));
+    for container in cx.map_view().services().filter_map(|service| service.spec.engine.container())
+    {
+        if images.contains(&container.image) {
+            images.insert(container.pinned_image());
+        }
+    }
+    let images = Vec::from_iter(images);
+    // Release 0.1 would run the tag all the same, and disagree about what is up to date.
+    let nodes = cx.live_peers().into_iter().chain([cx.me]).filter(|_| old_node(cx).is_none());
+    let answers = stream::iter(nodes.collect::<Vec<_>>()).map(|node| ask(cx, node, &images, false));
+    answers.buffer_unordered(MAX_NODES_ASKED).concat().await
+}
+
+/// The images under a tag. A copy of the deployed one gets the id of its pin, which in another image
+/// store it does not have.
+fn tagged(
+    surveyed: &[(String, ImagePin)],
+    image: &str,
+    deployed: Option<&ImagePin>,
+) -> Vec<ImagePin> {
+    let named =
+        |name: String| surveyed.iter().filter(move |(own, _)| *own == name).map(|(_, pin)| pin);
+    let mut found: Vec<_> = named(image.to_owned()).cloned().collect();
+    let Some(deployed) = deployed else { return found };
+    for pin in &mut found {
+        if named(deployed.name(image)).any(|copy| copy.id == pin.id) {
+            pin.id.clone_from(&deployed.id);
+        }
+    }
+    found
 }
 
 /// Whether a service runs as this draft says, but was deployed before its image could be pinned.
@@ -106,13 +162,7 @@ fn keep_newest(found: &mut Vec<&ImagePin>) -> bool {
 
 /// Sets the pin of each container whose image some node has. Returns warnings.
 pub(super) async fn pin(cx: &Context, deployment: &mut Deployment, is_plan: bool) -> Vec<String> {
-    let containers = deployment.services.iter().filter_map(|it| it.engine.container());
-    let images: BTreeSet<_> = containers.map(|it| it.image.clone()).collect();
-    let images: Vec<_> = images.into_iter().filter(|it| !it.contains('@')).collect();
-    // Release 0.1 would run the tag all the same, and disagree about what is up to date.
-    let nodes = cx.live_peers().into_iter().chain([cx.me]).filter(|_| old_node(cx).is_none());
-    let answers = stream::iter(nodes.collect::<Vec<_>>()).map(|node| ask(cx, node, &images, false));
-    let found: Vec<_> = answers.buffer_unordered(MAX_NODES_ASKED).concat().await;
+    let surveyed = survey(cx, deployment).await;
     let (view, mut warnings) = (cx.map_view(), BTreeSet::new());
     let names: Vec<_> = deployment.services.iter().map(|it| it.name.clone()).collect();
     let mut to_tag: BTreeMap<StoreId, BTreeSet<String>> = BTreeMap::new();
@@ -127,19 +177,17 @@ pub(super) async fn pin(cx: &Context, deployment: &mut Deployment, is_plan: bool
             old.into_iter().chain(all().filter(|it| names.contains(unit(it)))).chain(all());
         let before = before.filter_map(|it| it.engine.container()).filter(|it| it.image == image);
         let before = before.filter_map(|it| it.pin.as_ref()).next();
-        let mut found: Vec<_> =
-            found.iter().filter(|(of, _)| *of == image).map(|(_, it)| it).collect();
+        let found = tagged(&surveyed, &image, before);
+        let mut found = Vec::from_iter(&found);
         // A pin restarts it, which only a new image justifies.
         let is_exempt = old_node(cx).is_some() || (is_unpinned && !keep_newest(&mut found));
         container.pin = choose(cx.me, &found, before, container).filter(|_| !is_exempt);
         let Some(pin) = &container.pin else { continue };
-        for node in found.iter().filter(|it| it.id == pin.id).filter_map(|it| it.source) {
+        let same = surveyed.iter().filter(|(name, found)| *name == image && found.id == pin.id);
+        for node in same.filter_map(|(_, found)| found.source) {
             to_tag.entry(node).or_default().insert(image.clone());
         }
-        if let Some(own) = found.iter().find(|own| own.source == Some(cx.me) && !is_same_image(own, pin))
-            // A copy from a peer has no digest.
-            && cx.images.local.identify(&pin.name(&image)).await.ok().flatten().is_none_or(|copy| copy.id != own.id)
-        {
+        if found.iter().any(|own| own.source == Some(cx.me) && !is_same_image(own, pin)) {
             warnings.insert(format!(
                 "image {image} on {} differs from the deployed one ({}) and is not newer: to \
                  deploy it, give it another tag",
@@ -196,5 +244,23 @@ mod tests {
         let second = deploy(1, &found, Some(&first));
         assert_eq!(second.id, "old");
         assert_eq!(deploy(2, &found, Some(&second)), second);
+    }
+
+    #[test]
+    fn a_copy_of_a_built_image_in_the_other_store_is_the_deployed_image() {
+        let first = deploy(1, &[image(1, "aa", 10)], None);
+        let surveyed =
+            [("app".to_owned(), image(1, "bb", 10)), (first.name("app"), image(2, "bb", 10))];
+        assert_eq!(deploy(1, &tagged(&surveyed, "app", Some(&first)), Some(&first)), first);
+    }
+
+    #[test]
+    fn a_copy_gets_the_digest_of_the_node_that_pulled_it() {
+        let unconfirmed = ImagePin { digest: Some("app@aa".to_owned()), ..image(2, "aa", 10) };
+        assert!(!unconfirmed.is_from_registry());
+        let pulled = ImagePin { digest: Some(ImagePin::confirmed("app@aa", "aa")), ..unconfirmed };
+        let pin = deploy(1, &[image(1, "aa", 10), pulled], None);
+        assert!(pin.is_from_registry());
+        assert_eq!(pin.name("app:1@sha256:00"), "app:1-aa");
     }
 }

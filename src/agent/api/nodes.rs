@@ -17,7 +17,7 @@ use crate::agent::context::capabilities::release;
 use crate::agent::context::lookup::require_member;
 use crate::api::{
     ApiError, ErrorCode, NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList,
-    NodeOperations, NodeRemove, NodeRemoved, NodeState, NodeVolume,
+    NodeOperations, NodeRemove, NodeRemoved, NodeState, NodeVolume, RecoveryPlan,
 };
 
 #[async_trait]
@@ -66,6 +66,10 @@ impl NodeOperations for AgentOperations {
         edit(cx, vec![Edit::ChangeNode(store, NodeChange::Remove(mark))])?;
         tracing::warn!(%store, %name, force = request.force, "a node was removed from the cluster");
         Ok(NodeRemoved { node: name, store, means: outcome.means })
+    }
+
+    async fn recovery_plan(&self) -> Result<RecoveryPlan, ApiError> {
+        super::recovery::plan(&self.cx).await
     }
 
     async fn label_node(&self, request: NodeLabel) -> Result<NodeLabelled, ApiError> {
@@ -209,7 +213,11 @@ fn removal(cx: &Context, view: &MapView, spec: &NodeSpec) -> Outcome {
             && !view.node(&store).is_some_and(|n| n.spec.removed)
     };
     let volumes = view.volumes().map(|v| (&v.spec, view.placement(&v.spec.id).map(|p| &**p)));
-    outcome(spec, cx.is_live(spec.store), volumes, lives)
+    let mut outcome = outcome(spec, cx.is_live(spec.store), volumes, lives);
+    for (service, _) in super::image_copies::last_copies(cx, &[spec.store]) {
+        outcome.needs_force.push(format!("no other live node has the image of service {service}"));
+    }
+    outcome
 }
 
 fn outcome<'a>(

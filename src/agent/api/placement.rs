@@ -102,7 +102,8 @@ async fn rebalance(
         }
         let planned = shown(cx, &cluster, found);
         let view = cx.map_view();
-        let lost = local_data::all(&view).filter(|(.., data)| data.group.contains(&planned.name));
+        let lost =
+            local_data::listed(&view).filter(|(.., data)| data.group.contains(&planned.name));
         report.notes.extend(lost.map(|(.., data)| data.to_string()));
         if dry_run {
             report.moves.push(planned);
@@ -154,6 +155,7 @@ pub(super) fn placer(
             .check()
             .map_err(|it| ApiError::new(ErrorCode::BadManifest, format!("service {name}: {it}")))?;
         require_upgraded(cx, &format!("the placement rules of service {name}"))?;
+        super::image_copies::check_architecture_rules(cx, rules)?;
     }
     let view = cx.map_view();
     let known: BTreeMap<&Name, &ServiceSpec> =

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use flocker_base::Name;
 use flocker_gossip::map::{Edit, MapView};
-use flocker_gossip::model::{ProjectSpec, PullPolicy};
+use flocker_gossip::model::ProjectSpec;
 
-use super::project_images::{inspect, mark_uninspected};
+use super::project_images::{self, inspect};
 use super::project_removal::remove_services;
 use super::{
     AgentOperations, apply, bundles, existing, image_pins, lifecycle, placement, project_clones,
@@ -22,11 +22,12 @@ use crate::agent::deploy::project::history::History;
 use crate::agent::deploy::project::mounts::MountChange;
 use crate::agent::deploy::project::rules::{prefer_one_region, rules};
 use crate::agent::deploy::project::{
-    self, ImageVolumes, Mesh, Resolution, Resolved, application, endpoints, set_of, unit,
+    self, Images, Mesh, Resolution, Resolved, application, endpoints, set_of, unit,
 };
 use crate::agent::deploy::{mounts_whole, volume_changes};
 use crate::agent::routing::networks::Networks;
 use crate::agent::state;
+use crate::agent::state::lifecycle::schedule;
 use crate::api::{
     ApiError, Change, ChangeKind, ChangedRecord, ClusterNames, ErrorCode, FieldChange, PlanReply,
     PlannedChange, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest, RouteStatus, Status,
@@ -129,10 +130,14 @@ impl<'a> Setting<'a> {
         &self,
         cx: &Context,
         request: &ProjectRequest,
-        images: &ImageVolumes,
+        images: &Images,
     ) -> Result<Resolution, ApiError> {
         if request.project.deployment.services.iter().any(|it| it.engine.options().is_dormant()) {
             capabilities::require(cx, Capability::Sessions)?;
+        }
+        let mut services = request.project.deployment.services.iter();
+        if services.any(|draft| schedule::has_zone(draft.engine.options())) {
+            capabilities::require(cx, Capability::TimeZones)?;
         }
         let mut resolution =
             project::resolve_after(self.history.as_ref(), request, &self.mesh, images)?;
@@ -159,7 +164,7 @@ pub(super) fn preview(
     cx: &Context,
     mut request: ProjectRequest,
     directory: Option<&str>,
-    images: &ImageVolumes,
+    images: &Images,
 ) -> Result<Resolution, ApiError> {
     Setting::new(cx, &mut request, directory)?.resolve(cx, &request, images)
 }
@@ -171,14 +176,13 @@ pub(super) async fn deploy(
 ) -> Result<ProjectReply, ApiError> {
     let cx = &ops.cx;
     require_member(cx)?;
-    let mut failed = BTreeMap::new();
+    let mut images = inspect(cx, &request.project.deployment).await;
     if !request.plan {
         // A project that is refused fetches nothing.
         let mut trial = request.clone();
         let setting = Setting::new(cx, &mut trial, origin.directory)?;
         project_clones::snapshots(cx, &request, &setting.cloning).await?;
         registry_logins::check(&request.logins)?;
-        let images = inspect(cx, &request.project.deployment).await;
         let trial = setting.resolve(cx, &trial, &images)?.resolved;
         services::plan(
             cx,
@@ -186,36 +190,24 @@ pub(super) async fn deploy(
             &rules(&request.project, &trial.record, &trial.deployment)?,
         )?;
         bundles::check(cx, &mut request.project.storage)?;
-        failed = match ops.fetches.fetch(cx, &request).await {
-            Ok(failed) => failed,
+        images = match ops.fetches.fetch(cx, &request.project.deployment, &request.logins).await {
+            Ok(fetched) => fetched,
             Err(late) => {
                 let outcome = ProjectOutcome::Fetching(late);
                 return Ok(ProjectReply { services: BTreeMap::new(), notes: Vec::new(), outcome });
             }
         };
-    }
-    let mut images = inspect(cx, &request.project.deployment).await;
-    let mut stale = Vec::new();
-    for (image, why) in failed {
-        if request.project.deployment.services.iter().any(|it| {
-            it.engine.options().pull_policy == PullPolicy::Always
-                && it.engine.container().is_some_and(|it| it.image == image)
-        }) {
-            stale.push(format!(
-                "image {image} could not be pulled, so an older one may be used: {why}"
-            ));
-        }
-        images.entry(image).or_insert(Err(why));
-    }
-    if !request.plan {
-        mark_uninspected(&request.project.deployment, &mut images);
+        project_images::require(cx, &trial.deployment, &images)?;
     }
     let mut reply = Box::pin(deploy_with(ops, &mut request, origin, &images)).await?;
     if let ProjectOutcome::Deployed(reply) = &mut reply.outcome {
         if request.keep_logins {
             reply.changes.extend(registry_logins::keep(cx, &request.logins)?);
         }
-        reply.warnings.extend(stale);
+        reply.warnings.extend(images.iter().filter_map(|(image, layout)| {
+            let why = layout.as_ref().ok()?.pull_error.as_ref()?;
+            Some(format!("image {image} could not be pulled, so an older one may be used: {why}"))
+        }));
     }
     Ok(reply)
 }
@@ -228,7 +220,7 @@ async fn deploy_with(
     ops: &AgentOperations,
     request: &mut ProjectRequest,
     Origin { directory, mounts: reported }: Origin<'_>,
-    images: &ImageVolumes,
+    images: &Images,
 ) -> Result<ProjectReply, ApiError> {
     let cx = &ops.cx;
     let _turn = if request.plan { None } else { Some(ops.project_edits.lock().await) };
@@ -263,6 +255,11 @@ async fn deploy_with(
         reply.changes.extend(orphans.iter().map(|it| planned_removal(&it.name)));
         add_mounts(&mut reply, mounts);
         notes.extend(project::differences::notes(&deployment.services));
+        notes.extend(project::differences::hidden_clients(
+            &deployment.routes,
+            &deployment.services,
+            &record,
+        ));
         return Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Planned(reply) });
     }
     notes.extend(mounts.iter().filter_map(MountChange::note));

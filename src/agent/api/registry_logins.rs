@@ -12,7 +12,7 @@ use crate::manifest::SecretValue;
 const MAX_LOGINS: usize = 64;
 const MAX_LOGIN_BYTES: usize = 16 * 1024;
 
-type Logins = BTreeMap<String, SecretValue>;
+pub(super) type Logins = BTreeMap<String, SecretValue>;
 
 fn parse(value: &SecretValue) -> Option<Login> {
     serde_json::from_slice(value.bytes()).ok().filter(|_| value.bytes().len() <= MAX_LOGIN_BYTES)

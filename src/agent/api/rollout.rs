@@ -120,6 +120,7 @@ pub(super) async fn wait_for_updates(
 ) -> Result<(), ApiError> {
     let began = cx.now();
     let Err(error) = wait_until(cx, wanted, (within, Goal::Updated), progress).await else {
+        super::image_copies::wait(cx, wanted, began + within).await;
         return Ok(());
     };
     let view = cx.map_view();

@@ -6,7 +6,7 @@ use std::fs;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flocker_gossip::model::{BundleId, ContainerSpec};
+use flocker_gossip::model::{BundleId, ContainerSpec, ImagePin};
 use futures_util::{StreamExt as _, stream};
 use tempfile::TempDir;
 use tokio_util::io::ReaderStream;
@@ -91,13 +91,9 @@ pub(crate) fn fingerprint(cx: &Context, settings: &Settings, definitions: &Defin
     hasher.finalize().to_string()
 }
 
-/// Whether a registry is known to have a container's image. The containerd image store also gives
-/// a local image a digest, which is its id.
+/// Whether a registry is known to have a container's image.
 fn is_in_registry(container: &ContainerSpec) -> bool {
-    let pin = container.pin.as_ref();
-    container.image.contains('@')
-        || pin
-            .is_some_and(|pin| pin.digest.as_ref().is_some_and(|digest| !digest.ends_with(&pin.id)))
+    container.image.contains('@') || container.pin.as_ref().is_some_and(ImagePin::is_from_registry)
 }
 
 /// Saves as much as it can, but succeeds only if that is everything.
@@ -142,6 +138,7 @@ pub(super) async fn back_up(
             .chain(&all.attachments.files)
             .map(|id| ("uses", id.clone())),
     );
+    tags.extend(layout::order_after(saver.known.last().map(Snapshot::order), taken).1);
     let deployed: BTreeSet<_> =
         all.services.iter().filter_map(|service| all.service_owner(&service.spec)).collect();
     tags.extend(deployed.into_iter().map(|project| ("has-project", project.to_string())));
@@ -202,7 +199,7 @@ impl Saver<'_> {
         if let Some(id) = self.find(&key) {
             return Ok(id);
         }
-        let archive = cx.images.local.save(image).await.map_err(ApiError::internal)?;
+        let archive = cx.images.local.save_checked(image).await.map_err(ApiError::internal)?;
         Ok(Summary::parse(&self.restic.run(self.call(&key).input(IMAGE, archive.boxed())).await?)?
             .snapshot_id)
     }

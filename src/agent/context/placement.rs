@@ -16,10 +16,11 @@ use super::takeover::node_obstacle;
 use crate::agent::deploy::project;
 use crate::agent::placement::allocate::Candidate;
 use crate::agent::placement::eligibility::{Host, Needs, Score, Tier, combined, failover_order};
+use crate::agent::placement::images::ARCHITECTURE_LABEL;
 use crate::agent::placement::instances::{self, Site};
 use crate::agent::placement::moves::{Cluster, Unit};
 use crate::agent::placement::repair::Presence;
-use crate::agent::state::ensembles;
+use crate::agent::state::{ensembles, images};
 use crate::agent::takeover::Obstacle;
 use crate::task::spawn_blocking;
 
@@ -28,7 +29,8 @@ pub(crate) fn rules_of<'a>(view: &'a MapView, service: &ServiceSpec) -> Option<&
 }
 
 pub(crate) fn needs_of(view: &MapView, service: &ServiceSpec) -> Needs {
-    let rules = rules_of(view, service).cloned().unwrap_or_default();
+    let mut rules = rules_of(view, service).cloned().unwrap_or_default();
+    rules.constraints.extend(images::exclusions(view, service));
     Needs::new(located(view, rules), service.engine.container().is_some())
 }
 
@@ -37,7 +39,9 @@ pub(crate) fn volume_rules(view: &MapView, volume: VolumeId) -> PlacementRules {
     let rules = |it: &ServiceSpec| rules_of(view, it);
     let services = || view.services_with(volume).map(|it| &it.spec);
     let reserves = combined(services().filter(|it| !it.stopped).filter_map(rules)).reserves;
-    located(view, PlacementRules { reserves, ..combined(services().filter_map(rules)) })
+    let mut all = PlacementRules { reserves, ..combined(services().filter_map(rules)) };
+    all.constraints.extend(services().flat_map(|service| images::exclusions(view, service)));
+    located(view, all)
 }
 
 /// See [`PlacementRules::located`].
@@ -98,8 +102,13 @@ pub(crate) async fn record_move(cx: &Context, volume: VolumeId, moved: LastMove)
 pub(crate) fn host(cx: &Context, view: &MapView, candidate: Candidate) -> Host {
     let (store, listed) = (candidate.store, view.node(&candidate.store));
     let capacity = cx.members.borrow().nodes.get(&store).and_then(|it| it.facts.capacity);
+    let mut labels = listed.map(|node| node.spec.labels.clone()).unwrap_or_default();
+    if let (Ok(key), Some(value)) = (ARCHITECTURE_LABEL.parse(), images::architecture(view, store))
+    {
+        labels.entry(key).or_insert_with(|| value.to_owned());
+    }
     Host {
-        labels: listed.map(|it| it.spec.labels.clone()).unwrap_or_default(),
+        labels,
         availability: availability(view, store),
         capacity: capacity
             .map(|it| Resources { cpu_milli: u64::from(it.cpus) * 1000, memory: it.memory }),

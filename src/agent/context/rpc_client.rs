@@ -32,6 +32,17 @@ pub(crate) async fn call_peer(
     }
 }
 
+/// Sends a request that is answered with its own type. `None` if no such answer comes.
+pub(crate) async fn query_peer<T: serde::de::DeserializeOwned>(
+    cx: &Context,
+    to: StoreId,
+    request: &rpc::AddedRequest,
+    deadline: Duration,
+) -> Option<T> {
+    let bytes = rpc::encode(request).ok()?;
+    rpc::decode(&cx.wire.call(to, Kind::Agent, bytes, deadline).await.ok()?).ok()
+}
+
 /// A peer's condition; `None` if it does not answer. An older agent that answers counts as healthy.
 pub(crate) async fn condition_of(
     cx: &Context,

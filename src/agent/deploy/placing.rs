@@ -11,6 +11,7 @@ use crate::agent::placement::allocate::{Allocation, Candidate, allocate_among};
 use crate::agent::placement::eligibility::{
     Host, Needs, Role, combined, eligible, refusals, score,
 };
+use crate::agent::placement::images::expected_exclusions;
 use crate::agent::placement::instances::{Site, spread};
 use crate::agent::placement::voters::MIN_VOTERS;
 use crate::api::{ApiError, ErrorCode};
@@ -97,6 +98,7 @@ impl Placer {
         let is_pinned = users.iter().any(|(_, it)| it.engine.options().pinned)
             && self.hosts.first().is_some_and(|it| it.candidate.docker && !it.candidate.witness);
         let possible = &self.hosts[..if is_pinned { 1 } else { self.hosts.len() }];
+        needs = with_architectures(needs, users, &self.hosts, possible);
         let able = || possible.iter().filter(|it| eligible(it, &needs, Role::Service).is_ok());
         // Members of a set share a node only for the sake of replicas, which `allocate_among` weighs.
         let has_wishes = !needs.rules.prefer.is_empty()
@@ -206,6 +208,17 @@ impl Placer {
             host.candidate.load += volumes;
         }
     }
+}
+
+/// Keeps a new volume on the architectures of its images, unless that leaves it none of the `possible`
+/// masters: a node may have an emulator, or its own image of that name.
+fn with_architectures(needs: Needs, users: &Users<'_>, hosts: &[Host], possible: &[Host]) -> Needs {
+    let mut narrowed = needs.clone();
+    for container in users.iter().filter_map(|(_, draft)| draft.engine.container()) {
+        narrowed.rules.constraints.extend(expected_exclusions(container, hosts));
+    }
+    let has_place = possible.iter().any(|host| eligible(host, &narrowed, Role::Service).is_ok());
+    if has_place { narrowed } else { needs }
 }
 
 fn no_place(what: &str, hosts: &[Host], needs: &Needs) -> ApiError {

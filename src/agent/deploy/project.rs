@@ -13,6 +13,7 @@ pub(crate) mod application;
 pub mod cloning;
 mod containers;
 mod copies;
+mod databases;
 pub(crate) mod differences;
 pub mod endpoints;
 mod ensembles;
@@ -30,6 +31,7 @@ pub(crate) use adoption::repository;
 pub(crate) use homes::set_of;
 pub(crate) use identity::{default_name, identity};
 pub use image_volumes::ImageVolumes;
+pub(crate) use image_volumes::Images;
 
 use super::{Existing, bad, mounts_whole};
 use crate::api::{ApiError, ErrorCode, ProjectRequest, VolumeLocation};
@@ -104,7 +106,8 @@ pub fn resolve(
     mesh: &Mesh,
     images: &ImageVolumes,
 ) -> Result<Resolved, ApiError> {
-    resolve_after(None, request, mesh, images).map(|resolution| resolution.resolved)
+    resolve_after(None, request, mesh, &image_volumes::layouts(images))
+        .map(|resolution| resolution.resolved)
 }
 
 /// Resolves a project as [`resolve`] does, given the history of its last deployment.
@@ -112,7 +115,7 @@ pub(crate) fn resolve_after(
     history: Option<&History>,
     request: &ProjectRequest,
     mesh: &Mesh,
-    images: &ImageVolumes,
+    images: &Images,
 ) -> Result<Resolution, ApiError> {
     let name = &request.project.name;
     let record = mesh.projects.iter().find(|it| it.name == *name).cloned();

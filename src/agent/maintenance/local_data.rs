@@ -1,12 +1,13 @@
-//! Looks after what containers write outside their volumes: publishes notable amounts, and deletes the
+//! Looks after what containers write outside their volumes: publishes where that is, and deletes the
 //! files of exited containers that will not be restarted here.
 
 use std::collections::{BTreeMap, HashMap};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use flocker_base::{BootTime, ServiceId};
+use flocker_base::{BootTime, ServiceId, StoreId};
 use flocker_gossip::map::Annotation;
 use flocker_gossip::model::RebalanceMode;
 use tokio_util::sync::CancellationToken;
@@ -15,6 +16,7 @@ use crate::agent::context::Context;
 use crate::agent::service::stateless;
 use crate::agent::state::{lifecycle, local_data};
 use crate::engine::Instance;
+use crate::engine::docker::LayerUsage;
 use crate::task::spawn_blocking;
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -23,9 +25,11 @@ const PAUSE_FACTOR: u32 = 2000;
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 /// The longest path that is published, in characters.
 const MAX_PATH: usize = 200;
+/// The most places that are published for one container.
+const MAX_PATHS: usize = 12;
 
-/// For each instance's process, when to measure again and where its notable data is.
-type Measured = HashMap<u32, (BootTime, Option<String>)>;
+/// For each instance's process, when to measure again and its annotations.
+type Measured = HashMap<u32, (BootTime, Vec<(String, String)>)>;
 
 pub(super) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let mut measured = Measured::new();
@@ -39,6 +43,43 @@ pub(super) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()>
         measured = looked.await?;
     }
     Ok(())
+}
+
+/// Measures every container now, and returns the annotations that say what was found.
+pub(crate) async fn refresh(cx: &Arc<Context>) -> Option<BTreeMap<String, String>> {
+    let instances = cx.engine.instances().await;
+    let cx = Arc::clone(cx);
+    let measuring = spawn_blocking(move || {
+        let found = measure(&cx, &instances, &mut Measured::new());
+        publish(&cx, found.clone());
+        found
+    });
+    measuring.await.ok()
+}
+
+/// What is published about one container.
+fn annotations(service: ServiceId, node: StoreId, usage: LayerUsage) -> Vec<(String, String)> {
+    let text = |path: &Path| path.to_string_lossy().chars().take(MAX_PATH).collect::<String>();
+    let notable = if usage.bytes >= local_data::MIN_MIB << 20 {
+        Some(text(&usage.directory))
+    } else {
+        usage.database.map(|path| text(&path) + local_data::SMALL)
+    };
+    let mut paths = usage.paths;
+    // Too many places are named by their parents.
+    while paths.len() > MAX_PATHS {
+        let depth = paths.iter().map(|path| path.components().count()).max().unwrap_or(1);
+        paths = paths
+            .iter()
+            .map(|path| path.components().take(depth - 1).collect::<PathBuf>())
+            .collect();
+        paths.dedup();
+    }
+    paths.sort_by_key(|path| !usage.directory.starts_with(path));
+    let paths: Vec<_> = paths.iter().map(|path| text(path)).collect();
+    let files =
+        (!paths.is_empty()).then(|| (local_data::files_key(service, node), paths.join("\0")));
+    notable.map(|path| (local_data::key(service, node), path)).into_iter().chain(files).collect()
 }
 
 /// The keys of the layers that a service may start on here. `None` if it has been removed.
@@ -58,7 +99,7 @@ fn wanted_layers(cx: &Context, id: ServiceId) -> Option<Vec<String>> {
     Some(if has_left { Vec::new() } else { keys().into() })
 }
 
-/// The path of each service's notable data. `rebalance: auto` declares that it may be lost.
+/// The annotations for this node's containers. `rebalance: auto` declares that their files may be lost.
 fn measure(
     cx: &Context,
     instances: &[Instance],
@@ -75,18 +116,16 @@ fn measure(
         }
         let began = cx.now();
         let recent = before.remove(&instance.pid).filter(|(next, _)| began < *next);
-        let (next, path) = recent.unwrap_or_else(|| {
-            let written = cx.engine.written_outside_mounts(instance.service);
-            let notable = written.filter(|(_, bytes)| *bytes >= local_data::MIN_MIB << 20);
-            let path =
-                notable.map(|(path, _)| path.to_string_lossy().chars().take(MAX_PATH).collect());
-            (began + ((cx.now() - began) * PAUSE_FACTOR).min(MAX_PAUSE), path)
+        let (next, own) = recent.unwrap_or_else(|| {
+            let own =
+                annotations(id, cx.me, cx.engine.layer_usage(instance.service).unwrap_or_default());
+            (began + ((cx.now() - began) * PAUSE_FACTOR).min(MAX_PAUSE), own)
         });
-        found.extend(path.clone().map(|path| (local_data::key(id, cx.me), path)));
-        measured.insert(instance.pid, (next, path));
+        found.extend(own.clone());
+        measured.insert(instance.pid, (next, own));
     }
     // A stopped container keeps its files.
-    for (service, _, data) in local_data::all(&view).filter(|(_, node, _)| *node == cx.me) {
+    for (service, ..) in local_data::listed(&view).filter(|(_, node, _)| *node == cx.me) {
         let runs = instances.iter().any(|instance| {
             instance.one_of.map_or(instance.service, |one_of| one_of.service) == service.id
         });
@@ -95,7 +134,12 @@ fn measure(
             None => service.stopped || cx.stateless.wants(service.id),
         };
         if !runs && stays {
-            found.insert(local_data::key(service.id, cx.me), data.path);
+            for key in
+                [local_data::key(service.id, cx.me), local_data::files_key(service.id, cx.me)]
+            {
+                let value = view.annotation(&key).map(String::from_utf8_lossy);
+                found.extend(value.map(|value| (key, value.into_owned())));
+            }
         }
     }
     found
@@ -105,12 +149,13 @@ fn measure(
 fn publish(cx: &Context, found: BTreeMap<String, String>) {
     let view = cx.map_view();
     let mut changes = Vec::new();
-    for prefix in [local_data::PREFIX, lifecycle::UNHEALTHY] {
+    for prefix in [local_data::PREFIX, local_data::FILES, lifecycle::UNHEALTHY] {
         for (rest, _) in view.annotations(prefix.to_owned()) {
             let Some(Ok(id)) = rest.split('/').next().map(str::parse) else { continue };
             let key = format!("{prefix}{rest}");
             if view.service(&id).is_none()
-                || (key == local_data::key(id, cx.me) && !found.contains_key(&key))
+                || ([local_data::key(id, cx.me), local_data::files_key(id, cx.me)].contains(&key)
+                    && !found.contains_key(&key))
             {
                 changes.push(Annotation::remove(key));
             }
@@ -150,6 +195,31 @@ mod tests {
                 count
             );
             assert_eq!(node.api.local_data().await.expect("a list").containers.len(), count);
+        }
+    }
+
+    #[tokio::test]
+    async fn small_files_are_listed_and_are_a_warning_only_if_they_are_a_databases() {
+        let cluster = TestCluster::with_containers(1).await;
+        cluster.up("services: {app: {image: app, volumes: [/v]}}").await;
+        let (node, instance) = cluster.running("app").await;
+        for database in [None, Some(PathBuf::from("/data"))] {
+            let mut usage = LayerUsage::default();
+            usage.paths.push("/data".into());
+            usage.paths.extend((0..50).map(|number| PathBuf::from(format!("/srv/up/{number}"))));
+            usage.database.clone_from(&database);
+            publish(
+                &node.cx,
+                annotations(instance.service, node.cx.me, usage).into_iter().collect(),
+            );
+            let view = node.cx.map_view();
+            assert_eq!(local_data::all(&view).count(), database.iter().count());
+            let texts: Vec<_> =
+                local_data::listed(&view).map(|(.., data)| data.to_string()).collect();
+            assert!(
+                texts.len() == 1 && texts[0].contains(", in /data, /srv/up, which"),
+                "{texts:?}"
+            );
         }
     }
 }

@@ -28,10 +28,14 @@ pub(crate) enum Capability {
     Sessions = 9,
     /// They send no notifications.
     Notifications = 10,
+    /// They never run a job whose schedule has a time zone.
+    TimeZones = 11,
+    /// They know no architectures, keep no spare images, and cannot pin one that is named by digest.
+    Images = 12,
 }
 
 impl Capability {
-    const LAST: Self = Self::Notifications;
+    const LAST: Self = Self::Images;
 
     /// What needs it, after "cannot".
     pub(crate) const fn purpose(self) -> &'static str {
@@ -41,11 +45,13 @@ impl Capability {
             Self::VolumeChanges => "give a service another volume",
             Self::SecretRollback => "roll a secret back",
             Self::MemberChanges => "change one volume of a group",
+            Self::Images => "place services by architecture",
             Self::Transfers => "transfer files",
             Self::Backups => "use backups",
             Self::Network => "change the containers' network",
             Self::Storage => "choose a volume's storage",
             Self::Notifications => "send notifications",
+            Self::TimeZones => "use a time zone in a schedule",
             Self::Sessions => "run one-off or scheduled containers",
         }
     }

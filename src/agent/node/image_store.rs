@@ -8,15 +8,15 @@
 //!          ◀─ `docker save` without those layers, in chunks; an empty chunk ends it
 //! ```
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flocker_base::StoreId;
 use flocker_base::sync::locked;
+use flocker_base::{BootTime, StoreId};
 use flocker_gossip::model::ServiceSpec;
 use flocker_quic::frame;
 use flocker_replicate::Transport;
@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 
+use crate::agent::placement::images::ImageState;
 use crate::agent::takeover::MissingImage;
 use crate::engine::docker::images::{LocalImages, MAX_LAYER_BYTES};
 use crate::engine::docker::registry::Login;
@@ -71,15 +72,26 @@ pub(crate) enum Answer {
     Busy,
 }
 
+/// The pulls of one image that have not made it usable.
+#[derive(Clone, Debug)]
+pub(crate) struct FailedPulls {
+    pub(crate) count: u32,
+    pub(crate) last: BootTime,
+    pub(crate) why: String,
+}
+
 /// This node's images, and the way to those of others.
 pub(crate) struct ImageStore {
     pub(crate) local: LocalImages,
     peers: Arc<dyn Transport>,
     given: Semaphore,
-    /// What was here when it was last looked for.
-    pub(crate) at_hand: Mutex<BTreeSet<String>>,
-    /// What could not be fetched when it was last looked for.
-    pub(crate) unavailable: Mutex<BTreeSet<String>>,
+    /// The result of each wanted image's last check.
+    pub(crate) states: Mutex<BTreeMap<String, ImageState>>,
+    pub(crate) failed_pulls: Mutex<HashMap<String, FailedPulls>>,
+    /// Since when each image has been on too few nodes.
+    pub(crate) short_since: Mutex<HashMap<String, BootTime>>,
+    /// What this node's Docker runs, once it has said so.
+    pub(crate) architecture: Mutex<Option<String>>,
     /// For each image that a deployment is fetching, the user's login.
     pub(crate) logins: Mutex<HashMap<String, Login>>,
     /// One fetches an image; who wants the same one waits.
@@ -88,42 +100,51 @@ pub(crate) struct ImageStore {
 
 impl ImageStore {
     pub(crate) fn new(docker: &Path, peers: Arc<dyn Transport>) -> Arc<Self> {
-        let (local, given) = (LocalImages(docker.to_owned()), Semaphore::new(MAX_GIVEN));
-        let (at_hand, unavailable, turns) = (Mutex::default(), Mutex::default(), Mutex::default());
         Arc::new(Self {
-            local,
+            local: LocalImages(docker.to_owned()),
             peers,
-            given,
-            at_hand,
-            unavailable,
+            given: Semaphore::new(MAX_GIVEN),
+            states: Mutex::default(),
+            failed_pulls: Mutex::default(),
+            short_since: Mutex::default(),
+            architecture: Mutex::default(),
             logins: Mutex::default(),
-            turns,
+            turns: Mutex::default(),
         })
+    }
+
+    /// What this node's Docker runs, as images name it.
+    pub(crate) async fn architecture(&self) -> Result<String, String> {
+        if let Some(known) = locked(&self.architecture).clone() {
+            return Ok(known);
+        }
+        let found = self.local.architecture().await?;
+        Ok(locked(&self.architecture).get_or_insert(found).clone())
     }
 
     /// Whether the service could start here without waiting for an image, as far as is known.
     pub(crate) fn suffice_for(&self, service: &ServiceSpec) -> bool {
         let container = service.engine.container();
-        container.is_none_or(|container| locked(&self.at_hand).contains(&container.pinned_image()))
+        container.is_none_or(|container| self.missing(&container.pinned_image()).is_none())
     }
 
     /// The image, if it was not here when it was last looked for.
     pub(crate) fn missing(&self, image: &str) -> Option<MissingImage> {
-        let fetch_failed = locked(&self.unavailable).contains(image);
-        let is_here = locked(&self.at_hand).contains(image);
-        (!is_here).then(|| MissingImage { name: image.to_owned(), fetch_failed })
+        let fetch_failed = match locked(&self.states).get(image) {
+            Some(ImageState::Held) => return None,
+            Some(ImageState::Failed | ImageState::Foreign) => true,
+            Some(ImageState::Fetching) | None => false,
+        };
+        Some(MissingImage { name: image.to_owned(), fetch_failed })
     }
 
-    /// Notes whether an image is here; says whether it has come.
-    pub(crate) fn note(&self, image: &str, is_here: bool) -> bool {
-        let mut at_hand = locked(&self.at_hand);
-        if is_here {
-            locked(&self.unavailable).remove(image);
-            return at_hand.insert(image.to_owned());
+    /// Records the result of a check, and returns whether it is news. An image stays foreign until it is here.
+    pub(crate) fn note(&self, image: &str, state: ImageState) -> bool {
+        let mut states = locked(&self.states);
+        if state != ImageState::Held && states.get(image) == Some(&ImageState::Foreign) {
+            return false;
         }
-        locked(&self.unavailable).insert(image.to_owned());
-        at_hand.remove(image);
-        false
+        states.insert(image.to_owned(), state) != Some(state)
     }
 
     pub(crate) fn turn(&self, image: &str) -> Arc<tokio::sync::Mutex<()>> {

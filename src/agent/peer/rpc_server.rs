@@ -15,11 +15,12 @@ use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
 use crate::agent::api::reports::own_page;
-use crate::agent::api::{image_pins, rollout, stats};
+use crate::agent::api::{image_pins, project_images, rollout, stats};
 use crate::agent::catalog::inventory;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::require_master;
 use crate::agent::context::takeover::own_condition;
+use crate::agent::maintenance::local_data;
 use crate::agent::migration::replace;
 use crate::agent::migration::start::{resolve_move, start_move};
 use crate::agent::migration::{connections, estimate, promote, relief, rollback};
@@ -88,6 +89,12 @@ impl Handler for RpcServer {
                     }
                     Either::Right(AddedRequest::ExpectSessions(all)) => {
                         connections::expect(&cx, all)
+                    }
+                    Either::Right(AddedRequest::InspectImage(request)) => {
+                        return rpc::encode(&project_images::own(&cx, &request).await);
+                    }
+                    Either::Right(AddedRequest::MeasureLocalData) => {
+                        return rpc::encode(&local_data::refresh(&cx).await);
                     }
                     Either::Right(AddedRequest::MemberState(id)) => {
                         return rpc::encode(&turns::state(&cx, id));

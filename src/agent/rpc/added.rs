@@ -1,12 +1,16 @@
 //! The requests that release 0.2 does not know. They are sent in place of a [`super::Request`], which
 //! is public and exhaustive, and so cannot gain variants.
 
+use std::collections::BTreeMap;
+
 use flocker_base::{Epoch, Name, ServiceId, StoreId, VolumeId};
+use flocker_gossip::model::PullPolicy;
 use flocker_proxy::Returning;
 use flocker_replicate::Guid;
 use serde::{Deserialize, Serialize};
 
 use crate::api::ReplaceRequest;
+use crate::manifest::SecretValue;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AddedRequest {
@@ -20,6 +24,10 @@ pub(crate) enum AddedRequest {
     Replace(ReplaceRequest),
     /// Answered with the version of a scheduled job's history, after a short wait for this one.
     JobVersion(ServiceId, Option<(Epoch, u64)>),
+    /// Answered with a `Result` of the image's [`ImageLayout`].
+    InspectImage(Box<InspectImage>),
+    /// Measures the files outside volumes now. Answered with the annotations that this has set.
+    MeasureLocalData,
 }
 
 /// Replaces members with their state in a snapshot, or removes them.
@@ -49,4 +57,29 @@ pub(crate) struct MemberState {
     /// The ids of its pending update, and of one that was rolled back.
     pub(crate) pending: Option<u64>,
     pub(crate) failed: Option<u64>,
+}
+
+/// An image that a deployment needs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct InspectImage {
+    pub(crate) image: String,
+    pub(crate) platform: Option<String>,
+    /// How to get the image first. Without this it is inspected only if it is there.
+    pub(crate) fetch: Option<PullPolicy>,
+    /// The user's login for its registry. It is not stored.
+    pub(crate) logins: BTreeMap<String, SecretValue>,
+}
+
+/// The settings of an image that say where its containers keep data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ImageLayout {
+    pub(crate) volumes: Vec<String>,
+    pub(crate) entrypoint: Vec<String>,
+    pub(crate) command: Vec<String>,
+    /// Each is `NAME=VALUE`.
+    pub(crate) environment: Vec<String>,
+    pub(crate) working_dir: String,
+    /// Why `pull_policy: always` did not refresh the image.
+    pub(crate) pull_error: Option<String>,
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bollard::Docker as Client;
 use bollard::errors::Error;
+use bollard::models::ImageInspect;
 use bollard::query_parameters::{
     CreateImageOptions, ImportImageOptions, ListImagesOptions, RemoveImageOptions, TagImageOptions,
 };
@@ -24,6 +25,10 @@ const LOOK_DEADLINE: Duration = Duration::from_secs(10);
 const LOAD_SECONDS: u64 = 3600;
 /// It writes all layers to its disk before it gives the first byte.
 const SAVE_SECONDS: u64 = 1800;
+
+/// From this version on, Docker's API says where an image came from.
+const ORIGIN_API: bollard::ClientVersion =
+    bollard::ClientVersion { major_version: 1, minor_version: 53 };
 
 /// Most images whose layers are looked at.
 const MAX_COMPARED: usize = 500;
@@ -50,6 +55,58 @@ impl ImageIdentity {
     #[must_use]
     pub fn created_ms(&self) -> u64 {
         created(&self.created).unwrap_or_default()
+    }
+}
+
+/// An image's identity, origin and defaults.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ImageDetails {
+    /// Its id, architecture and digest.
+    pub identity: ImageIdentity,
+    /// Whether Docker confirms that the digest is a registry's.
+    pub is_pulled: bool,
+    /// Its `VOLUME` paths, sorted.
+    pub volumes: Vec<String>,
+    /// Its `ENTRYPOINT`.
+    pub entrypoint: Vec<String>,
+    /// Its `CMD`.
+    pub command: Vec<String>,
+    /// Its variables, as `NAME=VALUE`.
+    pub environment: Vec<String>,
+    /// Its `WORKDIR`, or nothing.
+    pub working_dir: String,
+}
+
+impl ImageDetails {
+    /// `None` if the content is missing: the containerd image store then reports no architecture.
+    fn new(image: &str, found: ImageInspect, reports_origin: bool) -> Option<Self> {
+        let architecture = found.architecture.filter(|name| !name.is_empty())?;
+        let id = found.id.unwrap_or_default();
+        let tagged = with_tag(registry::short_name(image.split('@').next()?));
+        let (repository, _) = tagged.rsplit_once(':')?;
+        let prefix = format!("{repository}@");
+        let digest =
+            found.repo_digests.into_iter().flatten().find(|name| name.starts_with(&prefix));
+        let pulls = found.identity.and_then(|identity| identity.pull).unwrap_or_default();
+        let mut sources = pulls.iter().filter_map(|pull| pull.repository.as_deref());
+        // The containerd image store gives every image a digest, which is its id.
+        let is_pulled = digest.as_ref().is_some_and(|digest| !digest.ends_with(&id))
+            || sources.any(|source| registry::short_name(source) == repository);
+        let digest = digest.filter(|_| is_pulled || !reports_origin);
+        let created = found.created.unwrap_or_default();
+        let config = found.config.unwrap_or_default();
+        let mut volumes = config.volumes.unwrap_or_default();
+        volumes.sort();
+        Some(Self {
+            identity: ImageIdentity { id, architecture, digest, created },
+            is_pulled,
+            volumes,
+            entrypoint: config.entrypoint.unwrap_or_default(),
+            command: config.cmd.unwrap_or_default(),
+            environment: config.env.unwrap_or_default(),
+            working_dir: config.working_dir.unwrap_or_default(),
+        })
     }
 }
 
@@ -93,22 +150,26 @@ impl LocalImages {
     /// # Errors
     /// Docker does not answer.
     pub async fn identify(&self, image: &str) -> Result<Option<ImageIdentity>, String> {
-        let asked = async { Ok(connect(&self.0).await?.inspect_image(image).await) };
-        let found = match self.soon(asked).await? {
-            Ok(found) => found,
-            Err(Error::DockerResponseServerError { status_code: 404, .. }) => return Ok(None),
-            Err(error) => return Err(format!("cannot inspect image '{image}': {}", words(&error))),
+        let identity = self.details(image).await?.map(|details| details.identity);
+        Ok(identity.filter(|identity| !identity.id.is_empty()))
+    }
+
+    /// Describes an image; `None` if it is not here, or incomplete.
+    ///
+    /// # Errors
+    /// Docker does not answer.
+    pub async fn details(&self, image: &str) -> Result<Option<ImageDetails>, String> {
+        let asked = async {
+            let client = connect(&self.0).await?;
+            match client.inspect_image(image).await {
+                Ok(found) => {
+                    Ok(ImageDetails::new(image, found, client.client_version() >= ORIGIN_API))
+                }
+                Err(Error::DockerResponseServerError { status_code: 404, .. }) => Ok(None),
+                Err(error) => Err(format!("cannot inspect image '{image}': {}", words(&error))),
+            }
         };
-        let named = with_tag(registry::short_name(image));
-        let prefix = format!("{}@", named.rsplit_once(':').map_or(image, |(repo, _)| repo));
-        // The containerd image store has an id, but no architecture, for an image whose content is missing.
-        let architecture = found.architecture.filter(|it| !it.is_empty());
-        Ok(found.id.zip(architecture).map(|(id, architecture)| ImageIdentity {
-            id,
-            architecture,
-            digest: found.repo_digests.into_iter().flatten().find(|it| it.starts_with(&prefix)),
-            created: found.created.unwrap_or_default(),
-        }))
+        self.soon(asked).await
     }
 
     /// Gives an image here another name.
@@ -206,6 +267,18 @@ impl LocalImages {
         let client: Client = connect_for(&self.0, SAVE_SECONDS).await?;
         let one = with_tag(image);
         Ok(client.export_image(&one).map_err(|error| io::Error::other(words(&error))))
+    }
+
+    /// The same, but the stream ends with an error if the archive lacks a layer. The containerd image
+    /// store may leave one out without saying so.
+    ///
+    /// # Errors
+    /// Docker does not answer.
+    pub async fn save_checked(
+        &self,
+        image: &str,
+    ) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + use<>, String> {
+        Ok(layers::checked(self.save(image).await?))
     }
 
     /// The same without its lowest `skipped` layers, for a Docker that [has them](Self::has_of).
@@ -319,5 +392,25 @@ mod tests {
             assert_eq!(created(text), Some(86_400_500), "{text}");
         }
         assert_eq!(created(""), None);
+    }
+
+    #[test]
+    fn a_digest_that_is_the_id_counts_only_if_the_image_may_have_been_pulled() {
+        let hub = format!("{}/library/app", registry::DEFAULT);
+        for (digest, source, reports_origin, expected) in [
+            ("app@sha256:bb", None, true, (true, true)),
+            ("app@sha256:aa", Some(hub.as_str()), true, (true, true)),
+            ("app@sha256:aa", Some("host.test/other"), true, (false, false)),
+            ("app@sha256:aa", None, true, (false, false)),
+            ("app@sha256:aa", None, false, (true, false)),
+        ] {
+            let found = serde_json::json!({
+                "Id": "sha256:aa", "Architecture": "amd64", "RepoDigests": [digest],
+                "Identity": {"Pull": [{"Repository": source}]},
+            });
+            let found = serde_json::from_value(found).expect("an image");
+            let details = ImageDetails::new("app:1", found, reports_origin).expect("complete");
+            assert_eq!((details.identity.digest.is_some(), details.is_pulled), expected);
+        }
     }
 }

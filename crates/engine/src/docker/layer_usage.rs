@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::overlay;
+use super::{LayerUsage, overlay};
 
 /// Directories with these names hold nothing that is meant to last.
 const TRANSIENT: [&str; 8] =
@@ -13,15 +13,45 @@ const TRANSIENT: [&str; 8] =
 const MAX_ENTRIES: usize = 50_000;
 const MAX_DEPTH: usize = 32;
 
-/// See [`crate::Engine::written_outside_mounts`].
-pub(crate) fn of_process(pid: u32) -> Option<(PathBuf, u64)> {
-    let mut budget = MAX_ENTRIES;
-    Some(measure(&overlay::upper_of_process(pid)?, Path::new("/"), &mut budget))
+/// The extensions of the files of Redis and SQLite.
+const DATABASE_FILES: [&str; 4] = ["rdb", "aof", "sqlite", "sqlite3"];
+
+/// See [`crate::Engine::layer_usage`].
+pub(crate) fn of_process(pid: u32) -> Option<LayerUsage> {
+    Some(of_directory(&overlay::upper_of_process(pid)?, MAX_ENTRIES))
+}
+
+fn of_directory(upper: &Path, mut budget: usize) -> LayerUsage {
+    let mut usage = LayerUsage::default();
+    (usage.directory, usage.bytes) = measure(upper, Path::new("/"), &mut budget, &mut usage);
+    usage.paths.sort();
+    usage.paths.dedup_by(|inner, outer| inner.starts_with(outer));
+    usage
+}
+
+/// Notes where a file is. Empty files are left out: they are locks, or mount points.
+fn note_file(directory: &Path, name: &Path, usage: &mut LayerUsage) {
+    let path =
+        if directory.parent().is_some() { directory.to_owned() } else { directory.join(name) };
+    if usage.paths.last() != Some(&path) {
+        usage.paths.push(path);
+    }
+    // RPM keeps its list of packages in SQLite.
+    if DATABASE_FILES.iter().any(|known| name.extension() == Some(known.as_ref()))
+        && !directory.ends_with("rpm")
+    {
+        usage.database.get_or_insert_with(|| directory.to_owned());
+    }
 }
 
 /// Returns the deepest directory that holds most of the data, and the bytes in all. The container sees
 /// `directory` as `seen_as`.
-fn measure(directory: &Path, seen_as: &Path, budget: &mut usize) -> (PathBuf, u64) {
+fn measure(
+    directory: &Path,
+    seen_as: &Path,
+    budget: &mut usize,
+    usage: &mut LayerUsage,
+) -> (PathBuf, u64) {
     let (mut total, mut largest) = (0_u64, (PathBuf::new(), 0));
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let Some(left) = budget.checked_sub(1) else { break };
@@ -29,10 +59,13 @@ fn measure(directory: &Path, seen_as: &Path, budget: &mut usize) -> (PathBuf, u6
         let (Ok(metadata), name) = (entry.metadata(), entry.file_name()) else { continue };
         if !metadata.is_dir() {
             total += metadata.len().min(metadata.blocks() * 512);
+            if metadata.is_file() && metadata.len() > 0 {
+                note_file(seen_as, Path::new(&name), usage);
+            }
         } else if TRANSIENT.iter().all(|transient| name != *transient)
             && seen_as.components().count() < MAX_DEPTH
         {
-            let below = measure(&entry.path(), &seen_as.join(name), budget);
+            let below = measure(&entry.path(), &seen_as.join(name), budget, usage);
             total += below.1;
             largest = std::cmp::max_by_key(largest, below, |(_, bytes)| *bytes);
         }
@@ -55,7 +88,14 @@ mod tests {
             fs::write(root.path().join(directory).join("file"), vec![1; bytes]).expect("writes");
         }
         std::os::unix::fs::symlink("var/log", root.path().join("link")).expect("links");
-        assert_eq!(measure(root.path(), Path::new("/"), &mut 100), ("/srv/up".into(), 900));
-        assert_eq!(measure(root.path(), Path::new("/"), &mut 0), ("/".into(), 0));
+        let usage = of_directory(root.path(), 100);
+        assert_eq!((usage.directory, usage.bytes, usage.database), ("/srv/up".into(), 900, None));
+        assert_eq!(usage.paths, ["/etc", "/srv/up/a", "/srv/up/b"].map(PathBuf::from));
+        assert_eq!(of_directory(root.path(), 0).bytes, 0);
+
+        fs::write(root.path().join("srv/dump.rdb"), "1").expect("writes");
+        let usage = of_directory(root.path(), 100);
+        assert_eq!(usage.database, Some("/srv".into()));
+        assert_eq!(usage.paths, ["/etc", "/srv"].map(PathBuf::from));
     }
 }

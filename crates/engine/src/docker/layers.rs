@@ -3,9 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _};
+use flocker_base::sync::locked;
+use futures_util::{Stream, StreamExt as _, stream};
 use serde::Deserialize;
 
 /// Archives are made of these.
@@ -46,14 +48,55 @@ pub(crate) async fn first(
             list.extend(only_list.pass(&piece?)?);
         }
     }
-    let text = list.get(BLOCK..).unwrap_or_default();
-    let end = text.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-    let listed: Vec<Listed> = serde_json::from_slice(&text[..end]).map_err(io::Error::other)?;
+    let listed = parse_list(&list)?;
     let [Listed { layers }] = &listed[..] else { return Ok(BTreeSet::new()) };
     let (first, later) = layers.split_at(count.min(layers.len()));
     // A link may lead to any of them.
     let left_out = first.iter().filter(|file| !has_links && !later.contains(file));
     Ok(left_out.cloned().collect())
+}
+
+/// Reads the manifest from its header and padded content.
+fn parse_list(entry: &[u8]) -> io::Result<Vec<Listed>> {
+    let text = entry.get(BLOCK..).unwrap_or_default();
+    let end = text.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    serde_json::from_slice(&text[..end]).map_err(io::Error::other)
+}
+
+/// Passes an archive on, and fails at its end if it lacks its manifest or a layer. An archive that
+/// [`Filter`] cannot read, such as one with a file above [`MAX_FILE`], is not judged.
+pub(crate) fn checked(
+    archive: impl Stream<Item = io::Result<Bytes>> + Send,
+) -> impl Stream<Item = io::Result<Bytes>> + Send {
+    let names = Arc::new(Mutex::new(BTreeSet::new()));
+    let seen = Arc::clone(&names);
+    let mut only_list = Filter::new(move |file: &File<'_>| {
+        locked(&seen).insert(file.name.to_owned());
+        file.name == LIST && file.bytes <= MAX_LIST
+    });
+    let mut list = Vec::new();
+    let mut is_readable = true;
+    archive.map(Some).chain(stream::iter([None])).map(move |piece| -> io::Result<Bytes> {
+        let Some(piece) = piece.transpose()? else {
+            let names = locked(&names);
+            let listed = parse_list(&list).unwrap_or_default();
+            let mut layers = listed.iter().flat_map(|image| &image.layers);
+            let is_complete = !listed.is_empty() && layers.all(|layer| names.contains(layer));
+            if is_readable && !names.is_empty() && !is_complete {
+                return Err(io::Error::other(
+                    "Docker exported the image without all of its layers",
+                ));
+            }
+            return Ok(Bytes::new());
+        };
+        if is_readable {
+            match only_list.pass(&piece) {
+                Ok(kept) => list.extend(kept),
+                Err(_) => is_readable = false,
+            }
+        }
+        Ok(piece)
+    })
 }
 
 /// Passes an archive on that comes in pieces, but for the files that are not wanted.
@@ -119,7 +162,6 @@ fn file(header: &[u8]) -> io::Result<File<'_>> {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::stream;
     use proptest::prelude::*;
 
     use super::*;
@@ -155,6 +197,16 @@ mod tests {
         assert_eq!(first_of(&plain, 9).await, ["a/layer.tar", "b/layer.tar"]);
         let linked = archive(&[("b/layer.tar", b'2', b""), (LIST, b'0', LAYERS)]);
         assert_eq!(first_of(&linked, 2).await, [""; 0]);
+    }
+
+    #[tokio::test]
+    async fn an_archive_without_a_layer_or_its_manifest_is_an_error() {
+        let files: [(&str, u8, &[u8]); 3] =
+            [("a/layer.tar", b'0', b"1"), ("b/layer.tar", b'0', b"2"), (LIST, b'0', LAYERS)];
+        for (range, is_complete) in [(0..3, true), (1..3, false), (0..2, false)] {
+            let pieces = checked(stream::iter([Ok(Bytes::from(archive(&files[range])))]));
+            assert_eq!(pieces.collect::<Vec<_>>().await.iter().all(Result::is_ok), is_complete);
+        }
     }
 
     proptest! {

@@ -62,9 +62,20 @@ pub(super) fn read(mut fields: Section, reserves: Resources, log: &mut Log) -> P
 }
 
 fn rule<T: FromStr<Err = RuleError>>(node: &Node, path: &str) -> Result<T, Problem> {
-    read::text(node, path)?.parse().map_err(|error: RuleError| {
+    with_architecture_label(&read::text(node, path)?).parse().map_err(|error: RuleError| {
         Problem::new(node.line, path, error.to_string()).hint("see docs/PLACEMENT.md")
     })
+}
+
+/// Rewrites Swarm's `node.platform.arch` as the built-in label, whose values are those of images.
+fn with_architecture_label(rule: &str) -> String {
+    match rule.trim().to_ascii_lowercase().strip_prefix("node.platform.arch") {
+        Some(rest) if rest.is_empty() || rest.starts_with([' ', '=', '!']) => {
+            let rest = rest.replace("x86_64", "amd64").replace("aarch64", "arm64");
+            format!("node.labels.platform.arch{rest}")
+        }
+        _ => rule.to_owned(),
+    }
 }
 
 fn service(node: &Node, path: &str) -> Result<Name, Problem> {

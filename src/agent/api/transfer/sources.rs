@@ -11,7 +11,7 @@ use flocker_gossip::model::ProjectSpec;
 
 use super::Site;
 use super::findings::{Machine, host_paths, is_data, volumes_for};
-use crate::agent::deploy::project::{ImageVolumes, Resolved, repository};
+use crate::agent::deploy::project::{Images, Resolved, repository};
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::docker::inventory::Container;
 use crate::manifest::ServiceDraft;
@@ -56,7 +56,7 @@ struct Slot {
 pub(super) struct Sources<'a> {
     pub(super) project: &'a Project,
     pub(super) resolved: &'a Resolved,
-    pub(super) images: &'a ImageVolumes,
+    pub(super) images: &'a Images,
     pub(super) machine: Option<&'a Machine>,
     /// The writable relative paths that the client can send.
     pub(super) local: &'a BTreeSet<Name>,
@@ -142,6 +142,16 @@ impl Sources<'_> {
                      {service}; check -f and --profile"
                 ));
             }
+            let kept =
+                self.resolved.record.image_volumes.iter().filter(|(own, _)| own.as_str() == key);
+            for path in kept.flat_map(|(_, paths)| paths) {
+                if mounts.iter().all(|mount| !Path::new(path).starts_with(&mount.target)) {
+                    warnings.push(format!(
+                        "{path} of {name} on {on} is in no volume, and is left behind: copy it \
+                         with 'docker cp' and 'flocker volume import'"
+                    ));
+                }
+            }
             let left = mounts.iter().filter(|mount| {
                 let mut mounted = drafts.iter().flat_map(|draft| host_paths(&draft.engine));
                 let mut files = self.project.storage.files.iter();
@@ -199,8 +209,12 @@ impl Sources<'_> {
     fn uses<'a>(&self, service: &Name, draft: &'a ServiceDraft) -> Vec<(Option<&'a Name>, Use)> {
         let image =
             draft.engine.container().and_then(|container| self.images.get(&container.image));
-        let image_volumes: Vec<PathBuf> =
-            image.into_iter().flatten().flatten().map(Into::into).collect();
+        let image_volumes: Vec<PathBuf> = image
+            .into_iter()
+            .flatten()
+            .flat_map(|layout| &layout.volumes)
+            .map(Into::into)
+            .collect();
         let used = |target: &str, subpath: &str| Use {
             service: service.clone(),
             target: target.into(),

@@ -85,8 +85,9 @@ impl Transport for Nobody {
 #[test]
 fn an_image_comes_once_until_it_is_gone() {
     let images = ImageStore::new(Path::new("/nowhere"), Arc::new(Nobody));
-    let noted = [true, true, false, true].map(|is_here| images.note("postgres:17", is_here));
-    assert_eq!(noted, [true, false, false, true]);
+    let noted = [ImageState::Held, ImageState::Held, ImageState::Failed, ImageState::Held]
+        .map(|state| images.note("postgres:17", state));
+    assert_eq!(noted, [true, false, true, true]);
 }
 
 /// Nothing is asked of Docker for it: there is none.

@@ -1,7 +1,8 @@
 //! Images that are missing, pruned or incomplete, on nodes whose Docker is a fake.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
+use flocker_gossip::model::{ContainerOptions, ImagePin, PullPolicy};
 use tokio::sync::mpsc;
 
 use super::*;
@@ -37,12 +38,6 @@ fn an_image_that_a_rollback_wants_again_is_checked_at_once() {
     assert!(begins(&mut schedule, "app:1"));
 }
 
-#[test]
-fn an_image_for_another_processor_does_not_run() {
-    assert!(!runs_on("arm64", "amd64") && !runs_on("amd64", "arm64"));
-    assert!(runs_on("amd64", "amd64") && runs_on("386", "amd64") && runs_on("arm", "arm64"));
-}
-
 #[tokio::test]
 async fn an_incomplete_image_is_not_usable_though_it_has_the_pinned_id() {
     let mut cluster = TestCluster::with_containers(1).await;
@@ -56,7 +51,8 @@ async fn an_incomplete_image_is_not_usable_though_it_has_the_pinned_id() {
         source: None,
     };
     let options = ContainerOptions { pull_policy: PullPolicy::Never, ..Default::default() };
-    let error = have_pinned(cx, None, ("app", &pin), &options).await.expect_err("it is missing");
+    let error =
+        fetch::have_pinned(cx, None, ("app", &pin), &options).await.expect_err("it is missing");
     assert!(error.to_string().contains("cannot be pulled"), "{error}");
 
     let error = have(cx, None, "app").await.expect_err("a pull leaves it as it is");
@@ -70,7 +66,7 @@ async fn a_replica_gets_a_pruned_image_back() {
     let master = cluster.running("app").await.0.cx.me;
     let replica = cluster.nodes.iter().position(|it| it.cx.me != master).expect("a replica");
     let images = &cluster.nodes[replica].cx.images;
-    let has_image = async || locked(&images.at_hand).contains("app").then_some(());
+    let has_image = async || images.missing("app").is_none().then_some(());
     eventually("the replica has the image", has_image).await;
 
     let pulled = Arc::new(AtomicBool::new(false));
@@ -124,4 +120,98 @@ async fn every_node_would_start_the_image_that_one_got_under_the_same_tag() {
             assert!(wanted_here(&node.cx).contains_key(expected));
         }
     }
+}
+
+async fn until_warning(cluster: &TestCluster, text: &str) {
+    eventually(text, async || {
+        let status = cluster.nodes[0].api.status().await.ok()?;
+        status.attention.iter().any(|entry| entry.text.contains(text)).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_failed_pull_is_repeated_ever_more_seldom() {
+    assert_eq!(
+        [1, 2, 3, 7, u32::MAX].map(|count| fetch::pull_backoff(count).as_secs()),
+        [15, 30, 60, 600, 600]
+    );
+    let mut cluster = TestCluster::with_containers(1).await;
+    cluster.up(&file("app")).await;
+    let pulls = Arc::new(AtomicU32::new(0));
+    let counter = Arc::clone(&pulls);
+    cluster.override_docker(0, move |request| {
+        counter.fetch_add(request.contains("/images/create").into(), Ordering::SeqCst);
+        request.contains("/images/").then_some(NO_IMAGE)
+    });
+    until_warning(&cluster, "image app of service app is on no live node").await;
+    have(&cluster.nodes[0].cx, None, "app").await.expect_err("it is still missing");
+    assert_eq!(pulls.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test]
+async fn three_of_five_nodes_keep_an_image_and_a_lost_holder_is_replaced() {
+    let cluster = TestCluster::with_containers(5).await;
+    cluster.up("services: {app: {image: app}}").await;
+    let cx = &cluster.nodes[0].cx;
+    let holders = async || {
+        let holders = copies(cx, &cx.map_view()).pop()?.holders;
+        (holders.len() >= 3).then_some(holders)
+    };
+    let first = eventually("three nodes have it", holders).await;
+    for lost in (1..5).filter(|node| first.contains(&cluster.nodes[*node].cx.me)).take(2) {
+        cluster.set_liveness(lost, flocker_gossip::membership::Liveness::Suspected);
+    }
+    assert_ne!(eventually("three live nodes have it", holders).await, first);
+}
+
+#[tokio::test]
+async fn the_only_copy_of_an_image_is_a_warning_and_holds_up_a_removal() {
+    use crate::api::NodeOperations as _;
+
+    let mut cluster = TestCluster::with_containers(2).await;
+    cluster.override_docker(0, |request| request.contains("/images/").then_some(NO_IMAGE));
+    cluster.up("services: {app: {image: app}}").await;
+    let holder = &cluster.nodes[1].cx.name;
+    until_warning(&cluster, &format!("image app of service app is only on {holder}")).await;
+    let details = cluster.nodes[0].api.node(holder.to_string()).await.expect("a node");
+    assert!(details.removal_needs_force.concat().contains("image of service app"));
+}
+
+#[tokio::test]
+async fn services_run_only_on_the_architecture_of_their_image_or_their_constraint() {
+    const BUILT: (u16, &str) = (200, r#"{"Id":"sha256:aa","Architecture":"amd64"}"#);
+    let mut cluster = TestCluster::with_containers(2).await;
+    let pulled = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&pulled);
+    cluster.override_docker(0, |request| request.contains("/images/built").then_some(BUILT));
+    cluster.override_docker(1, move |request| {
+        flag.fetch_or(request.contains("/images/create"), Ordering::SeqCst);
+        request.contains("/images/built").then_some(NO_IMAGE)
+    });
+    for (node, architecture) in cluster.nodes.iter().zip(["amd64", "arm64"]) {
+        *locked(&node.cx.images.architecture) = Some(architecture.to_owned());
+        eventually("the architecture is known", async || {
+            let view = cluster.nodes[0].cx.map_view();
+            (state::images::architecture(&view, node.cx.me) == Some(architecture)).then_some(())
+        })
+        .await;
+    }
+    cluster
+        .up("services:
+  web: {image: built, deploy: {replicas: 2}}
+  one: {image: built, volumes: [/data]}
+  two: {image: built, volumes: [/data]}
+  arm: {image: app, deploy: {placement: {constraints: [node.platform.arch == aarch64]}}}")
+        .await;
+    cluster.settle().await;
+    for (service, expected) in [("web", 0), ("one", 0), ("two", 0), ("arm", 1)] {
+        let instances = cluster.instances(service).await;
+        assert!(
+            instances.iter().all(|(node, _)| node.cx.me == cluster.nodes[expected].cx.me),
+            "{service}"
+        );
+    }
+    until_warning(&cluster, "it does not exist for arm64").await;
+    assert!(!pulled.load(Ordering::SeqCst), "a registry's image of that name is not the built one");
 }

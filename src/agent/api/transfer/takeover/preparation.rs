@@ -24,7 +24,7 @@ use crate::agent::context::rpc_client::call_peer;
 use crate::agent::deploy::project::history::History;
 use crate::agent::deploy::project::mounts::{Content, MountChange};
 use crate::agent::deploy::project::rules::{prefer_one_region, rules};
-use crate::agent::deploy::project::{ImageVolumes, Resolution, Resolved};
+use crate::agent::deploy::project::{Images, Resolution, Resolved};
 use crate::agent::rpc::Request;
 use crate::agent::{deploy, service};
 use crate::api::{ApiError, ErrorCode, ProjectRequest, StepState};
@@ -45,7 +45,7 @@ pub(super) struct Prepared {
     pub(super) mounts: Vec<MountChange>,
     rules: placement::Rules,
     /// The images that this node has.
-    images: ImageVolumes,
+    images: Images,
     pub(super) tasks: Vec<Task>,
     pub(super) notes: Vec<String>,
 }
@@ -123,16 +123,26 @@ impl Coordinator {
                 *source = VolumeSource::Named(name.clone());
             }
         }
-        if !request.plan {
+        let images = if request.plan {
+            project_images::inspect(&cx, &request.project.deployment).await
+        } else {
             registry_logins::check(&request.logins)?;
             bundles::check(&cx, &mut request.project.storage)?;
-            while let Err(late) = self.ops.fetches.fetch(&cx, &request).await {
-                self.user.note(format!("pulling {}", late.join(", "))).await;
+            loop {
+                match self
+                    .ops
+                    .fetches
+                    .fetch(&cx, &request.project.deployment, &request.logins)
+                    .await
+                {
+                    Ok(images) => break images,
+                    Err(late) => self.user.note(format!("pulling {}", late.join(", "))).await,
+                }
             }
-        }
-        let images = project_images::inspect(&cx, &request.project.deployment).await;
+        };
         let Resolution { resolved, mut history, mut mounts } =
             projects::preview(&cx, request.clone(), Some(&directory), &images)?;
+        project_images::require(&cx, &resolved.deployment, &images)?;
         let mut rules = rules(&request.project, &resolved.record, &resolved.deployment)?;
         if placement::has_regions(&cx) {
             prefer_one_region(&mut rules, &resolved.deployment);
@@ -251,7 +261,11 @@ impl Coordinator {
                 call_peer(cx, node, &request, WORK_TIMEOUT).await.map(drop)
             };
             // A node that fails now can still get the image from this one later.
-            if is_required && !prepared.images.contains_key(image) { fetched } else { Ok(()) }
+            if is_required && !matches!(prepared.images.get(image), Some(Ok(_))) {
+                fetched
+            } else {
+                Ok(())
+            }
         };
         try_join_all(wanted.into_iter().map(fetch)).await.map(drop)
     }

@@ -14,7 +14,7 @@ use crate::agent::context::placement::{
 use crate::agent::placement::allocate::Candidate;
 use crate::agent::placement::instances::{self, Site};
 use crate::agent::service::stateless::singleton::is_singleton;
-use crate::agent::state::{local_data, stateless};
+use crate::agent::state::{images, local_data, stateless};
 
 /// The services with rules, each with how many instances run and its volume's master.
 pub(super) type Rules = Vec<(ServiceId, PlacementRules, u16, Option<StoreId>)>;
@@ -33,7 +33,13 @@ pub(super) fn rules(view: &MapView) -> Rules {
             .located(|it| nodes.get(it).cloned().unwrap_or_default(), |it| region_of(view, it));
         (service.id, rules, if service.stopped { 0 } else { service.instances }, master)
     };
-    ruled(view).map(entry).collect()
+    let exclusions =
+        view.services().filter(|service| service.spec.volume.is_none()).filter_map(|service| {
+            let constraints = images::exclusions(view, &service.spec);
+            let rules = PlacementRules { constraints, ..PlacementRules::default() };
+            (!rules.is_empty()).then_some((service.spec.id, rules, 0, None))
+        });
+    ruled(view).map(entry).chain(exclusions).collect()
 }
 
 /// `runs` are the node's instances by definition. They are kept only where they matter, since they change often.

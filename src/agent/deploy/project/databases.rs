@@ -1,0 +1,181 @@
+//! Finds the data directory of a known database, whose image may declare no `VOLUME` for it. Pure.
+
+use std::path::Path;
+
+use super::repository;
+use crate::agent::rpc::ImageLayout;
+use crate::manifest::ServiceDraft;
+
+type Words = &'static [&'static str];
+
+struct Database {
+    /// The last components of its images' repositories.
+    images: Words,
+    /// The names of its server.
+    programs: Words,
+    /// The options and variables that set its directory, in order of precedence.
+    settings: Words,
+    /// Its directory otherwise. Empty if it has none.
+    default: &'static str,
+}
+
+const fn database(
+    images: Words,
+    programs: Words,
+    settings: Words,
+    default: &'static str,
+) -> Database {
+    Database { images, programs, settings, default }
+}
+
+const WORKING_DIR: &str = ".";
+
+#[rustfmt::skip]
+const DATABASES: &[Database] = &[
+    database(&["bitnami/redis", "bitnamilegacy/redis"], &[], &["REDIS_DATA_DIR"], "/bitnami/redis/data"),
+    database(&["bitnami/valkey", "bitnamilegacy/valkey"], &[], &["VALKEY_DATA_DIR"], "/bitnami/valkey/data"),
+    database(&["redis-stack", "redis-stack-server"], &[], &["REDIS_DATA_DIR"], "/data"),
+    database(&["redis", "valkey", "keydb"], &["redis-server", "valkey-server", "keydb-server", "redict-server", "dragonfly"], &["--dir"], WORKING_DIR),
+    database(&["postgres", "postgis", "pgvector", "timescaledb"], &["postgres"], &["-D", "PGDATA"], ""),
+    database(&["mysql", "mariadb"], &["mysqld", "mariadbd"], &["--datadir"], "/var/lib/mysql"),
+    database(&["mongo"], &["mongod"], &["--dbpath"], "/data/db"),
+    database(&["elasticsearch"], &[], &["path.data"], "/usr/share/elasticsearch/data"),
+    database(&["opensearch"], &[], &["path.data"], "/usr/share/opensearch/data"),
+    database(&["mssql/server"], &["sqlservr"], &[], "/var/opt/mssql"),
+    database(&["qdrant"], &[], &["QDRANT__STORAGE__STORAGE_PATH"], "/qdrant/storage"),
+    database(&["meilisearch"], &["meilisearch"], &["--db-path", "MEILI_DB_PATH"], "/meili_data"),
+    database(&["typesense"], &["typesense-server"], &["--data-dir", "TYPESENSE_DATA_DIR"], ""),
+    database(&["etcd"], &["etcd"], &["--data-dir", "ETCD_DATA_DIR"], ""),
+    database(&["nats"], &["nats-server"], &["--store_dir", "-sd"], ""),
+];
+
+/// The words that may come before a program's name in a command.
+const LAUNCHERS: Words = &["sh", "bash", "ash", "exec", "env", "tini", "dumb-init", "then", "else"];
+
+/// Where a service keeps its data, if it runs a known database. A client in the same image has no such place.
+pub(super) fn data_directory(draft: &ServiceDraft, layout: &ImageLayout) -> Option<String> {
+    let container = draft.engine.container()?;
+    let entrypoint = container.entrypoint.as_ref().unwrap_or(&layout.entrypoint);
+    // The entry points of the official images put the server before options or a configuration file.
+    let runs_default = container.entrypoint.is_none()
+        && draft
+            .command
+            .first()
+            .is_none_or(|first| first.starts_with('-') || first.ends_with(".conf"));
+    let default = if runs_default { layout.command.join(" ") } else { String::new() };
+    if entrypoint.is_empty() && layout.command.is_empty() && runs_default {
+        return None;
+    }
+    let script = [entrypoint.join(" "), default, draft.command.join(" ")].join("\n");
+    let programs: Vec<_> = script.split([';', '&', '|', '\n']).filter_map(program).collect();
+    let repository = Path::new(repository(&container.image));
+    let database = DATABASES.iter().find(|database| {
+        database.programs.iter().any(|name| programs.contains(name))
+            || (runs_default && database.images.iter().any(|name| repository.ends_with(name)))
+    })?;
+    let setting = |name: &&str| {
+        if name.starts_with('-') {
+            return option(&script, name);
+        }
+        let of_image = || {
+            layout.environment.iter().find_map(|line| line.strip_prefix(*name)?.strip_prefix('='))
+        };
+        draft.environment.get(*name).map(String::as_str).or_else(of_image)
+    };
+    let directory = match database.settings.iter().find_map(setting).unwrap_or(database.default) {
+        // Any other working directory may hold an application's code, which a volume would keep from updates.
+        WORKING_DIR | "./" => {
+            Some(container.working_dir.as_ref().unwrap_or(&layout.working_dir).as_str())
+                .filter(|path| path.contains("data") || path.starts_with("/var/lib/"))?
+        }
+        // Bitnami's images keep their data elsewhere than the official ones.
+        path if path == database.default
+            && !path.starts_with("/bitnami")
+            && script.contains("/opt/bitnami/") =>
+        {
+            return None;
+        }
+        path => path,
+    };
+    let is_lasting = directory.starts_with('/')
+        && !directory.contains('$')
+        && ["/tmp", "/run", "/dev"].iter().all(|root| !Path::new(directory).starts_with(root));
+    is_lasting.then(|| directory.trim_end_matches('/').to_owned())
+}
+
+/// The file name of the program that a simple shell command runs.
+fn program(command: &str) -> Option<&str> {
+    let words =
+        command.split_whitespace().filter(|word| !word.starts_with('-') && !word.contains('='));
+    let mut names = words.filter_map(|word| word.trim_matches(['"', '\'']).rsplit('/').next());
+    names.find(|name| !LAUNCHERS.contains(name) && !name.contains("entrypoint"))
+}
+
+/// The last value of an option.
+fn option<'a>(script: &'a str, name: &str) -> Option<&'a str> {
+    let words: Vec<_> =
+        script.split([' ', '\n', '=', ';', '"', '\'']).filter(|word| !word.is_empty()).collect();
+    words.windows(2).rfind(|pair| pair[0] == name).map(|pair| pair[1])
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::agent::testing::TestCluster;
+    use crate::api::ProjectOutcome;
+
+    const REDIS: &str = r#"{"Architecture":"any","Config":{"Entrypoint":["docker-entrypoint.sh"],
+        "Cmd":["redis-server"],"WorkingDir":"/data"}}"#;
+    const POSTGRES: &str = r#"{"Architecture":"any","Config":{"Cmd":["postgres"],
+        "Env":["PGDATA=/var/lib/postgresql/18/docker"],"Volumes":{"/var/lib/postgresql":{}}}}"#;
+
+    fn serve(cluster: &mut TestCluster, image: &'static str) {
+        cluster.override_docker(0, move |head| head.contains("/images/").then_some((200, image)));
+    }
+
+    #[tokio::test]
+    async fn a_known_server_gets_a_volume_for_data_that_the_file_does_not_mount() {
+        let mut cluster = TestCluster::with_containers(1).await;
+        let cases = [
+            (REDIS, "", "/data"),
+            (REDIS, "command: --appendonly yes", "/data"),
+            (REDIS, "command: [sh, -c, 'cd . && exec valkey-server --dir /srv/kv/']", "/srv/kv"),
+            (REDIS, "command: mongod --dbpath=/db", "/db"),
+            (REDIS, "command: redis-cli -h redis-server ping", ""),
+            (REDIS, "entrypoint: sleep 1", ""),
+            (REDIS, "working_dir: /app", ""),
+            (REDIS, "tmpfs: /data", ""),
+            (REDIS, "deploy: {replicas: 2}", ""),
+            (POSTGRES, "", "/var/lib/postgresql"),
+            (POSTGRES, "volumes: [/var/lib/postgresql/data]", "/var/lib/postgresql"),
+            (
+                POSTGRES,
+                "volumes: [/var/lib/postgresql/data], environment: [PGDATA=/var/lib/postgresql/data]",
+                "",
+            ),
+            (POSTGRES, "environment: [PGDATA=/pg]", "/var/lib/postgresql /pg"),
+        ];
+        for (index, (image, settings, expected)) in cases.into_iter().enumerate() {
+            serve(&mut cluster, image);
+            let project = format!("p{index}");
+            let file = format!("services: {{db{index}: {{image: own, {settings}}}}}");
+            cluster.try_up_as(&project, &file, |_| {}).await.expect(settings);
+            let view = cluster.nodes[0].cx.map_view();
+            let record = &view.project(&project.parse().expect("a name")).expect("a project").spec;
+            let kept: Vec<_> = record.image_volumes.values().flatten().cloned().collect();
+            assert_eq!(kept.join(" "), expected, "{settings}");
+        }
+    }
+
+    #[tokio::test]
+    async fn no_empty_volume_hides_the_data_of_a_database_that_runs_without_one() {
+        let mut cluster = TestCluster::with_containers(1).await;
+        let file = "services: {db: {image: own}}";
+        cluster.up(file).await;
+        let before = cluster.nodes[0].service("db");
+        serve(&mut cluster, REDIS);
+        let outcome = cluster.try_up(file).await.expect("deploys").outcome;
+        let ProjectOutcome::Deployed(reply) = outcome else { panic!("{outcome:?}") };
+        assert!(reply.warnings.concat().contains("data at /data"), "{reply:?}");
+        assert_eq!(cluster.nodes[0].service("db"), before);
+    }
+}
