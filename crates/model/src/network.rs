@@ -20,18 +20,29 @@ const REVERSE_PROXIES: [&str; 3] = ["traefik", "nginx-proxy", "caddy-docker-prox
 const SANDBOXES: [&str; 2] = ["runsc", "kata"];
 
 impl crate::ContainerSpec {
-    /// Whether the container gets an address in the cluster's network.
+    /// Whether Docker creates the container on its bridge, from where it joins the cluster's network.
+    #[must_use]
+    pub const fn is_bridged(&self) -> bool {
+        matches!(self.options.network_mode, None | Some(NetworkMode::Internal))
+    }
+
+    /// Whether the container's own interface has its address in the cluster's network. A sandbox's is translated.
     #[must_use]
     pub fn has_cluster_address(&self) -> bool {
-        matches!(self.options.network_mode, None | Some(NetworkMode::Internal))
-            && !self.is_sandboxed()
+        self.is_bridged() && !self.is_sandboxed()
     }
 
     /// Whether it runs under gVisor or Kata.
     #[must_use]
     pub fn is_sandboxed(&self) -> bool {
         let runtime = self.options.host_config.get("Runtime").and_then(|it| it.as_str());
-        runtime.is_some_and(|runtime| SANDBOXES.iter().any(|it| runtime.contains(it)))
+        runtime.is_some_and(Self::is_sandbox_runtime)
+    }
+
+    /// Whether this is the name of gVisor's or Kata's runtime or program.
+    #[must_use]
+    pub fn is_sandbox_runtime(name: &str) -> bool {
+        SANDBOXES.iter().any(|sandbox| name.contains(sandbox))
     }
 
     /// Where it mounts Docker's socket, if it does.
@@ -76,6 +87,16 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
+    /// Whether outside clients can connect to this TCP port of the service.
+    #[must_use]
+    pub fn publishes(&self, target: u16) -> bool {
+        self.ports.iter().any(|port| {
+            port.transport == Transport::Tcp
+                && port.targets().contains(&target)
+                && !port.host_ip.is_some_and(|address| address.is_loopback())
+        })
+    }
+
     /// The first of its names that is not a valid host name.
     #[must_use]
     pub fn invalid_name(&self) -> Option<&str> {

@@ -5,9 +5,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, SockRef, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -19,8 +20,13 @@ use crate::runtime_file::DirectoryFile;
 use message::Query;
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
-/// Forwarded queries and TCP connections in progress.
-const MAX_PENDING: usize = 256;
+/// Queries that wait for an outside server's reply, as in Docker. Further ones wait for their turn.
+const MAX_FORWARDED: usize = 1024;
+/// Queries over UDP that are forwarded or wait for their turn.
+const MAX_PENDING: usize = 8 * MAX_FORWARDED;
+const MAX_CONNECTIONS: usize = 256;
+/// Room for a burst of queries, as far as `net.core.rmem_max` allows.
+const RECEIVE_BUFFER_BYTES: usize = 2 << 20;
 const MAX_QUERY_BYTES: usize = 4096;
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(4);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -50,6 +56,7 @@ struct Resolver {
     client: Ipv4Addr,
     namespace: Namespace,
     upstreams: Vec<Upstream>,
+    turns: Semaphore,
 }
 
 impl Server {
@@ -64,18 +71,37 @@ impl Server {
         directory: Arc<DirectoryFile>,
         upstreams: Vec<Upstream>,
     ) -> io::Result<Self> {
-        let (udp, tcp) = namespace
-            .enter(|| Ok((std::net::UdpSocket::bind((ADDRESS, 0))?, TcpSocket::new_v4()?)))?;
-        udp.set_nonblocking(true)?;
-        tcp.bind((ADDRESS, 0).into())?;
+        let server = Self::bind_at((ADDRESS, 0).into(), namespace, client, directory, upstreams)?;
+        let Self { resolver, udp, tcp } = &server;
         let rules = [("udp", udp.local_addr()?), ("tcp", tcp.local_addr()?)].map(|(protocol, to)| {
             format!("-A OUTPUT -d {ADDRESS} -p {protocol} --dport 53 -j DOCKER_OUTPUT\n-A DOCKER_OUTPUT -d {ADDRESS} -p {protocol} -j DNAT --to-destination {to}\n")
         });
         // Containers that replace their firewall preserve the chain of this name.
-        namespace
+        resolver
+            .namespace
             .restore_rules(&format!("*nat\n:DOCKER_OUTPUT -\n{}COMMIT\n", rules.concat()), false)
             .await?;
-        let resolver = Arc::new(Resolver { directory, client, namespace, upstreams });
+        Ok(server)
+    }
+
+    /// Binds to this address, and redirects nothing.
+    ///
+    /// # Errors
+    /// If the sockets cannot be made.
+    pub fn bind_at(
+        address: SocketAddr,
+        namespace: Namespace,
+        client: Ipv4Addr,
+        directory: Arc<DirectoryFile>,
+        upstreams: Vec<Upstream>,
+    ) -> io::Result<Self> {
+        let (udp, tcp) =
+            namespace.enter(|| Ok((std::net::UdpSocket::bind(address)?, TcpSocket::new_v4()?)))?;
+        udp.set_nonblocking(true)?;
+        SockRef::from(&udp).set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
+        tcp.bind(address)?;
+        let turns = Semaphore::new(MAX_FORWARDED);
+        let resolver = Arc::new(Resolver { directory, client, namespace, upstreams, turns });
         Ok(Self { resolver, udp: Arc::new(UdpSocket::from_std(udp)?), tcp })
     }
 
@@ -88,12 +114,14 @@ impl Server {
         let listener = tcp.listen(128)?;
         Ok(async move {
             let (mut pending, mut buffer) = (JoinSet::new(), vec![0; MAX_QUERY_BYTES]);
+            let mut connections = JoinSet::new();
             loop {
                 let (resolver, has_room) = (Arc::clone(&resolver), pending.len() < MAX_PENDING);
                 tokio::select! {
                     Some(_ended) = pending.join_next() => {}
-                    Ok((mut stream, _)) = listener.accept(), if has_room => {
-                        pending.spawn(async move { while let Ok(Ok(())) = timeout(IDLE_TIMEOUT, resolver.serve(&mut stream)).await {} });
+                    Some(_ended) = connections.join_next() => {}
+                    Ok((mut stream, _)) = listener.accept(), if connections.len() < MAX_CONNECTIONS => {
+                        connections.spawn(async move { while let Ok(Ok(())) = timeout(IDLE_TIMEOUT, resolver.serve(&mut stream)).await {} });
                     }
                     received = udp.recv_from(&mut buffer) => {
                         let Ok((length, client)) = received else { continue };
@@ -130,6 +158,7 @@ impl Resolver {
     }
 
     async fn forward(&self, message: &[u8], kind: Type) -> Option<Vec<u8>> {
+        let _turn = timeout(UPSTREAM_TIMEOUT, self.turns.acquire()).await.ok()?.ok()?;
         for upstream in &self.upstreams {
             if let Ok(Ok(reply)) =
                 timeout(UPSTREAM_TIMEOUT, self.ask(*upstream, message, kind)).await
@@ -152,9 +181,11 @@ impl Resolver {
             return receive(&mut stream).await;
         }
         socket.connect(&upstream.address.into())?;
-        let (socket, mut reply) =
-            (UdpSocket::from_std(socket.into())?, Vec::with_capacity(u16::MAX.into()));
+        let socket = UdpSocket::from_std(socket.into())?;
         socket.send(message).await?;
+        // A query that waits needs no buffer yet.
+        socket.peek(&mut [0]).await?;
+        let mut reply = Vec::with_capacity(u16::MAX.into());
         socket.recv_buf(&mut reply).await.map(|_| reply)
     }
 }

@@ -5,7 +5,7 @@
 //! the router, which takes over the bridge address and translates between it and the cluster address.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -15,11 +15,16 @@ use tokio::net::{TcpListener, UdpSocket};
 
 use crate::Range;
 use crate::admission::Verdict;
-use crate::kernel::links::{DEFAULT, LOOPBACK, Links};
+use crate::kernel::links::{DEFAULT, LOOPBACK, Link, Links};
 use crate::kernel::queue::Queue;
 use crate::kernel::{Namespace, conntrack, netlink, sockets, tun};
 use crate::rules::{PROXY_PORT, Rules};
 use crate::tunnel::Tunnel;
+
+mod ipv6;
+pub mod sandbox;
+
+pub use ipv6::BridgeIpv6;
 
 /// A new namespace inherits these from the node, whose values would break the router.
 const CLEARED: [&str; 7] = [
@@ -51,6 +56,8 @@ pub struct Interface {
     pub bridge_address: Ipv4Addr,
     pub(crate) bridge_gateway: Ipv4Addr,
     bridge: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ipv6: Option<Ipv6Addr>,
 }
 
 impl Interface {
@@ -67,18 +74,27 @@ impl Interface {
 pub fn attach(
     router: &Namespace,
     container: &Namespace,
+    address: (Range, Ipv4Addr),
+    bridge: [Ipv4Addr; 2],
+) -> io::Result<Interface> {
+    attach_dual_stack(router, container, address, bridge, None)
+}
+
+/// As [`attach`], for a container that may keep an IPv6 address from Docker's bridge.
+///
+/// # Errors
+/// The kernel's.
+pub fn attach_dual_stack(
+    router: &Namespace,
+    container: &Namespace,
     (range, address): (Range, Ipv4Addr),
     [bridge_address, bridge_gateway]: [Ipv4Addr; 2],
+    bridge_ipv6: Option<BridgeIpv6>,
 ) -> io::Result<Interface> {
     let (mut node, mut middle, mut inside) =
         (Links::of(Namespace::node()?)?, Links::of(router)?, Links::of(container)?);
-    let own = inside.by_name("eth0")?;
-    let (port, uplink) = (node.by_index(own.peer)?, middle.by_name("uplink")?);
-    if port.peer != own.index || port.master == 0 {
-        return Err(io::Error::other(
-            "its eth0 is not on a bridge in the agent's network namespace",
-        ));
-    }
+    let (own, port) = bridge_port(&mut node, &mut inside)?;
+    let uplink = middle.by_name("uplink")?;
     // Docker may have replaced its bridge since the last time.
     node.join_bridge(uplink.peer, port.master)?;
     node.set_up(uplink.peer, port.mtu)?;
@@ -96,7 +112,6 @@ pub fn attach(
     middle.add_address(index, (bridge_address, 32))?;
     node.forget_neighbour(port.master, bridge_address);
 
-    container.sysctl("ipv6/conf/eth0/disable_ipv6", "1")?;
     inside.remove_address(own.index, bridge_address)?;
     inside.add_address(own.index, (address, Range::BITS))?;
     inside.set_route(DEFAULT, own.index, Some(range.gateway()))?;
@@ -106,7 +121,44 @@ pub fn attach(
         links.by_index(index)?;
     }
     node.by_index(port.master)?;
-    Ok(Interface { name, index, address, bridge_address, bridge_gateway, bridge: port.master })
+    let mut interface = Interface {
+        name,
+        index,
+        address,
+        bridge_address,
+        bridge_gateway,
+        bridge: port.master,
+        ipv6: None,
+    };
+    match bridge_ipv6 {
+        Some(bridge) => interface.ipv6 = ipv6::attach(router, container, &interface, bridge)?,
+        None => container.sysctl("ipv6/conf/eth0/disable_ipv6", "1")?,
+    }
+    Ok(interface)
+}
+
+/// A container's `eth0`, and its other end on Docker's bridge.
+fn bridge_port(node: &mut Links, inside: &mut Links) -> io::Result<(Link, Link)> {
+    let own = inside.by_name("eth0")?;
+    let port = node.by_index(own.peer)?;
+    if port.peer != own.index || port.master == 0 {
+        return Err(io::Error::other(
+            "its eth0 is not on a bridge in the agent's network namespace",
+        ));
+    }
+    Ok((own, port))
+}
+
+fn forwarding_namespace() -> io::Result<Namespace> {
+    let namespace = Namespace::create()?;
+    for scope in ["all", "default"] {
+        CLEARED
+            .iter()
+            .try_for_each(|name| namespace.sysctl(&format!("ipv4/conf/{scope}/{name}"), "0"))?;
+    }
+    SETTINGS.iter().try_for_each(|(name, value)| namespace.sysctl(name, value))?;
+    Links::of(&namespace)?.set_up(LOOPBACK, 65_536)?;
+    Ok(namespace)
 }
 
 /// The agent's handle to the router.
@@ -153,15 +205,8 @@ impl Router {
     }
 
     fn create() -> io::Result<Namespace> {
-        let namespace = Namespace::create()?;
-        for scope in ["all", "default"] {
-            CLEARED
-                .iter()
-                .try_for_each(|name| namespace.sysctl(&format!("ipv4/conf/{scope}/{name}"), "0"))?;
-        }
-        SETTINGS.iter().try_for_each(|(name, value)| namespace.sysctl(name, value))?;
+        let namespace = forwarding_namespace()?;
         let mut links = Links::of(&namespace)?;
-        links.set_up(LOOPBACK, 65_536)?;
         links.deliver_marked(Verdict::Proxy as u32)?;
         // Network managers leave interfaces alone whose names begin with `veth`.
         links.add_veth("uplink", "vethflocker%d", Namespace::node()?)?;
@@ -187,6 +232,9 @@ impl Router {
             links.add_address(LOOPBACK, (rules.range.gateway(), 32))?;
         }
         self.namespace.restore_rules(&rules.script(before), before.is_none()).await?;
+        if before.is_none_or(|before| before.ipv6 != rules.ipv6) {
+            ipv6::install(&self.namespace, &rules.ipv6).await?;
+        }
         for address in before.iter().flat_map(|before| rules.redirected_since(before)) {
             // A flow keeps its translation for as long as its client sends.
             conntrack::flush(&mut self.conntrack()?, address.to_bits())?;
@@ -214,7 +262,11 @@ impl Router {
     /// # Errors
     /// The kernel's.
     pub fn forget(&self, interface: &Interface) -> io::Result<()> {
-        Links::of(Namespace::node()?)?.forget_neighbour(interface.bridge, interface.bridge_address);
+        let mut node = Links::of(Namespace::node()?)?;
+        node.forget_neighbour(interface.bridge, interface.bridge_address);
+        if let Some(address) = interface.ipv6 {
+            node.forget_neighbour(interface.bridge, address);
+        }
         conntrack::flush(&mut self.conntrack()?, interface.mark())
     }
 

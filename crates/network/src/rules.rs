@@ -1,7 +1,7 @@
 //! The router's iptables rules. Only a connection's first packet passes the chains that change. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use flocker_base::ServiceId;
 use flocker_model::Link;
@@ -73,6 +73,8 @@ const FIXED: [(&str, &str); 4] = [
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     pub(crate) range: Range,
+    /// The interface and address of each container that has IPv6.
+    pub(crate) ipv6: Vec<(String, Ipv6Addr)>,
     /// Which SYNs wait for the agent.
     syn: Vec<String>,
     /// Where the addresses lead that no container has.
@@ -164,6 +166,7 @@ impl Rules {
     fn translate(&mut self, interface: &Interface, is_internal: bool) {
         let (Interface { name, address, bridge_address, bridge_gateway, .. }, mark) =
             (interface, interface.mark());
+        self.ipv6.extend(interface.ipv6.map(|address| (name.clone(), address)));
         // The queue comes before the kernel's own check of the source.
         self.syn.push(format!("-i {name} ! -s {address} -j DROP"));
         self.inbound.push(format!("-d {bridge_address} -j DNAT --to-destination {address}"));

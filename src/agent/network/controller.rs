@@ -210,8 +210,8 @@ async fn sweep(cx: &Context) {
     let directory = cx.network.directory.borrow().clone();
     for instance in running {
         let service = view.service(&instance.one_of.map_or(instance.service, |it| it.service));
-        let Some(service) = service
-            .filter(|it| it.spec.engine.container().is_some_and(|it| it.has_cluster_address()))
+        let Some(service) =
+            service.filter(|it| it.spec.engine.container().is_some_and(|it| it.is_bridged()))
         else {
             continue;
         };
@@ -220,6 +220,10 @@ async fn sweep(cx: &Context) {
         // It was started by release 0.2 or in another range, or lost its address in a partition.
         let needs_restart =
             match cx.network.local().containers.iter().find(|it| it.shim == instance.pid) {
+                // Release 0.3 did not attach sandboxes, and an upgrade restarts nothing.
+                None if service.spec.engine.container().is_some_and(|it| it.is_sandboxed()) => {
+                    false
+                }
                 None => instance.started < cx.started && !cx.engine.is_still(instance.service),
                 Some(own) => {
                     let is_taken =

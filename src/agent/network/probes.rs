@@ -43,6 +43,14 @@ pub(super) fn local(cx: &Context, at: SocketAddrV4) -> Option<Probe> {
     let container = containers
         .iter_mut()
         .find(|it| it.stage == Stage::Active && it.endpoint.address == *at.ip())?;
+    if container.joined.as_ref()?.is_sandboxed {
+        // Its sockets cannot be seen. Once it has started, it refuses a connection to a closed port itself.
+        let state = state(cx, container);
+        return Some(Probe {
+            is_open: (state.is_routable || state.is_settled) && !state.is_stopping,
+            state,
+        });
+    }
     // In this order: a container is marked as stopping before its ports close.
     let is_open = sockets::is_listening(&container.namespace()?, at).ok()?;
     Some(Probe { is_open, state: state(cx, container) })

@@ -25,7 +25,7 @@ use tokio::sync::{Notify, watch};
 use super::lifecycle::one_off::is_one_off;
 use crate::agent::node::state_dir::StateDir;
 use crate::agent::routing::primaries::Primary;
-use crate::engine::docker::attachment::{ContainerNetwork, Joined, Reservation};
+use crate::engine::docker::attachment::{ContainerNetwork, Joined, READY_EXTENSION, Reservation};
 use crate::engine::{Instance, Launch, OneOf, ProcessGroup, cgroup};
 
 /// The annotation with the cluster's range, if that is not the default.
@@ -223,7 +223,9 @@ impl NetworkState {
         };
         let exited: Vec<_> = self.local().containers.extract_if(.., has_exited).collect();
         for container in exited {
-            std::fs::remove_file(self.socket_path(container.shim, container.start_ticks)).ok();
+            let socket = self.socket_path(container.shim, container.start_ticks);
+            std::fs::remove_file(socket.with_extension(READY_EXTENSION)).ok();
+            std::fs::remove_file(socket).ok();
             if let Some((router, joined)) = self.router.borrow().clone().zip(container.joined) {
                 router.deactivate(&joined.interface);
                 drop(crate::task::spawn_blocking(move || router.forget(&joined.interface)));

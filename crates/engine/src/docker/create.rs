@@ -43,6 +43,8 @@ pub(super) struct Created {
     pub(super) working: String,
     /// The socket that it mounts in place of Docker's.
     socket: Option<tokio::net::UnixListener>,
+    /// What its init stub waits for, if it is a sandbox.
+    ready_file: Option<std::fs::File>,
 }
 
 /// A running container.
@@ -62,6 +64,10 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
     let has_selinux = selinux::is_enabled(&info);
     if has_selinux && order.gate.is_some() && !mounts::of_volume(container).is_empty() {
         return Err("with SELinux, Docker must mount the volume in order to label it".to_owned());
+    }
+    let is_sandboxed = attachment::is_sandboxed(&container.spec, &info);
+    if is_sandboxed && order.gate.is_some() {
+        return Err("a volume cannot be mounted into a running sandbox".to_owned());
     }
     let config = image.config.unwrap_or_default();
     let port = port(&container.spec, &config);
@@ -87,10 +93,16 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
         }
     }
     let mut socket = None;
+    let mut ready_file = None;
     if let Some((reservation, stub)) = &order.network {
         socket = attachment::replace_socket(&mut body, &container.spec, reservation)
             .map_err(|error| format!("cannot create its Docker socket: {error}"))?;
-        if order.gate.is_none() {
+        if is_sandboxed {
+            let file = attachment::mount_ready_file(&mut body, reservation);
+            ready_file =
+                Some(file.map_err(|error| format!("cannot prepare its init stub: {error}"))?);
+            init_stub::insert(&mut body, &config, stub, init_stub::AWAIT_FILE)?;
+        } else if order.gate.is_none() {
             init_stub::insert(&mut body, &config, stub, init_stub::AWAIT_NETWORK)?;
         }
     }
@@ -103,15 +115,8 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
     let id =
         made.map_err(|error| format!("Docker cannot create the container: {}", words(&error)))?.id;
     let check = health::merged(&container.spec, config.healthcheck.map(of_image));
-    Ok(Created {
-        id,
-        image: image.id.unwrap_or_default(),
-        port,
-        stop_signal,
-        check,
-        working,
-        socket,
-    })
+    let image = image.id.unwrap_or_default();
+    Ok(Created { id, image, port, stop_signal, check, working, socket, ready_file })
 }
 
 /// The check that an image has. Docker's defaults stand where it gives nothing.
@@ -326,8 +331,9 @@ pub(super) async fn start(
         ));
     }
     if let Some((reservation, _)) = &order.network {
-        // A standby's program may come with its volume.
-        let config = found.config.as_ref().filter(|_| order.gate.is_none());
+        // A standby's program may come with its volume, and a sandbox hides its files.
+        let config =
+            found.config.as_ref().filter(|_| order.gate.is_none() && created.ready_file.is_none());
         if let Some(program) = config.and_then(|it| init_stub::missing_program(pid, it)) {
             return Err(format!(
                 "cannot start image '{image}': exec: {program:?}: executable file not found"
@@ -339,6 +345,7 @@ pub(super) async fn start(
             &found,
             (pid, created.port),
             created.socket.take(),
+            created.ready_file.take(),
         );
         let attachment = attachment
             .await

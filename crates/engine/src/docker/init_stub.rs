@@ -1,7 +1,9 @@
 //! Puts the init stub (`standby/gate.rs`) in front of a container's command, so that the command starts only
 //! when its network, and a standby's volume, are in place.
 
-use std::fs::File;
+use std::fs::{DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -10,34 +12,62 @@ use flocker_base::durable;
 use flocker_base::sync::locked;
 use rustix::fs::{Mode, OFlags, ResolveFlags, StatVfsMountFlags, openat2, statvfs};
 use rustix::io::Errno;
+use rustix::mount::{MountFlags, mount};
 
 /// Empty on an architecture that it is not written for.
 const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/gate"));
 const PLACE: &str = "/.flocker-gate";
 /// Its first argument, if it is to wait for the container's resolver and not for its standard input.
 pub(super) const AWAIT_NETWORK: &str = "-";
+/// The same, if it is to wait until [`READY_FILE`] has content.
+pub(super) const AWAIT_FILE: &str = "+";
+pub(super) const READY_FILE: &str = "/.flocker-ready";
+/// Where the stub is if the state directory is mounted with `noexec`.
+const RUNTIME_DIRECTORY: &str = "/run/flocker-init";
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// An entrypoint that does nothing until its input ends. It works in any container with a cluster address.
 pub const IDLE_ENTRYPOINT: [&str; 3] = [PLACE, "", PLACE];
 
-/// Writes the stub to a directory, unless it is there, and returns its path.
+/// Writes the stub to a directory, or to memory if programs cannot run from there, and returns its path.
 pub(crate) fn install(directory: &Path) -> Result<PathBuf, String> {
     static WRITING: Mutex<()> = Mutex::new(());
     if PROGRAM.is_empty() {
         return Err("no init stub is available for this CPU architecture".to_owned());
     }
-    if statvfs(directory).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::NOEXEC)) {
-        return Err(format!(
-            "the init stub cannot run from {}: mount it without 'noexec'",
-            directory.display()
-        ));
-    }
-    let (path, _alone) = (directory.join("gate"), locked(&WRITING));
+    let _alone = locked(&WRITING);
+    let path = if is_noexec(directory) {
+        in_memory().map_err(|error| {
+            format!("cannot prepare {RUNTIME_DIRECTORY} for the init stub: {error}")
+        })?
+    } else {
+        directory.join("gate")
+    };
     if !std::fs::read(&path).is_ok_and(|found| found == PROGRAM) {
         durable::write_plain(&path, PROGRAM, 0o755).map_err(|error| error.to_string())?;
     }
     Ok(path)
+}
+
+fn is_noexec(directory: &Path) -> bool {
+    statvfs(directory).is_ok_and(|mount| mount.f_flag.contains(StatVfsMountFlags::NOEXEC))
+}
+
+/// Agents of several releases may share the directory, so the name is the stub's hash.
+fn in_memory() -> io::Result<PathBuf> {
+    let directory = Path::new(RUNTIME_DIRECTORY);
+    DirBuilder::new().recursive(true).mode(0o711).create(directory)?;
+    // Debian mounts /run with `noexec` too.
+    if is_noexec(directory) {
+        mount(
+            "flocker",
+            directory,
+            "tmpfs",
+            MountFlags::NOSUID | MountFlags::NODEV,
+            c"mode=711,size=4m",
+        )?;
+    }
+    Ok(directory.join(&blake3::hash(PROGRAM).to_hex()[..16]))
 }
 
 /// Makes the stub the entrypoint, followed by `argument` and the command that Docker would have run.
@@ -89,8 +119,6 @@ pub(super) fn missing_program(pid: u32, config: &ContainerConfig) -> Option<&str
 
 #[cfg(test)]
 mod tests {
-    use std::io;
-
     use super::super::standby::WORD;
     use super::*;
 

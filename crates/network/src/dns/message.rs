@@ -11,6 +11,8 @@ const MAX_NAME_BYTES: usize = 255;
 const MAX_LABEL_BYTES: u8 = 63;
 const A: u16 = 1;
 const PTR: u16 = 12;
+const MX: u16 = 15;
+const AAAA: u16 = 28;
 const ANY: u16 = 255;
 const OPT: u8 = 41;
 const SERVFAIL: u8 = 2;
@@ -62,6 +64,10 @@ impl<'a> Query<'a> {
             // Outside servers know nothing of the range, and may be slow to say so.
             let is_ours = name.is_some() || directory.range.contains(address);
             return is_ours.then(|| self.reply(PTR, name.as_deref().and_then(encode).into_iter()));
+        }
+        // As in Docker, an alias that is also a public name keeps its other records.
+        if self.name.contains('.') && !matches!(self.kind, A | AAAA | MX | ANY) {
+            return None;
         }
         let mut addresses = directory.resolve(from, &self.name);
         // The query's random id spreads clients over the replicas.
@@ -135,6 +141,19 @@ mod tests {
         assert_eq!(answer("db", 28).expect("a reply")[3..8], [0x80, 0, 1, 0, 0]);
         assert_eq!(answer("example.com", 1), None);
         assert_eq!(answer("1.2.0.192.in-addr.arpa", 12), None);
+    }
+
+    #[test]
+    fn only_addresses_and_mail_servers_of_a_dotted_name_are_answered_locally() {
+        let is_local = |kind| {
+            let message = query("tasks.db", kind);
+            let query = Query::parse(&message, false).expect("a query");
+            query.answer(&directory(), address(WEB, 0)).is_some()
+        };
+        // A, AAAA and MX.
+        assert_eq!([1, 28, 15].map(is_local), [true; 3]);
+        // NS, SOA, TXT, SRV and HTTPS.
+        assert_eq!([2, 6, 16, 33, 65].map(is_local), [false; 5]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Points a container's `resolv.conf` at its resolver, and chooses where that forwards to. Pure.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::{ADDRESS, Upstream};
 
@@ -18,11 +18,17 @@ fn servers(text: &str) -> Vec<IpAddr> {
 /// The file that Docker wrote, with the resolver as its only server.
 #[must_use]
 pub fn rewrite(text: &str) -> String {
+    with_server(text, ADDRESS)
+}
+
+/// The same for a resolver at another address.
+#[must_use]
+pub fn with_server(text: &str, server: Ipv4Addr) -> String {
     let kept = text.lines().filter(|line| !line.trim().starts_with("nameserver"));
     let kept: String = kept.flat_map(|line| [line, "\n"]).collect();
     // Without this, a service's name is first tried in each search domain.
     let options = if text.contains("ndots:") { "" } else { "options ndots:0\n" };
-    format!("nameserver {ADDRESS}\n{kept}{options}")
+    format!("nameserver {server}\n{kept}{options}")
 }
 
 /// The servers that Docker's embedded resolver would use. `generated` is the container's file, `node` the

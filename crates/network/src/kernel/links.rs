@@ -1,7 +1,7 @@
 //! Interfaces, addresses and routes (rtnetlink(7)).
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd as _;
 
 use super::Namespace;
@@ -14,7 +14,9 @@ const RTM_NEWADDR: u16 = 20;
 const RTM_DELADDR: u16 = 21;
 const RTM_NEWROUTE: u16 = 24;
 const RTM_DELROUTE: u16 = 25;
+const RTM_NEWNEIGH: u16 = 28;
 const RTM_DELNEIGH: u16 = 29;
+const RTM_GETNEIGH: u16 = 30;
 const RTM_NEWRULE: u16 = 32;
 const NLM_F_CREATE: u16 = 0x400;
 const IFLA_ADDRESS: u16 = 1;
@@ -34,9 +36,14 @@ const NDA_DST: u16 = 1;
 const RTA_DST: u16 = 1;
 const RTA_OIF: u16 = 4;
 const RTA_GATEWAY: u16 = 5;
+const RTA_PRIORITY: u16 = 6;
 const FRA_FWMARK: u16 = 10;
 const AF_INET: u8 = 2;
 const AF_BRIDGE: u8 = 7;
+const AF_INET6: u8 = 10;
+const IFA_F_NODAD: u8 = 2;
+const NTF_PROXY: u8 = 8;
+const NEIGHBOUR_HEADER_BYTES: usize = 12;
 const IFF_UP: u32 = 1;
 const MAIN_TABLE: u8 = 254;
 const MARKED_TABLE: u8 = 100;
@@ -94,6 +101,15 @@ fn address(index: u32, (address, bits): Prefix) -> [Vec<u8>; 2] {
         [[AF_INET, bits, 0, scope], index.to_ne_bytes()].concat(),
         attribute(IFA_LOCAL, &address.octets()),
     ]
+}
+
+/// `struct ndmsg`, and the neighbour's address.
+fn neighbour(index: u32, address: IpAddr, flags: u8) -> [Vec<u8>; 2] {
+    let (family, address) = match address {
+        IpAddr::V4(address) => (AF_INET, attribute(NDA_DST, &address.octets())),
+        IpAddr::V6(address) => (AF_INET6, attribute(NDA_DST, &address.octets())),
+    };
+    [[[family, 0, 0, 0], index.to_ne_bytes(), [0, 0, flags, 0]].concat(), address]
 }
 
 impl Links {
@@ -220,15 +236,64 @@ impl Links {
         )
     }
 
-    /// Removes an entry of the ARP cache, if there is one.
-    pub(crate) fn forget_neighbour(&mut self, index: u32, address: Ipv4Addr) {
-        let header = [[AF_INET, 0, 0, 0], index.to_ne_bytes(), [0; 4]].concat();
+    /// Removes an entry of the neighbour cache, if there is one.
+    pub(crate) fn forget_neighbour(&mut self, index: u32, address: impl Into<IpAddr>) {
         drop(self.change(
             "remove a neighbour",
             RTM_DELNEIGH,
             0,
-            &[header, attribute(NDA_DST, &address.octets())],
+            &neighbour(index, address.into(), 0),
         ));
+    }
+
+    pub(crate) fn add_link_local(&mut self, index: u32, address: Ipv6Addr) -> io::Result<()> {
+        let header = [[AF_INET6, 64, IFA_F_NODAD, SCOPE_LINK], index.to_ne_bytes()].concat();
+        let parts = [header, attribute(IFA_LOCAL, &address.octets())];
+        self.change("add an IPv6 address", RTM_NEWADDR, CREATE_OR_REPLACE, &parts)
+    }
+
+    /// Sets a route that takes precedence over the kernel's and Docker's for the same prefix.
+    pub(crate) fn set_ipv6_route(
+        &mut self,
+        (network, bits): (Ipv6Addr, u8),
+        index: u32,
+        gateway: Option<Ipv6Addr>,
+    ) -> io::Result<()> {
+        let parts = [
+            vec![AF_INET6, bits, 0, 0, MAIN_TABLE, 3, 0, 1, 0, 0, 0, 0],
+            attribute(RTA_DST, &network.octets()),
+            number(RTA_OIF, index),
+            number(RTA_PRIORITY, 255),
+            gateway.map(|gateway| attribute(RTA_GATEWAY, &gateway.octets())).unwrap_or_default(),
+        ];
+        self.change("add an IPv6 route", RTM_NEWROUTE, CREATE_OR_REPLACE, &parts)
+    }
+
+    /// Answers neighbour solicitations on an interface for exactly these addresses.
+    pub(crate) fn set_ndp_proxies(&mut self, index: u32, wanted: &[Ipv6Addr]) -> io::Result<()> {
+        let [all, _] = neighbour(0, Ipv6Addr::UNSPECIFIED.into(), NTF_PROXY);
+        let address_of = |entry: &Vec<u8>| {
+            let octets: [u8; 16] =
+                *find(entry.get(NEIGHBOUR_HEADER_BYTES..)?, &[NDA_DST])?.first_chunk()?;
+            (entry[4..8] == index.to_ne_bytes()).then(|| Ipv6Addr::from(octets))
+        };
+        let present = self.0.dump(RTM_GETNEIGH, &all)?;
+        for stale in present.iter().filter_map(address_of).filter(|old| !wanted.contains(old)) {
+            self.change(
+                "remove an NDP proxy",
+                RTM_DELNEIGH,
+                0,
+                &neighbour(index, stale.into(), NTF_PROXY),
+            )?;
+        }
+        wanted.iter().try_for_each(|address| {
+            self.change(
+                "add an NDP proxy",
+                RTM_NEWNEIGH,
+                CREATE_OR_REPLACE,
+                &neighbour(index, (*address).into(), NTF_PROXY),
+            )
+        })
     }
 }
 

@@ -10,6 +10,7 @@
 //! library and no file but this one.
 //!
 //! With `-` for FOLDER it leaves standard input alone, and waits until the container's resolver accepts a connection.
+//! With `+` it waits until `/.flocker-ready` has content instead: a sandbox has no resolver on its loopback.
 
 #![no_std]
 #![no_main]
@@ -65,6 +66,8 @@ const AT_FDCWD: usize = -100_isize as usize;
 /// Where programs are if the image says nothing: as for Docker.
 const USUAL_PATH: &[u8] = b"/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin\0";
 const O_CLOEXEC: usize = 0o2_000_000;
+/// A `struct timespec` of 5 ms.
+const PAUSE: &[usize; 2] = &[0, 5_000_000];
 const LONGEST_PATH: usize = 4096;
 
 #[cfg(target_arch = "x86_64")]
@@ -81,6 +84,10 @@ unsafe extern "C" fn main(stack: *const usize) -> ! {
         let environment = arguments.add(count + 1);
         if count >= 3 && **arguments.add(1) == b'-' {
             await_resolver();
+            exit(run_or_explain(arguments.add(2), environment));
+        }
+        if count >= 3 && **arguments.add(1) == b'+' {
+            await_file();
             exit(run_or_explain(arguments.add(2), environment));
         }
         if count < 3 || !is_let_go() {
@@ -114,7 +121,6 @@ unsafe fn is_let_go() -> bool {
 /// A container that may not use sockets has no need to wait.
 unsafe fn await_resolver() {
     const RESOLVER: &[u8; 16] = &[2, 0, 0, 53, 127, 0, 0, 11, 0, 0, 0, 0, 0, 0, 0, 0];
-    const PAUSE: &[usize; 2] = &[0, 5_000_000];
     loop {
         // SAFETY: the constants are a `struct sockaddr_in` and a `struct timespec`.
         unsafe {
@@ -123,6 +129,25 @@ unsafe fn await_resolver() {
                 call(call::CONNECT, [socket, RESOLVER.as_ptr() as usize, RESOLVER.len(), 0]);
             call(call::CLOSE, [socket, 0, 0, 0]);
             if matches!(outcome, 0 | EPERM | EBADF | EACCES | ENOSYS) {
+                return;
+            }
+            call(call::NANOSLEEP, [PAUSE.as_ptr() as usize, 0, 0, 0]);
+        }
+    }
+}
+
+/// Gives up after half a minute, because a runtime may be set to cache the file.
+unsafe fn await_file() {
+    let mut byte = [0_u8];
+    for _ in 0..6000 {
+        // SAFETY: the path ends in a zero, and the buffer has room for one byte.
+        unsafe {
+            let file =
+                call(call::OPENAT, [AT_FDCWD, c"/.flocker-ready".as_ptr() as usize, O_CLOEXEC, 0])
+                    as usize;
+            let read = call(call::READ, [file, byte.as_mut_ptr() as usize, 1, 0]);
+            call(call::CLOSE, [file, 0, 0, 0]);
+            if read == 1 {
                 return;
             }
             call(call::NANOSLEEP, [PAUSE.as_ptr() as usize, 0, 0, 0]);
