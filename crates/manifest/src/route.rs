@@ -196,6 +196,21 @@ fn number(text: &str) -> Result<u16, &'static str> {
     }
 }
 
+/// What to tell the user about a route whose server sees the proxy in place of the client. `is_publisher`: the
+/// service publishes its main port.
+#[must_use]
+pub fn hidden_client(key: &RouteKey, service: &str, is_publisher: bool) -> Option<String> {
+    let remedy = match key {
+        RouteKey::HttpHost(_) | RouteKey::TlsName(_) if is_publisher => return None,
+        RouteKey::HttpHost(_) => "read X-Forwarded-For, or publish its main port",
+        RouteKey::TlsName(_) => "publish its main port",
+        _ => "use the PROXY protocol, or a published port",
+    };
+    Some(format!(
+        "on {key}, service {service} sees the proxy's private address in place of the client's: for access rules, {remedy}"
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

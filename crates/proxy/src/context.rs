@@ -2,6 +2,7 @@
 //! It applies route changes and answers lookups; it handles no request.
 
 use std::collections::{HashMap, HashSet};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
@@ -19,7 +20,9 @@ use crate::io::connection_limits::ConnectionLimits;
 use crate::io::fd_budget::FdBudget;
 use crate::io::workers::Workers;
 use crate::routing::certificate::{self, Certificate};
-use crate::routing::table::{AcmeHost, Callers, DefaultRoute, Place, RouteTable, host_key};
+use crate::routing::table::{
+    AcmeHost, Callers, DefaultRoute, Place, Publisher, RouteTable, host_key,
+};
 use crate::service::Service;
 use crate::service::balancer::Balancer;
 use crate::service::barrier::Barrier;
@@ -116,6 +119,7 @@ pub(crate) struct Shared {
     /// The port of the TLS listener, once there is one.
     pub(crate) tls_port: OnceLock<u16>,
     pub(crate) default_routes: ArcSwap<Vec<DefaultRoute>>,
+    pub(crate) publishers: ArcSwap<HashMap<ServiceId, Publisher>>,
     pub(crate) acme_hosts: ArcSwap<HashMap<String, AcmeHost>>,
     pub(crate) distant: ArcSwap<HashSet<StoreId>>,
     table: ArcSwap<Table>,
@@ -189,6 +193,7 @@ impl Shared {
             http_port: OnceLock::new(),
             tls_port: OnceLock::new(),
             default_routes: ArcSwap::default(),
+            publishers: ArcSwap::default(),
             acme_hosts: ArcSwap::default(),
             distant: ArcSwap::default(),
             table: ArcSwap::from_pointee(Table::default()),
@@ -213,16 +218,22 @@ impl Shared {
     }
 
     /// The service that a host name (as [`host_key`] makes it) belongs to. A service that has a route
-    /// for the HTTP port itself, or publishes it, gets the names without a route.
+    /// for the HTTP port itself gets the names without a route.
     pub(crate) fn host(&self, key: &str) -> Option<RouteEntry> {
         let table = self.table.load();
-        let routed = table.hosts.get(key).or_else(|| table.ports.get(self.http_port.get()?));
-        routed.cloned().or_else(|| {
-            let (port, routes) = (*self.http_port.get()?, self.default_routes.load());
-            let route = routes.iter().find(|it| it.published == port && it.takes_requests())?;
-            let service = Arc::clone(table.services.get(&route.service)?);
-            Some(RouteEntry { service, counts: None })
-        })
+        table.hosts.get(key).or_else(|| table.ports.get(self.http_port.get()?)).cloned()
+    }
+
+    /// The default route of a listener's port, for a client that has connected to this address.
+    pub(crate) fn default_route(&self, port: u16, local: Option<IpAddr>) -> Option<DefaultRoute> {
+        let applies = |route: &&DefaultRoute| {
+            route.published == port && (route.address.is_none() || route.address == local)
+        };
+        self.default_routes.load().iter().find(applies).copied()
+    }
+
+    pub(crate) fn publisher(&self, service: ServiceId) -> Option<Publisher> {
+        self.publishers.load().get(&service).copied()
     }
 
     /// The ACME settings of a request's host, with the name that its route has.
@@ -265,6 +276,8 @@ impl Shared {
         let first = self.config.probe_first;
         let longest = self.config.probe_longest;
         let gate = Arc::clone(&service.gate);
+        // No client of a publisher could reuse the connection, and it may occupy the server's only worker.
+        let is_reusable = self.publisher(service.id).is_none();
         let probing = async move {
             let mut pause = first.saturating_mul(1 << probe.attempt().min(16)).min(longest);
             for route in probe.places.routes().iter().cycle() {
@@ -272,9 +285,11 @@ impl Shared {
                 if !gate.wants(&probe) {
                     return;
                 }
-                match route.pool().connect().await {
+                match route.pool().connect(None).await {
                     Ok(upstream) => {
-                        upstream.give_back(route);
+                        if is_reusable {
+                            upstream.give_back(route);
+                        }
                         gate.revived(&probe);
                         return;
                     }

@@ -70,7 +70,7 @@ cfg_if::cfg_if! {
         pub use io::stream::Stream;
         pub use proxy::{Discontinuity, Proxy};
         pub use routing::certificate::{Certificate, CertificateError, MAX_PEM_BYTES};
-        pub use routing::table::{AcmeHost, Callers, DefaultRoute, Place, RouteTable};
+        pub use routing::table::{AcmeHost, Callers, DefaultRoute, Place, Publisher, RouteTable};
         pub use service::activity::{ConnectionKind, ConnectionStatus, Obstacle, Work};
         pub use service::barrier::Returning;
         pub use service::continuity::{History, SessionPolicy};

@@ -251,14 +251,24 @@ async fn serve_http(
     stream: TcpStream,
     shutdown: &CancellationToken,
 ) {
+    let origin = origin.at(published::local_address(&shared, &stream).map(|local| local.ip()));
     let passthrough = tokio::select! {
         biased;
         route = published::passthrough(&shared, &stream) => route,
         () = shutdown.cancelled() => return,
     };
     if let Some(route) = passthrough {
-        let (target, early) = ((route.service, route.target), Bytes::new());
-        return Box::pin(published::carry(shared, target, origin, stream, early, shutdown)).await;
+        let service = shared.service(route.service);
+        let way = session::Way::DefaultRoute(route.target);
+        return Box::pin(session::serve(
+            shared,
+            service,
+            origin.published(),
+            stream,
+            way,
+            shutdown,
+        ))
+        .await;
     }
     let spoken = tokio::select! {
         spoken = h2::spoken(&stream, shared.config.header_timeout) => spoken,

@@ -1,6 +1,7 @@
 //! The proxy as the agent holds it: routes in, gates worked, connections served. It composes the
 //! parts and decides nothing about a request.
 
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,7 +17,7 @@ use crate::context::Shared;
 use crate::io::stream::Stream;
 use crate::listener::{self, PortKind};
 use crate::protocol;
-use crate::routing::table::{AcmeHost, DefaultRoute, Place, RouteTable, host_key};
+use crate::routing::table::{AcmeHost, DefaultRoute, Place, Publisher, RouteTable, host_key};
 use crate::service::activity::{ConnectionStatus, Work};
 use crate::service::barrier::Returning;
 use crate::service::continuity::{History, SessionPolicy};
@@ -117,6 +118,11 @@ impl Proxy {
     /// It takes effect with the next [`Self::set_routes`].
     pub fn set_distant(&self, nodes: impl IntoIterator<Item = StoreId>) {
         self.shared.distant.store(Arc::new(nodes.into_iter().collect()));
+    }
+
+    /// Replaces the services that publish their main port. Call it before their routes are set.
+    pub fn set_publishers(&self, publishers: HashMap<ServiceId, Publisher>) {
+        self.shared.publishers.store(Arc::new(publishers));
     }
 
     /// Replaces the default routes of the HTTP and TLS listeners.

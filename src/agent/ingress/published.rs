@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use flocker_base::ServiceId;
-use flocker_gossip::model::{RouteKey, Transport};
+use flocker_gossip::model::Transport;
 use flocker_proxy::{DefaultRoute, UdpFlows};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use tokio::net::{TcpListener, UdpSocket};
@@ -51,9 +51,8 @@ pub(crate) async fn run(
             routes.find(|it| it.key.port().is_some_and(|(at, _)| at == port)).map(|it| it.service)
         };
         let has_tls = super::wanted(&view, tls).0.get(&tls) == Some(&Use::Tls);
-        let has_hosts = view.routes().any(|route| matches!(route.spec.key, RouteKey::HttpHost(_)));
         let Wanted { sockets, default_routes, conflicts: mut problems } =
-            wanted(&networks, (http, has_tls.then_some(tls)), has_hosts, routed);
+            wanted(&networks, (http, has_tls.then_some(tls)), routed);
         cx.proxy.set_default_routes(default_routes);
         open.retain(|socket, (target, listening)| {
             let stays = sockets.get(socket) == Some(target) && !listening.is_cancelled();
@@ -96,7 +95,6 @@ pub(crate) async fn run(
 fn wanted(
     networks: &Networks<'_>,
     (http, tls): (SocketAddr, Option<u16>),
-    has_hosts: bool,
     routed: impl Fn(u16) -> Option<ServiceId>,
 ) -> Wanted {
     let mut wanted = Wanted::default();
@@ -111,9 +109,6 @@ fn wanted(
         let is_shared = http.ip().is_unspecified() || port.host_ip.is_none_or(|it| it == http.ip());
         let is_shared = is_shared && port.transport == Transport::Tcp;
         let main = service.engine.container().and_then(|it| it.port);
-        // A pooled connection has no client's address, so an ordinary service gets whole connections,
-        // unless one connection could carry requests for the routes of other services.
-        let main = main.filter(|_| has_hosts || !service.options().behaviour().plain);
         for (published, target) in port.pairs() {
             let socket = (port.transport, port.host_ip.or(all), published);
             let holder = routed(published).filter(|_| is_shared);

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use flocker_base::{Name, ServiceId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{
-    ContainerSpec, Endpoints, Link, NetworkMode, ProjectSpec, PublishedPort, ServiceSpec,
-    is_host_name,
+    ContainerSpec, Endpoints, Link, ProjectSpec, PublishedPort, ServiceSpec, is_host_name,
 };
 use flocker_network::{Details, Service, docker_api};
+use flocker_proxy::Publisher;
 
 use super::primaries::Primary;
 
@@ -82,8 +82,10 @@ impl<'a> Networks<'a> {
             entry.name = service.name.to_string();
             entry.replicas = if options.global { 2 } else { service.instances };
             entry.has_volume = service.volume.is_some();
+            // Only the proxy can tell when a sandbox that is to stop has answered its requests.
+            let is_proxied = entry.has_volume || container.is_some_and(ContainerSpec::is_sandboxed);
             entry.is_direct =
-                behaviour.direct.unwrap_or(!entry.has_volume || options.member_of().is_some());
+                behaviour.direct.unwrap_or(!is_proxied || options.member_of().is_some());
             entry.is_unattached = !container.is_some_and(ContainerSpec::has_cluster_address);
             (entry.fixed, entry.links) = (behaviour.addresses, options.peers.clone());
             if let Some(own) = self.member(service.id) {
@@ -148,8 +150,8 @@ impl<'a> Networks<'a> {
     /// A service's container with its host name.
     pub(crate) fn container(&self, service: &ServiceSpec) -> Option<ContainerSpec> {
         let mut spec = service.engine.container()?.clone();
+        let is_bridged = spec.is_bridged();
         let options = &mut spec.options;
-        let is_bridged = matches!(options.network_mode, None | Some(NetworkMode::Internal));
         if let Some(own) = self.member(service.id).filter(|_| is_bridged) {
             let name = own.numbered(&own.endpoints.name);
             let is_free = !options.host_config.contains_key("UTSMode");
@@ -158,6 +160,22 @@ impl<'a> Networks<'a> {
             }
         }
         Some(spec)
+    }
+
+    /// The services that publish their main port, and the primaries that take their traffic.
+    pub(crate) fn publishers(&self, primaries: &[Primary]) -> HashMap<ServiceId, Publisher> {
+        let mut all = HashMap::new();
+        for Member { service, endpoints, .. } in &self.0 {
+            let main = service.engine.container().and_then(|container| container.port);
+            if main.is_some_and(|port| endpoints.publishes(port)) {
+                let is_plain = service.options().behaviour().plain;
+                let kind = if is_plain { Publisher::Direct } else { Publisher::Proxied };
+                let primary = primaries.iter().find(|primary| primary.is_followed_by(service.id));
+                all.insert(service.id, kind);
+                all.extend(primary.map(|primary| (primary.id, kind)));
+            }
+        }
+        all
     }
 
     /// All published ports, each with its project and service. Those of a set lead to its first member.

@@ -8,6 +8,7 @@ use std::path::Path;
 use flocker_base::Name;
 use flocker_gossip::model::RouteKey;
 
+use super::routes::{note_hidden_client, ports_of};
 use super::scope::Use;
 use super::{
     CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, confirm, require_terminal,
@@ -16,7 +17,6 @@ use super::{
 use crate::api::https::is_public;
 use crate::api::{
     ApiError, ErrorCode, HttpsRequest, HttpsSettings, HttpsStatus, RouteRequest, RouteStatus,
-    ServiceReply, ServiceRequest,
 };
 use crate::cli::args::https::{Enable, Https};
 use crate::cli::error;
@@ -78,6 +78,12 @@ async fn enable(context: &Context, args: Enable) -> Result<(), Ended> {
     settings.roots = roots.or(settings.roots);
     settings.email = args.email.or(settings.email);
     settings.redirect &= !args.no_redirect;
+    if let Some(name) =
+        args.names.iter().flat_map(|name| host(name)).find(|name| settings.refuses(name))
+    {
+        let text = format!("Let's Encrypt issues no certificate for {name}");
+        return Err(usage(text, "use a public name, or your own authority with --directory").into());
+    }
     if !args.agree_tos && agreed.as_ref() != Some(&settings.directory) {
         require_terminal(true).map_err(|error| {
             error.hint("add --agree-tos to agree to the authority's terms of service")
@@ -90,11 +96,17 @@ async fn enable(context: &Context, args: Enable) -> Result<(), Ended> {
     unless_interrupted(client.https(&HttpsRequest::Enable(settings)), MAY_GO_ON).await?;
     for (host, service) in routes {
         let (route, done) = (format!("http://{host}"), format!("{host} is routed to {service}\n"));
-        let request =
-            RouteRequest::Add { route, service, certificate: None, told: None, replace: false };
+        let request = RouteRequest::Add {
+            route: route.clone(),
+            service: service.clone(),
+            certificate: None,
+            told: None,
+            replace: false,
+        };
         unless_interrupted(client.route(&request), MAY_GO_ON).await?;
         if !context.json() && !context.quiet() {
             output::result(&done)?;
+            note_hidden_client(context, &route, &service).await;
         }
     }
     Ok(())
@@ -157,18 +169,8 @@ async fn new_routes(context: &Context, args: &Enable) -> Result<Vec<(String, Nam
 
 /// A route leads to the main port, which `expose` can make another than the published one.
 async fn check_main_port(context: &Context, service: &Name) -> Result<(), ApiError> {
-    let (client, show) =
-        (context.client(READING), ServiceRequest::Show { service: service.clone() });
-    let ServiceReply::Details(details) = client.service(&show, |_| {}).await? else {
-        return Err(ApiError::internal("unexpected response from the agent"));
-    };
-    let exposed = details.definition.iter().find(|setting| setting.name == "expose");
-    let main = exposed.and_then(|setting| setting.value.split(',').next()?.parse::<u16>().ok());
-    let projects = client.projects().await?.projects;
-    let endpoints = projects.iter().find_map(|project| {
-        project.endpoints.get(project.services.iter().find(|(_, name)| *name == service)?.0)
-    });
-    let ports = endpoints.into_iter().flat_map(|own| &own.ports).flat_map(|port| port.pairs());
+    let (main, endpoints) = ports_of(context, service).await?;
+    let ports = endpoints.ports.iter().flat_map(|port| port.pairs());
     match (ports.min_by_key(|(published, _)| *published != 80), main) {
         (Some((_, target)), Some(main)) if target != main => Err(usage(
             format!(

@@ -1,8 +1,14 @@
 //! `flocker route`.
 
+use flocker_base::Name;
+use flocker_gossip::model::Endpoints;
+
 use super::scope::Use;
 use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, unless_interrupted};
-use crate::api::{ApiError, ChangeKind, RouteChanged, RouteList, RouteRequest, RouteStatus};
+use crate::api::{
+    ApiError, ChangeKind, RouteChanged, RouteList, RouteRequest, RouteStatus, ServiceReply,
+    ServiceRequest,
+};
 use crate::cli::args::routes::{Add, Route};
 use crate::cli::names::{self, Kind, Spelled};
 use crate::cli::output::{self, Ended};
@@ -33,6 +39,9 @@ pub(in crate::cli) async fn route(context: &Context, command: Route) -> Result<(
         return Ok(());
     }
     let RouteChanged { route, service, change } = done;
+    if let RouteRequest::Add { service, told: None, .. } = &request {
+        note_hidden_client(context, &route, service).await;
+    }
     let route = values::clean(&route);
     let to = service.map_or_else(|| "a removed service".to_owned(), |it| it.to_string());
     output::result(&match change {
@@ -40,6 +49,39 @@ pub(in crate::cli) async fn route(context: &Context, command: Route) -> Result<(
         ChangeKind::Unchanged => format!("{route} is already routed to {to}\n"),
         ChangeKind::Removed => format!("{route} removed; it was routed to {to}\n"),
     })
+}
+
+/// Says so if a service will see the proxy's address on a new route. The route stands even if this fails.
+pub(super) async fn note_hidden_client(context: &Context, route: &str, service: &Name) {
+    if let Ok(key) = crate::manifest::route::parse(route)
+        && let Ok((main, endpoints)) = ports_of(context, service).await
+    {
+        let is_publisher = main.is_some_and(|port| endpoints.publishes(port));
+        if let Some(text) =
+            crate::manifest::route::hidden_client(&key, service.as_str(), is_publisher)
+        {
+            output::note(&format!("note: {}", values::clean(&text)));
+        }
+    }
+}
+
+/// A service's main port, and its published ones.
+pub(super) async fn ports_of(
+    context: &Context,
+    service: &Name,
+) -> Result<(Option<u16>, Endpoints), ApiError> {
+    let client = context.client(READING);
+    let show = ServiceRequest::Show { service: service.clone() };
+    let ServiceReply::Details(details) = client.service(&show, |_| {}).await? else {
+        return Err(ApiError::internal("unexpected response from the agent"));
+    };
+    let exposed = details.definition.iter().find(|setting| setting.name == "expose");
+    let main = exposed.and_then(|setting| setting.value.split(',').next()?.parse::<u16>().ok());
+    let projects = client.projects().await?.projects;
+    let endpoints = projects.iter().find_map(|project| {
+        project.endpoints.get(project.services.iter().find(|(_, name)| *name == service)?.0)
+    });
+    Ok((main, endpoints.cloned().unwrap_or_default()))
 }
 
 /// Names the route's project. In one project, another's route is refused.

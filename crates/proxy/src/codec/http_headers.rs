@@ -31,7 +31,8 @@ pub(crate) const POLL: HeaderName = HeaderName::from_static("flocker-poll");
 /// On a request for a plain connection: the sender takes orders, and its session returns from the drain with this
 /// round, or 0. On the response: the receiver gives orders, and this is the first. See [`crate::service::orders`].
 pub(crate) const ORDERS: HeaderName = HeaderName::from_static("flocker-orders");
-/// On a request for a plain connection: the client has connected to a published port.
+/// On a request for a plain connection: the client has connected to a published port. On any other: the
+/// last `X-Forwarded-For` element is only for the peer. See [`mark_verbatim`].
 pub(crate) const PUBLISHED: HeaderName = HeaderName::from_static("flocker-published");
 /// On a response: nothing of the request was acted on.
 pub(crate) const REFUSED: HeaderName = HeaderName::from_static("flocker-refused");
@@ -70,6 +71,19 @@ pub(crate) struct ClientAddress {
     /// What it says of earlier proxies is believed.
     trusted: bool,
     is_published: bool,
+    /// The address that it connected to, if a default route may depend on that.
+    local: Option<IpAddr>,
+}
+
+/// What becomes of the forwarding headers that a client sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Forwarding {
+    /// They are replaced, unless the client is a trusted proxy.
+    Replace,
+    /// They are kept, and the client's address is added.
+    Append,
+    /// They are kept as they are.
+    Verbatim,
 }
 
 /// What a request wants beyond an answer.
@@ -98,6 +112,7 @@ impl Origin {
             scheme: HTTP,
             trusted,
             is_published: false,
+            local: None,
         })
     }
 
@@ -106,6 +121,21 @@ impl Origin {
         match self {
             Self::Client(client) => Self::Client(ClientAddress { is_published: true, ..client }),
             Self::Peer(_) => self,
+        }
+    }
+
+    /// The same client, which has connected to this address.
+    pub(crate) fn at(self, local: Option<IpAddr>) -> Self {
+        match self {
+            Self::Client(client) => Self::Client(ClientAddress { local, ..client }),
+            Self::Peer(_) => self,
+        }
+    }
+
+    pub(crate) const fn local(&self) -> Option<IpAddr> {
+        match self {
+            Self::Client(client) => client.local,
+            Self::Peer(_) => None,
         }
     }
 
@@ -176,7 +206,12 @@ pub(crate) fn line(lines: &mut Vec<u8>, name: &[u8], value: &[u8]) {
 }
 
 /// Takes out what concerned the client's connection only, and puts in the client's address.
-pub(crate) fn prepare_request(headers: &mut HeaderMap, origin: &Origin, wants: Wants) {
+pub(crate) fn prepare_request(
+    headers: &mut HeaderMap,
+    origin: &Origin,
+    wants: Wants,
+    forwarding: Forwarding,
+) {
     let upgrade = match wants {
         Wants::Upgrade | Wants::Plain => headers.remove(UPGRADE),
         Wants::Answer | Wants::Call => None,
@@ -197,7 +232,29 @@ pub(crate) fn prepare_request(headers: &mut HeaderMap, origin: &Origin, wants: W
         headers.remove(PORT);
     }
     if let Origin::Client(client) = origin {
-        append_client(headers, client);
+        headers.remove(PUBLISHED);
+        match forwarding {
+            Forwarding::Verbatim => mark_verbatim(headers, client.from.ip()),
+            _ => append_client(headers, client, forwarding == Forwarding::Append),
+        }
+    }
+}
+
+/// Names the client of a request whose server is to get the client's own forwarding headers.
+pub(crate) fn mark_verbatim(headers: &mut HeaderMap, client: IpAddr) {
+    let all = joined(headers, &X_FORWARDED_FOR, &value(&client.to_string()));
+    headers.insert(X_FORWARDED_FOR, all);
+    headers.insert(PUBLISHED, HeaderValue::from(1));
+}
+
+/// Undoes [`mark_verbatim`], if the request is marked.
+pub(crate) fn unmark_verbatim(headers: &mut HeaderMap) {
+    if headers.remove(PUBLISHED).is_some()
+        && let Some(all) = headers.remove(X_FORWARDED_FOR)
+        && let Some(end) = all.as_bytes().iter().rposition(|byte| *byte == b',')
+        && let Ok(own) = HeaderValue::from_bytes(&all.as_bytes()[..end])
+    {
+        headers.insert(X_FORWARDED_FOR, own);
     }
 }
 
@@ -258,7 +315,9 @@ pub(crate) fn name_client(headers: &mut HeaderMap, origin: &Origin) {
 
 /// The client of a request, whichever node has its connection.
 pub(crate) fn client_of(headers: &HeaderMap, origin: &Origin) -> Option<IpAddr> {
-    origin.client_ip(|| headers.get(X_FORWARDED_FOR).map(HeaderValue::as_bytes))
+    origin.client_ip(|| {
+        headers.get_all(X_FORWARDED_FOR).iter().next_back().map(HeaderValue::as_bytes)
+    })
 }
 
 /// How long the backend says that it keeps an unused connection.
@@ -343,12 +402,15 @@ pub(crate) fn is_disguised(name: &str) -> bool {
     name.contains('_') && of_origin.iter().any(is)
 }
 
-fn append_client(headers: &mut HeaderMap, client: &ClientAddress) {
+fn append_client(headers: &mut HeaderMap, client: &ClientAddress, keeps_own: bool) {
     let disguised = headers.keys().filter(|name| is_disguised(name.as_str())).cloned();
     for name in disguised.collect::<Vec<_>>() {
         headers.remove(name);
     }
-    if client.trusted {
+    if client.trusted || keeps_own {
+        if !client.trusted && client.scheme == HTTPS {
+            headers.remove(X_FORWARDED_PROTO);
+        }
         let plain = joined(headers, &X_FORWARDED_FOR, &client.plain);
         let element = joined(headers, &FORWARDED, &client.element);
         headers.insert(X_FORWARDED_FOR, plain);

@@ -13,7 +13,7 @@ use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, EXPECT, HeaderName, HeaderVa
 use hyper::{HeaderMap, Method, Request, Response, Uri, Version};
 
 use crate::codec::http_headers::{
-    self, HISTORY, HOPS, INSTANCE, ORDERS, POLL, REFUSED, SERVICE, Wants,
+    self, HISTORY, HOPS, INSTANCE, ORDERS, POLL, PUBLISHED, REFUSED, SERVICE, Wants,
 };
 use crate::http::error_response::ErrorResponse;
 use crate::http::event_stream::is_event_stream;
@@ -45,6 +45,8 @@ pub(crate) struct Exchange<'a> {
     weight: u64,
     hops: Vec<StoreId>,
     client: Option<IpAddr>,
+    /// The server is to get the client's own forwarding headers.
+    is_verbatim: bool,
     /// The head and body of a forwarded request, in case the peer hands it back.
     spare: Option<Spare>,
     /// Releases a body that waits for the peer's `100 Continue`.
@@ -85,6 +87,7 @@ impl<'a> Exchange<'a> {
             weight,
             hops,
             client: None,
+            is_verbatim: false,
             spare: None,
             proceed: None,
             since: None,
@@ -98,9 +101,11 @@ impl<'a> Exchange<'a> {
         mut request: Request<RequestBody>,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
         let from_peer = self.session.origin.is_peer();
-        if self.wants == Wants::Call {
-            self.session.context.watch.lasts();
-        }
+        self.session
+            .context
+            .watch
+            .set_lasting(self.wants == Wants::Call || self.is_for_publisher());
+        self.is_verbatim = self.wants != Wants::Plain && request.headers().contains_key(PUBLISHED);
         let gate = Arc::clone(&self.service.gate);
         if from_peer && self.service.is_shared() && !gate.serves_here() {
             return Err(self.disagreement());
@@ -172,6 +177,7 @@ impl<'a> Exchange<'a> {
             Some(node) => self.addressed(request, node)?,
             None => {
                 let mut request = request;
+                http_headers::unmark_verbatim(request.headers_mut());
                 request.headers_mut().remove(SERVICE);
                 request.headers_mut().remove(HOPS);
                 request.headers_mut().remove(EXPECT);
@@ -179,12 +185,13 @@ impl<'a> Exchange<'a> {
                 request
             }
         };
+        let source = self.client.filter(|_| self.is_for_publisher());
         // A connection that lay unused may have been closed just now. As long as nothing was
         // written, the next is as good; a new one settles it.
         loop {
             let connected = tokio::select! {
                 biased;
-                connected = pass.route().pool().get(self.wants == Wants::Call) => connected,
+                connected = pass.route().pool().get(self.wants == Wants::Call, source) => connected,
                 () = pass.route().until_lost() => return Ok(Attempt::Again(request, pass)),
             };
             let (upstream, is_new) = match connected {
@@ -220,6 +227,10 @@ impl<'a> Exchange<'a> {
         }
     }
 
+    fn is_for_publisher(&self) -> bool {
+        self.wants != Wants::Plain && self.session.shared.publisher(self.service.id).is_some()
+    }
+
     fn release_body(&mut self) {
         if let Some(proceed) = self.proceed.take() {
             proceed.release();
@@ -243,6 +254,11 @@ impl<'a> Exchange<'a> {
         }
         self.service.count_forwarded();
         let headers = request.headers_mut();
+        if let Some(client) =
+            self.client.filter(|_| self.is_verbatim && !headers.contains_key(PUBLISHED))
+        {
+            http_headers::mark_verbatim(headers, client);
+        }
         headers.insert(SERVICE, self.service.id_text().clone());
         if self.hops.is_empty() {
             headers.remove(HOPS);

@@ -13,6 +13,7 @@ mod response;
 use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -24,7 +25,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use self::request::Asked;
-use crate::codec::http_headers::{self, Origin, SERVICE};
+use crate::codec::http_headers::{self, Forwarding, Origin, SERVICE};
 use crate::context::RouteEntry;
 use crate::http::access_log;
 use crate::http::error_response::{self, ErrorResponse};
@@ -188,7 +189,13 @@ impl<S: Wire> Line<'_, S> {
                 Some(RouteEntry { service, counts: None })
             }
             None if self.session.acme(asked.host).is_some() => None,
-            None => self.session.named(asked.host).ok(),
+            None => self.session.named(asked.host).ok().filter(|entry| {
+                match self.session.forwarding(entry) {
+                    Forwarding::Replace => true,
+                    Forwarding::Append => !asked.had_forwarding,
+                    Forwarding::Verbatim => false,
+                }
+            }),
         }
     }
 
@@ -237,7 +244,10 @@ impl<S: Wire> Line<'_, S> {
         }
         bytes.extend_from_slice(b"\r\n");
         bytes.extend_from_slice(asked.body);
-        let written = write_to(session, pass.route(), &bytes, now).await;
+        let is_publisher = session.shared.publisher(service.id).is_some();
+        session.context.watch.set_lasting(is_publisher);
+        let source = client.filter(|_| is_publisher);
+        let written = write_to(session, pass.route(), source, &bytes, now).await;
         let (upstream, now) = written.map_err(|error| match error {
             Some(error) => Trouble::ErrorResponse(ErrorResponse::broken(&service.label(), &error)),
             None => unsent,
@@ -325,17 +335,18 @@ impl<S: Wire> Line<'_, S> {
 async fn write_to(
     session: &Session,
     route: &Route,
+    source: Option<IpAddr>,
     bytes: &[u8],
     mut now: BootTime,
 ) -> Result<(Bare, BootTime), Option<io::Error>> {
     loop {
-        let (mut upstream, is_new) = match route.pool().reuse_bare(now) {
+        let (mut upstream, is_new) = match route.pool().reuse_bare(now, source) {
             Some(upstream) => (upstream, false),
             None => {
                 session.context.watch.enter(Phase::Held);
                 let connecting = Box::pin(async {
                     tokio::select! {
-                        connected = route.pool().get_bare() => connected.ok(),
+                        connected = route.pool().get_bare(source) => connected.ok(),
                         () = route.until_lost() => None,
                     }
                 });

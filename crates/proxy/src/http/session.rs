@@ -11,7 +11,7 @@ use hyper::header::{HOST, HeaderValue, TRANSFER_ENCODING};
 use hyper::http::uri::{Authority, Scheme};
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 
-use crate::codec::http_headers::{self, Origin, SERVICE, Wants};
+use crate::codec::http_headers::{self, Forwarding, Origin, SERVICE, Wants};
 use crate::context::{RouteEntry, Shared};
 use crate::http::access_log::AccessLine;
 use crate::http::acme;
@@ -20,7 +20,7 @@ use crate::http::exchange::Exchange;
 use crate::http::response_body::ResponseBody;
 use crate::http::side_channel::{self, SideChannel};
 use crate::io::deadlines::{Limits, Phase, Watch};
-use crate::routing::table::{AcmeHost, host_key};
+use crate::routing::table::{AcmeHost, Publisher, host_key};
 use crate::service::Service;
 use crate::tunnel::Tunnel;
 use crate::upstream::request_body::{BodyContext, BodyFate, RequestBody};
@@ -106,8 +106,9 @@ impl Session {
         &self,
         request: Request<Incoming>,
     ) -> Result<Response<ResponseBody>, (ErrorResponse, Option<Arc<Service>>)> {
-        let (RouteEntry { service, counts }, hops) =
-            self.route(&request).map_err(|answer| (answer, None))?;
+        let (entry, hops) = self.route(&request).map_err(|answer| (answer, None))?;
+        let forwarding = self.forwarding(&entry);
+        let RouteEntry { service, counts } = entry;
         let began = self.clock().boot();
         let blame = Arc::clone(&service);
         let exchanged = async {
@@ -129,7 +130,7 @@ impl Session {
             {
                 return side_channel::answer(self, &service, &beside?, &hops).await;
             }
-            let request = self.rewritten(request, wants)?;
+            let request = self.rewritten(request, wants, forwarding)?;
             let target = request.uri().path().len() + request.uri().query().map_or(0, str::len);
             let weight = http_headers::weight(request.headers(), target);
             let mut exchange = Exchange::new(self, service, wants, weight, hops);
@@ -193,7 +194,20 @@ impl Session {
                 )),
             };
         }
-        self.shared.host(&key).ok_or_else(|| {
+        if let Some(entry) = self.shared.host(&key) {
+            return Ok(entry);
+        }
+        let default = self
+            .shared
+            .http_port
+            .get()
+            .and_then(|port| self.shared.default_route(*port, self.origin.local()));
+        if default.is_some_and(|route| !route.is_main) {
+            let text = format!("host '{}' needs a connection of its own", shown(&key));
+            return Err(ErrorResponse::new(StatusCode::MISDIRECTED_REQUEST, text).closing());
+        }
+        let service = default.and_then(|route| self.shared.service(route.service));
+        service.map(|service| RouteEntry { service, counts: None }).ok_or_else(|| {
             ErrorResponse::new(
                 StatusCode::NOT_FOUND,
                 format!(
@@ -202,6 +216,22 @@ impl Session {
                 ),
             )
         })
+    }
+
+    /// A server that has the HTTP port gets any header from any client there, so it does on its routes too.
+    pub(crate) fn forwarding(&self, entry: &RouteEntry) -> Forwarding {
+        let id = entry.service.id;
+        let has_http_port = !self.origin.is_peer()
+            && self.shared.publisher(id) == Some(Publisher::Direct)
+            && self.shared.default_routes.load().iter().any(|route| {
+                route.service == id && self.shared.http_port.get() == Some(&route.published)
+            });
+        let is_routed = entry.counts.is_some();
+        match (has_http_port, is_routed) {
+            (false, _) => Forwarding::Replace,
+            (true, true) => Forwarding::Append,
+            (true, false) => Forwarding::Verbatim,
+        }
     }
 
     /// Refuses what this proxy does not pass on, and wraps the body with its limit.
@@ -228,6 +258,7 @@ impl Session {
         &self,
         request: Request<RequestBody>,
         wants: Wants,
+        forwarding: Forwarding,
     ) -> Result<Request<RequestBody>, ErrorResponse> {
         let (mut head, body) = request.into_parts();
         if let Some(authority) = head.uri.authority() {
@@ -246,7 +277,7 @@ impl Session {
         }
         head.version = Version::HTTP_11;
         head.extensions.clear();
-        http_headers::prepare_request(&mut head.headers, &self.origin, wants);
+        http_headers::prepare_request(&mut head.headers, &self.origin, wants, forwarding);
         if wants != Wants::Call && !body.is_end_stream() && body.size_hint().exact().is_none() {
             // Without it, hyper takes a GET for one without a body.
             head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));

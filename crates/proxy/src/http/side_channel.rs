@@ -147,7 +147,7 @@ async fn ask(
     if !hops.is_empty() {
         headers.insert(HOPS, http_headers::hops_value(hops));
     }
-    let upstream = route.pool().connect().await.map_err(io::Error::other)?;
+    let upstream = route.pool().connect(None).await.map_err(io::Error::other)?;
     match upstream.send(request, &session.context.watch, route).await {
         Sent::Switched(_, io, early) => Ok((io, early)),
         Sent::Response(response, _) => {

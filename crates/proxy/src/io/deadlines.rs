@@ -133,9 +133,9 @@ impl Watch {
         self.since.store(millis(now), Relaxed);
     }
 
-    /// What has begun is no question with one answer: neither side is late for as long as it says nothing.
-    pub(crate) fn lasts(&self) {
-        self.lasting.store(true, Relaxed);
+    /// Whether both sides of the current request may be silent for as long as those of a tunnel.
+    pub(crate) fn set_lasting(&self, is_lasting: bool) {
+        self.lasting.store(is_lasting, Relaxed);
     }
 
     /// The upstream has the request.

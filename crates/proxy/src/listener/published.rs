@@ -1,6 +1,7 @@
 //! Published ports: connections for one port of one service. A service that publishes the port of the
 //! HTTP or TLS listener gets that listener's connections for names without a route.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,11 +13,10 @@ use crate::codec::http_headers::Origin;
 use crate::context::Shared;
 use crate::io::peek;
 use crate::protocol::session;
-use crate::routing::table::{DefaultRoute, host_key};
+use crate::routing::table::{DefaultRoute, Publisher, request_host};
 use crate::tcp;
 
-/// How much of a first request is searched for its host.
-const MAX_HEAD_BYTES: usize = 8192;
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2";
 const MAX_HEADERS: usize = 100;
 
 /// Carries a connection of which `early` was read already.
@@ -38,38 +38,47 @@ pub(super) async fn carry(
     tcp::carry(shared, service, origin, client, early, Some(port), shutdown).await;
 }
 
-/// The default route of the address that the client connected to.
-pub(super) fn default_route(shared: &Shared, client: &TcpStream) -> Option<DefaultRoute> {
-    let routes = shared.default_routes.load();
-    let local = routes.first().and_then(|_| client.local_addr().ok())?;
-    let is_meant = |route: &&DefaultRoute| {
-        route.published == local.port()
-            && route.address.is_none_or(|it| it == local.ip().to_canonical())
-    };
-    routes.iter().find(is_meant).copied()
+/// The address that the client connected to, if there is any default route.
+pub(super) fn local_address(shared: &Shared, client: &TcpStream) -> Option<SocketAddr> {
+    let local = shared.default_routes.load().first().and_then(|_| client.local_addr().ok())?;
+    Some(SocketAddr::new(local.ip().to_canonical(), local.port()))
 }
 
-/// The default route that takes this connection to the HTTP listener as a whole, if there is one. The
-/// first request decides.
+/// The default route of the address that the client connected to.
+pub(super) fn default_route(shared: &Shared, client: &TcpStream) -> Option<DefaultRoute> {
+    let local = local_address(shared, client)?;
+    shared.default_route(local.port(), Some(local.ip()))
+}
+
+/// The default route that takes this connection to the HTTP listener unchanged, if there is one. It keeps
+/// the connection until a request names a host with a route.
 pub(super) async fn passthrough(shared: &Shared, client: &TcpStream) -> Option<DefaultRoute> {
-    let route = default_route(shared, client).filter(|route| !route.takes_requests())?;
+    let route = default_route(shared, client).filter(|route| {
+        !route.is_main
+            || route.address.is_some()
+            || shared.publisher(route.service) == Some(Publisher::Direct)
+    })?;
     if !shared.has_hosts() {
         return Some(route);
     }
-    let mut head = vec![0; MAX_HEAD_BYTES];
+    let mut head = vec![0; shared.config.max_header_bytes];
     let look = peek::until(client, &mut head, |head| Ok(is_routed(shared, head)));
     let routed = tokio::time::timeout(shared.config.header_timeout, look).await;
     matches!(routed, Ok(Ok(false))).then_some(route)
 }
 
-/// Whether a request's host has a route; `None` until its head is complete.
+/// Whether a request's host has a route; `None` until its head is complete. An HTTP/2 connection may have
+/// requests for any host.
 fn is_routed(shared: &Shared, head: &[u8]) -> Option<bool> {
+    if head.starts_with(HTTP2_PREFACE) {
+        return Some(true);
+    }
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
-    let parsed = httparse::Request::new(&mut headers).parse(head);
-    if parsed.is_ok_and(|status| status.is_partial()) && head.len() < MAX_HEAD_BYTES {
+    let mut request = httparse::Request::new(&mut headers);
+    if request.parse(head).is_ok_and(|status| status.is_partial())
+        && head.len() < shared.config.max_header_bytes
+    {
         return None;
     }
-    let host = headers.iter().find(|header| header.name.eq_ignore_ascii_case("host"));
-    let key = host.and_then(|host| host_key(std::str::from_utf8(host.value).ok()?));
-    Some(key.is_some_and(|key| shared.host(&key).is_some()))
+    Some(request_host(&request).is_some_and(|key| shared.host(&key).is_some()))
 }

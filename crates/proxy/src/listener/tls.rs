@@ -48,6 +48,15 @@ async fn terminate(
 /// Where services speak TLS that have another port for HTTP.
 const TLS_PORT: u16 = 443;
 
+/// A server that publishes the port may expect something else first, such as the PROXY protocol.
+async fn begins_with_tls(shared: &Shared, client: &TcpStream) -> bool {
+    const HANDSHAKE_RECORD: u8 = 22;
+    let mut first = [0];
+    let peeked = tokio::time::timeout(shared.config.header_timeout, client.peek(&mut first)).await;
+    // A client that is still silent may name a route later, so it is not handed over.
+    !matches!(peeked, Ok(Ok(1))) || first == [HANDSHAKE_RECORD]
+}
+
 /// Carries a TLS client's connection to the service that it names, or ends the TLS if this node has the
 /// certificate.
 pub(crate) async fn serve_tls(
@@ -56,6 +65,12 @@ pub(crate) async fn serve_tls(
     mut client: TcpStream,
     shutdown: &CancellationToken,
 ) {
+    if let Some(route) = published::default_route(&shared, &client)
+        && shutdown.run_until_cancelled(begins_with_tls(&shared, &client)).await == Some(false)
+    {
+        let to = (route.service, route.target);
+        return published::carry(shared, to, origin, client, Bytes::new(), shutdown).await;
+    }
     let hello = tokio::select! {
         hello = tokio::time::timeout(shared.config.header_timeout, client_hello::read(&mut client)) => hello,
         () = shutdown.cancelled() => return,
@@ -74,6 +89,11 @@ pub(crate) async fn serve_tls(
                     let mut early = introduction(&service, &origin, &client).to_vec();
                     early.extend_from_slice(&hello.bytes);
                     let early = early.into();
+                    let origin = if shared.publisher(service.id).is_some() {
+                        origin.published()
+                    } else {
+                        origin
+                    };
                     let port = service.port_for(&[TLS_PORT]);
                     return carry(shared, service, origin, client, early, port, shutdown).await;
                 }

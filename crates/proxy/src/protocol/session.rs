@@ -52,6 +52,8 @@ pub(crate) enum Way {
     Port,
     /// By a published port, to this port of the service.
     Published(u16),
+    /// The same by the HTTP listener, which takes it back at a request for a host with a route.
+    DefaultRoute(u16),
     /// By a link, to this port of the service if it names one.
     Link(Option<u16>),
 }
@@ -106,6 +108,11 @@ trait Resume: Send {
     /// The pattern of the request that waits, if it may be a long poll that a move holds.
     fn poll(&self) -> Option<Pattern> {
         None
+    }
+
+    /// Whether the request that waits is for a host with a route, and so not for this server.
+    fn is_rerouted(&self) -> bool {
+        false
     }
 
     /// A hash that sessions share if one trial login stands for them all.
@@ -205,12 +212,14 @@ pub(crate) async fn serve(
     let called = || client.local_addr().ok().and_then(|at| service.port_for(&[at.port()]));
     let (port, introduction) = match way {
         Way::Port => (called(), tcp::introduction(&service, &origin, &client)),
-        Way::Published(port) => (Some(port), tcp::introduction(&service, &origin, &client)),
+        Way::Published(port) | Way::DefaultRoute(port) => {
+            (Some(port), tcp::introduction(&service, &origin, &client))
+        }
         Way::Link(port) => (port.or_else(called), Bytes::new()),
     };
     let client = Side { io: Either::Left(client), read: BytesMut::new() };
     let connection = Connection { shared, service, origin, port, introduction, client, shutdown };
-    if let Err(error) = connection.recognize().await {
+    if let Err(error) = connection.recognize(way).await {
         tracing::debug!(%error, "connection ended");
     }
 }
@@ -298,7 +307,8 @@ impl Connection<'_> {
         }
     }
 
-    async fn recognize(mut self) -> io::Result<()> {
+    async fn recognize(mut self, way: Way) -> io::Result<()> {
+        let routes = matches!(way, Way::DefaultRoute(_)).then(|| Arc::clone(&self.shared));
         let began = Instant::now();
         let (server, held) = loop {
             // There is no word for a refusal that every protocol knows: the connection is closed.
@@ -325,10 +335,11 @@ impl Connection<'_> {
             let mut session = redis::Redis::new(Arc::clone(&self.service.sessions));
             Box::pin(self.run(server, &mut session, Instant::now())).await;
         } else if from_server.is_empty()
-            && history_of(&server).is_some()
+            && (history_of(&server).is_some() || routes.is_some() && self.shared.has_hosts())
             && http::is_request(from_client)
         {
-            let mut session = http::Http::new(&server, self.service.is_side_port(self.port));
+            let mut session =
+                http::Http::new(&server, self.service.is_side_port(self.port), routes);
             Box::pin(self.run(server, &mut session, Instant::now())).await;
         } else {
             self.tunnel(server).await;

@@ -99,11 +99,15 @@ pub struct DefaultRoute {
     pub is_main: bool,
 }
 
-impl DefaultRoute {
-    /// Whether HTTP is proxied request by request. Otherwise whole connections are passed through.
-    pub(crate) const fn takes_requests(&self) -> bool {
-        self.is_main && self.address.is_none()
-    }
+/// A service that publishes its main port. Its access rules are written for direct clients, so on its routes
+/// too it sees each client's address, and may take as long as it likes to respond.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Publisher {
+    /// It expects no proxy. As a [`DefaultRoute`] it gets whole connections, and its clients' own headers.
+    Direct,
+    /// It relies on the forwarding headers that the proxy sets.
+    Proxied,
 }
 
 /// Whom the clients of one port can ask for.
@@ -178,6 +182,15 @@ pub(crate) fn host_key(text: &str) -> Option<Cow<'_, str>> {
     } else {
         Some(Cow::Borrowed(host))
     }
+}
+
+/// The [`host_key`] of a request, which may be incomplete. An absolute target overrides `Host`.
+pub(crate) fn request_host<'a>(head: &httparse::Request<'_, 'a>) -> Option<Cow<'a, str>> {
+    if let Some(target) = head.path.and_then(|target| target.strip_prefix("http://")) {
+        return host_key(target.split(['/', '?']).next()?);
+    }
+    let host = head.headers.iter().find(|header| header.name.eq_ignore_ascii_case("host"))?;
+    host_key(std::str::from_utf8(host.value).ok()?)
 }
 
 const fn is_name_byte(byte: u8) -> bool {

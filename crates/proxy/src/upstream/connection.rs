@@ -88,7 +88,7 @@ pub(crate) struct Upstream {
     driver: Option<Driver>,
     /// How long it may lie unused.
     pub(crate) idle_limit: Duration,
-    _slot: OpenSlot,
+    pub(super) slot: OpenSlot,
 }
 
 /// Most bytes of a call's answer that wait for its client.
@@ -121,7 +121,7 @@ impl Upstream {
     ) -> Result<Self, hyper::Error> {
         let (sender, driver) = http1::Builder::new().handshake(TokioIo::new(io)).await?;
         let (sender, driver) = (Sender::Plain(sender), Driver::Plain(Box::new(driver)));
-        Ok(Self { sender, driver: Some(driver), idle_limit, _slot: slot })
+        Ok(Self { sender, driver: Some(driver), idle_limit, slot })
     }
 
     /// Begins HTTP/2 on a fresh connection, for the calls of gRPC, which need its trailers. It has one
@@ -139,7 +139,7 @@ impl Upstream {
         builder.initial_stream_window_size(window).initial_connection_window_size(window);
         let (sender, driver) = builder.handshake(TokioIo::new(io)).await?;
         let (sender, driver) = (Sender::Calls(sender), Driver::Calls(Box::new(driver)));
-        Ok(Self { sender, driver: Some(driver), idle_limit, _slot: slot })
+        Ok(Self { sender, driver: Some(driver), idle_limit, slot })
     }
 
     /// Whether it is for calls of gRPC.

@@ -1,12 +1,10 @@
-//! The pool of idle connections to one backend or peer, shared by all clients. A pool belongs to
-//! one endpoint, so a connection is never reused for another.
+//! The pool of idle connections to one backend or peer. A pool belongs to one endpoint, so a connection
+//! is never reused for another. One that was made from a client's address is reused only for that address.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::{Pin, pin};
-use std::sync::atomic::{
-    AtomicBool, AtomicUsize, Ordering::AcqRel, Ordering::Acquire, Ordering::Relaxed,
-};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::AcqRel, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -15,37 +13,24 @@ use flocker_base::sync::locked;
 use flocker_base::{BootTime, Clock, StoreId};
 use tokio::io::{AsyncRead as _, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::ProxyConfig;
 use crate::io::fd_budget::FdBudget;
 use crate::io::workers;
-use crate::routing::table::Place;
 use crate::upstream::connection::{Upstream, UpstreamIo};
 use crate::upstream::dial::Dial;
 use crate::upstream::source::Connector;
 
+mod route;
+
+pub(crate) use route::{Route, UnderWay};
+
 /// A new instance is ready once its main port is open. Its other ports get this long to follow.
 const PORT_GRACE: Duration = Duration::from_secs(3);
 const PORT_RETRY: Duration = Duration::from_millis(20);
-
-/// A place with the connections to it.
-#[derive(Debug)]
-pub(crate) struct Route {
-    place: Place,
-    pool: Arc<Pool>,
-    /// Cancelled when nothing is to be expected from there any more.
-    lost: CancellationToken,
-    /// Requests on their way there, and the end of the last.
-    under_way: AtomicUsize,
-    quiet: Notify,
-}
-
-/// A request on its way to a place, for as long as it is.
-#[derive(Debug)]
-pub(crate) struct UnderWay(Arc<Route>);
 
 /// What pools need of the proxy they belong to.
 #[derive(Clone)]
@@ -108,7 +93,11 @@ impl ConnectError {
 
 /// Counts an open connection for as long as it lives.
 #[derive(Debug)]
-pub(crate) struct OpenSlot(Arc<AtomicUsize>);
+pub(crate) struct OpenSlot {
+    open: Arc<AtomicUsize>,
+    /// The client from whose address the connection was made.
+    source: Option<IpAddr>,
+}
 
 #[derive(Debug)]
 struct Idle {
@@ -143,88 +132,6 @@ impl Bare {
     }
 }
 
-impl Route {
-    pub(crate) fn new(place: Place, pool: Arc<Pool>) -> Self {
-        let (under_way, quiet) = (AtomicUsize::new(0), Notify::new());
-        Self { place, pool, lost: CancellationToken::new(), under_way, quiet }
-    }
-
-    /// How many requests are on their way there.
-    pub(crate) fn under_way(&self) -> usize {
-        self.under_way.load(Acquire)
-    }
-
-    /// Returns once none is. Cancel safe.
-    pub(crate) async fn until_quiet(&self) {
-        loop {
-            let mut quiet = pin!(self.quiet.notified());
-            quiet.as_mut().enable();
-            if self.under_way() == 0 {
-                return;
-            }
-            quiet.await;
-        }
-    }
-
-    /// Whoever waits for something from there waits no longer.
-    pub(crate) fn give_up(&self) {
-        self.lost.cancel();
-    }
-
-    /// Whether nothing is to be expected from there any more.
-    pub(crate) fn is_lost(&self) -> bool {
-        self.lost.is_cancelled()
-    }
-
-    /// Returns once nothing is to be expected from there any more. Of a place on this node something
-    /// always is: what dies here closes its connections. Cancel safe.
-    pub(crate) async fn until_lost(&self) {
-        match self.losing() {
-            Some(losing) => losing.await,
-            None => std::future::pending().await,
-        }
-    }
-
-    /// The same, to be kept and polled; nothing for a place on this node.
-    pub(crate) fn losing(&self) -> Option<Pin<Box<WaitForCancellationFutureOwned>>> {
-        let remote = matches!(self.place, Place::Remote { .. });
-        remote.then(|| Box::pin(self.lost.clone().cancelled_owned()))
-    }
-
-    pub(crate) const fn place(&self) -> Place {
-        self.place
-    }
-
-    pub(crate) const fn pool(&self) -> &Arc<Pool> {
-        &self.pool
-    }
-}
-
-impl UnderWay {
-    pub(crate) fn to(route: &Arc<Route>) -> Self {
-        route.under_way.fetch_add(1, AcqRel);
-        Self(Arc::clone(route))
-    }
-
-    pub(crate) const fn route(&self) -> &Arc<Route> {
-        &self.0
-    }
-}
-
-impl Drop for UnderWay {
-    fn drop(&mut self) {
-        if self.0.under_way.fetch_sub(1, AcqRel) == 1 {
-            self.0.quiet.notify_waiters();
-        }
-    }
-}
-
-impl PartialEq for Route {
-    fn eq(&self, other: &Self) -> bool {
-        self.place == other.place
-    }
-}
-
 impl Pool {
     pub(crate) fn new(target: Target, context: PoolContext) -> Arc<Self> {
         let connecting = Semaphore::new(context.config.max_connecting);
@@ -242,34 +149,46 @@ impl Pool {
 
     /// A connection that is ready for a request, or for a call of gRPC: an unused one if there is, else a
     /// new one. The second part says whether it is new.
-    pub(crate) async fn get(&self, calls: bool) -> Result<(Upstream, bool), ConnectError> {
-        if let Some(upstream) = self.reuse(calls).await {
+    pub(crate) async fn get(
+        &self,
+        calls: bool,
+        from: Option<IpAddr>,
+    ) -> Result<(Upstream, bool), ConnectError> {
+        if let Some(upstream) = self.reuse(calls, from).await {
             return Ok((upstream, false));
         }
         let _permit = self.permit().await?;
-        match self.reuse(calls).await {
+        match self.reuse(calls, from).await {
             Some(upstream) => Ok((upstream, false)),
-            None if calls => Ok((self.connect_for_calls().await?, true)),
-            None => Ok((self.connect().await?, true)),
+            None if calls => Ok((self.connect_for_calls(from).await?, true)),
+            None => Ok((self.connect(from).await?, true)),
         }
     }
 
     /// The same for those who bring their own HTTP.
-    pub(crate) async fn get_bare(&self) -> Result<(Bare, bool), ConnectError> {
+    pub(crate) async fn get_bare(
+        &self,
+        from: Option<IpAddr>,
+    ) -> Result<(Bare, bool), ConnectError> {
         let _permit = self.permit().await?;
-        if let Some(bare) = self.reuse_bare(self.context.clock.boot()) {
+        if let Some(bare) = self.reuse_bare(self.context.clock.boot(), from) {
             return Ok((bare, false));
         }
-        let (io, slot) = self.open(None, None).await?;
+        let (io, slot) = self.open(None, from).await?;
         Ok((Bare { io, idle_limit: self.idle_limit(), slot }, true))
     }
 
     /// A connection that was put back by [`Pool::put_bare`], and that is still there.
-    pub(crate) fn reuse_bare(&self, now: BootTime) -> Option<Bare> {
+    pub(crate) fn reuse_bare(&self, now: BootTime, from: Option<IpAddr>) -> Option<Bare> {
+        let source = self.source(from);
         let (own, seats) = (workers::seat(), self.bare.len());
         (own..own + seats).find_map(|seat| {
             loop {
-                let (mut bare, until) = locked(&self.bare[seat % seats]).pop()?;
+                let (mut bare, until) = {
+                    let mut idle = locked(&self.bare[seat % seats]);
+                    let last = idle.iter().rposition(|(bare, _)| bare.slot.source == source)?;
+                    idle.remove(last)
+                };
                 if until > now && bare.is_quiet() {
                     return if seat == own { Some(bare) } else { bare.moved() };
                 }
@@ -288,15 +207,15 @@ impl Pool {
     }
 
     /// Makes a connection and begins HTTP on it.
-    pub(crate) async fn connect(&self) -> Result<Upstream, ConnectError> {
-        let (stream, slot) = self.open(None, None).await?;
+    pub(crate) async fn connect(&self, from: Option<IpAddr>) -> Result<Upstream, ConnectError> {
+        let (stream, slot) = self.open(None, from).await?;
         let begun = Upstream::begin(stream, self.idle_limit(), slot).await;
         begun.map_err(|error| self.error(io::Error::other(error)))
     }
 
     /// The same for calls of gRPC.
-    async fn connect_for_calls(&self) -> Result<Upstream, ConnectError> {
-        let (stream, slot) = self.open(None, None).await?;
+    async fn connect_for_calls(&self, from: Option<IpAddr>) -> Result<Upstream, ConnectError> {
+        let (stream, slot) = self.open(None, from).await?;
         let begun = Upstream::begin_calls(stream, self.idle_limit(), slot, &self.context.tasks);
         begun.await.map_err(|error| self.error(io::Error::other(error)))
     }
@@ -324,7 +243,7 @@ impl Pool {
         port: Option<u16>,
         from: Option<IpAddr>,
     ) -> Result<(UpstreamIo, OpenSlot), ConnectError> {
-        let slot = self.slot()?;
+        let slot = self.slot(from)?;
         let deadline = self.connect_deadline();
         let connecting = async {
             match self.target {
@@ -349,23 +268,27 @@ impl Pool {
     /// Keeps a connection for the next request.
     pub(crate) fn put(self: &Arc<Self>, upstream: Upstream) {
         let until = self.context.clock.boot() + upstream.idle_limit;
-        if self.has_room(self.idle().len()) {
-            self.idle().push(Idle { upstream, until });
-            self.look_after();
-        }
+        self.keep(&self.idle, Idle { upstream, until });
     }
 
     /// The same for those who bring their own HTTP.
     pub(crate) fn put_bare(self: &Arc<Self>, bare: Bare, now: BootTime) {
         let until = now + bare.idle_limit;
-        if self.has_room(self.bare().len()) {
-            self.bare().push((bare, until));
-            self.look_after();
-        }
+        self.keep(&self.bare[workers::seat()], (bare, until));
     }
 
-    fn has_room(&self, kept: usize) -> bool {
-        kept < self.context.config.max_idle && !self.context.closing.is_cancelled()
+    /// A full list loses its oldest connection, whose client is the least likely to return.
+    fn keep<T>(self: &Arc<Self>, list: &Mutex<Vec<T>>, connection: T) {
+        if self.context.closing.is_cancelled() {
+            return;
+        }
+        let mut list = locked(list);
+        list.push(connection);
+        if list.len() > self.context.config.max_idle {
+            list.remove(0);
+        }
+        drop(list);
+        self.look_after();
     }
 
     /// Sees to it that what lies unused for too long is closed.
@@ -395,8 +318,8 @@ impl Pool {
         }
     }
 
-    async fn reuse(&self, calls: bool) -> Option<Upstream> {
-        while let Some(Idle { mut upstream, until }) = self.last_idle(calls) {
+    async fn reuse(&self, calls: bool, from: Option<IpAddr>) -> Option<Upstream> {
+        while let Some(Idle { mut upstream, until }) = self.last_idle(calls, from) {
             if until > self.context.clock.boot() && upstream.is_alive().await {
                 return Some(upstream);
             }
@@ -404,13 +327,15 @@ impl Pool {
         if calls {
             return None;
         }
-        let Bare { io, idle_limit, slot } = self.reuse_bare(self.context.clock.boot())?;
+        let Bare { io, idle_limit, slot } = self.reuse_bare(self.context.clock.boot(), from)?;
         Upstream::begin(io, idle_limit, slot).await.ok()
     }
 
-    fn last_idle(&self, calls: bool) -> Option<Idle> {
+    fn last_idle(&self, calls: bool, from: Option<IpAddr>) -> Option<Idle> {
         let mut idle = self.idle();
-        let last = idle.iter().rposition(|idle| idle.upstream.is_for_calls() == calls)?;
+        let last = idle.iter().rposition(|idle| {
+            idle.upstream.is_for_calls() == calls && idle.upstream.slot.source == self.source(from)
+        })?;
         Some(idle.remove(last))
     }
 
@@ -428,9 +353,14 @@ impl Pool {
         is_over
     }
 
-    fn slot(&self) -> Result<OpenSlot, ConnectError> {
+    /// Streams to a peer are shared by all clients: each request names its own.
+    fn source(&self, client: Option<IpAddr>) -> Option<IpAddr> {
+        client.filter(|_| matches!(self.target, Target::Backend(_)))
+    }
+
+    fn slot(&self, from: Option<IpAddr>) -> Result<OpenSlot, ConnectError> {
         let most = self.context.config.max_upstream;
-        let slot = OpenSlot(Arc::clone(&self.open));
+        let slot = OpenSlot { open: Arc::clone(&self.open), source: self.source(from) };
         if self.open.fetch_add(1, Relaxed) >= most {
             return Err(ConnectError::Full(most));
         }
@@ -454,10 +384,6 @@ impl Pool {
     fn idle(&self) -> MutexGuard<'_, Vec<Idle>> {
         locked(&self.idle)
     }
-
-    fn bare(&self) -> MutexGuard<'_, Vec<(Bare, BootTime)>> {
-        locked(&self.bare[workers::seat()])
-    }
 }
 
 impl std::fmt::Debug for PoolContext {
@@ -474,7 +400,7 @@ impl std::fmt::Debug for Pool {
 
 impl Drop for OpenSlot {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Relaxed);
+        self.open.fetch_sub(1, Relaxed);
     }
 }
 

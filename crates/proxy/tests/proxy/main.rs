@@ -14,6 +14,7 @@ mod lost;
 mod moving;
 mod plain;
 mod published;
+mod publishers;
 mod routing;
 mod secure;
 mod sessions;

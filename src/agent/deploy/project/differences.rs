@@ -1,9 +1,9 @@
 //! The notes and warnings of a plan on where a project's containers will not behave as under Docker Compose. Pure.
 
-use flocker_gossip::model::{ContainerSpec, NetworkMode, RestartPolicy};
+use flocker_gossip::model::{ContainerSpec, NetworkMode, ProjectSpec, RestartPolicy};
 
 use super::groups::has_volume;
-use crate::manifest::ServiceDraft;
+use crate::manifest::{RouteDraft, ServiceDraft, route};
 
 type Applies = fn(&ServiceDraft, &ContainerSpec) -> bool;
 
@@ -59,15 +59,28 @@ pub(crate) fn notes(services: &[ServiceDraft]) -> impl Iterator<Item = String> {
     })
 }
 
+/// One note for each route on which a container does not see its clients' addresses.
+pub(crate) fn hidden_clients(
+    routes: &[RouteDraft],
+    services: &[ServiceDraft],
+    project: &ProjectSpec,
+) -> Vec<String> {
+    let note = |draft: &RouteDraft| {
+        let container =
+            services.iter().find(|service| service.name == draft.service)?.engine.container()?;
+        let key = project.services.iter().find(|(_, name)| **name == draft.service);
+        let endpoints = key.and_then(|(key, _)| project.endpoints.get(key));
+        let is_publisher =
+            endpoints.zip(container.port).is_some_and(|(own, main)| own.publishes(main));
+        route::hidden_client(&draft.key, draft.service.as_str(), is_publisher)
+    };
+    routes.iter().filter(|draft| draft.told.is_none()).filter_map(note).collect()
+}
+
 /// The containers whose network will not work. `http` has the ports of the nodes' HTTP listeners.
 pub(crate) fn warnings(services: &[ServiceDraft], http: &[u16]) -> Vec<String> {
     let warning = |draft: &ServiceDraft| {
         let (container, name) = (draft.engine.container()?, &draft.name);
-        if container.is_sandboxed() && services.len() > 1 {
-            return Some(format!(
-                "service {name} cannot connect to other services under its 'runtime'"
-            ));
-        }
         if container.options.behaviour().cluster_socket.is_some()
             && container.docker_socket().is_none()
         {

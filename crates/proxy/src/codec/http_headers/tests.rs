@@ -18,18 +18,23 @@ fn client(ip: &str) -> Origin {
 #[test]
 fn an_ipv6_client_is_told_in_the_form_each_header_has() {
     let mut map = headers(&[("host", "a")]);
-    prepare_request(&mut map, &client("2001:db8::1"), Wants::Answer);
+    prepare_request(&mut map, &client("2001:db8::1"), Wants::Answer, Forwarding::Replace);
     assert_eq!(map["x-forwarded-for"], "2001:db8::1");
     assert_eq!(map["forwarded"], "for=\"[2001:db8::1]\";proto=http");
     let mut map = headers(&[("host", "a")]);
-    prepare_request(&mut map, &client("::ffff:10.0.0.1"), Wants::Answer);
+    prepare_request(&mut map, &client("::ffff:10.0.0.1"), Wants::Answer, Forwarding::Replace);
     assert_eq!(map["x-forwarded-for"], "10.0.0.1");
 }
 
 #[test]
 fn a_peers_word_about_the_client_stands() {
     let mut map = headers(&[("x-forwarded-for", "1.2.3.4"), ("forwarded", "for=1.2.3.4")]);
-    prepare_request(&mut map, &Origin::Peer(StoreId::from_bytes([1; 16])), Wants::Answer);
+    prepare_request(
+        &mut map,
+        &Origin::Peer(StoreId::from_bytes([1; 16])),
+        Wants::Answer,
+        Forwarding::Replace,
+    );
     assert_eq!(map["x-forwarded-for"], "1.2.3.4");
     assert_eq!(map["forwarded"], "for=1.2.3.4");
 }

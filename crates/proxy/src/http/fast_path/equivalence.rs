@@ -7,7 +7,9 @@ use hyper::{HeaderMap, Method};
 use super::body::Rest;
 use super::request;
 use super::response::{self, Extent, Told};
-use crate::codec::http_headers::{self, Origin, Wants, prepare_request, prepare_response, wants};
+use crate::codec::http_headers::{
+    self, Forwarding, Origin, Wants, prepare_request, prepare_response, wants,
+};
 
 /// A request as a client or a peer sends it.
 pub(crate) fn request(bytes: &[u8], origin: &Origin) {
@@ -25,7 +27,7 @@ pub(crate) fn request(bytes: &[u8], origin: &Origin) {
     assert!(!theirs.contains_key(TRANSFER_ENCODING));
     let length = theirs.get(CONTENT_LENGTH).map_or("0", |it| it.to_str().expect("a number"));
     assert_eq!(length.parse(), Ok(asked.body.len()));
-    prepare_request(&mut theirs, origin, Wants::Answer);
+    prepare_request(&mut theirs, origin, Wants::Answer, Forwarding::Replace);
     assert_eq!((first, ours), (same_first, theirs));
     assert!(bytes.ends_with(asked.body));
 }

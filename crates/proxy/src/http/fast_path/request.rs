@@ -19,6 +19,8 @@ pub(super) struct Asked<'a> {
     pub(super) service: Option<&'a str>,
     /// Whether the answer has no body, whatever it says.
     pub(super) is_head: bool,
+    /// Whether the client sent forwarding headers, which `lines` lacks.
+    pub(super) had_forwarding: bool,
     /// Its first line and headers as an upstream gets them, without the empty line.
     pub(super) lines: Vec<u8>,
     pub(super) body: &'a [u8],
@@ -28,8 +30,10 @@ pub(super) struct Asked<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Passed,
-    /// It concerns this connection only, is the mesh's own, or says who the client is.
+    /// It concerns this connection only, or is the mesh's own.
     Dropped,
+    /// It says who the client is, and is dropped too.
+    Forwarding,
     Host,
     Length,
     Connection,
@@ -54,6 +58,7 @@ pub(super) fn read(bytes: &[u8], from_peer: bool) -> Option<Asked<'_>> {
     }
     let (body, mut announced) = (&bytes[length..], None);
     let (mut host, mut service) = (None, None);
+    let mut had_forwarding = false;
     // What the proxy adds has room as well.
     let mut lines = Vec::with_capacity(bytes.len() + 256);
     for part in [method, " ", target, " HTTP/1.1\r\n"] {
@@ -63,6 +68,10 @@ pub(super) fn read(bytes: &[u8], from_peer: bool) -> Option<Asked<'_>> {
         match fate(header.name, from_peer) {
             Fate::Passed => {}
             Fate::Dropped => continue,
+            Fate::Forwarding => {
+                had_forwarding = true;
+                continue;
+            }
             Fate::Host if host.is_none() => host = Some(str::from_utf8(header.value).ok()?),
             Fate::Length if announced.is_none() => announced = Some(length_of(header.value)?),
             Fate::Connection if header.value.eq_ignore_ascii_case(b"keep-alive") => continue,
@@ -78,7 +87,7 @@ pub(super) fn read(bytes: &[u8], from_peer: bool) -> Option<Asked<'_>> {
     }
     let is_whole = announced.unwrap_or(0) == body.len() as u64;
     let is_head = method == "HEAD";
-    is_whole.then_some(Asked { host: host?, service, is_head, lines, body })
+    is_whole.then_some(Asked { host: host?, service, is_head, had_forwarding, lines, body })
 }
 
 /// A length that is written as it should be.
@@ -89,7 +98,7 @@ pub(super) fn length_of(value: &[u8]) -> Option<u64> {
 
 fn fate(name: &str, from_peer: bool) -> Fate {
     let is = |other: &str| name.eq_ignore_ascii_case(other);
-    let of_client = if from_peer { Fate::Passed } else { Fate::Dropped };
+    let of_client = if from_peer { Fate::Passed } else { Fate::Forwarding };
     match name.len() {
         2 if is("te") => Fate::Unusual,
         4 if is("host") => Fate::Host,
@@ -107,7 +116,7 @@ fn fate(name: &str, from_peer: bool) -> Fate {
         16 if is("x-forwarded-host") || is("x-forwarded-port") => of_client,
         16 if is("proxy-connection") => Fate::Dropped,
         17 if is("x-forwarded-proto") => of_client,
-        17 if is("transfer-encoding") => Fate::Unusual,
+        17 if is("transfer-encoding") || is("flocker-published") => Fate::Unusual,
         19 if is("proxy-authorization") => Fate::Dropped,
         9..=17 if !from_peer && is_disguised(name) => Fate::Dropped,
         _ => Fate::Passed,

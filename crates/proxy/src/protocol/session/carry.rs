@@ -76,6 +76,8 @@ impl Connection<'_> {
         }
         let order = progress.order;
         let returns_first = match known_obstacle(server, session, progress) {
+            // Any instance of a stateless service can take the next request.
+            _ if session.is_stateless() && self.service.is_shared() => Ok(false),
             Some(reason) => Err(obstacle(reason)),
             None => session.leave(server, order.round).await,
         };

@@ -9,12 +9,15 @@ use futures_util::future::OptionFuture;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::either::Either;
 
 use super::carry::Departure;
 use super::probe::Probing;
 use super::progress::Progress;
 use super::relay::{Event, Mode, Phase, Relay};
 use super::{Connection, Resume, Saved, history_of, is_obstacle, obstacle, retry_pause};
+use crate::http::connection::serve_one;
+use crate::io::rewind::Rewind;
 use crate::protocol::{Backend, socket_of};
 use crate::service::activity::{ConnectionKind, ConnectionStatus, Obstacle};
 use crate::service::orders::{Action, Answer, Order};
@@ -45,6 +48,8 @@ enum Exit {
     Unfollowed,
     /// Its next request is a long poll that a move may hold.
     Poll,
+    /// Its next request is for a host with a route.
+    Rerouted,
     Suspended(Departure),
     Ended(io::Error),
 }
@@ -133,6 +138,10 @@ impl Connection<'_> {
                     self.end(session, &reason).await;
                     return;
                 }
+                Exit::Rerouted => {
+                    drop(server);
+                    return Box::pin(self.reroute()).await;
+                }
                 Exit::Poll => Departure::default(),
                 Exit::Suspended(departure) => departure,
             };
@@ -194,6 +203,7 @@ impl Connection<'_> {
                 Event::Report => {
                     _ = state.login_obstacle.get_or_insert_with(|| session.login_obstacle());
                 }
+                Event::AwaitServer if session.is_rerouted() => return Ok(Exit::Rerouted),
                 Event::AwaitServer if session.poll().is_some() => return Ok(Exit::Poll),
                 Event::AwaitServer => {
                     state.held_since.get_or_insert_with(Instant::now);
@@ -275,6 +285,14 @@ impl Connection<'_> {
             sleep(retry_pause(began)).await;
         }
         Ok(())
+    }
+
+    /// Routes each further request on its own.
+    async fn reroute(self) {
+        if let Either::Left(client) = self.client.io {
+            let client = Rewind::new(self.client.read.freeze(), client);
+            serve_one(self.shared, self.origin, client, self.shutdown).await;
+        }
     }
 
     async fn unfollow(self, mut server: Backend, session: &mut dyn Resume, relay: &Relay) {

@@ -12,8 +12,10 @@ use httparse::{EMPTY_HEADER, Header, Status};
 
 use super::Resume;
 use super::relay::{Follower, Phase, Step};
+use crate::context::Shared;
 use crate::http::event_stream::{Events, is_event_stream};
 use crate::protocol::{Backend, ClientIo, Side};
+use crate::routing::table::request_host;
 use crate::service::activity::{Activity, ConnectionKind};
 use crate::service::pattern::Pattern;
 use crate::service::requests::RequestLine;
@@ -64,6 +66,9 @@ pub(super) struct Http {
     is_admitted: bool,
     /// The connection is to a declared port other than the main one.
     is_side_port: bool,
+    /// Set on the HTTP listener, where a proxy in front may use one connection for many hosts.
+    routes: Option<Arc<Shared>>,
+    is_rerouted: bool,
 }
 
 /// Whether a client's first bytes begin with an HTTP/1 request line.
@@ -142,8 +147,13 @@ impl Part {
 }
 
 impl Http {
-    pub(super) fn new(server: &Backend, is_side_port: bool) -> Self {
-        Self { activity: Arc::downgrade(&server.slot.activity), is_side_port, ..Self::default() }
+    pub(super) fn new(server: &Backend, is_side_port: bool, routes: Option<Arc<Shared>>) -> Self {
+        Self {
+            activity: Arc::downgrade(&server.slot.activity),
+            is_side_port,
+            routes,
+            ..Self::default()
+        }
     }
 
     fn request_head(&mut self, bytes: &[u8]) -> Result<usize, Step> {
@@ -151,6 +161,12 @@ impl Http {
         let mut head = httparse::Request::new(&mut headers);
         let bytes = &bytes[..bytes.len().min(MAX_HEAD_BYTES)];
         let length = head_length(head.parse(bytes), bytes.len())?;
+        self.is_rerouted = self.routes.as_ref().is_some_and(|routes| {
+            routes.has_hosts() && request_host(&head).is_some_and(|key| routes.host(&key).is_some())
+        });
+        if self.is_rerouted {
+            return Err(Step::AwaitServer);
+        }
         // These schemes authenticate the connection, not the request.
         let binds_connection = values(head.headers, "authorization").any(|value| {
             let scheme = value.split(|byte| *byte == b' ').next().unwrap_or_default();
@@ -322,6 +338,10 @@ impl Resume for Http {
 
     fn poll(&self) -> Option<Pattern> {
         self.poll
+    }
+
+    fn is_rerouted(&self) -> bool {
+        self.is_rerouted
     }
 
     fn is_stateless(&self) -> bool {
