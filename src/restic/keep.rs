@@ -30,6 +30,12 @@ impl Keep {
         self.0.into_iter().zip(UNITS).filter(|(count, _)| *count > 0)
     }
 
+    /// Keeps `extra` more backups of each unit that is in use.
+    pub(crate) fn plus(self, extra: usize) -> Self {
+        let extra = u16::try_from(extra).unwrap_or(u16::MAX);
+        Self(self.0.map(|count| if count == 0 { 0 } else { count.saturating_add(extra) }))
+    }
+
     pub(crate) fn apply(self, forget: Call) -> Call {
         self.counts().fold(forget, |call, (count, (_, option, _))| call.option(option, [count]))
     }

@@ -90,6 +90,7 @@ fn a_retention_policy_never_keeps_nothing() {
     for bad in ["", "0", "0d", "7d,1d", "7x", "all,1", "70000"] {
         assert!(bad.parse::<Keep>().is_err(), "{bad}");
     }
+    assert_eq!(Keep::DEFAULT.plus(2).to_string(), "5,9d,6w,8m");
     let (keep, day) = ("2,1w".parse::<Keep>().unwrap(), Duration::from_secs(86_400));
     assert_eq!(keep.apply(Call::new("forget")).options, ["--keep-last=2", "--keep-weekly=1"]);
     assert_eq!([day, 10 * day].map(|period| keep.reach(period)), [14 * day, 30 * day]);

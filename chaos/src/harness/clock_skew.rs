@@ -10,6 +10,10 @@ use anyhow::{Context, Result, ensure};
 /// The variable that says by how many seconds the clock is wrong.
 pub const OFFSET: &str = "FLOCKER_CHAOS_CLOCK_OFFSET";
 
+/// The variable that names a symbolic link to such a number, for a clock that steps. Without the
+/// link, the clock is right.
+pub const OFFSET_LINK: &str = "FLOCKER_CHAOS_CLOCK_LINK";
+
 const SOURCE: &str = r#"#define _GNU_SOURCE
 #include <stdlib.h>
 #include <time.h>
@@ -17,6 +21,9 @@ const SOURCE: &str = r#"#define _GNU_SOURCE
 #include <sys/time.h>
 #include <unistd.h>
 static long offset(void) {
+    const char *link = getenv("FLOCKER_CHAOS_CLOCK_LINK");
+    char target[32] = {0};
+    if (link && readlink(link, target, sizeof target - 1) > 0) return atol(target);
     const char *said = getenv("FLOCKER_CHAOS_CLOCK_OFFSET");
     return said ? atol(said) : 0;
 }

@@ -43,6 +43,9 @@ pub const NODE_VALIDITY: Duration = Duration::from_secs(365 * 24 * 3600);
 /// behind (up to the two years that a dead clock battery costs) accepts them.
 const BACKDATED: Duration = Duration::from_secs(2 * 365 * 24 * 3600);
 
+/// The year 2020. A clock that reads less is wrong.
+const EARLIEST: WallTime = WallTime::from_millis(1_577_836_800_000);
+
 /// The latest time that a certificate may name: the year 2200. A wilder clock reading is cut off.
 const LATEST_SECS: u64 = 7_258_118_400;
 
@@ -132,7 +135,7 @@ impl Authority {
         params.distinguished_name.push(DnType::CommonName, format!("flocker cluster {cluster}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
-        set_validity(&mut params, now, AUTHORITY_VALIDITY);
+        set_validity(&mut params, now, AUTHORITY_VALIDITY + EARLIEST.saturating_since(now));
         let cert = params.self_signed(&key).map_err(make)?;
         Ok(Self { cert_der: cert.der().to_vec(), key_der: Zeroizing::new(key.serialize_der()) })
     }
@@ -456,12 +459,13 @@ impl NodeIdentity {
     }
 
     /// The same identity with a new key and certificate, signed by the authority that this node
-    /// stores. A clock that is behind the present certificate's making does not shorten it.
+    /// stores. A clock that is behind the present certificate's making does not shorten it, unless
+    /// that certificate is not valid yet.
     ///
     /// # Errors
     /// Any [`IdentityError`] of making or signing a key.
     pub fn renewed(&self, now: WallTime) -> Result<Self, IdentityError> {
-        let now = now.max(self.validity()?.made());
+        let now = self.validity()?.reissued_at(now);
         Self::found(self.cluster, self.store, self.authority.clone(), now)
     }
 }

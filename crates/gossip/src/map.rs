@@ -28,6 +28,7 @@ use tokio::sync::watch;
 pub mod admission;
 pub mod amendment;
 mod annotation;
+mod blocking;
 mod change;
 pub mod conflict;
 mod decisions;
@@ -48,6 +49,7 @@ pub mod stamp;
 pub(crate) mod store;
 pub mod sync;
 mod table;
+mod time;
 pub mod tree;
 pub mod typed;
 pub mod view;
@@ -65,7 +67,7 @@ use self::outbox::Outbox;
 use self::pending::Pending;
 use self::quarantine::{ATTENDANCE, Attendance, Kept, QuarantineConfig};
 use self::record::Record;
-use self::stamp::HybridClock;
+use self::stamp::{HybridClock, Stamp};
 use self::store::{MapStore, Side};
 use self::tree::{Hash, HashTree};
 use crate::model::Placement;
@@ -122,8 +124,8 @@ struct Arrived {
     record: Record,
 }
 
-/// A handle on the map of this node. Changes block until they are on disk: call them where
-/// blocking is allowed.
+/// A handle on the map of this node. Changes block until they are on disk. On a multi-threaded
+/// runtime, that holds up only the calling task.
 #[derive(Clone, Debug)]
 pub struct Map {
     inner: Arc<Inner>,
@@ -253,7 +255,7 @@ impl Map {
             for annotation in annotations {
                 let key = annotation.record_key();
                 let present = draft.record(&key)?.map(|(record, _)| record);
-                let stamp = self.tick(draft)?;
+                let stamp = self.tick(draft);
                 let author = edit::Author { actor: self.inner.actor, stamp, view: &draft.view };
                 if let Some(record) = annotation.apply(present, &author)? {
                     draft.put(&key, &record, &fit(&key, &record)?)?;
@@ -263,7 +265,7 @@ impl Map {
                 let key = edit.key();
                 let present = draft.record(&key)?;
                 let before = present.as_ref().map(|(_, bytes)| bytes.clone());
-                let stamp = self.tick(draft)?;
+                let stamp = self.tick(draft);
                 let author = edit::Author { actor: self.inner.actor, stamp, view: &draft.view };
                 let record = edit.apply(present.map(|(record, _)| record), &author)?;
                 let bytes = fit(&key, &record)?;
@@ -341,9 +343,8 @@ impl Map {
     ) -> Result<(), MapError> {
         let mut refuse = |key, why: String| merged.refused.push(Refused { from, key, why });
         let present = draft.record(&key)?;
-        let limit = draft.hybrid.limit(now);
         let mine = present.as_ref().map(|(record, _)| record);
-        if let Err(why) = admission::admit(&key, mine, &record, limit) {
+        if let Err(why) = admission::admit(&key, mine, &record, Stamp::LATEST) {
             refuse(key, why.to_string());
             return Ok(());
         }
@@ -357,7 +358,10 @@ impl Map {
             }
             return Ok(());
         }
-        draft.hybrid.observe(record.newest());
+        // A peer's wrong clock must not spread to this node's stamps.
+        if record.newest() <= draft.hybrid.limit(now) {
+            draft.hybrid.observe(record.newest());
+        }
         match draft.take_in(&key, present, record) {
             Ok(true) => merged.changed.push(key),
             Ok(false) => {}
@@ -372,43 +376,16 @@ impl Map {
         Ok(())
     }
 
-    /// Takes note that a peer's map is, or has just become, the same as ours as far as is known.
-    /// Only a node that was in touch for long judges what comes late. Blocks at most once an hour.
-    ///
-    /// # Errors
-    /// [`MapError`] if the disk fails.
-    pub fn note_contact_now(&self) -> Result<(), MapError> {
-        if free_space::check(&*self.inner.config.disk).is_err() {
-            return Ok(());
-        }
-        let now = self.inner.clock.wall();
-        let noted = {
-            let mut writer = locked(&self.inner.writer);
-            let config = &self.inner.config.quarantine;
-            let attendance = Attendance::after_contact(writer.attendance, now, config);
-            writer.attendance = Some(attendance);
-            !attendance.is_news(writer.noted)
-        };
-        if noted { Ok(()) } else { self.change(0, |draft| self.note_contact(draft, now)) }
-    }
-
-    fn note_contact(
-        &self,
-        draft: &mut Draft<'_>,
-        now: flocker_base::WallTime,
-    ) -> Result<(), MapError> {
-        let config = &self.inner.config.quarantine;
-        let attendance = Attendance::after_contact(draft.attendance, now, config);
-        draft.note_attendance(attendance)
-    }
-
-    fn tick(&self, draft: &mut Draft<'_>) -> Result<stamp::Stamp, MapError> {
-        let ticked = draft.hybrid.tick(self.inner.clock.wall());
-        ticked.map_err(|behind| MapError::ClockBehind { by: behind.by })
-    }
-
     /// One change, from the lock to what everybody sees.
     fn change<T>(
+        &self,
+        hops: u8,
+        make: impl FnOnce(&mut Draft<'_>) -> Result<T, MapError>,
+    ) -> Result<T, MapError> {
+        blocking::run(|| self.transact(hops, make))
+    }
+
+    fn transact<T>(
         &self,
         hops: u8,
         make: impl FnOnce(&mut Draft<'_>) -> Result<T, MapError>,
@@ -421,13 +398,14 @@ impl Map {
         let view = MapView::clone(&self.inner.shown.borrow());
         let draft = Draft::new(transaction.tables()?, view, writer.hybrid, writer.attendance);
         let (made, end) = draft.end(make).inspect_err(|why| writer.stopped |= why.is_fatal())?;
-        let Ended { totals, written, mut view, hybrid, attendance, hashes } = end;
+        let Ended { mut totals, written, mut view, hybrid, attendance, hashes } = end;
         if !written {
             if view.alarms().len() != self.inner.shown.borrow().alarms().len() {
                 self.inner.shown.send_replace(Arc::new(view));
             }
             return Ok(made);
         }
+        totals.mark = hybrid.mark();
         if let Err(failure) = transaction.commit(totals, hybrid.mark()) {
             writer.stopped = true;
             return Err(failure);

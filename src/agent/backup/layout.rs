@@ -63,8 +63,18 @@ pub(super) fn parse(listed: &[u8]) -> Result<Vec<Snapshot>, String> {
             "it has backups of format {format}, and this release reads format {FORMAT}: upgrade Flocker"
         ));
     }
-    all.sort_by_cached_key(Snapshot::taken);
+    all.sort_by_cached_key(Snapshot::order);
     Ok(all)
+}
+
+/// The order of a new backup, and its tag if that is not its time. A backup that a wrong clock dated in
+/// the future must not pass for the latest.
+pub(super) fn order_after(
+    previous: Option<WallTime>,
+    taken: WallTime,
+) -> (WallTime, Option<(&'static str, String)>) {
+    let order = previous.map_or(taken, |previous| taken.max(previous + Duration::from_millis(1)));
+    (order, (order != taken).then(|| ("order", order.as_millis().to_string())))
 }
 
 /// The call that creates a snapshot with these tags.
@@ -105,6 +115,11 @@ impl Snapshot {
 
     pub(crate) fn tag<T: FromStr>(&self, name: &'static str) -> Option<T> {
         self.values(name).next()?.parse().ok()
+    }
+
+    /// See [`order_after`].
+    pub(super) fn order(&self) -> WallTime {
+        self.tag("order").map_or_else(|| self.taken(), WallTime::from_millis)
     }
 
     pub(crate) fn taken(&self) -> WallTime {
@@ -206,5 +221,17 @@ mod tests {
             Vec::from_iter(expired.iter().map(|snapshot| &snapshot.id)),
             ["old-image", "old", "replaced", "truncated"]
         );
+    }
+
+    #[test]
+    fn backups_stay_in_the_order_in_which_they_were_made() {
+        let mut previous = None;
+        for (day, is_tagged) in [(2, false), (25, false), (3, true), (1, true), (26, false)] {
+            let (order, tag) = order_after(previous, snapshot("", day, "").taken());
+            assert_eq!(tag.is_some(), is_tagged);
+            let tag = tag.map(|(name, value)| format!("{name}={value}")).unwrap_or_default();
+            assert_eq!(snapshot("", day, &tag).order(), order);
+            assert!(previous.replace(order) < Some(order));
+        }
     }
 }

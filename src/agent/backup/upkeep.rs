@@ -30,6 +30,9 @@ pub(super) async fn run(
     if subject.is_some() {
         // A partial snapshot must not take the place of a complete one.
         forget(restic, all.iter().filter(|snapshot| !snapshot.is_complete()).collect()).await?;
+        // Nor must one that a wrong clock dated after the latest.
+        let latest = all.last().map(Snapshot::taken).unwrap_or_default().min(cx.clock.wall());
+        let keep = keep.plus(all.iter().filter(|snapshot| snapshot.taken() > latest).count());
         locking(restic, || {
             keep.apply(Call::new("forget").option("host", [HOST]).option("group-by", ["host"]))
         })

@@ -46,8 +46,12 @@ pub(super) async fn back_up(
         used_by: used_by(cx.map_view().services_with(volume).map(|listed| &listed.spec)),
         ..found
     };
+    let (order, order_tag) =
+        layout::order_after(record.order.max(record.backup.last_success), taken);
+    record.order = Some(order);
     let call = || {
-        let call = layout::call(taken, layout::tags(&backup)).option("group-by", ["host"]);
+        let call = layout::call(taken, layout::tags(&backup).chain(order_tag.clone()))
+            .option("group-by", ["host"]);
         call.option("force", [is_full]).within(&source::parent(cx)).operands([DATA])
     };
     let why = match locks::locking(&restic, call).await {

@@ -26,6 +26,9 @@ const DANGER: Duration = Duration::from_secs(30 * 24 * 3600);
 /// How often the files are read, where the certificate comes from outside.
 const REREAD_EVERY: Duration = Duration::from_secs(60);
 
+/// How soon a certificate is replaced after a step of the clock has invalidated it.
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+
 /// The authority's end is told of from so long before: replacing it means a new cluster.
 const AUTHORITY_NOTICE: Duration = Duration::from_secs(2 * 365 * 24 * 3600);
 
@@ -89,6 +92,12 @@ impl Certificate {
                 false
             }
         }
+    }
+
+    /// Whether a renewal is due, and none has failed.
+    fn has_become_due(&self) -> bool {
+        let state = locked(&self.state);
+        state.problem.is_none() && state.identity.needs_renewal(self.clock.wall()).unwrap_or(false)
     }
 
     fn renew(&self, state: &mut State) -> Result<()> {
@@ -180,10 +189,11 @@ pub(crate) async fn run(certificate: Arc<Certificate>, stop: CancellationToken) 
         let wait = core.next_deadline().saturating_since(clock.boot());
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            () = tokio::time::sleep(wait) => {}
+            () = tokio::time::sleep(wait.min(CHECK_EVERY)) => {}
         }
-        for command in core.step(clock.boot(), &Event::Due) {
-            let Command::Look = command;
+        if core.step(clock.boot(), &Event::Due).contains(&Command::Look)
+            || certificate.has_become_due()
+        {
             let looker = Arc::clone(&certificate);
             let well = spawn_blocking(move || looker.look()).await?;
             core.step(clock.boot(), if well { &Event::Settled } else { &Event::Failed });

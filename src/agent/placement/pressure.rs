@@ -376,7 +376,8 @@ pub(crate) fn is_resting(last: Option<&LastMove>, now: WallTime) -> bool {
 
 /// The minutes of rest that a service has left, which a drain does not end.
 pub(crate) fn remaining_rest(last: Option<&LastMove>, now: WallTime) -> u32 {
-    last.map_or(0, |it| {
+    // A move that a wrong clock dated in the future must not pin the service until then.
+    last.filter(|it| it.at <= now + MINUTE * MAX_REST_MINUTES).map_or(0, |it| {
         let passed = now.saturating_since(it.at).as_secs() / MINUTE.as_secs();
         it.rest_minutes.saturating_sub(u32::try_from(passed).unwrap_or(u32::MAX))
     })

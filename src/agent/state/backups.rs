@@ -72,6 +72,9 @@ pub(crate) struct Record {
     pub(crate) bytes: u64,
     /// The last backup that read every file.
     pub(crate) last_full: Option<WallTime>,
+    /// Where the last backup of a volume stands in the order of its repository.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) order: Option<WallTime>,
     /// The hash of the definitions that were saved last.
     pub(crate) saved: String,
 }

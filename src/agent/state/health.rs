@@ -9,6 +9,9 @@ use super::oom::OomKills;
 use super::peers::PeerHealth;
 use super::space::Measurements;
 
+/// How the fault of a failed disk begins, in every release. A report has no other sign of it.
+pub(crate) const DISK_FAULT: &str = "its volume disk";
+
 /// The latest results of the health checks.
 #[derive(Debug, Default)]
 pub(crate) struct NodeHealth {
@@ -17,6 +20,10 @@ pub(crate) struct NodeHealth {
     /// What was last found wrong with the disks below the volumes, for a person to mend. It keeps the node
     /// from nothing.
     pub(crate) trouble: Mutex<Option<String>>,
+    /// How its time of day differs from that of its peers. That keeps it from nothing either.
+    pub(crate) clock_offset: Mutex<Option<String>>,
+    /// Why the pool does not own the space that it offers.
+    pub(crate) unreserved: Mutex<Option<String>>,
     pub(crate) abstentions: Abstentions,
     pub(crate) peers: PeerHealth,
     pub(crate) space: Measurements,
@@ -36,7 +43,7 @@ impl NodeHealth {
 
     /// What a person has to know of it, the worst first.
     pub(crate) fn complaint(&self) -> Option<String> {
-        let all = [&self.disk, &self.clock, &self.trouble];
+        let all = [&self.disk, &self.clock, &self.unreserved, &self.trouble, &self.clock_offset];
         let said: Vec<String> = all.into_iter().filter_map(|one| locked(one).clone()).collect();
         (!said.is_empty()).then(|| said.join("; "))
     }

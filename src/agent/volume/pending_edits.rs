@@ -247,9 +247,7 @@ fn make(cx: &Context, mut amendment: Amendment) -> Result<(), NotMade> {
             cx.wake.for_all();
             Ok(())
         }
-        Err(error @ (MapError::ClockBehind { .. } | MapError::NoRoom { .. })) => {
-            Err(NotMade::Later(error.to_string()))
-        }
+        Err(error @ MapError::NoRoom { .. }) => Err(NotMade::Later(error.to_string())),
         Err(error) if error.is_fatal() => Err(NotMade::Later(error.to_string())),
         Err(error) => Err(NotMade::Refused(error.to_string())),
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use flocker_base::{BootTime, WallTime};
 
-use super::{BACKDATED, IdentityError, NODE_VALIDITY, parse};
+use super::{BACKDATED, EARLIEST, IdentityError, NODE_VALIDITY, parse};
 
 /// A certificate is made anew once a new one would last so much longer. With a year's validity
 /// that is after four months, so that eight months are always left: for a node whose clock is
@@ -54,18 +54,27 @@ impl Validity {
     pub(super) fn made(&self) -> WallTime {
         self.from + BACKDATED
     }
+
+    /// Whether it is not valid yet, as one that was made while the clock was years ahead.
+    fn is_premature(&self, now: WallTime) -> bool {
+        (EARLIEST..self.from).contains(&now)
+    }
+
+    /// The date of its successor.
+    pub(super) fn reissued_at(&self, now: WallTime) -> WallTime {
+        if self.is_premature(now) { now } else { now.max(self.made()) }
+    }
 }
 
-/// Whether a certificate of ours with these dates is to be made anew. One that would not last
-/// longer is never made: a clock that is far behind changes nothing, and an authority near its own
-/// end is not asked again and again.
+/// Whether a certificate of ours with these dates needs renewal: it is not valid yet, or a new one
+/// would last much longer. So an authority near its own end is not asked again and again.
 #[must_use]
 pub fn is_due(own: &Validity, authority: &Validity, now: WallTime) -> bool {
-    let issued = now.max(own.made());
+    let issued = own.reissued_at(now);
     let until = (issued + NODE_VALIDITY).min(authority.until);
     let gain = until.saturating_since(own.until);
     let of_an_older_binary = own.until.saturating_since(own.made()) > NODE_VALIDITY + ROUNDING;
-    gain >= RENEWAL_GAIN || of_an_older_binary && until > now
+    own.is_premature(now) || gain >= RENEWAL_GAIN || of_an_older_binary && until > now
 }
 
 /// What the shell tells.
@@ -213,17 +222,17 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the clock does, what is due lasts longer once made, and is then not due.
+        /// Whatever the clock does, what is due is valid once made, and is then not due.
         #[test]
         fn renewing_settles_it(made_ms in 100_000_000_000_u64..4_000_000_000_000, now_ms: u32) {
             let now = WallTime::from_millis(u64::from(now_ms) * 1000);
             let own = made(WallTime::from_millis(made_ms), NODE_VALIDITY);
             let authority = Validity { until: WallTime::from_millis(7_000_000_000_000), ..own };
             if is_due(&own, &authority, now) {
-                let issued = now.max(own.made());
+                let issued = own.reissued_at(now);
                 let from = WallTime::from_millis(issued.as_millis().saturating_sub(2 * 365 * 24 * 3_600_000));
                 let new = Validity { from, until: (issued + NODE_VALIDITY).min(authority.until) };
-                prop_assert!(new.until > own.until);
+                prop_assert!(new.from <= now && now < new.until);
                 prop_assert!(!is_due(&new, &authority, now));
             }
         }

@@ -161,6 +161,22 @@ fn certificates_survive_wild_clocks_and_are_renewed_in_time() {
 }
 
 #[test]
+fn a_certificate_from_a_wrong_clock_is_replaced_once_the_clock_is_right() {
+    let year = Duration::from_secs(365 * 24 * 3600);
+    for wrong in [WallTime::default(), NOW + year * 3, NOW + year * 50] {
+        let authority = Authority::generate(cluster(), wrong).expect("authority");
+        let founded = NodeIdentity::found(cluster(), store(1), authority, wrong).expect("identity");
+        for mut identity in [founded, founder().renewed(wrong).expect("renewed")] {
+            if identity.needs_renewal(NOW).expect("read") {
+                identity = identity.renewed(NOW).expect("renewed");
+            }
+            let validity = identity.validity().expect("read");
+            assert!((validity.from..validity.until).contains(&NOW), "{wrong:?}");
+        }
+    }
+}
+
+#[test]
 fn no_certificate_outlasts_the_authority() {
     let authority = founder().authority;
     let end = authority.validity().expect("read").until;

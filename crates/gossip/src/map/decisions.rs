@@ -14,7 +14,7 @@ impl Map {
     /// [`MapError::NotQuarantined`], [`MapError::GoesWithVolume`], or as of an edit.
     pub fn admit_quarantined(&self, key: &RecordKey) -> Result<(), MapError> {
         self.decide(key, |map, draft, record| {
-            let stamp = map.tick(draft)?;
+            let stamp = map.tick(draft);
             Ok(renewed(record, map.actor(), stamp))
         })
     }
@@ -26,7 +26,7 @@ impl Map {
     /// [`MapError::NotQuarantined`], [`MapError::GoesWithVolume`], or as of an edit.
     pub fn drop_quarantined(&self, key: &RecordKey) -> Result<(), MapError> {
         self.decide(key, |map, draft, mut record| {
-            let (stamp, actor) = (map.tick(draft)?, map.actor());
+            let (stamp, actor) = (map.tick(draft), map.actor());
             if let Record::Intent(intent) = &mut record
                 && matches!(intent.state, IntentState::Live(_))
             {

@@ -143,7 +143,7 @@ pub enum MapError {
         /// Bytes needed.
         needed: u64,
     },
-    /// This node's clock is wrong, or was.
+    /// This node's clock is wrong, or was. Edits no longer fail with it.
     #[error(
         "this node's clock is {by:?} behind changes that it already wrote or accepted, so peers \
          would reject the edit: correct the clock"

@@ -77,10 +77,12 @@ impl Register {
         self.siblings.first()
     }
 
-    /// Writes a value that replaces all that are here.
+    /// Writes a value that replaces all that are here. The stamp is raised above the actor's earlier
+    /// ones in this field, which a clock that was ahead may have given out.
     pub fn write(&mut self, actor: StoreId, stamp: Stamp, bytes: Vec<u8>) {
         let mut values = values(&self.siblings);
         let mut clock = values.read_ctx().add_clock;
+        let stamp = stamp.max(Stamp::from_u64(clock.get(&actor).saturating_add(1)));
         clock.apply(Dot::new(actor, stamp.as_u64()));
         let val = Sibling { clock: clock.clone(), stamp, actor, bytes };
         values.apply(Op::Put { clock, val });

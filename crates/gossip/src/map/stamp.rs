@@ -1,6 +1,6 @@
 //! Hybrid logical clock (Kulkarni et al., "Logical Physical Clocks", 2014): stamps that follow
-//! the wall clock, never repeat and never run backwards on one node. It must never decide who
-//! owns anything exclusive.
+//! the wall clock. They only choose among concurrent values and date a record: version vectors
+//! decide which write replaces which. So a wrong clock is no reason to refuse a write.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use flocker_base::WallTime;
 use serde::{Deserialize, Serialize};
 
-/// How far ahead of this node's wall clock a peer's stamp may lie.
+/// How far ahead of this node's wall clock a peer's stamp may lie and still advance its clock.
 pub const MAX_AHEAD: Duration = Duration::from_secs(60);
 
 const LOGICAL_BITS: u32 = 16;
@@ -24,6 +24,9 @@ pub struct Stamp(u64);
 impl Stamp {
     /// Before every stamp that is given out.
     pub const ZERO: Self = Self(0);
+
+    /// Beyond every reading of a clock, with room to count on. Higher stamps are refused.
+    pub(super) const LATEST: Self = Self(u64::MAX / 2);
 
     /// The first stamp of this millisecond.
     #[must_use]
@@ -85,21 +88,31 @@ impl HybridClock {
         self.mark
     }
 
-    /// The next stamp.
+    /// The next stamp, whatever the wall clock reads.
+    pub(super) fn advance(&mut self, now: WallTime) -> Stamp {
+        self.mark = Stamp::at(now).max(Stamp(self.mark.0.saturating_add(1)));
+        self.mark
+    }
+
+    /// Returns to the wall clock, if the mark is far ahead of it.
+    pub(super) fn rewind(&mut self, now: WallTime) {
+        if self.mark.wall() > now + MAX_AHEAD {
+            self.mark = Stamp::at(now);
+        }
+    }
+
+    /// The next stamp, if it is close to the wall clock.
     ///
     /// # Errors
-    /// [`ClockBehind`] if peers would refuse the stamp as too far ahead of the true time: this
-    /// clock was ahead before, or is behind now.
+    /// [`ClockBehind`] if this clock was ahead before, or is behind now.
     pub fn tick(&mut self, now: WallTime) -> Result<Stamp, ClockBehind> {
         if self.mark.wall() > now + MAX_AHEAD {
             return Err(ClockBehind { by: self.mark.wall().saturating_since(now) });
         }
-        self.mark = Stamp::at(now).max(Stamp(self.mark.0 + 1));
-        Ok(self.mark)
+        Ok(self.advance(now))
     }
 
-    /// The highest stamp that may be accepted now. What was accepted once stays acceptable, so
-    /// a clock that is set back refuses nothing that is already here.
+    /// The highest stamp that is plausible now.
     #[must_use]
     pub fn limit(&self, now: WallTime) -> Stamp {
         Stamp::at(now + MAX_AHEAD).max(self.mark)

@@ -12,6 +12,7 @@ use crate::model::{
 };
 
 mod annotations;
+mod clocks;
 mod cost;
 mod disk;
 mod edits;

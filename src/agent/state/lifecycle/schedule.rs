@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use flocker_base::{Epoch, Name, ServiceId, WallTime};
 use flocker_gossip::map::MapView;
-use flocker_gossip::model::ServiceSpec;
+use flocker_gossip::model::{ContainerOptions, ServiceSpec};
 use serde::{Deserialize, Serialize};
 
-use crate::manifest::schedule::Schedule;
+use crate::manifest::schedule::ZonedSchedule;
 use crate::transfer::session::{Job, JobRun};
 
 /// A service's id, `/` and a node's id follow it in a key.
@@ -33,6 +33,9 @@ pub(crate) struct History {
     pub(crate) schedule: Option<String>,
     /// No time up to this one is run any more.
     pub(crate) through: WallTime,
+    /// No time between these two was run: the last merged run stood for them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) skipped: Option<(WallTime, WallTime)>,
     /// The newest first.
     pub(crate) runs: Vec<JobRun>,
 }
@@ -51,6 +54,11 @@ pub(crate) fn of(service: &ServiceSpec) -> Option<String> {
     service.options().behaviour().schedule.filter(|_| !service.stopped)
 }
 
+/// Whether a job with these options names a time zone.
+pub(crate) fn has_zone(options: &ContainerOptions) -> bool {
+    options.behaviour().schedule.is_some_and(|schedule| ZonedSchedule::has_zone(&schedule))
+}
+
 impl History {
     pub(crate) fn of(view: &MapView, service: ServiceId) -> Self {
         let all = view.annotations(format!("{PREFIX}{service}/"));
@@ -59,7 +67,15 @@ impl History {
     }
 
     fn next_after(&self, time: WallTime) -> Option<WallTime> {
-        self.schedule.as_ref()?.parse::<Schedule>().ok()?.next_after(time)
+        self.schedule.as_ref()?.parse::<ZonedSchedule>().ok()?.next_after(time)
+    }
+
+    /// Whether a clock that was ahead has passed over the coming times without running them. If they
+    /// were run, the clock is behind now, and the job waits for it.
+    fn was_ahead(&self, now: WallTime) -> bool {
+        let were_skipped = self.skipped.is_some_and(|(from, to)| (from..to).contains(&now))
+            || self.runs.iter().all(|run| run.scheduled <= now);
+        self.through > now + if were_skipped { CATCH_UP } else { MAX_AHEAD }
     }
 
     pub(crate) fn step(
@@ -72,7 +88,7 @@ impl History {
         if last.is_some_and(|run| !run.has_ended()) {
             return Some(Step::Finish);
         }
-        if self.schedule.as_deref() != schedule || self.through > now + MAX_AHEAD {
+        if self.schedule.as_deref() != schedule || self.was_ahead(now) {
             return Some(Step::Reset);
         }
         let due = self.next_after(self.through)?;
@@ -85,6 +101,8 @@ impl History {
     pub(crate) fn begin(&mut self, scheduled: WallTime, now: WallTime, node: Name) {
         let merged = now > scheduled + CATCH_UP
             && self.next_after(scheduled).is_some_and(|next| next <= now);
+        self.skipped =
+            if merged { Some((scheduled, now)) } else { self.skipped.filter(|(_, to)| *to <= now) };
         self.through = if merged { now } else { scheduled };
         let (duration_ms, exit_code, error) = (None, None, None);
         self.runs.insert(
@@ -143,5 +161,18 @@ mod tests {
         assert_eq!(history.runs.len(), KEPT_RUNS);
         assert_eq!(history.step(None, history.through, false), Some(Step::Reset));
         assert_eq!(history.step(MINUTELY, WallTime::default(), false), Some(Step::Reset));
+    }
+
+    #[test]
+    fn a_job_resumes_after_its_clock_was_ahead_and_repeats_nothing_while_it_is_behind() {
+        let mut history = History { schedule: MINUTELY.map(str::to_owned), ..History::default() };
+        assert_eq!(run_due(&mut history, 7_210, false), [60]);
+        for minute in 121..140 {
+            assert_eq!(run_due(&mut history, minute * 60, false), [minute * 60]);
+        }
+        let step =
+            |second: u64| history.step(MINUTELY, WallTime::from_millis(second * 1000), false);
+        assert_eq!(step(1_200), Some(Step::Reset));
+        assert_eq!(step(7_300), None);
     }
 }

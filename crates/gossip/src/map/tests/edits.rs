@@ -243,32 +243,6 @@ fn a_poisoned_epoch_is_refused() {
 }
 
 #[test]
-fn stamps_over_a_minute_ahead_are_refused_and_leave_no_mark() {
-    let ((slow, clock), (fast, ahead)) = (map(1), map(2));
-    ahead.advance(Duration::from_secs(86_400));
-    fast.edit([Edit::PutVolume(volume(1, "pg"))]).expect("edits");
-    let merged = carry(&fast, &slow);
-    assert_eq!((merged.changed.len(), merged.refused.len()), (0, 1));
-    assert!(merged.refused[0].why.contains("synchronize the clocks"), "{}", merged.refused[0].why);
-    slow.edit([Edit::PutVolume(volume(2, "ok"))]).expect("its own clock is untouched");
-    clock.advance(Duration::from_secs(86_400));
-    assert_eq!(carry(&fast, &slow).changed.len(), 1);
-}
-
-#[test]
-fn an_edit_is_refused_while_the_clock_stands_behind_what_was_written() {
-    let db = memory_db();
-    let ahead = clock();
-    ahead.advance(Duration::from_secs(3_600));
-    let map = Map::open(Arc::clone(&db), store_id(1), ahead).expect("opens");
-    map.edit([Edit::PutVolume(volume(1, "pg"))]).expect("edits");
-    drop(map);
-    let map = Map::open(db, store_id(1), clock()).expect("opens with the mark");
-    let refused = map.edit([Edit::PutVolume(volume(2, "ok"))]).expect_err("behind");
-    assert!(matches!(refused, MapError::ClockBehind { .. }), "{refused}");
-}
-
-#[test]
 fn records_of_unknown_kinds_and_fields_are_kept_merged_and_passed_on() {
     let field = |actor: u8, stamp: u64, value: &[u8]| {
         let mut register = Register::default();
