@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_base::{BootTime, StoreId};
+use flocker_base::StoreId;
 use flocker_gossip::addresses::AddressBookStore;
 use flocker_gossip::map::{Edit, MapView, NodeChange};
 use flocker_gossip::model::Removal;
@@ -20,35 +20,8 @@ use crate::api::{Attention, Liveness, Severity, Status};
 
 /// The longest time between two looks: gossip may bring a removed node's addresses back.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// For how long every peer that is connected must have refused this node, and one at least, before
-/// it takes that for its removal: one peer that errs must not stop a node that others work with.
-const SURE_AFTER: Duration = Duration::from_secs(5);
 /// Time for a lease to be given back. Its voters refuse this node, so none may answer.
 const GIVE_BACK: Duration = Duration::from_secs(2);
-
-/// Decides when refusals are this node's removal. Pure.
-#[derive(Debug, Default)]
-struct RemovalDetector {
-    since: Option<BootTime>,
-}
-
-impl RemovalDetector {
-    /// One of the peers that refuse this node, once no other is connected for long enough.
-    fn look(
-        &mut self,
-        now: BootTime,
-        refused_by: &BTreeSet<StoreId>,
-        connected: &[StoreId],
-    ) -> Option<StoreId> {
-        let alone = !connected.iter().any(|peer| !refused_by.contains(peer));
-        let Some(by) = refused_by.first().filter(|_| alone) else {
-            self.since = None;
-            return None;
-        };
-        let since = *self.since.get_or_insert(now);
-        (now.saturating_since(since) >= SURE_AFTER).then_some(*by)
-    }
-}
 
 /// What the task works on.
 pub(crate) struct NodeRemoval {
@@ -58,29 +31,39 @@ pub(crate) struct NodeRemoval {
     pub(crate) refused: Refused,
 }
 
+/// Keeps a node that knows of its removal from starting anything. Call it before the controllers run.
+pub(crate) fn restore_flag(cx: &Context) {
+    if is_removed(&cx.map_view(), cx.me) {
+        cx.removed.set();
+    }
+}
+
 /// Heeds removals until told to stop.
 pub(crate) async fn run(this: Arc<NodeRemoval>, stop: CancellationToken) -> anyhow::Result<()> {
     let cx = &this.cx;
     let mut map = cx.map.watch();
-    let mut sentence = RemovalDetector::default();
     let mut wound_down = false;
     let mut told = removed(&map.borrow());
     loop {
         let view = Arc::clone(&map.borrow_and_update());
         tell(cx, &view, &mut told);
-        this.drop_removed(&view)?;
-        if is_removed(&view, cx.me) {
-            if !wound_down {
-                wound_down = true;
-                wind_down(cx).await;
-            }
-        } else if let Some(by) =
-            sentence.look(cx.now(), &this.refused.all(), &cx.control_peers.connected())
-        {
-            // Its own map never heard of it. Written down, it holds after a restart too.
+        let is_recorded = is_removed(&view, cx.me);
+        let refused_by = this.refused.by_member(|peer| !is_removed(&view, peer));
+        if let Some(by) = refused_by.filter(|_| !is_recorded) {
+            cx.removed.set();
+            // The record lasts through a restart. A node that cannot write it must still stop.
             let removal = Removal { at: cx.clock.wall(), by };
-            cx.map.edit([Edit::ChangeNode(cx.me, NodeChange::Remove(removal))])?;
+            if let Err(error) = cx.map.edit([Edit::ChangeNode(cx.me, NodeChange::Remove(removal))])
+                && !wound_down
+            {
+                tracing::warn!(%error, "cannot record this node's removal; will retry");
+            }
         }
+        if (is_recorded || cx.removed.is_set()) && !wound_down {
+            wound_down = true;
+            wind_down(cx).await;
+        }
+        this.drop_removed(&view)?;
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             changed = map.changed() => changed?,
@@ -161,38 +144,12 @@ async fn wind_down(cx: &Arc<Context>) {
 /// Leaves removed nodes out of the status, and says of this one that it was removed before all else.
 pub(crate) fn annotate_status(cx: &Context, status: &mut Status) {
     status.nodes.retain(|n| n.liveness != Liveness::Removed || n.is_self);
-    if is_removed(&cx.map_view(), cx.me) {
+    if cx.removed.is_set() {
         let text = format!(
             "this node ({}) was removed from the cluster: its services are stopped and its data \
              is kept; to reuse the machine, move its state directory away and join as a new node",
             cx.name
         );
         status.attention.insert(0, Attention { severity: Severity::Critical, text, command: None });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn store(id: u8) -> StoreId {
-        StoreId::from_bytes([id; 16])
-    }
-
-    #[test]
-    fn refusals_count_once_no_other_peer_is_connected_for_a_while() {
-        let mut sentence = RemovalDetector::default();
-        let at = |secs: u64| BootTime::from_millis(secs * 1000);
-        let none = BTreeSet::new();
-        assert_eq!(sentence.look(at(0), &none, &[]), None, "alone is not removed");
-        assert_eq!(sentence.look(at(9), &none, &[]), None);
-        let one = BTreeSet::from([store(2)]);
-        assert_eq!(sentence.look(at(10), &one, &[store(3)]), None, "another works with it");
-        assert_eq!(sentence.look(at(99), &one, &[store(3)]), None, "for as long as it does");
-        assert_eq!(sentence.look(at(100), &one, &[]), None);
-        assert_eq!(sentence.look(at(104), &one, &[store(3)]), None, "it came back");
-        assert_eq!(sentence.look(at(110), &one, &[]), None);
-        assert_eq!(sentence.look(at(114), &one, &[store(2)]), None, "who refuses does not count");
-        assert_eq!(sentence.look(at(115), &one, &[]), Some(store(2)));
     }
 }

@@ -31,8 +31,10 @@ impl Refused {
         }
     }
 
-    pub(crate) fn all(&self) -> BTreeSet<StoreId> {
-        locked(&self.by).clone()
+    /// A member that has refused this node. One is enough, because a removal is never undone. A node
+    /// that was removed itself does not count: it must not be able to stop the cluster.
+    pub(crate) fn by_member(&self, is_member: impl Fn(StoreId) -> bool) -> Option<StoreId> {
+        locked(&self.by).iter().copied().find(|peer| is_member(*peer))
     }
 }
 
@@ -97,10 +99,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_is_heard_once() {
+    fn one_refusal_counts_unless_its_sender_was_removed() {
+        let [removed, member] = [1, 2].map(|id| StoreId::from_bytes([id; 16]));
         let refused = Refused::default();
-        refused.hear(StoreId::from_bytes([2; 16]));
-        refused.hear(StoreId::from_bytes([2; 16]));
-        assert_eq!(refused.all().len(), 1);
+        refused.hear(removed);
+        assert_eq!(refused.by_member(|peer| peer != removed), None);
+        refused.hear(member);
+        assert_eq!(refused.by_member(|peer| peer != removed), Some(member));
     }
 }
