@@ -175,6 +175,7 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
         Command::Events(args) => events::events(context, &args).await,
         Command::Move(args) => commands::relocate(context, args).await,
         Command::Rebalance(args) => commands::placement::rebalance(context, &args).await,
+        Command::Recover(args) => commands::recover::run(context, &args).await,
         Command::Route(command) => routes::route(context, command).await,
         Command::Network(command) => commands::network::run(context, command).await,
         Command::Notify(command) => commands::notify::run(context, command).await,

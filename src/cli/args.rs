@@ -27,7 +27,7 @@ use super::names::Spelled;
 use crate::style::ColourChoice;
 
 pub(super) use identity::{Identity, IdentityCsr};
-pub(super) use nodes::{Node, NodeLabel, NodeRm, Token, TokenCreate, TokenRevoke};
+pub(super) use nodes::{Node, NodeLabel, NodeRm, Recover, Token, TokenCreate, TokenRevoke};
 pub(super) use services::{Deploy, Service};
 pub(super) use up::{Http, LogFormat, Up};
 
@@ -178,6 +178,9 @@ pub(super) enum Command {
     /// Spread services evenly across nodes, or set how nodes react to pressure.
     #[command(long_about = help::REBALANCE, after_long_help = help::rebalance())]
     Rebalance(placement::Rebalance),
+    /// Recover all volumes and services after the permanent loss of most nodes.
+    #[command(long_about = help::RECOVER, after_long_help = help::recover())]
+    Recover(Recover),
     /// Show the events that this node has seen.
     #[command(long_about = help::EVENTS, after_long_help = help::events())]
     Events(Events),

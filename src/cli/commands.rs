@@ -28,6 +28,7 @@ pub(crate) mod nodes;
 pub(crate) mod notify;
 pub(crate) mod placement;
 pub(crate) mod projects;
+pub(crate) mod recover;
 mod replace;
 pub(crate) mod rollback;
 pub(crate) mod routes;

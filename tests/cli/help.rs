@@ -86,6 +86,7 @@ const COMMANDS: &[&[&str]] = &[
     &["node", "undrain"],
     &["node", "cordon"],
     &["rebalance"],
+    &["recover"],
     &["context", "add"],
     &["context", "ls"],
     &["context", "use"],

@@ -17,6 +17,7 @@ mod pending;
 mod ports;
 mod projects;
 mod promotion;
+mod recovery;
 mod refusals;
 mod removal;
 mod secrets;

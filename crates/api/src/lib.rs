@@ -28,6 +28,7 @@ mod notifications;
 pub mod placement;
 pub mod projects;
 pub mod promote;
+pub mod recovery;
 pub mod requests;
 pub mod revisions;
 pub mod routes;
@@ -68,6 +69,7 @@ pub use projects::{
     CloneSource, DownRequest, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest,
 };
 pub use promote::{PromoteRequest, Promoted};
+pub use recovery::{RecoveryPlan, VolumeRecovery};
 pub use requests::{
     Change, ChangeKind, ChangedRecord, DeployReply, DeployRequest, Destination, Forecast,
     MoveEvent, MoveReport, MoveRequest, Progress, Removed, ServiceList, StepState, Version,

@@ -24,6 +24,11 @@ pub trait NodeOperations: Send + Sync + 'static {
 
     /// Changes labels of a node.
     async fn label_node(&self, request: NodeLabel) -> Result<NodeLabelled, ApiError>;
+
+    /// Plans how to continue without the nodes that are down. It changes nothing.
+    async fn recovery_plan(&self) -> Result<crate::RecoveryPlan, ApiError> {
+        Err(ApiError::internal("this agent does not support recovery"))
+    }
 }
 
 /// The nodes.

@@ -10,7 +10,7 @@ use super::Schema;
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PromoteRequest {
-    /// The volume.
+    /// The volume's name or id.
     pub volume: Name,
     /// The node whose replica is promoted. Defaults to the node that receives the request.
     pub node: Option<Name>,

@@ -50,7 +50,7 @@ const RECENT_FAILURE: Duration = Duration::from_secs(11 * 60);
 const MAX_BRANCHES: usize = 256;
 
 /// What this node holds and runs.
-async fn own_report(cx: &Arc<Context>) -> Report {
+pub(super) async fn own_report(cx: &Arc<Context>) -> Report {
     let mut report = own_page(cx, None).await;
     while let Some(after) = report.more_after {
         add(&mut report, own_page(cx, Some(after)).await);
@@ -322,7 +322,7 @@ async fn peer_reports(cx: &Arc<Context>) -> BTreeMap<StoreId, Report> {
 }
 
 /// What a peer reports, as much of it as comes in time.
-async fn report_of(cx: &Context, peer: StoreId, within: Duration) -> Option<Report> {
+pub(super) async fn report_of(cx: &Context, peer: StoreId, within: Duration) -> Option<Report> {
     let began = cx.now();
     let mut whole: Option<Report> = None;
     loop {

@@ -42,7 +42,8 @@ pub(crate) async fn run(cx: &Arc<Context>, request: PromoteRequest) -> Result<Pr
 pub(crate) async fn here(cx: &Arc<Context>, request: PromoteRequest) -> Result<Promoted, ApiError> {
     lookup::require_member(cx)?;
     let view = cx.map_view();
-    let named = lookup::volume_named(&view, &request.volume);
+    let named = lookup::volume_named(&view, &request.volume)
+        .or_else(|| view.volume(&request.volume.as_str().parse().ok()?));
     let name = named.map_or(&request.volume, |found| &found.spec.name);
     let volume = named.map(|found| found.spec.clone()).ok_or_else(|| {
         ApiError::not_found(format!("there is no volume {name}"))

@@ -81,9 +81,12 @@ pub(crate) async fn run(
         Annotation::remove(key.clone())
     };
     cx.map.edit_annotated(&[], &[record]).map_err(|it| error::of_map(&it))?;
+    // Voters that were removed never return, so their quorum is not waited for.
+    let members = view.nodes().filter(|node| !node.removed).map(|node| node.store).collect();
+    let stranded = cx.placement(volume.id).filter(|placed| !placed.voters.is_quorum(&members));
+    let gone = stranded.map(|placed| cx.name_of(placed.holder));
     let promoted =
-        promote::here(cx, PromoteRequest { volume: volume.name.clone(), node: None, gone: None })
-            .await;
+        promote::here(cx, PromoteRequest { volume: volume.name.clone(), node: None, gone }).await;
     if promoted.is_err() {
         cx.map.edit_annotated(&[], &[Annotation::remove(key)]).map_err(|it| error::of_map(&it))?;
     }

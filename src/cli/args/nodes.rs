@@ -177,6 +177,25 @@ pub(in crate::cli) struct NodeLabel {
     pub(in crate::cli) labels: Vec<(String, Option<String>)>,
 }
 
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Recover {
+    /// The lost nodes. The command is refused unless exactly these are down.
+    #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
+    pub(in crate::cli) gone: Vec<Name>,
+    /// Also restart the lost members of database clusters, on their newest snapshots.
+    #[arg(long)]
+    pub(in crate::cli) with_members: bool,
+    /// Show the plan without changing anything.
+    #[arg(long)]
+    pub(in crate::cli) dry_run: bool,
+    /// Do not prompt for confirmation. Nodes that are down must be named with --gone.
+    #[arg(short, long)]
+    pub(in crate::cli) yes: bool,
+    /// How long to retry promotions, and then to wait for the services.
+    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = response)]
+    pub(in crate::cli) timeout: Duration,
+}
+
 /// A name or an id: both have these letters alone, so that it can stand in a path.
 pub(super) fn node(text: &str) -> Result<String, String> {
     match Name::new(text) {

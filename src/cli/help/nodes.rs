@@ -1,7 +1,7 @@
 //! Help for `flocker token` and `flocker node`.
 
 use super::page;
-use crate::api::ErrorCode::{NoAgent, NotFound, NotPermitted};
+use crate::api::ErrorCode::{Degraded, Fenced, NoAgent, NotFound, NotPermitted};
 
 pub(in crate::cli) const TOKEN_CREATE: &str = "\
 Creates a join token and prints the command to run on a new node. The token pins this cluster's \
@@ -63,6 +63,28 @@ merged.
 
 A label name has 1 to 63 characters from a-z, 0-9, '-', '.' and '/'; a value has at most 128 \
 bytes. A node can have up to 64 labels.";
+
+pub(in crate::cli) const RECOVER: &str = "\
+Continues without the nodes that are down. Shows a plan and asks for confirmation, promotes the \
+newest live replica of each volume that has lost its master or its quorum, permanently removes \
+those nodes, and waits for the services. If it is interrupted, run it again.
+
+First make sure that the nodes are powered off or cut off from all clients. A removed node stops \
+as soon as it reaches a remaining one, and keeps its data. Never run this on both sides of a \
+partition: they would become two clusters for good.
+
+A lost member of a database cluster stays down unless --with-members is given, because not every \
+database can take back a member with older data: see 'flocker service replace --help'.";
+
+pub(in crate::cli) fn recover() -> String {
+    page(
+        &[
+            ("Show the plan:", "flocker recover --dry-run"),
+            ("Recover without prompting:", "flocker recover --gone eu-1,eu-2 --yes"),
+        ],
+        &[Degraded, NoAgent, Fenced],
+    )
+}
 
 pub(in crate::cli) fn token_create() -> String {
     page(

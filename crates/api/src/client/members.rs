@@ -50,6 +50,14 @@ impl Client {
         self.call(Method::GET, &format!("/v1/nodes/by/{node}"), None::<&()>, Effect::Reads).await
     }
 
+    /// Plans how to continue without the nodes that are down.
+    ///
+    /// # Errors
+    /// As [`Self::status`], or if a live node does not report.
+    pub async fn recovery_plan(&self) -> Result<crate::RecoveryPlan, ApiError> {
+        self.call(Method::GET, "/v1/recovery", None::<&()>, Effect::Reads).await
+    }
+
     /// Removes a node.
     ///
     /// # Errors

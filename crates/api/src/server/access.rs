@@ -19,6 +19,7 @@ const READ: &[(&str, &str)] = &[
     ("GET", "/v1/volumes"),
     ("GET", "/v1/nodes"),
     ("GET", "/v1/nodes/by/{node}"),
+    ("GET", "/v1/recovery"),
     ("GET", "/v1/projects"),
     ("GET", "/v1/local-data"),
     ("GET", "/v1/backups"),

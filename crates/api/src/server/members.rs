@@ -19,6 +19,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
         .route("/v1/nodes", get(nodes))
         .route("/v1/nodes/remove", post(remove_node))
         .route("/v1/nodes/label", post(label_node))
+        .route("/v1/recovery", get(recovery_plan))
         .route("/v1/placement", post(placement))
         .route("/v1/nodes/by/{node}", get(node))
 }
@@ -51,6 +52,10 @@ async fn nodes(State(server): Shared) -> Response {
 
 async fn node(State(server): Shared, Path(node): Path<String>) -> Response {
     answer(server.within_deadline(server.operations.node(node)).await)
+}
+
+async fn recovery_plan(State(server): Shared) -> Response {
+    answer(server.within_deadline(server.operations.recovery_plan()).await)
 }
 
 async fn remove_node(State(server): Shared, request: Request) -> Response {

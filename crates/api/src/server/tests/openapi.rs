@@ -40,6 +40,7 @@ const CALLS: &[(&str, &str, &str, Option<Generate>, Reply)] = &[
     ("GET", "/v1/volumes", "List volumes", None, Reply::Json(reply::<VolumeList>)),
     ("GET", "/v1/nodes", "List nodes", None, Reply::Json(reply::<NodeList>)),
     ("GET", "/v1/nodes/by/{node}", "Show a node", None, Reply::Json(reply::<NodeDetails>)),
+    ("GET", "/v1/recovery", "Plan the recovery from the loss of nodes", None, Reply::Json(reply::<RecoveryPlan>)),
     ("GET", "/v1/projects", "List Compose projects", None, Reply::Json(reply::<ProjectList>)),
     ("GET", "/v1/backups", "The state of the backups", None, Reply::Json(reply::<BackupStatus>)),
     ("GET", "/v1/local-data", "The containers with data outside their volumes", None, Reply::Json(reply::<LocalDataList>)),
