@@ -107,11 +107,15 @@ impl Fetches {
     }
 
     /// [`require`] for a deployment without a project. Its client cannot wait, so a slow pull passes.
+    /// It gets no volumes from its images, so it may also wait for a node with Docker.
     pub(super) async fn check(
         &self,
         cx: &Arc<Context>,
         deployment: &Deployment,
     ) -> Result<(), ApiError> {
+        if !cx.docker.answers() && peers(cx).is_empty() {
+            return Ok(());
+        }
         let images = self.fetch(cx, deployment, &Logins::new()).await.unwrap_or_default();
         require(cx, deployment, &images)
     }

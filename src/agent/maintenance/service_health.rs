@@ -56,7 +56,12 @@ mod tests {
     #[tokio::test]
     async fn a_container_on_a_mesh_without_docker_has_that_as_its_reason() {
         let cluster = TestCluster::start(1).await;
-        cluster.deploy("services:\n  web:\n    image: nginx\n").await;
+        let mut deployment = None;
+        let refused = cluster.try_up_as("test", "services: {web: {image: nginx}}", |request| {
+            deployment = Some(request.project.deployment.clone());
+        });
+        refused.await.expect_err("a project needs its images first");
+        cluster.nodes[0].api.deploy(deployment.expect("a deployment")).await.expect("deploys");
         report_missing_docker(&cluster.nodes[0].cx).await;
         let status = cluster.nodes[0].api.status().await.expect("a status");
         let [entry] = &status.attention[..] else { panic!("{:?}", status.attention) };

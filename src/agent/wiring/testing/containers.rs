@@ -12,7 +12,7 @@ use super::{TestCluster, TestNode, clock, eventually, name};
 use crate::agent::context::lookup;
 use crate::agent::migration::relocate;
 use crate::agent::service;
-use crate::agent::state::updates;
+use crate::agent::state::{images, updates};
 use crate::api::{ApiError, Operations as _, ProjectReply, ProjectRequest, ServiceState};
 use crate::manifest::loader::{self, Loaded, Options};
 use crate::supervisor::{BackOff, Supervisor};
@@ -69,6 +69,16 @@ impl TestCluster {
             let _kept = supervisor;
             std::future::pending::<()>().await;
         });
+        eventually("the nodes' architectures are known", async || {
+            let view = cluster.nodes[0].cx.map_view();
+            cluster
+                .nodes
+                .iter()
+                .all(|node| images::architecture(&view, node.cx.me).is_some())
+                .then_some(())
+        })
+        .await;
+        cluster.converge().await;
         cluster
     }
 
