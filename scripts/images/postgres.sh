@@ -1,4 +1,4 @@
-# PostgreSQL that trusts every client.
+# PostgreSQL that trusts every client, with the VOLUME of postgres:17 and earlier.
 newest=$(version_of postgresql postgresql-)
 mapfile -t packages < <(with_libraries "postgresql-$newest" "postgresql-client-$newest")
 unpack "${packages[@]}" libc-bin busybox-static tzdata

@@ -25,7 +25,7 @@ services:
     image: postgres-auth:debian
     restart: unless-stopped
     environment: {POSTGRES_PASSWORD: example}
-    volumes: ['db:/var/lib/postgresql/data']
+    volumes: ['db:/var/lib/postgresql']
     healthcheck: {test: [CMD-SHELL, 'pg_isready -h 127.0.0.1', -U, postgres], interval: 3s, retries: 40}
   redis:
     image: redis:debian

@@ -39,7 +39,7 @@ impl Redmine {
 }
 
 impl Application for Redmine {
-    const IMAGES: [(&str, &str); 2] = [("redmine", "redmine"), ("postgres-auth", "postgres:15")];
+    const IMAGES: [(&str, &str); 2] = [("redmine", "redmine"), ("postgres-auth", "postgres:18")];
     const SERVICE: &str = "redmine";
     const PORT: u16 = 3000;
 
