@@ -18,7 +18,7 @@ use anyhow::{Context, Result, bail, ensure};
 use flocker_base::BootTime;
 use rustix::process::Pid;
 
-use crate::harness::machine::{DOCKER_IPTABLES, Machine};
+use crate::harness::machine::Machine;
 use crate::harness::mesh::Mesh;
 use crate::harness::netns::{Hosts, address};
 use crate::harness::node::{Node, PLUGIN};
@@ -41,7 +41,7 @@ const ISOLATED: &str = "FLOCKER_TEST_ISOLATED";
 /// The test that [`test()`] starts, in the module of its caller.
 const INNER: &str = "on_machines_of_their_own";
 /// What is needed, and the package that has it.
-const PROGRAMS: [(&str, &str); 8] = [
+const PROGRAMS: [(&str, &str); 9] = [
     ("dockerd", "docker.io"),
     ("docker", "docker.io"),
     ("setpriv", "util-linux"),
@@ -49,6 +49,7 @@ const PROGRAMS: [(&str, &str); 8] = [
     ("nsenter", "util-linux"),
     ("mount", "mount"),
     ("ip", "iproute2"),
+    ("iptables", "iptables"),
     ("mkfs.btrfs", "btrfs-progs"),
 ];
 
@@ -364,21 +365,6 @@ pub fn run_with_cgroup_v2(
     relaunch(&current_test()?, images, Setup::CgroupV2)
 }
 
-/// Like [`run`], with Docker's default iptables rules on each machine.
-///
-/// # Errors
-/// As for [`run`].
-pub fn run_with_docker_iptables(
-    hosts: &[&str],
-    images: &[&str],
-    holds: impl AsyncFnOnce(&mut Fleet) -> Result<()>,
-) -> Result<()> {
-    if std::env::var_os(ISOLATED).is_some() {
-        return check(hosts, holds);
-    }
-    relaunch(&current_test()?, images, Setup::DockerIptables)
-}
-
 /// Builds the images and runs the test `on_machines_of_their_own` of the caller's module in its own namespaces.
 /// [`run`] does the same without a second test.
 ///
@@ -412,7 +398,6 @@ fn inner_test() -> Result<String> {
 enum Setup {
     Usual,
     CgroupV2,
-    DockerIptables,
 }
 
 /// Runs one test of this program in new namespaces.
@@ -431,7 +416,6 @@ fn relaunch(test: &str, images: &[&str], setup: Setup) -> Result<()> {
     if cgroup_v2 {
         command.args(["-c", UNIFIED]).arg(&program);
     }
-    command.envs((setup == Setup::DockerIptables).then_some((DOCKER_IPTABLES, "1")));
     images.iter().try_for_each(|name| image(name).map(drop))?;
     command.args(selection).arg("--nocapture").env(ISOLATED, "1").stdin(Stdio::null());
     let status = command.status().context("cannot run unshare")?;

@@ -26,9 +26,12 @@ const FIRST_PROCESS: &str = "mount -t tmpfs -o mode=755 run /run && echo '{}' >\
      { ! [ -e \"$1\" ] || hostname --file \"$1\"; } && \
      : >/run/up && while :; do sleep 3600; done";
 
-/// If this variable is set, each Docker installs its default iptables rules.
-pub const DOCKER_IPTABLES: &str = "FLOCKER_TEST_DOCKER_IPTABLES";
-const NO_IPTABLES: [&str; 3] = ["--iptables=false", "--ip6tables=false", "--ip-forward=false"];
+/// If this variable is `0`, no Docker installs its iptables rules.
+const DOCKER_IPTABLES: &str = "FLOCKER_TEST_DOCKER_IPTABLES";
+const NO_IPTABLES: [&str; 4] =
+    ["--iptables=false", "--ip6tables=false", "--ip-forward=false", "--userland-proxy=false"];
+/// The image store that `scripts/newest-docker` has chosen.
+const IMAGE_STORE: &str = "FLOCKER_TEST_IMAGE_STORE";
 
 /// A machine that runs.
 #[derive(Debug)]
@@ -76,6 +79,10 @@ impl Machine {
         };
         let mut machine = Self { holder, first, folder: folder.to_owned(), host, docker: None };
         machine.start_docker().await?;
+        if let Ok(store) = std::env::var(IMAGE_STORE) {
+            let is_chosen = machine.has_containerd_store()? == (store == "containerd");
+            ensure!(is_chosen, "Docker does not use the {store} image store");
+        }
         Ok(machine)
     }
 
@@ -154,6 +161,7 @@ impl Machine {
         let launcher = self.launcher();
         let (program, arguments) = launcher.split_first().context("no launcher")?;
         let (data, socket) = (self.folder.join("docker"), self.socket());
+        let has_rules = std::env::var_os(DOCKER_IPTABLES).is_none_or(|value| value != "0");
         let docker = Command::new(program)
             .args(arguments)
             .args(["dockerd", "--exec-root", "/run/docker", "--pidfile", "/run/docker.pid"])
@@ -161,8 +169,8 @@ impl Machine {
             .args([Path::new("--data-root"), &data])
             .args(["--host", &format!("unix://{}", socket.display())])
             .args(["--bip", &format!("172.20.{host}.1/24")])
-            .args(if std::env::var_os(DOCKER_IPTABLES).is_some() { &[][..] } else { &NO_IPTABLES })
-            .args(["--userland-proxy=false", "--exec-opt", "native.cgroupdriver=cgroupfs"])
+            .args(if has_rules { &[][..] } else { &NO_IPTABLES })
+            .args(["--exec-opt", "native.cgroupdriver=cgroupfs"])
             .args(["--cgroup-parent", &format!("/{}", self.cgroup())])
             .stdin(Stdio::null())
             .stdout(Stdio::null())

@@ -90,8 +90,7 @@ networks: {edge: {external: true}}
 
 #[test]
 fn services_of_a_project_reach_each_other_on_any_port() {
-    fleet::run_with_docker_iptables(&HOSTS, &["busybox"], async |fleet| all(fleet).await)
-        .expect("it holds");
+    fleet::run(&HOSTS, &["busybox"], async |fleet| all(fleet).await).expect("it holds");
 }
 
 async fn all(fleet: &mut Fleet) -> Result<()> {

@@ -13,7 +13,7 @@ use crate::project::{HOSTS, Project, eventually};
 fn wordpress_moves_from_docker_compose_and_back() {
     let images = WordPress::IMAGES.map(|(image, _)| image);
     wordpress_source();
-    fleet::run_with_docker_iptables(&HOSTS, &images, scenario).expect("it holds");
+    fleet::run(&HOSTS, &images, scenario).expect("it holds");
 }
 
 async fn scenario(fleet: &mut Fleet) -> Result<()> {
