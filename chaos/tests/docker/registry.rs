@@ -35,8 +35,8 @@ async fn all(fleet: &mut Fleet) -> Result<()> {
     log_in(&project, LOGINS[1])?;
     let mut wrong = project.command(&["deploy"]);
     wrong.env("IMAGE", IMAGE).env("DOCKER_CONFIG", &project.directory);
-    let (_, warnings) = output(&mut wrong).await?;
-    ensure!(warnings.to_lowercase().contains("unauthorized"), "{warnings}");
+    let refusal = output(&mut wrong).await.err().context("a wrong login is accepted")?.to_string();
+    ensure!(refusal.to_lowercase().contains("unauthorized"), "{refusal}");
     log_in(&project, LOGINS[0])?;
     deploy(&project, IMAGE, &[]).await?;
     ensure!(project.flocker(&["secret", "ls", "--quiet"]).await?.is_empty(), "a login is stored");
