@@ -24,6 +24,7 @@ const FORMAT_VERSION: u8 = 1;
 const CACHE_BYTES: usize = 8 * 1024 * 1024;
 
 mod map_file;
+mod reserved_file;
 
 pub use map_file::{MAP_FILE, Repaired};
 
@@ -259,8 +260,10 @@ fn create(path: &Path, store: StoreId) -> Result<(), StoreError> {
 fn open_database(path: &Path, cache: usize, checked: bool) -> Result<Database, StoreError> {
     let mut builder = Database::builder();
     builder.set_cache_size(cache).set_check_integrity_on_open(checked);
+    // This would initialize an empty file, which the callers have refused.
+    let open = || builder.create_with_backend(reserved_file::ReservedFile::open(path)?);
     // The library asserts on some damaged pages when it is built for debugging.
-    let opened = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| builder.open(path)));
+    let opened = std::panic::catch_unwind(std::panic::AssertUnwindSafe(open));
     match opened {
         Ok(Ok(database)) => Ok(database),
         Ok(Err(DatabaseError::DatabaseAlreadyOpen | DatabaseError::LockProtocolMismatch)) => {

@@ -99,3 +99,31 @@ fn a_flipped_byte_is_refused_or_without_effect() {
     }
     assert!(refused > 10, "{refused} refused, {harmless} harmless");
 }
+
+#[test]
+fn a_full_disk_takes_small_commits_and_delays_large_ones_as_root() {
+    let folder = tempfile::tempdir().unwrap();
+    let shell = |script: &str| {
+        let ran =
+            std::process::Command::new("sh").args(["-ec", script]).arg(folder.path()).status();
+        assert!(ran.unwrap().success(), "{script}");
+    };
+    shell("mount -t tmpfs -o size=64m disk $0");
+    let path = folder.path().join("state.redb");
+    let store = open(&path).unwrap();
+    for number in 0..20 {
+        shell("! cat /dev/zero >>$0/big 2>/dev/null");
+        store.set_meta(&number.to_string(), &[7; 10_000]).unwrap();
+    }
+    let large = vec![7; 12 << 20];
+    std::thread::scope(|scope| {
+        let commit = scope.spawn(|| store.set_meta("large", &large));
+        shell("sleep 1");
+        assert!(!commit.is_finished());
+        shell("rm $0/big");
+        commit.join().unwrap().unwrap();
+    });
+    drop(store);
+    assert!(open(&path).unwrap().meta("large").unwrap() == Some(large));
+    shell("umount --lazy $0");
+}
