@@ -30,6 +30,7 @@ use flocker_chaos::{millis, say};
 use rustix::process::{Pid, Signal, kill_process};
 
 mod backups;
+mod full_disk;
 mod thinning;
 
 const NODES: [(&str, &str); 3] = [("eu-1", "eu"), ("eu-2", "eu"), ("us-1", "us")];

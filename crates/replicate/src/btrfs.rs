@@ -56,7 +56,7 @@ mod volume;
 pub(crate) mod tests;
 
 use flocker_base::sync::locked;
-pub use pool::{POOL_MIN_BYTES, Pool, PoolError};
+pub use pool::{Backing, POOL_MIN_BYTES, Pool, PoolError, Reservation, space as pool_space};
 use record::Record;
 use volume::Volume;
 

@@ -64,6 +64,11 @@ pub(super) fn read(path: &str) -> Option<String> {
 
 /// The room of the folder's disk and what of it is free, in bytes.
 fn disk(folder: &Path) -> Option<(u64, u64)> {
+    if flocker_replicate::btrfs::is_btrfs(folder) {
+        // A pool in a file can grow beyond its present size.
+        let pool = flocker_replicate::btrfs::pool_space(folder).ok()?;
+        return Some((pool.used_bytes.saturating_add(pool.free_bytes), pool.free_bytes));
+    }
     let stat = rustix::fs::statvfs(folder).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
     Some((bytes(stat.f_blocks), bytes(stat.f_bavail)))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use flocker_base::{Clock, Name, StoreId, durable};
-use flocker_replicate::btrfs::{POOL_MIN_BYTES, Pool, is_btrfs};
+use flocker_replicate::btrfs::{Backing, POOL_MIN_BYTES, Pool, is_btrfs};
 use flocker_replicate::{
     Backend, BtrfsBackend, DirBackend, DualBackend, ReplicatorConfig, ZfsBackend,
 };
@@ -17,6 +17,8 @@ use crate::api::{ApiError, ErrorCode};
 
 const VERSION: u8 = 1;
 const LIMIT: usize = 8192;
+/// Enough to convert a sparse pool whose data need not move.
+const SIZING_STEPS_AT_START: usize = 3;
 
 /// The volumes' place, opened.
 #[derive(Debug)]
@@ -42,7 +44,7 @@ pub(crate) fn replication(options: &UpOptions) -> ReplicatorConfig {
 struct Opening<'a> {
     home: &'a Path,
     store: StoreId,
-    pool_bytes: Option<u64>,
+    options: &'a UpOptions,
     /// Whether this node had it before: then it has to be there.
     kept: bool,
     clock: &'a Arc<dyn Clock>,
@@ -56,7 +58,7 @@ impl Storage {
         store: StoreId,
         clock: &Arc<dyn Clock>,
     ) -> Result<Self> {
-        let opening = |kept| Opening { home, store, pool_bytes: options.pool_bytes, kept, clock };
+        let opening = |kept| Opening { home, store, options, kept, clock };
         let kept = read(home)?;
         let given = &options.storage;
         let (choice, storage) = match kept {
@@ -181,7 +183,7 @@ impl Opening<'_> {
                 let is_new = !self.file().exists();
                 let pool = self.pool()?;
                 let folder = pool.folder().join("flocker");
-                let backend = match self.btrfs(&folder) {
+                let backend = match self.reserve(&pool).and_then(|()| self.btrfs(&folder)) {
                     Ok(backend) => backend,
                     Err(error) => {
                         Storage::close(pool);
@@ -207,16 +209,34 @@ impl Opening<'_> {
         if self.kept && !exists {
             bail!("{}, which holds this node's volumes, is missing: restore it", file.display());
         }
-        let bytes = match self.pool_bytes {
+        let bytes = match self.options.pool_bytes {
             Some(bytes) => bytes,
             None if exists => 0,
-            // The other half is for all else on that disk: a full one would stop the volumes.
+            // The other half is for all else on that disk.
             None => room(self.home)? / 2,
         };
         if !exists && bytes < POOL_MIN_BYTES {
             bail!("not enough free space for a pool in {}", self.home.display());
         }
-        Ok(Pool::open(&file, bytes, &self.home.join("pool"))?)
+        Ok(Pool::open_with_limit(&file, bytes, &self.home.join("pool"))?)
+    }
+
+    /// Reserves the pool's space before anything writes to it. The running agent continues this.
+    fn reserve(&self, pool: &Pool) -> Result<()> {
+        let reservation = pool.reservation()?.filter(|_| !self.options.witness);
+        let Some(mut reservation) = reservation else { return Ok(()) };
+        for _ in 0..SIZING_STEPS_AT_START {
+            if reservation.backing() == Backing::Sparse
+                && let Err(error) = reservation.adjust(self.clock.boot())
+            {
+                tracing::warn!(%error, "the pool keeps its size for now");
+            }
+        }
+        let is_choosing = !self.kept && self.options.storage == StorageChoice::Auto;
+        if is_choosing && reservation.backing() == Backing::Unsupported {
+            bail!("the file system of {} cannot reserve space for a pool", self.home.display());
+        }
+        Ok(())
     }
 
     /// Opens the folder if it is this node's, or nobody's yet.

@@ -14,6 +14,8 @@ use linux_raw_sys::ioctl as code;
 use rustix::io::Errno;
 use rustix::ioctl::{NoArg, Opcode, Updater};
 
+pub(super) mod device;
+
 /// Longest name of a subvolume, in bytes.
 const NAME_MAX: usize = 255;
 /// Room for what one look into a tree answers, in bytes.
@@ -43,6 +45,9 @@ takes! {
     BTRFS_IOC_GET_SUBVOL_INFO: raw::btrfs_ioctl_get_subvol_info_args,
     BTRFS_IOC_GET_SUBVOL_ROOTREF: raw::btrfs_ioctl_get_subvol_rootref_args,
     BTRFS_IOC_TREE_SEARCH_V2: Search,
+    BTRFS_IOC_DEV_INFO: raw::btrfs_ioctl_dev_info_args,
+    BTRFS_IOC_FS_INFO: raw::btrfs_ioctl_fs_info_args,
+    BTRFS_IOC_RESIZE: raw::btrfs_ioctl_vol_args,
     BTRFS_IOC_QUOTA_CTL: raw::btrfs_ioctl_quota_ctl_args,
     BTRFS_IOC_QGROUP_LIMIT: raw::btrfs_ioctl_qgroup_limit_args,
     BTRFS_IOC_QGROUP_CREATE: raw::btrfs_ioctl_qgroup_create_args,

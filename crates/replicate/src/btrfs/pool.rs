@@ -1,23 +1,25 @@
 //! A btrfs in a file, for machines that have none: made once, mounted while it is used.
 //!
-//! The file is sparse: it takes of its disk what the volumes take. Making, mounting and growing is
-//! done by the system's own programs (`mkfs.btrfs`, `mount`, `umount`, `losetup`, `btrfs`).
+//! The file's length is the pool's limit. The file system occupies the start of the file, and a
+//! [`Reservation`] keeps that part allocated and resizes it. The system's own programs make and mount it.
 
 use std::fs::{self, OpenOptions};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use flocker_base::durable;
 
 mod device;
+mod mount;
+mod reservation;
+mod sizing;
+
+pub use reservation::{Backing, Reservation, space};
 
 /// The smallest that is useful, in bytes.
 pub const POOL_MIN_BYTES: u64 = 256 * 1024 * 1024;
-
-/// How it is mounted: reading is no change, and a device that a service makes in a volume is none.
-const OPTIONS: &str = "loop,noatime,nodev";
 
 /// Why there is no pool.
 #[derive(Debug, thiserror::Error)]
@@ -72,63 +74,70 @@ pub enum PoolError {
 }
 
 /// A mounted pool. It stays mounted when this is dropped: see [`Pool::unmount`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Pool {
+    source: Source,
     folder: PathBuf,
+}
+
+#[derive(Clone, Debug)]
+enum Source {
+    File(PathBuf),
+    Device(PathBuf),
+}
+
+impl Source {
+    fn path(&self) -> &Path {
+        let (Self::File(path) | Self::Device(path)) = self;
+        path
+    }
 }
 
 impl Pool {
     /// Mounts the pool in this file at this folder, if it is not; makes it first if there is none;
-    /// grows it if it is smaller than `bytes`.
+    /// grows it if it is smaller than `bytes`. The file is sparse, so writes are lost if its disk
+    /// fills: for data that matters, use [`Pool::open_with_limit`].
     ///
     /// # Errors
     /// [`PoolError`]. A pool that is half made is not kept.
     pub fn open(file: &Path, bytes: u64, folder: &Path) -> Result<Self, PoolError> {
-        let io = |action, path: &Path| {
-            let path = path.to_owned();
-            move |source| PoolError::Io { action, path, source }
-        };
-        fs::create_dir_all(folder).map_err(io("create", folder))?;
-        let held = match fs::metadata(file) {
-            Ok(found) => found.len(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                make(file, bytes)?;
-                bytes
-            }
-            Err(error) => return Err(io("inspect", file)(error)),
-        };
-        if bytes > held {
-            let file = OpenOptions::new().write(true).open(file).map_err(io("open", file))?;
-            file.set_len(bytes).map_err(io("grow", folder))?;
-        }
-        match mounted_at(folder).map_err(io("look for", folder))? {
-            None => {
-                run("mount", "mount", "mount", folder, &|command| {
-                    command.args(["-t", "btrfs", "-o", OPTIONS, "--"]).args([file, folder])
-                })?;
-            }
-            Some(device) if backs(&device, file) => {
-                run("losetup", "mount", "grow", file, &|command| {
-                    command.args(["--set-capacity", &device])
-                })?;
-            }
-            Some(source_name) => {
-                return Err(PoolError::Taken { path: folder.to_owned(), source_name });
-            }
-        }
-        if let Some(device) = mounted_at(folder).map_err(io("look for", folder))? {
-            use_direct_io(&device, file);
-        }
-        // It may have been interrupted right after the file had grown.
-        Self::grown(folder)
+        Self::open_with_limit(file, bytes, folder)?.grown()
     }
 
-    /// The pool at this directory, grown to the size of its device.
-    fn grown(folder: &Path) -> Result<Self, PoolError> {
-        run("btrfs", "btrfs-progs", "grow", folder, &|command| {
-            command.args(["filesystem", "resize", "max"]).arg(folder)
+    /// As [`Pool::open`], but a new pool has the smallest size, and `bytes` only raises the limit up
+    /// to which its [`Reservation`] grows it.
+    ///
+    /// # Errors
+    /// [`PoolError`].
+    pub fn open_with_limit(file: &Path, bytes: u64, folder: &Path) -> Result<Self, PoolError> {
+        fs::create_dir_all(folder).map_err(failed("create", folder))?;
+        let pool = Self { source: Source::File(file.to_owned()), folder: folder.to_owned() };
+        match fs::metadata(file) {
+            Ok(found) => {
+                if bytes > found.len() {
+                    let opened = OpenOptions::new().write(true).open(file);
+                    opened
+                        .and_then(|opened| opened.set_len(bytes))
+                        .map_err(failed("grow", file))?;
+                }
+                pool.mount()?;
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                make(file, bytes)?;
+                pool.remount()?;
+            }
+            Err(error) => return Err(failed("inspect", file)(error)),
+        }
+        pool.configure_loop_device()?;
+        Ok(pool)
+    }
+
+    /// Grows the pool to the size of its device.
+    fn grown(self) -> Result<Self, PoolError> {
+        run("btrfs", "btrfs-progs", "grow", &self.folder, &|command| {
+            command.args(["filesystem", "resize", "max"]).arg(&self.folder)
         })?;
-        Ok(Self { folder: folder.to_owned() })
+        Ok(self)
     }
 
     /// Where it is mounted.
@@ -172,14 +181,8 @@ impl Pool {
     }
 }
 
-/// Keeps the pool's blocks from being cached a second time, for its file. Not every file system allows that.
-fn use_direct_io(device: &str, file: &Path) {
-    let set = run("losetup", "mount", "use direct I/O for", file, &|command| {
-        command.args(["--direct-io=on", device])
-    });
-    if let Err(error) = set {
-        tracing::debug!(%error, "the pool uses the page cache");
-    }
+fn failed<'a>(action: &'static str, path: &'a Path) -> impl Fn(io::Error) -> PoolError + 'a {
+    move |source| PoolError::Io { action, path: path.to_owned(), source }
 }
 
 /// Makes the pool's file, which appears whole or not at all.
@@ -196,10 +199,16 @@ fn make(file: &Path, bytes: u64) -> Result<(), PoolError> {
         .mode(0o600)
         .open(&fresh)
         .map_err(io)?;
-    made.set_len(bytes).map_err(io)?;
+    if super::is_btrfs(&fresh) {
+        // With copy-on-write, overwriting a preallocated block would need another.
+        let flags = rustix::fs::IFlags::NOCOW;
+        rustix::fs::ioctl_setflags(&made, flags).map_err(|errno| io(errno.into()))?;
+    }
+    made.set_len(POOL_MIN_BYTES).map_err(io)?;
     run("mkfs.btrfs", "btrfs-progs", "create a btrfs file system in", &fresh, &|command| {
         command.args(["--quiet", "--label", "flocker", "--"]).arg(&fresh)
     })?;
+    made.set_len(bytes).map_err(io)?;
     made.sync_all().map_err(io)?;
     fs::rename(&fresh, file).map_err(io)?;
     durable::sync_parent(file).map_err(|error| io(io::Error::other(error.to_string())))
@@ -246,22 +255,4 @@ fn backing_file(device: &str) -> Option<PathBuf> {
     let name = device.strip_prefix("/dev/")?;
     let shown = fs::read_to_string(format!("/sys/block/{name}/loop/backing_file")).ok()?;
     Some(shown.trim_end().into())
-}
-
-/// The space of the pool that holds this directory. A pool in a sparse file has no more than the disk below it.
-pub(super) fn space(folder: &Path) -> crate::error::Result<crate::space::PoolSpace> {
-    let mut space = crate::fs::reserve::pool_space(folder)?;
-    if let Some(backed) = backed_bytes(folder) {
-        space.free_bytes = space.free_bytes.min(backed.saturating_sub(space.used_bytes));
-    }
-    Ok(space)
-}
-
-/// The most that a pool in a sparse file can hold: what the file has, and what is free on the disk below it.
-/// `None` if the folder is not in such a pool.
-fn backed_bytes(folder: &Path) -> Option<u64> {
-    let device = folder.ancestors().find_map(|it| mounted_at(it).ok().flatten())?;
-    let file = backing_file(&device)?;
-    let allocated = fs::metadata(&file).ok()?.blocks().saturating_mul(512);
-    Some(allocated.saturating_add(crate::fs::reserve::all_room(&file).ok()?))
 }

@@ -20,6 +20,7 @@ mod crashes;
 mod flags;
 mod hostile;
 mod lost;
+mod reservation;
 mod trees;
 
 const V: VolumeId = VolumeId::from_bytes([7; 16]);

@@ -1,9 +1,12 @@
-//! The space of pools and volumes in the status, and the warning for a pool that is filling up.
+//! The space of pools and volumes in the status, and the problems of a pool that fills up or fails.
 
+use flocker_base::Name;
 use flocker_replicate::{PoolSpace, VolumeSpace};
 
 use super::Sources;
 use super::causes::{Fault, Finding};
+use crate::agent::rpc::Report;
+use crate::agent::state::health::DISK_FAULT;
 use crate::api::{Attention, NodeStatus, PoolStatus, Severity, SpaceUsed};
 
 /// A measurement as the API shows it.
@@ -25,6 +28,17 @@ pub(super) fn nodes_with_pools(sources: &Sources) -> Vec<NodeStatus> {
     sources.nodes.iter().map(with_pool).collect()
 }
 
+/// What a node says of its disks. A pool that takes no writes is critical.
+pub(super) fn storage_trouble(node: &Name, report: &Report) -> Option<Finding> {
+    let trouble = report.storage_trouble.as_ref()?;
+    let text = format!("node {node}: {trouble}");
+    Some(if trouble.starts_with(DISK_FAULT) {
+        Finding::critical(text)
+    } else {
+        Finding::warning(text)
+    })
+}
+
 /// An entry for each pool that is low on space. A witness stores no volumes.
 pub(super) fn low_pools(sources: &Sources) -> impl Iterator<Item = Finding> {
     sources.nodes.iter().filter(|node| !node.witness).filter_map(|node| {
@@ -35,8 +49,8 @@ pub(super) fn low_pools(sources: &Sources) -> impl Iterator<Item = Finding> {
             (Severity::Warning, "snapshots will be removed early if it fills further")
         };
         let text = format!(
-            "the pool of node {} has {} MiB free of {} MiB: {effect}. Grow the pool or move \
-             services away; 'flocker volume show' lists what uses the space",
+            "the pool of node {} has {} MiB free of {} MiB: {effect}. Free space on its disk, \
+             grow the pool or move services away; 'flocker volume show' lists what uses the space",
             node.name,
             pool.free_bytes >> 20,
             pool.used_bytes.saturating_add(pool.free_bytes) >> 20,

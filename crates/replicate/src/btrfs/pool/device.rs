@@ -5,7 +5,7 @@ use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
 use std::path::Path;
 
-use super::{POOL_MIN_BYTES, Pool, PoolError, mounted_at, run};
+use super::{POOL_MIN_BYTES, Pool, PoolError, Source, mounted_at, run};
 
 /// Where the superblock is, and where its magic number and its label are in it.
 const SUPERBLOCK: u64 = 64 * 1024;
@@ -34,13 +34,10 @@ impl Pool {
         }
         let is_ours = has_label(device, label).map_err(io)?;
         fs::create_dir_all(folder).map_err(io)?;
-        if let Some(source_name) = mounted_at(folder).map_err(io)? {
-            if is_ours && fs::canonicalize(&source_name).ok() == device.canonicalize().ok() {
-                return Self::grown(folder);
-            }
-            return Err(PoolError::Taken { path: folder.to_owned(), source_name });
-        }
         if !is_ours {
+            if let Some(source_name) = mounted_at(folder).map_err(io)? {
+                return Err(PoolError::Taken { path: folder.to_owned(), source_name });
+            }
             if !may_format {
                 return Err(refused(device, "it does not contain this node's volumes"));
             }
@@ -55,10 +52,9 @@ impl Pool {
                 &|command| command.args(["--quiet", "--label", label, "--"]).arg(device),
             )?;
         }
-        run("mount", "mount", "mount", folder, &|command| {
-            command.args(["-t", "btrfs", "-o", "noatime,nodev", "--"]).args([device, folder])
-        })?;
-        Self::grown(folder)
+        let pool = Self { source: Source::Device(device.to_owned()), folder: folder.to_owned() };
+        pool.mount()?;
+        pool.grown()
     }
 }
 
