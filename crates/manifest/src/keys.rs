@@ -138,8 +138,8 @@ mappings! {
                 time and never fail over; false: it is no member [recognized for common databases]"),
             ("primary", "{name: HOST, test: COMMAND}: the host name, and the members' routes and published ports, lead \
                 to the member in which the test succeeds; with 'follow: false' only the name does"),
-            ("schedule", "runs the service as a job at these times, in UTC: five cron fields such as '30 2 * * *', \
-                or @hourly, @daily, @weekly, @monthly or @yearly"),
+            ("schedule", "runs the service as a job at these times: five cron fields such as '30 2 * * *', \
+                or @hourly, @daily, @weekly, @monthly or @yearly; in UTC unless it begins with CRON_TZ=ZONE"),
             ("direct", "true: the kernel carries connections from other containers, and a move ends them; \
                 false: the proxy does [true for members, and without a volume]"),
             ("docker-socket", "cluster: a mount of Docker's socket lists the containers of the service's networks on \

@@ -1,8 +1,12 @@
-//! Cron expressions, in UTC. Pure.
+//! Cron expressions. Pure.
 
 use std::str::FromStr;
 
 use flocker_base::WallTime;
+
+mod zoned;
+
+pub use zoned::ZonedSchedule;
 
 /// The longest expression, in bytes.
 pub const MAX_BYTES: usize = 512;
@@ -10,8 +14,9 @@ const MINUTE_MS: u64 = 60_000;
 const DAY_MINUTES: u64 = 24 * 60;
 /// A leap day falls on each weekday within 40 years.
 const HORIZON_DAYS: usize = 41 * 366;
+const LEAP_YEAR_MONTHS: [u32; 12] = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
 
-/// The times that an expression selects. Each field has a bit for each of its values.
+/// The times that an expression selects, in UTC. Each field has a bit for each of its values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Schedule {
     minutes: u64,
@@ -101,11 +106,20 @@ impl FromStr for Schedule {
             either_day: !day.starts_with('*') && !weekday.starts_with('*'),
         };
         let never = || InvalidSchedule("none of these months has such a day".to_owned());
-        schedule.next_after(WallTime::default()).map(|_| schedule).ok_or_else(never)
+        schedule.has_dates().then_some(schedule).ok_or_else(never)
     }
 }
 
 impl Schedule {
+    /// Every date falls on every weekday in some year, so only the lengths of the months matter.
+    fn has_dates(&self) -> bool {
+        let first_day = self.days.trailing_zeros();
+        self.either_day
+            || (1_u64..)
+                .zip(LEAP_YEAR_MONTHS)
+                .any(|(month, length)| self.months >> month & 1 == 1 && first_day <= length)
+    }
+
     /// The first of its times that is later than this one.
     #[must_use]
     pub fn next_after(&self, time: WallTime) -> Option<WallTime> {
@@ -144,7 +158,7 @@ fn month_and_day(day: u64) -> (u64, u64) {
 mod tests {
     use super::*;
 
-    fn at(time: &str) -> WallTime {
+    pub(super) fn at(time: &str) -> WallTime {
         let time = humantime::parse_rfc3339_weak(&format!("{time}:00")).expect("a time");
         WallTime::default() + time.duration_since(std::time::UNIX_EPOCH).expect("after 1970")
     }
@@ -160,6 +174,7 @@ mod tests {
             ("0 0 */2 * fri", "2027-01-01 00:00", "2027-01-15 00:00"),
             ("1,2 3 31 * *", "2027-01-31 03:02", "2027-03-31 03:01"),
             ("0 0 29 feb *", "2096-03-01 00:00", "2104-02-29 00:00"),
+            ("0 0 30 feb mon", "2027-01-01 00:00", "2027-02-01 00:00"),
             ("@monthly", "2028-02-01 00:00", "2028-03-01 00:00"),
         ] {
             let schedule: Schedule = text.parse().expect(text);
@@ -180,6 +195,7 @@ mod tests {
             ("* 5-2 * * *", "hour '5-2'"),
             ("* * 1-sun * *", "day '1-sun'"),
             ("* * 30 2 *", "such a day"),
+            ("* * 31 2,4,6,9,11 */2", "such a day"),
             (&"1,".repeat(MAX_BYTES), "at most"),
         ] {
             let error = text.parse::<Schedule>().expect_err(text).to_string();

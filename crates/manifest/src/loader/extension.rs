@@ -9,7 +9,7 @@ use super::service::{self, Service};
 use crate::error::Problem;
 use crate::keys::SERVICE_FLOCKER;
 use crate::read;
-use crate::schedule::Schedule;
+use crate::schedule::ZonedSchedule;
 use crate::yaml::{Node, Value};
 
 /// The most database users that a service may name.
@@ -42,6 +42,9 @@ pub(super) fn read(mut fields: Section, service: &mut Service, log: &mut Log) {
             network(&mut fields, spec, log);
             membership(&mut fields, spec, log);
             let schedule = fields.value("schedule", log, schedule);
+            if let Some((schedule, zone)) = schedule.as_ref().zip(draft.environment.get("TZ")) {
+                note_unused_zone(&fields, schedule, zone, log);
+            }
             spec.options.change_behaviour(|behaviour| behaviour.schedule = schedule);
         }
         _ => {
@@ -115,10 +118,19 @@ fn membership(fields: &mut Section, spec: &mut ContainerSpec, log: &mut Log) {
 
 fn schedule(node: &Node, path: &str) -> Result<String, Problem> {
     let text = read::text(node, path)?;
-    text.parse::<Schedule>().map(|_| text.trim().to_owned()).map_err(|error| {
+    text.parse::<ZonedSchedule>().map(|_| text.trim().to_owned()).map_err(|error| {
         Problem::new(node.line, path, error.to_string())
             .hint("write minute, hour, day, month and weekday, such as '30 2 * * *', or @daily")
     })
+}
+
+fn note_unused_zone(fields: &Section, schedule: &str, zone: &str, log: &mut Log) {
+    if !ZonedSchedule::has_zone(schedule) && !["", "UTC", "Etc/UTC"].contains(&zone) {
+        let zone = read::shown(zone);
+        let what =
+            format!("is in UTC, not in the service's TZ; for that, begin it with CRON_TZ={zone}");
+        log.note(fields.line, &fields.at("schedule"), what);
+    }
 }
 
 fn health_path(node: &Node, path: &str) -> Result<String, Problem> {

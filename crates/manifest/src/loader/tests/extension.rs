@@ -50,3 +50,15 @@ fn a_schedule_makes_a_job_that_nothing_may_wait_for() {
         assert!(errors.concat().contains(cause), "{errors:?}");
     }
 }
+
+#[test]
+fn a_services_time_zone_does_not_move_its_schedule() {
+    for (schedule, has_note) in [("@daily", true), ("CRON_TZ=UTC @daily", false)] {
+        let (project, _, notes) =
+            with("image: a, environment: [TZ=Asia/Tokyo]", &format!("schedule: '{schedule}'"))
+                .expect("loads");
+        assert_eq!(notes.concat().contains("CRON_TZ=Asia/Tokyo"), has_note, "{notes:?}");
+        let stored = service(&project, "a").engine.options().behaviour().schedule;
+        assert_eq!(stored.as_deref(), Some(schedule));
+    }
+}
