@@ -1,7 +1,7 @@
 //! Recognizes the services of one project that replicate one another, by their images, commands, variables and
 //! configuration files. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_model::{ContainerSpec, Endpoints};
 
@@ -150,32 +150,75 @@ impl Candidate {
     fn is(&self, kind: &Kind) -> bool {
         kind.programs.iter().any(|it| self.programs.contains(it))
     }
+}
 
-    fn names(&self, other: &Self) -> bool {
-        let is_named = |word: &str| {
-            let set = word.trim_end_matches(|c: char| c.is_ascii_digit()).trim_end_matches('-');
-            other.hosts.iter().any(|host| host == word || (other.instances > 1 && host == set))
-        };
+/// The host names and addresses that a service's settings may refer to.
+struct Mentions<'a> {
+    words: BTreeSet<&'a str>,
+    /// The words without the number of an instance.
+    stems: BTreeSet<&'a str>,
+    addresses: BTreeSet<&'a str>,
+}
+
+impl<'a> Mentions<'a> {
+    fn of(candidate: &'a Candidate) -> Self {
         // A user or a database is often called like a service.
-        let is_account = |it: &&str| {
+        let is_account = |setting: &&str| {
             ["user=", "username=", "password=", "-db=", "database="]
                 .iter()
-                .any(|key| it.contains(key))
+                .any(|key| setting.contains(key))
         };
-        self.settings.split(' ').filter(|it| !is_account(it)).flat_map(words).any(is_named)
-            || other.addresses.iter().any(|address| {
-                self.settings
-                    .split(|c: char| !c.is_ascii_digit() && c != '.')
-                    .any(|it| it == address)
-            })
+        let settings = &candidate.settings;
+        let words: BTreeSet<_> =
+            settings.split(' ').filter(|setting| !is_account(setting)).flat_map(words).collect();
+        let stems = words
+            .iter()
+            .map(|word| word.trim_end_matches(|c: char| c.is_ascii_digit()).trim_end_matches('-'))
+            .collect();
+        let numbers = settings.split(|c: char| !c.is_ascii_digit() && c != '.');
+        Self { words, stems, addresses: numbers.filter(|number| !number.is_empty()).collect() }
     }
 
-    fn replicates(&self, other: &Self, kind: &Kind) -> bool {
-        kind.shared.iter().any(|it| self.value(it).is_some() && self.value(it) == other.value(it))
-            || (kind.peers.iter().any(|it| self.value(it).is_some()) && self.names(other))
-            || kind.pairs.iter().any(|(own, theirs)| {
-                self.value(own).is_some_and(|it| it != "0")
-                    && other.value(theirs).is_some_and(|it| Some(it) != self.value(theirs))
+    fn include(&self, other: &Candidate) -> bool {
+        other.hosts.iter().map(String::as_str).any(|host| {
+            self.words.contains(host) || (other.instances > 1 && self.stems.contains(host))
+        }) || other.addresses.iter().any(|address| self.addresses.contains(address.as_str()))
+    }
+}
+
+/// A service's values for the markers of one [`Kind`]. They are read once, since services are compared in pairs.
+struct Markers<'a> {
+    index: usize,
+    candidate: &'a Candidate,
+    peers: Option<Mentions<'a>>,
+    shared: Vec<Option<&'a str>>,
+    pairs: Vec<(bool, Option<&'a str>)>,
+}
+
+impl<'a> Markers<'a> {
+    fn of(index: usize, candidate: &'a Candidate, kind: &Kind) -> Self {
+        let has_peers = kind.peers.iter().any(|marker| candidate.value(marker).is_some());
+        let pairs = kind.pairs.iter().map(|(own, theirs)| {
+            (candidate.value(own).is_some_and(|value| value != "0"), candidate.value(theirs))
+        });
+        Self {
+            index,
+            candidate,
+            peers: has_peers.then(|| Mentions::of(candidate)),
+            shared: kind.shared.iter().map(|marker| candidate.value(marker)).collect(),
+            pairs: pairs.collect(),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.peers.is_none() && self.pairs.is_empty() && self.shared.iter().all(Option::is_none)
+    }
+
+    fn replicates(&self, other: &Self) -> bool {
+        self.shared.iter().zip(&other.shared).any(|(own, theirs)| own.is_some() && own == theirs)
+            || self.peers.as_ref().is_some_and(|peers| peers.include(other.candidate))
+            || self.pairs.iter().zip(&other.pairs).any(|((is_replica, own), (_, theirs))| {
+                *is_replica && theirs.is_some() && own != theirs
             })
     }
 }
@@ -186,20 +229,28 @@ pub fn recognize(all: &[Candidate]) -> Vec<(&'static str, Vec<usize>)> {
     let mut found: Vec<(_, Vec<usize>)> = Vec::new();
     for kind in KINDS {
         let is_free = |index: &usize| found.iter().all(|(_, taken)| !taken.contains(index));
-        let mut left: Vec<_> =
-            (0..all.len()).rev().filter(|it| all[*it].is(kind) && is_free(it)).collect();
-        let are_joined = |a: usize, b: usize| {
-            all[a].replicates(&all[b], kind) || all[b].replicates(&all[a], kind)
-        };
+        let mut left: Vec<_> = (0..all.len())
+            .rev()
+            .filter(|index| all[*index].is(kind) && is_free(index))
+            .map(|index| Markers::of(index, &all[index], kind))
+            .collect();
+        if left.iter().all(Markers::is_empty) {
+            continue;
+        }
         while let Some(first) = left.pop() {
-            let mut members = vec![first];
-            while let Some(next) =
-                left.iter().position(|it| members.iter().any(|member| are_joined(*member, *it)))
-            {
-                members.push(left.remove(next));
+            let replicates_itself = first.replicates(&first);
+            let mut members = Vec::new();
+            let mut reached = vec![first];
+            while let Some(member) = reached.pop() {
+                members.push(member.index);
+                reached.extend(
+                    left.extract_if(.., |other| {
+                        member.replicates(other) || other.replicates(&member)
+                    }),
+                );
             }
             members.sort_unstable();
-            if members.len() > 1 || are_joined(first, first) {
+            if members.len() > 1 || replicates_itself {
                 found.extend(clusters(all, kind, members));
             }
         }
@@ -222,7 +273,7 @@ fn clusters(
         match [instances.next(), instances.next(), instances.next()] {
             // Single servers of these kinds have the same settings, and a cluster has three.
             [Some(a), Some(b), None] if ["mongodb", "rabbitmq"].contains(&kind.name) => {
-                a.names(b) || b.names(a)
+                Mentions::of(a).include(b) || Mentions::of(b).include(a)
             }
             [_, second, _] => second.is_some(),
         }
@@ -295,5 +346,17 @@ mod tests {
         for (image, commands, expected) in cases {
             assert_eq!(found(image, commands), expected, "{commands:?}");
         }
+    }
+
+    #[test]
+    fn the_longest_chain_of_replicas_is_one_cluster() {
+        let container = ContainerSpec { image: "redis".to_owned(), ..ContainerSpec::default() };
+        let candidate = |number: usize| {
+            let command = [format!("--replicaof r{} {}", number + 1, "--save 60 ".repeat(20))];
+            let endpoints = Endpoints { name: format!("r{number}"), ..Endpoints::default() };
+            Candidate::new(&endpoints, &container, (&command, &BTreeMap::new()), 1)
+        };
+        let all: Vec<_> = (0..1000).filter_map(candidate).collect();
+        assert_eq!(recognize(&all), [("redis", Vec::from_iter(0..1000))]);
     }
 }
