@@ -42,6 +42,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use flocker_base::Name;
+use flocker_model::PullPolicy;
 
 pub use build::Build;
 pub use diagnostics::{Diagnostic, Severity};
@@ -92,6 +93,16 @@ pub enum Loaded {
     Version1(Deployment),
 }
 
+/// What the files say beyond [`Loaded`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Details {
+    /// See [`load_with_self_named`].
+    pub self_named: BTreeSet<Name>,
+    /// The images that are built only if they are neither present nor pulled under this policy.
+    pub prebuilt: BTreeMap<String, PullPolicy>,
+}
+
 /// Why nothing was loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
@@ -119,10 +130,22 @@ pub fn load(options: &Options) -> Result<(Loaded, Vec<Diagnostic>), LoadError> {
 pub fn load_with_self_named(
     options: &Options,
 ) -> Result<(Loaded, Vec<Diagnostic>, BTreeSet<Name>), LoadError> {
-    let (mut log, mut self_named) = (Log::default(), BTreeSet::new());
-    let loaded = load_logged(options, &mut self_named, &mut log)?;
+    load_with_details(options)
+        .map(|(loaded, diagnostics, details)| (loaded, diagnostics, details.self_named))
+}
+
+/// Like [`load`], and also returns the [`Details`].
+///
+/// # Errors
+/// [`LoadError`].
+pub fn load_with_details(
+    options: &Options,
+) -> Result<(Loaded, Vec<Diagnostic>, Details), LoadError> {
+    let mut log = Log::default();
+    let mut details = Details::default();
+    let loaded = load_logged(options, &mut details, &mut log)?;
     match loaded.filter(|_| log.errors() == 0) {
-        Some(loaded) => Ok((loaded, log.finish(), self_named)),
+        Some(loaded) => Ok((loaded, log.finish(), details)),
         None => Err(LoadError::Invalid(log.finish())),
     }
 }
@@ -186,7 +209,7 @@ fn checked_name(written: &str) -> Result<Name, Problem> {
 
 fn load_logged(
     options: &Options,
-    self_named: &mut BTreeSet<Name>,
+    details: &mut Details,
     log: &mut Log,
 ) -> Result<Option<Loaded>, ManifestError> {
     let mut files = Files::new(&options.directory, log);
@@ -209,10 +232,11 @@ fn load_logged(
     let defined = translate::Definitions::read(tree, &profiles, files.log);
     for volume in defined.volumes.entries() {
         if volume.value.get("name").and_then(Node::as_str) == Some(volume.key.as_str()) {
-            self_named.extend(name_of(&volume.key));
+            details.self_named.extend(name_of(&volume.key));
         }
     }
     let (mut project, builds) = translate::project(&defined, &context, &mut files);
+    details.prebuilt = build::prebuilt(&defined, &builds, log);
     secrets::resolve(&mut project.deployment.secrets, &defined, &context, log)?;
     Ok(Some(Loaded::Project(Box::new(project), builds)))
 }

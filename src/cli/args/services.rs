@@ -28,6 +28,9 @@ pub(in crate::cli) struct Deploy {
     /// Deploy the named services without their dependencies.
     #[arg(long, requires = "file")]
     pub(in crate::cli) no_deps: bool,
+    /// Build every service that has `build`, also if its image is present or could be pulled.
+    #[arg(long)]
+    pub(in crate::cli) build: bool,
     /// A Compose file. Several are merged in order.
     #[arg(short = 'f', long = "file", value_name = "FILE")]
     pub(in crate::cli) files: Vec<PathBuf>,

@@ -11,7 +11,7 @@ mod takeover;
 
 pub(super) use local_images::local_docker_socket;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -79,7 +79,7 @@ enum Source {
 struct Prepared {
     project: Project,
     builds: Vec<Build>,
-    self_named: BTreeSet<Name>,
+    details: loader::Details,
     directory: PathBuf,
     is_partial: bool,
 }
@@ -91,15 +91,15 @@ fn load(
     services: &[Name],
     follows: impl Fn(&Name) -> bool,
 ) -> Result<Source, Ended> {
-    let mut loaded = loader::load_with_self_named(&options);
+    let mut loaded = loader::load_with_details(&options);
     let has_all = matches!(&loaded, Ok((Loaded::Project(project, _), ..))
         if !services.iter().any(|name| project.disabled_services.contains(name)));
     // Naming a service activates it. The standard input cannot be read again.
     if !services.is_empty() && !has_all && !options.files.contains(&"-".into()) {
         options.profiles = vec!["*".to_owned()];
-        loaded = loader::load_with_self_named(&options);
+        loaded = loader::load_with_details(&options);
     }
-    let (loaded, diagnostics, self_named) = loaded.map_err(|error| refusal(context, error))?;
+    let (loaded, diagnostics, details) = loaded.map_err(|error| refusal(context, error))?;
     report(context, &diagnostics);
     let (mut project, mut builds) = match loaded {
         Loaded::Project(project, builds) => (*project, builds),
@@ -113,7 +113,7 @@ fn load(
         selection::keep(&mut project, &mut builds, services, follows)?;
     }
     let directory = loader::directory(&options).map_err(|error| error::of_manifest(&error))?;
-    Ok(Source::Project(Box::new(Prepared { project, builds, self_named, directory, is_partial })))
+    Ok(Source::Project(Box::new(Prepared { project, builds, details, directory, is_partial })))
 }
 
 fn no_project() -> ApiError {
@@ -226,15 +226,20 @@ async fn submit(
     args: &Deploy,
     prepared: Prepared,
 ) -> Result<(ProjectReply, bool), Ended> {
-    let Prepared { mut project, builds, self_named, directory, is_partial } = prepared;
+    let Prepared { mut project, mut builds, details, directory, is_partial } = prepared;
     let client = context.client(CHANGING);
-    let options = takeover::options(args, self_named);
+    let options = takeover::options(args, details.self_named);
     let found = Box::pin(takeover::inspect(context, args, &project, options.clone())).await?;
     if is_partial {
         check_partial(context, args, (&project, &directory), found.is_found).await?;
     }
     let sent = files::send(context, &mut project.storage, (!args.plan).then_some(&client), &found);
     let local = unless_interrupted(sent, NOTHING_CHANGED).await?;
+    if !args.build {
+        let pulled = pull::before_build(context, &project.deployment, &details.prebuilt, args.plan);
+        let available = unless_interrupted(Box::pin(pulled), NOTHING_CHANGED).await?;
+        builds.retain(|build| !available.contains(&build.tag));
+    }
     let sent = local_images::send(context, &project.deployment, &builds, args.plan);
     unless_interrupted(Box::pin(sent), NOTHING_CHANGED).await?;
     for image in &builds {

@@ -1,15 +1,18 @@
 //! `build`: the `docker build` command that makes a service's image. Nothing is run here.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
+use flocker_model::PullPolicy;
 use serde::{Deserialize, Serialize};
 
 use super::diagnostics::Log;
 use super::normalize::{self, DEFAULT_CONTEXT};
 use super::section::{self, Section};
-use super::settings;
+use super::translate::Definitions;
+use super::{container, settings};
 use crate::read;
-use crate::yaml::Value;
+use crate::yaml::{Node, Value};
 
 /// An image to build before the project is deployed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +23,49 @@ pub struct Build {
     pub arguments: Vec<String>,
     /// The Dockerfile to write to its standard input, if the Compose file holds it.
     pub dockerfile: Option<String>,
+}
+
+impl Build {
+    /// Whether its context and its Dockerfile are on this machine.
+    fn has_local_sources(&self) -> bool {
+        let context = Path::new(self.arguments.last().map_or("", String::as_str));
+        let file = self.arguments.iter().find_map(|argument| argument.strip_prefix("--file="));
+        let has = |name: &str| context.join(name).exists();
+        context.is_dir()
+            && (self.dockerfile.is_some()
+                || file.map_or_else(|| has("Dockerfile") || has("dockerfile"), has))
+    }
+}
+
+/// The images of services with both `image` and `build` that are pulled in preference to a build.
+/// Local sources are built unless `pull_policy` asks for a pull, so that an edit to them is deployed.
+pub(super) fn prebuilt(
+    defined: &Definitions,
+    builds: &[Build],
+    log: &mut Log,
+) -> BTreeMap<String, PullPolicy> {
+    let mut policies = BTreeMap::new();
+    for service in
+        defined.services.entries().iter().filter(|service| !defined.disabled.contains(&service.key))
+    {
+        let image = service.value.get("image").and_then(Node::as_str);
+        let build = builds.iter().find(|build| Some(build.tag.as_str()) == image);
+        let Some((build, key)) = build.zip(service.value.get("build")) else { continue };
+        let written = service.value.get("pull_policy");
+        let policy = match written.and_then(|node| container::pull_policy(node, "").ok()) {
+            _ if written.and_then(Node::as_str) == Some("build") => continue,
+            None | Some(PullPolicy::Never) if build.has_local_sources() => continue,
+            policy => policy.unwrap_or(PullPolicy::Missing),
+        };
+        let path = format!("services.{}.build", read::shown(&service.key));
+        log.note(
+            key.line,
+            &path,
+            "is used only with --build, or if the image is absent and cannot be pulled",
+        );
+        policies.insert(build.tag.clone(), policy);
+    }
+    policies
 }
 
 pub(super) fn read(

@@ -71,7 +71,7 @@ fn platform(node: &Node, path: &str) -> Result<Option<String>, Problem> {
     Ok((!text.is_empty()).then(|| text.to_owned()))
 }
 
-fn pull_policy(node: &Node, path: &str) -> Result<PullPolicy, Problem> {
+pub(super) fn pull_policy(node: &Node, path: &str) -> Result<PullPolicy, Problem> {
     match read::text(node, path)? {
         "missing" | "if_not_present" | "build" => Ok(PullPolicy::Missing),
         "never" => Ok(PullPolicy::Never),

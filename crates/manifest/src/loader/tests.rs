@@ -402,6 +402,28 @@ fn a_build_is_an_argument_vector() {
 }
 
 #[test]
+fn a_named_image_is_pulled_first_unless_its_local_sources_are_meant() {
+    for (keys, is_prebuilt) in [
+        ("build: absent", false),
+        ("image: a, build: app", false),
+        ("image: a, build: {dockerfile_inline: FROM a}", false),
+        ("image: a, build: app, pull_policy: never", false),
+        ("image: a, build: absent, pull_policy: build", false),
+        ("image: a, build: app, pull_policy: missing", true),
+        ("image: a, build: app, pull_policy: always", true),
+        ("image: a, build: .", true),
+        ("image: a, build: 'https://git.test/a.git#main'", true),
+    ] {
+        let text = format!("services: {{a: {{{keys}}}}}");
+        let files = [("compose.yaml", text.as_str()), ("app/Dockerfile", "FROM a")];
+        let (project, _, notes) = load_with(&files, |_| {}).expect(keys);
+        assert_eq!(notes.concat().contains("only with --build"), is_prebuilt, "{keys}");
+        // Another value would restart the services that earlier releases have deployed.
+        assert_eq!(service(&project, "a").engine.options().pull_policy, PullPolicy::Missing);
+    }
+}
+
+#[test]
 fn a_build_is_for_one_platform() {
     for (keys, expected) in [
         ("build: {platforms: [linux/arm64]}", Some("--platform=linux/arm64")),

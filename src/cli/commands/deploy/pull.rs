@@ -1,17 +1,22 @@
-//! `flocker pull`. One node pulls; the next deployment pins the new images, and the others copy them from there.
+//! `flocker pull`, and the pulls that spare a build. One node pulls; the next deployment pins the new images,
+//! and the others copy them from there.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use flocker_base::Name;
 use flocker_model::PullPolicy;
 use serde::Serialize;
 
-use super::{Source, load, logins, no_project, options_with, selection, warn};
+use super::{Source, load, local_docker_socket, logins, no_project, options_with, selection, warn};
 use crate::api::{ApiError, ErrorCode, Schema};
 use crate::cli::args::projects::Pull;
 use crate::cli::commands::projects::session;
 use crate::cli::commands::{Context, unless_interrupted};
 use crate::cli::output::{self, Ended};
+use crate::cli::{config_file, remote};
+use crate::engine::docker::images::LocalImages;
+use crate::manifest::{Deployment, SecretValue};
 use crate::render::values::clean;
 use crate::transfer::session::{Request, answer};
 
@@ -34,23 +39,21 @@ pub(in crate::cli) async fn run(context: &Context, args: &Pull) -> Result<(), En
         return Err(no_project().into());
     };
     let deployment = &prepared.project.deployment;
-    let containers = deployment.services.iter().filter_map(|service| service.engine.container());
-    let images: BTreeMap<_, _> = containers
-        .filter(|one| one.options.pull_policy != PullPolicy::Never)
-        .filter(|one| prepared.builds.iter().all(|build| build.tag != one.image))
-        .map(|one| (one.image.clone(), one.options.platform.clone()))
-        .collect();
+    let is_built = |image: &String| prepared.builds.iter().any(|build| build.tag == *image);
+    let mut images = platforms(deployment);
+    images.retain(|image, _| match prepared.details.prebuilt.get(image) {
+        Some(policy) => *policy != PullPolicy::Never,
+        None => !is_built(image),
+    });
     let (logins, mut pulled) = (logins::read(deployment).await, Pulled::default());
     for (image, platform) in images {
-        let request = Request::Pull { image: image.clone(), platform, logins: logins.clone() };
-        let pulling = async {
-            let bar = context.bar();
-            bar.show(&format!("pulling {}", clean(&image)));
-            answer::<Name>(session::open(context, &request).await?).await
-        };
+        let pulling = pull(context, image.clone(), platform, logins.clone());
         match unless_interrupted(pulling, "no service was changed").await {
             Ok(_) if context.json() || context.quiet() => pulled.images.push(image),
             Ok(node) => output::result(&format!("pulled {} on {node}\n", clean(&image)))?,
+            Err(error) if error.code == ErrorCode::Internal && is_built(&image) => {
+                warn(&[error.message])
+            }
             Err(error) if error.code == ErrorCode::Internal => pulled.failures.push(error.message),
             Err(error) => return Err(error.into()),
         }
@@ -63,4 +66,73 @@ pub(in crate::cli) async fn run(context: &Context, args: &Pull) -> Result<(), En
         warn(&pulled.failures);
         Ok(())
     }
+}
+
+/// Pulls the `prebuilt` images as their policies say, and returns those that need no build.
+pub(super) async fn before_build(
+    context: &Context,
+    deployment: &Deployment,
+    prebuilt: &BTreeMap<String, PullPolicy>,
+    is_plan: bool,
+) -> Result<Vec<String>, ApiError> {
+    let note = |text: &str| {
+        if !context.quiet() {
+            output::note(&format!("note: {}", clean(text)));
+        }
+    };
+    let mut available = Vec::new();
+    for (image, platform) in platforms(deployment) {
+        let Some(policy) = prebuilt.get(&image) else { continue };
+        let is_present = is_on_node(context, &image).await;
+        let is_available = match policy {
+            PullPolicy::Never => is_present,
+            PullPolicy::Missing if is_present => true,
+            _ if is_plan => {
+                note(&format!("the image {image} would be pulled"));
+                true
+            }
+            _ => match pull(context, image.clone(), platform, logins::read(deployment).await).await
+            {
+                Ok(_) => true,
+                Err(error) => {
+                    note(&error.message);
+                    is_present
+                }
+            },
+        };
+        available.extend(is_available.then_some(image));
+    }
+    Ok(available)
+}
+
+/// The images that may be pulled, each with its platform.
+fn platforms(deployment: &Deployment) -> BTreeMap<String, Option<String>> {
+    let containers = deployment.services.iter().filter_map(|service| service.engine.container());
+    containers
+        .filter(|container| container.options.pull_policy != PullPolicy::Never)
+        .map(|container| (container.image.clone(), container.options.platform.clone()))
+        .collect()
+}
+
+async fn is_on_node(context: &Context, image: &str) -> bool {
+    let find = async |socket: &Path| {
+        LocalImages(socket.to_owned()).identify(image).await.map_err(ApiError::internal)
+    };
+    let found = match context.remote() {
+        Some(remote) => remote::docker::with_socket(&remote.session, find).await,
+        None => find(&local_docker_socket().await.unwrap_or_else(config_file::docker_socket)).await,
+    };
+    matches!(found, Ok(Some(_)))
+}
+
+/// Returns the node that has pulled it.
+async fn pull(
+    context: &Context,
+    image: String,
+    platform: Option<String>,
+    logins: BTreeMap<String, SecretValue>,
+) -> Result<Name, ApiError> {
+    let bar = context.bar();
+    bar.show(&format!("pulling {}", clean(&image)));
+    answer::<Name>(session::open(context, &Request::Pull { image, platform, logins }).await?).await
 }
