@@ -33,9 +33,10 @@ use crate::engine::docker::inventory::DaemonError;
 
 pub(crate) fn of_transfer(error: &TransferError) -> ApiError {
     let (code, hint) = match error {
-        TransferError::Damaged(_) | TransferError::Truncated | TransferError::Escapes { .. } => {
-            (ErrorCode::Usage, "")
-        }
+        TransferError::Damaged(_)
+        | TransferError::Unsupported(_)
+        | TransferError::Truncated
+        | TransferError::Escapes { .. } => (ErrorCode::Usage, ""),
         TransferError::Full => (ErrorCode::CannotPlace, "free some space"),
         TransferError::Io { source, .. } => match source.kind() {
             io::ErrorKind::PermissionDenied => (ErrorCode::NotPermitted, "run this as root"),

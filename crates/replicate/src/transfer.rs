@@ -74,6 +74,9 @@ pub enum TransferError {
     /// The snapshot cannot be read.
     #[error(transparent)]
     Snapshot(#[from] BackendError),
+    /// The input is intact, but of a kind that is not imported.
+    #[error("the archive cannot be imported: {0}")]
+    Unsupported(String),
 }
 
 type Result<T> = std::result::Result<T, TransferError>;
@@ -92,6 +95,9 @@ impl TransferError {
     fn reading(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::UnexpectedEof => Self::Truncated,
+            _ if error.get_ref().is_some_and(|cause| cause.is::<tar::Corrupt>()) => {
+                Self::Damaged(error.to_string())
+            }
             _ => Self::Stream(error),
         }
     }

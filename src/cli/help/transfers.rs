@@ -26,7 +26,7 @@ pub(in crate::cli) fn volume_import() -> String {
     page(
         &[
             ("Import a directory:", "flocker volume import data --from /srv/data"),
-            ("Import an archive:", "gzip -dc data.tar.gz | flocker volume import data --from -"),
+            ("Import an archive:", "flocker volume import data --from data.tar.gz"),
             (
                 "Import a node's Docker volume under a running service:",
                 "flocker volume import data --from-docker shop_data --node eu-1 --restart",

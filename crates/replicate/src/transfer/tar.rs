@@ -5,9 +5,11 @@
 //! of the pax format.
 
 mod acl;
+mod compression;
 mod read;
 mod write;
 
+pub(super) use compression::Corrupt;
 pub use read::send_tar;
 pub use write::write_tar;
 

@@ -286,10 +286,47 @@ fn a_truncated_or_damaged_archive_is_refused() {
         (&zeroed, "follows its end"),
         (&[0; 10240], "no entries"),
         (huge.as_bytes(), "too large"),
-        (b"\x1f\x8b\x08", "gzip -dc"),
+        (b"BZh9", "cannot be imported: pipe it through 'bzip2 -dc'"),
     ] {
         let error = send(archive).unwrap_err().to_string();
         assert!(error.contains(why), "{error}");
+    }
+}
+
+#[test]
+fn a_compressed_archive_is_imported_only_if_it_is_intact() {
+    let plain = archive(&[(EntryType::Regular, "a", ""), (EntryType::Regular, "b/c", "")]);
+    let gzip = |bytes: &[u8]| {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        io::copy(&mut &*bytes, &mut encoder).unwrap();
+        encoder.finish().unwrap()
+    };
+    // A pipe may deliver one byte at a time.
+    let send =
+        |bytes: &[u8]| send_tar(&mut io::BufReader::with_capacity(1, bytes), &mut io::sink());
+    for whole in [gzip(&plain), zstd::encode_all(&plain[..], 1).unwrap()] {
+        assert_eq!(send(&whole).unwrap().files, 2);
+        for length in 0..whole.len() {
+            assert!(matches!(send(&whole[..length]), Err(TransferError::Truncated)), "{length}");
+        }
+    }
+    let padded_members = [gzip(&plain[..700]), gzip(&plain[700..]), vec![0; 99]].concat();
+    assert_eq!(send(&padded_members).unwrap().files, 2);
+    let mut flipped = gzip(&plain);
+    let checksum = flipped.len() - 8;
+    flipped[checksum] ^= 1;
+    assert!(matches!(send(&flipped), Err(TransferError::Damaged(_))));
+}
+
+#[test]
+fn a_full_dump_is_imported_and_an_increment_is_refused() {
+    for format in ["--format=gnu", "--format=pax"] {
+        let (_top, [from, to]) = directories();
+        populate(&from);
+        import(&gnu_tar(&from, &[format, "-S", "-g", "../list", "-c", "."]), &to).unwrap();
+        assert!(describe(&to).keys().eq(describe(&from).keys()), "{format}");
+        let increment = gnu_tar(&from, &[format, "-g", "../list", "-c", "."]);
+        assert!(matches!(import(&increment, &to), Err(TransferError::Unsupported(_))), "{format}");
     }
 }
 

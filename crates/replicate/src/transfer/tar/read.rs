@@ -4,7 +4,7 @@ use std::io::{self, BufRead, Write};
 
 use ::tar::{GnuExtSparseHeader, GnuSparseHeader, Header};
 
-use super::{ACLS, BLOCK, XATTR, acl, padding};
+use super::{ACLS, BLOCK, XATTR, acl, compression, padding};
 use crate::file_tree::shown;
 use crate::fs::xattr::{Attribute, LISTS};
 use crate::transfer::records::{Encoder, damaged, read_data};
@@ -14,23 +14,15 @@ use crate::transfer::{Entry, Kind, Result, Sink as _, Totals, TransferError, por
 const MAX_EXTENSION: u64 = 4 << 20;
 /// The most data ranges of one sparse file.
 const MAX_RANGES: usize = 4 << 20;
-/// How the output of each common compressor begins.
-const COMPRESSORS: [(&[u8], &str); 4] =
-    [(b"\x1f\x8b", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"\xfd7zXZ", "xz"), (b"BZh", "bzip2")];
 
-/// Sends the content of a tar archive. The stream is completed only if the whole archive is valid.
+/// Sends the content of a tar archive, which may be compressed with gzip or zstd. The stream is completed only if
+/// the whole archive is valid.
 ///
 /// # Errors
 /// If the archive is damaged or truncated, or has a path that leaves its root.
 pub fn send_tar(input: &mut dyn BufRead, out: &mut dyn Write) -> Result<Totals> {
     let (mut out, mut extensions) = (Encoder::new(out), Extensions::default());
-    let start = input.fill_buf().map_err(TransferError::reading)?;
-    let is_tar = start.get(257..262) == Some(b"ustar");
-    if let Some((_, tool)) =
-        COMPRESSORS.iter().find(|(magic, _)| !is_tar && start.starts_with(magic))
-    {
-        return Err(damaged(format!("it is compressed; pipe it through '{tool} -dc'")));
-    }
+    let input = &mut *compression::decompress(input)?;
     let (mut global, mut is_empty) = (Extensions::default(), true);
     while let Some(header) = read_header(input)? {
         let size = header.entry_size().map_err(invalid)?;
@@ -244,7 +236,15 @@ fn send_entry(
             major: header.device_major().map_err(invalid)?.unwrap_or(0),
             minor: header.device_minor().map_err(invalid)?.unwrap_or(0),
         },
-        b'5' => Kind::Directory,
+        b'5' => {
+            require_full_dump(extensions.get(b"GNU.dumpdir").unwrap_or_default())?;
+            Kind::Directory
+        }
+        b'D' => {
+            require_full_dump(io::Read::take(&mut *input, stored))?;
+            skip_padding(input, std::mem::take(&mut stored))?;
+            Kind::Directory
+        }
         b'6' => Kind::Fifo,
         other => {
             let (path, other) = (shown(&path), shown(&[other]));
@@ -269,6 +269,20 @@ fn send_entry(
         read_data(input, offset, end, &mut |at, bytes| out.sparse_data(at, bytes))?;
     }
     skip_padding(input, stored)
+}
+
+/// Reads the list of names that `tar -g` stores with a directory. `N` marks a file that the archive lacks.
+/// An import replaces all files, so an increment would leave only a part of the data.
+fn require_full_dump(mut list: impl BufRead) -> Result<()> {
+    while let Some(&mark) = list.fill_buf().map_err(TransferError::reading)?.first() {
+        if mark == b'N' {
+            let why = "it is incremental, and lacks files that it lists; extract all levels with \
+                       'tar -G', and import the directory";
+            return Err(TransferError::Unsupported(why.to_owned()));
+        }
+        list.skip_until(0).map_err(TransferError::reading)?;
+    }
+    Ok(())
 }
 
 /// A file's size, and the offset and length of each range that the archive has data for. A map that precedes
