@@ -18,6 +18,7 @@
 //! agent render tally
 //! transfer
 //! names restic style supervisor task
+//! settings_file
 //! ```
 
 #![cfg_attr(not(target_os = "linux"), allow(unused, reason = "only the client is built"))]
@@ -28,6 +29,7 @@ pub mod fuzzing;
 mod names;
 pub mod render;
 mod restic;
+mod settings_file;
 pub mod style;
 pub mod supervisor;
 pub mod tally;

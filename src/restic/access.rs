@@ -5,6 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::settings_file;
+
 const MAX_LOCATION: usize = 512;
 const MAX_FILE: usize = 8192;
 const KEY_LENGTH: std::ops::RangeInclusive<usize> = 20..=256;
@@ -72,22 +74,11 @@ impl fmt::Display for Location {
     }
 }
 
-/// The numbered lines of a file in UTF-8 or UTF-16, without blank lines and comments.
 fn lines(file: &[u8]) -> Result<Vec<(usize, String)>, String> {
     if file.len() > MAX_FILE {
         return Err(format!("it is larger than {MAX_FILE} bytes"));
     }
-    let wide = |unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&Vec::from_iter(file.as_chunks().0.iter().copied().map(unit)))
-    };
-    let text = match file {
-        [0xff, 0xfe, ..] => wide(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => wide(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(file).into_owned(),
-    };
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-    let all = (1..).zip(text.split(['\n', '\r']).map(|line| line.trim().to_owned()));
-    Ok(all.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')).collect())
+    Ok(settings_file::lines(file))
 }
 
 /// The password of every repository of a location.
@@ -146,12 +137,7 @@ impl Credentials {
                     names.join(", ")
                 ));
             }
-            let value = match value.chars().next() {
-                Some(quote @ ('"' | '\'')) => {
-                    value[1..].split_once(quote).map_or("", |(inner, _)| inner)
-                }
-                _ => value.split_once(" #").map_or(value, |(before, _)| before.trim_end()),
-            };
+            let (value, _) = settings_file::value(value).unwrap_or_default();
             if value.is_empty()
                 || value.contains(|letter: char| letter.is_control() || letter == '\u{fffd}')
             {
