@@ -115,7 +115,7 @@ fn terms(cx: &Context, service: &ServiceSpec, instance: &Instance, life: Life) -
     let is_settled = life.condition.is_healthy() && pending.is_none();
     let is_member = !is_settled && service.options().member_of().is_some();
     Terms {
-        limits: limits::of(instance.one_of.is_none()),
+        limits: lifecycle::limits_of(service, instance.one_of.is_none()),
         hold: match service.health_path {
             Some(_) => Hold::Path,
             None if !is_settled && !is_member && is_proven() => Hold::Check,

@@ -136,7 +136,8 @@ impl Life {
                 if terms.port_is_optional && probe.check == CheckState::Passing =>
             {
                 // A database is busy until it listens. A worker may never listen.
-                if self.has_been_healthy || self.was_idle(now, probe.cpu, limits::WORKER_IDLE) {
+                if self.has_been_healthy || self.was_idle(now, probe.cpu, terms.limits.listen_idle)
+                {
                     self.passed(now, terms)
                 } else {
                     Vec::new()

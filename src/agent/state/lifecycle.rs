@@ -14,6 +14,7 @@ use flocker_gossip::model::{
 };
 use tokio::sync::Notify;
 
+mod database;
 pub(crate) mod one_off;
 pub(crate) mod schedule;
 
@@ -207,6 +208,14 @@ pub(crate) fn listens(view: &MapView, service: &ServiceSpec) -> Option<bool> {
         .filter(|_| previous.is_none_or(|previous| program(&previous.spec) == program(service)))
 }
 
+/// The time limits for an instance of this service.
+pub(crate) fn limits_of(service: &ServiceSpec, has_volume: bool) -> limits::Limits {
+    let is_database = service.engine.container().is_some_and(|container| {
+        database::opens_default_port(container, &service.command, &service.environment)
+    });
+    if has_volume && is_database { limits::DATABASE } else { limits::of(has_volume) }
+}
+
 /// The seconds after which a start stops waiting for the main port. `None` if the port is required: a
 /// route leads to it, it is the only published one, or it has been open before.
 pub(crate) fn listen_within(view: &MapView, service: &ServiceSpec) -> Option<u32> {
@@ -222,7 +231,7 @@ pub(crate) fn listen_within(view: &MapView, service: &ServiceSpec) -> Option<u32
         || !may_be_worker(service)
         || view.routes().any(|route| route.spec.service == service.id)
         || is_only_published();
-    let first = limits::of(service.volume.is_some()).listen_seconds;
+    let first = limits_of(service, service.volume.is_some()).listen_seconds;
     (!is_required).then_some(if listens.is_some() { 0 } else { first })
 }
 

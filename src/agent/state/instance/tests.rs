@@ -140,6 +140,10 @@ fn an_optional_port_is_awaited_only_while_the_instance_is_busy() {
     assert_eq!(story(&terms, |_| silent(false)), "healthy 2, passes 7");
     let initializing = |at: u64| unready(CheckState::Passing, false, at.min(9) * 500);
     assert_eq!(story(&terms, initializing), "healthy 11, passes 16");
+    let database = Terms { limits: limits::DATABASE, ..terms };
+    let slow_disk = |at| if at < 100 { silent(false) } else { Event::Ready };
+    assert_eq!(story(&database, slow_disk), "healthy 100, passes 105");
+    assert_eq!(story(&database, |_| silent(false)), "healthy 120, passes 125");
 }
 
 #[test]
