@@ -9,6 +9,19 @@ use super::Schema;
 
 /// Domains that no authority on the Internet can validate.
 const PRIVATE_DOMAINS: [&str; 5] = [".localhost", ".local", ".internal", ".home.arpa", ".test"];
+/// Domains outside the public DNS, for which a private authority may still issue certificates.
+const UNDELEGATED_DOMAINS: [&str; 10] = [
+    ".alt",
+    ".corp",
+    ".example",
+    ".home",
+    ".intranet",
+    ".invalid",
+    ".lan",
+    ".localdomain",
+    ".onion",
+    ".private",
+];
 
 /// Whether a host name can get a certificate.
 #[must_use]
@@ -45,6 +58,16 @@ pub struct HttpsSettings {
     pub roots: Option<String>,
     /// Whether HTTP is redirected to HTTPS once a host has its certificate.
     pub redirect: bool,
+}
+
+impl HttpsSettings {
+    /// Whether the authority is known to refuse this host name.
+    #[must_use]
+    pub fn refuses(&self, host: &str) -> bool {
+        let authority = self.directory.split('/').nth(2).unwrap_or_default();
+        authority.ends_with(".letsencrypt.org")
+            && UNDELEGATED_DOMAINS.iter().any(|domain| host.ends_with(domain))
+    }
 }
 
 /// The state of automatic HTTPS.

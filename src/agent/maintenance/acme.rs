@@ -26,6 +26,12 @@ const SETTLE: Duration = Duration::from_secs(3);
 const MIN_BACKOFF: Duration = Duration::from_secs(120);
 const MAX_BACKOFF: Duration = Duration::from_secs(6 * 3600);
 const AFTER_RETURN: Duration = Duration::from_secs(15 * 60);
+/// How long the first node has for a new certificate before the next one tries, and so on. It may lack a
+/// route to the authority.
+const HEAD_START: Duration = Duration::from_secs(5 * 60);
+/// The first pause of the other nodes, whose failures count against the same limit.
+const DEPUTY_BACKOFF: Duration = Duration::from_secs(3600);
+const MAX_ORDERERS: u32 = 3;
 /// The most failures that a node reports, and the characters of each reason.
 const MAX_REPORTED: usize = 20;
 const MAX_REASON: usize = 300;
@@ -38,6 +44,10 @@ struct Schedule {
     hosts: BTreeMap<String, Attempts>,
     /// The number of live nodes at the last step.
     nodes: usize,
+    /// This node's place among those that order; the first has 0.
+    rank: u32,
+    /// Since when each host has been without a certificate of the account's authority.
+    missing: BTreeMap<String, BootTime>,
 }
 
 #[derive(Debug)]
@@ -59,10 +69,25 @@ impl Schedule {
             let first = Attempts { next: now + SETTLE, count: 0, error: None };
             self.hosts.entry(host.clone()).or_insert(first);
         }
-        let (host, attempts) = self.hosts.iter_mut().find(|(_, it)| it.next <= now)?;
-        attempts.next = now + (MIN_BACKOFF * (1 << attempts.count.min(10))).min(MAX_BACKOFF);
+        let mut ready = self.hosts.iter_mut().filter(|(_, attempts)| attempts.next <= now);
+        // The first node may only be busy with a long list, so the others begin at its end.
+        let (host, attempts) = if self.rank == 0 { ready.next() } else { ready.next_back() }?;
+        let backoff = if self.rank == 0 { MIN_BACKOFF } else { DEPUTY_BACKOFF };
+        attempts.next = now + (backoff * (1 << attempts.count.min(10))).min(MAX_BACKOFF);
         attempts.count += 1;
         Some(host.clone())
+    }
+
+    /// Takes the hosts without a certificate, and returns those that a node of this rank is to order.
+    fn note_missing(&mut self, rank: u32, mut hosts: Vec<String>, now: BootTime) -> Vec<String> {
+        if std::mem::replace(&mut self.rank, rank) != rank {
+            self.hosts.clear();
+        }
+        self.missing.retain(|host, _| hosts.contains(host));
+        hosts.retain(|host| {
+            *self.missing.entry(host.clone()).or_insert(now) + HEAD_START * rank <= now
+        });
+        hosts
     }
 
     /// A dead node in DNS fails most validations, so a node that returns shortens long pauses.
@@ -92,7 +117,7 @@ pub(crate) fn orderer(cx: &Context) -> Name {
     orderers(cx).into_iter().next().unwrap_or_else(|| cx.name.clone())
 }
 
-/// The nodes that can order, by name. The second renews what the first has failed to.
+/// The nodes that can order, by name. The next ones obtain what the first has failed to.
 fn orderers(cx: &Context) -> Vec<Name> {
     let (members, view) = (Arc::clone(&cx.members.borrow()), cx.map_view());
     let able = members.nodes.iter().filter(|(store, member)| {
@@ -125,14 +150,26 @@ async fn step(cx: &Context, schedule: &mut Schedule) {
     };
     let order = orderers(cx);
     schedule.note_nodes(order.len(), cx.now());
-    let [is_orderer, is_deputy] = [0, 1].map(|rank| order.get(rank) == Some(&cx.name));
-    let (now, mut due) = (cx.clock.wall(), Vec::new());
+    let Some((rank, _)) = (0..MAX_ORDERERS).zip(&order).find(|(_, node)| **node == cx.name) else {
+        *schedule = Schedule::default();
+        return;
+    };
+    let now = cx.clock.wall();
+    let directory = &account.settings.directory;
+    let mut due = Vec::new();
+    let mut missing = Vec::new();
     for (host, issued) in locked(&cx.ingress.acme).hosts() {
-        let is_due = issued.is_none_or(|it| it.is_due(&account.settings.directory, now));
-        if is_due && (is_orderer || issued.is_some_and(|it| it.is_overdue(now)) && is_deputy) {
-            due.push(host.clone());
+        match issued.filter(|issued| issued.directory == *directory) {
+            None => missing.push(host.clone()),
+            Some(issued)
+                if issued.is_overdue(now) || (rank == 0 && issued.is_due(directory, now)) =>
+            {
+                due.push(host.clone())
+            }
+            Some(_) => {}
         }
     }
+    due.extend(schedule.note_missing(rank, missing, cx.now()));
     let Some(host) = schedule.next(account.enabled, &due, cx.now()) else { return };
     let error = obtain(cx, &account, &host).await.err();
     let error = error.map(|it| it.to_string().chars().take(MAX_REASON).collect::<String>());
@@ -203,5 +240,17 @@ mod tests {
         let again = WallTime::from_millis(2);
         assert_eq!(schedule.next(again, &due, at(5)), None);
         assert_eq!(schedule.next(again, &due, at(8)).as_deref(), Some("a"));
+    }
+
+    #[test]
+    fn the_next_nodes_order_a_first_certificate_later_and_rarely() {
+        for (rank, expected) in [(0, [3, 123]), (1, [303, 3903]), (2, [603, 4203])] {
+            let mut schedule = Schedule::default();
+            let tried = (0..5000).filter(|now| {
+                let due = schedule.note_missing(rank, vec!["a".to_owned()], at(*now));
+                schedule.next(ACCOUNT, &due, at(*now)).is_some()
+            });
+            assert_eq!(Vec::from_iter(tried.take(2)), expected);
+        }
     }
 }

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
 
-use super::outbound::{connect, tls};
+use super::outbound::{connect_for_https, tls};
 use crate::agent::routing::acme::Account;
 use crate::api::HttpsSettings;
 
@@ -43,7 +43,7 @@ impl Https {
         *request.uri_mut() = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
         request.headers_mut().insert(HOST, HeaderValue::from_str(authority.as_str())?);
         let host = authority.host().trim_matches(['[', ']']);
-        let stream = connect(host, authority.port_u16().unwrap_or(443)).await;
+        let stream = connect_for_https(host, authority.port_u16().unwrap_or(443)).await;
         let stream = stream.with_context(|| format!("cannot connect to {authority}"))?;
         let stream = self.0.connect(ServerName::try_from(host.to_owned())?, stream).await;
         let stream = stream.with_context(|| format!("TLS with {authority} failed"))?;

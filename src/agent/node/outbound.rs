@@ -3,12 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
+use http::HeaderValue;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+
+mod proxy;
+
+pub(crate) use proxy::connect_for_https;
 
 /// The head start of each address over the next (RFC 8305).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -42,4 +48,18 @@ pub(crate) async fn connect(host: &str, port: u16) -> Result<TcpStream> {
         (0..).zip(tokio::net::lookup_host((host, port)).await?).map(attempt).collect();
     ensure!(!attempts.is_empty(), "the name has no address");
     Ok(futures_util::future::select_ok(attempts).await?.0)
+}
+
+/// The header for `user:password`, which is percent-encoded in a URL.
+pub(crate) fn basic_login(login: &str) -> Result<HeaderValue> {
+    let mut parts = login.split('%');
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for part in parts {
+        let byte =
+            part.get(..2).and_then(|digits| HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).ok());
+        bytes.extend(byte.context("a '%' in its password must be written as %25")?);
+        bytes.extend(part.bytes().skip(2));
+    }
+    bytes.extend((!login.contains(':')).then_some(b':'));
+    Ok(format!("Basic {}", BASE64.encode(&bytes)).parse()?)
 }

@@ -38,7 +38,7 @@ impl fmt::Debug for Account {
 #[derive(Clone, Debug)]
 pub(crate) struct Issued {
     certificate: Certificate,
-    directory: String,
+    pub(crate) directory: String,
     pub(crate) not_before: WallTime,
     pub(crate) not_after: WallTime,
 }
@@ -112,10 +112,13 @@ impl Acme {
             serde_json::from_slice(secret).ok().map(Arc::new)
         });
         let mut former = std::mem::take(&mut self.hosts);
-        for host in hosts(view).filter(|_| self.account.is_some()) {
+        let Some(account) = self.account() else { return };
+        for host in hosts(view) {
             let (name, known) = (host_secret(host), former.remove(host).flatten());
             let issued = read(view, name, known, &key, |secret| Issued::parse(host, secret).ok());
-            self.hosts.insert(host.clone(), issued);
+            if issued.is_some() || !account.settings.refuses(host) {
+                self.hosts.insert(host.clone(), issued);
+            }
         }
     }
 
@@ -191,5 +194,18 @@ mod tests {
         assert!(issued.is_due("https://ca", day(70)) && issued.is_due("https://other", day(11)));
         assert!(!issued.is_overdue(day(84)) && issued.is_overdue(day(85)));
         assert!(Issued::parse("b.example", secret.as_bytes()).is_err());
+    }
+
+    #[test]
+    fn only_a_private_authority_is_asked_for_names_outside_the_public_dns() {
+        for (authority, refuses) in [("acme-v02.api.letsencrypt.org", true), ("ca.lan", false)] {
+            let directory = format!("https://{authority}/directory");
+            let settings = HttpsSettings { directory, email: None, roots: None, redirect: true };
+            assert_eq!(
+                ["a.lan", "a.home", "a.example"].map(|host| settings.refuses(host)),
+                [refuses; 3]
+            );
+            assert!(!settings.refuses("lan.example.com"));
+        }
     }
 }
