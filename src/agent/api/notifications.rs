@@ -202,7 +202,8 @@ async fn deliver(
     let address = receiver.address(cx)?;
     let stream = Box::pin(address.connect()).await?;
     before.await;
-    let request = message.request(receiver.kind, cx.cluster, &cx.name, cx.clock.wall())?;
+    let request =
+        message.request(receiver.kind, &address, cx.cluster, &cx.name, cx.clock.wall())?;
     Box::pin(address.send(stream, request)).await
 }
 

@@ -5,7 +5,6 @@ use std::net::Ipv6Addr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
 use http::header::{AUTHORIZATION, HOST, HeaderValue, USER_AGENT};
 use http::{Request, Uri};
 use hyper_util::rt::TokioIo;
@@ -22,6 +21,10 @@ use crate::task::spawn_blocking;
 const MAX_URL: usize = 2048;
 /// The time to connect, and again to respond.
 const TIMEOUT: Duration = Duration::from_secs(10);
+const MONITOR_HOSTS: [&str; 4] =
+    ["hc-ping.com", "hchk.io", "heartbeat.uptimerobot.com", "nosnch.in"];
+/// Those of a self-hosted Healthchecks, of Uptime Kuma and of Better Stack.
+const MONITOR_PATHS: [&str; 3] = ["/ping/", "/api/push/", "/api/v1/heartbeat/"];
 
 type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
@@ -76,24 +79,46 @@ impl Address {
             is_tls,
             authority: authority.parse()?,
             target,
-            login: login.map(basic).transpose()?,
+            login: login.map(outbound::basic_login).transpose()?,
         })
     }
 
     pub(super) fn usual_kind(&self) -> ReceiverKind {
         match self.host.as_str() {
             "hooks.slack.com" => ReceiverKind::Slack,
+            _ if self.has_slack_suffix() => ReceiverKind::Slack,
             host if host.starts_with("ntfy.") => ReceiverKind::Ntfy,
+            _ if self.is_monitor() => ReceiverKind::Heartbeat,
             _ => ReceiverKind::Webhook,
         }
     }
 
+    /// Whether a monitoring service takes every request to this address for a sign of life.
+    fn is_monitor(&self) -> bool {
+        let path = self.target.path().trim_end_matches('/');
+        let is_known = MONITOR_HOSTS.contains(&self.host.as_str())
+            || MONITOR_PATHS.iter().any(|start| path.starts_with(start));
+        is_known && !path.ends_with("/fail") && !path.ends_with("/log")
+    }
+
+    /// Whether this is a webhook of Discord's that accepts only Discord's own format.
+    pub(super) fn is_discord(&self) -> bool {
+        let host = self.host.trim_start_matches("ptb.").trim_start_matches("canary.");
+        matches!(host, "discord.com" | "discordapp.com") && !self.has_slack_suffix()
+    }
+
+    fn has_slack_suffix(&self) -> bool {
+        self.target.path().starts_with("/api/")
+            && self.target.path().contains("/webhooks/")
+            && self.target.path().ends_with("/slack")
+    }
+
     pub(super) async fn connect(&self) -> Result<Stream> {
         let connecting = async {
-            let stream = outbound::connect(&self.host, self.port).await?;
             if !self.is_tls {
-                return anyhow::Ok(Either::Left(stream));
+                return anyhow::Ok(Either::Left(outbound::connect(&self.host, self.port).await?));
             }
+            let stream = outbound::connect_for_https(&self.host, self.port).await?;
             let tls = spawn_blocking(|| outbound::tls(None)).await??;
             Ok(Either::Right(Box::new(
                 tls.connect(ServerName::try_from(self.host.clone())?, stream).await?,
@@ -124,18 +149,4 @@ impl Address {
         ensure!(status.is_success(), "{} responded with {status}", self.host);
         Ok(())
     }
-}
-
-/// The header for `user:password`, which is percent-encoded in a URL.
-fn basic(login: &str) -> Result<HeaderValue> {
-    let mut parts = login.split('%');
-    let mut bytes = Vec::from(parts.next().unwrap_or_default());
-    for part in parts {
-        let byte =
-            part.get(..2).and_then(|digits| HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).ok());
-        bytes.extend(byte.context("a '%' in its password must be written as %25")?);
-        bytes.extend(part.bytes().skip(2));
-    }
-    bytes.extend((!login.contains(':')).then_some(b':'));
-    Ok(format!("Basic {}", BASE64.encode(&bytes)).parse()?)
 }

@@ -1,5 +1,5 @@
-//! Words a notification for each kind of receiver. Names and log lines stay text: they reach no header,
-//! and no markup of the receiver's. Pure.
+//! Words a notification for each kind of receiver. A problem's text reaches no header and no markup of the
+//! receiver's, and loses the parts that may hold a password. Pure.
 
 use flocker_base::{ClusterId, Name, WallTime};
 use http::Request;
@@ -7,12 +7,16 @@ use http::header::CONTENT_TYPE;
 use serde::Serialize;
 use serde_json::json;
 
+use super::address::Address;
 use crate::agent::api::status::causes::{Fault, Problem};
 use crate::api::{ReceiverKind, Severity};
+use crate::engine::CHECK_FAILED;
 
 /// Together these keep a message within ntfy's 4,096 bytes.
 const MAX_LINE_BYTES: usize = 500;
 const MAX_EFFECTS: usize = 5;
+/// Leaves room for the title in Discord's 2,000 characters.
+const MAX_DISCORD_BYTES: usize = 1800;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -71,6 +75,7 @@ impl Message {
     pub(super) fn request(
         &self,
         kind: ReceiverKind,
+        address: &Address,
         cluster: ClusterId,
         node: &Name,
         at: WallTime,
@@ -81,7 +86,7 @@ impl Message {
             (State::Resolved, _) => ("Resolved", "default"),
             (State::Test, _) => ("Test", "default"),
         };
-        let title = format!("Flocker cluster {}", cluster.short());
+        let title = format!("Flocker cluster {} ({node})", cluster.short());
         let mut text = format!("{word}: {}", self.text);
         text.extend(self.effects.iter().map(|effect| format!("\n- {effect}")));
         text.extend(self.command.iter().map(|command| format!("\nNext: {command}")));
@@ -94,7 +99,15 @@ impl Message {
                     .header("priority", priority)
                     .body(text);
             }
+            _ if address.is_discord() => {
+                let text = truncate(&text, MAX_DISCORD_BYTES).replace('`', "'");
+                json!({"content": format!("```\n{text}\n```{title}"), "allowed_mentions": {"parse": []}})
+            }
             ReceiverKind::Slack => {
+                // Other services that accept Slack's format take these for mentions in plain text too.
+                for group in ["all", "channel", "everyone", "here"] {
+                    text = text.replace(&format!("@{group}"), &format!("@\u{200b}{group}"));
+                }
                 let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
                 json!({"text": format!("{text}\n{title}"), "mrkdwn": false, "unfurl_links": false, "unfurl_media": false})
             }
@@ -112,6 +125,26 @@ impl Message {
 fn line(text: &str) -> String {
     let is_special =
         |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    let kept = text.char_indices().take_while(|(at, c)| at + c.len_utf8() <= MAX_LINE_BYTES);
-    kept.map(|(_, c)| if is_special(c) { ' ' } else { c }).collect()
+    truncate(&redact(text), MAX_LINE_BYTES).replace(is_special, " ")
+}
+
+fn truncate(text: &str, bytes: usize) -> &str {
+    (0..=bytes).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+}
+
+/// Removes a health check's output and a hook's command line. Nodes, also those of earlier releases, report
+/// both as part of a text, so they are found by the engine's words around them.
+fn redact(text: &str) -> String {
+    if let Some((before, rest)) = text.split_once(CHECK_FAILED) {
+        let (how, _output) = rest.split_once(')').unwrap_or_default();
+        let open = before.matches('(').count().saturating_sub(before.matches(')').count());
+        return format!("{before}{CHECK_FAILED}{how}{}", ")".repeat(open + 1));
+    }
+    let hook = text
+        .rsplit_once("' failed (")
+        .and_then(|(start, rest)| Some((start.split_once('\'')?.0, rest)));
+    hook.map_or_else(
+        || text.to_owned(),
+        |(before, rest)| format!("{before}a command failed ({rest}"),
+    )
 }

@@ -85,11 +85,7 @@ fn a_log_line_stays_text_and_a_message_stays_short() {
     let mut findings = vec![Finding::warning(text.clone()).caused_by([crash().fault]); 50];
     findings.push(Finding::warning(text.clone()).command(text).fault(crash().fault));
     let message = Message::firing(&group(findings)[0]);
-    let request = |kind| {
-        message
-            .request(kind, ClusterId::from_bytes([1; 16]), &name("n1"), WallTime::default())
-            .unwrap()
-    };
+    let request = |kind| request_to("https://a.test", kind, &message);
     let [slack, webhook] = [ReceiverKind::Slack, ReceiverKind::Webhook]
         .map(|kind| request(kind).body().parse::<Value>().unwrap());
     assert!(
@@ -103,6 +99,62 @@ fn a_log_line_stays_text_and_a_message_stays_short() {
     let ntfy = request(ReceiverKind::Ntfy);
     assert_eq!((ntfy.headers().len(), ntfy.body().lines().count()), (3, 8));
     assert!(ntfy.body().len() <= 4096);
+    let discord =
+        request_to(DISCORD, ReceiverKind::Webhook, &message).body().parse::<Value>().unwrap();
+    assert!(discord["content"].as_str().unwrap().len() <= 2000);
+}
+
+const DISCORD: &str = "https://discord.com/api/webhooks/1/token";
+
+/// Only words the request.
+fn request_to(url: &str, kind: ReceiverKind, message: &Message) -> http::Request<String> {
+    let address = Address::parse(url.as_bytes()).unwrap();
+    message
+        .request(kind, &address, ClusterId::from_bytes([1; 16]), &name("n1"), WallTime::default())
+        .unwrap()
+}
+
+fn warning(text: &str) -> Message {
+    Message::firing(&group(vec![Finding::warning(text.to_owned())])[0])
+}
+
+#[test]
+fn a_message_mentions_nobody() {
+    let message = warning("``` @everyone");
+    let discord =
+        request_to(DISCORD, ReceiverKind::Webhook, &message).body().parse::<Value>().unwrap();
+    assert_eq!(discord["content"].as_str().unwrap().matches("```").count(), 2);
+    assert_eq!(discord["allowed_mentions"].to_string(), r#"{"parse":[]}"#);
+    let slack = request_to(&format!("{DISCORD}/slack"), ReceiverKind::Slack, &message).into_body();
+    assert!(!slack.contains("@everyone") && slack.contains("(n1)"), "{slack}");
+}
+
+#[test]
+fn a_checks_output_and_a_hooks_command_are_not_sent() {
+    let check = "service db is unhealthy (on n1: its health check failed (exit code 1)";
+    assert_eq!(warning(&format!("{check}: a) hunter2)")).text, format!("{check})"));
+    let hook = crate::engine::EngineError::Command {
+        command: "mysql -p'hunter2'".into(),
+        reason: "exit code 1".into(),
+        log: "log".into(),
+    };
+    assert_eq!(
+        warning(&format!("no snapshot: {hook}")).text,
+        "no snapshot: a command failed (exit code 1): see log"
+    );
+}
+
+#[test]
+fn the_address_decides_the_default_type() {
+    for (url, kind) in [
+        ("https://hc-ping.com/id", ReceiverKind::Heartbeat),
+        ("https://checks.test/ping/id", ReceiverKind::Heartbeat),
+        ("https://kuma.test/api/push/id?status=up", ReceiverKind::Heartbeat),
+        ("https://hc-ping.com/id/fail", ReceiverKind::Webhook),
+        (&format!("{DISCORD}/slack"), ReceiverKind::Slack),
+    ] {
+        assert_eq!(Address::parse(url.as_bytes()).unwrap().usual_kind(), kind, "{url}");
+    }
 }
 
 /// A receiver that keeps its requests.
