@@ -12,7 +12,6 @@ use std::time::Duration;
 use flocker_base::ClusterId;
 
 use crate::api::{ApiError, ErrorCode};
-use crate::cli::commands::CHANGING;
 use crate::cli::commands::up::Marker;
 use crate::cli::config_file::{self, Setting};
 use crate::cli::remote::binaries::{self, Binary};
@@ -31,6 +30,8 @@ const SLICE_ORDER: &str = include_str!("../../../../scripts/debian/slice.conf");
 const NEEDRESTART: &str = include_str!("../../../../scripts/debian/needrestart.conf");
 /// The pause between two attempts to reach a starting agent.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// Time for one step. On a slow machine, reloading systemd alone can take a minute.
+const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time to send the binary.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -72,7 +73,7 @@ const HAS_FAILED: &str = "systemctl is-failed --quiet flocker || \
 const LOG: &str = "journalctl --unit flocker --lines 50 --output cat --no-pager";
 
 async fn as_root(session: &Session, script: &str, arguments: &[&str]) -> Result<String, ApiError> {
-    session.run(&ssh::as_root(&ssh::script(script, arguments)), Stdio::null(), CHANGING).await
+    session.run(&ssh::as_root(&ssh::script(script, arguments)), Stdio::null(), STEP_TIMEOUT).await
 }
 
 /// Installs the binary under the path `to`.
@@ -136,7 +137,7 @@ async fn write(session: &Session, path: &str, mode: &str, text: &str) -> Result<
     let input = input().map_err(|it| ApiError::internal(format!("cannot prepare {path}: {it}")))?;
     let length = text.len().to_string();
     let words = ssh::as_root(&ssh::script(WRITE, &[path, mode, &length]));
-    session.run(&words, input.into(), CHANGING).await.map(drop)
+    session.run(&words, input.into(), STEP_TIMEOUT).await.map(drop)
 }
 
 /// Writes the configuration and the unit, and starts the agent. Without `join` it creates a cluster.

@@ -13,7 +13,7 @@ use crate::api::client::Client;
 use crate::api::{ApiError, ErrorCode, NodeInfo};
 use crate::cli::commands::node_add::install;
 use crate::cli::commands::node_add::survey::Survey;
-use crate::cli::commands::{CHANGING, READING, doctor};
+use crate::cli::commands::{READING, doctor};
 use crate::cli::remote;
 use crate::cli::remote::binaries::Binary;
 use crate::cli::remote::ssh::{self, Session};
@@ -25,7 +25,7 @@ const STAGED: &str = "/usr/bin/.flocker-new";
 /// The step of an interrupted run may still be going on. This lock waits for it.
 const LOCK: [&str; 3] = ["flock", "--close", "/run/flocker-upgrade.lock"];
 /// Time for such a step and this one, if each stops an agent.
-const STEP_TIMEOUT: Duration = Duration::from_secs(180);
+const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Kept on a machine from before its drain until after its undrain.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -138,7 +138,7 @@ impl Machine {
     /// Starts the binary from before the upgrade.
     pub(super) async fn revert(&self) -> Result<(), ApiError> {
         self.step("revert").await?;
-        install::started(&self.session, CHANGING).await.map(drop)
+        install::started(&self.session, STEP_TIMEOUT).await.map(drop)
     }
 }
 
