@@ -138,6 +138,15 @@ async fn promote_all(
             plan.volumes.iter().filter_map(|volume| promotion(volume, args)).cloned().collect();
         let Some(first) = requests.first() else { return Ok(plan.volumes) };
         if deadline.is_some_and(|deadline| SystemClock.boot() >= deadline) {
+            // The trash must not hold up the rest: a node of release 0.3 cannot promote its volumes.
+            if plan
+                .volumes
+                .iter()
+                .all(|volume| volume.in_trash || promotion(volume, args).is_none())
+            {
+                output::note("warning: some volumes in the trash were not recovered");
+                return Ok(plan.volumes);
+            }
             let late = ApiError::new(
                 ErrorCode::Fenced,
                 format!("volume {} has no quorum yet", first.volume),
