@@ -301,6 +301,16 @@ impl Context {
             .collect()
     }
 
+    /// The ports of the nodes' HTTP listeners.
+    pub(crate) fn http_ports(&self) -> Vec<u16> {
+        self.members
+            .borrow()
+            .nodes
+            .values()
+            .filter_map(|node| Some(node.facts.http?.port()))
+            .collect()
+    }
+
     /// Gives the proxy the routes as they are now.
     pub(crate) fn refresh_routes(&self) {
         let mut certificates = locked(&self.ingress.certificates);
@@ -331,7 +341,9 @@ impl Context {
         locked(&self.network.primaries).iter().for_each(|it| it.apply(&mut table));
         let elsewhere = view.nodes().filter(|it| it.region != self.region).map(|it| it.store);
         self.proxy.set_distant(elsewhere.chain(table.silent.iter().copied()));
-        self.proxy.set_publishers(Networks::of(&view).publishers(&locked(&self.network.primaries)));
+        let http = self.http_ports();
+        let publishers = Networks::of(&view).publishers(&locked(&self.network.primaries), &http);
+        self.proxy.set_publishers(publishers);
         self.proxy.set_routes(&table);
         self.proxy.set_acme_hosts(acme_hosts);
         self.network.wake();

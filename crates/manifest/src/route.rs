@@ -196,14 +196,29 @@ fn number(text: &str) -> Result<u16, &'static str> {
     }
 }
 
-/// What to tell the user about a route whose server sees the proxy in place of the client. `is_publisher`: the
-/// service publishes its main port.
+/// Whether a service sees its clients' addresses on HTTP and HTTPS routes. One with `x-flocker` may be set up for
+/// a private proxy, so it does only if it publishes one of `http`, the ports of the nodes' HTTP listeners.
+#[must_use]
+pub fn is_publisher(
+    endpoints: &flocker_model::Endpoints,
+    main: Option<u16>,
+    is_plain: bool,
+    http: &[u16],
+) -> bool {
+    let has_http_port = endpoints
+        .ports
+        .iter()
+        .any(|port| http.iter().any(|listener| port.ports().contains(listener)));
+    main.is_some_and(|port| endpoints.publishes(port)) && (is_plain || has_http_port)
+}
+
+/// What to tell the user about a route whose server sees the proxy in place of the client. See [`is_publisher`].
 #[must_use]
 pub fn hidden_client(key: &RouteKey, service: &str, is_publisher: bool) -> Option<String> {
     let remedy = match key {
         RouteKey::HttpHost(_) | RouteKey::TlsName(_) if is_publisher => return None,
-        RouteKey::HttpHost(_) => "read X-Forwarded-For, or publish its main port",
-        RouteKey::TlsName(_) => "publish its main port",
+        RouteKey::HttpHost(_) => "read X-Forwarded-For",
+        RouteKey::TlsName(_) => "read X-Forwarded-For, or the PROXY protocol if TLS passes through",
         _ => "use the PROXY protocol, or a published port",
     };
     Some(format!(

@@ -291,7 +291,7 @@ impl Router {
             &true,
         )?;
         let is_usable = |it: &Ipv4Addr| {
-            *it != to.address
+            ![to.address, to.bridge_address].contains(it)
                 && !(it.is_loopback()
                     || it.is_unspecified()
                     || it.is_multicast()

@@ -212,10 +212,6 @@ pub(super) async fn deploy(
     Ok(reply)
 }
 
-fn http_ports(cx: &Context) -> Vec<u16> {
-    cx.members.borrow().nodes.values().filter_map(|it| Some(it.facts.http?.port())).collect()
-}
-
 async fn deploy_with(
     ops: &AgentOperations,
     request: &mut ProjectRequest,
@@ -236,7 +232,7 @@ async fn deploy_with(
     let clones = project_clones::snapshots(cx, request, &setting.cloning).await?;
     notes.extend(clones.iter().map(ToString::to_string));
     check_pins(cx, &deployment)?;
-    warnings.extend(project::differences::warnings(&deployment.services, &http_ports(cx)));
+    warnings.extend(project::differences::warnings(&deployment.services, &cx.http_ports()));
     warnings.extend(image_pins::pin(cx, &mut deployment, request.plan).await);
     let removed: Vec<&Name> = orphans.iter().map(unit).collect();
     let ports = endpoints::port_changes(mesh, &record, &removed);
@@ -255,11 +251,7 @@ async fn deploy_with(
         reply.changes.extend(orphans.iter().map(|it| planned_removal(&it.name)));
         add_mounts(&mut reply, mounts);
         notes.extend(project::differences::notes(&deployment.services));
-        notes.extend(project::differences::hidden_clients(
-            &deployment.routes,
-            &deployment.services,
-            &record,
-        ));
+        notes.extend(project::differences::hidden_clients(&deployment, &record, &cx.http_ports()));
         return Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Planned(reply) });
     }
     notes.extend(mounts.iter().filter_map(MountChange::note));

@@ -162,13 +162,17 @@ impl<'a> Networks<'a> {
         Some(spec)
     }
 
-    /// The services that publish their main port, and the primaries that take their traffic.
-    pub(crate) fn publishers(&self, primaries: &[Primary]) -> HashMap<ServiceId, Publisher> {
+    /// The services that see their clients on routes, and the primaries that take their traffic.
+    pub(crate) fn publishers(
+        &self,
+        primaries: &[Primary],
+        http: &[u16],
+    ) -> HashMap<ServiceId, Publisher> {
         let mut all = HashMap::new();
         for Member { service, endpoints, .. } in &self.0 {
             let main = service.engine.container().and_then(|container| container.port);
-            if main.is_some_and(|port| endpoints.publishes(port)) {
-                let is_plain = service.options().behaviour().plain;
+            let is_plain = service.options().behaviour().plain;
+            if crate::manifest::route::is_publisher(endpoints, main, is_plain, http) {
                 let kind = if is_plain { Publisher::Direct } else { Publisher::Proxied };
                 let primary = primaries.iter().find(|primary| primary.is_followed_by(service.id));
                 all.insert(service.id, kind);

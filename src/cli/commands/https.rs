@@ -8,7 +8,7 @@ use std::path::Path;
 use flocker_base::Name;
 use flocker_gossip::model::RouteKey;
 
-use super::routes::{note_hidden_client, ports_of};
+use super::routes::{Ports, note_hidden_client, ports_of};
 use super::scope::Use;
 use super::{
     CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, confirm, require_terminal,
@@ -169,7 +169,7 @@ async fn new_routes(context: &Context, args: &Enable) -> Result<Vec<(String, Nam
 
 /// A route leads to the main port, which `expose` can make another than the published one.
 async fn check_main_port(context: &Context, service: &Name) -> Result<(), ApiError> {
-    let (main, endpoints) = ports_of(context, service).await?;
+    let Ports { main, endpoints, .. } = ports_of(context, service).await?;
     let ports = endpoints.ports.iter().flat_map(|port| port.pairs());
     match (ports.min_by_key(|(published, _)| *published != 80), main) {
         (Some((_, target)), Some(main)) if target != main => Err(usage(

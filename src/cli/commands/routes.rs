@@ -54,9 +54,12 @@ pub(in crate::cli) async fn route(context: &Context, command: Route) -> Result<(
 /// Says so if a service will see the proxy's address on a new route. The route stands even if this fails.
 pub(super) async fn note_hidden_client(context: &Context, route: &str, service: &Name) {
     if let Ok(key) = crate::manifest::route::parse(route)
-        && let Ok((main, endpoints)) = ports_of(context, service).await
+        && let Ok(Ports { main, endpoints, is_plain }) = ports_of(context, service).await
+        && let Ok(status) = context.client(READING).status().await
     {
-        let is_publisher = main.is_some_and(|port| endpoints.publishes(port));
+        let http: Vec<u16> =
+            status.nodes.iter().filter_map(|node| Some(node.http?.port())).collect();
+        let is_publisher = crate::manifest::route::is_publisher(&endpoints, main, is_plain, &http);
         if let Some(text) =
             crate::manifest::route::hidden_client(&key, service.as_str(), is_publisher)
         {
@@ -66,10 +69,14 @@ pub(super) async fn note_hidden_client(context: &Context, route: &str, service: 
 }
 
 /// A service's main port, and its published ones.
-pub(super) async fn ports_of(
-    context: &Context,
-    service: &Name,
-) -> Result<(Option<u16>, Endpoints), ApiError> {
+pub(super) struct Ports {
+    pub(super) main: Option<u16>,
+    pub(super) endpoints: Endpoints,
+    /// It has no `x-flocker`.
+    is_plain: bool,
+}
+
+pub(super) async fn ports_of(context: &Context, service: &Name) -> Result<Ports, ApiError> {
     let client = context.client(READING);
     let show = ServiceRequest::Show { service: service.clone() };
     let ServiceReply::Details(details) = client.service(&show, |_| {}).await? else {
@@ -81,7 +88,8 @@ pub(super) async fn ports_of(
     let endpoints = projects.iter().find_map(|project| {
         project.endpoints.get(project.services.iter().find(|(_, name)| *name == service)?.0)
     });
-    Ok((main, endpoints.cloned().unwrap_or_default()))
+    let is_plain = details.definition.iter().all(|setting| setting.name != "default variables");
+    Ok(Ports { main, endpoints: endpoints.cloned().unwrap_or_default(), is_plain })
 }
 
 /// Names the route's project. In one project, another's route is refused.

@@ -29,6 +29,8 @@ pub async fn adapter(
     let mut links = Links::of(&adapter)?;
     links.add_veth("eth0", "vethsandbox%d", Namespace::node()?)?;
     let outer = links.by_name("eth0")?;
+    // The router's ARP requests come from the bridge address, which here is behind the other interface.
+    adapter.sysctl("ipv4/conf/eth0/rp_filter", "0")?;
     node.join_bridge(outer.peer, port.master)?;
     node.set_up(outer.peer, port.mtu)?;
     links.set_up(outer.index, port.mtu)?;

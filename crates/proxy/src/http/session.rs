@@ -221,12 +221,15 @@ impl Session {
     /// A server that has the HTTP port gets any header from any client there, so it does on its routes too.
     pub(crate) fn forwarding(&self, entry: &RouteEntry) -> Forwarding {
         let id = entry.service.id;
+        let is_routed = entry.counts.is_some();
         let has_http_port = !self.origin.is_peer()
             && self.shared.publisher(id) == Some(Publisher::Direct)
             && self.shared.default_routes.load().iter().any(|route| {
-                route.service == id && self.shared.http_port.get() == Some(&route.published)
+                route.service == id
+                    && route.is_main
+                    && (route.address.is_none() || !is_routed)
+                    && self.shared.http_port.get() == Some(&route.published)
             });
-        let is_routed = entry.counts.is_some();
         match (has_http_port, is_routed) {
             (false, _) => Forwarding::Replace,
             (true, true) => Forwarding::Append,

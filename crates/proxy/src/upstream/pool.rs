@@ -243,6 +243,9 @@ impl Pool {
         port: Option<u16>,
         from: Option<IpAddr>,
     ) -> Result<(UpstreamIo, OpenSlot), ConnectError> {
+        if self.source(from).is_some() {
+            self.close_one_unused();
+        }
         let slot = self.slot(from)?;
         let deadline = self.connect_deadline();
         let connecting = async {
@@ -298,6 +301,21 @@ impl Pool {
             let closing = self.context.closing.clone();
             let every = self.idle_limit();
             self.context.tasks.spawn(closing.run_until_cancelled_owned(sweep(pool, every)));
+        }
+    }
+
+    /// Makes room for another client's connection: an unused one may occupy one of the server's few workers.
+    fn close_one_unused(&self) {
+        fn close_oldest<T>(list: &Mutex<Vec<T>>) -> bool {
+            let mut list = locked(list);
+            let has_any = !list.is_empty();
+            if has_any {
+                list.remove(0);
+            }
+            has_any
+        }
+        if !self.bare.iter().any(close_oldest) {
+            close_oldest(&self.idle);
         }
     }
 

@@ -3,7 +3,7 @@
 use flocker_gossip::model::{ContainerSpec, NetworkMode, ProjectSpec, RestartPolicy};
 
 use super::groups::has_volume;
-use crate::manifest::{RouteDraft, ServiceDraft, route};
+use crate::manifest::{Deployment, RouteDraft, ServiceDraft, route};
 
 type Applies = fn(&ServiceDraft, &ContainerSpec) -> bool;
 
@@ -61,17 +61,19 @@ pub(crate) fn notes(services: &[ServiceDraft]) -> impl Iterator<Item = String> {
 
 /// One note for each route on which a container does not see its clients' addresses.
 pub(crate) fn hidden_clients(
-    routes: &[RouteDraft],
-    services: &[ServiceDraft],
+    deployment: &Deployment,
     project: &ProjectSpec,
+    http: &[u16],
 ) -> Vec<String> {
+    let Deployment { routes, services, .. } = deployment;
     let note = |draft: &RouteDraft| {
         let container =
             services.iter().find(|service| service.name == draft.service)?.engine.container()?;
         let key = project.services.iter().find(|(_, name)| **name == draft.service);
         let endpoints = key.and_then(|(key, _)| project.endpoints.get(key));
+        let is_plain = container.options.behaviour().plain;
         let is_publisher =
-            endpoints.zip(container.port).is_some_and(|(own, main)| own.publishes(main));
+            endpoints.is_some_and(|own| route::is_publisher(own, container.port, is_plain, http));
         route::hidden_client(&draft.key, draft.service.as_str(), is_publisher)
     };
     routes.iter().filter(|draft| draft.told.is_none()).filter_map(note).collect()
