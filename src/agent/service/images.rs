@@ -163,8 +163,8 @@ fn spare_here(cx: &Context) -> BTreeMap<String, Option<VolumeId>> {
             short_since
                 .insert(name.clone(), before.get(&name).copied().unwrap_or_else(|| cx.now()));
         }
-        // A full disk has better uses for what becomes free.
-        if image.states.contains_key(&cx.me)
+        // A node that has failed tries again only if no other can make up the copies.
+        if image.states.get(&cx.me).is_some_and(|state| *state != ImageState::Failed)
             || (image.missing.contains(&cx.me) && cx.map.has_room())
         {
             spare.insert(name, image.service.volume_id());

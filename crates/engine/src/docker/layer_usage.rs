@@ -6,9 +6,12 @@ use std::path::{Path, PathBuf};
 
 use super::{LayerUsage, overlay};
 
-/// Directories with these names hold nothing that is meant to last.
+/// Directories with these names do not count towards the size.
 const TRANSIENT: [&str; 8] =
     ["tmp", "temp", "run", "log", "logs", "cache", ".cache", "__pycache__"];
+/// These are not even named.
+const SYSTEM_TRANSIENT: [&str; 7] =
+    ["/tmp", "/run", "/var/tmp", "/var/run", "/var/log", "/var/cache", "__pycache__"];
 /// The limits of one measurement. What lies beyond them is not counted.
 const MAX_ENTRIES: usize = 50_000;
 const MAX_DEPTH: usize = 32;
@@ -26,6 +29,8 @@ fn of_directory(upper: &Path, mut budget: usize) -> LayerUsage {
     (usage.directory, usage.bytes) = measure(upper, Path::new("/"), &mut budget, &mut usage);
     usage.paths.sort();
     usage.paths.dedup_by(|inner, outer| inner.starts_with(outer));
+    // What was not visited may be anywhere.
+    usage.paths.extend((budget == 0).then(|| "/".into()));
     usage
 }
 
@@ -68,6 +73,10 @@ fn measure(
             let below = measure(&entry.path(), &seen_as.join(name), budget, usage);
             total += below.1;
             largest = std::cmp::max_by_key(largest, below, |(_, bytes)| *bytes);
+        } else if SYSTEM_TRANSIENT.iter().all(|system| !seen_as.join(&name).ends_with(system))
+            && fs::read_dir(entry.path()).is_ok_and(|mut entries| entries.next().is_some())
+        {
+            usage.paths.push(seen_as.join(name));
         }
     }
     (if largest.1 > total / 2 { largest.0 } else { seen_as.to_owned() }, total)
@@ -81,16 +90,20 @@ mod tests {
     #[test]
     fn the_directory_with_most_data_is_named_and_logs_and_links_do_not_count() {
         let root = tempfile::tempdir().expect("a directory");
-        for (directory, bytes) in
-            [("srv/up/a", 400), ("srv/up/b", 400), ("etc", 100), ("var/log", 9000)]
-        {
+        for (directory, bytes) in [
+            ("srv/up/a", 400),
+            ("srv/up/b", 400),
+            ("etc", 100),
+            ("var/log", 9000),
+            ("srv/logs", 9000),
+        ] {
             fs::create_dir_all(root.path().join(directory)).expect("creates");
             fs::write(root.path().join(directory).join("file"), vec![1; bytes]).expect("writes");
         }
         std::os::unix::fs::symlink("var/log", root.path().join("link")).expect("links");
         let usage = of_directory(root.path(), 100);
         assert_eq!((usage.directory, usage.bytes, usage.database), ("/srv/up".into(), 900, None));
-        assert_eq!(usage.paths, ["/etc", "/srv/up/a", "/srv/up/b"].map(PathBuf::from));
+        assert_eq!(usage.paths, ["/etc", "/srv/logs", "/srv/up/a", "/srv/up/b"].map(PathBuf::from));
         assert_eq!(of_directory(root.path(), 0).bytes, 0);
 
         fs::write(root.path().join("srv/dump.rdb"), "1").expect("writes");

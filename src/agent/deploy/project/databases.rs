@@ -103,6 +103,11 @@ pub(super) fn data_directory(draft: &ServiceDraft, layout: &ImageLayout) -> Opti
     is_lasting.then(|| directory.trim_end_matches('/').to_owned())
 }
 
+/// Whether some database in this image would keep its data there by default.
+pub(super) fn is_usual_directory(path: &str, layout: &ImageLayout) -> bool {
+    path == layout.working_dir || DATABASES.iter().any(|database| database.default == path)
+}
+
 /// The file name of the program that a simple shell command runs.
 fn program(command: &str) -> Option<&str> {
     let words =
@@ -177,5 +182,16 @@ mod tests {
         let ProjectOutcome::Deployed(reply) = outcome else { panic!("{outcome:?}") };
         assert!(reply.warnings.concat().contains("data at /data"), "{reply:?}");
         assert_eq!(cluster.nodes[0].service("db"), before);
+    }
+
+    #[tokio::test]
+    async fn a_database_keeps_its_volume_when_a_script_starts_it() {
+        let mut cluster = TestCluster::with_containers(1).await;
+        serve(&mut cluster, REDIS);
+        cluster.up("services: {db: {image: own}}").await;
+        cluster.settle().await;
+        let volume = cluster.nodes[0].service("db").volume_id().expect("a volume");
+        cluster.up("services: {db: {image: own, command: /start.sh}}").await;
+        assert_eq!(cluster.nodes[0].service("db").volume_id(), Some(volume));
     }
 }

@@ -129,7 +129,15 @@ impl Resolver<'_> {
     ) -> Vec<String> {
         let mut paths: Vec<_> =
             layout.volumes.iter().map(|path| path.trim_end_matches('/').to_owned()).collect();
-        let Some(directory) = databases::data_directory(draft, layout) else { return paths };
+        let Some(directory) = databases::data_directory(draft, layout) else {
+            // A database that a script now starts is not recognized, and must not lose its volume.
+            for path in before.iter().filter(|path| databases::is_usual_directory(path, layout)) {
+                if !paths.contains(path) {
+                    paths.push(path.clone());
+                }
+            }
+            return paths;
+        };
         let mounted = self.mounted.get(&draft.name);
         match self.innermost_mount(draft, &directory) {
             Some((target, _)) if Path::new(&target).starts_with(POSTGRES_HOME) => {
@@ -139,7 +147,7 @@ impl Resolver<'_> {
                 paths.retain(|path| path != POSTGRES_HOME || has_volume(path));
             }
             None if paths.iter().all(|path| !Path::new(&directory).starts_with(path)) => {
-                paths.push(directory)
+                paths.push(directory);
             }
             _ => {}
         }
