@@ -51,7 +51,7 @@ async fn check(fleet: &mut Fleet, daemon: &str) -> Result<()> {
 }
 
 async fn fetch(project: &Project, from: &str, host: &str) -> Result<String> {
-    project.exec(from, &format!("timeout 5 wget -qO- http://{host}/hostname")).await
+    project.exec(from, &format!("sh /get.sh {host}/hostname")).await
 }
 
 async fn check_sandboxes(fleet: &Fleet, project: &Project) -> Result<()> {
