@@ -46,8 +46,8 @@ async fn check(fleet: &mut Fleet, daemon: &str) -> Result<()> {
     let project = Project::copy_of(fleet, &fixture("node-settings")).await?;
     project.deploy().await?;
     on_node(fleet, "test -x /run/flocker-init/*").await?;
-    check_sandboxes(fleet, &project).await?;
-    check_ipv6(fleet, &project).await
+    check_ipv6(fleet, &project).await?;
+    check_sandboxes(fleet, &project).await
 }
 
 async fn fetch(project: &Project, from: &str, host: &str) -> Result<String> {
