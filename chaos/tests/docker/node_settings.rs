@@ -66,8 +66,8 @@ async fn check_sandboxes(fleet: &Fleet, project: &Project) -> Result<()> {
     let stranger =
         project.exec("stranger", "busybox hostname -i | busybox grep -o '172[0-9.]*'").await?;
     ensure!(fetch(project, "sandbox", stranger.trim()).await.is_err(), "networks are not isolated");
-    on_node(fleet, "curl --disable --noproxy '*' -fsS -m 20 http://10.77.0.2:8101/hostname")
-        .await?;
+    let get = "curl --disable --noproxy '*' -fsS -m 20 http://10.77.0.2:8101/hostname";
+    eventually("the sandbox's published port answers", || on_node(fleet, get)).await?;
     eventually("the sandbox logs its client", async || {
         let logs = project.logs("sandbox").await?;
         ensure!(logs.contains("10.77.0.1"), "it logged {logs}");
