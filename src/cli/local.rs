@@ -59,7 +59,8 @@ pub(super) fn up(context: &Context, args: args::Up) -> Result<(), Ended> {
     if let Some(error) = outcome.as_ref().err().filter(|error| needs_restart(error)) {
         tracing::warn!("restarting: {error}");
         drop(log);
-        let error = restart();
+        let failed = error.downcast_ref::<PoolFailed>();
+        let error = restart(failed.map_or_else(PoolFailed::restarts, |failed| failed.restarts));
         return Err(error::of_io(format!("cannot restart the agent: {error}"), &error).into());
     }
     outcome.map_err(|error| error::of_any(&error).into())
@@ -73,14 +74,14 @@ fn needs_restart(error: &anyhow::Error) -> bool {
 }
 
 /// Replaces this process, which closes all its files in the pool. Returns only if that fails.
-fn restart() -> std::io::Error {
+fn restart(count: u32) -> std::io::Error {
     // A package upgrade may have replaced the file.
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let mut arguments = std::env::args_os();
     Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()))
         .arg0(arguments.next().unwrap_or_default())
         .args(arguments)
-        .env(PoolFailed::RESTARTS, PoolFailed::restarts().saturating_add(1).to_string())
+        .env(PoolFailed::RESTARTS, count.to_string())
         .exec()
 }
 

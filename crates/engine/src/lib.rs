@@ -57,6 +57,7 @@ cfg_if::cfg_if! {
         pub mod layout;
         pub mod mark;
         pub mod oom;
+        pub mod orphans;
         mod port;
         pub mod process;
         mod process_tree;

@@ -1,6 +1,8 @@
 //! Looks after a pool that this agent has mounted: keeps its space reserved, and brings it back
 //! after a failure.
 
+use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,11 +17,15 @@ use crate::task::spawn_blocking;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Between two attempts to bring the pool back. Masters step down meanwhile.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(5);
+const STABLE_UPTIME: Duration = Duration::from_secs(600);
 
 /// The agent has stopped because its pool has failed. A new process can mount it again.
 #[derive(Debug, thiserror::Error)]
 #[error("the pool has failed, and only a new agent process can remount it")]
-pub(crate) struct PoolFailed;
+pub(crate) struct PoolFailed {
+    /// The restarts in a row, including the one that is due.
+    pub(crate) restarts: u32,
+}
 
 impl PoolFailed {
     /// The variable that tells an agent how often its predecessors have restarted for the pool.
@@ -48,7 +54,9 @@ async fn keep_reserved(cx: Arc<Context>, pool: Pool) -> Result<()> {
         let adjusted;
         (adjusted, reservation) =
             spawn_blocking(move || (reservation.adjust(now), reservation)).await?;
-        *locked(&cx.health.unreserved) = unreserved(reservation.backing()).map(str::to_owned);
+        if !matches!(adjusted, Ok(Duration::ZERO)) {
+            *locked(&cx.health.unreserved) = unreserved(reservation.backing()).map(str::to_owned);
+        }
         let error = adjusted.as_ref().err().map(ToString::to_string);
         if error.is_some() && error != last_error {
             tracing::warn!(error, "the pool keeps its size for now");
@@ -81,17 +89,40 @@ pub(crate) async fn recover(cx: &Context, pool: Option<Pool>) -> PoolFailed {
     loop {
         tokio::time::sleep(RECOVERY_INTERVAL).await;
         let pool = pool.clone();
-        let needs_restart = move || pool.remount().is_err() && pool.check_source().is_ok();
+        let needs_restart = move || {
+            pool.remount().is_err() && pool.check_source().is_ok() && !is_held_by_operator(&pool)
+        };
         let failed =
             cx.health.is_disk_dead() && spawn_blocking(needs_restart).await.unwrap_or(false);
         if failed && failed_before && cx.map.has_room() && cx.now() >= earliest {
             let text = format!("the agent of {} restarts to remount its failed pool", cx.name);
             tracing::warn!("{text}");
             cx.events.add(cx.clock.wall(), "node.disk", cx.name.as_str(), text);
-            return PoolFailed;
+            let was_stable = cx.now() > earliest + STABLE_UPTIME;
+            let before = if was_stable { 0 } else { PoolFailed::restarts() };
+            return PoolFailed { restarts: before.saturating_add(1) };
         }
         failed_before = failed;
     }
+}
+
+/// Whether a shell in another terminal has its working directory in the pool. A new agent could
+/// not mount it, and the node would lose its proxy and its votes too.
+fn is_held_by_operator(pool: &Pool) -> bool {
+    let own_input = fs::read_link("/proc/self/fd/0").ok();
+    let is_terminal = |input: &Path| {
+        input.starts_with("/dev/pts") || input.to_string_lossy().starts_with("/dev/tty")
+    };
+    let holder = fs::read_dir("/proc").into_iter().flatten().flatten().find(|process| {
+        let link = |name| fs::read_link(process.path().join(name)).ok();
+        link("cwd").is_some_and(|directory| directory.starts_with(pool.folder()))
+            && link("fd/0").is_some_and(|input| is_terminal(&input) && Some(input) != own_input)
+    });
+    if let Some(holder) = &holder {
+        let pid = holder.file_name();
+        tracing::warn!(?pid, "the failed pool is remounted once this process leaves its directory");
+    }
+    holder.is_some()
 }
 
 /// A restart interrupts the node's proxy, so a disk that keeps failing causes fewer and fewer.

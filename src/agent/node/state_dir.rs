@@ -17,6 +17,7 @@ use super::address::Advertised;
 use super::{external_ca, seeds};
 use crate::agent::config::UpOptions;
 use crate::api::{ApiError, ErrorCode};
+use crate::engine::process::ProcessConfig;
 
 const SETTINGS_VERSION: u8 = 1;
 const MAX_SETTINGS: usize = 4096;
@@ -184,6 +185,12 @@ fn settle(options: &UpOptions, kept: Option<&Settings>) -> Result<Settings> {
         }
     }
     Ok(kept.clone())
+}
+
+/// The engine's and the guard's places in a state directory.
+pub(crate) fn engine_config(folder: &Path) -> Result<ProcessConfig> {
+    let exe = std::env::current_exe().context("cannot determine the path of this executable")?;
+    Ok(ProcessConfig::new(folder.join("engine"), exe, folder.join("guard")))
 }
 
 fn settings_file(folder: &Path) -> PathBuf {

@@ -6,19 +6,19 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use flocker_base::{Clock, Name, StoreId, durable};
-use flocker_replicate::btrfs::{Backing, POOL_MIN_BYTES, Pool, is_btrfs};
+use flocker_replicate::btrfs::{Backing, POOL_MIN_BYTES, Pool, PoolError, is_btrfs};
 use flocker_replicate::{
     Backend, BtrfsBackend, DirBackend, DualBackend, ReplicatorConfig, ZfsBackend,
 };
 
+use super::state_dir::engine_config;
 use crate::agent::config::UpOptions;
 use crate::agent::config::storage::StorageChoice;
 use crate::api::{ApiError, ErrorCode};
+use crate::engine::orphans;
 
 const VERSION: u8 = 1;
 const LIMIT: usize = 8192;
-/// Enough to convert a sparse pool whose data need not move.
-const SIZING_STEPS_AT_START: usize = 3;
 
 /// The volumes' place, opened.
 #[derive(Debug)]
@@ -166,7 +166,7 @@ impl Opening<'_> {
             }
             StorageChoice::Device(device) => {
                 let (label, at) = (format!("flocker-{}", self.store), self.home.join("pool"));
-                let pool = Pool::open_device(device, &label, !self.kept, &at)?;
+                let pool = self.mount(|| Pool::open_device(device, &label, !self.kept, &at))?;
                 let folder = pool.folder().join("flocker");
                 match self.btrfs(&folder) {
                     Ok(backend) => {
@@ -183,7 +183,8 @@ impl Opening<'_> {
                 let is_new = !self.file().exists();
                 let pool = self.pool()?;
                 let folder = pool.folder().join("flocker");
-                let backend = match self.reserve(&pool).and_then(|()| self.btrfs(&folder)) {
+                let backend = match self.check_reservation(&pool).and_then(|()| self.btrfs(&folder))
+                {
                     Ok(backend) => backend,
                     Err(error) => {
                         Storage::close(pool);
@@ -218,22 +219,30 @@ impl Opening<'_> {
         if !exists && bytes < POOL_MIN_BYTES {
             bail!("not enough free space for a pool in {}", self.home.display());
         }
-        Ok(Pool::open_with_limit(&file, bytes, &self.home.join("pool"))?)
+        self.mount(|| Pool::open_with_limit(&file, bytes, &self.home.join("pool")))
     }
 
-    /// Reserves the pool's space before anything writes to it. The running agent continues this.
-    fn reserve(&self, pool: &Pool) -> Result<()> {
-        let reservation = pool.reservation()?.filter(|_| !self.options.witness);
-        let Some(mut reservation) = reservation else { return Ok(()) };
-        for _ in 0..SIZING_STEPS_AT_START {
-            if reservation.backing() == Backing::Sparse
-                && let Err(error) = reservation.adjust(self.clock.boot())
-            {
-                tracing::warn!(%error, "the pool keeps its size for now");
+    /// A pool that has failed cannot be mounted while services of a crashed agent still use it.
+    fn mount(&self, open: impl Fn() -> Result<Pool, PoolError>) -> Result<Pool> {
+        let opened = open();
+        if self.kept && matches!(opened, Err(PoolError::Refused { action: "mount", .. })) {
+            let engine = engine_config(self.home)?;
+            if orphans::kill_below(&engine, &self.home.join("pool")).is_ok_and(|count| count > 0) {
+                tracing::warn!("killed the services that used the failed pool");
+                return Ok(open()?);
             }
         }
-        let is_choosing = !self.kept && self.options.storage == StorageChoice::Auto;
-        if is_choosing && reservation.backing() == Backing::Unsupported {
+        Ok(opened?)
+    }
+
+    /// `auto` chooses no pool that cannot reserve its space.
+    fn check_reservation(&self, pool: &Pool) -> Result<()> {
+        if self.kept || self.options.storage != StorageChoice::Auto {
+            return Ok(());
+        }
+        let Some(mut reservation) = pool.reservation()? else { return Ok(()) };
+        reservation.adjust(self.clock.boot())?;
+        if reservation.backing() == Backing::Unsupported {
             bail!("the file system of {} cannot reserve space for a pool", self.home.display());
         }
         Ok(())

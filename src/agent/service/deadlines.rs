@@ -15,11 +15,11 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::config::UpOptions;
 use crate::agent::context::Context;
 use crate::agent::node::control_plane::ControlPlane;
-use crate::agent::node::state_dir::StateDir;
+use crate::agent::node::state_dir::{StateDir, engine_config};
 use crate::agent::state::quiesce::Renewal;
 use crate::agent::state::readiness::Admitted;
 use crate::api::{ApiError, ErrorCode};
-use crate::engine::process::{ProcessConfig, ProcessEngine};
+use crate::engine::process::ProcessEngine;
 use crate::engine::{Engine, Launch, LaunchGate, ProcessGroup};
 use crate::guard::{ClientConfig, Guard, GuardError, Protected};
 use crate::supervisor::Supervisor;
@@ -93,9 +93,9 @@ pub(crate) async fn engine_and_guard(
     clock: &Arc<dyn Clock>,
     fencing: Fencing,
 ) -> Result<(Arc<dyn Engine>, Guard, Admitted)> {
-    let exe = std::env::current_exe().context("cannot determine the path of this executable")?;
-    let guard_dir = state_dir.folder.join("guard");
-    let mut config = ClientConfig::new(exe.clone(), guard_dir.clone(), state_dir.db.incarnation());
+    let mut engine = engine_config(&state_dir.folder)?;
+    let incarnation = state_dir.db.incarnation();
+    let mut config = ClientConfig::new(engine.exe.clone(), engine.guard_dir.clone(), incarnation);
     config.frozen_limit = fencing.frozen_limit;
     config.watchdog = match &options.watchdog {
         Some(device) => {
@@ -128,14 +128,13 @@ pub(crate) async fn engine_and_guard(
         clock: Arc::clone(clock),
         freeze_lead: fencing.freeze_lead,
     };
-    let mut config = ProcessConfig::new(state_dir.folder.join("engine"), exe, guard_dir);
-    config.docker = Some(plane.containers.config(state_dir));
+    engine.docker = Some(plane.containers.config(state_dir));
     let (containers, asked_by) = (Arc::clone(&plane.containers), Arc::clone(clock));
     supervisor.spawn("docker", move |stop| {
         let (containers, clock) = (Arc::clone(&containers), Arc::clone(&asked_by));
         async move { containers.run(clock, stop).await }
     });
-    let engine = ProcessEngine::open(config, Arc::clone(clock), Some(Arc::new(gate)))?;
+    let engine = ProcessEngine::open(engine, Arc::clone(clock), Some(Arc::new(gate)))?;
     Ok((Arc::new(engine), guard, admitted))
 }
 

@@ -69,7 +69,7 @@ impl ProcessConfig {
         Ok(())
     }
 
-    pub(super) fn records(&self) -> PathBuf {
+    pub(crate) fn records(&self) -> PathBuf {
         self.state_dir.join("instances")
     }
 

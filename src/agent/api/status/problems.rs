@@ -81,6 +81,7 @@ fn about_nodes(sources: &Sources) -> Vec<Finding> {
             );
             found.push(Finding::warning(text).fault(Fault::DockerDown(node.clone())));
         }
+        found.extend(space::storage_trouble(&node, report));
         found.extend(node_trouble(&node, report).into_iter().map(Finding::warning));
     }
     found
@@ -202,9 +203,8 @@ fn why(sources: &Sources, service: &ServiceStatus) -> String {
     said.unwrap_or_default()
 }
 
-/// What a node says of its own disks and ports.
+/// What a node says of its own ports and certificates.
 fn node_trouble(node: &Name, report: &Report) -> Vec<String> {
-    let storage = report.storage_trouble.iter().map(|trouble| format!("node {node}: {trouble}"));
     let ports = report.closed_ports.iter().map(|(port, why)| {
         format!("node {node} cannot accept service connections on port {port}: {why}")
     });
@@ -216,7 +216,7 @@ fn node_trouble(node: &Name, report: &Report) -> Vec<String> {
     let names = names.map(|why| format!("node {node} rejects clients of {why}"));
     let acme = report.acme_failures.iter();
     let acme = acme.map(|why| format!("node {node} cannot obtain a certificate for {why}"));
-    storage.chain(ports).chain(links).chain(names).chain(acme).collect()
+    ports.chain(links).chain(names).chain(acme).collect()
 }
 
 /// Says of a volume that lacks copies that nodes are there, but keep volumes otherwise.

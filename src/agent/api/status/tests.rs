@@ -313,6 +313,16 @@ fn a_node_whose_store_went_back_needs_a_person() {
 }
 
 #[test]
+fn a_failed_pool_is_critical() {
+    let mut sources = sources();
+    let report = sources.reports.get_mut(&store(1)).expect("it reports");
+    report.storage_trouble = Some("its volume disk is not writable: I/O error".to_owned());
+    let status = build(&sources);
+    let said = status.attention.iter().find(|entry| entry.text.contains("not writable"));
+    assert_eq!(said.map(|entry| entry.severity), Some(Severity::Critical));
+}
+
+#[test]
 fn a_pool_in_trouble_is_told_with_its_node() {
     let mut sources = sources();
     let report = sources.reports.get_mut(&store(1)).expect("it reports");

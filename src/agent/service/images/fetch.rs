@@ -165,7 +165,10 @@ pub(super) async fn have_pinned(
                 if !has_native {
                     return Err(foreign(tag, &pin.architecture, &own));
                 }
-            } else {
+            } else if pin.digest.is_none()
+                || options.platform.is_some()
+                || local.architecture_of(source).await?.as_deref() != Some(architecture)
+            {
                 pull_with_backoff(cx, &name, source, options)
                     .await
                     .map_err(|why| asked.error(cx, source, &why))?;

@@ -12,7 +12,7 @@ use rustix::fs::{Advice, StatVfsMountFlags};
 use super::{Pool, PoolError, Source, backs, failed, mounted_at, run};
 
 /// How many seconds a mount waits for the users of a failed one to end.
-const RELEASE_SECONDS: u32 = 10;
+const RELEASE_SECONDS: u32 = 3;
 /// The start of a device, which includes the superblock.
 const HEAD_BYTES: usize = 128 * 1024;
 
@@ -35,9 +35,13 @@ impl Pool {
                         command.args(["-o", "remount,rw", "--"]).arg(folder)
                     })?;
                 }
-                // Unlike a write, this needs no free space. It fails on a file system that has aborted.
-                let synced = File::open(folder).and_then(crate::btrfs::ioctl::sync);
-                synced.map_err(failed("commit", folder))
+                // This changes nothing and waits for no commit, but fails if btrfs has aborted.
+                match fs::metadata(folder)
+                    .and_then(|top| fs::set_permissions(folder, top.permissions()))
+                {
+                    Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
+                    written => written.map_err(failed("write to", folder)),
+                }
             }
         }
     }

@@ -14,7 +14,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
 use super::sizing::{Disk, Measurement, Sizing, Step};
-use super::{Pool, PoolError, Source, backing_file, failed, mounted_at, run};
+use super::{Pool, PoolError, Source, backing_file, backs, failed, mounted_at, run};
 use crate::btrfs::ioctl::{self, device};
 use crate::space::PoolSpace;
 
@@ -30,7 +30,7 @@ pub enum Backing {
     Reserved,
     /// It has holes that have not been filled yet.
     Sparse,
-    /// The file system below it cannot preallocate.
+    /// The file system below it cannot preallocate, or needs new blocks for overwrites.
     Unsupported,
 }
 
@@ -58,20 +58,24 @@ impl Pool {
     pub fn reservation(&self) -> Result<Option<Reservation>, PoolError> {
         let Source::File(path) = &self.source else { return Ok(None) };
         let open = || {
-            let device = mounted_at(&self.folder)?.ok_or(io::ErrorKind::NotFound)?;
+            let device = mounted_at(&self.folder)?.filter(|device| backs(device, path));
+            let device = device.ok_or(io::ErrorKind::NotFound)?;
             if let Err(error) = refuse_discards(&device) {
                 tracing::warn!(%error, "cannot turn off discards for the pool");
             }
             let root = File::open(&self.folder)?;
+            let file = File::options().write(true).open(path)?;
+            let is_copied_on_write = crate::btrfs::is_btrfs(path)
+                && !rustix::fs::ioctl_getflags(&file)?.contains(rustix::fs::IFlags::NOCOW);
             let reservation = Reservation {
                 path: path.clone(),
-                file: File::options().write(true).open(path)?,
+                file,
                 folder: self.folder.clone(),
                 accounts: format!("/sys/fs/btrfs/{}/allocation/data", device::uuid(&root)?).into(),
                 root,
                 allocated_end: None,
                 sizing: Sizing::default(),
-                backing: Backing::Sparse,
+                backing: if is_copied_on_write { Backing::Unsupported } else { Backing::Sparse },
             };
             // What an interrupted resize left would count as backing.
             reservation.release_tail()?;
@@ -158,10 +162,12 @@ impl Reservation {
 
     /// Gives back the blocks beyond the end of the file system.
     fn release_tail(&self) -> io::Result<()> {
+        // While an operator shrinks the pool, it still has chunks beyond its size.
+        let end = device::usage(&self.root)?.size.max(device::allocated_end(&self.root)?);
         // The size and the relocated chunks must be durable before their old blocks go.
         ioctl::sync(&self.root)?;
         let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        self.fallocate(punch, device::usage(&self.root)?.size, self.file.metadata()?.len())
+        self.fallocate(punch, end.max(device::usage(&self.root)?.size), self.file.metadata()?.len())
     }
 
     fn fill_holes(&mut self, size: u64) -> io::Result<()> {

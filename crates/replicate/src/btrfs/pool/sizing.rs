@@ -171,17 +171,16 @@ fn convert(pool: &Measurement, may_shrink: bool) -> Option<Step> {
     // A pool that worked must not come out of the conversion without free space.
     let least = pool.used() + POOL_MIN_BYTES;
     let wanted = pool.size_for(pool.headroom(0)).min(pool.ceiling()).max(least);
-    if wanted.max(pool.allocated_end) + MIN_STEP <= pool.size {
-        return may_shrink.then(|| pool.shrink_towards(wanted));
-    }
+    let holes = pool.size - pool.backed;
     let affordable = pool.disk.free.saturating_sub(MIN_DISK_FREE);
-    if pool.size - pool.backed <= affordable {
-        return Some(Step::FillHoles);
-    }
     // Relocation writes into holes, so the disk must have room for the chunks that it moves.
-    let can_relocate = affordable >= pool.used().min(2 * MAX_RELOCATION);
-    (may_shrink && can_relocate && wanted + MIN_STEP <= pool.size)
-        .then(|| pool.shrink_towards(wanted))
+    let should_relocate =
+        holes > pool.disk.spare() && affordable >= pool.used().min(2 * MAX_RELOCATION);
+    let smallest = if should_relocate { wanted } else { wanted.max(pool.allocated_end) };
+    if may_shrink && smallest + MIN_STEP <= pool.size {
+        return Some(pool.shrink_towards(wanted));
+    }
+    (holes <= affordable).then_some(Step::FillHoles)
 }
 
 #[cfg(test)]
@@ -269,7 +268,8 @@ mod tests {
         assert_eq!(first_step(sparse(1256, 500)), Some(Step::FillHoles));
         assert_eq!(first_step(sparse(1256, 300)), None);
         let scattered = |free| Measurement { allocated_end: 9000 * MIB, ..sparse(9000, free) };
-        assert_eq!(first_step(scattered(3000)), Some(Step::Shrink(9000 * MIB - GIB)));
+        assert_eq!(first_step(scattered(12_000)), Some(Step::FillHoles));
+        assert_eq!(first_step(scattered(8100)), Some(Step::Shrink(9000 * MIB - GIB)));
         assert_eq!(first_step(scattered(500)), None);
     }
 }
