@@ -51,7 +51,7 @@ pub(super) fn up(context: &Context, args: args::Up) -> Result<(), Ended> {
     }
     let on_ready = || {
         if let Some(marker) = marker {
-            marker.record(&options.state_dir);
+            marker.record(&options.state_dir, options.join.as_deref());
         }
     };
     let runtime = runtime()?;

@@ -116,13 +116,16 @@ fn join_line(
     if !has_joined {
         missing_state::require_mounted(state_dir)?;
         // This takes precedence over a missing token, which is an error that systemd does not retry.
-        if let (Some(config), Ok(None) | Err(_)) = (&args.config, &line) {
-            Marker::beside(config).require_first_start(state_dir).map_err(|error| match &line {
-                Err(cause) => {
-                    error.hint(format!("it cannot join as a new node: {}", cause.message))
-                }
-                Ok(_) => error,
-            })?;
+        if let Some(config) = &args.config {
+            let join = line.as_ref().ok().and_then(Option::as_deref);
+            Marker::beside(config).require_first_start(state_dir, join).map_err(
+                |error| match &line {
+                    Err(cause) => {
+                        error.hint(format!("it cannot join as a new node: {}", cause.message))
+                    }
+                    Ok(_) => error,
+                },
+            )?;
         }
     }
     line

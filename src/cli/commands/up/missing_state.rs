@@ -13,6 +13,7 @@ use crate::api::ApiError;
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// A file beside the agent's configuration that names the state directory in which a node has run.
+/// Its second line is a hash of the join string that the node was last started with.
 pub(in crate::cli) struct Marker(pub(in crate::cli) PathBuf);
 
 impl Marker {
@@ -22,35 +23,45 @@ impl Marker {
         Self(path.into())
     }
 
-    fn names(&self, state_dir: &Path) -> bool {
-        read(&self.0).is_ok_and(|text| Path::new(text.trim_end_matches('\n')) == state_dir)
-    }
-
     /// A failure is only logged: the configuration may be on a read-only file system.
-    pub(in crate::cli) fn record(&self, state_dir: &Path) {
-        if self.names(state_dir) {
+    pub(in crate::cli) fn record(&self, state_dir: &Path, join: Option<&str>) {
+        let text = format!("{}\n{}\n", state_dir.display(), join.map(hash).unwrap_or_default());
+        if read(&self.0).is_ok_and(|recorded| recorded == text) {
             return;
         }
         drop(self.0.parent().map(fs::create_dir_all));
-        let text = format!("{}\n", state_dir.display());
-        if let Err(error) = durable::write_plain(&self.0, text.as_bytes(), 0o644) {
+        if let Err(error) = durable::write_plain(&self.0, text.as_bytes(), 0o600) {
             tracing::warn!(%error, "cannot record that this machine has a node");
         }
     }
 
-    /// Fails if a node has run in this state directory, which has no identity now.
-    pub(super) fn require_first_start(&self, state_dir: &Path) -> Result<(), ApiError> {
-        if !self.names(state_dir) {
+    /// Fails if a node has run in this state directory, which has no identity now. Only a new join
+    /// string shows that the operator has reset the node.
+    pub(super) fn require_first_start(
+        &self,
+        state_dir: &Path,
+        join: Option<&str>,
+    ) -> Result<(), ApiError> {
+        let recorded = read(&self.0).unwrap_or_default();
+        let (directory, last_join) = recorded.split_once('\n').unwrap_or_default();
+        if Path::new(directory) != state_dir
+            || join.is_some_and(|join| hash(join) != last_join.trim())
+        {
             return Ok(());
         }
         let text = format!(
-            "this node's state is missing from {}: mount its disk, or delete {} to create a new cluster",
+            "this node's state is missing from {}: mount its disk, or delete {} to start as a new node",
             state_dir.display(),
             self.0.display()
         );
         Err(ApiError::internal(text)
-            .hint("with a token, the machine joins a cluster as a new node"))
+            .hint("with a new token, the machine joins a cluster as a new node"))
     }
+}
+
+fn hash(join: &str) -> String {
+    data_encoding::HEXLOWER
+        .encode(ring::digest::digest(&ring::digest::SHA256, join.as_bytes()).as_ref())
 }
 
 /// Fails if `/etc/fstab` puts the state directory on a file system that is not mounted.
@@ -121,10 +132,12 @@ mod tests {
     fn a_directory_that_had_a_node_creates_no_cluster() {
         let directory = tempfile::tempdir().unwrap();
         let marker = Marker::beside(&directory.path().join("etc/flocker.conf"));
-        marker.require_first_start("/state".as_ref()).unwrap();
-        marker.record("/state/".as_ref());
-        marker.require_first_start("/other".as_ref()).unwrap();
-        let error = marker.require_first_start("/state".as_ref()).unwrap_err();
+        marker.require_first_start("/state".as_ref(), None).unwrap();
+        marker.record("/state/".as_ref(), Some("old"));
+        marker.require_first_start("/state".as_ref(), Some("old")).unwrap_err();
+        marker.require_first_start("/state".as_ref(), Some("new")).unwrap();
+        marker.require_first_start("/other".as_ref(), None).unwrap();
+        let error = marker.require_first_start("/state".as_ref(), None).unwrap_err();
         assert_eq!(error.code.exit_code(), 1, "systemd must try again");
     }
 }
