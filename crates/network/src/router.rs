@@ -291,11 +291,11 @@ impl Router {
             &true,
         )?;
         let is_usable = |it: &Ipv4Addr| {
-            ![to.address, to.bridge_address].contains(it)
-                && !(it.is_loopback()
-                    || it.is_unspecified()
-                    || it.is_multicast()
-                    || it.is_broadcast())
+            !([to.address, to.bridge_address].contains(it)
+                || it.is_loopback()
+                || it.is_unspecified()
+                || it.is_multicast()
+                || it.is_broadcast())
         };
         socket.bind(
             &SocketAddrV4::new(client.filter(is_usable).unwrap_or(to.bridge_gateway), 0).into(),

@@ -164,7 +164,7 @@ async fn step(cx: &Context, schedule: &mut Schedule) {
             Some(issued)
                 if issued.is_overdue(now) || (rank == 0 && issued.is_due(directory, now)) =>
             {
-                due.push(host.clone())
+                due.push(host.clone());
             }
             Some(_) => {}
         }

@@ -62,7 +62,7 @@ pub(super) fn read(mut fields: Section, reserves: Resources, log: &mut Log) -> P
 }
 
 fn rule<T: FromStr<Err = RuleError>>(node: &Node, path: &str) -> Result<T, Problem> {
-    with_architecture_label(&read::text(node, path)?).parse().map_err(|error: RuleError| {
+    with_architecture_label(read::text(node, path)?).parse().map_err(|error: RuleError| {
         Problem::new(node.line, path, error.to_string()).hint("see docs/PLACEMENT.md")
     })
 }

@@ -19,6 +19,7 @@ use crate::upstream::connection::Upstream;
 
 /// What a client is sent.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "a box would cost each response an allocation")]
 pub(crate) enum ResponseBody {
     /// A text of the proxy's own, or nothing.
     Full(Option<Bytes>),

@@ -52,7 +52,7 @@ pub(in crate::cli) async fn run(context: &Context, args: &Pull) -> Result<(), En
             Ok(_) if context.json() || context.quiet() => pulled.images.push(image),
             Ok(node) => output::result(&format!("pulled {} on {node}\n", clean(&image)))?,
             Err(error) if error.code == ErrorCode::Internal && is_built(&image) => {
-                warn(&[error.message])
+                warn(&[error.message]);
             }
             Err(error) if error.code == ErrorCode::Internal => pulled.failures.push(error.message),
             Err(error) => return Err(error.into()),
