@@ -120,14 +120,12 @@ async fn failover(fleet: &mut Fleet, project: &mut Project) -> Result<()> {
         let inspect = || async { machine.docker(&["image", "inspect", "localhost:5001/app:web"]) };
         eventually("every node has the image", inspect).await?;
     }
-    let hosts_web = |host: &usize| {
-        let list = ["ps", "--quiet", "--filter", "name=pulls-web"];
-        fleet
-            .machine(*host)
-            .and_then(|machine| machine.docker(&list))
-            .is_ok_and(|ids| !ids.is_empty())
-    };
-    let victim = (0..HOSTS.len()).find(hosts_web).context("web runs nowhere")?;
+    let services = project.flocker(&["ps"]).await?;
+    let victim = services
+        .lines()
+        .filter(|line| line.contains("web"))
+        .find_map(|line| HOSTS.iter().position(|host| line.contains(host)))
+        .with_context(|| format!("web runs nowhere: {services}"))?;
     if project.host_of("store").await? != victim {
         project.move_to("store", victim).await?;
         project.replicate("store").await?;

@@ -12,6 +12,7 @@ use tokio::process::Command;
 use crate::project::{HOSTS, Project, eventually, fixture, output};
 
 const IMAGE: &str = "localhost:5000/app:1";
+const NEXT_IMAGE: &str = "localhost:5000/app:2";
 /// `deployer:secret` and `deployer:wrong`, as `docker login` stores them.
 const LOGINS: [&str; 2] = ["ZGVwbG95ZXI6c2VjcmV0", "ZGVwbG95ZXI6d3Jvbmc="];
 
@@ -42,13 +43,10 @@ async fn all(fleet: &mut Fleet) -> Result<()> {
     ensure!(project.flocker(&["secret", "ls", "--quiet"]).await?.is_empty(), "a login is stored");
     project.move_on("web").await.context("the image comes from a peer")?;
     clones(&project).await.context("clones")?;
-    // Each node pulls an image that is named by its digest.
     deploy(&project, &digest, &["--keep-login"]).await?;
-    for host in 0..HOSTS.len() {
-        let inspect = || async { fleet.machine(host)?.docker(&["image", "inspect", &digest]) };
-        eventually("every node has pulled with the stored login", inspect).await?;
-    }
-    Ok(())
+    project.move_on("web").await.context("an image that is named by its digest")?;
+    project.write("config.json", "{}")?;
+    deploy(&project.on(2), NEXT_IMAGE, &[]).await.context("a pull with the stored login")
 }
 
 fn log_in(project: &Project, login: &str) -> Result<()> {
@@ -56,18 +54,20 @@ fn log_in(project: &Project, login: &str) -> Result<()> {
     project.write("config.json", &config.to_string())
 }
 
-/// Returns the image's name by digest. No machine keeps it under either name.
+/// Returns the image's name by digest. No machine keeps it under any name of the registry.
 async fn push(fleet: &Fleet, project: &Project) -> Result<String> {
     let (machine, config) = (fleet.machine(0)?, project.directory.display().to_string());
     log_in(project, LOGINS[0])?;
-    machine.docker(&["tag", "busybox:debian", IMAGE])?;
-    let push = || async { machine.docker(&["--config", &config, "push", IMAGE]) };
-    eventually("the registry accepts the image", push).await?;
+    for image in [IMAGE, NEXT_IMAGE] {
+        machine.docker(&["tag", "busybox:debian", image])?;
+        let push = || async { machine.docker(&["--config", &config, "push", image]) };
+        eventually("the registry accepts the image", push).await?;
+    }
     // The containerd image store lists a digest for every name of the image.
     let digests =
         machine.docker(&["inspect", "--format={{range .RepoDigests}}{{.}} {{end}}", IMAGE])?;
     let digest = digests.split_whitespace().find(|it| it.starts_with("localhost:5000/"));
-    machine.docker(&["rmi", IMAGE])?;
+    machine.docker(&["rmi", IMAGE, NEXT_IMAGE])?;
     Ok(digest.context("no digest from the registry")?.to_owned())
 }
 
