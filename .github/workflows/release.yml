@@ -28,6 +28,8 @@ jobs:
           rustup target add aarch64-unknown-linux-gnu aarch64-apple-darwin x86_64-apple-darwin
       - run: scripts/test test compatibility
       - run: scripts/release --out dist
+        env:
+          FLOCKER_DEBIAN_MIRROR: ${{ vars.FLOCKER_DEBIAN_MIRROR }}
       - uses: actions/upload-artifact@v7
         with:
           name: dist
